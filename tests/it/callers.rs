@@ -11,7 +11,7 @@ use crate::support::cli::{quorate, with_environment};
 use crate::support::http::{Keys, trusting};
 use crate::support::process::Server;
 use crate::support::watched::Watched;
-use crate::support::{Cluster, Setup};
+use crate::support::{Cluster, PATIENCE, Setup};
 
 #[tokio::test]
 async fn a_secured_cluster_serves_clients_with_a_token_and_survives_a_loss() {
@@ -38,10 +38,13 @@ async fn watch_follows(watch: &mut quorate::client::Watch, client: &Client) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::select! {
-        event = watch.next() => assert_eq!(event.expect("an event").topic, "seen"),
-        () = adding => {}
-    }
+    let following = async {
+        tokio::select! {
+            event = watch.next() => assert_eq!(event.expect("an event").topic, "seen"),
+            () = adding => {}
+        }
+    };
+    tokio::time::timeout(PATIENCE, following).await.expect("the watch receives an event");
 }
 
 async fn refused_clients_learn_the_cause(cluster: &Cluster) {

@@ -1,5 +1,6 @@
 //! The TLS configurations: TLS 1.3 only, one provider, no resumption.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -70,15 +71,17 @@ pub(crate) fn of_server(
     Ok(Arc::new(config))
 }
 
-/// Creates the configuration of a client that trusts `verifier`, and presents `own`.
+/// Creates the configuration of a client that trusts the servers that `trust` accepts, and presents
+/// `own`.
 pub(crate) fn of_client(
-    verifier: Arc<dyn ServerCertVerifier>,
+    trust: impl Trust,
     own: Option<Own>,
     time: &Arc<dyn TimeProvider>,
     protocols: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, KeyError> {
     let builder = ClientConfig::builder_with_details(provider(), Arc::clone(time));
     let builder = builder.with_protocol_versions(&[&TLS13]).map_err(unusable)?;
+    let verifier = Arc::new(Verifier { trust, provider: provider() });
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
     let mut config = match own {
         Some(own) => builder.with_client_auth_cert(own.chain, own.key).map_err(unusable)?,
@@ -122,7 +125,7 @@ pub fn joining_config(
     authority: [u8; 32],
     time: &Arc<dyn TimeProvider>,
 ) -> Result<Arc<ClientConfig>, KeyError> {
-    of_client(Arc::new(JoinVerifier { authority, provider: provider() }), None, time, &[ALPN_PEER])
+    of_client(JoinVerifier { authority }, None, time, &[ALPN_PEER])
 }
 
 /// Returns the SHA-256 hash of a certificate's public key; `None` if the certificate is malformed.
@@ -131,87 +134,34 @@ pub fn fingerprint(certificate: &CertificateDer<'_>) -> Option<[u8; 32]> {
     Some(sha256(parsed.tbs_certificate.subject_pki.raw))
 }
 
-/// Accepts the servers of one cluster at any address.
+/// Decides which servers a client trusts.
+pub(crate) trait Trust: Debug + Send + Sync + 'static {
+    /// Checks the certificate of a server, whatever its address is.
+    fn check(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error>;
+}
+
+/// Verifies the certificates of servers with `trust`, and their signatures as rustls does.
 #[derive(Debug)]
-pub(crate) struct ClusterVerifier {
-    chain: Arc<WebPkiServerVerifier>,
-    name: ServerName<'static>,
+struct Verifier<T> {
+    trust: T,
+    provider: Arc<CryptoProvider>,
 }
 
-impl ClusterVerifier {
-    /// Creates a verifier that trusts `authorities`, all of the same cluster.
-    pub(crate) fn new(authorities: &[CertificateDer<'_>]) -> Result<Arc<Self>, KeyError> {
-        let cluster = authorities.first().and_then(cluster_of);
-        let cluster = cluster
-            .ok_or_else(|| KeyError::Invalid("there is no certificate of a Quorate cluster".to_owned()))?;
-        let name = ServerName::try_from(cluster_name(&cluster)).map_err(unusable)?;
-        let chain = WebPkiServerVerifier::builder_with_provider(roots(authorities)?, provider()).build();
-        Ok(Arc::new(Self { chain: chain.map_err(unusable)?, name }))
-    }
-}
-
-impl ServerCertVerifier for ClusterVerifier {
+impl<T: Trust> ServerCertVerifier for Verifier<T> {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         _host: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified =
-            self.chain.verify_server_cert(certificate, intermediates, &self.name, ocsp_response, now)?;
-        match subject_of(std::slice::from_ref(certificate)) {
-            Some(_) => Ok(verified),
-            None => Err(CertificateError::ApplicationVerificationFailure.into()),
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
-    }
-}
-
-/// Accepts the servers of the cluster whose authority has a certain public key. The server sends
-/// the certificate of the authority after its own.
-#[derive(Debug)]
-struct JoinVerifier {
-    authority: [u8; 32],
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for JoinVerifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        host: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let authority = intermediates.iter().find(|sent| fingerprint(sent) == Some(self.authority));
-        let authority = authority.ok_or(CertificateError::UnknownIssuer)?;
-        let verifier = ClusterVerifier::new(std::slice::from_ref(authority));
-        let verifier = verifier.map_err(|_| CertificateError::BadEncoding)?;
-        verifier.verify_server_cert(certificate, intermediates, host, ocsp_response, now)
+        self.trust.check(certificate, intermediates, now).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -235,5 +185,60 @@ impl ServerCertVerifier for JoinVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Accepts the servers of one cluster.
+#[derive(Debug, Clone)]
+pub(crate) struct ClusterVerifier {
+    chain: Arc<WebPkiServerVerifier>,
+    name: ServerName<'static>,
+}
+
+impl ClusterVerifier {
+    /// Creates a verifier that trusts `authorities`, all of the same cluster.
+    pub(crate) fn new(authorities: &[CertificateDer<'_>]) -> Result<Self, KeyError> {
+        let cluster = authorities.first().and_then(cluster_of);
+        let cluster = cluster
+            .ok_or_else(|| KeyError::Invalid("there is no certificate of a Quorate cluster".to_owned()))?;
+        let name = ServerName::try_from(cluster_name(&cluster)).map_err(unusable)?;
+        let chain = WebPkiServerVerifier::builder_with_provider(roots(authorities)?, provider()).build();
+        Ok(Self { chain: chain.map_err(unusable)?, name })
+    }
+}
+
+impl Trust for ClusterVerifier {
+    fn check(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        self.chain.verify_server_cert(certificate, intermediates, &self.name, &[], now)?;
+        match subject_of(std::slice::from_ref(certificate)) {
+            Some(_) => Ok(()),
+            None => Err(CertificateError::ApplicationVerificationFailure.into()),
+        }
+    }
+}
+
+/// Accepts the servers of the cluster whose authority has a certain public key. The server sends
+/// the certificate of the authority after its own.
+#[derive(Debug)]
+struct JoinVerifier {
+    authority: [u8; 32],
+}
+
+impl Trust for JoinVerifier {
+    fn check(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let authority = intermediates.iter().find(|sent| fingerprint(sent) == Some(self.authority));
+        let authority = authority.ok_or(CertificateError::UnknownIssuer)?;
+        let verifier = ClusterVerifier::new(std::slice::from_ref(authority));
+        verifier.map_err(|_| CertificateError::BadEncoding)?.check(certificate, intermediates, now)
     }
 }

@@ -2,14 +2,12 @@
 
 use std::sync::{Arc, OnceLock};
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, Error};
 
 use crate::KeyError;
-use crate::config::{ALPN_HTTP1, ClusterVerifier, fingerprint, of_client, provider};
+use crate::config::{ALPN_HTTP1, ClusterVerifier, Trust, fingerprint, of_client};
 use crate::keyring::pem;
 use crate::token::show_fingerprint;
 
@@ -18,16 +16,15 @@ use crate::token::show_fingerprint;
 /// An attacker on the network could have answered. So before the client sends a secret, a person
 /// must compare the [fingerprint](Self::fingerprint) with the output of `quorate cluster ca show`
 /// on a server.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Introduction {
     authority: Arc<OnceLock<CertificateDer<'static>>>,
-    provider: Arc<CryptoProvider>,
 }
 
 impl Introduction {
     /// Creates an introduction without an authority. The first connection adds it.
     pub fn new() -> Self {
-        Self { authority: Arc::default(), provider: provider() }
+        Self::default()
     }
 
     /// The configuration of the connection.
@@ -36,7 +33,7 @@ impl Introduction {
     /// When TLS cannot be used at all.
     pub fn config(&self) -> Result<Arc<ClientConfig>, KeyError> {
         let time: Arc<dyn TimeProvider> = Arc::new(DefaultTimeProvider);
-        of_client(Arc::new(self.clone()), None, &time, &[ALPN_HTTP1])
+        of_client(self.clone(), None, &time, &[ALPN_HTTP1])
     }
 
     /// The authority's certificate in PEM. `None` if no server has answered.
@@ -50,48 +47,16 @@ impl Introduction {
     }
 }
 
-impl Default for Introduction {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
-impl ServerCertVerifier for Introduction {
-    fn verify_server_cert(
+impl Trust for Introduction {
+    fn check(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        host: &ServerName<'_>,
-        ocsp_response: &[u8],
         now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
+    ) -> Result<(), Error> {
         let authority = intermediates.first().ok_or(CertificateError::UnknownIssuer)?;
         let authority = self.authority.get_or_init(|| authority.clone().into_owned());
         let verifier = ClusterVerifier::new(std::slice::from_ref(authority));
-        let verifier = verifier.map_err(|_| CertificateError::UnknownIssuer)?;
-        verifier.verify_server_cert(certificate, intermediates, host, ocsp_response, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is not supported".to_owned()))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        verifier.map_err(|_| CertificateError::UnknownIssuer)?.check(certificate, intermediates, now)
     }
 }

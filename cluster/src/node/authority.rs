@@ -97,11 +97,11 @@ impl AuthorityChange {
         // This server comes first, so that it continues with the same authority if another one does not
         // answer.
         self.adopt(new.clone()).await?;
-        self.tell_members(&new).await?;
+        self.send_to_members(&new).await?;
         let keys = if finish { new.without_earlier() } else { new };
         if finish {
             // This server comes last, for the same reason.
-            self.tell_members(&keys).await?;
+            self.send_to_members(&keys).await?;
             self.adopt(keys.clone()).await?;
         }
         self.record(&keys).await?;
@@ -137,11 +137,11 @@ impl AuthorityChange {
     }
 
     /// Sends the keys to all other members, one after the other.
-    async fn tell_members(&self, keys: &ClusterKeys) -> Result<()> {
+    async fn send_to_members(&self, keys: &ClusterKeys) -> Result<()> {
         for (id, info) in self.core.members().into_iter().filter(|(id, _)| *id != self.core.id) {
-            let told = self.lanes.to(id, &info).call(&Request::UseKeys(keys.clone()), STORE).await;
-            if !matches!(told, Ok(Reply::KeysUsed)) {
-                let cause = told.map_or_else(|error| error.to_string(), |_| "wrong reply".to_owned());
+            let answer = self.lanes.to(id, &info).call(&Request::UseKeys(keys.clone()), STORE).await;
+            if !matches!(answer, Ok(Reply::KeysUsed)) {
+                let cause = answer.map_or_else(|error| error.to_string(), |_| "wrong reply".to_owned());
                 return Err(refused(&format!(
                     "{} does not have the new keys yet: {cause}. Start this server or remove it, and then \
                      repeat the command. Until then, all servers can still connect",
