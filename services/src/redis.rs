@@ -281,6 +281,11 @@ pub fn length(view: &View<'_>, key: &String) -> Result<Option<usize>, Refusal> {
     })
 }
 
+/// The prefixes of the rows of all tables that contain keys.
+pub fn key_tables() -> [Vec<u8>; 2] {
+    [COUNTERS.prefix(Redis::NAME), LENGTHS.prefix(Redis::NAME)]
+}
+
 /// Whether [`Command::Enable`] was applied.
 pub fn is_enabled(view: &View<'_>) -> bool {
     view.get(&ENABLED, &()).is_some()

@@ -40,7 +40,7 @@ use self::connection::Connection;
 use self::cursors::Cursors;
 use self::value::Value;
 use crate::access::{Caller, User};
-use crate::pipeline::Pipeline;
+use crate::pipeline::{Pipeline, failed};
 use crate::ports::places::{Acceptor, Limits, Places};
 use crate::ports::stream::Stream;
 use crate::ports::threads::Threads;
@@ -56,8 +56,6 @@ pub(crate) const QUARTERS: usize = 1;
 const MAX_LARGE: usize = 64;
 /// Maximum total size of the texts that `MGET` returns, in bytes.
 const MAX_TEXTS: usize = 4 << 20;
-/// The number of keys that `DBSIZE` counts while the state is locked.
-const COUNT_STEP: u32 = 1_000;
 const FULL: &[u8] =
     b"-ERR max number of clients reached, and each has a request in progress: retry later\r\n";
 const NEEDS_TLS: &[u8] = b"-ERR this port requires TLS: connect with TLS and the CA of the cluster\r\n";
@@ -209,23 +207,13 @@ impl RedisPort {
         Value::List(vec![Value::text(cursor.to_string()), Value::List(keys)])
     }
 
-    /// Counts the keys, step by step, so that writes can go on.
+    /// Returns the number of keys.
     async fn size(&self, caller: &Caller) -> Result<i64, Problem> {
         self.pipeline.read_point(caller, ReadLevel::Linearizable).await?;
         self.pipeline.identify(caller).await?.check(Redis::NAME, Names::All, Level::Read)?;
-        let (mut size, mut after) = (0, None);
-        loop {
-            let listing = Listing { prefix: String::new(), after, limit: COUNT_STEP };
-            let page =
-                self.pipeline.look(|reader| reader.view(Redis::NAME, |view| redis::keys(view, &listing)))?;
-            let page = page.map_err(Problem::from)?;
-            size += page.keys.len() as i64;
-            if page.next.is_none() {
-                return Ok(size);
-            }
-            after = page.next;
-            tokio::task::yield_now().await;
-        }
+        let node = self.pipeline.node();
+        let keys = node.state().count_keys(&redis::key_tables()).await;
+        keys.map(u64::cast_signed).map_err(|error| failed(node, error))
     }
 }
 

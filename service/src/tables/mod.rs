@@ -47,6 +47,14 @@ impl<K, V> Table<K, V> {
         Self { owner: Some(owner), name, types: PhantomData }
     }
 
+    /// The bytes with which all rows of the table begin, for a service with the namespace `own`.
+    #[doc(hidden)]
+    pub fn prefix(&self, own: &'static str) -> Vec<u8> {
+        let mut prefix = Vec::with_capacity(32);
+        prefix_into(self.namespace(own), self.name, &mut prefix);
+        prefix
+    }
+
     /// The namespace of the table's rows, for a service with the namespace `own`.
     fn namespace(&self, own: &'static str) -> &'static str {
         self.owner.unwrap_or(own)
@@ -146,8 +154,7 @@ impl Scope {
         bounds: (Bound<&K>, Bound<&K>),
         mut each: impl FnMut(K, V) -> ControlFlow<()>,
     ) {
-        let mut prefix = Vec::with_capacity(32);
-        prefix_into(table.namespace(self.namespace), table.name, &mut prefix);
+        let prefix = table.prefix(self.namespace);
         let row = |key: &K| {
             let mut row = prefix.clone();
             key.encode_into(&mut row);
@@ -351,7 +358,8 @@ fn prefix_into(namespace: &str, table: &str, out: &mut Vec<u8>) {
 
 /// The first key after all that start with `prefix`. A prefix ends in the separator 0x00, never
 /// 0xff.
-fn end_of(prefix: &[u8]) -> Vec<u8> {
+#[doc(hidden)]
+pub fn end_of(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     if let Some(last) = end.last_mut() {
         *last += 1;

@@ -11,6 +11,7 @@
 //!   flush.
 
 mod cache;
+mod key_count;
 mod overlay;
 mod row_key;
 
@@ -26,6 +27,7 @@ use std::sync::Arc;
 use quorate_service::tables::{EachRow, Rows, row_hash};
 
 use self::cache::RowCache;
+use self::key_count::KeyCount;
 pub use self::overlay::Overlay;
 use self::overlay::{Dirty, Value};
 use self::row_key::RowKey;
@@ -64,6 +66,8 @@ pub struct OverlaidRows {
     cache: RefCell<RowCache>,
     store: Box<dyn Store>,
     hash: u128,
+    /// `None` until [`Self::count_keys`] is called.
+    key_count: Option<KeyCount>,
 }
 
 impl OverlaidRows {
@@ -78,6 +82,7 @@ impl OverlaidRows {
             cache: RefCell::default(),
             store,
             hash,
+            key_count: None,
         }
     }
 
@@ -89,6 +94,20 @@ impl OverlaidRows {
     /// The memory that the dirty rows take, in bytes, including those that are being flushed.
     pub fn dirty_bytes(&self) -> usize {
         self.live_bytes + self.frozen.as_ref().map_or(0, |frozen| frozen.bytes)
+    }
+
+    /// Counts the distinct keys in the tables whose rows begin with these prefixes. Each call reads a
+    /// limited number of rows, and returns `None` if there are more. Writes keep the result current,
+    /// so later calls for the same tables read nothing.
+    ///
+    /// # Errors
+    /// If a row cannot be read.
+    pub fn count_keys(&mut self, tables: &[Vec<u8>]) -> io::Result<Option<u64>> {
+        let begun = self.key_count.take().filter(|count| count.is_of(tables));
+        let mut count = begun.unwrap_or_else(|| KeyCount::new(tables));
+        let total = count.step(self)?;
+        self.key_count = Some(count);
+        Ok(total)
     }
 
     /// The place of the row in the live overlay.
@@ -228,6 +247,9 @@ impl Rows for OverlaidRows {
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        if let Some(count) = &self.key_count {
+            count.before_change(self, key, true)?;
+        }
         let hash = row_hash(key, value);
         let row = RowKey::from(key);
         if let Some(dirty) = self.find_mut(&row) {
@@ -251,11 +273,16 @@ impl Rows for OverlaidRows {
 
     fn put_new(&mut self, key: &[u8], value: &[u8]) {
         debug_assert!(matches!(self.get(key), Ok(None) | Err(_)), "the row exists");
+        // This method looks nothing up, so the keys must be counted again.
+        self.key_count.take_if(|count| count.counted_key(key).is_some());
         let hash = row_hash(key, value);
         self.insert(key.len(), RowKey::from(key), value, hash, None);
     }
 
     fn remove(&mut self, key: &[u8]) -> io::Result<()> {
+        if let Some(count) = &self.key_count {
+            count.before_change(self, key, false)?;
+        }
         let row = RowKey::from(key);
         let Some(dirty) = self.find_mut(&row) else {
             if let Some(below) = self.hash_below(key, &row)? {

@@ -235,6 +235,20 @@ impl State {
         Ok(read(&replica.reader(), hash))
     }
 
+    /// Counts the distinct keys in the tables whose rows begin with these prefixes. Commands run during
+    /// the first count. Later calls for the same tables return at once.
+    ///
+    /// # Errors
+    /// As [`Self::read_hashed`].
+    pub async fn count_keys(&self, tables: &[Vec<u8>]) -> io::Result<u64> {
+        loop {
+            if let Some(keys) = self.replica()?.count_keys(tables)? {
+                return Ok(keys);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
     /// The current position and state hash.
     ///
     /// # Errors

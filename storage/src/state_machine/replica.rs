@@ -148,6 +148,11 @@ impl Replica {
         Ok((self.rows.freeze(), meta))
     }
 
+    /// See [`OverlaidRows::count_keys`].
+    pub(super) fn count_keys(&mut self, tables: &[Vec<u8>]) -> io::Result<Option<u64>> {
+        self.rows.count_keys(tables)
+    }
+
     /// See [`OverlaidRows::cache_frozen`].
     pub(super) fn cache_frozen(&mut self, from: usize) -> Option<usize> {
         self.rows.cache_frozen(from)
