@@ -17,6 +17,7 @@ from pathlib import Path
 import environment
 import report
 from systems import Etcd, Failed, Quorate, Redis, clean_environment, cpu_rate
+from systems import run as run_program
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
@@ -37,6 +38,7 @@ show the medians of all rounds, and the CPU time of all servers for each operati
 EPILOG = """\
 parts:
   clients   writes and linearizable reads of three Quorate servers and three etcd members
+  tls       writes of both with TLS and authenticated clients, and of Quorate without
   services  batches of 1,000 adds, orders of the exchange, and chat messages
   redis     the Redis port of three Quorate servers, and one Redis server with appendfsync always
   watches   adds of 64 clients, while other clients watch counters that do not change
@@ -51,9 +53,9 @@ share one or more HTTP/2 connections, or each has its own; the table shows the b
 DIR contains the results: runs.tsv with each run, results.md with the tables, and plots/. After you
 have read them, --publish puts the tables and plots into docs/book/src/performance.md.
 
-Needs Linux and Python 3.9. The part clients needs etcd, and protoc to build benches/etcd-load; the
-part redis needs redis-server and redis-benchmark. Without QUORATE_BIN, the path of a binary, the
-script builds one with cargo.
+Needs Linux and Python 3.9. The parts clients and tls need etcd, and protoc to build
+benches/etcd-load; the part redis needs redis-server, redis-cli and redis-benchmark. Without
+QUORATE_BIN, the path of a binary, the script builds one with cargo.
 
 Exit codes: 0 done, 1 failed, 2 wrong arguments.
 Example: scripts/compare.sh --quick --parts clients,watches
@@ -70,7 +72,7 @@ POINTS = {
     "servers": ((3, 5, 7), (3, 5, 7)),
     "flight": ((1, 16, 64, 256, 900), (1, 64, 900)),
 }
-PARTS = ("clients", "services", *POINTS)
+PARTS = ("clients", "tls", "services", *POINTS)
 # The servers write their tables to disk every few seconds. With many rows, this is a large part of
 # the work, so the measurement has to cover it.
 ROWS_FACTOR = 4
@@ -104,8 +106,10 @@ def read_flags():
     parser.add_argument("--rounds", type=whole(1, 99), metavar="R", help="number of rounds [default: 3]")
     parser.add_argument("--clients", type=numbers, metavar='"N …"',
                         help='numbers of clients for the part clients [default: "1 16 64 256"]')
-    parser.add_argument("--parts", type=parts, default=list(PARTS), metavar="PART,…",
+    parser.add_argument("--parts", type=parts, metavar="PART,…",
                         help="what to measure [default: all parts]")
+    parser.add_argument("--tls", action="store_true",
+                        help="measure only the part tls, which needs openssl 3")
     parser.add_argument("--quick", action="store_true",
                         help="rough results of all parts within five minutes: one round of 1 s, fewer points")
     parser.add_argument("--etcd", metavar="PATH", help="etcd binary [default: the one in the PATH]")
@@ -115,6 +119,9 @@ def read_flags():
     parser.add_argument("--publish", action="store_true",
                         help="measure nothing; put the results in DIR into the book")
     flags = parser.parse_args()
+    if flags.tls and flags.parts:
+        parser.error("--tls is short for --parts tls: give only one of them")
+    flags.parts = ["tls"] if flags.tls else flags.parts or list(PARTS)
     flags.secs = flags.secs or (1 if flags.quick else 5)
     flags.rounds = flags.rounds or (1 if flags.quick else 3)
     flags.clients = flags.clients or ([1, 64] if flags.quick else [1, 16, 64, 256])
@@ -174,11 +181,11 @@ class Comparison:
     def points(self, part):
         return self.in_turn(POINTS[part][self.flags.quick])
 
-    def quorate(self, servers=3):
-        return Quorate(self.flags.dir / "quorate", self.programs["quorate"], servers)
+    def quorate(self, servers=3, tls=False):
+        return Quorate(self.flags.dir / "quorate", self.programs["quorate"], servers, tls)
 
-    def etcd(self):
-        return Etcd(self.flags.dir / "etcd", self.programs["etcd"])
+    def etcd(self, tls=False):
+        return Etcd(self.flags.dir / "etcd", self.programs["etcd"], tls)
 
     def redis(self):
         return Redis(self.flags.dir / "redis", self.programs["redis-server"])
@@ -230,7 +237,7 @@ class Comparison:
     def bench(self, cluster, key, secs=None, **flags):
         """Measures with `quorate bench`."""
         command = [self.programs["quorate"], "bench", "--json", "--servers", cluster.urls, "--warmup", WARMUP,
-                   "--secs", secs or self.flags.secs]
+                   "--secs", secs or self.flags.secs, *cluster.client_flags]
         for flag, value in flags.items():
             command += [f"--{flag.replace('_', '-')}"] + ([] if value is True else [value])
         self.measure(cluster, ("quorate", *key), command)
@@ -239,8 +246,8 @@ class Comparison:
         """Measures with benches/etcd-load."""
         command = [self.programs["etcd-load"], "--endpoints", cluster.urls, "--target", "leader", "--keys", KEYS,
                    "--conns", connections, "--clients", clients, "--warmup", WARMUP, "--secs", self.flags.secs,
-                   "--op", op]
-        self.measure(cluster, ("etcd", "clients", op, clients, f"{connections}-conn"), command)
+                   "--op", op, *cluster.client_flags]
+        self.measure(cluster, ("etcd", "tls" if cluster.tls else "clients", op, clients, f"{connections}-conn"), command)
 
     def redis_benchmark(self, system, name, command, clients, pipeline):
         """Measures with `redis-benchmark`, in which each client sends `pipeline` commands at once."""
@@ -265,7 +272,17 @@ class Comparison:
             raise Failed(f"redis-benchmark failed: {warmup.stderr or warmup.stdout}")
         requests = int(read(warmup.stdout)["ops_per_sec"] * self.flags.secs)
         key = (name, "redis", command[0], clients, f"P{pipeline}")
+        before = redis_total(system)
         self.measure(system, key, run(requests), read)
+        # It may send a few more requests than it counts.
+        if command[0] == "INCR" and redis_total(system) - before < requests:
+            raise Failed(f"{name} has answered {requests} INCR commands, but its counters have grown by less")
+
+
+def redis_total(system):
+    """The sum of all counters that redis-benchmark uses."""
+    values = run_program("redis-cli", "-p", system.redis_port, "MGET", *(f"counter:{key:012}" for key in range(KEYS)))
+    return sum(map(int, values.split()))
 
 
 def measure_clients(comparison):
@@ -287,6 +304,17 @@ def measure_clients(comparison):
 
     for system in comparison.in_turn((etcd, quorate)):
         system()
+
+
+def measure_tls(comparison):
+    for system in comparison.in_turn(("etcd", "secured", "plain")):
+        with comparison.etcd(tls=True) if system == "etcd" else comparison.quorate(tls=system == "secured") as cluster:
+            for clients in (1, 64):
+                if system == "etcd":
+                    for connections in (1, 8) if clients >= MANY else (1,):
+                        comparison.etcd_load(cluster, "put", clients, connections)
+                else:
+                    comparison.bench(cluster, ("tls", "add", clients, system), clients=clients)
 
 
 def measure_services(comparison):
@@ -323,7 +351,7 @@ def measure_curve(comparison, part):
 
 
 def measure_part(comparison, part):
-    comparisons = {"clients": measure_clients, "services": measure_services, "redis": measure_redis}
+    comparisons = {"clients": measure_clients, "tls": measure_tls, "services": measure_services, "redis": measure_redis}
     if part in comparisons:
         comparisons[part](comparison)
     else:
@@ -332,14 +360,16 @@ def measure_part(comparison, part):
 
 def find_programs(flags):
     programs = {}
-    if "clients" in flags.parts:
+    if "tls" in flags.parts:
+        find("openssl", "install it (Debian: apt-get install openssl)")
+    if {"clients", "tls"} & set(flags.parts):
         remedy = "install it (Debian: apt-get install etcd-server), give --etcd PATH"
         programs["etcd"] = find(flags.etcd or "etcd", remedy)
     if "redis" in flags.parts:
-        for program in ("redis-server", "redis-benchmark"):
+        for program in ("redis-server", "redis-cli", "redis-benchmark"):
             programs[program] = find(program, "install it (Debian: apt-get install redis)")
     programs["quorate"] = build_quorate()
-    if "clients" in flags.parts:
+    if "etcd" in programs:
         programs["etcd-load"] = build_etcd_load()
     return programs
 

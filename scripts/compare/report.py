@@ -77,10 +77,10 @@ def ratio(results, ours, theirs):
     return f"**{results.median(ours, 'ops_per_sec') / results.median(theirs, 'ops_per_sec'):.2f}x**"
 
 
-def best(results, system, op):
+def best(results, system, op, part="clients"):
     """For each number of clients, the number of connections with which the system was fastest."""
     found = {}
-    for key in results.keys(system, "clients", op):
+    for key in results.keys(system, part, op):
         found.setdefault(key[3], []).append(key)
     return {clients: max(keys, key=lambda key: results.median(key, "ops_per_sec")) for clients, keys in found.items()}
 
@@ -100,6 +100,18 @@ def clients_section(results):
             "had its own HTTP/1.1 connection. The table shows the better result.")
     lines = {"Quorate": [ours for ours, _ in pairs["put"]], "etcd": [theirs for _, theirs in pairs["put"]]}
     return "Compared with etcd", text, table(head, rows), {"clients": ("writes, by number of clients", lines)}
+
+
+def tls_section(results):
+    rows = []
+    for clients, theirs in best(results, "etcd", "put", "tls").items():
+        secured, plain = (("quorate", "tls", "add", clients, variant) for variant in ("secured", "plain"))
+        for title, key in (("etcd with TLS", theirs), ("Quorate, secured", secured), ("Quorate, not secured", plain)):
+            rows.append([title, number(clients), *cells(results, key), ratio(results, key, theirs)])
+    text = ("In etcd, all connections used TLS with client certificates. In the secured Quorate cluster, all "
+            "connections used TLS, and each request had a token. Each client of Quorate kept its own HTTP/1.1 "
+            "connection open.")
+    return "Writes with TLS", text, table(["system", "clients", "ops/s", *MEASURES, "ratio to etcd"], rows), {}
 
 
 def services_section(results):
@@ -132,7 +144,7 @@ def curve_section(results, part):
     return title, text, table(head, rows), {part: (f"adds, by number of {name}", {"Quorate": keys})}
 
 
-SECTIONS = {"clients": clients_section, "services": services_section, "redis": redis_section}
+SECTIONS = {"clients": clients_section, "tls": tls_section, "services": services_section, "redis": redis_section}
 
 
 def headline(results):
@@ -248,4 +260,5 @@ def publish(directory, book):
     target.write_text(f"{before}{BEGIN}\n\n{text}\n{END}{after}", encoding="utf-8")
     shutil.rmtree(book / "plots", ignore_errors=True)
     shutil.copytree(source.parent / "plots", book / "plots")
+    shutil.copy(source.parent / "runs.tsv", book / "plots")
     print(f"Wrote {target} and {book / 'plots'}; now review the changes.")

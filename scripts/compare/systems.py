@@ -3,10 +3,11 @@
 import json
 import os
 import shutil
+import ssl
 import subprocess
 import threading
 import time
-from http.client import HTTPConnection, HTTPException
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
 
 # Outside the range of ports that the kernel gives to outgoing connections.
@@ -28,17 +29,13 @@ def clean_environment():
     return {name: value for name, value in os.environ.items() if not name.startswith(("QUORATE_", "ETCD_"))}
 
 
-def request(port, method, path, body=None, timeout=5):
-    """Sends a request to 127.0.0.1. Returns the status and the body, or (None, b"") if it fails."""
-    connection = HTTPConnection("127.0.0.1", port, timeout=timeout)
-    try:
-        connection.request(method, path, body, {"content-type": "application/json"})
-        response = connection.getresponse()
-        return response.status, response.read()
-    except (OSError, HTTPException):
-        return None, b""
-    finally:
-        connection.close()
+def run(*command, **options):
+    """Runs a program, and returns what it prints."""
+    words = [str(word) for word in command]
+    done = subprocess.run(words, env=clean_environment(), capture_output=True, text=True, check=False, **options)
+    if done.returncode:
+        raise Failed(f"'{' '.join(words[:3])}' failed: {done.stderr.strip()}")
+    return done.stdout
 
 
 def cpu_rate(samples, secs):
@@ -57,8 +54,10 @@ def cpu_rate(samples, secs):
 class System:
     """The servers of one system. Their data is deleted at the end."""
 
-    def __init__(self, directory):
-        self.directory = Path(directory)
+    def __init__(self, directory, tls=False):
+        self.directory, self.tls, self.scheme = Path(directory), tls, "https" if tls else "http"
+        # What this script and the load generator need to connect. `start` completes them for TLS.
+        self.context, self.headers, self.client_flags = None, {"content-type": "application/json"}, []
         self.processes = {}
 
     def __enter__(self):
@@ -73,6 +72,23 @@ class System:
 
     def __exit__(self, *_):
         self.stop()
+
+    def connect(self, port, timeout):
+        if self.tls:
+            return HTTPSConnection("127.0.0.1", port, timeout=timeout, context=self.context)
+        return HTTPConnection("127.0.0.1", port, timeout=timeout)
+
+    def get(self, port, path):
+        """Sends a request. Returns the status and the body, or (None, b"") if it fails."""
+        connection = self.connect(port, timeout=5)
+        try:
+            connection.request("GET", path, headers=self.headers)
+            response = connection.getresponse()
+            return response.status, response.read()
+        except (OSError, HTTPException):
+            return None, b""
+        finally:
+            connection.close()
 
     def launch(self, name, *command):
         # In a session of its own, so that Ctrl-C in the terminal reaches only this script.
@@ -109,6 +125,11 @@ class System:
         self.processes.clear()
         shutil.rmtree(self.directory, ignore_errors=True)
 
+    def memory(self, name, field="VmRSS"):
+        """The resident memory of a server in MiB. The field VmHWM is its maximum so far."""
+        lines = Path(f"/proc/{self.processes[name].pid}/status").read_text().splitlines()
+        return next(int(line.split()[1]) for line in lines if line.startswith(field)) / 1024
+
     def cpu_secs(self):
         """The user and system time of all servers since their start."""
         ticks = 0
@@ -123,8 +144,8 @@ class System:
 class Quorate(System):
     """Quorate servers without detectors, each with a Redis port."""
 
-    def __init__(self, directory, binary, count):
-        super().__init__(directory)
+    def __init__(self, directory, binary, count, tls=False):
+        super().__init__(directory, tls)
         self.binary, self.count = binary, count
 
     @staticmethod
@@ -133,32 +154,45 @@ class Quorate(System):
 
     @property
     def urls(self):
-        return ",".join(f"http://127.0.0.1:{self.http(number)}" for number in range(1, self.count + 1))
+        return ",".join(f"{self.scheme}://127.0.0.1:{self.http(number)}" for number in range(1, self.count + 1))
 
     def start(self):
         for number in range(1, self.count + 1):
             name, peer = f"S{number}", QUORATE_PORT + 100 + number
             identity = ["--name", name, "--data", self.directory / name,
                         "--listen", f"127.0.0.1:{self.http(number)}", "--peer-listen", f"127.0.0.1:{peer}"]
-            join = ["--join", f"127.0.0.1:{QUORATE_PORT + 101}"]
             if number == 1:
-                join = []
-                self.run("cluster", "init", *identity)
+                self.create(identity)
+            join = [] if number == 1 else self.join_flags()
             self.launch(name, self.binary, "server", *identity, *join,
                         "--redis-listen", f"127.0.0.1:{self.redis(number)}")
             self.wait_until(f"{name} is not ready",
-                            lambda port=self.http(number): request(port, "GET", "/readyz")[0] == 200)
+                            lambda port=self.http(number): self.get(port, "/readyz")[0] == 200)
             # The cluster refuses until the server has caught up.
             self.wait_until(f"{name} is not a voter", lambda name=name: self.is_voter(name) or self.promote(name))
 
-    def run(self, *arguments):
-        done = subprocess.run([str(word) for word in (self.binary, *arguments)], env=clean_environment(),
-                              capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise Failed(f"'quorate {arguments[0]} {arguments[1]}' failed: {done.stderr.strip()}")
+    def create(self, identity):
+        """Creates the cluster. If it is secured, later requests come from its administrator."""
+        run(self.binary, "cluster", "init", *identity, *(["--tls"] if self.tls else []))
+        if self.tls:
+            ca, token = self.directory / "S1/ca.pem", self.directory / "S1/admin.token"
+            self.context = ssl.create_default_context(cafile=ca)
+            self.headers["authorization"] = f"Bearer {token.read_text().strip()}"
+            self.client_flags = ["--ca", ca, "--token-file", token]
+
+    def join_flags(self):
+        flags, token = ["--join", f"127.0.0.1:{QUORATE_PORT + 101}"], self.directory / "join.token"
+        if self.tls:
+            token.write_text(self.ask("token", "create", "--server"))
+            flags += ["--token-file", token]
+        return flags
+
+    def ask(self, *arguments):
+        """Runs a command of `quorate` for this cluster, and returns what it prints."""
+        return run(self.binary, *arguments, "--servers", self.urls, *self.client_flags)
 
     def cluster(self):
-        status, body = request(self.http(1), "GET", "/v1/cluster")
+        status, body = self.get(self.http(1), "/v1/cluster")
         return json.loads(body) if status == 200 else {}
 
     def is_voter(self, name):
@@ -167,7 +201,7 @@ class Quorate(System):
 
     def promote(self, name):
         try:
-            self.run("cluster", "promote", name, "--servers", self.urls)
+            self.ask("cluster", "promote", name)
         except Failed:
             pass
         return self.is_voter(name)
@@ -205,12 +239,12 @@ class Quorate(System):
         port, errors = self.http(self.primary()), []
 
         def work(first):
-            connection = HTTPConnection("127.0.0.1", port, timeout=30)
+            connection = self.connect(port, timeout=30)
             try:
                 for index in range(first, count, CONNECTIONS):
                     text, end = body(index), time.monotonic() + START_TIMEOUT
                     while not errors:
-                        connection.request("POST", path, text, {"content-type": "application/json"})
+                        connection.request("POST", path, text, self.headers)
                         response = connection.getresponse()
                         answer = response.read()
                         if response.status in (200, 201):
@@ -233,27 +267,40 @@ class Quorate(System):
 
 
 class Etcd(System):
-    """Three etcd members."""
+    """Three etcd members. With TLS, clients and members must present certificates."""
 
-    def __init__(self, directory, binary):
-        super().__init__(directory)
+    def __init__(self, directory, binary, tls):
+        super().__init__(directory, tls)
         self.binary = binary
 
     @property
     def urls(self):
-        return ",".join(f"http://127.0.0.1:{ETCD_PORT + number}" for number in (1, 2, 3))
+        return ",".join(f"{self.scheme}://127.0.0.1:{ETCD_PORT + number}" for number in (1, 2, 3))
+
+    def secure(self):
+        """Creates an authority, and one certificate for all members and clients. Returns the members' flags."""
+        create = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+        run(*f"{create} -subj /CN=ca -keyout ca.key -out ca.pem".split(), cwd=self.directory)
+        run(*f"{create} -subj /CN=etcd -keyout key.pem -out cert.pem -CA ca.pem -CAkey ca.key".split(),
+            "-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE", cwd=self.directory)
+        ca, cert, key = (self.directory / f"{name}.pem" for name in ("ca", "cert", "key"))
+        self.context, self.client_flags = ssl.create_default_context(cafile=ca), ["--tls", self.directory]
+        self.context.load_cert_chain(cert, key)
+        flags = ("client-cert-auth", f"trusted-ca-file={ca}", f"cert-file={cert}", f"key-file={key}")
+        return [prefix + flag for prefix in ("--", "--peer-") for flag in flags]
 
     def start(self):
-        peers = ",".join(f"e{number}=http://127.0.0.1:{ETCD_PORT + 100 + number}" for number in (1, 2, 3))
+        flags = self.secure() if self.tls else []
+        peers = ",".join(f"e{number}={self.scheme}://127.0.0.1:{ETCD_PORT + 100 + number}" for number in (1, 2, 3))
         for number in (1, 2, 3):
-            client, peer = (f"http://127.0.0.1:{port + number}" for port in (ETCD_PORT, ETCD_PORT + 100))
+            client, peer = (f"{self.scheme}://127.0.0.1:{port + number}" for port in (ETCD_PORT, ETCD_PORT + 100))
             self.launch(f"e{number}", self.binary, "--name", f"e{number}", "--data-dir", self.directory / f"e{number}",
                         "--initial-cluster", peers, "--initial-cluster-state", "new",
                         "--listen-client-urls", client, "--advertise-client-urls", client,
-                        "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer)
+                        "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, *flags)
         for number in (1, 2, 3):
             self.wait_until(f"e{number} is not healthy",
-                            lambda port=ETCD_PORT + number: b"true" in request(port, "GET", "/health")[1])
+                            lambda port=ETCD_PORT + number: b"true" in self.get(port, "/health")[1])
 
 
 class Redis(System):

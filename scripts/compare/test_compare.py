@@ -57,12 +57,14 @@ class Files(unittest.TestCase):
             page.write_text(f"# Title\n\n{report.BEGIN}\n\nold\n\n{report.END}\n\nafter\n", encoding="utf-8")
             runs = [sync(), *(run("quorate", "servers", "add", servers, 50_000 / servers) for servers in (3, 5, 7))]
             report.write(report.Results(runs), "Here.", 5, results)
+            (results / "runs.tsv").touch()
             for _ in range(2):
                 report.publish(results, book)
             text = page.read_text(encoding="utf-8")
             self.assertTrue(text.startswith(f"# Title\n\n{report.BEGIN}\n\nEach number"), text)
             self.assertTrue(text.endswith(f"plots/servers.svg)\n\n{report.END}\n\nafter\n"), text)
             self.assertNotIn("old", text)
+            self.assertTrue((book / "plots/runs.tsv").exists())
             image = xml.parse(book / "plots/servers.svg").getroot()
             self.assertEqual(len(image.findall("{*}circle")), 6)
 

@@ -5,11 +5,12 @@
 //! are merged at the end.
 
 use std::cell::RefCell;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
-use etcd_client::Client;
+use etcd_client::{Certificate, Client, ConnectOptions, Identity, TlsOptions};
 use hdrhistogram::Histogram;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::{Builder, Runtime};
@@ -28,6 +29,7 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 /// The parameters of a run.
 pub(crate) struct Load {
     pub(crate) endpoints: Vec<String>,
+    pub(crate) options: Option<ConnectOptions>,
     pub(crate) clients: u32,
     pub(crate) conns: u32,
     pub(crate) threads: u32,
@@ -47,25 +49,23 @@ pub(crate) struct Outcome {
 }
 
 /// Selects the endpoints to connect to.
-pub(crate) fn choose(all: &[String], target: Target) -> Result<Vec<String>, String> {
+pub(crate) fn choose(
+    all: &[String],
+    target: Target,
+    options: Option<&ConnectOptions>,
+) -> Result<Vec<String>, String> {
     if target == Target::All {
         return Ok(all.to_vec());
     }
     runtime()?.block_on(within_patience("finding the leader", async {
         for endpoint in all {
-            let mut client = connect(endpoint).await?;
-            let status = client
-                .status()
-                .await
-                .map_err(|error| format!("status of {endpoint}: {error}"))?;
+            let mut client = connect(endpoint, options).await?;
+            let status = client.status().await.map_err(|error| format!("status of {endpoint}: {error}"))?;
             if status.header().map(|header| header.member_id()) == Some(status.leader()) {
                 return Ok(vec![endpoint.clone()]);
             }
         }
-        Err(format!(
-            "none of {} is the leader: add the URLs of all members to --endpoints",
-            all.join(", ")
-        ))
+        Err(format!("none of {} is the leader: add the URLs of all members to --endpoints", all.join(", ")))
     }))
 }
 
@@ -79,9 +79,7 @@ impl Load {
                 .map(|thread| scope.spawn(move || self.run_thread(thread, barrier)))
                 .collect();
             for thread in threads {
-                let part = thread
-                    .join()
-                    .map_err(|_| "a load thread panicked".to_string())??;
+                let part = thread.join().map_err(|_| "a load thread panicked".to_string())??;
                 total.merge(part)?;
             }
             Ok(total)
@@ -132,7 +130,10 @@ impl Load {
     async fn prepare(&self, thread: u32) -> Result<Vec<Client>, String> {
         let mut connections = Vec::new();
         for number in (thread..self.conns).step_by(self.threads as usize) {
-            connections.push(connect(&self.endpoints[number as usize % self.endpoints.len()]).await?);
+            connections.push(
+                connect(&self.endpoints[number as usize % self.endpoints.len()], self.options.as_ref())
+                    .await?,
+            );
         }
         if connections.is_empty() {
             return Err(format!(
@@ -157,10 +158,7 @@ impl Load {
                 let (keys, mut client) = (keys.to_vec(), client.clone());
                 tokio::task::spawn_local(async move {
                     for key in keys {
-                        client
-                            .put(name(key), value(0), None)
-                            .await
-                            .map_err(|error| error.to_string())?;
+                        client.put(name(key), value(0), None).await.map_err(|error| error.to_string())?;
                     }
                     Ok::<_, String>(())
                 })
@@ -178,18 +176,11 @@ impl Load {
 impl Outcome {
     fn new() -> Result<Self, String> {
         let latencies = Histogram::new_with_bounds(1, LONGEST_US, 3).map_err(|error| error.to_string())?;
-        Ok(Self {
-            latencies,
-            errors: 0,
-            first_error: None,
-            cpu: Duration::ZERO,
-        })
+        Ok(Self { latencies, errors: 0, first_error: None, cpu: Duration::ZERO })
     }
 
     fn merge(&mut self, part: Outcome) -> Result<(), String> {
-        self.latencies
-            .add(&part.latencies)
-            .map_err(|error| error.to_string())?;
+        self.latencies.add(&part.latencies).map_err(|error| error.to_string())?;
         self.errors += part.errors;
         self.first_error = self.first_error.take().or(part.first_error);
         // Each thread has measured the CPU time of the whole process.
@@ -223,9 +214,7 @@ async fn one_client(
         if now >= start {
             let mut outcome = shared.borrow_mut();
             match &result {
-                Ok(()) => outcome
-                    .latencies
-                    .saturating_record((now - begun).as_micros() as u64),
+                Ok(()) => outcome.latencies.saturating_record((now - begun).as_micros() as u64),
                 Err(error) => {
                     outcome.errors += 1;
                     outcome.first_error.get_or_insert_with(|| error.to_string());
@@ -238,8 +227,17 @@ async fn one_client(
     }
 }
 
-async fn connect(endpoint: &str) -> Result<Client, String> {
-    Client::connect([endpoint], None)
+/// Reads the certificate of the authority, and the client's certificate and key.
+pub(crate) fn tls_options(dir: &Path) -> Result<ConnectOptions, String> {
+    let read = |file: &str| std::fs::read(dir.join(file)).map_err(|error| format!("reading {file}: {error}"));
+    let tls = TlsOptions::new()
+        .ca_certificate(Certificate::from_pem(read("ca.pem")?))
+        .identity(Identity::from_pem(read("cert.pem")?, read("key.pem")?));
+    Ok(ConnectOptions::new().with_tls(tls))
+}
+
+async fn connect(endpoint: &str, options: Option<&ConnectOptions>) -> Result<Client, String> {
+    Client::connect([endpoint], options.cloned())
         .await
         .map_err(|error| format!("connecting to {endpoint}: {error}"))
 }
@@ -251,10 +249,7 @@ async fn within_patience<T>(what: &str, work: impl Future<Output = Result<T, Str
 }
 
 fn runtime() -> Result<Runtime, String> {
-    Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| format!("starting a runtime: {error}"))
+    Builder::new_current_thread().enable_all().build().map_err(|error| format!("starting a runtime: {error}"))
 }
 
 fn cpu_time() -> Duration {

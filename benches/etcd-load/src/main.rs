@@ -8,6 +8,7 @@
 
 mod load;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -73,6 +74,9 @@ struct Args {
     /// Number of keys
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     keys: u32,
+    /// Use TLS, with the files ca.pem, cert.pem and key.pem in this directory
+    #[arg(long, value_name = "DIR")]
+    tls: Option<PathBuf>,
 }
 
 /// The object on stdout: that of `quorate bench --json`, plus `cpu_secs`.
@@ -112,14 +116,12 @@ impl Report {
 }
 
 fn run(args: &Args) -> Result<Report, String> {
+    let options = args.tls.as_deref().map(load::tls_options).transpose()?;
     let load = Load {
-        endpoints: load::choose(&args.endpoints, args.target)?,
+        endpoints: load::choose(&args.endpoints, args.target, options.as_ref())?,
+        options,
         clients: args.clients,
-        conns: if args.conns == 0 {
-            args.clients
-        } else {
-            args.conns.min(args.clients)
-        },
+        conns: if args.conns == 0 { args.clients } else { args.conns.min(args.clients) },
         threads: args.threads.min(args.clients),
         warmup: Duration::from_secs(args.warmup),
         measured: Duration::from_secs(args.secs),
@@ -128,10 +130,7 @@ fn run(args: &Args) -> Result<Report, String> {
     };
     let outcome = load.run()?;
     if let Some(error) = &outcome.first_error {
-        eprintln!(
-            "etcd-load: {} operations failed, the first with: {error}",
-            outcome.errors
-        );
+        eprintln!("etcd-load: {} operations failed, the first with: {error}", outcome.errors);
     }
     Ok(Report::new(args, &outcome))
 }
