@@ -2,8 +2,8 @@
 # Runs all checks that a change must pass: format, lints, documentation, shell scripts and tests.
 #
 # Takes no arguments. Builds in target/ (or CARGO_TARGET_DIR). Some tests need root, loop devices
-# and mkfs.ext4, Chromium, or Redis and its clients. `cargo test` reports them as ignored. This
-# script runs them if possible, and otherwise prints that it skips them.
+# and mkfs.ext4, Chromium, openssl, or Redis and its clients. `cargo test` reports them as ignored.
+# This script runs them if possible, and otherwise prints that it skips them.
 #
 # Needs cargo, rustfmt and clippy. Uses mdbook, cargo-deny, shellcheck and python3 if they are
 # installed. Exit code 0: all checks passed.
@@ -82,6 +82,9 @@ chmod +x "$no_sync/sync"
 step "cargo test"
 PATH=$no_sync:$PATH run_tests
 
+step "cargo test, with TLS: kills, partitions, replacements and forged requests"
+QUORATE_TEST_TLS=1 PATH=$no_sync:$PATH run_tests --test it --test cluster -- kills:: partitions:: members:: removals:: forgeries::
+
 # Parts of the names of ignored tests to run.
 ignored=()
 if can_mount && unshare --net --mount --pid --fork true 2>/dev/null; then
@@ -94,15 +97,16 @@ if command -v chromium >/dev/null; then
 else
     echo "SKIPPED: tests in a browser (browser::) need chromium."
 fi
-# add_redis TEST PROGRAM COMMAND...: adds a test of the Redis port if COMMAND succeeds.
-add_redis() {
-    if "${@:3}" >/dev/null 2>&1; then ignored+=("$1"); else echo "SKIPPED: a test of the Redis port ($1) needs $2."; fi
+# add_test TEST PROGRAM COMMAND...: adds the test if COMMAND succeeds.
+add_test() {
+    if "${@:3}" >/dev/null 2>&1; then ignored+=("$1"); else echo "SKIPPED: the test $1 needs $2."; fi
 }
-add_redis the_expected_replies_are_those_of_redis redis-server redis-server --version
-add_redis redis_cli_works redis-cli redis-cli --version
-add_redis redis_benchmark_works redis-benchmark redis-benchmark --version
-add_redis redis_py_works "redis-py 5 for python3" python3 -c 'import redis; redis.Redis(protocol=3)'
-add_redis ioredis_works "ioredis for node, in NODE_PATH" node -e 'require("ioredis")'
+add_test openssl_gets openssl openssl version
+add_test the_expected_replies_are_those_of_redis redis-server redis-server --version
+add_test redis_cli_works redis-cli redis-cli --version
+add_test redis_benchmark_works redis-benchmark redis-benchmark --version
+add_test redis_py_works "redis-py 5 for python3" python3 -c 'import redis; redis.Redis(protocol=3)'
+add_test ioredis_works "ioredis for node, in NODE_PATH" node -e 'require("ioredis")'
 if ((${#ignored[@]})); then
     step "cargo test: ${ignored[*]}"
     run_tests --tests -- --ignored "${ignored[@]}"

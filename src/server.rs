@@ -4,6 +4,7 @@ pub mod args;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ pub use quorate_server::{Call, Hooks};
 use quorate_storage::fence;
 use quorate_storage::identity::{self, IdentityError};
 use quorate_storage::node_disk::DiskError;
-use quorate_tls::{JoinToken, Secret, TokenError};
+use quorate_tls::{HttpCertificate, JoinToken, KeyError, TokenError};
 use rustix::fs::Mode;
 use rustix::process::umask;
 use tokio::runtime::Handle;
@@ -39,6 +40,9 @@ pub enum ServerError {
         /// The reason.
         cause: String,
     },
+    /// The operator's certificate cannot be used.
+    #[error("{0}. Check --http-cert and --http-key")]
+    Certificate(KeyError),
     /// The server could not start, or could not shut down.
     #[error(transparent)]
     Server(#[from] quorate_server::ServerError),
@@ -108,7 +112,11 @@ impl ServerError {
             },
             Self::Server(Disk(error) | Start(StartError::Disk(error))) => disk_exit(error),
             Self::Server(Start(StartError::Replay(error))) => io_exit(error),
-            Self::Server(_) | Self::TooFewFiles(_) | Self::Token { .. } | Self::System { .. } => Exit::Failed,
+            Self::Server(_)
+            | Self::TooFewFiles(_)
+            | Self::Token { .. }
+            | Self::Certificate(_)
+            | Self::System { .. } => Exit::Failed,
         }
     }
 }
@@ -276,15 +284,13 @@ fn second_runtime() -> Result<tokio::runtime::Runtime, ServerError> {
 
 async fn serve(args: ServerArgs, services: Services, second: Handle) -> Result<(), ServerError> {
     let remedy = Remedy::new(&args);
-    if let Some((_, address)) = args.exposed().filter(|_| !args.is_secured()) {
-        tracing::warn!(
-            %address,
-            "this cluster is not secured: anybody who can connect to this address can read and change all data"
-        );
-    }
     let (token, text_token) =
         (join_token(&args)?, args.text_token_file.as_deref().map(read_token).transpose()?);
+    let certificate = args.http_certificate.as_ref().map(|(chain, key)| HttpCertificate::open(chain, key));
     let mut builder = builder(args, services).second_runtime(second);
+    if let Some(certificate) = certificate {
+        builder = builder.http_certificate(certificate.map_err(ServerError::Certificate)?);
+    }
     if let Some(token) = text_token {
         builder = builder.text_token(&token);
     }
@@ -320,20 +326,21 @@ async fn serve(args: ServerArgs, services: Services, second: Handle) -> Result<(
     result
 }
 
-/// Reads the file of `--text-token-file`.
-fn read_token(file: &Path) -> Result<Secret, ServerError> {
+fn read_token<T: FromStr<Err = TokenError>>(file: &Path) -> Result<T, ServerError> {
     let unusable = |cause: String| ServerError::Token { file: file.to_owned(), cause };
     let text = std::fs::read_to_string(file).map_err(|error| unusable(error.to_string()))?;
     text.parse().map_err(|error: TokenError| unusable(error.to_string()))
 }
 
-/// Reads the token with which a new server joins. A server that has joined no longer needs the file.
+/// Reads the token with which a new server joins. A server that has joined no longer needs
+/// the file, unless it was removed and must rejoin.
 fn join_token(args: &ServerArgs) -> Result<Option<JoinToken>, ServerError> {
     let has_joined = args.data.join(identity::FILE).exists();
-    let Some(file) = args.token_file.as_ref().filter(|_| !has_joined) else { return Ok(None) };
-    let unusable = |cause: String| ServerError::Token { file: file.clone(), cause };
-    let text = std::fs::read_to_string(file).map_err(|error| unusable(error.to_string()))?;
-    text.parse().map(Some).map_err(|error: TokenError| unusable(error.to_string()))
+    let Some(file) = args.token_file.as_ref() else { return Ok(None) };
+    if has_joined {
+        return Ok(read_token(file).ok().filter(|_| args.is_secured()));
+    }
+    read_token(file).map(Some)
 }
 
 fn builder(args: ServerArgs, services: Services) -> Builder {
@@ -343,6 +350,8 @@ fn builder(args: ServerArgs, services: Services) -> Builder {
         .peer_listen(args.peer_listen)
         .join(args.join)
         .rejoin(args.rejoin)
+        .insecure(args.insecure)
+        .metrics_open(args.metrics_open)
         .witness(args.role == Role::Witness)
         .timing(timing(args.heartbeat, args.election_timeout))
         .disk_reserve(args.disk_reserve)

@@ -26,7 +26,7 @@ pub struct LogPage {
     pub next: Option<u64>,
 }
 
-/// One delta: a command in the log. A hidden one only has its revision and its time.
+/// One delta: a command in the log. A hidden one only has its revision.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LoggedDelta {
@@ -34,7 +34,8 @@ pub struct LoggedDelta {
     pub revision: u64,
     /// The primary's logged time, in milliseconds since 1970; 0 for deltas that `cluster init`
     /// writes.
-    pub time_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time_ms: Option<u64>,
     /// The id of the client's session; 0 or absent without a session.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<u64>,

@@ -139,6 +139,9 @@ pub struct OwnStatus {
     pub services: BTreeMap<String, u32>,
     /// The members that the server tries to reach while it knows no primary.
     pub seeking: Vec<Sought>,
+    /// Whether other machines can connect although the cluster is not secured; absent if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub insecure: bool,
 }
 
 /// A member that a server tries to reach.

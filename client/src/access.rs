@@ -22,6 +22,17 @@ impl fmt::Debug for Secret {
     }
 }
 
+/// Which servers a client accepts over TLS.
+#[derive(Debug, Clone)]
+pub(crate) enum Trust {
+    /// Those with a certificate of this authority, which is in PEM.
+    #[cfg(feature = "tls")]
+    Authority(String),
+    /// Those that this configuration accepts.
+    #[cfg(feature = "tls")]
+    Configured(std::sync::Arc<quorate_tls::rustls::ClientConfig>),
+}
+
 /// What connections and requests need in a secured cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Access {
@@ -33,10 +44,13 @@ pub(crate) struct Access {
 
 #[cfg(feature = "tls")]
 impl Access {
-    /// Uses `token`. The servers need certificates of the authority `ca_pem`.
-    pub(crate) fn new(token: Option<HeaderValue>, ca_pem: Option<&str>) -> Result<Self, String> {
-        let tls = match ca_pem {
-            Some(pem) => quorate_tls::client_config(pem).map_err(|error| error.to_string())?,
+    /// Uses `token`. Without `trust`, no TLS connection succeeds.
+    pub(crate) fn new(token: Option<HeaderValue>, trust: Option<Trust>) -> Result<Self, String> {
+        let tls = match trust {
+            Some(Trust::Configured(config)) => config,
+            Some(Trust::Authority(pem)) => {
+                quorate_tls::client_config(&pem).map_err(|error| error.to_string())?
+            }
             None => quorate_tls::distrusting_config(),
         };
         Ok(Self { token, tls })
@@ -52,7 +66,7 @@ impl Access {
 
 #[cfg(not(feature = "tls"))]
 impl Access {
-    pub(crate) fn new(token: Option<HeaderValue>, _: Option<&str>) -> Result<Self, String> {
+    pub(crate) fn new(token: Option<HeaderValue>, _: Option<Trust>) -> Result<Self, String> {
         Ok(Self { token })
     }
 

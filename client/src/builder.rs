@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::access::{self, Access, Secret, keeps_secret};
+use super::access::{self, Access, Secret, Trust, keeps_secret};
 use super::group::Duplicates;
 use super::hooks::Hooks;
 use super::pin::{Pin, is_cluster_id};
@@ -70,7 +70,7 @@ pub struct ClientBuilder {
     hooks: Option<Arc<dyn Hooks>>,
     cluster: Option<String>,
     token: Option<Secret>,
-    ca_pem: Option<String>,
+    trust: Option<Trust>,
 }
 
 impl Default for ClientBuilder {
@@ -84,7 +84,7 @@ impl Default for ClientBuilder {
             hooks: None,
             cluster: None,
             token: None,
-            ca_pem: None,
+            trust: None,
         }
     }
 }
@@ -154,7 +154,15 @@ impl ClientBuilder {
     /// all addresses, and accepts only servers of this cluster.
     #[cfg(feature = "tls")]
     pub fn ca_pem(mut self, pem: impl Into<String>) -> Self {
-        self.ca_pem = Some(pem.into());
+        self.trust = Some(Trust::Authority(pem.into()));
+        self
+    }
+
+    /// Your own TLS configuration, instead of [`Self::ca_pem`]. You need it for a proxy that has its
+    /// own certificate, or to present a client certificate.
+    #[cfg(feature = "tls")]
+    pub fn tls_config(mut self, config: Arc<quorate_tls::rustls::ClientConfig>) -> Self {
+        self.trust = Some(Trust::Configured(config));
         self
     }
 
@@ -163,7 +171,7 @@ impl ClientBuilder {
         let mut urls = Vec::with_capacity(self.servers.len());
         for text in &self.servers {
             let mut url = servers::parse(text).map_err(BuildError::Address)?;
-            if self.ca_pem.is_some() {
+            if self.trust.is_some() {
                 // This cannot fail for a URL that `parse` accepts.
                 let _ = url.set_scheme("https");
             }
@@ -181,7 +189,7 @@ impl ClientBuilder {
             return Err(BuildError::Cluster(id.clone()));
         }
         let token = self.token.map(|token| access::header(&token).ok_or(BuildError::Token)).transpose()?;
-        let access = Access::new(token, self.ca_pem.as_deref()).map_err(BuildError::Authority)?;
+        let access = Access::new(token, self.trust).map_err(BuildError::Authority)?;
         let pin = Pin::to(self.cluster);
         Ok(Client {
             inner: Arc::new(Inner {

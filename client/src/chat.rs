@@ -157,8 +157,8 @@ impl Chat {
         self.command::<Value>(&Command::Forget { device: device.to_owned() }).await.map(drop)
     }
 
-    /// Deletes this account, or any account if `admin` is set. There is no authentication yet, so any
-    /// client may set it.
+    /// Deletes this account, or any account if `admin` is set. In a secured cluster, `admin` needs
+    /// the permission `chat=write`.
     ///
     /// # Errors
     /// Refused if the account does not exist, or if it is another one and `admin` is not set.

@@ -40,7 +40,7 @@ pub fn secure(
     let (certificates, sealed_key) = (issued.keys.authorities.clone(), issued.keys.sealed_key.clone());
     server.secrets(issued)?.store(data)?;
     if let Some(keyring) = Keyring::open(data)? {
-        write_authority(data, &keyring)?;
+        write_authority(&keyring)?;
     }
     let secret = Secret::new()?;
     write_private(&data.join(ADMIN_TOKEN), format!("{}\n", secret.to_token().as_str()).as_bytes())?;

@@ -75,6 +75,22 @@ impl<'a> Reader<'a> {
         self.view(access::NAMESPACE, |view| access::principal(view, hash))
     }
 
+    /// Whether there is a token for new servers whose secret has this hash.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn has_server_token(&self, hash: &[u8; 32]) -> Result<bool, Damage> {
+        self.view(access::NAMESPACE, |view| access::has_server_token(view, hash))
+    }
+
+    /// Whether this node has ever been a member. Only secured clusters record that.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn has_joined(&self, node_id: u64) -> Result<bool, Damage> {
+        self.view(access::NAMESPACE, |view| access::has_joined(view, node_id))
+    }
+
     /// All principals, in the order of their creation.
     ///
     /// # Errors

@@ -5,15 +5,11 @@
 //! everybody may do everything.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use foldhash::fast::RandomState;
-use quorate_cluster::repeated::Repeated;
 use quorate_machine::Registry;
 use quorate_machine::access::{CLUSTER, Grant, Level, Principal};
 use quorate_machine::delta::{Author, Command, Delta};
@@ -22,8 +18,6 @@ use quorate_tls::{Secret, Subject};
 
 /// Maximum number of tokens in the cache [`Known`]. When the cache is full, it is cleared.
 const MAX_KNOWN: usize = 4096;
-/// Requests without a valid token are logged at most once in this time.
-const LOG_PERIOD: Duration = Duration::from_secs(10);
 
 /// Who sent a request.
 #[derive(Debug, Clone, Default)]
@@ -187,35 +181,6 @@ impl Known {
             users.clear();
         }
         users.insert(hash, user);
-    }
-}
-
-/// Counts the requests without a valid token, and logs some of them.
-#[derive(Debug)]
-pub(crate) struct Strangers {
-    requests: AtomicU64,
-    logged: Repeated,
-}
-
-impl Default for Strangers {
-    fn default() -> Self {
-        Self { requests: AtomicU64::new(0), logged: Repeated::every(LOG_PERIOD) }
-    }
-}
-
-impl Strangers {
-    /// Counts a request from `address`.
-    pub(crate) fn note(&self, address: Option<SocketAddr>) {
-        self.requests.fetch_add(1, Ordering::Relaxed);
-        if let Some(requests) = self.logged.note() {
-            let address = address.map(tracing::field::display);
-            tracing::warn!(address, requests, "request without a valid token refused");
-        }
-    }
-
-    /// The number of requests since the start.
-    pub(crate) fn requests(&self) -> u64 {
-        self.requests.load(Ordering::Relaxed)
     }
 }
 

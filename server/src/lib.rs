@@ -34,6 +34,7 @@ pub mod ports;
 mod redis;
 mod server;
 mod status;
+mod strangers;
 #[cfg(test)]
 mod tests;
 mod text_port;
@@ -46,6 +47,7 @@ pub use quorate_api::status::{OwnStatus, Role};
 pub use quorate_cluster::failure::{Failure, FailureKind};
 pub use quorate_cluster::node::{LOG_KEEP, Timing};
 pub use quorate_machine::Registry;
+pub use quorate_tls::HttpCertificate;
 
 pub use self::hooks::{Call, Hooks};
 pub use self::server::{Bound, Builder, DISK_RESERVE, Handle, Server, ServerError};

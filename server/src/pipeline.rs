@@ -20,9 +20,10 @@ use quorate_service::tables::Damage;
 use quorate_service::{Names, Service as _, codec};
 use quorate_services::redis::{self, Redis};
 
-use crate::access::{Caller, Known, Strangers, User};
+use crate::access::{Caller, Known, User};
 use crate::hooks::Hooked;
 use crate::ports::Problem;
+use crate::strangers::Strangers;
 
 /// Every request is answered within this time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

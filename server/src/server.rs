@@ -20,13 +20,13 @@ use quorate_cluster::transport::tls::Handshakes;
 use quorate_machine::{ErasedService, FIRST_NODE_ID, Registry, id_base};
 use quorate_service::Service as _;
 use quorate_services::redis::Redis;
-use quorate_storage::identity::Identity;
+use quorate_storage::identity::{self, Identity};
 use quorate_storage::log::LogOptions;
 use quorate_storage::medium::Medium;
 use quorate_storage::node_disk::{self, DiskError, Founding};
 use quorate_storage::raft_types::NodeInfo;
 use quorate_storage::{FORMAT_VERSION, task};
-use quorate_tls::{JoinToken, KeyError, Keyring, Secret};
+use quorate_tls::{HttpCertificate, JoinToken, KeyError, Keyring, Secret};
 use reqwest::Url;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -63,6 +63,25 @@ pub enum ServerError {
         /// The system's error.
         error: io::Error,
     },
+    /// Other machines could connect to this address, but the cluster is not secured.
+    #[error(
+        "other machines can connect to {0}, but the cluster is not secured. Create a secured one \
+         (`Builder::secured`), or join one (`Builder::join_token`). In a network that you trust, call \
+         `Builder::insecure`"
+    )]
+    Exposed(String),
+    /// Other machines could connect to the text port at this address.
+    #[error(
+        "other machines can connect to {0}, but the text port has no encryption and asks for no token. Use a \
+         loopback address, such as 127.0.0.1"
+    )]
+    TextPortExposed(String),
+    /// The server has a certificate for its HTTP port, but the cluster is not secured.
+    #[error(
+        "a certificate for the HTTP port needs a secured cluster. Leave out --http-cert and --http-key, or \
+         create the cluster with `quorate cluster init --tls`"
+    )]
+    CertificateWithoutTls,
     /// The node did not start.
     #[error(transparent)]
     Start(#[from] StartError),
@@ -131,6 +150,9 @@ impl Server {
             join: Vec::new(),
             token: None,
             secured: false,
+            insecure: false,
+            http_certificate: None,
+            metrics_open: false,
             rejoin: false,
             witness: false,
             timing: Timing::default(),
@@ -163,6 +185,9 @@ pub struct Builder {
     join: Vec<String>,
     token: Option<JoinToken>,
     secured: bool,
+    insecure: bool,
+    http_certificate: Option<HttpCertificate>,
+    metrics_open: bool,
     rejoin: bool,
     witness: bool,
     timing: Timing,
@@ -266,6 +291,26 @@ impl Builder {
         self
     }
 
+    /// Whether other machines may connect although the cluster is not secured. Anybody who can connect
+    /// can then read and change all data.
+    pub fn insecure(mut self, insecure: bool) -> Self {
+        self.insecure = insecure;
+        self
+    }
+
+    /// Your own certificate for the HTTP port of a secured cluster. The server reads its files again
+    /// every five seconds. Quorate's own clients still get the certificate of the cluster.
+    pub fn http_certificate(mut self, certificate: HttpCertificate) -> Self {
+        self.http_certificate = Some(certificate);
+        self
+    }
+
+    /// Whether `/metrics` answers without a token in a secured cluster.
+    pub fn metrics_open(mut self, open: bool) -> Self {
+        self.metrics_open = open;
+        self
+    }
+
     /// If this replica has lost log entries that it had acknowledged, sets its data aside and joins
     /// as a new replica.
     pub fn rejoin(mut self, rejoin: bool) -> Self {
@@ -338,8 +383,8 @@ impl Builder {
     /// Binds the server's addresses. They are known from then on.
     ///
     /// # Errors
-    /// [`ServerError::Listen`] if the server cannot listen on an address, and
-    /// [`ServerError::NoRedisService`].
+    /// [`ServerError::Listen`] if the server cannot listen on an address. Other errors name
+    /// settings that do not fit together, such as [`ServerError::Exposed`].
     pub async fn bind(self) -> Result<Bound, ServerError> {
         let (listener, address) = listen(&self.listen).await?;
         let (peer_listener, peer_address) = listen(&self.peer_listen).await?;
@@ -355,15 +400,23 @@ impl Builder {
         let url = self.url(&address)?;
         let peer = self.peer_advertise.clone().unwrap_or(peer_address);
         let info = NodeInfo { name: self.name.clone(), url, peer, witness: self.witness };
-        Ok(Bound { options: self, info, listener, address, peer_listener, text_listener, redis_listener })
+        let bound =
+            Bound { options: self, info, listener, address, peer_listener, text_listener, redis_listener };
+        bound.check_security()?;
+        Ok(bound)
+    }
+
+    /// Whether the server has keys, or gets some when it creates or joins its cluster.
+    fn is_secured(&self) -> Result<bool, ServerError> {
+        let is_new = !self.data.join(identity::FILE).exists();
+        Ok(is_new && (self.secured || self.token.is_some()) || keyring(&self.data)?.is_some())
     }
 
     /// The URL for clients, if the server listens on `address`. In a secured cluster, it always
     /// begins with `https://`.
     fn url(&self, address: &str) -> Result<String, ServerError> {
         let url = self.advertise.clone().unwrap_or_else(|| format!("http://{address}"));
-        let is_secured = self.secured || self.token.is_some() || keyring(&self.data)?.is_some();
-        Ok(if is_secured { url.replacen("http://", "https://", 1) } else { url })
+        Ok(if self.is_secured()? { url.replacen("http://", "https://", 1) } else { url })
     }
 
     /// Creates a new cluster with this server as its only member, without starting the server. Its
@@ -419,6 +472,15 @@ async fn listen(address: &str) -> Result<(TcpListener, String), ServerError> {
     bound.await.map_err(|error| ServerError::Listen { address: address.to_owned(), error })
 }
 
+/// Returns the address of `listener` if other machines can connect to it.
+fn exposed(listener: &TcpListener) -> Option<String> {
+    listener
+        .local_addr()
+        .ok()
+        .filter(|address| !address.ip().is_loopback())
+        .map(|address| address.to_string())
+}
+
 /// A server whose addresses are bound, but which does not serve yet.
 pub struct Bound {
     options: Builder,
@@ -461,6 +523,28 @@ impl Bound {
         init_cluster(data, registry, self.info.clone(), *secured).await
     }
 
+    fn check_security(&self) -> Result<(), ServerError> {
+        if let Some(address) = self.text_listener.as_ref().and_then(|(listener, _)| exposed(listener)) {
+            return Err(ServerError::TextPortExposed(address));
+        }
+        if self.options.http_certificate.is_some() && !self.options.is_secured()? {
+            return Err(ServerError::CertificateWithoutTls);
+        }
+        match self.insecure_address()? {
+            Some(address) if !self.options.insecure => Err(ServerError::Exposed(address)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns an address at which other machines can connect, if the cluster is not secured.
+    fn insecure_address(&self) -> Result<Option<String>, ServerError> {
+        if self.options.is_secured()? {
+            return Ok(None);
+        }
+        let redis = self.redis_listener.as_ref().map(|(listener, _)| listener);
+        Ok([&self.listener, &self.peer_listener].into_iter().chain(redis).find_map(exposed))
+    }
+
     /// Starts the server. This returns when the server has read its state from disk, or has joined
     /// its cluster. `/healthz` already answers during that time. Afterwards the server may still
     /// have to catch up: see [`Handle::is_ready`].
@@ -468,6 +552,14 @@ impl Bound {
     /// # Errors
     /// [`ServerError::Disk`], [`ServerError::Start`] or [`ServerError::Detector`], with what to do.
     pub async fn start(self) -> Result<Handle, ServerError> {
+        let insecure_address = self.insecure_address()?;
+        if let Some(address) = &insecure_address {
+            tracing::warn!(
+                %address,
+                "this cluster is not secured: anybody who can connect to this address can read and change all data"
+            );
+        }
+        let insecure = insecure_address.is_some();
         let Self { options, info, listener, address, peer_listener, text_listener, redis_listener } = self;
         let doing = match node_disk::inhabited(&options.data)? {
             true if options.rejoin => {
@@ -487,6 +579,9 @@ impl Bound {
             allowed: options.allowed.with_advertised([&*info.url, &*info.peer]),
             quarters: http::QUARTERS - redis_listener.as_ref().map_or(0, |_| redis::QUARTERS),
             second_runtime: options.second_runtime.clone(),
+            certificate: options.http_certificate,
+            metrics_open: options.metrics_open,
+            insecure,
         };
         let (url, peer) = (info.url.clone(), info.peer.clone());
         let starting = Node::start(NodeOptions {
@@ -551,7 +646,7 @@ impl Bound {
         let http_port = task::spawn_vital("HTTP port", serving, move |cause| served.fail(cause));
         let ports = redis_port.into_iter().chain([http_port]).collect();
         let incarnation = options.incarnation;
-        Ok(Handle { running: Some(Running { node, incarnation, stop, ports }), url, peer })
+        Ok(Handle { running: Some(Running { node, incarnation, insecure, stop, ports }), url, peer })
     }
 }
 
@@ -567,6 +662,8 @@ struct Running {
     node: Node,
     /// The number of this launch by a local fault detector.
     incarnation: u64,
+    /// Whether other machines can connect although the cluster is not secured.
+    insecure: bool,
     stop: watch::Sender<bool>,
     /// The tasks that finish the requests in progress after a stop.
     ports: Vec<JoinHandle<()>>,
@@ -606,7 +703,7 @@ impl Handle {
         let Some(running) = &self.running else {
             return Err(ServerError::Failed(Failure::of("the server was shut down")));
         };
-        own_status(&running.node, running.incarnation)
+        own_status(&running.node, running.incarnation, running.insecure)
             .map_err(|error| ServerError::Failed(Failure::of(error)))
     }
 

@@ -5,11 +5,11 @@ use quorate_cluster::error::NodeError;
 use quorate_cluster::message::NodeStatus;
 use quorate_cluster::node::{self, Node};
 
-/// Returns the status of this server. `incarnation` is the number of its launch.
+/// Returns the status of this server. [`OwnStatus`] explains the other arguments.
 ///
 /// # Errors
 /// If the server cannot read its state. It then stops.
-pub(crate) fn own_status(node: &Node, incarnation: u64) -> Result<OwnStatus, NodeError> {
+pub(crate) fn own_status(node: &Node, incarnation: u64, insecure: bool) -> Result<OwnStatus, NodeError> {
     let status = node.status()?;
     let services = node.state().registry().iter();
     // To openraft, a leader without a majority is still the leader. It is not the primary, however.
@@ -29,6 +29,7 @@ pub(crate) fn own_status(node: &Node, incarnation: u64) -> Result<OwnStatus, Nod
         incarnation,
         services: services.map(|service| (service.name().to_owned(), service.version())).collect(),
         seeking: seeking(node),
+        insecure,
     })
 }
 

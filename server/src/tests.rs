@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::routing::MethodFilter;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures_util::future::join_all;
 use quorate_api::tokens::Hash;
 use quorate_cluster::clock::SystemClock;
 use quorate_cluster::founding::secure;
@@ -29,7 +30,7 @@ use crate::access::Caller;
 use crate::hooks::Hooked;
 use crate::http::routes::{self, Needs};
 use crate::pipeline::Pipeline;
-use crate::{Handle, Server};
+use crate::{Handle, Server, ServerError};
 
 /// Time limit for everything that should happen soon.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -119,7 +120,7 @@ impl Secured {
 async fn answer(request: reqwest::RequestBuilder) -> Answer {
     let response = timeout(PATIENCE, request.send()).await.unwrap().unwrap();
     let status = response.status().as_u16();
-    let text = response.text().await.unwrap();
+    let text = timeout(PATIENCE, response.text()).await.unwrap().unwrap();
     (status, serde_json::from_str(&text).unwrap_or(Value::String(text)))
 }
 
@@ -185,6 +186,8 @@ async fn every_route_needs_its_permission() {
         ("other", Holder::Other),
         ("admin", Holder::Admin),
     ];
+    let open = routes::all().into_iter().filter(|route| route.needs == Needs::Nothing);
+    assert_eq!(open.map(|route| route.path).collect::<Vec<_>>(), ["/healthz", "/readyz"]);
     for route in routes::all() {
         let methods =
             [("GET", MethodFilter::GET), ("POST", MethodFilter::POST), ("DELETE", MethodFilter::DELETE)];
@@ -491,4 +494,98 @@ async fn clients_of_the_text_port_act_for_its_token() {
         let answers = lines(&address, "<C1, S1, 1, add 1, request>\n", 1).await;
         assert!(answers[0].ends_with(wanted), "{answers:?}");
     }
+}
+
+#[tokio::test]
+async fn every_redis_command_for_keys_needs_its_permission() {
+    let address = free_address();
+    let secured = Secured::start(|builder| builder.redis_listen(&address)).await;
+    secured.create("reader", &["*=read"], None).await;
+    secured.create("other", &["redis:other*=write"], None).await;
+    for spec in &crate::redis::command::COMMANDS {
+        let writes = spec.flags.contains(&"write");
+        if !writes && !spec.flags.contains(&"readonly") {
+            continue;
+        }
+        let request = spec.name.to_owned() + &" 0".repeat(spec.arity.unsigned_abs() as usize - 1);
+        let callers = [
+            ("unknown", Some("-NOAUTH")),
+            ("other", Some("-NOPERM")),
+            ("reader", writes.then_some("-NOPERM")),
+            ("admin", None),
+        ];
+        for (caller, wanted) in callers {
+            let answers = lines(&address, &format!("AUTH {}\r\n{request}\r\n", token(caller)), 2).await;
+            let error = answers[1].split(' ').next().filter(|word| word.starts_with('-'));
+            assert_eq!(error, wanted, "{request} by {caller}");
+        }
+    }
+    let large = lines(&address, "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$200000\r\n", 1).await;
+    assert!(large[0].starts_with("-NOAUTH"), "the value of a stranger is not awaited: {large:?}");
+}
+
+#[tokio::test]
+async fn batches_in_flight_are_applied_wholly_or_refused_when_their_token_ends() {
+    let secured = Secured::start(|builder| builder).await;
+    secured.create("ada", &["counter=write"], None).await;
+    let add = json!({ "counter": { "add": { "name": "hits", "amount": 1 } } });
+    let adding = async |client| {
+        let mut added = 0;
+        loop {
+            match secured.ask("ada", "POST", "/v1/batch", json!([add, add])).await {
+                (200, _) => added += 2,
+                (401, _) => return added,
+                other => panic!("{other:?}"),
+            }
+            if (client, added) == (0, 20) {
+                secured.revoke("ada").await;
+            }
+        }
+    };
+    let added: u64 = join_all((0..8).map(adding)).await.iter().sum();
+    assert_eq!(secured.add("admin", "hits").await.1["previous"], added);
+}
+
+#[tokio::test]
+async fn a_quiet_watch_ends_when_its_token_expires() {
+    let secured = Secured::start(|builder| builder).await;
+    // On a busy machine, a token may expire before the watch has begun.
+    for ttl_ms in [500, 10_000] {
+        secured.create("ada", &["*=read"], Some(ttl_ms)).await;
+        if secured.ask("ada", "GET", "/v1/watch", Value::Null).await.0 == 200 {
+            return;
+        }
+    }
+    panic!("the watch was refused");
+}
+
+#[tokio::test]
+async fn a_flood_of_wrong_tokens_does_not_lock_out_a_valid_one_from_the_same_address() {
+    let secured = Secured::start(|builder| builder).await;
+    let guess = async |_| {
+        let response = secured.request("unknown", "GET", "/v1/status").send().await.unwrap();
+        assert_eq!(response.status(), 401);
+        response.headers().contains_key("connection")
+    };
+    let flood = async { while !join_all((0..60).map(guess)).await.contains(&true) {} };
+    timeout(PATIENCE, flood).await.expect("the server closes connections");
+    assert_eq!(secured.add("admin", "hits").await.0, 200);
+}
+
+#[tokio::test]
+async fn open_metrics_open_nothing_else() {
+    let secured = Secured::start(|builder| builder.metrics_open(true)).await;
+    assert_eq!(secured.ask("", "GET", "/metrics", Value::Null).await.0, 200);
+    assert_eq!(secured.ask("", "GET", "/v1/status", Value::Null).await.0, 401);
+}
+
+#[tokio::test]
+async fn an_embedded_server_serves_other_machines_without_security_only_on_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = Server::builder("S1", dir.path()).peer_listen("0.0.0.0:0");
+    assert!(matches!(builder.clone().bind().await, Err(ServerError::Exposed(_))));
+    assert!(builder.clone().secured(true).bind().await.is_ok());
+    let bound = builder.insecure(true).bind().await.unwrap();
+    bound.init_cluster().await.unwrap();
+    assert!(bound.start().await.unwrap().status().unwrap().insecure);
 }

@@ -163,15 +163,20 @@ enum CaAction {
     },
 }
 
-/// Prints the authority of the server whose data directory is `data`.
-fn show_authority(data: Option<PathBuf>, config: &Config) -> Result<(), CliError> {
-    let data = config.require("data", data, config::parsed)?;
-    let keyring = Keyring::open(&data).map_err(CliError::failed)?.ok_or_else(|| {
+/// Reads the keys of the server whose data directory is `data`.
+pub(super) fn open_keys(data: &Path) -> Result<Keyring, CliError> {
+    Keyring::open(data).map_err(CliError::failed)?.ok_or_else(|| {
         let (data, file) = (data.display(), quorate_tls::FILE);
         CliError::failed(format!(
             "there is no file {data}/{file}, so no server of a secured cluster uses this directory"
         ))
-    })?;
+    })
+}
+
+/// Prints the authority of the server whose data directory is `data`.
+fn show_authority(data: Option<PathBuf>, config: &Config) -> Result<(), CliError> {
+    let data = config.require("data", data, config::parsed)?;
+    let keyring = open_keys(&data)?;
     Output::line(&show_fingerprint(&keyring.fingerprint()))?;
     let (subject, expires) = (keyring.subject(), keyring.expires().as_secs() * 1000);
     Output::note(&format!(

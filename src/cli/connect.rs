@@ -105,9 +105,21 @@ impl TargetFlags {
         {
             return Ok(Target { servers, access: Access { ca: Some(ca), token: Some(token) } });
         }
-        let default = || DEFAULT_SERVERS.iter().map(ToString::to_string).collect();
-        Ok(Target { servers: if servers.is_empty() { default() } else { servers }, access })
+        Ok(Target { servers: if servers.is_empty() { default_servers() } else { servers }, access })
     }
+}
+
+/// Completes the flag `--servers` of a command that needs neither `--ca` nor a token.
+pub(crate) fn servers_or_default(flag: Vec<String>, config: &Config) -> Result<Vec<String>, ConfigError> {
+    let servers = config.pick_list("servers", flag)?;
+    if !servers.is_empty() {
+        return Ok(servers);
+    }
+    Ok(Profile::load()?.map_or_else(default_servers, |profile| profile.servers))
+}
+
+fn default_servers() -> Vec<String> {
+    DEFAULT_SERVERS.iter().map(ToString::to_string).collect()
 }
 
 impl Target {

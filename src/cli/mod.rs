@@ -23,6 +23,7 @@ mod login;
 mod manager;
 pub(crate) mod output;
 mod profile;
+mod recover;
 mod repeat;
 mod server_args;
 mod single;
@@ -156,6 +157,8 @@ enum Command {
     Cluster(Box<cluster::ClusterArgs>),
     /// Create, list and revoke the tokens of callers and of new servers
     Token(Box<token::TokenArgs>),
+    /// Regain access to a secured cluster if the administrator's token is lost
+    Recover(Box<recover::RecoverArgs>),
     /// Read and change counters and registers
     Client(Box<client::ClientArgs>),
     /// Chat in the terminal
@@ -323,6 +326,7 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
         Command::Rm(flags) => manager::run(*flags, &Config::load(file, "rm")?),
         Command::Cluster(arguments) => cluster::run(*arguments, file, &services.registry),
         Command::Token(arguments) => token::run(*arguments, &Config::load(file, "cluster")?),
+        Command::Recover(arguments) => recover::run(*arguments, file),
         Command::Client(arguments) => client::run(*arguments, &Config::load(file, "client")?),
         Command::Chat(arguments) => chat::run(*arguments, &Config::load(file, "chat")?),
         Command::Exchange(arguments) => exchange::run(*arguments, &Config::load(file, "exchange")?),

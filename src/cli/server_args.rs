@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_server::{DISK_RESERVE, LOG_KEEP, Timing};
+use quorate_server::{DISK_RESERVE, LOG_KEEP, ServerError, Timing};
 
 use super::addresses::{self, Exposure};
 use super::allow::AllowFlags;
@@ -16,6 +16,7 @@ use crate::server::args::{Role, ServerArgs};
 const DEFAULT_LOG_LEVEL: &str = "info";
 // Headings in the help.
 const DISK: &str = "Disk";
+const SECURED: &str = "Secured clusters";
 const TIMING: &str = "Timing";
 
 /// The flags of `quorate server`.
@@ -61,7 +62,7 @@ pub(crate) struct ServerFlags {
     /// Print heartbeats, requests with the state before and after, checkpoints and roles on stdout
     #[arg(long)]
     transcript: bool,
-    /// Address for commands as lines of text, for example from `nc`: <client, server, number,
+    /// Loopback address for commands as lines of text, for example from `nc`: <client, server, number,
     /// command, request> [default: none]
     #[arg(long, value_name = "IP:PORT", value_parser = addresses::socket, help_heading = ADDRESSES)]
     text_listen: Option<SocketAddr>,
@@ -76,6 +77,16 @@ pub(crate) struct ServerFlags {
     /// its view [default: the local detector's --gfd, or none]
     #[arg(long, value_name = "HOST:PORT", help_heading = ADDRESSES)]
     gfd: Option<String>,
+    /// Your own certificate for the HTTP port (PEM), for browsers and other HTTP clients. Needs
+    /// --http-key. The server notices when the files change [default: the cluster's certificate]
+    #[arg(long, value_name = "FILE", help_heading = SECURED)]
+    http_cert: Option<PathBuf>,
+    /// Private key of --http-cert (PEM) [default: none]
+    #[arg(long, value_name = "FILE", help_heading = SECURED)]
+    http_key: Option<PathBuf>,
+    /// Answer /metrics without a token
+    #[arg(long, help_heading = SECURED)]
+    metrics_open: bool,
     #[command(flatten)]
     allow: AllowFlags,
     /// Number of this launch, which the local fault detector assigns
@@ -100,6 +111,11 @@ impl ServerFlags {
         let heartbeat = config.pick("heartbeat", self.heartbeat, config::duration)?;
         let election_timeout = config.pick("election-timeout", self.election_timeout, config::duration)?;
         check_timing(heartbeat, election_timeout)?;
+        let http_cert = config.pick("http-cert", self.http_cert, config::parsed)?;
+        let http_key = config.pick("http-key", self.http_key, config::parsed)?;
+        if http_cert.is_some() != http_key.is_some() {
+            return addresses::wrong("--http-cert and --http-key", "give both files, or neither".to_owned());
+        }
         let args = ServerArgs {
             name: identity.name,
             data: identity.data,
@@ -109,6 +125,10 @@ impl ServerFlags {
             join,
             token_file: config.pick_own("token-file", self.token_file, config::parsed)?,
             insecure,
+            http_certificate: http_cert.zip(http_key),
+            metrics_open: config
+                .pick("metrics-open", self.metrics_open.then_some(true), config::truth)?
+                .unwrap_or_default(),
             rejoin: self.rejoin,
             advertise: identity.advertise,
             peer_advertise: identity.peer_advertise,
@@ -142,8 +162,11 @@ impl ServerFlags {
 /// Checks that other machines can connect only if the cluster is secured, or if the operator accepts
 /// the risk.
 fn check_exposed(args: &ServerArgs) -> Result<(), ConfigError> {
-    if let Some(address) = args.text_listen {
-        addresses::check_open("--text-listen", address, args.insecure)?;
+    if let Some(address) = args.text_listen.filter(|address| !address.ip().is_loopback()) {
+        return addresses::wrong(
+            "--text-listen",
+            ServerError::TextPortExposed(address.to_string()).to_string(),
+        );
     }
     let Some((flag, address)) = args.exposed() else { return Ok(()) };
     let exposure = match args.insecure || args.is_secured() {

@@ -193,7 +193,7 @@ pub(crate) fn render_log(page: &LogPage) -> String {
     for delta in &page.deltas {
         let row = [
             delta.revision.to_string(),
-            time(delta.time_ms),
+            time(delta.time_ms.unwrap_or_default()),
             session(delta),
             text(delta.principal.as_deref()),
             cell(if delta.hidden { NONE } else { &delta.service }),

@@ -36,11 +36,13 @@ pub(crate) type Servers = Box<dyn Fn() -> BoxFuture<'static, Vec<String>> + Send
 pub(crate) struct Guard {
     keyring: Keyring,
     servers: Servers,
-    /// By hash of the token, and whether the request changes something.
-    known: Mutex<HashMap<([u8; 32], bool), Answer>>,
+    known: Mutex<HashMap<Question, Answer>>,
     /// The client that asks servers, and the authority that it trusts. Making one takes long.
     client: Mutex<Option<(String, reqwest::Client)>>,
 }
+
+/// The hash of a token, and a path of a server that needs the same permission as the request.
+type Question = ([u8; 32], &'static str);
 
 /// The answer of a server about a token.
 struct Answer {
@@ -71,7 +73,12 @@ impl Guard {
                 "in a secured cluster, only detectors with a certificate send heartbeats: nothing was done";
             return Err(Problem::new(403, code::FORBIDDEN, text));
         }
-        let changes = request.method != Method::GET;
+        let path = match (&request.method, request.uri.path()) {
+            (&Method::GET, "/metrics") => "metrics",
+            (&Method::GET, _) => "v1/status",
+            // Only an administrator may list the tokens.
+            _ => "v1/cluster/tokens",
+        };
         let (Caller::Token(hash), Some(header)) =
             (Caller::of_headers(&request.headers), request.headers.get(AUTHORIZATION))
         else {
@@ -79,11 +86,9 @@ impl Guard {
                         `Authorization: Bearer TOKEN`; `quorate token create` makes a token";
             return Err(Problem::new(401, code::UNAUTHENTICATED, text));
         };
-        if let Some(answer) = self.known().get(&(hash, changes)).filter(|answer| answer.is_fresh()) {
+        if let Some(answer) = self.known().get(&(hash, path)).filter(|answer| answer.is_fresh()) {
             return answer.result.clone();
         }
-        // Only an administrator may list the tokens.
-        let path = if changes { "v1/cluster/tokens" } else { "v1/status" };
         let client = self.client().map_err(|error| Problem::new(500, code::FAILED, error))?;
         for server in (self.servers)().await {
             let url = format!("{}/{path}", over_tls(&server).trim_end_matches('/'));
@@ -96,7 +101,7 @@ impl Guard {
                 status if status.is_success() => Ok(()),
                 _ => continue,
             };
-            self.remember((hash, changes), result.clone());
+            self.remember((hash, path), result.clone());
             return result;
         }
         let text = "no server answers that could check the token: nothing was done. Retry later";
@@ -118,7 +123,7 @@ impl Guard {
         Ok(client)
     }
 
-    fn remember(&self, asked: ([u8; 32], bool), result: Result<(), Problem>) {
+    fn remember(&self, asked: Question, result: Result<(), Problem>) {
         let mut known = self.known();
         if known.len() >= MAX_KNOWN {
             // Strangers can cause any number of refusals.
@@ -129,7 +134,7 @@ impl Guard {
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<([u8; 32], bool), Answer>> {
+    fn known(&self) -> MutexGuard<'_, HashMap<Question, Answer>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -30,6 +30,10 @@ pub struct ServerArgs {
     pub token_file: Option<PathBuf>,
     /// Whether the server may listen for other machines although its cluster is not secured.
     pub insecure: bool,
+    /// The files with the operator's certificate for the HTTP port, and with its private key.
+    pub http_certificate: Option<(PathBuf, PathBuf)>,
+    /// Whether `/metrics` needs no token.
+    pub metrics_open: bool,
     /// Whether a fenced server moves its old replica aside and joins as a new one.
     pub rejoin: bool,
     /// The URL at which clients reach the server; `http://` and `listen` if absent.
@@ -73,7 +77,6 @@ impl ServerArgs {
         let addresses = [
             ("--listen", Some(self.listen)),
             ("--peer-listen", Some(self.peer_listen)),
-            ("--text-listen", self.text_listen),
             ("--redis-listen", self.redis_listen),
         ];
         let mut addresses = addresses.into_iter().filter_map(|(flag, address)| Some((flag, address?)));

@@ -1,15 +1,19 @@
 //! A secured cluster, as its clients see it.
 
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use quorate::client::{Client, ReadLevel};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::cli::{quorate, with_environment};
+use crate::support::cli::{Run, quorate, run, with_environment};
+use crate::support::front::Front;
 use crate::support::http::{Keys, trusting};
-use crate::support::process::Server;
+use crate::support::process::{Port, Server};
 use crate::support::watched::Watched;
 use crate::support::{Cluster, PATIENCE, Setup};
 
@@ -98,6 +102,17 @@ async fn commands_work(cluster: &Cluster) {
     with_environment(["login", &url, "--yes", "--token-file", &token], &user).await.expect(0);
     let run = with_environment(["client", "get", "--counter", "hits"], &user).await.expect(0);
     assert_eq!(run.stdout, "6\n");
+    for (command, printed) in [
+        ("jobs submit hello", ""),
+        ("jobs work --until-empty -- true", "done"),
+        (&format!("chat --name ada --cursor {}", path("cursor")), ""),
+        ("exchange catalog", "GameStart"),
+    ] {
+        let run = with_environment(command.split(' '), &user).await.expect(0);
+        assert!(run.stdout.contains(printed) || run.stderr.contains(printed), "{run:?}");
+    }
+    let front = Front::start(cluster, &["--ca", &ca, "--token-file", &token]).await;
+    cluster.http.ok(&format!("{}/stocks/GameStart", front.url)).await.expect("a stock");
     let keys = ["--servers", &url, "--ca", &ca, "--token-file", &token];
     for load in [&["--connections", "2"][..], &["--watches", "2"], &["--one-client"]] {
         let words = ["bench", "--clients", "4", "--secs", "0.2", "--warmup", "0.1", "--json"];
@@ -135,6 +150,12 @@ async fn detectors_and_managers_of_a_secured_cluster_use_its_certificates() {
         .await;
     let keys = Keys::read(&watched.servers[0].data);
     let stranger = trusting(&keys.ca).build().unwrap();
+    let [ca, admin] =
+        ["ca.pem", "admin.token"].map(|file| watched.servers[0].data.join(file).display().to_string());
+    let create = ["token", "create", "web", "--allow", "counter=write", "--ca", &ca, "--token-file", &admin];
+    watched.until_ready(0).await;
+    let web =
+        with_environment(create, &[("QUORATE_SERVERS", &watched.servers[0].url())]).await.expect(0).stdout;
     for (url, open) in [(watched.lfds[0].url(), "lfd"), (watched.gfd.url(), "view"), (watched.rm.url(), "rm")]
     {
         let status = async |path: &str| {
@@ -142,6 +163,16 @@ async fn detectors_and_managers_of_a_secured_cluster_use_its_certificates() {
             answer.status().as_u16()
         };
         assert_eq!([status("healthz").await, status(&format!("v1/{open}")).await], [200, 401], "{url}");
+        for (method, path, wanted) in
+            [("GET", &*format!("v1/{open}"), 200), ("GET", "metrics", 403), ("POST", "v1/stop", 403)]
+        {
+            let status = async || {
+                let request = stranger.request(method.parse().unwrap(), format!("{url}/{path}"));
+                let status = request.bearer_auth(web.trim()).send().await.unwrap().status();
+                if status == 503 { Err(status.to_string()) } else { Ok(status) }
+            };
+            assert_eq!(watched.until("a server checks the token", status).await, wanted, "{url}/{path}");
+        }
     }
     let launch = stranger.post(format!("{}/v1/stop", watched.lfds[0].url())).send().await.unwrap();
     assert_eq!(launch.status(), 401);
@@ -152,4 +183,66 @@ async fn detectors_and_managers_of_a_secured_cluster_use_its_certificates() {
     // The administrator's token is accepted.
     assert_eq!(watched.post_lfd(0, "hold", json!({})).await.status, 200);
     watched.manager().await.unwrap();
+}
+
+/// Runs a program in `dir`. The words of `line` contain no spaces.
+async fn program(dir: &Path, line: &str) -> Run {
+    let mut command = Command::new("env");
+    command.args(line.split(' ')).current_dir(dir);
+    run(command).await
+}
+
+#[tokio::test]
+#[ignore = "needs openssl"]
+async fn openssl_gets_only_tls_13_and_the_certificate_of_the_operator() {
+    let dir = tempfile::tempdir().unwrap();
+    let (dir, redis) = (dir.path(), Port::reserve());
+    let issue = "openssl req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out cert.pem -subj /CN=operator \
+                 -addext subjectAltName=IP:127.0.0.1";
+    program(dir, issue).await.expect(0);
+    let flags = vec![
+        format!("--http-cert={}/cert.pem", dir.display()),
+        format!("--http-key={}/key.pem", dir.display()),
+        format!("--redis-listen={}", redis.address()),
+    ];
+    let cluster = Cluster::with(Setup { servers: 1, secured: true, flags, ..Setup::default() }).await;
+    let server = cluster.server("S1");
+    for port in [&server.listen, &server.peer, &redis] {
+        let connect = format!("openssl s_client -brief -connect {}", port.address());
+        let new = program(dir, &connect).await;
+        assert!(new.stderr.contains("Protocol version: TLSv1.3"), "{new:?}");
+        let old = program(dir, &format!("{connect} -tls1_2")).await.expect(1);
+        assert!(old.stderr.contains("alert protocol version"), "{old:?}");
+    }
+    let curl = format!("curl -fsS --noproxy * --cacert cert.pem {}/healthz", server.url());
+    program(dir, &curl).await.expect(0);
+    program(dir, issue).await.expect(0);
+    let renewed = async || match program(dir, &curl).await {
+        Run { code: 0, .. } => Ok(()),
+        failed => Err(failed.stderr),
+    };
+    cluster.until("the server presents the renewed certificate", renewed).await;
+    // Quorate's own client still gets the certificate of the cluster.
+    cluster.client().build().unwrap().counter("hits").add(1).await.unwrap();
+}
+
+#[tokio::test]
+async fn ten_thousand_half_open_connections_do_not_lock_out_clients_or_members() {
+    let files = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files }).unwrap();
+    let cluster = Cluster::with(Setup { servers: 2, secured: true, ..Setup::default() }).await;
+    let server = cluster.server("S1");
+    let mut open = Vec::new();
+    for round in 0..files.map_or(10_000, |files| (files / 2).min(10_000)) / 100 {
+        for port in [&server.listen, &server.peer].repeat(50) {
+            let mut stream = TcpStream::connect(port.address()).await.unwrap();
+            // The header of a handshake record of 512 bytes.
+            let _ = stream.write_all(&[22, 3, 1, 2, 0]).await;
+            open.push(stream);
+        }
+        let client = cluster.client().servers([server.url()]).build().unwrap();
+        assert_eq!(client.counter("hits").add(1).await.unwrap().previous, round.cast_signed());
+    }
+    cluster.kill9("S2");
+    cluster.restart("S2").await;
 }

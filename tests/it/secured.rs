@@ -84,9 +84,9 @@ async fn ports_without_tls_do_not_serve_other_machines() {
     std::fs::write(dir.path().join("secrets"), "").unwrap();
     let data = dir.path().display().to_string();
     let server = ["server", "--name", "S1", "--data", &data, "--listen", "127.0.0.1:0"];
-    let ports = ["--peer-listen", "127.0.0.1:0", "--text-listen", "0.0.0.0:0"];
+    let ports = ["--peer-listen", "127.0.0.1:0", "--text-listen", "0.0.0.0:0", "--insecure"];
     let run = quorate([&server[..], &ports].concat()).await.expect(2);
-    assert!(run.stderr.contains("--text-listen") && run.stderr.contains("--insecure"), "{run:?}");
+    assert!(run.stderr.contains("--text-listen") && run.stderr.contains("loopback"), "{run:?}");
     let run = quorate(["exchange", "front", "--listen", "0.0.0.0:0"]).await.expect(2);
     assert!(run.stderr.contains("--listen") && run.stderr.contains("--insecure"), "{run:?}");
 }

@@ -3,9 +3,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SignatureAlgorithm,
+    BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SignatureAlgorithm,
 };
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, UnixTime};
@@ -14,12 +15,14 @@ use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
 use crate::KeyError;
-use crate::subject::{Subject, certified, cluster_name, cluster_of, validity};
+use crate::subject::{Role, Subject, certified, cluster_name, cluster_of, validity};
 use crate::token::{random, sha256};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// How long a server's certificate is valid.
 pub(crate) const LIFETIME: Duration = DAY.saturating_mul(30);
+/// How long an administrator's certificate is valid.
+const ADMINISTRATOR_LIFETIME: Duration = Duration::from_mins(10);
 /// A certificate is already valid this long before it was signed, because clocks differ.
 pub(crate) const BACKDATED: Duration = DAY;
 /// How long the authority's own certificate is valid: 100 years. If it expired, the whole cluster
@@ -221,13 +224,16 @@ impl Authority {
         }
         let public_key = PublicKey::parse(public_key)?;
         let mut params = CertificateParams::default();
-        (params.not_before, params.not_after) = valid(now, LIFETIME)?;
+        let (lifetime, usages) = match subject.role {
+            Role::Server | Role::Witness => (LIFETIME, vec![ServerAuth, ClientAuth]),
+            Role::Administrator => (ADMINISTRATOR_LIFETIME, vec![ClientAuth]),
+        };
+        (params.not_before, params.not_after) = valid(now, lifetime)?;
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, subject.name.as_str());
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages = usages;
         params.subject_alt_names = vec![uri(&subject.uri())?, dns(&cluster_name(&subject.cluster))?];
         // With a malformed name, the whole certificate would be unusable, so such names are left
         // out.

@@ -1,7 +1,7 @@
 //! The TLS configurations: TLS 1.3 only, one provider, no resumption.
 
 use std::fmt::Debug;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier};
@@ -12,8 +12,8 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig,
-    SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    ServerConfig, SignatureScheme,
 };
 
 use crate::KeyError;
@@ -26,6 +26,12 @@ pub const ALPN_PEER: &[u8] = b"quorate-peer";
 pub const ALPN_HTTP2: &[u8] = b"h2";
 /// HTTP/1.1.
 pub const ALPN_HTTP1: &[u8] = b"http/1.1";
+
+/// Clients that want the cluster's own certificate name this authority in their first message
+/// (RFC 8446, section 4.2.4). It is `CN=Quorate` in DER. The real name would show the cluster's id to
+/// the network.
+pub(crate) static OWN_AUTHORITY: LazyLock<DistinguishedName> =
+    LazyLock::new(|| DistinguishedName::in_sequence(b"\x31\x10\x30\x0e\x06\x03\x55\x04\x03\x0c\x07Quorate"));
 
 /// The certificate and the private key that one side presents.
 pub(crate) struct Own {
@@ -88,7 +94,7 @@ pub(crate) fn of_client(
         None => builder.with_no_client_auth(),
     };
     config.resumption = Resumption::disabled();
-    // The server has the same certificate for all host names. So the client does not send the host
+    // The cluster's certificate is the same for all host names. So the client does not send the host
     // name, which others on the network could read.
     config.enable_sni = false;
     config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
@@ -183,6 +189,10 @@ impl<T: Trust> ServerCertVerifier for Verifier<T> {
         rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
     }
 
+    fn root_hint_subjects(&self) -> Option<&[DistinguishedName]> {
+        Some(std::slice::from_ref(&OWN_AUTHORITY))
+    }
+
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.provider.signature_verification_algorithms.supported_schemes()
     }
@@ -200,7 +210,7 @@ impl ClusterVerifier {
     pub(crate) fn new(authorities: &[CertificateDer<'_>]) -> Result<Self, KeyError> {
         let cluster = authorities.first().and_then(cluster_of);
         let cluster = cluster
-            .ok_or_else(|| KeyError::Invalid("there is no certificate of a Quorate cluster".to_owned()))?;
+            .ok_or_else(|| KeyError::Invalid("there is no certificate of a Quorate cluster; use the file ca.pem in the data directory of a server".to_owned()))?;
         let name = ServerName::try_from(cluster_name(&cluster)).map_err(unusable)?;
         let chain = WebPkiServerVerifier::builder_with_provider(roots(authorities)?, provider()).build();
         Ok(Self { chain: chain.map_err(unusable)?, name })

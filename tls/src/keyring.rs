@@ -15,7 +15,8 @@ use crate::config::{
     ALPN_HTTP1, ALPN_HTTP2, ALPN_PEER, ClusterVerifier, Own, fingerprint, of_client, of_server,
 };
 use crate::secrets::{FILE, Joining, Secrets};
-use crate::subject::{Subject, subject_of, validity};
+use crate::subject::{Role, Subject, subject_of, validity};
+use crate::token::sha256;
 
 /// A server renews its certificate when a third of its lifetime is left.
 const RENEW_AT: u64 = 3;
@@ -68,6 +69,11 @@ impl Keyring {
         Ok(Some(Self(Arc::new(Shared { path, time, keys, renewing }))))
     }
 
+    /// The file with the keys.
+    pub fn path(&self) -> &Path {
+        &self.0.path
+    }
+
     /// The server that the certificate names.
     pub fn subject(&self) -> Subject {
         self.keys().subject.clone()
@@ -87,6 +93,11 @@ impl Keyring {
         authority.and_then(|der| fingerprint(&der.as_slice().into())).unwrap_or_default()
     }
 
+    /// Identifies the oldest authority that this server trusts. The value changes when that trust ends.
+    pub fn oldest_authority(&self) -> [u8; 32] {
+        self.keys().secrets.issued.keys.authorities.last().map(|der| sha256(der)).unwrap_or_default()
+    }
+
     /// The end of the certificate's validity.
     pub fn expires(&self) -> UnixTime {
         UnixTime::since_unix_epoch(std::time::Duration::from_secs(self.keys().valid.1))
@@ -103,6 +114,16 @@ impl Keyring {
     /// authorities, and presents this server's certificate.
     pub fn caller_config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.keys().caller)
+    }
+
+    /// Like [`Self::caller_config`], with a new certificate for an administrator. It is valid for ten
+    /// minutes, and is not stored.
+    ///
+    /// # Errors
+    /// When the certificate cannot be signed.
+    pub fn administrator_config(&self) -> Result<Arc<ClientConfig>, KeyError> {
+        let subject = Subject { role: Role::Administrator, hosts: Vec::new(), ..self.subject() };
+        Ok(Keys::new(self.issue(&subject)?, &self.0.time)?.caller)
     }
 
     /// The configuration for the port to which other servers connect. A server that joins may
@@ -154,9 +175,13 @@ impl Keyring {
     /// # Errors
     /// As [`Self::admit`].
     pub fn under(&self, node_id: u64) -> Result<Secrets, KeyError> {
-        let successor = Joining::new()?;
-        let subject = Subject { node_id, ..self.subject() };
-        successor.secrets(self.admit(&subject, successor.public_key())?)
+        self.issue(&Subject { node_id, ..self.subject() })
+    }
+
+    /// Creates a private key, and signs a certificate for it.
+    fn issue(&self, subject: &Subject) -> Result<Secrets, KeyError> {
+        let holder = Joining::new()?;
+        holder.secrets(self.admit(subject, holder.public_key())?)
     }
 
     /// Replaces the certificate if a third of its lifetime or less is left, or if it does not name
@@ -176,9 +201,7 @@ impl Keyring {
         if is_fresh && is_plausible && keys.subject.names_same_hosts(hosts) {
             return Ok(false);
         }
-        let successor = Joining::new()?;
-        let secrets = successor.secrets(self.admit(&subject, successor.public_key())?)?;
-        self.replace(secrets)?;
+        self.replace(self.issue(&subject)?)?;
         Ok(true)
     }
 

@@ -31,6 +31,7 @@
 mod authority;
 mod causes;
 mod config;
+mod http_certificate;
 mod introduction;
 mod keyring;
 mod secrets;
@@ -48,6 +49,7 @@ pub use causes::{cause, error_of};
 pub use config::{
     ALPN_HTTP1, ALPN_HTTP2, ALPN_PEER, client_config, distrusting_config, fingerprint, joining_config,
 };
+pub use http_certificate::HttpCertificate;
 pub use introduction::Introduction;
 pub use keyring::Keyring;
 pub use rustls;

@@ -12,6 +12,9 @@ pub enum Role {
     Server,
     /// Replicates the data, but serves no clients.
     Witness,
+    /// No server, but a person who can read the keys of the named server. Only HTTP ports accept this
+    /// role.
+    Administrator,
 }
 
 impl Role {
@@ -19,6 +22,7 @@ impl Role {
         match self {
             Self::Server => "server",
             Self::Witness => "witness",
+            Self::Administrator => "administrator",
         }
     }
 }
@@ -57,7 +61,9 @@ impl Subject {
     pub(crate) fn parse(uri: &str) -> Option<Self> {
         let mut parts = uri.strip_prefix("quorate://")?.split('/');
         let [cluster, role, node_id, name] = [parts.next()?, parts.next()?, parts.next()?, parts.next()?];
-        let role = [Role::Server, Role::Witness].into_iter().find(|known| known.word() == role)?;
+        let role = [Role::Server, Role::Witness, Role::Administrator]
+            .into_iter()
+            .find(|known| known.word() == role)?;
         let (cluster, name) = (cluster.to_owned(), name.to_owned());
         let subject = Self { cluster, role, node_id: node_id.parse().ok()?, name, hosts: Vec::new() };
         // This excludes other notations of the same identity, such as `+1` or further parts.

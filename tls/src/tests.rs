@@ -60,6 +60,17 @@ fn store(secrets: &Secrets, clock: &Arc<TestClock>) -> (Keyring, tempfile::TempD
 }
 
 #[test]
+fn the_certificate_of_an_administrator_is_valid_for_ten_minutes() {
+    let clock = TestClock::new();
+    let (server, _dir) = found(CLUSTER, &clock);
+    let config = server.administrator_config().unwrap();
+    clock.0.fetch_add(600, Ordering::Relaxed);
+    assert_eq!(connect(config.clone(), server.port_config()).unwrap().unwrap().role, Role::Administrator);
+    clock.0.fetch_add(1, Ordering::Relaxed);
+    refused(connect(config, server.port_config()), "expired");
+}
+
+#[test]
 fn another_process_reads_the_renewed_keys() {
     let clock = TestClock::new();
     let (server, dir) = found(CLUSTER, &clock);
@@ -264,6 +275,8 @@ fn a_damaged_file_is_reported() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(5_000))]
+
     #[test]
     fn any_identity_in_a_certificate_is_read_back(node_id: u64, name in "[A-Za-z0-9._-]{1,64}", witness: bool) {
         let role = if witness { Role::Witness } else { Role::Server };

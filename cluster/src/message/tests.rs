@@ -5,6 +5,9 @@
 //! the new line in the golden file.
 
 use openraft::raft::StreamAppendError;
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::sample::Index;
 use quorate_machine::delta::DeltaResult;
 use quorate_service::codec;
 use quorate_storage::raft_types::{Deltas, Entry, Payload, log_id};
@@ -212,4 +215,22 @@ fn the_bytes_of_messages_never_change() {
         assert_eq!(now, golden, "servers of other versions would not understand the new bytes");
     }
     assert_eq!(now.lines().count(), golden.lines().count(), "{GOLDEN} lacks a new message");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(20_000))]
+
+    /// A server decodes the requests of strangers. Bytes from 251 on announce long numbers and lengths.
+    #[test]
+    fn a_damaged_request_never_panics(
+        request: Index,
+        damage in vec((any::<Index>(), prop_oneof![any::<u8>(), 251..=255_u8]), 1..6),
+        tail in vec(any::<u8>(), 0..12),
+    ) {
+        let mut bytes = [codec::encode(request.get(&requests())), tail].concat();
+        for (at, byte) in damage {
+            *at.get_mut(&mut bytes) = byte;
+        }
+        let _ = codec::decode::<Request>(&bytes);
+    }
 }

@@ -63,7 +63,8 @@ impl Announcer {
                 Standing::New => self.announce().await,
                 Standing::Settled if self.core.working_leader().is_some() => {
                     self.core.note_removal(None);
-                    Ok(())
+                    // The previous primary may have failed right after it added a member.
+                    self.arrivals.record_members().await
                 }
                 Standing::Moved | Standing::Settled => self.ask_standing().await,
             };

@@ -7,7 +7,6 @@
 //! authority any more, and all connections begin anew. The primary does both steps, and all members
 //! must answer. Each step can be repeated.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,7 +45,6 @@ pub(super) struct AuthorityChange {
     proposer: Arc<Proposer>,
     clock: Arc<dyn Clock>,
     blocking: Blocking,
-    dir: PathBuf,
     /// `None` if the cluster is not secured.
     keyring: Option<Keyring>,
     /// Changes when this server stops trusting an authority.
@@ -60,11 +58,10 @@ impl AuthorityChange {
         proposer: Arc<Proposer>,
         clock: Arc<dyn Clock>,
         blocking: Blocking,
-        dir: PathBuf,
         keyring: Option<Keyring>,
     ) -> Self {
         let distrusted = Arc::new(watch::Sender::new(()));
-        Self { core, lanes, proposer, clock, blocking, dir, keyring, distrusted }
+        Self { core, lanes, proposer, clock, blocking, keyring, distrusted }
     }
 
     /// Follows when this server stops trusting an authority. Existing connections may have begun with
@@ -123,7 +120,7 @@ impl AuthorityChange {
         let adopted = self.blocking.run(move || adopted.adopt(keys)).await;
         let is_new = adopted.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
         if is_new {
-            publish_authority(self.dir.clone(), keyring, self.blocking).await;
+            publish_authority(keyring, self.blocking).await;
         }
         if is_new && is_last {
             let distrusted = Arc::clone(&self.distrusted);

@@ -123,13 +123,6 @@ impl Core {
             || membership.nodes().next().is_none()
     }
 
-    /// Returns whether `id` was removed from the cluster. Node ids only increase, so a server with a
-    /// higher id than all known members may have joined since.
-    pub(super) fn was_removed(&self, id: NodeId) -> bool {
-        let last = self.members().into_keys().next_back();
-        !self.may_be_member(id) && last.is_some_and(|last| id <= last)
-    }
-
     /// Records that the primary was heard just now. With `false`, clears the record, so that no
     /// primary counts as heard.
     pub(super) fn hear(&self, primary: bool) {

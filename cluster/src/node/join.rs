@@ -186,13 +186,28 @@ pub(super) async fn admission<L>(options: &NodeOptions<L>) -> Result<Admission, 
         return Err(JoinError::Refused { name, cause: e.detail });
     }
     let proof = Proof::of(options).await?;
-    let dial = proof.dial(options)?;
+    match (ask_all(options, &peers, &proof).await, &proof, &options.token) {
+        // The keys are not enough if their replica was removed.
+        (Err(JoinError::Refused { .. }), Proof::Keys(_), Some(token)) => {
+            ask_all(options, &peers, &Proof::Token(token.clone(), Box::new(Joining::new()?))).await
+        }
+        (answer, ..) => answer,
+    }
+}
+
+/// Asks the peers in turn until one admits this server, or a refusal is final.
+async fn ask_all<L>(
+    options: &NodeOptions<L>,
+    peers: &[&String],
+    proof: &Proof,
+) -> Result<Admission, JoinError> {
+    let (name, dial) = (options.info.name.clone(), proof.dial(options)?);
     let mut logged = String::new();
     let begun = Instant::now();
     let patience = REFUSED_PATIENCE + options.timing.recent();
     loop {
-        for &peer in &peers {
-            match ask(options, &dial, &proof, peer).await {
+        for &peer in peers {
+            match ask(options, &dial, proof, peer).await {
                 Ok(admission) => return Ok(admission),
                 Err(CallError::Peer(e)) if e.code == Code::Refused && begun.elapsed() >= patience => {
                     return Err(JoinError::Refused { name, cause: e.detail });

@@ -1,7 +1,7 @@
 //! The keys of a server in a secured cluster, `DIR/secrets`: opening and renewing them.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +16,11 @@ use quorate_tls::{KeyError, Keyring, Role, Subject, write_private};
 use super::core::Core;
 use crate::clock::Clock;
 
-/// Interval at which a server checks whether its certificate is due for renewal.
-const PERIOD: Duration = Duration::from_secs(60);
+/// Interval at which a server checks whether its certificate is due for renewal. It is short,
+/// because the certificate may have expired while the machine was suspended.
+const PERIOD: Duration = Duration::from_secs(1);
+/// Pause after a failed renewal.
+const RETRY: Duration = Duration::from_secs(60);
 
 /// The node's wall clock, for the validity of certificates.
 struct WallTime(Arc<dyn Clock>);
@@ -53,13 +56,13 @@ pub(super) async fn open(
     Ok(Some(keyring))
 }
 
-/// Writes the certificate of the cluster's authority to `ca.pem` in the directory `dir`. Callers need
+/// Writes the certificate of the cluster's authority to `ca.pem` in the data directory. Callers need
 /// a copy of that file.
 ///
 /// # Errors
 /// When the file cannot be written.
-pub fn write_authority(dir: &Path, keyring: &Keyring) -> Result<(), KeyError> {
-    let (path, pem) = (dir.join(AUTHORITY), keyring.authority_pem());
+pub fn write_authority(keyring: &Keyring) -> Result<(), KeyError> {
+    let (path, pem) = (keyring.path().with_file_name(AUTHORITY), keyring.authority_pem());
     match std::fs::read(&path) {
         Ok(current) if current == pem.as_bytes() => Ok(()),
         _ => write_private(&path, pem.as_bytes()),
@@ -68,8 +71,8 @@ pub fn write_authority(dir: &Path, keyring: &Keyring) -> Result<(), KeyError> {
 
 /// [`write_authority`] on another thread. Only logs an error, because the server itself does not need
 /// the file.
-pub(super) async fn publish_authority(dir: PathBuf, keyring: Keyring, blocking: Blocking) {
-    let written = blocking.run(move || write_authority(&dir, &keyring)).await;
+pub(super) async fn publish_authority(keyring: Keyring, blocking: Blocking) {
+    let written = blocking.run(move || write_authority(&keyring)).await;
     if let Err(error) = written.map_err(|error| KeyError::Invalid(error.to_string())).flatten() {
         tracing::warn!(%error, "cannot write the certificate of the cluster's authority for callers");
     }
@@ -88,22 +91,27 @@ pub(super) fn check(keyring: &Keyring, identity: &Identity) -> Result<(), KeyErr
     )))
 }
 
-async fn renew(keyring: &Keyring, info: &NodeInfo, blocking: Blocking) {
+/// Renews the certificate if it is due. Returns false if that fails.
+async fn renew(keyring: &Keyring, info: &NodeInfo, blocking: Blocking) -> bool {
     let (keys, hosts) = (keyring.clone(), hosts_of(info));
     let renewed = blocking.run(move || keys.renew(&hosts)).await;
-    match renewed.map_err(|error| KeyError::Invalid(error.to_string())).flatten() {
+    let renewed = renewed.map_err(|error| KeyError::Invalid(error.to_string())).flatten();
+    match &renewed {
         Ok(true) => tracing::info!("certificate renewed"),
         Ok(false) => {}
         // The old certificate may be valid for another ten days.
         Err(error) => tracing::error!(%error, "cannot renew the certificate of this server, retrying"),
     }
+    renewed.is_ok()
 }
 
 /// Renews the certificate whenever it is due.
 pub(super) async fn watch(keyring: Keyring, core: Arc<Core>, blocking: Blocking) {
     loop {
         core.pace(PERIOD).await;
-        renew(&keyring, &core.info, blocking).await;
+        if !renew(&keyring, &core.info, blocking).await {
+            tokio::time::sleep(RETRY).await;
+        }
     }
 }
 

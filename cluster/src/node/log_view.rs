@@ -119,9 +119,7 @@ fn page(
                 }
                 deltas.push(match shows(&delta) {
                     true => show(state, revision, &delta)?,
-                    false => {
-                        LoggedDelta { revision, time: delta.time, hidden: true, ..LoggedDelta::default() }
-                    }
+                    false => LoggedDelta { revision, hidden: true, ..LoggedDelta::default() },
                 });
             }
         }

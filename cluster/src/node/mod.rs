@@ -182,7 +182,7 @@ impl Node {
         if let Some(keyring) = &keyring {
             keys::check(keyring, &disk.identity)?;
             dial = Arc::new(TlsDial::new(dial, keyring.clone(), options.handshakes.clone()));
-            keys::publish_authority(options.dir.clone(), keyring.clone(), blocking).await;
+            keys::publish_authority(keyring.clone(), blocking).await;
         }
         let network = PeerNetwork::new(dial, cluster, id);
         let config = options.raft_config(&disk.identity.cluster_id);
@@ -204,7 +204,7 @@ impl Node {
         raft.with_raft_state(|_| ()).await.map_err(|e| StartError::Raft(e.to_string()))?;
 
         let core = Arc::new(Core::new(disk.identity, options.info, options.timing, raft, &network));
-        let (dir, wall_clock) = (options.dir.clone(), Arc::clone(&options.clock));
+        let wall_clock = Arc::clone(&options.clock);
         let lanes = Arc::new(Lanes::new(network));
         let life = Arc::new(Life::new(core.clone()));
         let clock = Arc::new(LeaderClock::new(core.clone(), lanes.clone(), options.clock));
@@ -239,7 +239,7 @@ impl Node {
         let arrivals = Arc::new(Arrivals::new(
             core.clone(),
             lanes.clone(),
-            state.registry().clone(),
+            state.clone(),
             proposer.clone(),
             changes.clone(),
             keyring.clone(),
@@ -268,7 +268,6 @@ impl Node {
             proposer.clone(),
             wall_clock,
             blocking,
-            dir,
             keyring.clone(),
         );
         let node = Self {

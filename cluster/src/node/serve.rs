@@ -34,6 +34,9 @@ impl PeerHandler {
 
     async fn answer(&self, from: NodeId, request: Request) -> Result<Reply> {
         let parts = &*self.node.parts;
+        if !is_open_to_removed(&request) {
+            parts.arrivals.check_not_removed(from)?;
+        }
         match request {
             Request::StreamAppend(_) => {
                 Err(NodeError::not_applied(Code::BadRequest, "entries must be sent as ordered requests"))
@@ -120,14 +123,6 @@ impl PeerHandler {
                 Ok(Reply::Reversions(parts.fencing.own_reversions()))
             }
 
-            Request::Status | Request::WhyNotReady | Request::Clock | Request::Services
-                if parts.keyring.is_some() && parts.core.was_removed(from) =>
-            {
-                let text = format!(
-                    "node {from} was removed from the cluster, and may only ask whether it is a member"
-                );
-                Err(NodeError::not_applied(Code::Refused, text))
-            }
             Request::Status => self.node.status().map(|status| Reply::Status(Box::new(status))),
             Request::WhyNotReady => Ok(Reply::WhyNotReady(self.node.check_ready().err().map(|e| e.detail))),
             Request::Clock => Ok(Reply::Clock(parts.clock.wall())),
@@ -176,6 +171,25 @@ impl PeerHandler {
             Err(CallError::Peer(e)) if e.code != Code::Misdirected => Err(e),
             Err(e) => Err(NodeError::unknown(Code::NoPrimary, e.to_string())),
         }
+    }
+}
+
+/// Whether `request` reaches its handler although the sender was removed from a secured cluster.
+fn is_open_to_removed(request: &Request) -> bool {
+    match request {
+        // A server needs these to ask whether it is a member.
+        Request::Hello(_) | Request::Meet(_) | Request::StillMember { .. } => true,
+        // The sender may have been added again while this server was down. `Senders` asks the others.
+        Request::Heartbeat(_)
+        | Request::Vote(_)
+        | Request::PreVote(_)
+        | Request::Offer(_)
+        | Request::Snapshot(_) => true,
+        // The primary refuses these with an error that lets the client try another server.
+        Request::Propose(_) | Request::ProposeFor(_) | Request::ReadIndex { .. } | Request::Members(_) => {
+            true
+        }
+        _ => false,
     }
 }
 

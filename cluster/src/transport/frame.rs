@@ -280,6 +280,10 @@ fn invalid(text: String) -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::Index;
+
     use super::*;
 
     fn frame() -> Frame {
@@ -314,6 +318,24 @@ mod tests {
             bad[bit / 8] ^= 1 << (bit % 8);
             let decoded = Frame::decode(&mut bad);
             assert!(!matches!(decoded, Ok(Some(_))), "the flipped bit {bit} was not noticed");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(20_000))]
+
+        #[test]
+        fn a_reader_survives_any_damage_and_any_end(damage in vec(any::<(Index, u8)>(), 0..6), end: Index) {
+            let mut reader = FrameReader::new(tokio::io::empty()).at_home_in([7; 16]);
+            reader.buffer = BytesMut::from(&bytes().repeat(2)[..]);
+            for (at, byte) in damage {
+                *at.get_mut(&mut reader.buffer) = byte;
+            }
+            reader.buffer.truncate(end.index(reader.buffer.len() + 1));
+            while let Ok(Some(taken)) = reader.take() {
+                prop_assert_eq!(taken, frame());
+            }
+            let _ = (reader.large(), reader.arriving(), reader.looks_like_http());
         }
     }
 

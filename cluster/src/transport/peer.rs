@@ -27,6 +27,15 @@ impl Peer {
         }
     }
 
+    /// Returns who sent a request in the name of node `from`. A replica that joins sends 0, but has the
+    /// certificate of the replica that it replaces.
+    pub(super) fn sender(&self, from: NodeId) -> NodeId {
+        match self {
+            Self::Server(subject) => subject.node_id,
+            Self::Anybody | Self::Newcomer => from,
+        }
+    }
+
     /// Checks that the peer may send `request` in the name of node `from`. `is_member` is true if
     /// `from` is a known member. Members pass on the requests of other servers.
     ///
@@ -59,7 +68,12 @@ impl Peer {
             Request::Join(join) => Some((0, &join.info)),
             _ => None,
         };
+        let joins = matches!(request, Request::Join(_));
         match claimed {
+            Some((id, _)) if !is_member && !joins && id != subject.node_id => refuse(format!(
+                "the request is for node {id}, but the certificate belongs to {} (node {})",
+                subject.name, subject.node_id
+            )),
             Some((id, info)) if !is_named(subject, info) && (!is_member || id == subject.node_id) => {
                 refuse(format!(
                     "the request is for the server {}, but the certificate belongs to {} (node {})",
@@ -104,6 +118,7 @@ mod tests {
         let meet = |node_id, name| Request::Meet(Found { node_id, info: info(name) });
         second.check(2, false, &meet(2, "S2")).unwrap();
         refused(second.check(2, true, &meet(2, "S1")), "belongs to S2");
+        refused(second.check(2, false, &meet(1, "S2")), "is for node 1");
         let witness = Request::Announce { node_id: 2, info: NodeInfo { witness: true, ..info("S2") } };
         refused(second.check(2, true, &witness), "belongs to S2");
     }

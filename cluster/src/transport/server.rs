@@ -281,10 +281,11 @@ async fn read_requests<H: Handler, R: tokio::io::AsyncRead + Unpin>(
                 continue;
             }
         };
+        let sender = peer.sender(route.from);
         match kind {
             Kind::Reply => {}
             Kind::Ordered => {
-                let Ordered(reply) = handler.handle_ordered(route.from, request, &mut pipe).await;
+                let Ordered(reply) = handler.handle_ordered(sender, request, &mut pipe).await;
                 let _ = ordered.send((id, back, reply, guest.begin())).await;
             }
             Kind::Request => {
@@ -293,7 +294,7 @@ async fn read_requests<H: Handler, R: tokio::io::AsyncRead + Unpin>(
                 };
                 let (handler, outbox, under_way) = (Arc::clone(&handler), outbox.clone(), guest.begin());
                 tokio::spawn(async move {
-                    let reply = AssertUnwindSafe(handler.handle(route.from, request)).catch_unwind().await;
+                    let reply = AssertUnwindSafe(handler.handle(sender, request)).catch_unwind().await;
                     let reply = reply.unwrap_or_else(|panic| {
                         let text = format!("the request handler panicked: {}", panic_text(&*panic));
                         Err(NodeError::unknown(Code::Failed, text))
@@ -348,7 +349,7 @@ async fn next_frame<H: Handler, R: tokio::io::AsyncRead + Unpin>(
 }
 
 /// Logs that a peer may not send a request.
-fn note_refused(refusal: &NodeError) {
+pub(crate) fn note_refused(refusal: &NodeError) {
     static REFUSED: Repeated = Repeated::every(LOG_PERIOD);
     if let Some(times) = REFUSED.note() {
         tracing::warn!(cause = %refusal, times, "peer request refused");

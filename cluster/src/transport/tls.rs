@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use quorate_storage::raft_types::NodeId;
 use quorate_tls::rustls::ClientConfig;
 use quorate_tls::rustls::pki_types::{CertificateDer, ServerName};
-use quorate_tls::{Keyring, Subject, cause, subject_of};
+use quorate_tls::{Keyring, Role, Subject, cause, subject_of};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -106,11 +106,11 @@ impl Door {
 
 fn server_of(certificates: &[CertificateDer<'_>]) -> io::Result<Subject> {
     let unnamed = || io::Error::other("the certificate of the other side does not belong to a server");
-    subject_of(certificates).ok_or_else(unnamed)
+    subject_of(certificates).filter(|subject| subject.role != Role::Administrator).ok_or_else(unnamed)
 }
 
 /// Connects to peers with TLS, over the connections of another dialer.
-pub(crate) struct TlsDial {
+pub struct TlsDial {
     dial: Arc<dyn Dial>,
     credentials: Credentials,
     handshakes: Handshakes,
@@ -125,12 +125,12 @@ enum Credentials {
 
 impl TlsDial {
     /// Connects as the server that `keyring` belongs to.
-    pub(crate) fn new(dial: Arc<dyn Dial>, keyring: Keyring, handshakes: Handshakes) -> Self {
+    pub fn new(dial: Arc<dyn Dial>, keyring: Keyring, handshakes: Handshakes) -> Self {
         Self { dial, credentials: Credentials::Member(keyring), handshakes }
     }
 
     /// Connects without a certificate, to join.
-    pub(crate) fn to_join(dial: Arc<dyn Dial>, config: Arc<ClientConfig>, handshakes: Handshakes) -> Self {
+    pub fn to_join(dial: Arc<dyn Dial>, config: Arc<ClientConfig>, handshakes: Handshakes) -> Self {
         Self { dial, credentials: Credentials::Newcomer(config), handshakes }
     }
 }

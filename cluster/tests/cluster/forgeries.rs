@@ -1,18 +1,15 @@
 //! Raft requests that nobody in the cluster has sent, and honest requests that look like them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
-use quorate_cluster::message::{MemberOp, Reply, Request};
+use quorate_cluster::message::{MemberOp, MembersRequest, Reply, Request, SnapshotChunk};
 use quorate_cluster::node::parse_cluster_id;
-use quorate_cluster::transport::TcpDial;
 use quorate_cluster::transport::frame::{Frame, Kind, MAX_CONTENT, Route};
 use quorate_cluster::transport::lane::{CallError, Lane};
 use quorate_storage::raft_types::{Entry, NodeId, Payload, TypeConfig, Vote, log_id};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use crate::support::{Cluster, Options, PATIENCE, eventually, tally, within};
@@ -25,7 +22,7 @@ const NOBODY: NodeId = 99;
 async fn forge(cluster: &Cluster, name: &str, from: NodeId, request: Request) -> Result<Reply, CallError> {
     let id = parse_cluster_id(cluster.node(name).cluster_id()).unwrap();
     let route = Route { cluster: id, from, to: cluster.status(name).node_id };
-    let lane = Lane::new(Arc::new(TcpDial), cluster.address(name), route);
+    let lane = Lane::new(cluster.dial_as(name, from), cluster.address(name), route);
     let kind = if matches!(request, Request::StreamAppend(_)) { Kind::Ordered } else { Kind::Request };
     lane.send(kind, &request)?.within(LIMIT).await
 }
@@ -42,7 +39,10 @@ fn takeovers(node: NodeId, term: u64) -> Vec<Request> {
         leader_commit: None,
     };
     let entry = Entry { log_id: log_id(term, 1), payload: Payload::Blank };
+    let chunk = || SnapshotChunk { transfer: 1, vote: primary, offset: 0, bytes: "x".into(), last: false };
     vec![
+        Request::Snapshot(chunk()),
+        Request::State(chunk()),
         Request::PreVote(vote()),
         Request::Vote(vote()),
         Request::Vote(VoteRequest { leadership_transfer: true, ..vote() }),
@@ -95,7 +95,7 @@ async fn half_requests_in_the_name_of_a_member_use_limited_memory() {
     let half = request.freeze().slice(..16 << 20);
     let mut open = JoinSet::new();
     for _ in 0..10 {
-        let mut stream = TcpStream::connect(cluster.address("S1")).await.unwrap();
+        let mut stream = cluster.dial_as("S1", 1).dial(&cluster.address("S1")).await.unwrap();
         let half = half.clone();
         // Ends when the server closes the connection.
         open.spawn(async move {
@@ -115,7 +115,8 @@ async fn half_requests_in_the_name_of_a_member_use_limited_memory() {
 async fn the_primary_serves_only_members() {
     let cluster = Cluster::single(Options::default()).await;
     let before = cluster.status("S1").revision;
-    for request in [Request::Propose(vec![tally::add("hits")]), Request::ReadIndex { lease: false }] {
+    let remove = Request::Members(MembersRequest::new(MemberOp::Remove, "S1".to_owned()));
+    for request in [remove, Request::Propose(vec![tally::add("hits")]), Request::ReadIndex { lease: false }] {
         let error = forge(&cluster, "S1", NOBODY, request).await.unwrap_err();
         assert!(error.to_string().contains("is not a member"), "{error}");
     }

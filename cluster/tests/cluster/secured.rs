@@ -1,16 +1,25 @@
 //! Secured clusters: joining with a token, renewals, and a server that joins again.
 
-use quorate_cluster::message::MemberOp;
-use quorate_cluster::node::{JoinError, StartError};
+use quorate_cluster::message::{JoinRequest, MemberOp, Request};
+use quorate_cluster::node::{JoinError, StartError, parse_cluster_id};
+use quorate_cluster::transport::frame::Route;
+use quorate_cluster::transport::lane::Lane;
 use quorate_tls::Keyring;
 
 use crate::support::client::Client;
-use crate::support::{Cluster, Options, eventually, tally, within};
+use crate::support::{Cluster, Options, PATIENCE, eventually, tally, within};
 
 const DAY_MS: i64 = 24 * 3_600_000;
 
 fn secured() -> Options {
     Options { secured: true, ..Options::default() }
+}
+
+/// Waits until S1 has recorded that the node has joined.
+async fn until_recorded(cluster: &Cluster, node_id: u64) {
+    let has_joined =
+        async || cluster.node("S1").state().read(|reader| reader.has_joined(node_id)).unwrap().unwrap();
+    eventually("the new member is recorded", has_joined).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -39,12 +48,15 @@ async fn a_token_for_one_server_is_refused_afterwards() {
     cluster.kill("S2").await;
     cluster.wipe("S2").await;
     cluster.give_token("S2", token);
+    until_recorded(&cluster, 2).await;
+    let revision = cluster.status("S1").revision;
     match cluster.try_start("S2").await {
         Err(StartError::Join(JoinError::Refused { cause, .. })) => {
             assert!(cause.contains("token"), "{cause}");
         }
         other => panic!("it is not refused: {:?}", other.err()),
     }
+    assert_eq!(cluster.status("S1").revision, revision, "a stranger writes nothing to the log");
     cluster.finish().await;
 }
 
@@ -122,5 +134,84 @@ async fn the_authority_is_replaced_while_the_cluster_works() {
     }
     // New servers, too, get the new authority.
     cluster.join("S4").await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_server_may_only_ask_whether_it_is_a_member_and_needs_a_token_to_rejoin() {
+    let mut cluster = Cluster::single(secured()).await;
+    cluster.join("S2").await;
+    let (node_id, info) = (cluster.status("S2").node_id, cluster.info("S2"));
+    until_recorded(&cluster, node_id).await;
+    cluster.kill("S2").await;
+    cluster.change(MemberOp::Remove, "S2").await;
+    let id = parse_cluster_id(cluster.node("S1").cluster_id()).unwrap();
+    for from in [node_id, 0] {
+        let lane = Lane::new(
+            cluster.dial_as("S2", node_id),
+            cluster.address("S1"),
+            Route { cluster: id, from, to: 1 },
+        );
+        lane.call(&Request::StillMember { node_id, info: info.clone(), membership: None }, PATIENCE)
+            .await
+            .unwrap();
+        let join = Request::Join(JoinRequest { info: info.clone(), services: vec!["tally".to_owned()] });
+        for request in [
+            Request::Announce { node_id, info: info.clone() },
+            join,
+            Request::Status,
+            Request::SendState { above: 0 },
+        ] {
+            let error = lane.call(&request, PATIENCE).await.unwrap_err();
+            assert!(error.to_string().contains("was removed"), "{request:?}: {error}");
+        }
+    }
+    assert_eq!(cluster.node("S1").member_names(), ["S1"]);
+    let (token, log) = (cluster.token().await, cluster.dir("S2").join("log"));
+    eventually("the directory is free", async || std::fs::remove_dir_all(&log).is_ok()).await;
+    cluster.give_token("S2", token);
+    cluster.rejoin("S2").await;
+    cluster.finish().await;
+}
+
+/// The backup's clock is also an hour behind the one that signed the new certificate.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_accepts_a_new_server_before_it_has_applied_its_addition() {
+    let mut cluster = Cluster::start_with(Options { secured: true, ..Options::patient() }).await;
+    let backup = cluster.others(&cluster.primary().await).pop().unwrap();
+    cluster.clock(&backup).set_offset(-DAY_MS / 24);
+    cluster.place_new("S4").await;
+    cluster.net.isolate(&backup);
+    cluster.start("S4").await;
+    eventually("it is ready", async || cluster.node("S4").ready()).await;
+    let (from, to) = (cluster.status("S4").node_id, cluster.status(&backup).node_id);
+    assert!(!cluster.node(&backup).may_be_member(from));
+    let route = Route { cluster: parse_cluster_id(cluster.node("S4").cluster_id()).unwrap(), from, to };
+    let lane = Lane::new(cluster.dial_as("S4", from), cluster.address(&backup), route);
+    lane.call(&Request::Status, PATIENCE).await.unwrap();
+    cluster.finish().await;
+}
+
+/// The clocks advance so fast that each certificate lives for about a second.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn certificates_are_renewed_under_load_without_a_failed_command() {
+    let cluster = Cluster::start_with(Options { secured: true, ..Options::patient() }).await;
+    let backup = cluster.others(&cluster.primary().await).pop().unwrap();
+    let expiries = || cluster.nodes.all().into_iter().map(|node| node.keyring().unwrap().expires());
+    for round in 1..=4 {
+        let before = expiries().max();
+        for name in cluster.names() {
+            cluster.clock(&name).set_offset(round * 21 * DAY_MS);
+        }
+        eventually("all certificates are renewed", async || {
+            cluster.node(&backup).propose(tally::add("hits"), within(30_000)).await.unwrap();
+            expiries().min() > before
+        })
+        .await;
+    }
+    // New connections need the new certificates.
+    cluster.kill(&backup).await;
+    cluster.start(&backup).await;
+    eventually("it is ready", async || cluster.node(&backup).ready()).await;
     cluster.finish().await;
 }

@@ -51,6 +51,8 @@ const NAMES: Table<String, u64> = Table::new("names");
 /// The names of the last principals that have ended.
 const FORMER: Table<u64, String> = Table::new("former");
 const DEADLINES: Table<(u64, Hash), ()> = Table::new("deadlines");
+/// The node ids that have ever been members, except that of the first server.
+const JOINED: Table<u64, ()> = Table::new("joined");
 const ACTS: Table<u64, Act> = Table::new("acts");
 const COUNTS: Table<(), Counts> = Table::new("counts");
 
@@ -102,6 +104,13 @@ pub enum AccessCommand {
         act: String,
         /// What it concerned, such as the name of a server.
         subject: String,
+    },
+    /// Records that a server has become a member. If a later membership lacks it, it was removed.
+    Joined {
+        /// The server's Raft node id.
+        node_id: u64,
+        /// The server's name, for the audit.
+        name: String,
     },
 }
 
@@ -207,6 +216,7 @@ impl AccessCommand {
             Self::CreateServerToken { uses, .. } => ("create_server_token", format!("for {uses}")),
             Self::UseServerToken { .. } => ("use_server_token", String::new()),
             Self::Note { act, subject } => (act, subject.clone()),
+            Self::Joined { node_id, name } => ("join", format!("{name} (node {node_id})")),
         }
     }
 
@@ -268,6 +278,11 @@ pub(super) fn apply(
             true
         }
         AccessCommand::Note { .. } => true,
+        AccessCommand::Joined { node_id, .. } => {
+            let is_new = !has_joined(tables, node_id);
+            tables.put(&JOINED, &node_id, &());
+            is_new
+        }
     };
     if is_new {
         record(tables, Act { revision: at.revision, time: at.time, by, act, subject });
@@ -488,6 +503,14 @@ pub(super) fn permissions(tables: &impl Readable) -> u64 {
     tables.get(&CHANGED, &()).unwrap_or(0)
 }
 
+pub(super) fn has_joined(tables: &impl Readable, node_id: u64) -> bool {
+    node_id == crate::FIRST_NODE_ID || tables.get(&JOINED, &node_id).is_some()
+}
+
+pub(super) fn has_server_token(view: &View<'_>, hash: &[u8; 32]) -> bool {
+    matches!(view.get(&TOKENS, &Hash(*hash)), Some(Token::Server { .. }))
+}
+
 pub(super) fn authority(view: &View<'_>) -> Option<Authority> {
     view.get(&AUTHORITY, &())
 }
@@ -541,7 +564,7 @@ mod tests {
         let allow = vec!["counter:a*=write".parse().unwrap()];
         let authority = Authority { certificates: vec![vec![1, 2]], sealed_key: vec![3] };
         let note = AccessCommand::Note { act: "x".to_owned(), subject: "y".to_owned() };
-        let commands: [(AccessCommand, &[&[u8]]); 7] = [
+        let commands: [(AccessCommand, &[&[u8]]); 8] = [
             (AccessCommand::SetAuthority(authority), &[b"\x00\x01\x02\x01\x02\x01\x03"]),
             (
                 AccessCommand::CreateToken { name: name.clone(), hash, allow, ttl_ms: Some(5) },
@@ -552,6 +575,7 @@ mod tests {
             (AccessCommand::CreateServerToken { hash, uses: 2, ttl_ms: 5 }, &[b"\x04", &hash, b"\x02\x05"]),
             (AccessCommand::UseServerToken { hash }, &[b"\x05", &hash]),
             (note, &[b"\x06\x01x\x01y"]),
+            (AccessCommand::Joined { node_id: 2, name: "S2".to_owned() }, &[b"\x07\x02\x02S2"]),
         ];
         for (command, bytes) in commands {
             let wanted = [&[1][..], &bytes.concat()].concat();

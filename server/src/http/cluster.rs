@@ -54,7 +54,7 @@ pub(super) async fn log(State(app): Shared, Extension(caller): Extension<Caller>
     let page = app.node.log_page(params.from.unwrap_or(1), limit, shows).await?;
     let deltas = page.deltas.into_iter().map(|delta| LoggedDelta {
         revision: delta.revision,
-        time_ms: delta.time,
+        time_ms: (!delta.hidden).then_some(delta.time),
         session: Some(delta.session).filter(|_| !delta.hidden),
         sequence: Some(delta.sequence).filter(|_| !delta.hidden),
         service: delta.service,
@@ -67,7 +67,7 @@ pub(super) async fn log(State(app): Shared, Extension(caller): Extension<Caller>
 
 /// `GET /v1/status`
 pub(super) async fn status(State(app): Shared) -> Answer {
-    to_json(&own_status(&app.node, app.options.incarnation)?)
+    to_json(&own_status(&app.node, app.options.incarnation, app.options.insecure)?)
 }
 
 /// `GET /v1/cluster`

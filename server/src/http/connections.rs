@@ -21,6 +21,7 @@ use crate::access::Caller;
 use crate::ports::places::{Acceptor, Limits};
 use crate::ports::threads::{Load, Threads};
 use crate::ports::{Port, unify};
+use crate::strangers::Afterwards;
 
 /// The maximum. It is lower if the system allows few open files
 /// (docs/book/src/reference/configuration.md).
@@ -54,7 +55,7 @@ pub(super) async fn serve(
         let (app, router, port) = (Arc::clone(&app), router.clone(), Arc::clone(&port));
         places.open(place, |seat| {
             threads.spawn(stream, async move |stream, load| {
-                // Only needed for a log line.
+                // Only needed for requests without a valid token.
                 let address = app.pipeline.is_secured().then(|| stream.peer_addr().ok()).flatten();
                 port.serve(stream, seat, |request| handle(&app, &router, &load, address, request)).await;
             })
@@ -79,10 +80,9 @@ async fn handle(
     if response.status().is_server_error() {
         app.errors.fetch_add(1, Ordering::Relaxed);
     }
-    if response.status() == StatusCode::UNAUTHORIZED {
-        app.pipeline.strangers().note(address);
-    }
-    if app.node.draining() {
+    let is_unwelcome = response.status() == StatusCode::UNAUTHORIZED
+        && app.pipeline.strangers().refuse(address).await == Afterwards::Close;
+    if is_unwelcome || app.node.draining() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     response
@@ -143,4 +143,51 @@ fn caller(app: &App, request: &mut Request<Body>) -> Caller {
 async fn stopped(stop: &mut watch::Receiver<bool>) {
     // An error means that the sender was dropped. Then the server has to stop, too.
     let _ = stop.wait_for(|stop| *stop).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+    use crate::ports::ClusterHeader;
+    use crate::ports::origin::Allowed;
+
+    /// Texts that are often nearly valid as a header or a URL.
+    fn text() -> impl Strategy<Value = String> {
+        let pieces = "http://|https://|127.0.0.1|localhost|[|]|::1|:|.|/|?|&|=|%|%ff|ints|string|Bearer |q1.|\
+                      8001|99999999999999999999|@|é| ";
+        vec(select(pieces.split('|').collect::<Vec<_>>()), 0..6).prop_map(|pieces| pieces.concat())
+    }
+
+    fn header() -> impl Strategy<Value = (&'static str, String)> {
+        let names = "host origin authorization sec-fetch-site content-encoding content-length quorate-cluster \
+                     quorate-session access-control-request-method access-control-request-headers";
+        (select(names.split(' ').collect::<Vec<_>>()), text())
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(10_000))]
+
+        #[test]
+        fn no_head_causes_a_panic_before_its_token_is_checked(
+            method in select(&["GET", "POST", "OPTIONS"][..]),
+            query in text(),
+            headers in vec(header(), 0..4),
+        ) {
+            let uri: Uri = format!("/v1/status?{query}").parse().unwrap_or_default();
+            let request = Request::builder().method(method).uri(uri).header("host", "127.0.0.1");
+            let mut request = request.body(Body::empty()).unwrap();
+            for (name, value) in headers {
+                request.headers_mut().insert(name, HeaderValue::from_bytes(value.as_bytes()).unwrap());
+            }
+            let _ = Allowed::default().over_tls().check(&request);
+            let _ = ClusterHeader::new(&"0".repeat(32)).unwrap().check(request.headers());
+            let _ = (options::take_ints(&mut request), input::check_bodiless(&request));
+            let _ = input::check_headers(request.headers());
+            prop_assert!(matches!(Caller::of_headers(request.headers()), Caller::Anonymous));
+        }
+    }
 }

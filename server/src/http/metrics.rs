@@ -71,6 +71,12 @@ pub(super) async fn metrics(State(app): Shared) -> Answer {
         "Requests that were refused because they had no valid token",
         app.pipeline.strangers().requests(),
     );
+    metric(
+        "insecure",
+        "gauge",
+        "1 if other machines can connect although the cluster is not secured",
+        app.options.insecure.into(),
+    );
     let (connections, refused) = app.places.counts();
     metric("http_connections", "gauge", "Open HTTP connections", connections as u64);
     metric(

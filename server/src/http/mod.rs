@@ -34,7 +34,7 @@ use quorate_cluster::node::Node;
 use quorate_control::detect::view::Replica;
 use quorate_storage::identity::valid_name;
 use quorate_storage::state_machine::EventSink;
-use quorate_tls::Keyring;
+use quorate_tls::{HttpCertificate, Keyring};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::watch as watch_channel;
@@ -46,7 +46,7 @@ use self::watch::Hub;
 use crate::pipeline::Pipeline;
 use crate::ports::origin::Allowed;
 use crate::ports::places::Places;
-use crate::ports::tls::Tls;
+use crate::ports::tls::{self, Tls};
 use crate::ports::who::ServerSays;
 use crate::ports::{ClusterHeader, Port, Problem};
 use crate::transcript::Transcript;
@@ -78,9 +78,20 @@ pub struct HttpOptions {
     pub quarters: usize,
     /// Serves some of the connections when there are many.
     pub second_runtime: Option<Handle>,
+    /// The operator's own certificate.
+    pub certificate: Option<HttpCertificate>,
+    /// Whether `/metrics` needs no token.
+    pub metrics_open: bool,
+    /// Whether other machines can connect although the cluster is not secured.
+    pub insecure: bool,
 }
 
 impl HttpOptions {
+    /// Secures the port whose name in log lines is `port`.
+    fn tls(&self, keyring: Keyring, port: &'static str) -> Tls {
+        Tls::http(keyring, port, self.second_runtime.clone()).with_certificate(self.certificate.clone())
+    }
+
     /// Answers `GET /healthz`. The response identifies the process, and its replica once that is
     /// known. Detectors add their name and the heartbeat's number to the URL, for the transcript.
     fn alive(&self, uri: &Uri, replica: Option<Replica>) -> Answer {
@@ -135,7 +146,7 @@ pub async fn serve(
     let cluster = ClusterHeader::new(node.cluster_id());
     let cluster = cluster.ok_or_else(|| io::Error::other("the cluster id is invalid"))?;
     let own = cluster.clone();
-    let tls = keyring.map(|keyring| Tls::http(keyring, limits.port, options.second_runtime.clone()));
+    let tls = keyring.map(|keyring| options.tls(keyring, limits.port));
     let port =
         Port::new(options.allowed.clone(), connections::urgent, move || Some(own.clone())).secured(tls);
     let port = Arc::new(port);
@@ -153,6 +164,7 @@ pub async fn serve(
     });
     tokio::select! {
         served = connections::serve(listener, Arc::clone(&app), router(Arc::clone(&app)), port, stop) => served,
+        never = tls::follow(app.options.certificate.clone()) => match never {},
         never = watch::keep(&app.hub, &app.node) => match never {},
     }
 }

@@ -118,6 +118,7 @@ impl Route {
         }
         match self.needs {
             Needs::Nothing | Needs::Checked => handler,
+            _ if self.path == "/metrics" && app.options.metrics_open => handler,
             needs => handler.route_layer(from_fn_with_state((Arc::clone(app), needs), guard)),
         }
     }

@@ -21,7 +21,6 @@ use crate::ports::ClusterHeader;
 use crate::ports::Port;
 use crate::ports::Problem;
 use crate::ports::places::{Acceptor, Limits, Places};
-use crate::ports::tls::Tls;
 
 /// Each connection gets one response, which is available at once.
 const LIMITS: Limits = Limits { port: "http, starting", places: 64, spare: 0, silence: 2, stall: 2 };
@@ -45,7 +44,7 @@ pub async fn answer(
     let port = |keyring: Option<Keyring>| {
         let dir = dir.to_owned();
         let cluster = move || ClusterHeader::of_directory(&dir);
-        let tls = keyring.map(|keyring| Tls::http(keyring, LIMITS.port, options.second_runtime.clone()));
+        let tls = keyring.map(|keyring| options.tls(keyring, LIMITS.port));
         Arc::new(Port::new(options.allowed.clone(), |_, _| true, cluster).secured(tls))
     };
     let plain = port(None);
@@ -120,6 +119,9 @@ mod tests {
             allowed: Allowed::default(),
             quarters: QUARTERS,
             second_runtime: None,
+            certificate: None,
+            metrics_open: false,
+            insecure: false,
         };
         let client = async {
             let open = move || OpenOptions::new().write(true).open(pipe);

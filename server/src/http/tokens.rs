@@ -16,7 +16,7 @@ use crate::ports::Problem;
 /// `GET /v1/cluster/tokens`
 pub(super) async fn list(State(app): Shared, Extension(caller): Extension<Caller>) -> Answer {
     app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
-    let principals = app.pipeline.look(|reader| reader.principals())?;
+    let principals = app.pipeline.look_as(&caller, |reader, _| reader.principals())?;
     let tokens = principals.into_iter().map(|principal| Token {
         name: principal.name,
         allow: principal.allow.iter().map(ToString::to_string).collect(),
@@ -70,7 +70,7 @@ pub(super) async fn replace_authority(
 /// `GET /v1/cluster/audit`
 pub(super) async fn audit(State(app): Shared, Extension(caller): Extension<Caller>) -> Answer {
     app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
-    let acts = app.pipeline.look(|reader| reader.acts())?.into_iter().map(|act| Act {
+    let acts = app.pipeline.look_as(&caller, |reader, _| reader.acts())?.into_iter().map(|act| Act {
         revision: act.revision,
         time_ms: act.time,
         by: Some(act.by).filter(|by| !by.is_empty()),

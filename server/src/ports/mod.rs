@@ -137,7 +137,9 @@ impl Port {
     {
         let _ = stream.set_nodelay(true);
         let stall = Arc::clone(&seat.activity.stall);
-        let Secured { stream, is_http2, member } = match &self.tls {
+        // Created before the handshake, which checks the client's certificate.
+        let distrust = self.tls.as_ref().map(|tls| Box::pin(tls.distrust()));
+        let secured = match &self.tls {
             None => {
                 let is_http2 = http2::begins(&stream).await;
                 Secured { stream: Stream::plain(stream, stall), is_http2, member: None }
@@ -148,9 +150,29 @@ impl Port {
                 None => return,
             },
         };
+        match distrust.filter(|_| secured.member.is_some()) {
+            None => self.serve_requests(secured, seat, answer).await,
+            // The certificate may have been signed with a stolen key.
+            Some(distrust) => tokio::select! {
+                biased;
+                () = distrust => {}
+                () = Box::pin(self.serve_requests(secured, seat, answer)) => {}
+            },
+        }
+    }
+
+    async fn serve_requests<F>(
+        &self,
+        connection: Secured,
+        seat: Seat,
+        answer: impl Fn(Request<Body>) -> F + Sync,
+    ) where
+        F: Future<Output = Response> + Send,
+    {
+        let Secured { stream, is_http2, member } = connection;
         let member = member.map(Caller::Member);
         let seat = Arc::new(seat);
-        let (port, answer) = (&*self, &answer);
+        let (port, answer) = (self, &answer);
         let service = service_fn(|mut request: Request<Incoming>| {
             if let Some(member) = &member {
                 request.extensions_mut().insert(member.clone());

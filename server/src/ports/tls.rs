@@ -5,18 +5,20 @@
 //! the runtime that serves it.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_api::problem::code;
 use quorate_cluster::repeated::Repeated;
-use quorate_tls::{Keyring, Subject, subject_of};
+use quorate_storage::task::Blocking;
+use quorate_tls::{HttpCertificate, Keyring, Subject, subject_of};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
@@ -33,12 +35,18 @@ const MAX_HANDSHAKES: usize = 1024;
 const HANDSHAKE: u8 = 22;
 /// The protocol of HTTP/2 in the handshake (ALPN).
 const HTTP2: &[u8] = b"h2";
+/// How often a connection with a client certificate checks that its authority is still trusted.
+const TRUST_PERIOD: Duration = Duration::from_secs(1);
+/// How often the files of the operator's certificate are read.
+const RELOAD_PERIOD: Duration = Duration::from_secs(5);
 /// Failed handshakes are logged at most once in this time.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
 /// Secures the connections of a port with the keys of this host's server.
 pub struct Tls {
     keyring: Keyring,
+    /// The operator's own certificate, if the port has one.
+    certificate: Option<HttpCertificate>,
     /// The name of the port in log lines.
     port: &'static str,
     /// The runtime for handshakes. `None`: the connection's own.
@@ -76,7 +84,31 @@ impl Tls {
         plain_answer: impl Into<Vec<u8>>,
     ) -> Self {
         let (handshakes, failures) = (Mutex::default(), Repeated::every(LOG_PERIOD));
-        Self { keyring, port, runtime, handshakes, plain_answer: plain_answer.into(), failures }
+        Self {
+            keyring,
+            certificate: None,
+            port,
+            runtime,
+            handshakes,
+            plain_answer: plain_answer.into(),
+            failures,
+        }
+    }
+
+    /// Presents `certificate` to all clients that do not ask for the cluster's own.
+    #[must_use]
+    pub fn with_certificate(self, certificate: Option<HttpCertificate>) -> Self {
+        Self { certificate, ..self }
+    }
+
+    /// Returns a future that ends when this process stops trusting an authority that it trusts now.
+    pub(super) fn distrust(&self) -> impl Future<Output = ()> + use<'_> {
+        let oldest = self.keyring.oldest_authority();
+        async move {
+            while self.keyring.oldest_authority() == oldest {
+                sleep(TRUST_PERIOD).await;
+            }
+        }
     }
 
     /// Secures a connection. Returns `None` if that fails. Then the connection has been closed, and
@@ -101,7 +133,10 @@ impl Tls {
             hang_up(stream, &self.plain_answer);
             return Err(io::Error::other("the client does not use TLS"));
         }
-        let acceptor = TlsAcceptor::from(self.keyring.port_config());
+        let acceptor = TlsAcceptor::from(match &self.certificate {
+            Some(certificate) => certificate.add_to(&self.keyring.port_config()),
+            None => self.keyring.port_config(),
+        });
         let (place, ended) = oneshot::channel();
         self.begin(place);
         let socket = stream.into_std()?;
@@ -152,6 +187,23 @@ impl Tls {
     }
 }
 
+/// Reads the operator's certificate regularly, because another program renews it.
+pub(crate) async fn follow(certificate: Option<HttpCertificate>) -> Infallible {
+    let Some(certificate) = certificate else { return std::future::pending().await };
+    let failures = Repeated::every(Duration::from_mins(10));
+    loop {
+        sleep(RELOAD_PERIOD).await;
+        let certificate = certificate.clone();
+        match Blocking::Pool.run(move || certificate.reload().map_err(io::Error::other)).await.flatten() {
+            Ok(true) => tracing::info!("HTTP certificate reloaded"),
+            Err(error) if failures.note().is_some() => {
+                tracing::warn!(%error, "cannot reload the HTTP certificate, using the old one");
+            }
+            _ => {}
+        }
+    }
+}
+
 /// Returns the secured stream, and its socket, which is not bound to a runtime.
 async fn shake_hands(
     acceptor: TlsAcceptor,
@@ -168,6 +220,7 @@ async fn shake_hands(
 mod tests {
     use std::net::{IpAddr, Ipv4Addr};
 
+    use axum::response::Response;
     use quorate_tls::rustls::ClientConfig;
     use quorate_tls::rustls::pki_types::{ServerName, UnixTime};
     use quorate_tls::{Authority, Joining, Role, SealingKey, client_config};
@@ -177,6 +230,9 @@ mod tests {
     use tokio_rustls::TlsConnector;
 
     use super::*;
+    use crate::ports::Port;
+    use crate::ports::origin::Allowed;
+    use crate::ports::places::{Acceptor, Limits, Places};
 
     /// The keys of a server, and their directory.
     fn keyring() -> (Keyring, tempfile::TempDir) {
@@ -230,6 +286,28 @@ mod tests {
             assert!(!other.is_http2 && other.member.is_none());
         }
         second.shutdown_background();
+    }
+
+    #[tokio::test]
+    async fn a_connection_with_a_certificate_ends_when_its_authority_is_replaced() {
+        let (keyring, _dir) = keyring();
+        let port = Port::new(Allowed::default(), |_, _| true, || None);
+        let port = Arc::new(port.secured(Some(Tls::http(keyring.clone(), "test", None))));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let places = Places::new(Limits { port: "test", places: 4, spare: 0, silence: 600, stall: 600 });
+        let (server, place) = Acceptor::new(&places, &listener, &drop).next().await;
+        places.open(place, |seat| {
+            tokio::spawn(port.serve(server, seat, async |_| Response::default())).abort_handle()
+        });
+        let mut config = ClientConfig::clone(&keyring.caller_config());
+        config.alpn_protocols.clear();
+        let any = ServerName::from(IpAddr::from(Ipv4Addr::UNSPECIFIED));
+        let mut client = TlsConnector::from(Arc::new(config)).connect(any, client).await.unwrap();
+        client.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
+        client.read_u8().await.unwrap();
+        keyring.adopt(keyring.cluster_keys().replaced(UnixTime::now()).unwrap().without_earlier()).unwrap();
+        assert!(timeout(3 * LIMIT, client.read_to_end(&mut Vec::new())).await.is_ok(), "it stays open");
     }
 
     #[tokio::test]

@@ -8,12 +8,12 @@ use super::value::Value;
 
 /// A description of a command, for the check of its arguments and for `COMMAND`.
 #[derive(Debug)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// In upper case.
-    pub(super) name: &'static str,
+    pub(crate) name: &'static str,
     /// The number of words with the command; if negative, the minimum.
-    pub(super) arity: i64,
-    pub(super) flags: &'static [&'static str],
+    pub(crate) arity: i64,
+    pub(crate) flags: &'static [&'static str],
     /// The first key, the last one from the start or from the end, and the step between keys.
     pub(super) keys: (i64, i64, i64),
 }
@@ -30,7 +30,7 @@ const fn spec(name: &'static str, arity: i64, flags: &'static [&'static str], ke
 }
 
 /// All commands. The most frequent ones come first.
-pub(super) static COMMANDS: [Spec; 30] = [
+pub(crate) static COMMANDS: [Spec; 30] = [
     spec("GET", 2, READ, ONE_KEY),
     spec("SET", -3, WRITE, ONE_KEY),
     spec("INCR", 2, WRITE, ONE_KEY),

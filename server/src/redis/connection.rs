@@ -29,6 +29,7 @@ use crate::pipeline::{MAX_SEQUENCE, Pipeline};
 use crate::ports::Problem;
 use crate::ports::places::{Seat, UnderWay};
 use crate::ports::stream::Stream;
+use crate::strangers::Afterwards;
 
 /// Maximum number of requests that are carried out together.
 const MAX_STEPS: usize = 1_024;
@@ -98,6 +99,8 @@ pub(super) struct Connection<'a> {
     stamp: Option<Stamp>,
     /// Whether a `MULTI` was refused, so that nothing is carried out until `EXEC`.
     refuses: bool,
+    /// Whether the connection ends, because its address has sent too many wrong passwords.
+    is_unwelcome: bool,
     /// The permission for a large request, and until when the request must have arrived.
     large: Option<(SemaphorePermit<'a>, Instant)>,
 }
@@ -117,6 +120,7 @@ impl<'a> Connection<'a> {
             name: String::new(),
             stamp: None,
             refuses: false,
+            is_unwelcome: false,
             large: None,
         }
     }
@@ -131,6 +135,13 @@ impl<'a> Connection<'a> {
         loop {
             let (steps, error) = self.next_steps();
             if steps.is_empty() && error.is_none() {
+                // Only a few connections can receive large requests at the same time.
+                if self.requests.expected() > SMALL
+                    && let Err(problem) = self.pipeline().identify(&self.caller).await
+                {
+                    self.reply(&problem.into());
+                    return Ok(Some((self.stream, self.out)));
+                }
                 match self.read_more().await {
                     Ok(true) => continue,
                     Ok(false) => return Ok(None),
@@ -214,6 +225,8 @@ impl<'a> Connection<'a> {
     /// Writes the collected replies.
     async fn send(&mut self) -> io::Result<()> {
         self.stream.write_all(&self.out).await?;
+        // TLS may keep the end of the data until then.
+        self.stream.flush().await?;
         self.out.clear();
         self.out.shrink_to(SMALL);
         Ok(())
@@ -358,10 +371,12 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// Carries out requests in order, and collects their replies. Returns whether the client quits.
+    /// Carries out requests in order, and collects their replies. Returns true to disconnect.
     async fn carry_out(&mut self, steps: Vec<Step>) -> io::Result<bool> {
         let mut steps = steps.into_iter().peekable();
-        while let Some(step) = steps.next() {
+        while !self.is_unwelcome
+            && let Some(step) = steps.next()
+        {
             let is_open = matches!(step, Step::Auth(..) | Step::Hello(_, Some(_)) | Step::Reset | Step::Quit);
             if !is_open && let Err(problem) = self.pipeline().identify(&self.caller).await {
                 self.reply(&problem.into());
@@ -436,7 +451,7 @@ impl<'a> Connection<'a> {
                 }
             }
         }
-        Ok(false)
+        Ok(self.is_unwelcome)
     }
 
     /// From now on, the client acts for the holder of a token.
@@ -449,7 +464,8 @@ impl<'a> Connection<'a> {
             Ok(User::Unlimited) => Err(Value::error("this server has no users: connect without a password")),
             Err(problem) if problem.body().code != code::UNAUTHENTICATED => Err(problem.into()),
             _ => {
-                self.pipeline().strangers().note(self.address);
+                self.is_unwelcome =
+                    self.pipeline().strangers().refuse(self.address).await == Afterwards::Close;
                 Err(Value::Error("WRONGPASS the password must be a valid token of that user".to_owned()))
             }
         }

@@ -12,7 +12,7 @@
 //! | `connection` | has requests carried out |
 
 mod about;
-mod command;
+pub(crate) mod command;
 mod connection;
 mod cursors;
 mod glob;

@@ -334,6 +334,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(5_000))]
+
         #[test]
         fn requests_do_not_depend_on_how_the_input_is_cut(input in input(), size in 1usize..9) {
             prop_assert_eq!(read([&input[..]]), read(input.chunks(size)));

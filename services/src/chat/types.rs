@@ -46,7 +46,7 @@ pub enum Command {
         /// Account name.
         name: String,
         /// Whether to delete any account. Otherwise only the session's own account can be deleted.
-        /// There is no authentication yet, so this prevents mistakes, not misuse.
+        /// This prevents mistakes. Only the permissions of a secured cluster prevent misuse.
         #[serde(default)]
         admin: bool,
     },

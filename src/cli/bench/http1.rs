@@ -30,11 +30,16 @@ impl Connection {
     /// Sends a request and reads its answer.
     pub(super) async fn exchange(&mut self, request: &[u8], started: Instant) -> io::Result<Answer> {
         self.filled = 0;
-        if request.len() <= BUFFER {
+        let sending = async {
             self.stream.write_all(request).await?;
+            // TLS may keep the end of the data until then.
+            self.stream.flush().await
+        };
+        if request.len() <= BUFFER {
+            sending.await?;
         } else {
             // If the server hangs, a large request fills the socket, and writing blocks.
-            timeout(ANSWER_TIMEOUT, self.stream.write_all(request)).await.map_err(|_| no_answer())??;
+            timeout(ANSWER_TIMEOUT, sending).await.map_err(|_| no_answer())??;
         }
         loop {
             self.read_more(started).await?;

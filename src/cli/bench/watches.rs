@@ -54,6 +54,7 @@ async fn connect(network: &Network, server: &str, index: usize) -> io::Result<Bo
         network.token_line()
     );
     stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
     let mut answer = Vec::with_capacity(1 << 10);
     while !answer.windows(END_OF_HEAD.len()).any(|bytes| bytes == END_OF_HEAD) {
         if stream.read_buf(&mut answer).await? == 0 {

@@ -93,6 +93,7 @@ impl Bash {
             .current_dir(root())
             .env("PATH", format!("{}:{path}", binary.parent().expect("its directory").display()))
             .env("HOME", dir)
+            .env_remove("XDG_CONFIG_HOME")
             .env("QUORATE_BIN", binary)
             .env("QUORATE_DIR", dir.join("cluster"))
             .stdin(Stdio::piped())

@@ -353,6 +353,10 @@ async fn scan_returns_every_key_once() {
     }
     assert_eq!(found, (0..100).map(|n| format!("k{n:02}")).collect::<Vec<_>>());
     assert_eq!(redis.say("DBSIZE").await, ":100");
+    for (command, size) in [("SET new 1", ":101"), ("SET new text", ":101"), ("DEL new", ":100")] {
+        redis.say(command).await;
+        assert_eq!(redis.say("DBSIZE").await, size, "after {command}");
+    }
     assert_eq!(redis.say("SCAN 0 TYPE list COUNT 100").await, "[\"0\" []]");
 }
 

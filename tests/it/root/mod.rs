@@ -5,3 +5,4 @@ mod disk_full;
 mod init;
 mod log_disk;
 mod partitions;
+mod secured;

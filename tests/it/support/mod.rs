@@ -85,7 +85,8 @@ impl Default for Setup {
             servers: 3,
             flags: Vec::new(),
             proxied: false,
-            secured: false,
+            // scripts/test.sh repeats some tests with this variable.
+            secured: std::env::var_os("QUORATE_TEST_TLS").is_some(),
             places: BTreeMap::new(),
             program: None,
             sink: Sink::Log,

@@ -19,12 +19,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quorate_machine::Registry;
+use quorate_machine::Reader;
 use quorate_machine::access::AccessCommand;
 use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult, SYSTEM_SERVICE};
 use quorate_machine::{SystemCommand, SystemReply};
 use quorate_service::codec;
+use quorate_service::tables::Damage;
 use quorate_storage::raft_types::{LogId, NodeId, NodeInfo};
+use quorate_storage::state_machine::State;
 use quorate_tls::{Issued, Keyring, Secret};
 use tokio::time::Instant;
 
@@ -40,17 +42,18 @@ use super::log_ids::show_log_id;
 use super::proposer::Proposer;
 use crate::error::{Code, NodeError};
 use crate::message::{JoinReply, JoinRequest, JoinWithToken, Removal};
+use crate::transport::server::note_refused;
 
 /// A server that was just removed asks about its membership within this time.
 const STRAY_SOON: Duration = Duration::from_secs(2);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
-/// The part that adds servers to the membership. All of it runs on the primary.
+/// The part that adds servers to the membership. Only the primary adds them.
 pub(super) struct Arrivals {
     core: Arc<Core>,
     lanes: Arc<Lanes>,
-    registry: Registry,
+    state: State,
     proposer: Arc<Proposer>,
     changes: Arc<Changes>,
     strays: Strays,
@@ -62,14 +65,14 @@ impl Arrivals {
     pub(super) fn new(
         core: Arc<Core>,
         lanes: Arc<Lanes>,
-        registry: Registry,
+        state: State,
         proposer: Arc<Proposer>,
         changes: Arc<Changes>,
         keyring: Option<Keyring>,
     ) -> Self {
         let (strays, namesakes) = (Strays::default(), Namesakes::default());
         let newcomers = Newcomers::new(keyring);
-        Self { core, lanes, registry, proposer, changes, strays, namesakes, newcomers }
+        Self { core, lanes, state, proposer, changes, strays, namesakes, newcomers }
     }
 
     /// Returns the names of removed servers that are still running.
@@ -102,9 +105,11 @@ impl Arrivals {
         let reply = match self.newcomers.reply_to(&request, Instant::now()) {
             Some(reply) => reply,
             None => {
-                // This comes first, so that a wrong configuration does not use up the token.
+                // A stranger must neither write to the log, nor learn anything from an error.
+                self.check_token(secret)?;
+                // A wrong configuration must not use up the token.
                 self.check_newcomer(join)?;
-                self.use_token(secret).await?;
+                self.run(&AccessCommand::UseServerToken { hash: secret.hash() }).await?;
                 let reply = self.assign_id(&join.info.name).await?;
                 self.newcomers.note(request.clone(), reply.clone(), Instant::now());
                 reply
@@ -117,9 +122,49 @@ impl Arrivals {
         Ok((reply, issued))
     }
 
-    async fn use_token(&self, secret: &Secret) -> Result<()> {
-        let command = AccessCommand::UseServerToken { hash: secret.hash() };
-        let command = Command::sessionless(ACCESS_SERVICE, codec::encode(&command));
+    fn check_token(&self, secret: &Secret) -> Result<()> {
+        if self.read(|reader| reader.has_server_token(&secret.hash()))? {
+            return Ok(());
+        }
+        let text = "the token is unknown, was used up or has expired: create one with `quorate token create \
+                    --server`";
+        Err(NodeError::not_applied(Code::Refused, text)).inspect_err(note_refused)
+    }
+
+    /// Fails if the cluster is secured, and the node `id` was removed from it.
+    pub(super) fn check_not_removed(&self, id: NodeId) -> Result<()> {
+        let is_outside = self.newcomers.need_tokens() && !self.core.may_be_member(id);
+        if !is_outside || !self.read(|reader| reader.has_joined(id))? {
+            return Ok(());
+        }
+        let text = format!(
+            "node {id} was removed from the cluster, and may only ask whether it is a member. To join as a \
+             new replica, it needs a token (--token-file)"
+        );
+        Err(NodeError::not_applied(Code::Refused, text)).inspect_err(note_refused)
+    }
+
+    /// Records the new members of a secured cluster. Without the record, a removed server would look
+    /// like one that has just got its certificate.
+    pub(super) async fn record_members(&self) -> Result<()> {
+        if !self.newcomers.need_tokens() || !self.core.is_leader() {
+            return Ok(());
+        }
+        for (node_id, info) in self.core.members() {
+            if !self.read(|reader| reader.has_joined(node_id))? {
+                self.run(&AccessCommand::Joined { node_id, name: info.name }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn read<R>(&self, read: impl FnOnce(&Reader<'_>) -> std::result::Result<R, Damage>) -> Result<R> {
+        let found = self.state.read(read).and_then(|found| found.map_err(std::io::Error::other));
+        found.map_err(|error| NodeError::not_applied(Code::Failed, error.to_string()))
+    }
+
+    async fn run(&self, command: &AccessCommand) -> Result<()> {
+        let command = Command::sessionless(ACCESS_SERVICE, codec::encode(command));
         let outcome = self.proposer.propose_here(command, Instant::now() + CHANGE_TIMEOUT).await?;
         match outcome.result {
             DeltaResult::Reply(_) => Ok(()),
@@ -131,7 +176,7 @@ impl Arrivals {
     /// Refuses a server whose program lacks a service. Its state would silently differ from the
     /// others.
     fn check_services(&self, has: &[String]) -> Result<()> {
-        let mut lacks = self.registry.names();
+        let mut lacks = self.state.registry().names();
         lacks.retain(|name| !has.contains(name));
         if lacks.is_empty() {
             return Ok(());
@@ -177,11 +222,12 @@ impl Arrivals {
                 Ok(())
             }
             None => {
+                self.check_not_removed(id)?;
                 self.check_name_free(&info, id)?;
                 let added = Change::AddNodes(BTreeMap::from([(id, info.clone())]));
                 self.changes.submit(added, true, None).await?;
                 tracing::info!(node_id = id, name = %info.name, peer = %info.peer, "learner added");
-                Ok(())
+                self.record_members().await
             }
         }
     }

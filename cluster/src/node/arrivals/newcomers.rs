@@ -40,6 +40,11 @@ impl Newcomers {
         Self { keyring, admitted: Mutex::default() }
     }
 
+    /// Whether the cluster is secured.
+    pub(super) fn need_tokens(&self) -> bool {
+        self.keyring.is_some()
+    }
+
     /// The keys that sign certificates.
     ///
     /// # Errors

@@ -121,6 +121,24 @@ async fn certificates_that_are_foreign_or_out_of_date_are_refused_on_both_sides(
 }
 
 #[tokio::test]
+async fn the_port_refuses_a_certificate_of_another_authority_or_of_an_administrator() {
+    let (issuer, foreign) = (Issuer::new(), Issuer::new());
+    let (server, own) = (serve_as(issuer.keys(LOCAL.node)).await, issuer.keys(ROUTE.from));
+    let certificates = [
+        (own.caller_config(), true),
+        (foreign.keys(ROUTE.from).caller_config(), false),
+        (own.administrator_config().unwrap(), false),
+    ];
+    for (presented, is_accepted) in certificates {
+        let mut config = Arc::unwrap_or_clone(own.peer_client_config());
+        config.client_auth_cert_resolver = Arc::clone(&presented.client_auth_cert_resolver);
+        let dial = TlsDial::to_join(Arc::new(TcpDial), Arc::new(config), Handshakes::default());
+        let reply = Lane::new(Arc::new(dial), server.address.clone(), ROUTE).call(&QUICK, LIMIT).await;
+        assert_eq!(reply.is_ok(), is_accepted, "{reply:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_plain_connection_to_a_secured_port_fails_with_that_cause_and_so_does_the_reverse() {
     let issuer = Issuer::new();
     let secured = serve_as(issuer.keys(LOCAL.node)).await;

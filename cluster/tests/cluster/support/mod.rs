@@ -18,7 +18,8 @@ use std::time::Duration;
 use quorate_cluster::founding::secure;
 use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest, NodeStatus};
 use quorate_cluster::node::{LOG_KEEP, Node, NodeOptions, StartError, Timing};
-use quorate_cluster::transport::tls::Handshakes;
+use quorate_cluster::transport::tls::{Handshakes, TlsDial};
+use quorate_cluster::transport::{Dial, TcpDial};
 use quorate_machine::FIRST_NODE_ID;
 use quorate_machine::Registry;
 use quorate_machine::access::AccessCommand;
@@ -32,7 +33,7 @@ use quorate_storage::medium::Medium;
 use quorate_storage::node_disk::{self, DiskError, Founding};
 use quorate_storage::raft_types::NodeInfo;
 use quorate_storage::store::{SledStore, Store as _};
-use quorate_tls::{JoinToken, Secret};
+use quorate_tls::{JoinToken, Keyring, Secret};
 use tempfile::TempDir;
 use tokio::time::Instant;
 use tracing_subscriber::EnvFilter;
@@ -191,6 +192,16 @@ impl Cluster {
         let outcome = node.propose(command, Instant::now() + PATIENCE).await.unwrap();
         assert!(matches!(outcome.result, DeltaResult::Reply(_)), "{outcome:?}");
         Some(token)
+    }
+
+    /// Connects in the name of any node. In a secured cluster, this presents a valid certificate with that
+    /// node id and the name of the server `like`.
+    pub(crate) fn dial_as(&self, like: &str, node_id: u64) -> Arc<dyn Dial> {
+        let Some(keyring) = Keyring::open(&self.dir(like)).unwrap() else { return Arc::new(TcpDial) };
+        let dir = tempfile::tempdir_in(self.dir.path()).unwrap();
+        keyring.under(node_id).unwrap().store(dir.path()).unwrap();
+        let keyring = Keyring::open(dir.path()).unwrap().unwrap();
+        Arc::new(TlsDial::new(Arc::new(TcpDial), keyring, Handshakes::default()))
     }
 
     /// Sets the token with which a server joins.

@@ -296,7 +296,10 @@ impl Watch {
     fn check_user(&mut self) -> Result<(), Problem> {
         let changed = self.app.node.state().permissions();
         let is_current = match &self.user {
-            User::Unlimited => changed == 0 || matches!(self.caller, Caller::Member(_)),
+            User::Unlimited => match &self.caller {
+                Caller::Member(member) => self.app.node.may_be_member(member.node_id),
+                _ => changed == 0,
+            },
             User::Holder { checked, .. } => *checked == changed,
         };
         if !is_current {

@@ -1,0 +1,72 @@
+//! `quorate recover`: regains control of a cluster with the files of one of its servers.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use quorate_api::problem::code;
+use quorate_api::tokens::{Hash, TokenChange};
+use quorate_client::Client;
+use quorate_machine::access::Grant;
+use quorate_tls::Secret;
+
+use super::cluster::open_keys;
+use super::connect::{runtime, servers_or_default};
+use super::output::{CliError, Exit, Output};
+use crate::config::{self, Config};
+
+const EXAMPLE: &str = "\
+Example:
+  quorate recover admin-token --data /var/lib/quorate --servers 10.0.0.1:8001 > new.token
+
+Run it on the machine of a server, as a user who can read the data directory. The cluster must be
+running. All other tokens stay valid.";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLE)]
+pub(crate) struct RecoverArgs {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Create and print a token that permits everything, without an existing token
+    #[command(after_help = EXAMPLE)]
+    AdminToken {
+        /// Data directory of a server of the secured cluster
+        #[arg(long, value_name = "DIR")]
+        data: Option<PathBuf>,
+        /// URLs of the servers; one that answers is enough [default: those of your login, or
+        /// 127.0.0.1:8001,…8002,…8003]
+        #[arg(long, value_name = "URL,…", value_delimiter = ',')]
+        servers: Vec<String>,
+    },
+}
+
+pub(crate) fn run(arguments: RecoverArgs, file: Option<&Path>) -> Result<Exit, CliError> {
+    let Action::AdminToken { data, servers } = arguments.action;
+    let data = Config::load(file, "server")?.require("data", data, config::parsed)?;
+    let servers = servers_or_default(servers, &Config::load(file, "cluster")?)?;
+    let keyring = open_keys(&data)?;
+    let tls = keyring.administrator_config().map_err(CliError::failed)?;
+    let client = Client::builder().servers(servers).tls_config(tls).build()?;
+
+    let secret = Secret::new().map_err(CliError::failed)?;
+    let name = format!("recovered-{:06x}", rand::random_range(0..1 << 24));
+    let (hash, allow) = (Hash(secret.hash()), vec![Grant::everything().to_string()]);
+    let create = TokenChange::Create { name: name.clone(), hash, allow, ttl_ms: None };
+    runtime()?.block_on(client.change_token(&create)).map_err(|error| match error.code() {
+        Some(code::UNAUTHENTICATED) => CliError::failed(format!(
+            "the cluster refuses the keys in {}, because their server is not a member. Use the data \
+             directory of another server",
+            data.display()
+        )),
+        _ => error.into(),
+    })?;
+    Output::line(&secret.to_token()).map_err(|error| CliError::unseen(&error))?;
+    Output::note(&format!(
+        "created the token {name}, which permits everything. Log in with it, and revoke the lost token: \
+         `quorate token list` shows all names"
+    ));
+    Ok(Exit::Done)
+}
