@@ -26,11 +26,9 @@ async fn a_killed_server_is_reported_dead_and_launched_once_on_command() {
     let late = watched.launch(1, &dead["incarnation"]).await;
     assert_eq!(late.json()["done"], "nothing to do");
     assert_eq!(watched.pids(1).len(), 1);
-    let log = watched.gfd.log();
-    for line in ["GFD: 0 members", "GFD: 3 members: S1, S2, S3", "GFD: 2 members: S1, S3"] {
-        assert!(log.lines().any(|written| written == line), "{line} is not in\n{log}");
-    }
-    assert!(log.contains("GFD sending heartbeat to LFD1"), "{log}");
+    let lines = ["GFD: 0 members", "GFD: 3 members: S1, S2, S3", "GFD: 2 members: S1, S3"];
+    watched.until_printed(&watched.gfd, &lines).await;
+    until_logged(&watched, |watched| watched.gfd.log(), "GFD sending heartbeat to LFD1").await;
 }
 
 #[tokio::test]
@@ -59,7 +57,7 @@ async fn a_server_survives_its_detector_and_is_adopted_by_the_next_one() {
             if member["lfd_silent"] == true { Ok(()) } else { Err(member.to_string()) }
         })
         .await;
-    assert!(watched.gfd.log().contains("local fault detector unreachable"));
+    until_logged(&watched, |watched| watched.gfd.log(), "local fault detector unreachable").await;
     assert_eq!(watched.member(0).await.expect("S1")["since_ms"], since, "the server was alive all the time");
     watched.lfds[0].start();
     watched
@@ -124,7 +122,12 @@ async fn a_stopped_or_held_server_stays_down_until_it_is_launched_by_hand() {
     assert_eq!(watched.until_state(1, "alive").await["held"], false);
     assert_eq!(watched.post_lfd(1, "stop", json!({})).await.status, 200);
     assert_eq!(watched.until_state(1, "dead").await["held"], true);
-    assert!(watched.pids(1).is_empty());
+    // A stopping server closes its port before its process ends.
+    watched
+        .until("the server has ended", async || {
+            if watched.pids(1).is_empty() { Ok(()) } else { Err("it runs".to_owned()) }
+        })
+        .await;
 }
 
 #[tokio::test]
@@ -141,7 +144,8 @@ async fn a_held_server_stays_down_when_its_detector_is_restarted() {
     watched.lfds[0].terminate();
     watched.lfds[0].start();
     until_logged(&watched, |watched| watched.lfds[0].log(), "server is held down, not launching it").await;
-    assert_eq!(watched.lfd(0).await.expect("its status")["server"]["held"], true);
+    let lfd = watched.until("the new detector answers", async || watched.lfd(0).await).await;
+    assert_eq!(lfd["server"]["held"], true);
     assert!(watched.pids(0).is_empty());
     // A release also outlasts the detector.
     watched.release(0).await;
@@ -312,9 +316,13 @@ async fn errors_say_which_process_answers_at_a_wrong_address() {
     watched.lfds[0].start();
     until_logged(&watched, |watched| watched.lfds[0].log(), "a server (S1) listens at").await;
     watched.until_ready(0).await;
-    let cluster = watched.cluster().await.expect("a status");
-    let missing = cluster["missing"].to_string();
-    assert!(missing.contains("a server (S1) listens at"), "{cluster}");
+    watched
+        .until("the status says why the view is missing", async || {
+            let cluster = watched.cluster().await?;
+            let missing = cluster["missing"].to_string();
+            if missing.contains("a server (S1) listens at") { Ok(()) } else { Err(cluster.to_string()) }
+        })
+        .await;
 }
 
 /// Starts a program that sends `answer` to each client. Returns its address.

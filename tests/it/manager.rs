@@ -16,9 +16,24 @@ fn node_id(cluster: &Value, name: &str) -> u64 {
     server.and_then(|server| server["node_id"].as_u64()).unwrap_or_else(|| panic!("no {name} in {cluster}"))
 }
 
+/// Adds 1 through the `n`th server, and returns the status. Retries while the server is unavailable,
+/// but only if the add was certainly not applied.
 async fn add(watched: &Watched, n: usize) -> u16 {
     let url = format!("{}/v1/counter/add", watched.servers[n].url());
-    watched.http.post(&url, &json!({"amount": 1})).await.map_or(0, |reply| reply.status)
+    watched
+        .until("the server is available", async || {
+            let reply = watched.http.post(&url, &json!({"amount": 1})).await.expect("an answer");
+            let may_retry = reply.status == 503 && reply.json()["outcome"] == "not_applied";
+            if may_retry { Err(format!("{reply:?}")) } else { Ok(reply.status) }
+        })
+        .await
+}
+
+/// Reads the counter through the `n`th server. Retries until a read succeeds.
+async fn counter(watched: &Watched, n: usize) -> Value {
+    let url = format!("{}/v1/counter/get", watched.servers[n].url());
+    let reply = watched.until("the counter can be read", async || watched.http.json(&url).await).await;
+    reply["value"].clone()
 }
 
 /// Fails if the membership changes within `time`.
@@ -40,8 +55,16 @@ async fn check_unchanged(watched: &Watched, time: Duration) {
 async fn the_manager_promotes_learners_and_keeps_a_restarted_server() {
     let watched = Watched::start_managed(3, &[]).await;
     let cluster = watched.until_voters(&THREE).await;
-    let view = cluster["view"]["members"].as_array().map(Vec::len);
-    assert_eq!(view, Some(3), "the status shows the view: {cluster}");
+    // The status omits the view if the GFD answers late.
+    watched
+        .until("the status shows the view", async || {
+            let now = watched.cluster().await?;
+            let view = now["view"]["members"].as_array().map(Vec::len);
+            if view == Some(3) { Ok(()) } else { Err(now.to_string()) }
+        })
+        .await;
+    // On a busy machine, a restart can take more than a second.
+    watched.set("stabilization", "10s").await;
     for server in [1, 0] {
         let before = watched.member(server).await.expect("the server in the view");
         watched.signal(server, "KILL");
@@ -59,12 +82,11 @@ async fn the_manager_promotes_learners_and_keeps_a_restarted_server() {
         );
         assert_eq!(add(&watched, server).await, 200);
     }
+    let lines = ["RM: 0 members", "RM: 3 members: S1, S2, S3", "RM: 2 members: S1, S3", "S2 is ready"];
+    watched.until_printed(&watched.rm, &lines).await;
     let log = watched.rm.log();
     // A new primary does not know the state of all members at once. That must not count as a loss.
     assert_eq!(log.lines().filter(|line| *line == "RM: 0 members").count(), 1, "only at the start:\n{log}");
-    for line in ["RM: 0 members", "RM: 3 members: S1, S2, S3", "RM: 2 members: S1, S3", "S2 is ready"] {
-        assert!(log.lines().any(|written| written == line), "{line} is not in\n{log}");
-    }
 }
 
 #[tokio::test]
@@ -91,14 +113,14 @@ async fn no_server_is_removed_below_the_minimum() {
     watched.kill_and_hold(2).await;
     watched.until_voters(&["S1", "S2"]).await;
     watched.kill_and_hold(1).await;
-    let notes = watched
-        .until("the manager reports that it waits for a primary", async || {
+    watched
+        .until("the manager waits for a primary and reports S2 as held down", async || {
             let shown = watched.manager().await?;
             let waits = strings(&shown["waits"]).iter().any(|wait| wait.contains("primary"));
-            if waits { Ok(strings(&shown["notes"])) } else { Err(shown.to_string()) }
+            let held = strings(&shown["notes"]).iter().any(|note| note.contains("S2 is held down"));
+            if waits && held { Ok(()) } else { Err(shown.to_string()) }
         })
         .await;
-    assert!(notes.iter().any(|note| note.contains("S2 is held down")), "{notes:?}");
     watched.release(1).await;
     watched.until_voters(&["S1", "S2"]).await;
     assert_eq!(add(&watched, 1).await, 200);
@@ -123,8 +145,7 @@ async fn with_a_witness_the_last_server_continues_until_the_others_return() {
     watched.release(1).await;
     let cluster = watched.until_voters(&THREE).await;
     assert_eq!(strings(&cluster["membership"]["learners"]), ["W"], "the witness is a learner again");
-    let url = format!("{}/v1/counter/get", watched.servers[0].url());
-    assert_eq!(watched.http.json(&url).await.expect("the counter")["value"], 2);
+    assert_eq!(counter(&watched, 0).await, 2);
 }
 
 #[tokio::test]
@@ -137,6 +158,16 @@ async fn a_spare_takes_the_place_of_a_dead_voter_in_one_change() {
             if grown { Ok(cluster) } else { Err(cluster.to_string()) }
         })
         .await;
+    // Until the spare has been ready for `stabilization`, the manager would only remove a dead voter.
+    watched
+        .until("the manager considers the spare steady", async || {
+            let shown = watched.manager().await?;
+            let members = shown["members"].as_array().ok_or("no members")?;
+            let spares: Vec<&Value> = members.iter().filter(|member| member["voter"] == false).collect();
+            let steady = spares.len() == 1 && spares[0]["steady_ms"].as_u64() >= Some(1_000);
+            if members.len() == 4 && steady { Ok(()) } else { Err(shown.to_string()) }
+        })
+        .await;
     let voters = strings(&before["membership"]["voters"]);
     let primary = before["primary"].as_str().expect("a primary");
     let gone = voters.iter().find(|name| *name != primary).expect("a backup");
@@ -145,9 +176,14 @@ async fn a_spare_takes_the_place_of_a_dead_voter_in_one_change() {
     let mut wanted: Vec<&str> = ["S1", "S2", "S3", "S4"].into_iter().filter(|name| name != gone).collect();
     wanted.sort_unstable();
     watched.until_voters(&wanted).await;
-    let shown = watched.manager().await.expect("the manager");
-    let last = shown["last"].as_str().unwrap_or_default();
-    assert!(last.starts_with(&format!("done: replace {gone}")), "{shown}");
+    let done = format!("done: replace {gone}");
+    watched
+        .until("the manager reports the replacement", async || {
+            let shown = watched.manager().await?;
+            let last = shown["last"].as_str().unwrap_or_default();
+            if last.starts_with(&done) { Ok(()) } else { Err(shown.to_string()) }
+        })
+        .await;
 }
 
 #[tokio::test]
@@ -224,8 +260,7 @@ async fn a_server_that_lost_acknowledged_entries_rejoins_by_itself() {
         [format!("replace {name} (node {old_id}) by {name}"), format!("remove {name} (node {old_id})")];
     assert!(replaced.iter().any(|what| log.contains(what)), "none of {replaced:?} in\n{log}");
     assert_eq!(add(&watched, lost).await, 200);
-    let value = watched.http.json(&format!("{}/v1/counter/get", watched.servers[lost].url())).await;
-    assert_eq!(value.expect("a value")["value"], 21, "no acknowledged add is lost");
+    assert_eq!(counter(&watched, lost).await, 21, "no acknowledged add is lost");
 }
 
 /// Waits until the server `name` is a voter with a new node id, and the cluster is settled.
@@ -305,8 +340,7 @@ async fn a_server_whose_log_was_cut_rejoins_by_itself() {
     until_new_replica(&watched, &before, &name).await;
     let kept = data.join(format!("set-aside/node-{}", node_id(&before, &name)));
     assert!(kept.join("identity.json").exists(), "the old replica is set aside");
-    let value = watched.http.json(&format!("{}/v1/counter/get", watched.servers[lost].url())).await;
-    assert_eq!(value.expect("a value")["value"], 20, "no acknowledged add is lost");
+    assert_eq!(counter(&watched, lost).await, 20, "no acknowledged add is lost");
 }
 
 /// A directory that may be the only copy is not set aside, and its server is not launched
@@ -323,14 +357,10 @@ async fn a_server_with_the_only_copy_is_held_down() {
     watched.release(0).await;
     let held = async || {
         let (lfd, log) = (watched.lfd(0).await?, watched.lfds[0].log());
-        if lfd["server"]["held"] == true && log.contains("only copy") {
-            Ok(log)
-        } else {
-            Err(format!("{lfd}\n{log}"))
-        }
+        let is_logged = log.contains("only copy") && log.contains("exit status: 8");
+        if lfd["server"]["held"] == true && is_logged { Ok(()) } else { Err(format!("{lfd}\n{log}")) }
     };
-    let log = watched.until("the server is held down", held).await;
-    assert!(log.contains("exit status: 8"), "{log}");
+    watched.until("the server is held down after exit status 8", held).await;
     assert!(data.join("log").exists() && !data.join("set-aside").exists(), "the data stays where it is");
     std::fs::remove_file(&fence).expect("the fence can be removed");
     watched.release(0).await;

@@ -40,6 +40,18 @@ fn sorted(names: &Value) -> Vec<&str> {
     names
 }
 
+/// Waits until `via` reports exactly these voters and learners. Returns its membership.
+async fn until_members(cluster: &Cluster, via: &str, voters: &[&str], learners: &[&str]) -> Value {
+    let what = format!("{via} reports the voters {voters:?} and the learners {learners:?}");
+    cluster
+        .until(&what, async || {
+            let seen = overview(cluster, via).await?["membership"].clone();
+            let right = sorted(&seen["voters"]) == voters && sorted(&seen["learners"]) == learners;
+            if right { Ok(seen) } else { Err(seen.to_string()) }
+        })
+        .await
+}
+
 /// Starts the server and waits until the cluster reports it as a ready learner.
 async fn join(cluster: &Cluster, name: &str, via: &str) {
     cluster.start_server(name);
@@ -96,8 +108,7 @@ async fn a_server_joins_is_promoted_removed_and_taken_back() {
     // Every server accepts the request, and every server checks `--if-membership`.
     let old = change(&cluster, &backup, json!({"op": "promote", "name": "S4", "if_membership": "0-0"})).await;
     check_problem(&old, 412, "changed", "has changed");
-    let seen = overview(&cluster, &backup).await.expect("the cluster")["membership"].clone();
-    assert_eq!((sorted(&seen["voters"]), sorted(&seen["learners"])), (vec!["S1", "S2", "S3"], vec!["S4"]));
+    let seen = until_members(&cluster, &backup, &["S1", "S2", "S3"], &["S4"]).await;
     let log_id = seen["log_id"].as_str().expect("a log id").to_owned();
     let promoted =
         cluster_command(&cluster, &backup, &["promote", "S4", "--if-membership", &log_id]).await.expect(0);
@@ -127,8 +138,7 @@ async fn a_server_joins_is_promoted_removed_and_taken_back() {
         ("S4 is removed\n", ""),
         "no warning while three voters remain"
     );
-    let seen = overview(&cluster, "S1").await.expect("the cluster")["membership"].clone();
-    assert_eq!((sorted(&seen["voters"]), sorted(&seen["learners"])), (vec!["S1", "S2", "S3"], vec![]));
+    until_members(&cluster, "S1", &["S1", "S2", "S3"], &[]).await;
     until_writable(&cluster, "S1").await;
 
     // The removed server learns of its removal, even after a restart, and starts no election.
@@ -399,8 +409,12 @@ async fn servers_that_find_no_member_report_what_they_look_for() {
     cluster.start_server("S3");
     cluster.wait_all_ready().await;
     until_all_located(&cluster).await;
-    let status = cluster.status("S1").await.expect("its status");
-    assert_eq!(status["seeking"], json!([]), "{status}");
+    cluster
+        .until("S1 no longer looks for members", async || {
+            let status = cluster.status("S1").await?;
+            if status["seeking"] == json!([]) { Ok(()) } else { Err(status.to_string()) }
+        })
+        .await;
 }
 
 /// Waits until each server reports the current addresses of all servers.
@@ -501,8 +515,7 @@ async fn a_copy_of_a_data_directory_is_rejected() {
     assert_eq!(cluster.ended("copy").await.code(), Some(1));
     let (log, peer) = (cluster.server("copy").log(), cluster.server(&original).peer.address());
     assert!(log.contains("has a copy of its data directory") && log.contains(&peer), "{log}");
-    let log = cluster.server(&primary).log();
-    assert!(log.contains("refused a second server with the same name or address"), "{log}");
+    cluster.until_logged(&primary, "refused a second server with the same name or address").await;
     until_writable(&cluster, &original).await;
     let shown = overview(&cluster, &primary).await.expect("the cluster");
     assert_eq!(server(&shown, &original).expect("the original")["peer"], *peer);

@@ -9,9 +9,13 @@ const COUNTERS: [&str; 2] = ["hits", "stock"];
 const SWING: u64 = 100;
 
 async fn set_mode(cluster: &Cluster, mode: &str) {
-    let primary = cluster.primary().await;
-    let url = format!("{}/v1/cluster/settings", cluster.url(&primary));
-    let set = cluster.http.post(&url, &json!({ "mode": mode })).await.expect("an answer");
+    let set = cluster
+        .until("a primary answers", async || {
+            let url = format!("{}/v1/cluster/settings", cluster.url(&cluster.primary().await));
+            let reply = cluster.http.post(&url, &json!({ "mode": mode })).await?;
+            if reply.is_passing() { Err(format!("{reply:?}")) } else { Ok(reply) }
+        })
+        .await;
     assert_eq!((set.status, &set.json()["settings"]["mode"]), (200, &json!(mode)));
 }
 

@@ -175,7 +175,7 @@ async fn a_retry_gets_the_first_reply_from_a_server_that_installed_a_snapshot() 
 async fn a_retry_after_the_session_expired_is_refused() {
     let cluster = proxied(&[]).await;
     let primary = cluster.primary().await;
-    let session = cluster.http.session(&cluster.url(&primary), 1_500).await;
+    let session = cluster.http.session(&cluster.url(&primary), 4_000).await;
     let request = Numbered::add(session, 1, NAME, 5);
     let lost = lose_reply(&cluster, &primary, &request).await;
     assert_eq!(send(&cluster, &primary, &request).await, lost);

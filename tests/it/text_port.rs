@@ -20,11 +20,7 @@ struct Nc(BufReader<TcpStream>);
 impl Nc {
     /// Connects to the text port of a server. The port is in the server's log.
     async fn to(cluster: &Cluster, name: &str) -> Self {
-        let log = cluster.server(name).log();
-        let line = log
-            .lines()
-            .rfind(|line| line.contains("text port started"))
-            .expect("a log line with the text port");
+        let line = cluster.until_logged(name, "text port started").await;
         let port = line.rsplit("127.0.0.1:").next().and_then(|rest| {
             let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
             digits.parse::<u16>().ok()

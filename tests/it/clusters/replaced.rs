@@ -64,6 +64,14 @@ async fn clients_of_a_replaced_cluster_stop_and_change_nothing() {
         said.split("listens on ").nth(1).and_then(|rest| rest.lines().next()).expect("its address");
     let stock = format!("{front_url}/stocks/GameStart");
     cluster.until("the front end answers", async || cluster.http.ok(&stock).await.map(drop)).await;
+    // A trader that starts late would only know the new cluster.
+    let orders = format!("{url}/v1/exchange/orders");
+    cluster
+        .until("the trader has placed an order", async || {
+            let page = cluster.http.json(&orders).await?;
+            if page["orders"][0].is_object() { Ok(()) } else { Err(page.to_string()) }
+        })
+        .await;
 
     replace(&cluster).await;
     let new_id = id_of(&cluster).await;

@@ -367,9 +367,7 @@ async fn detectors_and_the_manager_carry_out_no_part_of_a_malformed_request() {
 async fn the_text_port_refuses_everything_but_commands() {
     let flags = ["--text-listen".to_owned(), "127.0.0.1:0".to_owned()].to_vec();
     let cluster = Cluster::with(Setup { servers: 1, flags, ..Setup::default() }).await;
-    let log = cluster.server("S1").log();
-    let line =
-        log.lines().rfind(|line| line.contains("text port started")).expect("a log line with the text port");
+    let line = cluster.until_logged("S1", "text port started").await;
     let digits = |rest: &str| rest.chars().take_while(char::is_ascii_digit).collect::<String>();
     let port = line.rsplit("127.0.0.1:").next().map(digits).expect("a port");
     let address = format!("127.0.0.1:{port}");

@@ -11,7 +11,7 @@ use crate::support::cli::run;
 
 /// Runs a program that is given the port, and returns what it prints.
 async fn output(program: &str, cluster: &Cluster, words: &[&str]) -> String {
-    let address = address(cluster, "S1");
+    let address = address(cluster, "S1").await;
     let port = address.rsplit(':').next().expect("a port");
     let mut command = Command::new(program);
     command.args(words.iter().map(|word| word.replace("PORT", port)));
@@ -21,7 +21,7 @@ async fn output(program: &str, cluster: &Cluster, words: &[&str]) -> String {
 #[tokio::test]
 async fn the_crate_redis_works() {
     let cluster = cluster(1).await;
-    let address = address(&cluster, "S1");
+    let address = address(&cluster, "S1").await;
     let work = move || -> Result<(), RedisError> {
         for protocol in ["resp2", "resp3"] {
             let client = redis::Client::open(format!("redis://{address}/0?protocol={protocol}"))?;

@@ -18,9 +18,8 @@ async fn cluster(servers: usize) -> Cluster {
 }
 
 /// The address of a server's Redis port, from its log.
-fn address(cluster: &Cluster, name: &str) -> String {
-    let log = cluster.server(name).log();
-    let line = log.lines().rfind(|line| line.contains("redis port started")).expect("a line with the port");
+async fn address(cluster: &Cluster, name: &str) -> String {
+    let line = cluster.until_logged(name, "redis port started").await;
     let port = line.rsplit("127.0.0.1:").next().expect("a port");
     let port: String = port.chars().take_while(char::is_ascii_digit).collect();
     format!("127.0.0.1:{port}")
@@ -35,7 +34,7 @@ impl Redis {
     }
 
     async fn to(cluster: &Cluster, name: &str) -> Self {
-        Self::connect(&address(cluster, name)).await
+        Self::connect(&address(cluster, name).await).await
     }
 
     async fn send(&mut self, bytes: impl AsRef<[u8]>) {
@@ -291,7 +290,14 @@ async fn a_command_without_a_majority_reports_whether_it_may_have_been_applied()
             reply => Err(reply),
         })
         .await;
-    assert_eq!(redis.say("GET n").await, "\"2\"");
+    // The resumed servers may still start an election.
+    let value = cluster
+        .until("a read succeeds", async || {
+            let reply = redis.say("GET n").await;
+            if reply.starts_with('-') { Err(reply) } else { Ok(reply) }
+        })
+        .await;
+    assert_eq!(value, "\"2\"");
 }
 
 #[tokio::test]

@@ -182,7 +182,8 @@ async fn without_space_anywhere_all_servers_refuse_writes_and_serve_reads() {
         for name in cluster.names() {
             check_problem(&until_refused(&cluster, &name).await);
             for read in ["linearizable", "stale"] {
-                assert_eq!(get(&cluster, &name, read).await, Ok(value), "{name} has lost data");
+                let found = cluster.until("a read succeeds", async || get(&cluster, &name, read).await).await;
+                assert_eq!(found, value, "{name} has lost data");
             }
         }
     }

@@ -312,6 +312,17 @@ impl Cluster {
         }
     }
 
+    /// Waits until a line of the server's log contains `text`, and returns the last such line. A
+    /// separate thread writes the log, so a line may appear after the effect that it reports.
+    pub(crate) async fn until_logged(&self, name: &str, text: &str) -> String {
+        self.until(&format!("{name} has logged {text:?}"), async || {
+            let log = self.server(name).log();
+            let line = log.lines().rfind(|line| line.contains(text));
+            line.map(str::to_owned).ok_or_else(|| self.server(name).tail())
+        })
+        .await
+    }
+
     pub(crate) async fn wait_ready(&self, name: &str) {
         let url = format!("{}/readyz", self.url(name));
         self.until(&format!("{name} is ready"), async || self.http.ok(&url).await).await;

@@ -358,6 +358,18 @@ impl Watched {
         }
     }
 
+    /// Waits until `role` has printed each of these lines.
+    pub(crate) async fn until_printed(&self, role: &Role, lines: &[&str]) {
+        for &line in lines {
+            self.until(&format!("{} has printed {line:?}", role.name), async || {
+                let log = role.log();
+                let is_printed = log.lines().any(|written| written == line);
+                if is_printed { Ok(()) } else { Err(log) }
+            })
+            .await;
+        }
+    }
+
     /// Returns the view of the GFD.
     pub(crate) async fn view(&self) -> Result<Value, String> {
         self.http.json(&format!("{}/v1/view", self.gfd.url())).await
