@@ -36,12 +36,31 @@ fn a_token_is_only_sent_where_nobody_can_read_it() {
     assert!(Client::builder().ca_pem("no certificate").build().is_err());
 }
 
-/// Configures a client with a short time limit for each attempt.
+/// The time limit for each attempt in tests whose server hangs.
+const SHORT_ATTEMPT: Duration = Duration::from_millis(200);
+
+/// Configures a client whose attempts do not time out on a busy machine.
 fn client(servers: &[String]) -> ClientBuilder {
     Client::builder()
         .servers(servers)
         .timeout(Duration::from_secs(10))
-        .attempt_timeout(Duration::from_millis(200))
+        .attempt_timeout(Duration::from_secs(5))
+}
+
+/// Sends a command that `server` rejects until the client's `timeout`, and returns the error.
+///
+/// The deadline may pass in the middle of an attempt, whose outcome is then unknown. In that rare
+/// case, this starts again with a new client, and the server forgets the earlier requests.
+async fn rejected_until(timeout: Duration, server: &Stub) -> Error {
+    for _ in 0..5 {
+        server.forget();
+        let client = client(&[server.url()]).timeout(timeout).build().unwrap();
+        let error = client.counter("hits").add(5).await.unwrap_err();
+        if !error.is_unknown() {
+            return error;
+        }
+    }
+    panic!("the outcome is always unknown, although the server rejects the command");
 }
 
 /// A stub that executes `first` for the first request to `path`, and gives the usual answers
@@ -88,7 +107,7 @@ async fn any_one_server_may_be_down_from_the_first_request_on() {
             let (a, b) = (Stub::start(usual).await, Stub::start(usual).await);
             let mut servers = vec![a.url(), b.url()];
             servers.insert(position, away.clone());
-            let client = client(&servers).build().unwrap();
+            let client = client(&servers).attempt_timeout(SHORT_ATTEMPT).build().unwrap();
             assert_eq!(client.counter("hits").add(5).await.unwrap().value, 5);
             assert_eq!(client.counter("hits").get(ReadLevel::Linearizable).await.unwrap().value, 5);
             client.close().await.unwrap();
@@ -100,7 +119,11 @@ async fn any_one_server_may_be_down_from_the_first_request_on() {
 async fn after_a_timeout_the_outcome_of_a_command_is_unknown_and_a_query_has_failed() {
     let server =
         Stub::start(|seen| if seen.path.contains("counter") { Act::Hang } else { usual(seen) }).await;
-    let client = client(&[server.url()]).timeout(Duration::from_millis(500)).build().unwrap();
+    let client = client(&[server.url()])
+        .timeout(Duration::from_secs(1))
+        .attempt_timeout(SHORT_ATTEMPT)
+        .build()
+        .unwrap();
     let error = client.counter("hits").add(5).await.unwrap_err();
     let Error::Unknown(failure) = &error else { panic!("{error:?}") };
     assert_eq!(failure.tried[0].server, server.url());
@@ -162,8 +185,7 @@ async fn a_server_that_comes_back_is_found_although_another_address_is_wrong() {
 #[tokio::test]
 async fn the_error_is_not_applied_if_all_servers_say_so() {
     let server = always(|| problem(503, "no_primary", "not_applied")).await;
-    let client = client(&[server.url()]).timeout(Duration::from_millis(200)).build().unwrap();
-    let error = client.counter("hits").add(5).await.unwrap_err();
+    let error = rejected_until(Duration::from_secs(1), &server).await;
     assert!(matches!(error, Error::NotApplied(_)) && error.code() == Some("no_primary"), "{error:?}");
     assert!(server.seen("/counter/add").len() > 2, "it was not retried");
     assert_eq!(error.kind(), ErrorKind::TimedOut);
@@ -241,8 +263,7 @@ async fn hints_in_a_circle_do_not_keep_the_client_busy() {
         Act::Reply(421, body)
     })
     .await;
-    let client = client(&[server.url()]).timeout(Duration::from_millis(400)).build().unwrap();
-    let error = client.counter("hits").add(5).await.unwrap_err();
+    let error = rejected_until(Duration::from_millis(400), &server).await;
     assert!(matches!(error, Error::NotApplied(_)), "{error:?}");
     let asked = server.seen("/counter/add").len();
     assert!((2..30).contains(&asked), "asked {asked} times");

@@ -49,7 +49,7 @@ async fn acked_is_the_largest_number_up_to_which_all_replies_have_arrived() {
 #[tokio::test]
 async fn a_command_that_was_given_up_does_not_hold_back_acked() {
     let server = once_on("/v1/counter/add", || Act::Hang).await;
-    let client = client(&[server.url()]).timeout(Duration::from_millis(100)).build().unwrap();
+    let client = client(&[server.url()]).timeout(Duration::from_secs(1)).build().unwrap();
     assert!(client.counter("hits").add(1).await.unwrap_err().is_unknown());
     client.with_timeout(Duration::from_secs(5)).counter("hits").add(2).await.unwrap();
     let seen = server.seen("/counter/add");

@@ -123,10 +123,14 @@ async fn a_primary_with_a_damaged_state_transfers_leadership_and_is_repaired() {
     cluster.change(MemberOp::Transfer, &damaged).await;
     eventually("it leads again", async || cluster.node(&damaged).is_primary()).await;
     let node = cluster.node(&damaged);
-    let mut term = 0;
+    let term = node.status().unwrap().term;
     for _ in 0..EVERY {
-        term = node.status().unwrap().term;
-        node.propose(tally::add("work"), within(10_000)).await.unwrap();
+        // The checkpoint may come before the last add. The server then rejects commands.
+        if let Err(error) = node.propose(tally::add("work"), within(10_000)).await {
+            let status = node.status().unwrap();
+            assert!(status.differs_at.is_some() || status.term > term, "{error:?}");
+            break;
+        }
     }
     eventually("another server leads, and the damaged one is repaired", async || {
         let status = node.status().unwrap();

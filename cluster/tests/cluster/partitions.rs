@@ -106,7 +106,8 @@ async fn the_outcome_of_an_appended_command_is_unknown_and_never_not_applied() {
         let asked = if round == 0 { &primary } else { &backup };
         let node = cluster.node(asked);
         let told = attempts.add(&node, within(250)).await;
-        assert!(cluster.status(&primary).last_log > before, "it was appended, in round {round}");
+        let what = format!("it is appended, in round {round}");
+        eventually(&what, async || cluster.status(&primary).last_log > before).await;
         assert_eq!(told, Some(Attempt::Unknown), "round {round}");
         cluster.converge().await;
         attempts.check(&cluster.nodes);

@@ -262,6 +262,7 @@ async fn a_backup_whose_log_was_cut_off_must_rejoin() {
     eventually("it has all entries", async || cluster.status(&name).last_log >= committed).await;
     let (node_id, term) = (cluster.status(&name).node_id, cluster.status(&primary).term);
     cluster.kill(&name).await;
+    cluster.wait_until_closed(&name);
     lose_last_batches(&cluster.dir(&name).join("log"));
     match cluster.try_start(&name).await {
         Ok(()) if cluster.status(&primary).term == term => {

@@ -32,6 +32,7 @@ async fn a_secured_cluster_survives_the_loss_of_its_primary_and_a_wiped_server()
     client.add().await;
     cluster.wipe(&lost).await;
     cluster.start(&lost).await;
+    eventually("it has caught up, as a learner", async || cluster.node(&lost).ready()).await;
     cluster.change(MemberOp::Promote, &lost).await;
     client.add().await;
     cluster.finish().await;

@@ -121,7 +121,7 @@ async fn an_interrupted_snapshot_is_sent_again() {
     cluster.start(&behind).await;
     eventually("it is ready", async || cluster.node(&behind).ready()).await;
     cluster.converge().await;
-    assert_eq!(incoming(&dir), [], "received files are left over");
+    eventually("no received files are left over", async || incoming(&dir).is_empty()).await;
     cluster.finish().await;
 }
 

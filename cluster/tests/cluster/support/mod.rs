@@ -165,7 +165,7 @@ impl Cluster {
         }
         eventually("all servers are voters and ready", async || {
             let nodes = cluster.nodes.all();
-            nodes.iter().all(|node| node.ready() && node.is_voter()) && cluster.same_revision()
+            nodes.iter().all(|node| node.ready() && node.is_voter()) && cluster.converged().is_some()
         })
         .await;
         cluster
@@ -214,6 +214,14 @@ impl Cluster {
         self.place_new(name).await;
         self.start(name).await;
         eventually("the new server is ready", async || self.node(name).ready()).await;
+        if self.options.secured {
+            // The primary logs one more command. It must not arrive in the middle of the test.
+            let node = self.node(name);
+            eventually("the new member is recorded", async || {
+                node.state().read(|reader| reader.has_joined(node.node_id())).unwrap().unwrap()
+            })
+            .await;
+        }
     }
 
     /// Adds a new server, which the test starts later.
@@ -242,8 +250,21 @@ impl Cluster {
         self.servers.get_mut(name).unwrap().listener = free_listener();
     }
 
+    /// Blocks until a killed server has unlocked its directory. Until then, its tasks may still
+    /// write files. The test must not hold a [`Node`] of that server.
+    pub(crate) fn wait_until_closed(&self, name: &str) {
+        let dir = std::fs::File::open(self.dir(name)).unwrap();
+        let deadline = Instant::now() + PATIENCE;
+        while dir.try_lock().is_err() {
+            assert!(Instant::now() < deadline, "{name} still uses its directory");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        dir.unlock().unwrap();
+    }
+
     /// Deletes the directory of a stopped server.
     pub(crate) async fn wipe(&mut self, name: &str) {
+        self.wait_until_closed(name);
         std::fs::remove_dir_all(&self.servers[name].dir).unwrap();
         let join = self.servers.keys().filter(|other| *other != name).map(|other| self.address(other));
         self.servers.get_mut(name).unwrap().join = join.collect();
@@ -253,6 +274,7 @@ impl Cluster {
 
     /// Copies the directory of a stopped server.
     pub(crate) fn copy_dir(&self, name: &str) -> TempDir {
+        self.wait_until_closed(name);
         let copy = tempfile::tempdir_in(self.dir.path()).unwrap();
         copy_tree(&self.dir(name), &copy.path().join("dir"));
         copy
@@ -260,6 +282,7 @@ impl Cluster {
 
     /// Replaces the directory of a stopped server with a copy.
     pub(crate) fn restore_dir(&self, name: &str, copy: &TempDir) {
+        self.wait_until_closed(name);
         std::fs::remove_dir_all(self.dir(name)).unwrap();
         copy_tree(&copy.path().join("dir"), &self.dir(name));
     }
@@ -346,6 +369,7 @@ impl Cluster {
     /// servers reveals it. Excludes its state hashes from the watch.
     pub(crate) fn damage(&self, name: &str, key: &str, value: u64) {
         self.watch.exempt(name);
+        self.wait_until_closed(name);
         let state = self.dir(name).join("state");
         damage(&state, key.as_bytes(), value);
     }
@@ -427,22 +451,30 @@ impl Cluster {
         }
     }
 
-    fn same_revision(&self) -> bool {
+    /// Returns the statuses of the running servers if all of them have applied the same log.
+    fn converged(&self) -> Option<Vec<NodeStatus>> {
         let statuses: Vec<_> = self.nodes.all().iter().map(|node| node.status().unwrap()).collect();
         let same = |status: &NodeStatus| {
             status.revision == statuses[0].revision
                 && status.last_log == statuses[0].last_log
                 && status.applied == status.last_log
         };
-        statuses.iter().all(same)
+        let all_same = statuses.iter().all(same);
+        all_same.then_some(statuses)
     }
 
     /// Heals the network and waits until all running servers have applied the same log.
     pub(crate) async fn converge(&self) {
         self.net.heal();
         self.primary().await;
-        eventually("all running servers have the same log, applied", async || self.same_revision()).await;
-        let statuses: Vec<_> = self.nodes.all().iter().map(|node| node.status().unwrap()).collect();
+        // Keep the statuses that matched, because the primary may log another command at any time.
+        let mut statuses = None;
+        eventually("all running servers have the same log, applied", async || {
+            statuses = self.converged();
+            statuses.is_some()
+        })
+        .await;
+        let statuses = statuses.unwrap();
         let hashes: Vec<_> = statuses.iter().map(|s| (s.revision, s.state_hash)).collect();
         assert!(hashes.iter().all(|hash| *hash == hashes[0]), "invariant 5, equal hashes: {statuses:#?}");
     }
