@@ -166,8 +166,10 @@ impl Node {
         if let Some(removed) = core.removed_error() {
             return Err(removed);
         }
-        let voters = core.voters();
-        let members = core.members();
+        // Read once, because it may change while the members answer.
+        let config = core.metrics.borrow_watched().membership_config.clone();
+        let voters: Vec<NodeId> = config.membership().voter_ids().collect();
+        let members: Vec<_> = config.membership().nodes().map(|(id, info)| (*id, info.clone())).collect();
         let asked = join_all(members.iter().map(|(id, info)| self.ask_with_reason(*id, info)));
         let (answers, reversions) = tokio::join!(asked, fencing.reversions());
         let member = |((node_id, info), (status, reason)): ((NodeId, NodeInfo), (_, _))| {
@@ -185,9 +187,10 @@ impl Node {
         let settings = settings(state)?;
         let leader = core.working_leader().filter(|leader| serves(&members, *leader));
         let metrics = core.metrics.borrow_watched();
-        let config = &metrics.membership_config;
         let joint = config.membership().get_joint_config().len() > 1;
-        let committed = metrics.committed_membership_config.log_id() == config.log_id();
+        let committed = [&metrics.committed_membership_config, &metrics.membership_config]
+            .iter()
+            .all(|now| now.log_id() == config.log_id());
         let primary = leader.and_then(|id| config.membership().get_node(&id));
         let all_ready =
             members.iter().filter(|member| member.voter || !member.info.witness).all(MemberStatus::ready);

@@ -334,3 +334,19 @@ async fn a_server_that_finds_only_another_cluster_fails_with_the_cause() {
     ours.start("S2").await;
     ours.finish().await;
 }
+
+/// The manager decides by the members, and makes its change depend on the log id.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_members_in_a_status_belong_to_its_log_id_even_if_they_change_meanwhile() {
+    let mut cluster = Cluster::single(Options::default()).await;
+    cluster.join("S2").await;
+    let node = cluster.node("S1");
+    let before = node.cluster_status().await.unwrap().membership;
+    // The status waits for the answer of S2.
+    cluster.net.isolate("S2");
+    let (status, _) = tokio::join!(biased; node.cluster_status(), cluster.change(MemberOp::Remove, "S2"));
+    let status = status.unwrap();
+    assert_eq!((status.members.len(), status.membership), (2, before));
+    cluster.kill("S2").await;
+    cluster.finish().await;
+}
