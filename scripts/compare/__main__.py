@@ -154,7 +154,7 @@ def build_etcd_load():
     binary = target / "release/etcd-load"
     find("cargo", "it builds the load generator for etcd; install Rust (https://rustup.rs)")
     if not binary.exists() and "PROTOC" not in os.environ:
-        find("protoc", "benches/etcd-load needs it; install it (Debian: apt-get install protobuf-compiler)")
+        find("protoc", "benches/etcd-load needs it; install it (Debian: apt-get install protobuf-compiler libprotobuf-dev)")
     say("Building benches/etcd-load")
     command = ["cargo", "build", "--release", "--locked", "--quiet", "--manifest-path", manifest]
     if subprocess.run(command, env={**os.environ, "CARGO_TARGET_DIR": str(target)}, check=False).returncode:

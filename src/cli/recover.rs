@@ -18,8 +18,8 @@ const EXAMPLE: &str = "\
 Example:
   quorate recover admin-token --data /var/lib/quorate --servers 10.0.0.1:8001 > new.token
 
-Run it on the machine of a server, as a user who can read the data directory. The cluster must be
-running. All other tokens stay valid.";
+Run it on the machine of a server, as a user who can read the data directory. A majority of the
+servers must be running. All other tokens stay valid.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]

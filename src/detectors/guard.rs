@@ -73,12 +73,18 @@ impl Guard {
                 "in a secured cluster, only detectors with a certificate send heartbeats: nothing was done";
             return Err(Problem::new(403, code::FORBIDDEN, text));
         }
-        let path = match (&request.method, request.uri.path()) {
-            (&Method::GET, "/metrics") => "metrics",
-            (&Method::GET, _) => "v1/status",
-            // Only an administrator may list the tokens.
-            _ => "v1/cluster/tokens",
-        };
+        // Only an administrator may list the tokens.
+        self.ask(request, if request.method == Method::GET { "v1/status" } else { "v1/cluster/tokens" })
+            .await?;
+        // This alone would not check the token, because the server's metrics may be open.
+        if request.uri.path() == "/metrics" {
+            self.ask(request, "metrics").await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that a server answers `GET path` with the token of `request`.
+    async fn ask(&self, request: &Parts, path: &'static str) -> Result<(), Problem> {
         let (Caller::Token(hash), Some(header)) =
             (Caller::of_headers(&request.headers), request.headers.get(AUTHORIZATION))
         else {

@@ -104,7 +104,7 @@ async fn commands_work(cluster: &Cluster) {
     assert_eq!(run.stdout, "6\n");
     for (command, printed) in [
         ("jobs submit hello", ""),
-        ("jobs work --until-empty -- true", "done"),
+        ("jobs work --name W1 --until-empty -- true", "done"),
         (&format!("chat --name ada --cursor {}", path("cursor")), ""),
         ("exchange catalog", "GameStart"),
     ] {

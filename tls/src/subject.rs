@@ -12,8 +12,7 @@ pub enum Role {
     Server,
     /// Replicates the data, but serves no clients.
     Witness,
-    /// No server, but a person who can read the keys of the named server. Only HTTP ports accept this
-    /// role.
+    /// A person who can read the named server's keys. Only HTTP ports accept this role.
     Administrator,
 }
 

@@ -111,18 +111,15 @@ enum Proof {
 }
 
 impl Proof {
-    async fn of<L>(options: &NodeOptions<L>) -> Result<Self, KeyError> {
+    /// Returns the proofs to try. A server with keys and a token tries both: either may be of an earlier
+    /// authority, and the keys are refused if their replica was removed.
+    async fn all<L>(options: &NodeOptions<L>) -> Result<Vec<Self>, KeyError> {
         let NodeOptions { dir, info, clock, medium, token, .. } = options;
-        let keyring = keys::open(dir, info, clock, medium.blocking).await?;
-        Ok(match (keyring, token) {
-            // Keys of another cluster may be left in the directory.
-            (Some(keys), Some(token)) if keys.fingerprint() != token.authority => {
-                Self::Token(token.clone(), Box::new(Joining::new()?))
-            }
-            (Some(keys), _) => Self::Keys(keys),
-            (None, Some(token)) => Self::Token(token.clone(), Box::new(Joining::new()?)),
-            (None, None) => Self::Nothing,
-        })
+        let mut proofs = Vec::from_iter(keys::open(dir, info, clock, medium.blocking).await?.map(Self::Keys));
+        if let Some(token) = token {
+            proofs.push(Self::Token(token.clone(), Box::new(Joining::new()?)));
+        }
+        Ok(if proofs.is_empty() { vec![Self::Nothing] } else { proofs })
     }
 
     fn dial<L>(&self, options: &NodeOptions<L>) -> Result<Arc<dyn Dial>, KeyError> {
@@ -185,40 +182,31 @@ pub(super) async fn admission<L>(options: &NodeOptions<L>) -> Result<Admission, 
     if let Err(e) = check_name(&name) {
         return Err(JoinError::Refused { name, cause: e.detail });
     }
-    let proof = Proof::of(options).await?;
-    match (ask_all(options, &peers, &proof).await, &proof, &options.token) {
-        // The keys are not enough if their replica was removed.
-        (Err(JoinError::Refused { .. }), Proof::Keys(_), Some(token)) => {
-            ask_all(options, &peers, &Proof::Token(token.clone(), Box::new(Joining::new()?))).await
-        }
-        (answer, ..) => answer,
-    }
-}
-
-/// Asks the peers in turn until one admits this server, or a refusal is final.
-async fn ask_all<L>(
-    options: &NodeOptions<L>,
-    peers: &[&String],
-    proof: &Proof,
-) -> Result<Admission, JoinError> {
-    let (name, dial) = (options.info.name.clone(), proof.dial(options)?);
+    let proofs = Proof::all(options).await?;
     let mut logged = String::new();
     let begun = Instant::now();
     let patience = REFUSED_PATIENCE + options.timing.recent();
     loop {
-        for &peer in peers {
-            match ask(options, &dial, proof, peer).await {
-                Ok(admission) => return Ok(admission),
-                Err(CallError::Peer(e)) if e.code == Code::Refused && begun.elapsed() >= patience => {
-                    return Err(JoinError::Refused { name, cause: e.detail });
-                }
-                Err(e) => {
-                    let text = e.to_string();
-                    if text != logged {
-                        logged = text;
-                        tracing::warn!(%peer, error = %logged, "join failed, retrying");
+        for &peer in &peers {
+            let (mut causes, mut is_refused) = (Vec::new(), false);
+            for proof in &proofs {
+                match ask(options, &proof.dial(options)?, proof, peer).await {
+                    Ok(admission) => return Ok(admission),
+                    Err(CallError::Peer(e)) if e.code == Code::Refused => {
+                        is_refused = true;
+                        causes.push(e.detail);
                     }
+                    Err(e) => causes.push(e.to_string()),
                 }
+            }
+            causes.dedup();
+            let cause = causes.join(". An attempt with the token failed, too: ");
+            if is_refused && begun.elapsed() >= patience {
+                return Err(JoinError::Refused { name, cause });
+            }
+            if cause != logged {
+                logged = cause;
+                tracing::warn!(%peer, error = %logged, "join failed, retrying");
             }
         }
         tokio::time::sleep(PAUSE).await;

@@ -451,7 +451,7 @@ async fn write_replies(
         }
         let writing = async {
             writer.write_all(&buffer).await?;
-            // TLS may keep the end of the data until then.
+            // TLS buffers data until the flush.
             writer.flush().await
         };
         let written = timeout(time_for(buffer.len()), writing).await;

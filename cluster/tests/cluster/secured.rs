@@ -4,7 +4,7 @@ use quorate_cluster::message::{JoinRequest, MemberOp, Request};
 use quorate_cluster::node::{JoinError, StartError, parse_cluster_id};
 use quorate_cluster::transport::frame::Route;
 use quorate_cluster::transport::lane::Lane;
-use quorate_tls::Keyring;
+use quorate_tls::{JoinToken, Keyring, Secret};
 
 use crate::support::client::Client;
 use crate::support::{Cluster, Options, PATIENCE, eventually, tally, within};
@@ -86,7 +86,8 @@ async fn a_server_that_lost_its_replica_joins_with_its_keys() {
     let name = cluster.others(&cluster.primary().await).pop().unwrap();
     let node_id = cluster.status(&name).node_id;
     cluster.kill(&name).await;
-    cluster.give_token(&name, None);
+    // Its configuration still has a token from before the authority was replaced.
+    cluster.give_token(&name, Some(JoinToken { authority: [0; 32], secret: Secret::new().unwrap() }));
     let dir = cluster.dir(&name);
     eventually("the directory is free", async || std::fs::remove_dir_all(dir.join("log")).is_ok()).await;
     cluster.rejoin(&name).await;

@@ -137,7 +137,7 @@ impl Port {
     {
         let _ = stream.set_nodelay(true);
         let stall = Arc::clone(&seat.activity.stall);
-        // Created before the handshake, which checks the client's certificate.
+        // Created first, so that a replacement during the handshake also ends the connection.
         let distrust = self.tls.as_ref().map(|tls| Box::pin(tls.distrust()));
         let secured = match &self.tls {
             None => {

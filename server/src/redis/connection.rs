@@ -135,7 +135,7 @@ impl<'a> Connection<'a> {
         loop {
             let (steps, error) = self.next_steps();
             if steps.is_empty() && error.is_none() {
-                // Only a few connections can receive large requests at the same time.
+                // Strangers must not occupy the few places for large requests.
                 if self.requests.expected() > SMALL
                     && let Err(problem) = self.pipeline().identify(&self.caller).await
                 {
@@ -225,7 +225,7 @@ impl<'a> Connection<'a> {
     /// Writes the collected replies.
     async fn send(&mut self) -> io::Result<()> {
         self.stream.write_all(&self.out).await?;
-        // TLS may keep the end of the data until then.
+        // TLS buffers data until the flush.
         self.stream.flush().await?;
         self.out.clear();
         self.out.shrink_to(SMALL);

@@ -32,7 +32,7 @@ impl Connection {
         self.filled = 0;
         let sending = async {
             self.stream.write_all(request).await?;
-            // TLS may keep the end of the data until then.
+            // TLS buffers data until the flush.
             self.stream.flush().await
         };
         if request.len() <= BUFFER {

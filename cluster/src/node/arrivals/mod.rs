@@ -138,8 +138,8 @@ impl Arrivals {
             return Ok(());
         }
         let text = format!(
-            "node {id} was removed from the cluster, and may only ask whether it is a member. To join as a \
-             new replica, it needs a token (--token-file)"
+            "node {id} was removed from the cluster. To join as a new replica, run `quorate token create \
+             --server`, and pass the token with --token-file"
         );
         Err(NodeError::not_applied(Code::Refused, text)).inspect_err(note_refused)
     }
