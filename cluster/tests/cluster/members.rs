@@ -237,7 +237,7 @@ async fn a_primary_transfers_leadership_before_it_is_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_with_a_used_name_or_address_or_without_a_service_cannot_join() {
-    let cluster = Cluster::start_three().await;
+    let cluster = Cluster::start_with(Options::plain()).await;
     let route = Route { cluster: [0; 16], from: 0, to: 0 };
     let before = cluster.node("S1").cluster_status().await.unwrap().membership;
     let free = || "127.0.0.1:1".to_owned();
@@ -268,11 +268,11 @@ async fn a_server_with_a_used_name_or_address_or_without_a_service_cannot_join()
 /// A server of one cluster listens at the address of another cluster's server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_clusters_with_mixed_up_addresses_do_not_affect_each_other() {
-    let ours = Cluster::start_three().await;
+    let ours = Cluster::start_with(Options::plain()).await;
     let primary = ours.primary().await;
     let gone = ours.others(&primary).remove(0);
     ours.kill(&gone).await;
-    let theirs = Cluster::single_on(ours.listener(&gone), Options::default()).await;
+    let theirs = Cluster::single_on(ours.listener(&gone), Options::plain()).await;
     ours.net.place(&gone, &ours.address(&gone));
 
     // The foreign server rejects our primary's requests and names the cause.
@@ -317,10 +317,10 @@ async fn a_server_joins_although_one_address_belongs_to_another_cluster_now() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_finds_only_another_cluster_fails_with_the_cause() {
-    let mut ours = Cluster::start_with(Options { servers: 2, ..Options::default() }).await;
+    let mut ours = Cluster::start_with(Options { servers: 2, ..Options::plain() }).await;
     ours.kill("S1").await;
     ours.kill("S2").await;
-    let theirs = Cluster::single_on(ours.listener("S1"), Options::default()).await;
+    let theirs = Cluster::single_on(ours.listener("S1"), Options::plain()).await;
     ours.move_server("S2");
     ours.start("S2").await;
     ours.net.place("S1", &ours.address("S1"));

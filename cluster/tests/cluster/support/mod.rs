@@ -68,6 +68,11 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Never uses TLS. For tests of requests that would not get past its handshake.
+    pub(crate) fn plain() -> Self {
+        Self { secured: false, ..Self::default() }
+    }
+
     /// Uses timeouts that are long enough to avoid elections on a busy machine.
     pub(crate) fn patient() -> Self {
         let ms = Duration::from_millis;

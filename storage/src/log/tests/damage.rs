@@ -64,8 +64,10 @@ async fn a_lost_acknowledged_end_is_always_detected() {
     let file = files(&dir).pop().unwrap();
     let whole = std::fs::read(&file).unwrap();
     let mut borders = 0;
-    // Where bytes are zero, a cut or a flipped bit may hit unused space.
-    let covered: Vec<usize> = (0..whole.len()).filter(|&at| whole[at] != 0).collect();
+    // Where bytes are zero, a cut or a flipped bit may hit unused space. But the first byte of a batch
+    // is part of a random checksum, and can be zero by chance.
+    let covered: Vec<usize> =
+        (0..used(&file) as usize).filter(|&at| whole[at] != 0 || at % 4096 == 0).collect();
     for &length in &covered {
         std::fs::write(&file, &whole[..length]).unwrap();
         let lost = lost_tail(&dir);
