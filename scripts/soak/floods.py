@@ -23,7 +23,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "compare"))
 
 from systems import Failed, Quorate, run  # noqa: E402 (needs the path above)
 
-SECS, HANDSHAKES_PER_SECOND = 10, 1_000
+SECS, HANDSHAKES_PER_SECOND, HANDSHAKES_IN_FLIGHT = 10, 1_000, 16
 # The distance from the HTTP port of a server to its peer port.
 PEER = 100
 
@@ -41,14 +41,16 @@ def handshakes(cluster, port):
     output = ssl.MemoryBIO()
     with contextlib.suppress(ssl.SSLWantReadError):
         cluster.context.wrap_bio(ssl.MemoryBIO(), output, server_hostname="127.0.0.1").do_handshake()
-    hello, begun = output.read(), time.monotonic()
+    hello, begun, waiting = output.read(), time.monotonic(), []
     for number in range(SECS * HANDSHAKES_PER_SECOND):
         time.sleep(max(0, begun + number / HANDSHAKES_PER_SECOND - time.monotonic()))
-        with connect(port + number % 2 * PEER) as connection:
-            connection.sendall(hello)
-            if connection.recv(4096)[:1] != hello[:1]:
-                raise Failed("the server has not answered a handshake")
-        yield connection
+        waiting.append(connect(port + number % 2 * PEER))
+        waiting[-1].sendall(hello)
+        if len(waiting) > HANDSHAKES_IN_FLIGHT:
+            with waiting.pop(0) as connection:
+                if connection.recv(4096)[:1] != hello[:1]:
+                    raise Failed("the server has not answered a handshake")
+            yield connection
 
 
 def unfinished(ports, count, start):
