@@ -269,7 +269,8 @@ const NEXT_NOBODY_HERE: &str =
 const NEXT_STRANGERS: &str = "set --servers to the HTTP address of a server, as in its --listen";
 /// If no server has an accepted certificate.
 const NEXT_DISTRUSTED: &str = "check --ca, which must be the certificate of this cluster's authority, and the \
-                               addresses in --servers";
+                               addresses in --servers. If you use a saved login, run `quorate login` again, or \
+                               delete it (by default ~/.config/quorate/profile.toml)";
 /// Why the client gives up then.
 pub(crate) const NONE_TRUSTED: &str = "no server can be trusted";
 /// If the outcome is unknown and the cluster was replaced.

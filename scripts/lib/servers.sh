@@ -23,8 +23,16 @@ scheme() { if is_secured; then say https; else say http; fi; }
 
 # Lets `http_get` and `as_admin` reach the cluster, if it is secured.
 use_keys() {
+    local file keys=$DIR/keys
+    is_secured || return 0
+    # The user may have replaced the authority, or put another token into admin.token.
+    for file in "$DIR"/*/data/ca.pem; do
+        [[ ! $file -nt $keys/ca.pem ]] || cp -p "$file" "$keys/"
+    done
+    # A file, because the arguments of curl are visible to other users.
+    [[ ! $keys/admin.token -nt $keys/header ]] || say "authorization: Bearer $(<"$keys/admin.token")" >"$keys/header"
     # shellcheck disable=SC2034 # `http_get` uses it
-    ! is_secured || CURL_KEYS=(--cacert "$DIR/keys/ca.pem" -H "@$DIR/keys/header")
+    CURL_KEYS=(--cacert "$keys/ca.pem" -H "@$keys/header")
 }
 
 # as_admin WORD…: runs quorate with the administrator's token, if the cluster is secured.
@@ -39,11 +47,7 @@ as_admin() {
 # collect_keys NAME: copies the keys from the directory of the cluster's first server.
 collect_keys() {
     is_secured || return 0
-    [[ -s $DIR/keys/header ]] || {
-        cp "$DIR/$1/data/ca.pem" "$DIR/$1/data/admin.token" "$DIR/keys/"
-        # A file, because the arguments of curl are visible to other users.
-        say "authorization: Bearer $(<"$DIR/keys/admin.token")" >"$DIR/keys/header"
-    }
+    [[ -s $DIR/keys/admin.token ]] || cp "$DIR/$1/data/admin.token" "$DIR/keys/"
     use_keys
 }
 

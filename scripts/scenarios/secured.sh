@@ -33,7 +33,7 @@ book_commands() {
         sed ':a; /\\$/{N; s/\\\n *//; ba}' | sed -n 's/^\$ \(quorate .*\)/\1/p'
 }
 
-is_ready() { curl -fs --noproxy '*' --max-time 2 --cacert d1/ca.pem "https://10.0.0.$1:8001/readyz" >/dev/null; }
+is_ready() { curl -fs --noproxy '*' --max-time 2 --cacert "${CA:-d1/ca.pem}" "https://10.0.0.$1:8001/readyz" >/dev/null; }
 wait_ready() { wait_until 60 is_ready "$1" || die "S$1 is not ready after 60 s"; }
 
 # start N: starts the server of machine N with the book's command.
@@ -130,7 +130,9 @@ quorate token revoke admin
 
 step "7. Give the servers certificates of a new authority"
 wait_until 30 quorate cluster ca rotate >>setup.log 2>&1
-adds_continue "the client still works with its old ca.pem"
+wait_ready 1
+CA=ca.pem wait_ready 1
+adds_continue "the client and curl still work with the old ca.pem"
 
 step "8. Check that nothing was lost or done twice, and revoke the client's token"
 touch stop

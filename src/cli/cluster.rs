@@ -194,8 +194,9 @@ async fn replace_authority(client: &Client, finish: bool) -> Result<Printed, Err
     let (step, note) = match finish {
         false => (
             Step::Begin,
-            "the servers have new certificates, and still trust the earlier authority. Copy the new file \
-             DIR/ca.pem from a server to all clients. Then run `quorate cluster ca rotate --finish`",
+            "the servers have new certificates, and still trust the earlier authority. Give all clients the \
+             new ca.pem from a server's data directory, and run `quorate login` with it. After two \
+             minutes, run `quorate cluster ca rotate --finish`",
         ),
         true => (Step::Finish, "the earlier authority is no longer trusted"),
     };

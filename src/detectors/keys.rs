@@ -14,9 +14,9 @@ use super::DetectorError;
 
 /// How often to look whether a server that joins has got its keys.
 const JOINING: Duration = Duration::from_millis(200);
-/// How often to look whether the server has renewed its certificate. It does so days before the old
-/// one expires.
-const RENEWAL: Duration = Duration::from_secs(60);
+/// How often to look whether the server has a new certificate. If the server has joined again, the
+/// others refuse its old one.
+const RENEWAL: Duration = Duration::from_secs(5);
 
 /// What the directory of a server says about its cluster.
 enum Found {

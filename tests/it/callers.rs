@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate::client::{Client, ReadLevel};
+use quorate_api::authority::Step;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -213,6 +214,16 @@ async fn openssl_gets_only_tls_13_and_the_certificate_of_the_operator() {
         assert!(new.stderr.contains("Protocol version: TLSv1.3"), "{new:?}");
         let old = program(dir, &format!("{connect} -tls1_2")).await.expect(1);
         assert!(old.stderr.contains("alert protocol version"), "{old:?}");
+    }
+    // Strict clients accept the cluster's certificates, also with the earlier authority during a change.
+    std::fs::copy(server.data.join("ca.pem"), dir.join("old.pem")).unwrap();
+    cluster.client().build().unwrap().replace_authority(Step::Begin).await.unwrap();
+    std::fs::copy(server.data.join("ca.pem"), dir.join("new.pem")).unwrap();
+    for ca in ["old.pem", "new.pem"] {
+        let connect =
+            format!("openssl s_client -brief -x509_strict -CAfile {ca} -connect {}", redis.address());
+        let strict = program(dir, &connect).await;
+        assert!(strict.stderr.contains("Verification: OK"), "{ca}: {strict:?}");
     }
     let curl = format!("curl -fsS --noproxy * --cacert cert.pem {}/healthz", server.url());
     program(dir, &curl).await.expect(0);

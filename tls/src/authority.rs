@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 
 use crate::KeyError;
 use crate::subject::{Role, Subject, certified, cluster_name, cluster_of, validity};
-use crate::token::{random, sha256};
+use crate::token::{random, sha256, show_fingerprint};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// How long a server's certificate is valid.
@@ -105,7 +105,7 @@ impl ClusterKeys {
         }
         let (old, sealing_key) = (self.authority()?, SealingKey::new()?);
         let new = Authority::create(&old.cluster, now)?;
-        let mut params = params_of(&old.cluster)?;
+        let mut params = params_of(&old.cluster, new.issuer.key())?;
         (params.not_before, params.not_after) = valid(now, AUTHORITY_LIFETIME)?;
         let bridge = params.signed_by(new.issuer.key(), &old.issuer).map_err(cannot_sign)?;
         Ok(Self {
@@ -158,7 +158,7 @@ impl Authority {
     /// When the system has no random numbers.
     pub fn create(cluster: &str, now: UnixTime) -> Result<Self, KeyError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(cannot_sign)?;
-        let mut params = params_of(cluster)?;
+        let mut params = params_of(cluster, &key)?;
         (params.not_before, params.not_after) = valid(now, AUTHORITY_LIFETIME)?;
         let certificate = params.self_signed(&key).map_err(cannot_sign)?.into();
         Ok(Self { cluster: cluster.to_owned(), certificate, issuer: Issuer::new(params, key) })
@@ -180,7 +180,7 @@ impl Authority {
         let key = PrivatePkcs8KeyDer::from(opened);
         let key =
             KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ECDSA_P256_SHA256).map_err(cannot_sign)?;
-        let issuer = Issuer::new(params_of(&cluster)?, key);
+        let issuer = Issuer::new(params_of(&cluster, &key)?, key);
         Ok(Self { cluster, certificate, issuer })
     }
 
@@ -231,6 +231,8 @@ impl Authority {
         (params.not_before, params.not_after) = valid(now, lifetime)?;
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, subject.name.as_str());
+        // Strict clients, such as Python 3.13, require this extension.
+        params.use_authority_key_identifier_extension = true;
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;
@@ -269,12 +271,16 @@ impl Authority {
     }
 }
 
-/// The parameters of an authority's certificate. They depend only on the cluster, so that
+/// The parameters of an authority's certificate. They depend only on the arguments, so that
 /// [`Authority::unseal`] can create them again.
-fn params_of(cluster: &str) -> Result<CertificateParams, KeyError> {
+fn params_of(cluster: &str, key: &KeyPair) -> Result<CertificateParams, KeyError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, format!("Quorate cluster {cluster}"));
+    // OpenSSL finds an issuer by its name, so two authorities of a cluster need different names.
+    let fingerprint = show_fingerprint(&sha256(&key.subject_public_key_info()));
+    params.distinguished_name.push(DnType::OrganizationalUnitName, fingerprint);
+    params.use_authority_key_identifier_extension = true;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     params.subject_alt_names = vec![dns(&cluster_name(cluster))?];

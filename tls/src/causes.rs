@@ -62,7 +62,7 @@ fn unverified(error: &CertificateError) -> String {
         }
         E::UnknownIssuer | E::BadSignature => {
             "the certificate of the other side was signed by an unknown authority: it belongs to another \
-             cluster, or somebody intercepts the connection"
+             cluster, the authority was replaced, or somebody intercepts the connection"
         }
         E::NotValidForName | E::NotValidForNameContext { .. } => {
             "the certificate of the other side belongs to another cluster"

@@ -251,10 +251,11 @@ impl Keys {
         let (subject, valid) = subject
             .zip(validity(&certificate))
             .ok_or_else(|| KeyError::Invalid("the certificate does not name a server".to_owned()))?;
-        // A server that joins checks the authority's certificate, so it is part of the chain.
+        // A server that joins checks the authority's certificate, so it is part of the chain. The bridge
+        // comes before it, because OpenSSL tries only the first issuer that fits.
         let bridge = secrets.issued.keys.bridge.iter().map(|der| CertificateDer::from(der.clone()));
         let authorities_sent = authorities.iter().cloned();
-        let chain: Vec<_> = [certificate.clone()].into_iter().chain(authorities_sent).chain(bridge).collect();
+        let chain: Vec<_> = [certificate.clone()].into_iter().chain(bridge).chain(authorities_sent).collect();
         let own = || Own {
             chain: chain.clone(),
             key: PrivateKeyDer::from(PrivatePkcs8KeyDer::from(secrets.key.to_vec())),

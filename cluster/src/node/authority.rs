@@ -31,7 +31,7 @@ use crate::message::{Reply, Request};
 const STORE: Duration = Duration::from_secs(5);
 /// The connections end this long after the new keys are in use.
 const ANSWER: Duration = Duration::from_secs(1);
-/// Minimum time between the two steps. Detectors read the new keys once a minute.
+/// Minimum time between the two steps. Detectors and clients need the new certificate first.
 const BETWEEN: Duration = Duration::from_secs(120);
 /// Time limit for the entry in the log.
 const COMMIT: Duration = Duration::from_secs(10);
@@ -86,8 +86,8 @@ impl AuthorityChange {
         let age = Duration::from_secs(now.as_secs().saturating_sub(current.created().as_secs()));
         if finish && age < BETWEEN {
             return Err(refused(&format!(
-                "the new authority is {age:?} old. Wait until it is {BETWEEN:?} old, because detectors read the \
-                 new keys once a minute"
+                "the new authority is too new: detectors and clients may not know it yet. Wait {} s",
+                (BETWEEN - age).as_secs()
             )));
         }
         let new = current.replaced(now).map_err(|error| failed(&error))?;

@@ -70,7 +70,8 @@ impl Tls {
     /// Secures an HTTP port. `port` is its name in log lines, and `runtime` is for the handshakes.
     pub fn http(keyring: Keyring, port: &'static str, runtime: Option<Handle>) -> Self {
         let text = "this port requires TLS: nothing was done. Run `quorate login`, or use https:// in \
-                    the URL and give the certificate of the cluster's authority (--ca)";
+                    the URL and give the certificate of the cluster's authority (--ca). Commands with \
+                    --servers, --ca or --token-file do not use the login";
         // It does not name the cluster, because the client is unknown.
         let answer = last_answer("400 Bad Request", &Problem::new(400, code::TLS_REQUIRED, text), None);
         Self::new(keyring, port, runtime, answer)

@@ -94,6 +94,7 @@ impl Bash {
             .env("PATH", format!("{}:{path}", binary.parent().expect("its directory").display()))
             .env("HOME", dir)
             .env_remove("XDG_CONFIG_HOME")
+            .env_remove("QUORATE_PAGE")
             .env("QUORATE_BIN", binary)
             .env("QUORATE_DIR", dir.join("cluster"))
             .stdin(Stdio::piped())
