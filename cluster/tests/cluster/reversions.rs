@@ -33,16 +33,24 @@ async fn revert(cluster: &Cluster, name: &str, between: impl AsyncFnOnce()) -> b
     let primary = cluster.primary().await;
     let term = cluster.status(&primary).term;
     between().await;
-    let acknowledged = cluster.status(&primary).committed;
-    eventually("it has all entries", async || cluster.status(name).last_log >= acknowledged).await;
+    until_acknowledged(cluster, &primary, name).await;
     cluster.kill(name).await;
     cluster.restore_dir(name, &copy);
     cluster.start(name).await;
     cluster.status(&primary).term == term
 }
 
-/// Adds several times. The last acknowledgement may not reach the primary before the server is
-/// killed, and a server may lose what it has not acknowledged.
+/// Waits until the voter `name` has acknowledged all entries. To have them in its log is not enough:
+/// they may still wait for a sync, and a server may lose what it has not acknowledged.
+async fn until_acknowledged(cluster: &Cluster, primary: &str, name: &str) {
+    // Without the other backup, the primary needs this one for a commit.
+    for other in cluster.others(primary).iter().filter(|other| *other != name) {
+        cluster.net.cut(primary, other);
+    }
+    cluster.node(primary).propose(tally::add("acknowledged"), within(30_000)).await.unwrap();
+    cluster.net.heal();
+}
+
 async fn add_some(client: &mut Client) {
     for _ in 0..5 {
         client.add().await;
