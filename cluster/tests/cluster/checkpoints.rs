@@ -21,7 +21,8 @@ async fn three_at_a_checkpoint() -> Cluster {
     cluster
 }
 
-/// Adds until all servers have flushed a checkpoint that covers everything before this call.
+/// Adds until all servers have flushed a checkpoint that covers everything before this call, and no
+/// further checkpoint is due.
 async fn pass_a_checkpoint(cluster: &Cluster) {
     let primary = cluster.node(&cluster.primary().await);
     let before = primary.status().unwrap().revision;
@@ -32,7 +33,10 @@ async fn pass_a_checkpoint(cluster: &Cluster) {
         let statuses: Vec<_> = cluster.nodes.all().iter().map(|node| node.status().unwrap()).collect();
         // A server that is behind does not know the last checkpoint yet.
         let last = statuses.iter().filter_map(|status| Some(status.checkpoints.last()?.revision)).max();
-        last > Some(before) && statuses.iter().all(|status| Some(status.flushed) >= last)
+        last.is_some_and(|last| {
+            last > before
+                && statuses.iter().all(|status| status.flushed >= last && status.revision < last + EVERY)
+        })
     })
     .await;
 }
