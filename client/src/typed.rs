@@ -1,11 +1,13 @@
 //! Typed access to any service.
 
+use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
 use quorate_service::Service;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::{
     BatchCommand, BatchResult, Client, Event, Position, ReadLevel, Reply, Result, Watch, bad_request,
@@ -48,6 +50,13 @@ impl<S: Service> Typed<S> {
     /// # Errors
     /// As [`Client::command`].
     pub async fn call<T: DeserializeOwned>(&self, command: &S::Command) -> Result<Reply<T>> {
+        // Most commands have fields. Their text is passed on as it is, without a tree of values.
+        let tagged = serde_json::to_string(command).unwrap_or_default();
+        if let Ok(mut variants) = serde_json::from_str::<BTreeMap<&str, &RawValue>>(&tagged)
+            && let Some((name, fields)) = variants.pop_first().filter(|_| variants.is_empty())
+        {
+            return self.client.command(S::NAME, name, fields).await;
+        }
         let (name, fields) = named(command)?;
         self.client.command(S::NAME, &name, &fields).await
     }

@@ -76,7 +76,7 @@ async fn handle(
     request: Request<Body>,
 ) -> Response {
     app.requests.fetch_add(1, Ordering::Relaxed);
-    let mut response = answer(app, router.clone(), load, request).await;
+    let mut response = answer(app, router, load, request).await;
     if response.status().is_server_error() {
         app.errors.fetch_add(1, Ordering::Relaxed);
     }
@@ -89,7 +89,7 @@ async fn handle(
 }
 
 /// Answers one request, with integers as strings if its URL says `ints=string`.
-async fn answer(app: &App, router: Router, load: &Load, mut request: Request<Body>) -> Response {
+async fn answer(app: &App, router: &Router, load: &Load, mut request: Request<Body>) -> Response {
     let strings = match options::take_ints(&mut request) {
         Ok(strings) => strings,
         Err(problem) => return problem.into_response(),
@@ -102,7 +102,7 @@ async fn answer(app: &App, router: Router, load: &Load, mut request: Request<Bod
 }
 
 /// Passes commands and queries directly to their handlers, and all other requests to the router.
-async fn route(app: &App, router: Router, load: &Load, mut request: Request<Body>) -> Response {
+async fn route(app: &App, router: &Router, load: &Load, mut request: Request<Body>) -> Response {
     let uri = request.uri().clone();
     if let Err(problem) =
         input::check_headers(request.headers()).and_then(|()| input::check_bodiless(&request))
@@ -123,8 +123,12 @@ async fn route(app: &App, router: Router, load: &Load, mut request: Request<Body
                 request.extensions_mut().insert(load.clone());
             }
             request.extensions_mut().insert(caller);
-            let Ok(response) = router.oneshot(request).await;
-            return unify(response).await;
+            // Boxed, so that the future of each command and query stays small.
+            return Box::pin(async {
+                let Ok(response) = router.clone().oneshot(request).await;
+                unify(response).await
+            })
+            .await;
         }
     };
     answered.into_response()

@@ -57,7 +57,9 @@ pub async fn no_session(request: Request, next: Next) -> Response {
 
 /// Refuses session headers, for requests on which they have no effect.
 pub fn check_no_session(headers: &HeaderMap) -> Result<(), Problem> {
-    match SESSION_HEADERS.into_iter().find(|name| headers.contains_key(*name)) {
+    // This runs on every query. A lookup by text would parse and hash each name.
+    let has = |name: &&str| headers.keys().any(|key| key.as_str().eq_ignore_ascii_case(name));
+    match SESSION_HEADERS.into_iter().find(has) {
         None => Ok(()),
         Some(name) => Err(Problem::bad_request(format!(
             "the header {name} has no effect on this request; leave it out. Only commands (POST \

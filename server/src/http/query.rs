@@ -1,5 +1,6 @@
 //! Handles queries at the three read levels.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use axum::extract::{Extension, Path, RawQuery, State};
@@ -15,7 +16,7 @@ use crate::pipeline::{failed, find_service};
 use crate::ports::Problem;
 
 /// The parameters of every query that select how fresh its answer must be.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Deserialize)]
 struct ReadParams {
     read: Option<String>,
     max_age_ms: Option<u64>,
@@ -79,17 +80,16 @@ fn with_command_hint(node: &Node, service: &str, name: &str, text: String) -> St
 }
 
 /// Splits the parameters into the read level, and the rest, which are the query's own fields.
-fn split_params(params: &str) -> Result<(ReadLevel, String), Problem> {
+fn split_params(params: &str) -> Result<(ReadLevel, Cow<'_, str>), Problem> {
     let own = |pair: &&str| !(pair.starts_with("read=") || pair.starts_with("max_age_ms="));
+    // The usual case needs no allocation.
+    let fields = params.strip_suffix("&read=linearizable").unwrap_or(params);
+    if fields.split('&').all(|pair| own(&pair)) {
+        return Ok((ReadLevel::Linearizable, fields.into()));
+    }
     let (mine, rest): (Vec<&str>, Vec<&str>) = params.split('&').partition(|pair| !own(pair));
-    let ReadParams { read, max_age_ms } = match mine.is_empty() {
-        true => ReadParams::default(),
-        false => {
-            let mine = mine.join("&");
-            let read = quorate_machine::registry::from_params(&mine);
-            read.map_err(|e| Problem::bad_request(format!("read, max_age_ms: {e}")))?
-        }
-    };
+    let ReadParams { read, max_age_ms } = quorate_machine::registry::from_params(&mine.join("&"))
+        .map_err(|e| Problem::bad_request(format!("read, max_age_ms: {e}")))?;
     let max_age = max_age_ms.map(Duration::from_millis);
     let level = match (read.as_deref(), max_age) {
         (None | Some("linearizable"), None) => ReadLevel::Linearizable,
@@ -103,7 +103,7 @@ fn split_params(params: &str) -> Result<(ReadLevel, String), Problem> {
             return Err(Problem::bad_request(text));
         }
     };
-    Ok((level, rest.join("&")))
+    Ok((level, rest.join("&").into()))
 }
 
 #[cfg(test)]

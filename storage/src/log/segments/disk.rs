@@ -37,15 +37,21 @@ pub(super) fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
 
 /// Opens the file `number` for writes. Creates it if necessary, and fills it with zeros up to
 /// `size`. If the file does not exist, it can replace the file `old`, which is no longer needed.
-/// Everything is on disk afterwards.
-pub(super) fn prepare(dir: &Path, number: u64, size: u64, old: Option<u64>) -> io::Result<SegmentFile> {
+/// Everything is on disk afterwards. Calls `pause` between the writes.
+pub(super) fn prepare(
+    dir: &Path,
+    number: u64,
+    size: u64,
+    old: Option<u64>,
+    pause: impl Fn(),
+) -> io::Result<SegmentFile> {
     let path = dir.join(name(number));
     if let Some(old) = old {
         std::fs::rename(dir.join(name(old)), &path)?;
     }
     // Without DSYNC, so that the zeros need one sync in all.
     let mut segment = SegmentFile::open(path.clone(), OFlags::empty())?;
-    segment.extend(size)?;
+    segment.extend(size, pause)?;
     segment.file.sync_all()?;
     files::sync_dir(dir)?;
     SegmentFile::open(path, OFlags::DSYNC)
@@ -75,9 +81,9 @@ impl SegmentFile {
 
     /// Fills the file with zeros up to `size`. If the disk is too full, the file keeps its length,
     /// and grows with the writes.
-    fn extend(&mut self, size: u64) -> io::Result<()> {
+    fn extend(&mut self, size: u64, pause: impl Fn()) -> io::Result<()> {
         let length = self.file.metadata()?.len() / BLOCK as u64 * BLOCK as u64;
-        match self.fill(length, size) {
+        match self.fill(length, size, pause) {
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                 tracing::warn!(%error, file = %self.path.display(), "no room to prepare a file for the log");
                 self.file.set_len(length)
@@ -86,13 +92,14 @@ impl SegmentFile {
         }
     }
 
-    fn fill(&mut self, mut length: u64, size: u64) -> io::Result<()> {
+    fn fill(&mut self, mut length: u64, size: u64, pause: impl Fn()) -> io::Result<()> {
         let zeros = [0; 64 << 10];
         let mut buffer = Buffer::default();
         while length < size {
             let bytes = zeros.len().min((size - length) as usize);
             self.write_piece(buffer.fill(&zeros[..bytes]), length)?;
             length += bytes as u64;
+            pause();
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use super::Lock;
 use super::disk::{self, Buffer, SegmentFile};
@@ -15,6 +16,9 @@ use crate::log::flush::Flushed;
 /// Number of files that are kept for later use although their entries are purged. It is cheaper to
 /// overwrite a file than to create one.
 const SPARE_FILES: usize = 2;
+/// Pause between the writes that fill the next file. Without it, they queue up in the disk, and the
+/// syncs of the log wait for them.
+const FILL_PAUSE: Duration = Duration::from_millis(2);
 
 /// A batch to write, or an empty one if nothing has changed since the last sync.
 pub(super) struct Job {
@@ -71,13 +75,14 @@ impl WriterThread {
         max_size: u64,
         lock: Lock,
     ) -> io::Result<(Self, Jobs)> {
-        let file = disk::prepare(&dir, at.segment, at.size, None)?;
+        let file = disk::prepare(&dir, at.segment, at.size, None, || ())?;
         let (jobs, queue) = channel();
         let work = Work {
             dir,
             segment: at.segment,
             file,
             next: None,
+            leisure: None,
             oldest,
             spare: VecDeque::new(),
             max_size,
@@ -107,6 +112,8 @@ struct Work {
     file: SegmentFile,
     /// Prepares the next file.
     next: Option<JoinHandle<io::Result<SegmentFile>>>,
+    /// While this exists, the next file is filled with pauses.
+    leisure: Option<Sender<()>>,
     /// The number of the first file that is needed.
     oldest: u64,
     /// The numbers of older files, oldest first.
@@ -126,10 +133,15 @@ impl Work {
                 break;
             }
             self.release(keep);
-            if self.next.is_none() && (at.offset + bytes.len() as u64) * 2 > at.size {
+            let used = at.offset + bytes.len() as u64;
+            if self.next.is_none() && used > at.size / 4 {
                 self.prepare_next(at);
             }
+            if used > at.size / 4 * 3 {
+                self.leisure = None;
+            }
         }
+        self.leisure = None;
         if let Some(next) = self.next.take() {
             // Nobody else may use the directory before this thread has ended.
             let _ = next.join();
@@ -149,6 +161,7 @@ impl Work {
 
     /// Returns the next file. Waits until it is ready.
     fn next_file(&mut self, at: Position) -> io::Result<SegmentFile> {
+        self.leisure = None;
         match self.next.take().map(JoinHandle::join) {
             Some(Ok(Ok(file))) => return Ok(file),
             Some(Ok(Err(error))) => {
@@ -156,13 +169,16 @@ impl Work {
             }
             Some(Err(_)) | None => {}
         }
-        disk::prepare(&self.dir, at.segment, 0, None)
+        disk::prepare(&self.dir, at.segment, 0, None, || ())
     }
 
     fn prepare_next(&mut self, at: Position) {
         let Position { segment, size, .. } = at.next_file(self.max_size);
         let (dir, old) = (self.dir.clone(), self.spare.pop_front());
-        let prepare = move || disk::prepare(&dir, segment, size, old);
+        let (leisure, hurry) = channel();
+        self.leisure = Some(leisure);
+        let pause = move || hurry.recv_timeout(FILL_PAUSE).unwrap_or(());
+        let prepare = move || disk::prepare(&dir, segment, size, old, pause);
         // Without a thread, the file is created when it is needed.
         self.next = std::thread::Builder::new().name("delta-log-next".to_owned()).spawn(prepare).ok();
     }
