@@ -5,8 +5,8 @@
 # and mkfs.ext4, Chromium, openssl, or Redis and its clients. `cargo test` reports them as ignored.
 # This script runs them if possible, and otherwise prints that it skips them.
 #
-# Needs cargo, rustfmt and clippy. Uses mdbook, cargo-deny, shellcheck and python3 if they are
-# installed. Exit code 0: all checks passed.
+# Needs cargo, rustfmt and clippy. Uses mdbook, cargo-deny, shellcheck, systemd-analyze and python3
+# if they are installed. Exit code 0: all checks passed.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -44,6 +44,30 @@ if command -v shellcheck >/dev/null; then
     shellcheck -x "${scripts[@]}"
 else
     echo "SKIPPED: shellcheck is not in the PATH; ${#scripts[@]} scripts were not checked."
+fi
+
+# verify_units: fails if systemd reports anything about the units in deploy/. It checks them in a
+# root directory with stubs, so that this machine's own units and programs do not matter.
+verify_units() {
+    local root units findings status=0
+    root=$(mktemp -d)
+    units=$root/etc/systemd/system
+    install -D -m 644 -t "$units" deploy/*.service
+    install -D /bin/true "$root/usr/local/bin/quorate"
+    install -m 644 <(echo '[Unit]') "$units/sysinit.target"
+    findings=$(systemd-analyze verify --root="$root" --man=no "$units"/*.service 2>&1) || status=$?
+    rm -rf "$root"
+    # An unknown setting is only a warning, with exit code 0.
+    [[ -z $findings ]] || { echo "$findings" >&2 && status=1; }
+    return "$status"
+}
+
+step "systemd-analyze verify"
+systemd_version=$(systemd-analyze --version 2>/dev/null | awk 'NR == 1 { print $2 + 0 }') || true
+if ((${systemd_version:-0} >= 250)); then
+    verify_units
+else
+    echo "SKIPPED: systemd-analyze 250 or later is not in the PATH; the units in deploy/ were not checked."
 fi
 
 step "python3: tests of scripts/compare"
@@ -103,6 +127,7 @@ add_test() {
 }
 add_test openssl_gets openssl openssl version
 add_test the_expected_replies_are_those_of_redis redis-server redis-server --version
+add_test scheduled_backups_to_s3 "moto for python3" python3 -c 'import moto.server'
 add_test redis_cli_works redis-cli redis-cli --version
 add_test redis_benchmark_works redis-benchmark redis-benchmark --version
 add_test redis_py_works "redis-py 5 for python3" python3 -c 'import redis; redis.Redis(protocol=3)'

@@ -20,6 +20,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_backup::Credentials;
 use quorate_machine::number::{self, Whole};
 use quorate_machine::span;
 pub use quorate_machine::span::parse as duration;
@@ -32,6 +33,7 @@ const PREFIX: &str = "QUORATE_";
 
 /// The settings that a file may contain, at the top level or in the table of a command.
 const KEYS: &[&str] = &[
+    "adopt-only",
     "advertise",
     "allow-host",
     "allow-origin",
@@ -126,6 +128,7 @@ const OF_SECTION: &[(&str, &[&str])] = &[
     (
         "lfd",
         &[
+            "adopt-only",
             "advertise",
             "detector-heartbeat",
             "detector-timeout",
@@ -467,6 +470,13 @@ pub(crate) fn profile_file() -> Option<PathBuf> {
     directory("XDG_CONFIG_HOME")
         .or_else(|| directory("HOME").map(|home| home.join(".config")))
         .map(|path| path.join("quorate/profile.toml"))
+}
+
+/// Returns the variables `AWS_*`, with which this process reaches backups in S3.
+pub(crate) fn backup_credentials() -> Credentials {
+    let variables =
+        std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    Credentials(variables.filter(|(name, _)| name.starts_with("AWS_")).collect())
 }
 
 /// Returns the directories in `PATH`.

@@ -24,7 +24,7 @@ use tokio::runtime::Handle;
 use self::args::{InitArgs, Role, ServerArgs};
 use crate::exit::Exit;
 use crate::signals::Signals;
-use crate::stopping;
+use crate::{config, stopping};
 
 /// The reason why a server stopped or did not start.
 #[derive(Debug, thiserror::Error)]
@@ -175,7 +175,7 @@ impl Remedy {
 }
 
 /// Quotes a word for a shell.
-fn quoted(word: &str) -> String {
+pub(crate) fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=@%+".contains(c);
     match !word.is_empty() && word.chars().all(plain) {
         true => word.to_owned(),
@@ -216,6 +216,11 @@ fn io_exit(error: &io::Error) -> Exit {
 /// # Errors
 /// [`ServerError`]. A directory that is not empty stays unchanged.
 pub fn init(args: InitArgs, registry: &Registry) -> Result<(), ServerError> {
+    Ok(runtime()?.block_on(first_server(args, registry)?.init_cluster())?)
+}
+
+/// Configures the first server of a new cluster, and prepares this process to write its files.
+pub(crate) fn first_server(args: InitArgs, registry: &Registry) -> Result<Builder, ServerError> {
     check_files()?;
     keep_private();
     let server = Server::builder(args.name, args.data)
@@ -223,9 +228,7 @@ pub fn init(args: InitArgs, registry: &Registry) -> Result<(), ServerError> {
         .listen(args.listen)
         .peer_listen(args.peer_listen)
         .secured(args.secured);
-    let server = advertised(server, args.advertise, args.peer_advertise);
-    runtime()?.block_on(server.init_cluster())?;
-    Ok(())
+    Ok(advertised(server, args.advertise, args.peer_advertise))
 }
 
 /// The services of a server.
@@ -258,7 +261,7 @@ fn check_files() -> Result<(), ServerError> {
 }
 
 /// Makes new files readable only by the user of this process, because they contain clients' data.
-fn keep_private() {
+pub(crate) fn keep_private() {
     umask(Mode::RWXG | Mode::RWXO);
 }
 
@@ -356,6 +359,7 @@ fn builder(args: ServerArgs, services: Services) -> Builder {
         .timing(timing(args.heartbeat, args.election_timeout))
         .disk_reserve(args.disk_reserve)
         .log_keep(args.log_keep)
+        .backup_credentials(config::backup_credentials())
         .incarnation(args.incarnation)
         .transcript(args.transcript)
         .allowed(args.allowed);

@@ -21,7 +21,9 @@
 //! may be a mistake that changes their meaning.
 
 pub mod authority;
+pub mod backup;
 pub mod batch;
+pub mod checkup;
 pub mod cluster;
 pub mod headers;
 mod lenient;
@@ -35,6 +37,7 @@ pub mod session;
 pub mod settings;
 pub mod status;
 pub mod tokens;
+pub mod version;
 pub mod view;
 pub mod watch;
 mod words;

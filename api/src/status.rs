@@ -142,6 +142,25 @@ pub struct OwnStatus {
     /// Whether other machines can connect although the cluster is not secured; absent if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub insecure: bool,
+    /// The term of the last entry in the server's log.
+    pub last_log_term: Option<u64>,
+    /// The state from which a restore or a recovery created the cluster, if one did.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub predecessor: Option<Predecessor>,
+}
+
+/// The state that a cluster took over from an earlier one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Predecessor {
+    /// The id of the earlier cluster; absent after a restore from a snapshot file.
+    pub cluster_id: Option<String>,
+    /// The last revision that was taken over.
+    pub revision: u64,
+    /// The state hash at that revision: 32 hexadecimal digits.
+    pub state_hash: String,
+    /// The logged time at that revision, in milliseconds since 1970.
+    pub time_ms: u64,
 }
 
 /// A member that a server tries to reach.

@@ -14,6 +14,14 @@ pub struct View {
     pub members: Vec<Viewed>,
 }
 
+/// The answer to `GET /v1/managers`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Managers {
+    /// The number of replication managers that follow the view.
+    pub managers: u64,
+}
+
 /// A server in the view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Viewed {

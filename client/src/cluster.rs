@@ -3,23 +3,32 @@
 //! Replies are parsed leniently, so that an older client can show the status of a newer cluster.
 //! Missing fields stay empty, and unknown fields are only in [`Reply::body`].
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_api::authority::{AuthorityChange, AuthorityChanged, Step};
+use quorate_api::backup::{BackupStatus, CreateBackup, Created};
+use quorate_api::checkup::Checkup;
 use quorate_api::cluster::{ClusterStatus, Snapshot};
 use quorate_api::log::LogPage;
 use quorate_api::membership::{MemberOp, Members, MembersChange, Transfer};
 use quorate_api::settings::{Settings, SettingsChange};
-use quorate_api::status::ServerStatus;
+use quorate_api::status::{OwnStatus, ServerStatus};
 use quorate_api::tokens::{Audit, TokenChange, TokenChanged, Tokens};
+use quorate_api::version::ClusterVersion;
+use reqwest::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::request::{Repeat, Request, body};
-use super::{Client, DEFAULT_TIMEOUT, Reply, Result, decode, unreadable_reply};
+use super::servers::{self, Route};
+use super::{Client, DEFAULT_TIMEOUT, Reply, Result, bad_request, decode, unreadable_reply};
 
 /// The maximum number of deltas on a page of the log.
 const LOG_PAGE: u32 = 1_000;
+/// How long a request for one particular server tries to connect.
+const ONE_SERVER_PATIENCE: Duration = Duration::from_secs(2);
 
 /// A membership change that an operator can make.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,12 +105,51 @@ impl Client {
         self.change("transfer", &Transfer { to, if_membership, if_settings: None }).await
     }
 
-    /// Makes a server write its state to a snapshot file. Nothing can restore such a file yet.
+    /// Makes a server write its state to a snapshot file.
     pub async fn snapshot(&self) -> Result<Reply<Snapshot>> {
         // A snapshot takes long. A retry would start a second one on another server.
         let request =
             Request::post(vec!["v1", "cluster", "snapshot"], Bytes::from_static(b"{}"), Repeat::Harmful);
         self.administer(&request).await
+    }
+
+    /// Makes a server write a backup to `to`: an absolute path on its machine, or a `file://` or `s3://`
+    /// URL. This can take minutes, so use [`Client::with_timeout`].
+    pub async fn create_backup(&self, to: &str) -> Result<Reply<Created>> {
+        self.change("backups", &CreateBackup { to: to.to_owned() }).await
+    }
+
+    /// The schedule of backups, and the age of the newest one.
+    pub async fn backups(&self) -> Result<Reply<BackupStatus>> {
+        self.get(vec!["v1", "cluster", "backups"], Vec::new()).await
+    }
+
+    /// The cluster version, and the programs of all members.
+    pub async fn version(&self) -> Result<Reply<ClusterVersion>> {
+        self.get(vec!["v1", "cluster", "version"], Vec::new()).await
+    }
+
+    /// Finalizes an upgrade. The old program cannot run afterwards.
+    pub async fn finalize_upgrade(&self) -> Result<Reply<ClusterVersion>> {
+        self.administer(&Request::bare(Method::POST, vec!["v1", "cluster", "finalize"])).await
+    }
+
+    /// The status of the server at `url`, and of no other.
+    pub async fn status_of(&self, url: &str) -> Result<Reply<OwnStatus>> {
+        self.ask_only(url, Request::get(vec!["v1", "status"], Vec::new())).await
+    }
+
+    /// Makes the server at `url` measure its disk and its connections. This takes up to 10 seconds.
+    pub async fn checkup(&self, url: &str) -> Result<Reply<Checkup>> {
+        // Only a request that is not repeated may take longer than one attempt.
+        self.ask_only(url, Request::post(vec!["v1", "cluster", "checkup"], Bytes::new(), Repeat::Harmful))
+            .await
+    }
+
+    async fn ask_only<T: DeserializeOwned>(&self, url: &str, request: Request<'_>) -> Result<Reply<T>> {
+        let route = Route::only(servers::parse(url).map_err(bad_request)?);
+        let request = Request { patience: Some(ONE_SERVER_PATIENCE), ..request };
+        decode(self.inner.transport.call_on(&request, self.deadline(), route).await?, false)
     }
 
     /// Changes a replicated setting.
@@ -144,9 +192,9 @@ impl Client {
         self.get(vec!["v1", "cluster", "audit"], Vec::new()).await
     }
 
-    /// Sends a membership change. It may take long, but if no server accepts it (there is no
+    /// Sends a change. It may take long, but if no server accepts it (there is no
     /// primary, for example), this fails earlier.
-    async fn change(&self, what: &str, change: &impl Serialize) -> Result<Reply<Members>> {
+    async fn change<T: DeserializeOwned>(&self, what: &str, change: &impl Serialize) -> Result<Reply<T>> {
         let request = Request::post(vec!["v1", "cluster", what], body(change), Repeat::Harmful);
         self.administer(&Request { patience: Some(DEFAULT_TIMEOUT), ..request }).await
     }

@@ -66,8 +66,8 @@ pub(crate) fn wrong_cluster(ours: &str, cluster: &str) -> Received {
     let detail = format!(
         "this client uses cluster {ours}, but the servers that answer belong to cluster {cluster}: the \
          request was not applied. Check --servers and --cluster. If the new cluster has replaced the old \
-         one, start this program again: sessions, watch positions and fencing tokens of the old cluster are \
-         no longer valid"
+         one, as after a restore or a recovery, start this program again: sessions, watch positions and \
+         fencing tokens of the old cluster are no longer valid"
     );
     let (code, outcome) = (code::WRONG_CLUSTER.into(), Some(Outcome::NotApplied));
     let problem = Problem { code, detail, outcome, ..Problem::default() };

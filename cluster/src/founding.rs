@@ -10,6 +10,7 @@ use quorate_machine::access::{AccessCommand, Authority, Grant};
 use quorate_machine::delta::{ACCESS_SERVICE, Command};
 use quorate_service::codec;
 use quorate_storage::fence::{ADMIN_TOKEN, AUTHORITY};
+use quorate_storage::identity::Identity;
 use quorate_storage::raft_types::NodeInfo;
 use quorate_tls::rustls::pki_types::UnixTime;
 use quorate_tls::{Joining, KeyError, Keyring, SealingKey, Secret, write_private};
@@ -28,14 +29,15 @@ const ADMINISTRATOR: &str = "admin";
 /// When the files cannot be written.
 pub fn secure(
     data: &Path,
-    cluster: &str,
+    identity: &Identity,
     info: &NodeInfo,
     clock: &dyn Clock,
 ) -> Result<Vec<Command>, KeyError> {
+    let Identity { cluster_id: cluster, node_id, .. } = identity;
     let now = UnixTime::since_unix_epoch(Duration::from_millis(clock.wall()));
     let authority = quorate_tls::Authority::create(cluster, now)?;
     let (sealing_key, server) = (SealingKey::new()?, Joining::new()?);
-    let subject = subject_of(cluster.to_owned(), FIRST_NODE_ID, info);
+    let subject = subject_of(cluster.clone(), *node_id, info);
     let issued = authority.admit(&sealing_key, &subject, server.public_key(), now)?;
     let (certificates, sealed_key) = (issued.keys.authorities.clone(), issued.keys.sealed_key.clone());
     server.secrets(issued)?.store(data)?;
@@ -47,7 +49,11 @@ pub fn secure(
     let commands = [
         AccessCommand::SetAuthority(Authority { certificates, sealed_key }),
         AccessCommand::CreateToken {
-            name: ADMINISTRATOR.to_owned(),
+            // A restored cluster may have kept the token of the earlier administrator.
+            name: match *node_id {
+                FIRST_NODE_ID => ADMINISTRATOR.to_owned(),
+                _ => format!("{ADMINISTRATOR}-{cluster:.6}"),
+            },
             hash: secret.hash(),
             allow: vec![Grant::everything()],
             ttl_ms: None,

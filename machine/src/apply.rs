@@ -8,7 +8,8 @@ use super::access::{self, AccessCommand};
 use super::replies::{self, Admission};
 use super::sessions::{self, SessionCommand};
 use super::system::{self, SystemCommand};
-use super::{ApplyError, Machine, Registry, events};
+use super::versions::FIRST_RELEASE;
+use super::{ApplyError, ErasedService, Machine, Registry, events};
 use crate::delta::{
     ACCESS_SERVICE, Delta, DeltaResult, EntryReader, MAX_DELTAS_PER_ENTRY, Outcome, SESSION_SERVICE,
     SYSTEM_SERVICE,
@@ -23,8 +24,11 @@ enum Target {
     Session,
     System,
     Access,
-    /// The service at this place in the registry.
-    Service(usize),
+    /// The service at this place in the registry, and the version as which it has to behave.
+    Service {
+        place: usize,
+        version: u32,
+    },
     Unknown,
 }
 
@@ -40,18 +44,29 @@ impl Machine {
     }
 
     fn apply_entry(&mut self, rows: &mut dyn Rows, entry: &[u8]) -> Result<Vec<Outcome>, ApplyError> {
+        self.check_build()?;
         self.at_checkpoint = false;
         let deltas = EntryReader::new(entry).map_err(ApplyError::Entry)?;
         let mut outcomes = Vec::with_capacity(deltas.left().min(MAX_DELTAS_PER_ENTRY));
         let mut target = Target::Unknown;
         let mut service_hash = 0;
+        let mut finalized = None;
         for delta in deltas {
             let delta = delta.map_err(ApplyError::Entry)?;
             if delta.begins {
                 target = self.target(delta.service);
                 service_hash = replies::service_hash(delta.service);
             }
-            outcomes.push(self.apply_delta(rows, &delta, target, service_hash)?);
+            // Only a system command can change the versions within a run.
+            if delta.begins || matches!(target, Target::System) {
+                finalized = self.versions.of(delta.service);
+            }
+            self.revision += 1;
+            self.time = self.time.max(delta.time);
+            outcomes.push(match finalized.is_none_or(|finalized| finalized.lacks(delta.body)) {
+                true => Outcome { revision: self.revision, result: too_new(&delta) },
+                false => self.apply_delta(rows, &delta, target, service_hash)?,
+            });
         }
         self.close_session(rows)?;
         self.store_events(rows)?;
@@ -63,7 +78,13 @@ impl Machine {
             SESSION_SERVICE => Target::Session,
             SYSTEM_SERVICE => Target::System,
             ACCESS_SERVICE => Target::Access,
-            name => self.registry.place_of(name).map_or(Target::Unknown, Target::Service),
+            name => self
+                .registry
+                .place_of(name)
+                .and_then(|place| {
+                    Some(Target::Service { place, version: self.version_of(self.registry.at(place))? })
+                })
+                .unwrap_or(Target::Unknown),
         }
     }
 
@@ -74,8 +95,6 @@ impl Machine {
         target: Target,
         service_hash: u64,
     ) -> Result<Outcome, ApplyError> {
-        self.revision += 1;
-        self.time = self.time.max(delta.time);
         let principal = delta.author.principal;
         if principal != 0 && delta.author.checked != self.permissions {
             return Ok(Outcome { revision: self.revision, result: DeltaResult::PermissionsChanged });
@@ -98,10 +117,17 @@ impl Machine {
         let admission = self.sessions.admit(&mut tables, delta, service_hash, self.revision, self.time);
         intact(tables)?;
         match admission.map_err(ApplyError::Replies)? {
-            Admission::Answer(outcome) => Ok(outcome),
+            Admission::Answer(mut outcome) => {
+                if let (DeltaResult::Refused(refusal), Target::Service { place, .. }) =
+                    (&mut outcome.result, target)
+                {
+                    **refusal = refusal.clone().rendered(|key| self.registry.at(place).refusal_text(key));
+                }
+                Ok(outcome)
+            }
             Admission::Apply(body_hash) => {
                 let outcome = Outcome { revision: self.revision, result: self.run(rows, delta, target)? };
-                self.sessions.remember(delta, body_hash, &outcome);
+                self.sessions.remember(delta, body_hash, &outcome, self.versions.cluster < FIRST_RELEASE);
                 Ok(outcome)
             }
         }
@@ -173,17 +199,17 @@ impl Machine {
                     self.tick(rows)?;
                 }
                 let checkpoint = command == SystemCommand::Checkpoint;
-                let base = match command {
-                    SystemCommand::SetIdBase { base } => Some(base),
-                    _ => None,
-                };
+                let changes_copies = matches!(
+                    command,
+                    SystemCommand::SetIdBase { .. } | SystemCommand::Init { .. } | SystemCommand::Finalize(_)
+                );
                 let at = system::At { revision: self.revision, time: self.time, hash: rows.hash() };
-                let mut tables = Tables::new(rows, &self.scratch, system::NAMESPACE);
-                let result = system::apply(&mut tables, command, at);
-                intact(tables)?;
+                let result =
+                    self.change(rows, system::NAMESPACE, |tables| system::apply(tables, command, at))?;
                 self.at_checkpoint |= checkpoint;
-                if let (Some(base), true) = (base, result.is_ok()) {
-                    self.id_base = base;
+                if changes_copies {
+                    self.read_system(rows)?;
+                    self.check_build()?;
                 }
                 Ok(encoded(result))
             }
@@ -196,13 +222,25 @@ impl Machine {
                 let result = self.change_access(rows, |tables| access::apply(tables, command, &at))?;
                 Ok(encoded(result))
             }
-            Target::Service(place) => self.run_service(rows, delta, place),
+            Target::Service { place, version } => self.run_service(rows, delta, place, version),
             Target::Unknown => Err(unsupported(delta)),
         }
     }
 
+    /// Changes the tables of a built-in service.
+    pub(super) fn change<R>(
+        &self,
+        rows: &mut dyn Rows,
+        namespace: &'static str,
+        change: impl FnOnce(&mut Tables<'_>) -> R,
+    ) -> Result<R, Damage> {
+        let mut tables = Tables::new(rows, &self.scratch, namespace);
+        let result = change(&mut tables);
+        intact(tables).map(|()| result)
+    }
+
     /// Changes the tables of the service `access`, and then reads the revision of the permissions.
-    fn change_access<R>(
+    pub(super) fn change_access<R>(
         &mut self,
         rows: &mut dyn Rows,
         change: impl FnOnce(&mut Tables<'_>) -> R,
@@ -220,8 +258,9 @@ impl Machine {
         rows: &mut dyn Rows,
         delta: &Delta<'_>,
         place: usize,
+        version: u32,
     ) -> Result<DeltaResult, ApplyError> {
-        let at = self.moment();
+        let at = self.moment(version);
         let service = self.registry.at(place);
         let name = service.name();
         let mut context = Context::new(name, at, delta.session, &mut self.emitted);
@@ -239,14 +278,35 @@ impl Machine {
     }
 
     /// The revision, time and id base of the current delta.
-    fn moment(&self) -> Moment {
-        Moment { revision: self.revision, time: self.time, id_base: self.id_base }
+    fn moment(&self, service_version: u32) -> Moment {
+        let Self { revision, time, id_base, .. } = *self;
+        Moment { revision, time, id_base, cluster_version: self.versions.cluster, service_version }
+    }
+
+    /// The version as which a service has to behave; `None` if it must not run yet.
+    pub(super) fn version_of(&self, service: &dyn ErasedService) -> Option<u32> {
+        Some(self.versions.of(service.name())?.version.min(service.version()))
+    }
+
+    /// Calls each service that may run.
+    pub(super) fn each_service(
+        &mut self,
+        rows: &mut dyn Rows,
+        session: u64,
+        call: impl Fn(&dyn ErasedService, &mut Tables<'_>, &mut Context<'_>),
+    ) -> Result<(), ApplyError> {
+        for service in self.registry.iter() {
+            let Some(version) = self.version_of(&**service) else { continue };
+            let mut context = Context::new(service.name(), self.moment(version), session, &mut self.emitted);
+            let mut tables = Tables::new(rows, &self.scratch, service.name());
+            call(&**service, &mut tables, &mut context);
+            intact(tables)?;
+        }
+        Ok(())
     }
 
     fn tick(&mut self, rows: &mut dyn Rows) -> Result<(), ApplyError> {
-        let mut tables = Tables::new(rows, &self.scratch, sessions::NAMESPACE);
-        let ended = sessions::tick(&mut tables, self.time);
-        intact(tables)?;
+        let ended = self.change(rows, sessions::NAMESPACE, |tables| sessions::tick(tables, self.time))?;
         for session in ended {
             self.session_ended(rows, session)?;
         }
@@ -254,30 +314,14 @@ impl Machine {
             let (revision, time) = (self.revision, self.time);
             self.change_access(rows, |tables| access::tick(tables, revision, time))?;
         }
-        let at = self.moment();
-        for service in self.registry.iter() {
-            let name = service.name();
-            let mut context = Context::new(name, at, 0, &mut self.emitted);
-            let mut tables = Tables::new(rows, &self.scratch, name);
-            service.tick(&mut tables, &mut context);
-            intact(tables)?;
-        }
-        Ok(())
+        self.each_service(rows, 0, |service, tables, context| service.tick(tables, context))
     }
 
     /// Notifies all services of the end of a session.
-    fn session_ended(&mut self, rows: &mut dyn Rows, session: u64) -> Result<(), ApplyError> {
+    pub(super) fn session_ended(&mut self, rows: &mut dyn Rows, session: u64) -> Result<(), ApplyError> {
         self.sessions.ended(session);
         self.owners.remove(&session);
-        let at = self.moment();
-        for service in self.registry.iter() {
-            let name = service.name();
-            let mut context = Context::new(name, at, session, &mut self.emitted);
-            let mut tables = Tables::new(rows, &self.scratch, name);
-            service.session_ended(&mut tables, &mut context);
-            intact(tables)?;
-        }
-        Ok(())
+        self.each_service(rows, session, |service, tables, context| service.session_ended(tables, context))
     }
 
     /// Stores the events emitted since the last call.
@@ -293,6 +337,14 @@ fn encoded<R: serde::Serialize>(result: Result<R, Refusal>) -> DeltaResult {
         Ok(reply) => DeltaResult::Reply(codec::encode(&reply)[..].into()),
         Err(refusal) => DeltaResult::Refused(refusal.into()),
     }
+}
+
+fn too_new(delta: &Delta<'_>) -> DeltaResult {
+    DeltaResult::Unsupported(format!(
+        "this command of the service {:?} is newer than the cluster's version: nothing was done. Upgrade all \
+         servers, and then run `quorate cluster upgrade finalize`",
+        delta.service
+    ))
 }
 
 fn unsupported(delta: &Delta<'_>) -> ApplyError {

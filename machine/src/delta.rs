@@ -183,7 +183,7 @@ impl<'a> EntryReader<'a> {
         let body = codec::take(&mut self.rest)?;
         self.nth += 1;
         self.left -= 1;
-        if self.left == 0 && !self.rest.is_empty() {
+        if self.left == 0 && codec::extensions(self.rest).is_err() {
             return Err(CodecError::Malformed("the entry continues after its last delta".to_owned()));
         }
         Ok(Delta { session, sequence, acked, time: self.time, service, body, author: self.author, begins })
@@ -242,8 +242,8 @@ pub enum DeltaResult {
     SequenceAcked,
     /// The session has too many unacknowledged replies. Nothing was applied.
     SessionFull,
-    /// The primary's build does not know the command, so it was not logged. This result is only
-    /// sent to peers, never stored.
+    /// The command is newer than the cluster's version, so nothing was applied. Sessions do not
+    /// remember this result.
     Unsupported(String),
     /// The permissions have changed since the command was checked. Nothing was applied, and the
     /// session does not remember it. The gateway has to check the command again.

@@ -93,6 +93,14 @@ impl Kept {
         self.collected.take()
     }
 
+    /// Removes all events. Watches from before `revision` cannot resume.
+    pub(super) fn compact(&mut self, tables: &mut Tables<'_>, revision: u64) {
+        let through = (revision, 0);
+        self.blocks.iter().for_each(|block| tables.remove(&BLOCKS, &block.first));
+        tables.put(&STATE, &(), &Evicted { through });
+        *self = Self { last: LastEvents::unknown_through(through), ..Self::default() };
+    }
+
     fn evict(&mut self, tables: &mut Tables<'_>) {
         let mut through = None;
         while self.events > MAX_EVENTS - ROOM.0 || self.bytes > MAX_BYTES - ROOM.1 {

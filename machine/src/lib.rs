@@ -27,6 +27,7 @@
 
 pub mod access;
 mod apply;
+pub mod backups;
 mod checkpoints;
 pub mod delta;
 mod events;
@@ -40,7 +41,9 @@ mod session_row;
 mod sessions;
 mod settings;
 pub mod span;
+mod succession;
 mod system;
+pub mod versions;
 
 use quorate_service::Millis;
 pub use quorate_service::Position;
@@ -58,8 +61,10 @@ use self::replies::Live;
 pub use self::replies::{MAX_REPLIES, MAX_REPLY_BYTES};
 use self::reply_rows::ByNumber;
 pub use self::sessions::{DEFAULT_TTL, MAX_SESSIONS, SessionCommand, SessionReply, TTL_BOUNDS};
-pub use self::settings::Settings;
-pub use self::system::{FIRST_NODE_ID, SystemCommand, SystemReply, id_base};
+pub use self::settings::{BACKUP_SCHEDULE, Settings};
+pub use self::succession::{GAP, Succession};
+pub use self::system::{FIRST_NODE_ID, Predecessor, SystemCommand, SystemReply, id_base};
+use self::versions::Versions;
 
 /// Why a committed entry could not be applied. The node must stop, or its state would differ from
 /// the other replicas'.
@@ -77,6 +82,12 @@ pub enum ApplyError {
          newer version. Start this server with that version; its data stays unchanged"
     )]
     Unsupported(String),
+    /// The cluster has finalized versions that this build does not support.
+    #[error(
+        "this program is too old for the cluster's data: it lacks {0}. An upgrade cannot be undone once it \
+         is finalized. Use the same program as the cluster's other servers"
+    )]
+    TooOld(String),
     /// The replies that a session keeps do not decode.
     #[error("the replies that a session keeps cannot be read: {0}")]
     Replies(CodecError),
@@ -96,6 +107,10 @@ pub struct Machine {
     /// The ids of sessions, members, jobs and fencing tokens are above this number. A copy of its
     /// row.
     id_base: u64,
+    /// The finalized versions. A copy of their row.
+    versions: Versions,
+    /// What this build lacks to run these versions.
+    lacks: Vec<String>,
     /// The revision of the permissions; 0 without an authority. A copy of its row.
     permissions: u64,
     /// The principals of sessions. A cache of their rows.
@@ -117,13 +132,14 @@ impl Machine {
     pub fn new(registry: Registry, rows: &dyn Rows, revision: u64, time: Millis) -> Result<Self, Damage> {
         let scratch = Scratch::default();
         let events = reader::view(rows, &scratch, events::NAMESPACE, events::Kept::find)?;
-        let id_base = reader::view(rows, &scratch, system::NAMESPACE, system::read_id_base)?;
         let permissions = reader::view(rows, &scratch, access::NAMESPACE, |view| access::permissions(view))?;
-        Ok(Self {
+        let mut machine = Self {
             registry,
             revision,
             time,
-            id_base,
+            id_base: 0,
+            versions: Versions::default(),
+            lacks: Vec::new(),
             permissions,
             owners: ByNumber::default(),
             events,
@@ -132,7 +148,22 @@ impl Machine {
             scratch,
             at_checkpoint: false,
             unusable: false,
-        })
+        };
+        machine.read_system(rows)?;
+        Ok(machine)
+    }
+
+    /// Updates the copies of the system's rows.
+    fn read_system(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
+        (self.id_base, self.versions) = reader::view(rows, &self.scratch, system::NAMESPACE, |view| {
+            (system::read_id_base(view), Versions::read(view))
+        })?;
+        self.lacks = self.versions.beyond(self.registry.versions());
+        Ok(())
+    }
+
+    fn check_build(&self) -> Result<(), ApplyError> {
+        if self.lacks.is_empty() { Ok(()) } else { Err(ApplyError::TooOld(self.lacks.join(", "))) }
     }
 
     /// The revision: the number of deltas applied so far.

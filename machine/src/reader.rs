@@ -5,7 +5,11 @@ use quorate_service::{Event, Millis, Position, QueryContext, Refusal};
 
 use super::access::{self, Act, Authority, Principal};
 use super::registry::BadRequest;
-use super::{Checkpoint, Compacted, EventFilter, Machine, Settings, checkpoints, events, sessions, system};
+use super::versions::Versions;
+use super::{
+    ApplyError, Checkpoint, Compacted, EventFilter, Machine, Predecessor, Settings, backups, checkpoints,
+    events, sessions, system,
+};
 
 /// A view of one replica's state at one revision.
 pub struct Reader<'a> {
@@ -38,11 +42,50 @@ impl<'a> Reader<'a> {
             let deadline = self.view(access::NAMESPACE, access::next_deadline)?;
             next = next.into_iter().chain(deadline).min();
         }
-        for service in self.machine.registry.iter() {
+        for service in
+            self.machine.registry.iter().filter(|service| self.versions().of(service.name()).is_some())
+        {
             let deadline = self.view(service.name(), |view| service.next_deadline(view))?;
             next = next.into_iter().chain(deadline).min();
         }
         Ok(next)
+    }
+
+    /// The versions that the cluster has finalized.
+    pub fn versions(&self) -> &Versions {
+        &self.machine.versions
+    }
+
+    /// Checks that this build supports these versions.
+    ///
+    /// # Errors
+    /// [`ApplyError::TooOld`].
+    pub fn check_build(&self) -> Result<(), ApplyError> {
+        self.machine.check_build()
+    }
+
+    /// The state from which a restore or a recovery created this cluster, if one did.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn predecessor(&self) -> Result<Option<Predecessor>, Damage> {
+        self.view(system::NAMESPACE, |view| view.get(&system::PREDECESSOR, &()))
+    }
+
+    /// The newest scheduled backup run. Its number is 0 if there was none.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn backup_run(&self) -> Result<backups::Run, Damage> {
+        self.view(system::NAMESPACE, |view| backups::run(view))
+    }
+
+    /// The newest verified backup, if there is one.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn last_backup(&self) -> Result<Option<backups::Record>, Damage> {
+        self.view(system::NAMESPACE, |view| backups::last(view))
     }
 
     /// The cluster's settings.

@@ -11,9 +11,9 @@
 //! - A changed session is only in memory until [`Live::settle`] updates its row. Nobody else may
 //!   read the rows of sessions before that.
 
-use quorate_service::Millis;
 use quorate_service::codec::{self, CodecError, SmallBytes};
 use quorate_service::tables::Tables;
+use quorate_service::{Millis, Refusal};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::reply_rows::{ByNumber, Kept, ReplyRows, retain, size};
@@ -102,12 +102,16 @@ impl Live {
         }
     }
 
-    /// Stores the outcome of an admitted delta, for retries.
-    pub(super) fn remember(&mut self, delta: &Delta<'_>, body_hash: u64, outcome: &Outcome) {
+    /// Stores the outcome of an admitted delta, for retries. Only cluster version 1 stores a refusal
+    /// `with_text`.
+    pub(super) fn remember(&mut self, delta: &Delta<'_>, body_hash: u64, outcome: &Outcome, with_text: bool) {
         let Some((_, session)) = &mut self.open else { return };
         // Together, these form a `Kept`.
         codec::push_item(&(delta.sequence, body_hash), &mut self.fresh);
-        let bytes = codec::push_sized(&mut self.fresh, |list| codec::encode_into(outcome, list));
+        let bytes = codec::push_sized(&mut self.fresh, |list| match &outcome.result {
+            DeltaResult::Refused(refusal) if !with_text => encode_refusal(outcome.revision, refusal, list),
+            _ => codec::encode_into(outcome, list),
+        });
         self.fresh_count += 1;
         session.replies += 1;
         session.reply_bytes += size(bytes);
@@ -183,6 +187,26 @@ impl Live {
     }
 }
 
+/// The tag of the extension of a kept outcome that contains the reason of its refusal.
+const REASON: u32 = 1;
+
+/// Appends the outcome of a refusal, with its reason instead of its text.
+fn encode_refusal(revision: u64, refusal: &Refusal, out: &mut Vec<u8>) {
+    let result = DeltaResult::Refused(Box::new(Refusal { detail: String::new(), ..refusal.clone() }));
+    codec::encode_into(&Outcome { revision, result }, out);
+    if let Some(reason) = &refusal.reason {
+        codec::extend(out, REASON, reason);
+    }
+}
+
+fn decode_outcome(record: &[u8]) -> Result<Outcome, CodecError> {
+    let (mut outcome, reason): (Outcome, _) = codec::decode_extended(record, REASON)?;
+    if let DeltaResult::Refused(refusal) = &mut outcome.result {
+        refusal.reason = reason;
+    }
+    Ok(outcome)
+}
+
 /// Finds the kept reply to the delta's sequence, and its hash.
 fn find(
     tables: &Tables<'_>,
@@ -195,7 +219,7 @@ fn find(
         for kept in codec::items::<Kept<'_>>(list) {
             let (sequence, hash, outcome) = kept?;
             if sequence == delta.sequence {
-                return Ok(Some((hash, codec::decode(outcome)?)));
+                return Ok(Some((hash, decode_outcome(outcome)?)));
             }
         }
         Ok(None)

@@ -207,6 +207,14 @@ fn end(tables: &mut Tables<'_>, id: u64, session: Session) {
     tables.put(&COUNTS, &(), &counts);
 }
 
+/// Ends all sessions, and returns their numbers.
+pub(super) fn end_all(tables: &mut Tables<'_>) -> Vec<u64> {
+    std::iter::repeat_with(|| tick(tables, Millis::MAX))
+        .take_while(|ended| !ended.is_empty())
+        .flatten()
+        .collect()
+}
+
 /// The earliest time at which a session can expire.
 pub(super) fn next_deadline(tables: &View<'_>) -> Option<Millis> {
     let mut first = None;

@@ -12,6 +12,8 @@ use quorate_service::tables::{Table, Tables, View};
 use serde::{Deserialize, Serialize};
 
 use super::checkpoints::Interval;
+use crate::backups::Schedule;
+use crate::versions::{FIRST_RELEASE, Versions};
 use crate::{number, span};
 
 const VALUES: Table<String, String> = Table::new("settings");
@@ -25,19 +27,35 @@ const STABILIZATIONS: RangeInclusive<Duration> = Duration::from_millis(100)..=Du
 /// A setting that this build knows.
 struct Known {
     name: &'static str,
+    /// The cluster version that introduced it.
+    since: u32,
+    /// If this is empty, the setting is absent until it is set.
     default: &'static str,
     /// Checks a value. The error describes valid values.
     check: fn(&str) -> Result<(), String>,
 }
 
-const KNOWN: [Known; 5] = [
-    Known { name: CHECKPOINT_INTERVAL, default: "60s", check: |value| Interval::parse(value).map(drop) },
-    Known { name: MODE, default: "active", check: |value| one_of(value, &["active", PASSIVE]) },
-    Known { name: RESTART, default: ALWAYS, check: |value| one_of(value, &[ALWAYS, "never"]) },
-    Known { name: STABILIZATION, default: "5s", check: |value| stabilization(value).map(drop) },
-    Known { name: TARGET_SIZE, default: "3", check: |value| target_size(value).map(drop) },
+const KNOWN: [Known; 6] = [
+    Known {
+        name: BACKUP_SCHEDULE,
+        since: FIRST_RELEASE,
+        default: "",
+        check: |value| schedule(value).map(drop),
+    },
+    Known {
+        name: CHECKPOINT_INTERVAL,
+        since: 1,
+        default: "60s",
+        check: |value| Interval::parse(value).map(drop),
+    },
+    Known { name: MODE, since: 1, default: "active", check: |value| one_of(value, &["active", PASSIVE]) },
+    Known { name: RESTART, since: 1, default: ALWAYS, check: |value| one_of(value, &[ALWAYS, "never"]) },
+    Known { name: STABILIZATION, since: 1, default: "5s", check: |value| stabilization(value).map(drop) },
+    Known { name: TARGET_SIZE, since: 1, default: "3", check: |value| target_size(value).map(drop) },
 ];
 
+/// The name of the setting whose value is a [`Schedule`], or `never`.
+pub const BACKUP_SCHEDULE: &str = "backup-schedule";
 const CHECKPOINT_INTERVAL: &str = "checkpoint-interval";
 const MODE: &str = "mode";
 const PASSIVE: &str = "passive";
@@ -48,6 +66,10 @@ const ALWAYS: &str = "always";
 
 fn one_of(value: &str, words: &[&str]) -> Result<(), String> {
     if words.contains(&value) { Ok(()) } else { Err(format!("it must be {}", words.join(" or "))) }
+}
+
+fn schedule(value: &str) -> Result<Option<Schedule>, String> {
+    (value != "never").then(|| value.parse()).transpose()
 }
 
 fn target_size(value: &str) -> Result<usize, String> {
@@ -72,7 +94,10 @@ pub struct Settings {
 
 impl Settings {
     pub(super) fn read(tables: &View<'_>) -> Self {
-        let values = KNOWN.iter().map(|known| (known.name.to_owned(), known.default.to_owned()));
+        let values = KNOWN
+            .iter()
+            .filter(|known| !known.default.is_empty())
+            .map(|known| (known.name.to_owned(), known.default.to_owned()));
         let mut values: BTreeMap<String, String> = values.collect();
         tables.range(&VALUES, (Bound::Unbounded, Bound::Unbounded), |name, value| {
             values.insert(name, value);
@@ -89,7 +114,7 @@ impl Settings {
     /// A message, if there is no such setting or the value is invalid.
     pub fn check(name: &str, value: &str) -> Result<(), String> {
         known(name, value)?;
-        if is_canonical(value) {
+        if name == BACKUP_SCHEDULE || is_canonical(value) {
             return Ok(());
         }
         Err(format!(
@@ -124,6 +149,11 @@ impl Settings {
         self.parsed(CHECKPOINT_INTERVAL, Interval::parse)
     }
 
+    /// When and where the cluster writes backups, if it does.
+    pub fn backup_schedule(&self) -> Option<Schedule> {
+        self.parsed(BACKUP_SCHEDULE, schedule)
+    }
+
     /// Whether dead servers are restarted automatically.
     pub fn relaunch(&self) -> bool {
         self.parsed(RESTART, |value| Ok(value == ALWAYS))
@@ -155,6 +185,11 @@ fn known(name: &str, value: &str) -> Result<&'static Known, String> {
     Ok(known)
 }
 
+/// Returns a setting to its default.
+pub(super) fn reset(tables: &mut Tables<'_>, name: &str) {
+    tables.remove(&VALUES, &name.to_owned());
+}
+
 /// Changes a setting at `revision`.
 pub(super) fn set(
     tables: &mut Tables<'_>,
@@ -164,6 +199,14 @@ pub(super) fn set(
 ) -> Result<(), Refusal> {
     let refused = |detail: String| Refusal::new("bad_setting", detail).with_status(400);
     let known = known(&name, &value).map_err(refused)?;
+    // An older build refuses the setting as unknown.
+    if known.since > Versions::read(tables).cluster {
+        return Err(refused(format!(
+            "{name} needs cluster version {}: upgrade all servers, and then run `quorate cluster upgrade \
+             finalize`",
+            known.since
+        )));
+    }
     if tables.get(&VALUES, &name).as_deref().unwrap_or(known.default) != value {
         tables.put(&VALUES, &name, &value);
         tables.put(&CHANGED, &(), &revision);

@@ -1,4 +1,4 @@
-//! The built-in service "system": ticks, node ids, settings, checkpoints and the base of ids.
+//! The built-in service "system": ticks, node ids, settings, checkpoints, versions and backups.
 
 use std::ops::Range;
 
@@ -6,7 +6,8 @@ use quorate_service::tables::{Table, Tables, View};
 use quorate_service::{Millis, Refusal};
 use serde::{Deserialize, Serialize};
 
-use super::{checkpoints, settings};
+use super::versions::Versions;
+use super::{backups, checkpoints, settings};
 
 /// The namespace of the system's tables.
 pub(super) const NAMESPACE: &str = crate::delta::SYSTEM_SERVICE;
@@ -35,12 +36,24 @@ pub enum SystemCommand {
     /// Sets a checkpoint.
     Checkpoint,
     /// Sets the base of this cluster's ids: all sessions, members, jobs and fencing tokens get
-    /// higher numbers. `cluster init` chooses it with [`id_base`], and writes this command as the
-    /// first delta of the log. It can only be set once.
+    /// higher numbers. It can only be set once. Logs of cluster version 1 begin with this command.
     SetIdBase {
         /// The new base.
         base: u64,
     },
+    /// The first command of a new cluster: `SetIdBase` and `Finalize` in one revision.
+    Init {
+        /// The base of the ids, from [`id_base`].
+        base: u64,
+        /// What the first server's build supports.
+        versions: Versions,
+    },
+    /// Raises the cluster's versions. A server whose build does not support them stops.
+    Finalize(Versions),
+    /// Claims the next scheduled backup.
+    BeginBackup(backups::Run),
+    /// Records a verified backup.
+    EndBackup(backups::Record),
 }
 
 /// The reply to a [`SystemCommand`].
@@ -76,7 +89,32 @@ pub(super) fn read_id_base(tables: &View<'_>) -> u64 {
     tables.get(&ID_BASE, &()).unwrap_or(0)
 }
 
+/// The state from which a restore or a recovery created this cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    /// The id of the earlier cluster. A snapshot file does not contain it.
+    pub cluster_id: Option<String>,
+    /// The last revision that this cluster took over.
+    pub revision: u64,
+    /// The state hash at that revision.
+    pub hash: u128,
+    /// The logged time at that revision.
+    pub time: Millis,
+}
+
+pub(super) const PREDECESSOR: Table<(), Predecessor> = Table::new("predecessor");
+
+/// Skips `gap` ids and node ids. Returns the first new node id.
+pub(super) fn skip_ids(tables: &mut Tables<'_>, gap: u64) -> u64 {
+    let base = tables.get(&ID_BASE, &()).unwrap_or(0) + gap;
+    let node_id = tables.get(&NODE_IDS, &()).unwrap_or(FIRST_NODE_ID) + gap;
+    tables.put(&ID_BASE, &(), &base);
+    tables.put(&NODE_IDS, &(), &node_id);
+    node_id
+}
+
 /// The revision, time and hash at which a system command is applied.
+#[derive(Clone, Copy)]
 pub(super) struct At {
     pub(super) revision: u64,
     pub(super) time: Millis,
@@ -97,6 +135,22 @@ pub(super) fn apply(tables: &mut Tables<'_>, command: SystemCommand, at: At) -> 
             settings::set(tables, name, value, at.revision)?;
             Ok(SystemReply::Done)
         }
+        SystemCommand::Init { base, versions } => {
+            apply(tables, SystemCommand::SetIdBase { base }, at)?;
+            apply(tables, SystemCommand::Finalize(versions), at)
+        }
+        SystemCommand::Finalize(versions) => {
+            let lost = Versions::read(tables).beyond(&versions);
+            if !lost.is_empty() {
+                let detail =
+                    format!("versions cannot be lowered: the cluster already uses {}", lost.join(", "));
+                return Err(Refusal::new("downgrade", detail));
+            }
+            versions.write(tables);
+            Ok(SystemReply::Done)
+        }
+        SystemCommand::BeginBackup(run) => backups::begin(tables, &run).map(|()| SystemReply::Done),
+        SystemCommand::EndBackup(record) => backups::end(tables, &record).map(|()| SystemReply::Done),
         SystemCommand::Checkpoint => {
             let number = checkpoints::set(tables, at.revision, at.time, at.hash);
             Ok(SystemReply::Checkpoint(number))

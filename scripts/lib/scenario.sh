@@ -76,3 +76,10 @@ comes_back() {
     wait_back "$1"
     ok "$1 was restarted and is ready; no repair is left to do"
 }
+
+# refused CAUSE COMMAND…: checks that the command fails, and names the cause.
+refused() {
+    local output
+    if output=$("${@:2}" 2>&1) || [[ $output != *"$1"* ]]; then die "'${*:2}' should fail with '$1': $output"; fi
+    ok "refused: $1"
+}

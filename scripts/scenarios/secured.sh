@@ -53,13 +53,6 @@ adds_continue() {
     ok "$1"
 }
 
-# refused CAUSE COMMAND…: checks that the command fails, and names the cause.
-refused() {
-    local output
-    if output=$("${@:2}" 2>&1) || [[ $output != *"$1"* ]]; then die "'${*:2}' should fail with '$1': $output"; fi
-    ok "refused: $1"
-}
-
 step "1. Connect three machines"
 mount -t tmpfs tmpfs /run
 ip link add hub type bridge

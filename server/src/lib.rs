@@ -23,6 +23,8 @@
 
 #[doc(hidden)]
 pub mod access;
+mod backups;
+mod checkup;
 mod hooks;
 #[doc(hidden)]
 pub mod http;
@@ -40,13 +42,15 @@ mod tests;
 mod text_port;
 #[doc(hidden)]
 pub mod transcript;
+mod upgrade;
 #[doc(hidden)]
 pub mod views;
 
 pub use quorate_api::status::{OwnStatus, Role};
+pub use quorate_backup::Credentials;
 pub use quorate_cluster::failure::{Failure, FailureKind};
 pub use quorate_cluster::node::{LOG_KEEP, Timing};
-pub use quorate_machine::Registry;
+pub use quorate_machine::{Registry, Succession};
 pub use quorate_tls::HttpCertificate;
 
 pub use self::hooks::{Call, Hooks};

@@ -101,7 +101,7 @@ fn no_outcome() -> Problem {
 
 /// Passes client requests to the node.
 #[derive(Clone)]
-pub struct Pipeline {
+pub(crate) struct Pipeline {
     node: Node,
     hooked: Hooked,
     /// Whether commands of the service `redis` are known to be enabled.

@@ -10,20 +10,23 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use quorate_api::status::OwnStatus;
-use quorate_cluster::clock::SystemClock;
+use quorate_backup::Credentials;
+use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::failure::Failure;
 use quorate_cluster::founding::{remove_keys, secure};
 use quorate_cluster::node::{LOG_KEEP, Node, NodeOptions, StartError, Timing};
 use quorate_cluster::open_files::Budget;
 use quorate_cluster::transport::TcpDial;
 use quorate_cluster::transport::tls::Handshakes;
-use quorate_machine::{ErasedService, FIRST_NODE_ID, Registry, id_base};
-use quorate_service::Service as _;
+use quorate_machine::delta::{Command, SYSTEM_SERVICE};
+use quorate_machine::{ErasedService, FIRST_NODE_ID, Registry, Succession, SystemCommand, id_base};
+use quorate_service::{Service as _, codec};
 use quorate_services::redis::Redis;
 use quorate_storage::identity::{self, Identity};
 use quorate_storage::log::LogOptions;
 use quorate_storage::medium::Medium;
 use quorate_storage::node_disk::{self, DiskError, Founding};
+use quorate_storage::offline::Successor;
 use quorate_storage::raft_types::NodeInfo;
 use quorate_storage::{FORMAT_VERSION, task};
 use quorate_tls::{HttpCertificate, JoinToken, KeyError, Keyring, Secret};
@@ -34,6 +37,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::access::Caller;
+use crate::backups::Backups;
 use crate::hooks::{Hooked, Hooks};
 use crate::http::view::ViewSource;
 use crate::http::{self, HttpOptions};
@@ -159,6 +163,7 @@ impl Server {
             disk_reserve: DISK_RESERVE,
             log_keep: LOG_KEEP,
             detector: None,
+            credentials: Credentials::default(),
             incarnation: 0,
             transcript: Transcript::default(),
             allowed: Allowed::default(),
@@ -194,6 +199,7 @@ pub struct Builder {
     disk_reserve: u64,
     log_keep: u64,
     detector: Option<String>,
+    credentials: Credentials,
     incarnation: u64,
     transcript: Transcript,
     allowed: Allowed,
@@ -352,6 +358,12 @@ impl Builder {
         self
     }
 
+    /// The settings with which this server writes backups to S3.
+    pub fn backup_credentials(mut self, credentials: Credentials) -> Self {
+        self.credentials = credentials;
+        self
+    }
+
     /// A second runtime, which serves some of the clients' connections when there are many. It
     /// helps if the server's own runtime has only one thread.
     pub fn second_runtime(mut self, runtime: tokio::runtime::Handle) -> Self {
@@ -426,10 +438,34 @@ impl Builder {
     /// # Errors
     /// As [`Bound::init_cluster`].
     pub async fn init_cluster(&self) -> Result<(), ServerError> {
-        let url = self.url(&self.listen)?;
+        init_cluster(&self.data, &self.registry, self.fixed_info()?, self.secured).await
+    }
+
+    /// Like [`Self::init_cluster`], but the new cluster begins with the data in a snapshot file. It is
+    /// also secured if the old one was. Returns its id. Blocks its thread while it builds the tables.
+    ///
+    /// # Errors
+    /// [`ServerError::Disk`] if the data directory is not empty, the snapshot is damaged, or this
+    /// program lacks one of its services.
+    pub async fn restore_cluster(
+        &self,
+        snapshot: &Path,
+        succession: Succession,
+    ) -> Result<String, ServerError> {
+        node_disk::check_new(&self.data)?;
+        let successor =
+            Successor::load(&self.data, self.registry.clone(), snapshot, succession, SystemClock.wall())?;
+        let secured = self.secured || successor.was_secured;
+        let info = self.clone().secured(secured).fixed_info()?;
+        let (identity, founding) = found(&self.data, &self.registry, successor.node_id, info, secured)?;
+        successor.complete(&identity, founding).await?;
+        Ok(identity.cluster_id)
+    }
+
+    /// The name and the addresses of a server that is not bound yet.
+    fn fixed_info(&self) -> Result<NodeInfo, ServerError> {
         let peer = self.peer_advertise.clone().unwrap_or_else(|| self.peer_listen.clone());
-        let info = NodeInfo { name: self.name.clone(), url, peer, witness: false };
-        init_cluster(&self.data, &self.registry, info, self.secured).await
+        Ok(NodeInfo { name: self.name.clone(), url: self.url(&self.listen)?, peer, witness: false })
     }
 }
 
@@ -445,21 +481,34 @@ async fn init_cluster(
     secured: bool,
 ) -> Result<(), ServerError> {
     node_disk::check_new(data)?;
+    let (identity, mut founding) = found(data, registry, FIRST_NODE_ID, info, secured)?;
+    let init = SystemCommand::Init { base: id_base(rand::random()), versions: registry.versions().clone() };
+    founding.commands.insert(0, Command::sessionless(SYSTEM_SERVICE, codec::encode(&init)));
+    Ok(node_disk::create(data, &identity, Some(founding)).await?)
+}
+
+/// Chooses the id of a new cluster, and writes its keys if it is secured.
+fn found(
+    data: &Path,
+    registry: &Registry,
+    node_id: u64,
+    info: NodeInfo,
+    secured: bool,
+) -> Result<(Identity, Founding), ServerError> {
     let identity = Identity {
         cluster_id: format!("{:032x}", rand::random::<u128>()),
-        node_id: FIRST_NODE_ID,
+        node_id,
         name: info.name.clone(),
         format_version: FORMAT_VERSION,
         seeds: Vec::new(),
         services: registry.names(),
     };
     let commands = match secured {
-        true => secure(data, &identity.cluster_id, &info, &SystemClock),
+        true => secure(data, &identity, &info, &SystemClock),
         false => remove_keys(data).map(|()| Vec::new()),
     };
     let commands = commands.map_err(|error| ServerError::Keys { dir: data.to_owned(), error })?;
-    let founding = Founding { info, id_base: Some(id_base(rand::random())), commands };
-    Ok(node_disk::create(data, &identity, Some(founding)).await?)
+    Ok((identity, Founding { info, commands }))
 }
 
 /// Listens on `address`. Returns the listener with its actual address.
@@ -635,7 +684,8 @@ impl Bound {
             let served = node.clone();
             task::spawn_vital("redis port", serving, move |cause| served.fail(cause))
         });
-        let serving = http::serve(listener, pipeline, keyring, http_options, stop.subscribe());
+        let backups = Backups::start(pipeline.clone(), options.credentials, stop.subscribe());
+        let serving = http::serve(listener, pipeline, backups, keyring, http_options, stop.subscribe());
         let served = node.clone();
         let serving = async move {
             if let Err(error) = serving.await {

@@ -1,9 +1,10 @@
 //! Describes this server and the other members as types of the API.
 
-use quorate_api::status::{Checkpoint, OwnStatus, Role, ServerState, ServerStatus, Sought};
-use quorate_cluster::error::NodeError;
+use quorate_api::status::{Checkpoint, OwnStatus, Predecessor, Role, ServerState, ServerStatus, Sought};
+use quorate_cluster::error::{Code, NodeError};
 use quorate_cluster::message::NodeStatus;
 use quorate_cluster::node::{self, Node};
+use quorate_storage::raft_types::term_of;
 
 /// Returns the status of this server. [`OwnStatus`] explains the other arguments.
 ///
@@ -17,6 +18,9 @@ pub(crate) fn own_status(node: &Node, incarnation: u64, insecure: bool) -> Resul
     if node.is_removed() {
         server.role = Some(Role::Removed);
     }
+    let predecessor =
+        node.state().read(|reader| reader.predecessor().map_err(std::io::Error::other)).flatten();
+    let predecessor = predecessor.map_err(|error| NodeError::not_applied(Code::Failed, error.to_string()))?;
     Ok(OwnStatus {
         server,
         reason: node.check_ready().err().map(|e| e.detail),
@@ -30,6 +34,13 @@ pub(crate) fn own_status(node: &Node, incarnation: u64, insecure: bool) -> Resul
         services: services.map(|service| (service.name().to_owned(), service.version())).collect(),
         seeking: seeking(node),
         insecure,
+        last_log_term: node.state().log().mark().last.as_ref().map(term_of),
+        predecessor: predecessor.map(|old| Predecessor {
+            cluster_id: old.cluster_id,
+            revision: old.revision,
+            state_hash: hex(old.hash),
+            time_ms: old.time,
+        }),
     })
 }
 

@@ -133,7 +133,7 @@ async fn a_server_that_has_keys_but_no_permissions_yet_refuses_strangers() {
     let (url, peer) = (bound.url().to_owned(), bound.peer().to_owned());
     let info = NodeInfo { name: "S1".to_owned(), url, peer, witness: false };
     // The commands that this returns are not applied.
-    secure(dir.path(), &identity.cluster_id, &info, &SystemClock).unwrap();
+    secure(dir.path(), &identity, &info, &SystemClock).unwrap();
     let server = bound.start().await.unwrap();
     let pipeline = Pipeline::new(server.node().clone(), Hooked::default());
     assert!(pipeline.is_secured());

@@ -4,6 +4,9 @@
 //! bincode stores enum variants and fields by position, without names. So new variants must be
 //! appended, and the fields of a variant or a struct must never change. The tests of each record
 //! type pin its bytes.
+//!
+//! A later build adds data to a record as *extensions* after the value ([`extend`]). Each has a tag
+//! and a length, so that builds which do not know it can skip it.
 
 use std::ops::Deref;
 
@@ -46,18 +49,56 @@ pub fn encode_into<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
     push_item(value, out);
 }
 
-/// Decodes a whole record. The value can borrow from it.
+/// The first byte of an extension. It distinguishes extensions from most kinds of garbage.
+const EXTENSION: u8 = b'+';
+
+/// Appends an extension to an encoded record. The `tag` identifies its type among the extensions of
+/// this kind of record. A changed type needs a new tag.
+pub fn extend<T: Serialize + ?Sized>(record: &mut Vec<u8>, tag: u32, value: &T) {
+    push_item(&(EXTENSION, tag), record);
+    push_sized(record, |record| push_item(value, record));
+}
+
+/// Decodes a whole record, and skips its extensions. The value can borrow from the record.
 ///
 /// # Errors
-/// [`CodecError`] if the record is empty, has another version, is malformed, or is longer than its
-/// value.
+/// [`CodecError`] if the record is empty, has another version, or is malformed.
 pub fn decode<'a, T: Deserialize<'a>>(record: &'a [u8]) -> Result<T, CodecError> {
     let mut rest = body(record)?;
     let value = take(&mut rest)?;
-    match rest.len() {
-        0 => Ok(value),
-        left => Err(CodecError::Malformed(format!("{left} bytes after the value"))),
+    if !rest.is_empty() {
+        extensions(rest)?;
     }
+    Ok(value)
+}
+
+/// Decodes a whole record, and its extension with this tag if it has one.
+///
+/// # Errors
+/// As [`decode`].
+pub fn decode_extended<'a, T: Deserialize<'a>, E: Deserialize<'a>>(
+    record: &'a [u8],
+    tag: u32,
+) -> Result<(T, Option<E>), CodecError> {
+    let mut rest = body(record)?;
+    let value = take(&mut rest)?;
+    let extension = extensions(rest)?.into_iter().find(|(found, _)| *found == tag);
+    Ok((value, extension.map(|(_, mut bytes)| take(&mut bytes)).transpose()?))
+}
+
+/// Maximum number of extensions of a record.
+const MAX_EXTENSIONS: usize = 256;
+
+/// Splits the bytes after a value into the tags and contents of its extensions.
+///
+/// # Errors
+/// [`CodecError::Malformed`] if the bytes are something else.
+pub fn extensions(rest: &[u8]) -> Result<Vec<(u32, &[u8])>, CodecError> {
+    let read = items(rest).enumerate().map(|(place, item)| match item {
+        Ok((EXTENSION, tag, content)) if place < MAX_EXTENSIONS => Ok((tag, content)),
+        _ => Err(CodecError::Malformed(format!("{} bytes after the value", rest.len()))),
+    });
+    read.collect()
 }
 
 /// Bytes that need no allocation if there are at most `N`. They have the same encoding as text.
@@ -179,6 +220,18 @@ pub fn body(record: &[u8]) -> Result<&[u8], CodecError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn extensions_have_pinned_bytes_and_unknown_ones_are_skipped() {
+        let mut record = encode(&7_u8);
+        extend(&mut record, 9, "later");
+        extend(&mut record, 1, &5_u8);
+        assert_eq!(record, b"\x01\x07+\x09\x06\x05later+\x01\x01\x05");
+        assert_eq!(decode(&record), Ok(7_u8));
+        assert_eq!(decode_extended(&record, 1), Ok((7_u8, Some(5_u8))));
+        assert_eq!(decode_extended(&record, 2), Ok((7_u8, None::<u8>)));
+        assert!(decode::<u8>(&record[..record.len() - 1]).is_err());
+    }
 
     #[test]
     fn a_record_is_a_version_byte_and_its_body() {

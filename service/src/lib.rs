@@ -54,11 +54,13 @@
 pub mod codec;
 #[doc(hidden)]
 pub mod events;
+mod refusal;
 mod service;
 pub mod tables;
 
 pub use self::events::{Event, MAX_EVENT_BYTES, Position};
+pub use self::refusal::{Reason, Refusal};
 #[doc(hidden)]
 pub use self::service::Moment;
-pub use self::service::{Context, Millis, Names, QueryContext, Refusal, Service};
+pub use self::service::{Context, Millis, Names, QueryContext, Service};
 pub use self::tables::{Key, Readable, Table, Tables, View};

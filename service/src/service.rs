@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::events::Emitted;
+use crate::refusal::Refusal;
 use crate::tables::{Tables, View};
 
 /// A time in milliseconds since the Unix epoch, or a duration in milliseconds.
@@ -26,7 +27,8 @@ pub trait Service: Send + Sync + 'static {
     /// the service's tables.
     const NAME: &'static str;
     /// The version of the service's behaviour, shown in `GET /v1/status`. Increase it whenever the
-    /// behaviour of `apply` changes, because all servers must run the same version.
+    /// behaviour of an existing command changes, and keep the old behaviour while
+    /// [`Context::version`] is lower.
     const VERSION: u32 = 1;
     /// The commands that `apply` executes.
     type Command: Serialize + DeserializeOwned + Send;
@@ -63,6 +65,12 @@ pub trait Service: Send + Sync + 'static {
         query: Self::Query,
     ) -> Result<Self::Answer, Refusal>;
 
+    /// The text for the refusals that [`Refusal::of`] creates with this key. `{name}` stands for the
+    /// parameter `name`. Texts are not part of the state, so a later build may reword them.
+    fn refusal_text(&self, _key: &str) -> Option<&'static str> {
+        None
+    }
+
     /// The logged time at which `tick` must run next; `None` if nothing is scheduled. Must be fast:
     /// O(log n).
     fn next_deadline(&self, _tables: &View<'_>) -> Option<Millis> {
@@ -76,6 +84,10 @@ pub trait Service: Send + Sync + 'static {
     /// Called when the context's session has ended, because the client closed it or it expired.
     /// Must be as fast as `apply`, because up to 128 sessions can end at once.
     fn session_ended(&self, _tables: &mut Tables<'_>, _context: &mut Context<'_>) {}
+
+    /// Called once when a restore or a recovery creates a new cluster from these tables. All sessions
+    /// have ended by then. End everything else that clients of the old cluster hold, such as leases.
+    fn restored(&self, _tables: &mut Tables<'_>, _context: &mut Context<'_>) {}
 
     /// The names that a command concerns, such as the name of a counter. A permission can be limited
     /// to names with a prefix. By default, every command needs a permission for the whole service.
@@ -110,41 +122,6 @@ pub enum Names<'a> {
     Any,
 }
 
-/// The answer to a command or query that the service does not allow. It is a normal result, not a
-/// failure of the server.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, serde::Deserialize)]
-pub struct Refusal {
-    /// A stable code for programs, such as `overflow` or `compare_failed`.
-    pub code: String,
-    /// A message for people: the cause and the remedy.
-    pub detail: String,
-    /// The HTTP status of the response; 409 by default.
-    pub status: u16,
-    /// The current value as JSON text, for example after a failed compare.
-    pub current: Option<String>,
-}
-
-impl Refusal {
-    /// Creates a refusal with status 409.
-    pub fn new(code: impl Into<String>, detail: impl Into<String>) -> Self {
-        Self { code: code.into(), detail: detail.into(), status: 409, current: None }
-    }
-
-    /// Sets the HTTP status.
-    #[must_use]
-    pub fn with_status(mut self, status: u16) -> Self {
-        self.status = status;
-        self
-    }
-
-    /// Sets the current value.
-    #[must_use]
-    pub fn with_current(mut self, current: impl Serialize) -> Self {
-        self.current = serde_json::to_string(&current).ok();
-        self
-    }
-}
-
 /// The revision, time and id base of a delta. Equal on all replicas.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default)]
@@ -153,6 +130,8 @@ pub struct Moment {
     pub time: Millis,
     /// All ids of this cluster are above this number.
     pub id_base: u64,
+    pub cluster_version: u32,
+    pub service_version: u32,
 }
 
 /// The context of a command: revision, time, session and ids. Equal on all replicas.
@@ -199,6 +178,17 @@ impl<'a> Context<'a> {
     /// The id of object `number` (from 1), for services that count their objects themselves.
     pub fn id(&self, number: u64) -> u64 {
         self.at.id_base + number
+    }
+
+    /// The [`Service::VERSION`] that the cluster has finalized. During an upgrade, it is still that of
+    /// the old build.
+    pub fn version(&self) -> u32 {
+        self.at.service_version
+    }
+
+    /// The cluster version: the version of Quorate's own behaviour that the cluster has finalized.
+    pub fn cluster_version(&self) -> u32 {
+        self.at.cluster_version
     }
 
     /// The session that sent the command; 0 for a command without a session.

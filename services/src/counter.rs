@@ -78,32 +78,25 @@ impl Command {
     /// Returns the value after the command, given the value before it.
     fn value_after(&self, previous: i64) -> Result<i64, Refusal> {
         match self {
-            Self::Add { amount, .. } => {
-                previous.checked_add(*amount).ok_or_else(|| overflow("adding", *amount, previous))
-            }
-            Self::Minus { amount, .. } => {
-                previous.checked_sub(*amount).ok_or_else(|| overflow("subtracting", *amount, previous))
-            }
-            Self::CompareAndSet { expect, .. } if *expect != previous => {
-                let detail = format!(
-                    "the value is {previous}, not {expect}, so nothing was changed. Read it again before you \
-                     retry"
-                );
-                Err(Refusal::new("compare_failed", detail).with_current(previous))
-            }
+            Self::Add { amount, .. } => previous
+                .checked_add(*amount)
+                .ok_or_else(|| overflow(Refusal::of("overflow.add"), *amount, previous)),
+            Self::Minus { amount, .. } => previous
+                .checked_sub(*amount)
+                .ok_or_else(|| overflow(Refusal::of("overflow.minus"), *amount, previous)),
+            Self::CompareAndSet { expect, .. } if *expect != previous => Err(Refusal::of("compare_failed")
+                .with("value", previous)
+                .with("expect", expect)
+                .with_current(previous)),
             Self::Set { value, .. } | Self::CompareAndSet { value, .. } => Ok(*value),
             Self::Delete { .. } => Ok(0),
         }
     }
 }
 
-fn overflow(what: &str, amount: i64, previous: i64) -> Refusal {
-    let detail = format!(
-        "{what} {amount} leaves the range of a counter, {} to {}; its value stays {previous}",
-        i64::MIN,
-        i64::MAX
-    );
-    Refusal::new("overflow", detail).with_current(previous)
+/// Adds the parameters that both kinds of overflow have.
+fn overflow(refusal: Refusal, amount: i64, previous: i64) -> Refusal {
+    refusal.with("amount", amount).with("value", previous).with_current(previous)
 }
 
 /// The reply to a [`Command`].
@@ -200,6 +193,10 @@ impl Service for Counter {
         }
     }
 
+    fn refusal_text(&self, key: &str) -> Option<&'static str> {
+        refusal_text(key)
+    }
+
     fn command_names<'a>(&self, command: &'a Command) -> Names<'a> {
         Names::Prefix(command.name())
     }
@@ -214,6 +211,23 @@ impl Service for Counter {
     fn topic_names<'a>(&self, topic: &'a str) -> Names<'a> {
         Names::Prefix(topic)
     }
+}
+
+fn refusal_text(key: &str) -> Option<&'static str> {
+    Some(match key {
+        "compare_failed" => {
+            "the value is {value}, not {expect}, so nothing was changed. Read it again before you retry"
+        }
+        "overflow.add" => {
+            "adding {amount} leaves the range of a counter, -9223372036854775808 to 9223372036854775807; \
+             its value stays {value}"
+        }
+        "overflow.minus" => {
+            "subtracting {amount} leaves the range of a counter, -9223372036854775808 to \
+             9223372036854775807; its value stays {value}"
+        }
+        _ => return names::refusal_text(key),
+    })
 }
 
 /// Returns the value of a counter, or `None` if it is absent.

@@ -26,17 +26,16 @@ pub(super) fn check(name: &str) -> Result<(), Refusal> {
     if (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(|b| matches!(b, b' '..=b'~')) {
         return Ok(());
     }
-    let problem = if name.is_empty() {
-        "the name is empty".to_owned()
+    let refusal = if name.is_empty() {
+        Refusal::of("bad_name.empty")
     } else if name.len() > MAX_NAME_BYTES {
-        format!("the name takes {} bytes", name.len())
+        Refusal::of("bad_name.long").with("bytes", name.len())
     } else if let Some(control) = name.chars().find(|c| c.is_control()) {
-        format!("the name contains the control character {control:?}")
+        Refusal::of("bad_name.control").with("character", format_args!("{control:?}"))
     } else {
         return Ok(());
     };
-    let detail = format!("{problem}; use 1 to {MAX_NAME_BYTES} bytes of UTF-8 without control characters");
-    Err(Refusal::new("bad_name", detail).with_status(400))
+    Err(refusal.with("max", MAX_NAME_BYTES).with_status(400))
 }
 
 /// Refuses a name with characters other than letters, digits, `-`, `_` and `.`. Such names are safe
@@ -46,10 +45,29 @@ pub(super) fn check_plain(what: &str, name: &str, most: usize) -> Result<(), Ref
     if (1..=most).contains(&name.len()) && name.chars().all(plain) {
         return Ok(());
     }
-    let text = format!(
-        "{name:?} is not a valid {what} name: use 1 to {most} bytes of letters, digits, '-', '_' and '.'"
-    );
-    Err(Refusal::new("bad_name", text).with_status(400))
+    Err(Refusal::of("bad_name.plain")
+        .with("name", format_args!("{name:?}"))
+        .with("kind", what)
+        .with("max", most)
+        .with_status(400))
+}
+
+/// The texts for the refusals of [`check`] and [`check_plain`].
+pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
+    Some(match key {
+        "bad_name.control" => {
+            "the name contains the control character {character}; use 1 to {max} bytes of UTF-8 without \
+             control characters"
+        }
+        "bad_name.empty" => "the name is empty; use 1 to {max} bytes of UTF-8 without control characters",
+        "bad_name.long" => {
+            "the name takes {bytes} bytes; use 1 to {max} bytes of UTF-8 without control characters"
+        }
+        "bad_name.plain" => {
+            "{name} is not a valid {kind} name: use 1 to {max} bytes of letters, digits, '-', '_' and '.'"
+        }
+        _ => return None,
+    })
 }
 
 /// Selects a page of a list of names.

@@ -242,6 +242,10 @@ impl Service for Redis {
         }
     }
 
+    fn refusal_text(&self, key: &str) -> Option<&'static str> {
+        refusal_text(key)
+    }
+
     fn command_names<'a>(&self, command: &'a Command) -> Names<'a> {
         match command {
             Command::Enable {} => Names::All,
@@ -258,6 +262,20 @@ impl Service for Redis {
             Query::Keys(listing) => Names::Prefix(&listing.prefix),
         }
     }
+}
+
+fn refusal_text(key: &str) -> Option<&'static str> {
+    Some(match key {
+        // The next two are the texts of Redis, because programs compare them.
+        "not_a_number" => "value is not an integer or out of range",
+        "overflow" => "increment or decrement would overflow",
+        "too_large.keys" => "the command has {keys} keys, and takes at most {max}: send several commands",
+        "too_large.previous" => {
+            "the previous value has {bytes} bytes, and SET with GET returns at most {max}: nothing was \
+             changed. Use GET, then SET with IFEQ"
+        }
+        _ => return register::refusal_text(key),
+    })
 }
 
 /// Returns the text of a key, or `None` if it is absent.
@@ -327,14 +345,10 @@ fn set(
 fn previous(value: &Value) -> Result<Option<String>, Refusal> {
     match value {
         Value::Number(number) => Ok(Some(number.to_string())),
-        Value::Text(Some(text)) if text.len() > MAX_PREVIOUS_BYTES => {
-            let detail = format!(
-                "the previous value has {} bytes, and SET with GET returns at most {MAX_PREVIOUS_BYTES}: \
-                 nothing was changed. Use GET, then SET with IFEQ",
-                text.len()
-            );
-            Err(Refusal::new("too_large", detail).with_status(413))
-        }
+        Value::Text(Some(text)) if text.len() > MAX_PREVIOUS_BYTES => Err(Refusal::of("too_large.previous")
+            .with("bytes", text.len())
+            .with("max", MAX_PREVIOUS_BYTES)
+            .with_status(413)),
         Value::Text(text) => Ok(text.clone()),
     }
 }
@@ -351,12 +365,11 @@ fn increase(
         Value::Text(None) => Some(0),
         Value::Text(Some(text)) => whole_number(text),
     };
-    // These are the texts of Redis, because programs compare them.
     let Some(before) = before else {
-        return Err(Refusal::new("not_a_number", "value is not an integer or out of range"));
+        return Err(Refusal::of("not_a_number"));
     };
     let Some(after) = before.checked_add(by) else {
-        return Err(Refusal::new("overflow", "increment or decrement would overflow").with_current(before));
+        return Err(Refusal::of("overflow").with_current(before));
     };
     match value {
         Value::Number(stored) => counter::write(tables, context, key, Some(stored), Some(after)),
@@ -398,8 +411,7 @@ fn remove(tables: &mut Tables<'_>, context: &mut Context<'_>, key: &String) -> b
 }
 
 fn too_many_keys(keys: usize) -> Refusal {
-    let detail = format!("the command has {keys} keys, and takes at most {MAX_KEYS}: send several commands");
-    Refusal::new("too_large", detail).with_status(413)
+    Refusal::of("too_large.keys").with("keys", keys).with("max", MAX_KEYS).with_status(413)
 }
 
 /// Returns a page of keys.

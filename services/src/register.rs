@@ -191,6 +191,10 @@ impl Service for Register {
         }
     }
 
+    fn refusal_text(&self, key: &str) -> Option<&'static str> {
+        refusal_text(key)
+    }
+
     fn command_names<'a>(&self, command: &'a Command) -> Names<'a> {
         Names::Prefix(command.name())
     }
@@ -205,6 +209,24 @@ impl Service for Register {
     fn topic_names<'a>(&self, topic: &'a str) -> Names<'a> {
         Names::Prefix(topic)
     }
+}
+
+/// The service `redis` uses these texts too.
+pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
+    Some(match key {
+        "compare_failed.absent" => {
+            "the register does not exist, so nothing was changed. Read it again before you retry"
+        }
+        "compare_failed.differs" => {
+            "the register has another text ({bytes} bytes), so nothing was changed. Read it again before \
+             you retry"
+        }
+        "too_large.text" => {
+            "the text would take {bytes} bytes, and a register holds at most {max}; spread it over several \
+             registers"
+        }
+        _ => return names::refusal_text(key),
+    })
 }
 
 /// Returns the text of a register, or `None` if it is absent.
@@ -259,21 +281,15 @@ pub(super) fn check_length(length: usize) -> Result<(), Refusal> {
     if length <= MAX_TEXT_BYTES {
         return Ok(());
     }
-    let detail = format!(
-        "the text would take {length} bytes, and a register holds at most {MAX_TEXT_BYTES}; \
-         spread it over several registers"
-    );
-    Err(Refusal::new("too_large", detail).with_status(413))
+    Err(Refusal::of("too_large.text").with("bytes", length).with("max", MAX_TEXT_BYTES).with_status(413))
 }
 
 /// The refusal carries the current text, unless that is too long to repeat.
 fn compare_failed(current: Option<&str>) -> Refusal {
-    let is = match current {
-        None => "the register does not exist".to_owned(),
-        Some(text) => format!("the register has another text ({} bytes)", text.len()),
+    let refusal = match current {
+        None => Refusal::of("compare_failed.absent"),
+        Some(text) => Refusal::of("compare_failed.differs").with("bytes", text.len()),
     };
-    let text = format!("{is}, so nothing was changed. Read it again before you retry");
-    let refusal = Refusal::new("compare_failed", text);
     match repeated(current) {
         None if current.is_some() => refusal,
         text => refusal.with_current(text),

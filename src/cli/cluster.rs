@@ -11,18 +11,17 @@ use quorate_api::cluster::Snapshot;
 use quorate_client::{Client, Error, LogPage, MembershipChange};
 use quorate_machine::Registry;
 use quorate_machine::Settings;
-use quorate_storage::fence::{ADMIN_TOKEN, AUTHORITY};
+use quorate_storage::fence::AUTHORITY;
 use quorate_tls::{Keyring, show_fingerprint};
 use serde_json::Value;
 
 use super::connect::{ConnectFlags, Connection, runtime};
-use super::identity::IdentityFlags;
+use super::founding::{self, InitFlags, RestoreFlags};
 use super::output::{CliError, Exit, Output, Printed};
 use super::status;
 use super::terminal::cell;
-use crate::config::{self, Config, ConfigError};
-use crate::detectors::over_tls;
-use crate::server::args::InitArgs;
+use super::upgrade::{self, UpgradeAction};
+use crate::config::{self, Config};
 
 const EXAMPLE: &str = "\
 Examples:
@@ -73,6 +72,8 @@ enum ClusterAction {
     /// Create a cluster with one server
     #[command(after_help = INIT_EXAMPLE)]
     Init(InitFlags),
+    /// Create a cluster with one server from a backup
+    Restore(RestoreFlags),
     /// Show or replace the certificate authority of a secured cluster
     #[command(subcommand, after_help = "Example:\n  quorate cluster ca show --data /var/lib/quorate")]
     Ca(CaAction),
@@ -118,14 +119,27 @@ enum ClusterAction {
     },
     /// Write a snapshot of the data to a file on one server, and print its path
     #[command(after_help = "Example:\n  quorate cluster snapshot\n\n\
-                      A snapshot cannot replace a backup yet: no command restores it.")]
+                      `quorate cluster restore` accepts the file. The next snapshot replaces it.")]
     Snapshot,
+    /// Print the cluster version, which only `upgrade finalize` raises
+    #[command(after_help = "Example:\n  quorate cluster version")]
+    Version,
+    /// Show or finalize an upgrade of the servers' program
+    #[command(subcommand, after_help = "Example:\n  quorate cluster upgrade status")]
+    Upgrade(UpgradeAction),
+    /// Check that the cluster keeps working if a server stops now. Exit code 0: yes; 1: no
+    #[command(after_help = "Example:\n  quorate cluster safe-to-stop S2 && systemctl restart quorate")]
+    SafeToStop {
+        /// Name of the server
+        name: String,
+    },
     /// Change a setting of the whole cluster
     #[command(after_help = "\
 Example:
   quorate cluster set mode active
 
 Settings:
+  backup-schedule      see `quorate backup schedule` [default: never]
   checkpoint-interval  how often the servers compare their states: a time from 100ms to 168h, a
                        number of revisions, or never [default: 60s]
   mode                 active: all servers serve clients; passive: only the primary does
@@ -205,26 +219,6 @@ async fn replace_authority(client: &Client, finish: bool) -> Result<Printed, Err
     Ok(Printed { note: Some(note.to_owned()), ..Printed::new(hash, reply.body) })
 }
 
-/// The flags of `quorate cluster init`.
-#[derive(Debug, Args)]
-struct InitFlags {
-    #[command(flatten)]
-    identity: IdentityFlags,
-    /// Secure the cluster: all connections use TLS, and clients need a token. The first token is in
-    /// DIR/admin.token [default: only if other machines can connect, and without --insecure]
-    #[arg(long, conflicts_with = "insecure")]
-    tls: bool,
-}
-
-impl InitFlags {
-    fn resolve(self, config: &Config) -> Result<InitArgs, ConfigError> {
-        let insecure = self.identity.insecure(config)?;
-        let args = self.identity.resolve(config, true)?;
-        let is_local = args.listen.ip().is_loopback() && args.peer_listen.ip().is_loopback();
-        Ok(InitArgs { secured: self.tls || !(is_local || insecure), ..args })
-    }
-}
-
 /// Offers the known settings for completion and in the help. Accepts other names, too, because the
 /// cluster may have a newer version.
 #[derive(Debug, Clone)]
@@ -264,6 +258,7 @@ pub(crate) fn run(
 ) -> Result<Exit, CliError> {
     let local = match arguments.action {
         ClusterAction::Init(_) => Some("init"),
+        ClusterAction::Restore(_) => Some("restore"),
         ClusterAction::Ca(CaAction::Show { .. }) => Some("ca show"),
         _ => None,
     };
@@ -272,31 +267,24 @@ pub(crate) fn run(
             "{flag} has no effect on `cluster {command}`, which connects to no server"
         )));
     }
-    if let ClusterAction::Ca(CaAction::Show { data }) = arguments.action {
-        show_authority(data, &Config::load(file, "server")?)?;
-        return Ok(Exit::Done);
-    }
-    if let ClusterAction::Init(flags) = arguments.action {
-        let arguments = flags.resolve(&Config::load(file, "server")?)?;
-        super::log_to_stderr("info")?;
-        let data = arguments.data.display();
-        let mut done = format!(
-            "created a cluster with the server {} in {data}; \
-             to start it, run `quorate server` with the same flags",
-            arguments.name
-        );
-        if arguments.secured {
-            let url = arguments.advertise.clone().unwrap_or_else(|| format!("http://{}", arguments.listen));
-            let url = over_tls(&url);
-            done += &format!(
-                ". The cluster is secured. When the server runs, log in: `quorate login {url} --ca \
-                 {data}/{AUTHORITY} --token-file {data}/{ADMIN_TOKEN}`"
+    let server = || Config::load(file, "server");
+    match arguments.action {
+        ClusterAction::Ca(CaAction::Show { data }) => show_authority(data, &server()?)?,
+        ClusterAction::Init(flags) => founding::init(flags, &server()?, registry)?,
+        ClusterAction::Restore(flags) => founding::restore(flags, &server()?, registry)?,
+        ClusterAction::SafeToStop { name } => {
+            return upgrade::safe_to_stop(
+                &arguments.connect.resolve(&Config::load(file, "cluster")?)?,
+                &name,
             );
         }
-        crate::server::init(arguments, registry)?;
-        Output::note(&done);
-        return Ok(Exit::Done);
+        _ => return request(arguments, file),
     }
+    Ok(Exit::Done)
+}
+
+/// Sends a request to the cluster, and prints the answer.
+fn request(arguments: ClusterArgs, file: Option<&Path>) -> Result<Exit, CliError> {
     let config = Config::load(file, "cluster")?;
     let moves_members = matches!(
         arguments.action,
@@ -306,8 +294,13 @@ pub(crate) fn run(
             | ClusterAction::Transfer { .. }
             | ClusterAction::Ca(_)
     );
-    let changes =
-        moves_members || matches!(arguments.action, ClusterAction::Set { .. } | ClusterAction::Snapshot);
+    let changes = moves_members
+        || matches!(
+            arguments.action,
+            ClusterAction::Set { .. }
+                | ClusterAction::Snapshot
+                | ClusterAction::Upgrade(UpgradeAction::Finalize)
+        );
     let connection = if moves_members {
         arguments.connect.resolve_with(&config, CHANGE_TIMEOUT)?
     } else {
@@ -334,14 +327,20 @@ fn report(connection: &Connection, error: Error) -> Result<CliError, CliError> {
 async fn perform(client: &Client, action: &ClusterAction) -> Result<Printed, Error> {
     match action {
         // `run` has handled it.
-        ClusterAction::Init(_) | ClusterAction::Ca(CaAction::Show { .. }) => {
-            Ok(Printed::new(String::new(), String::new()))
-        }
+        ClusterAction::Init(_)
+        | ClusterAction::Restore(_)
+        | ClusterAction::SafeToStop { .. }
+        | ClusterAction::Ca(CaAction::Show { .. }) => Ok(Printed::new(String::new(), String::new())),
         ClusterAction::Ca(CaAction::Rotate { finish }) => replace_authority(client, *finish).await,
         ClusterAction::Status => {
             let reply = client.cluster().await?;
             Ok(Printed::new(status::render(&reply), reply.body))
         }
+        ClusterAction::Version => {
+            let reply = client.version().await?;
+            Ok(Printed::new(reply.version.to_string(), reply.body))
+        }
+        ClusterAction::Upgrade(action) => action.perform(client).await,
         ClusterAction::Members => {
             let reply = client.cluster().await?;
             Ok(Printed::new(status::render_members(&reply), reply.body))
@@ -450,7 +449,8 @@ const STAYS_DEMOTED: &str = "the replication manager promotes the server again i
 /// Note printed after a removal.
 const STAYS_REMOVED: &str = "the replication manager takes the server back while it runs. To prevent this, \
                              keep the server down with `curl -X POST http://LFD/v1/stop`, where LFD is the \
-                             address of its local fault detector, or stop the manager";
+                             address of its local fault detector, or with `systemctl stop quorate`. Or stop the \
+                             manager";
 
 /// Returns a warning if a demotion or removal leaves too few voters.
 fn fragile(voters: usize) -> Option<&'static str> {

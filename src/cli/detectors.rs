@@ -148,7 +148,11 @@ pub(super) struct LfdFlags {
     /// manager asks for it; `never`: only on POST /v1/launch [default: on-command]
     #[arg(long, value_name = "WHEN", value_parser = restart)]
     restart: Option<Restart>,
-    /// Command line of the server to launch: `server` and its flags
+    /// Never start or stop the server, because a service manager such as systemd does. Monitor each
+    /// process that it starts
+    #[arg(long, conflicts_with = "restart")]
+    adopt_only: bool,
+    /// Command line of the server: `server` and its flags
     #[arg(last = true, required = true, value_name = "server …")]
     command: Vec<OsString>,
 }
@@ -212,6 +216,9 @@ impl LfdFlags {
             command.extend(["--gfd".into(), OsString::from(&gfd)]);
         }
         command.extend(file.into_iter().flat_map(|file| ["--config".into(), file.into()]));
+        let adopt_only = config.pick("adopt-only", self.adopt_only.then_some(true), config::truth)?;
+        let adopt_only = adopt_only.unwrap_or(false);
+        let restart = config.pick("restart", self.restart, restart)?.unwrap_or(Restart::OnCommand);
         let args = LfdArgs {
             name: config.require("name", self.name, config::parsed)?,
             listen,
@@ -219,7 +226,8 @@ impl LfdFlags {
             gfd: addresses::url_of("--gfd", &gfd)?,
             heartbeat,
             timeout,
-            restart: config.pick("restart", self.restart, restart)?.unwrap_or(Restart::OnCommand),
+            restart: if adopt_only { Restart::Never } else { restart },
+            adopt_only,
             transcript,
             allowed,
             server: launched.name,

@@ -33,7 +33,7 @@ pub(super) fn hide_in_client(mut command: Command) -> Command {
 /// Hides the flags that commands reject, for all commands of `quorate`.
 pub(super) fn hide_refused(command: Command) -> Command {
     let command = command.mut_subcommand("client", hide_in_client);
-    command.mut_subcommand("cluster", |cluster| hide(cluster, &["init"], &CONNECTION))
+    ["init", "restore"].iter().fold(command, |command, name| hide(command, &["cluster", name], &CONNECTION))
 }
 
 /// Hides inherited flags from the command at `path`. It adds hidden flags of the same names, which

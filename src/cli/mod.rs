@@ -5,6 +5,7 @@
 
 mod addresses;
 mod allow;
+mod backup;
 mod bench;
 mod chat;
 mod client;
@@ -14,8 +15,10 @@ mod confirm;
 mod connect;
 mod console;
 mod detectors;
+mod doctor;
 mod exchange;
 mod flags;
+mod founding;
 mod identity;
 mod jobs;
 mod lines;
@@ -27,11 +30,13 @@ mod recover;
 mod repeat;
 mod server_args;
 mod single;
+mod source;
 mod status;
 mod terminal;
 #[cfg(test)]
 mod tests;
 mod token;
+mod upgrade;
 mod watch;
 mod words;
 
@@ -62,11 +67,12 @@ const PANICKED: u8 = 101;
 /// What `--version` prints after the name.
 static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
     format!(
-        "{}\ncommit {}\ndisk format {}\npeer protocol {}",
+        "{}\ncommit {}\ndisk format {}\npeer protocol {}\ncluster version {}",
         env!("CARGO_PKG_VERSION"),
         env!("QUORATE_COMMIT"),
         quorate_storage::FORMAT_VERSION,
-        quorate_cluster::PROTOCOL_VERSION
+        quorate_cluster::PROTOCOL_VERSION,
+        quorate_machine::versions::CLUSTER_VERSION
     )
 });
 
@@ -105,7 +111,7 @@ Example:
       server --name S1 --data d1 --listen 127.0.0.1:8001 --peer-listen 127.0.0.1:9001
 
 SIGTERM stops the detector and its server. If the detector is killed, the server continues, and the
-next detector adopts it.
+next detector adopts it. With --adopt-only, the detector never starts or stops the server.
 
 GET /v1/lfd shows the state of the server. POST /v1/launch starts the server, /v1/stop stops it and
 keeps it down, and /v1/hold keeps it down after it ends.";
@@ -157,7 +163,11 @@ enum Command {
     Cluster(Box<cluster::ClusterArgs>),
     /// Create, list and revoke the tokens of callers and of new servers
     Token(Box<token::TokenArgs>),
-    /// Regain access to a secured cluster if the administrator's token is lost
+    /// Create, schedule, list and verify backups
+    Backup(Box<backup::BackupArgs>),
+    /// Find problems in a cluster or in data directories, and show how to fix them
+    Doctor(Box<doctor::DoctorArgs>),
+    /// Continue after the loss of most servers, or of the administrator's token
     Recover(Box<recover::RecoverArgs>),
     /// Read and change counters and registers
     Client(Box<client::ClientArgs>),
@@ -176,6 +186,12 @@ enum Command {
     Completions {
         /// Shell for which to print the script
         shell: Shell,
+    },
+    /// Write the manual pages to a directory
+    #[command(after_help = "Example:\n  quorate man ~/.local/share/man/man1")]
+    Man {
+        /// Directory for the pages
+        dir: PathBuf,
     },
 }
 
@@ -326,7 +342,18 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
         Command::Rm(flags) => manager::run(*flags, &Config::load(file, "rm")?),
         Command::Cluster(arguments) => cluster::run(*arguments, file, &services.registry),
         Command::Token(arguments) => token::run(*arguments, &Config::load(file, "cluster")?),
-        Command::Recover(arguments) => recover::run(*arguments, file),
+        Command::Recover(arguments) => recover::run(*arguments, file, &services.registry),
+        Command::Backup(arguments) => backup::run(*arguments, &Config::load(file, "cluster")?),
+        Command::Doctor(arguments) => {
+            doctor::run(*arguments, &Config::load(file, "cluster")?, &services.registry)
+        }
+        Command::Man { dir } => {
+            let written =
+                std::fs::create_dir_all(&dir).and_then(|()| clap_mangen::generate_to(grammar(), &dir));
+            written
+                .map_err(|error| CliError::failed(format!("cannot write to {}: {error}", dir.display())))?;
+            Ok(Exit::Done)
+        }
         Command::Client(arguments) => client::run(*arguments, &Config::load(file, "client")?),
         Command::Chat(arguments) => chat::run(*arguments, &Config::load(file, "chat")?),
         Command::Exchange(arguments) => exchange::run(*arguments, &Config::load(file, "exchange")?),

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
 
+use quorate_backup::BackupError;
 use quorate_client::{BuildError, Error};
 use quorate_server::outlet;
 
@@ -62,6 +63,12 @@ impl From<ServerError> for CliError {
     }
 }
 
+impl From<BackupError> for CliError {
+    fn from(error: BackupError) -> Self {
+        if matches!(error, BackupError::Invalid) { Self::usage(error) } else { Self::failed(error) }
+    }
+}
+
 impl From<BuildError> for CliError {
     fn from(error: BuildError) -> Self {
         Self::usage(error)
@@ -84,6 +91,11 @@ pub(crate) struct Printed {
 }
 
 impl Printed {
+    /// A result that no server has sent as such. `--json` prints `body`.
+    pub(crate) fn local(value: String, body: &impl serde::Serialize) -> Self {
+        Self::new(value, serde_json::to_string(body).unwrap_or_default())
+    }
+
     pub(crate) fn new(value: String, body: String) -> Self {
         Self { value, body, note: None }
     }

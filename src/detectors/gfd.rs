@@ -22,6 +22,7 @@ use axum::{Json, Router};
 use futures_util::Stream;
 use quorate_api::problem::code;
 use quorate_api::view::Heartbeat;
+use quorate_api::view::Managers;
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_control::detect::accrual::{Accrual, Health};
 use quorate_control::detect::view::{Conflict, Replica, Report, View, Views};
@@ -112,6 +113,7 @@ pub async fn run(args: GfdArgs) -> Result<(), DetectorError> {
     let router = Router::new()
         .route("/v1/report", post(report))
         .route("/v1/view", get(view))
+        .route("/v1/managers", get(managers))
         .route("/healthz", get(async || alive(Kind::Gfd, None)))
         .route_layer(from_fn(input::no_params))
         .route("/v1/view/watch", get(watch_view))
@@ -434,6 +436,11 @@ async fn report(State(gfd): State<Arc<Gfd>>, body: Bytes) -> Result<Response, Pr
 /// `GET /v1/view`
 async fn view(State(gfd): State<Arc<Gfd>>) -> Json<quorate_api::view::View> {
     Json(views::view(gfd.view.borrow().clone()))
+}
+
+/// `GET /v1/managers`
+async fn managers(State(gfd): State<Arc<Gfd>>) -> Json<Managers> {
+    Json(Managers { managers: gfd.watchers.managers() })
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -33,6 +33,12 @@ impl Default for Watchers {
 }
 
 impl Watchers {
+    /// The number of managers that are subscribed.
+    pub(super) fn managers(&self) -> u64 {
+        let managers = self.managers.lock().unwrap_or_else(PoisonError::into_inner);
+        managers.iter().filter(|manager| !manager.is_closed()).count() as u64
+    }
+
     /// Returns a place for a new subscriber, or `None` if all are taken.
     pub(super) fn admit(&self, manager: bool) -> Option<Watcher> {
         if !manager {

@@ -126,6 +126,15 @@ pub(crate) fn empty_tree(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Locks a server's directory until the result is dropped. `WouldBlock` if another process has the lock.
+pub(crate) fn lock(dir: &Path) -> io::Result<File> {
+    when_unlocked(|| {
+        let dir = File::open(dir)?;
+        dir.try_lock()?;
+        Ok(dir)
+    })
+}
+
 /// Calls `open`, and retries for about a second while it returns `WouldBlock`.
 ///
 /// sled runs the command `sync` when it opens. Between fork and exec, that process briefly holds

@@ -27,6 +27,7 @@ pub mod log;
 pub mod medium;
 pub mod memory;
 pub mod node_disk;
+pub mod offline;
 pub mod presence;
 pub mod raft_types;
 pub mod rows;

@@ -11,21 +11,21 @@
 //! DIR/fenced.json     exists if this replica must not start again: it lost acknowledged entries
 //! DIR/set-aside/      the fenced replica, after the server has rejoined
 //! DIR/log-damaged/    the old log of a server without peers, if its end was lost but is in the tables
+//! DIR/predecessor.json  after a recovery: the servers of the old cluster, which this one stops
 //! DIR/secrets         the keys of a server in a secured cluster
 //! DIR/admin.token     the token of the first administrator, in the directory of the first server
 //! DIR/held            exists while an operator holds the server down; for its fault detector only
 //! ```
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use quorate_machine::Registry;
-use quorate_machine::SystemCommand;
-use quorate_machine::delta::{Command, SYSTEM_SERVICE, encode_entry};
-use quorate_service::codec;
+use quorate_machine::delta::{Command, encode_entry};
+use quorate_machine::{ApplyError, Reader, Registry};
 use rustix::fs::{Access, access};
 
 use crate::fence::{self, Fence};
@@ -33,9 +33,9 @@ pub use crate::files::free_bytes;
 use crate::identity::{Identity, IdentityError, Stored};
 use crate::log::{DAMAGED_DIR, DeltaLog, LogMark, LogOptions, LostTail, MARK_FILE, TornTail, begin_after};
 use crate::medium::Medium;
-use crate::raft_types::{Deltas, Entry, LogId, NodeInfo, Payload, StoredMembership, log_id};
+use crate::raft_types::{Deltas, Entry, LogId, NodeId, NodeInfo, Payload, StoredMembership, log_id};
 use crate::state_machine::{Flushed, State};
-use crate::store::FlushMeta;
+use crate::store::{FlushMeta, Store};
 use crate::{FORMAT_VERSION, files};
 
 /// Why a server's directory cannot be used. The message names the cause and the remedy.
@@ -106,6 +106,9 @@ pub enum DiskError {
         /// The missing services, separated by commas.
         lacks: String,
     },
+    /// This program cannot run the state.
+    #[error(transparent)]
+    Program(Box<ApplyError>),
     /// The directory has an identity, but its log, tables or log mark are missing. Acknowledged
     /// entries may be lost. The server can rejoin, as after [`Self::TailLost`].
     #[error("{cause}. {REJOIN} {dir}/{aside}", cause = .fence.cause, aside = fence::SET_ASIDE)]
@@ -138,6 +141,19 @@ pub enum DiskError {
         /// The evidence.
         cause: String,
     },
+    /// An inspection cannot create or use its copy of the directory.
+    #[error(
+        "cannot work on a copy of {dir}: {error}. The copy needs room in the temporary directory (TMPDIR)"
+    )]
+    NoCopy {
+        /// The directory.
+        dir: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+    /// An inspection found that parts of the directory are damaged or missing.
+    #[error("{0}")]
+    Unusable(String),
     /// Another process has the directory open.
     #[error(
         "{0} is in use by another process{holder}. Stop that server first, or name another directory",
@@ -219,16 +235,13 @@ pub struct NodeDisk {
 pub struct Founding {
     /// The first server, the only member.
     pub info: NodeInfo,
-    /// Sessions, jobs and other objects get ids above this number ([`quorate_machine::id_base`]).
-    /// `None` means 0.
-    pub id_base: Option<u64>,
-    /// Further commands to apply first, such as those that secure the cluster.
+    /// The commands to apply first, such as those that secure the cluster.
     pub commands: Vec<Command>,
 }
 
 impl From<NodeInfo> for Founding {
     fn from(info: NodeInfo) -> Self {
-        Self { info, id_base: None, commands: Vec::new() }
+        Self { info, commands: Vec::new() }
     }
 }
 
@@ -259,38 +272,59 @@ pub async fn create_on(
     identity: &Identity,
     founding: Option<Founding>,
 ) -> Result<(), DiskError> {
-    let io = |path: &Path| {
-        let path = path.to_owned();
-        move |error| DiskError::Io { path, error }
-    };
-    if !dir.try_exists().map_err(io(dir))? {
-        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io(dir))?;
-    }
-    check_access(dir)?;
-    sweep_incomplete(dir).map_err(io(dir))?;
-    if !is_empty(dir).map_err(io(dir))? {
-        return Err(occupied(dir));
-    }
-    files::make_private(dir).map_err(io(dir))?;
-    files::sync_parent(dir).map_err(io(dir))?;
-    // Written in place: only its existence matters, and it must exist before any other file.
-    let marker = dir.join(INCOMPLETE);
-    File::create(&marker).and_then(|file| file.sync_all()).map_err(io(&marker))?;
-    files::sync_dir(dir).map_err(io(dir))?;
-
-    let state = dir.join("state-1");
-    medium.open_store(&state).and_then(|store| store.sync()).map_err(io(&state))?;
-    files::point(&dir.join("state"), "state-1").map_err(io(&dir.join("state")))?;
-
-    write_first_entries(medium, dir, identity, founding).await.map_err(io(&dir.join("log")))?;
-
-    identity.write(dir).map_err(io(dir))?;
-    std::fs::remove_file(&marker).map_err(io(&marker))?;
-    files::sync_dir(dir).map_err(io(dir))
+    drop(begin(medium, dir)?);
+    write_first_entries(medium, dir, identity, founding).await.map_err(io_at(&dir.join("log")))?;
+    complete(dir, identity)
 }
 
-/// Creates the log of a new server. For a new cluster, it begins with the membership and the base
-/// of the ids, so that all replicas get both from the log or a snapshot.
+/// Adds the path to an I/O error.
+pub(crate) fn io_at(path: &Path) -> impl Fn(io::Error) -> DiskError + use<> {
+    let path = path.to_owned();
+    move |error| DiskError::Io { path: path.clone(), error }
+}
+
+/// Creates a directory with empty tables. Until [`complete`], the next start removes its files.
+pub(crate) fn begin(medium: &Medium, dir: &Path) -> Result<Box<dyn Store>, DiskError> {
+    if !dir.try_exists().map_err(io_at(dir))? {
+        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io_at(dir))?;
+    }
+    check_access(dir)?;
+    sweep_incomplete(dir).map_err(io_at(dir))?;
+    if !is_empty(dir).map_err(io_at(dir))? {
+        return Err(occupied(dir));
+    }
+    files::make_private(dir).map_err(io_at(dir))?;
+    files::sync_parent(dir).map_err(io_at(dir))?;
+    // Written in place: only its existence matters, and it must exist before any other file.
+    let marker = dir.join(INCOMPLETE);
+    File::create(&marker).and_then(|file| file.sync_all()).map_err(io_at(&marker))?;
+    files::sync_dir(dir).map_err(io_at(dir))?;
+
+    let state = dir.join("state-1");
+    let store = medium.open_store(&state).map_err(io_at(&state))?;
+    store.sync().map_err(io_at(&state))?;
+    files::point(&dir.join("state"), "state-1").map_err(io_at(&dir.join("state")))?;
+
+    Ok(store)
+}
+
+/// Makes the directory from [`begin`] that of a server.
+pub(crate) fn complete(dir: &Path, identity: &Identity) -> Result<(), DiskError> {
+    let marker = dir.join(INCOMPLETE);
+
+    identity.write(dir).map_err(io_at(dir))?;
+    std::fs::remove_file(&marker).map_err(io_at(&marker))?;
+    files::sync_dir(dir).map_err(io_at(dir))
+}
+
+/// The membership of a cluster with one server.
+pub(crate) fn alone(id: NodeId, info: NodeInfo) -> io::Result<openraft::Membership<NodeId, NodeInfo>> {
+    openraft::Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, info)]))
+        .map_err(io::Error::other)
+}
+
+/// Creates the log of a new server. For a new cluster, it begins with the membership and the first
+/// commands, so that all replicas get both from the log or a snapshot.
 async fn write_first_entries(
     medium: &Medium,
     dir: &Path,
@@ -298,16 +332,11 @@ async fn write_first_entries(
     founding: Option<Founding>,
 ) -> io::Result<()> {
     let (mut log, _) = medium.open_log(dir, &LogOptions::default(), &LogMark::default())?;
-    if let Some(Founding { info, id_base, commands }) = founding {
-        let voters = vec![std::collections::BTreeSet::from([identity.node_id])];
-        let nodes = std::collections::BTreeMap::from([(identity.node_id, info)]);
-        let membership = openraft::Membership::new(voters, nodes).map_err(io::Error::other)?;
+    if let Some(Founding { info, commands }) = founding {
+        let membership = alone(identity.node_id, info)?;
         // The same entry as openraft's `initialize` writes: index 0 of term 0, committed by the
         // first leader.
         let mut entries = vec![Entry { log_id: log_id(0, 0), payload: Payload::Membership(membership) }];
-        let base = id_base.map(|base| codec::encode(&SystemCommand::SetIdBase { base }));
-        let base = base.map(|command| Command::sessionless(SYSTEM_SERVICE, command));
-        let commands: Vec<Command> = base.into_iter().chain(commands).collect();
         if !commands.is_empty() {
             // Time 0: logged time begins with the clock of the first primary.
             let deltas = encode_entry(0, &commands);
@@ -468,12 +497,6 @@ pub fn open_on(
     let is_current = log_mark && identity.format_version == FORMAT_VERSION;
     let identity = Identity { format_version: FORMAT_VERSION, ..identity };
     check_access(dir)?;
-    let names = registry.names();
-    let lacks: Vec<&str> =
-        identity.services.iter().filter(|name| !names.contains(name)).map(String::as_str).collect();
-    if !lacks.is_empty() {
-        return Err(DiskError::Services { dir: dir.to_owned(), lacks: lacks.join(", ") });
-    }
     let state_dir = dir.join("state");
     if !medium.has_store(&state_dir).map_err(|error| DiskError::Io { path: state_dir.clone(), error })? {
         return Err(incomplete(dir, &identity, &StoredMembership::default(), "state/"));
@@ -537,7 +560,24 @@ pub fn open_on(
     check_joined(&log, flushed.meta()).map_err(|error| unusable(&state_dir, &membership, error))?;
     let state = State::new(dir, registry, log.clone(), flushed)
         .map_err(|error| unusable(&state_dir, &membership, error))?;
+    let checked = state.read(|reader| check_program(dir, &identity, state.registry(), reader));
+    checked.map_err(io_at(dir))??;
     Ok(NodeDisk { identity, log, state, torn })
+}
+
+/// Checks that this program has the services and versions that the directory needs.
+fn check_program(
+    dir: &Path,
+    identity: &Identity,
+    registry: &Registry,
+    reader: &Reader<'_>,
+) -> Result<(), DiskError> {
+    let needed = identity.services.iter().filter(|name| reader.versions().of(name).is_some());
+    let lacks: Vec<&str> = needed.filter(|name| registry.get(name).is_none()).map(String::as_str).collect();
+    if !lacks.is_empty() {
+        return Err(DiskError::Services { dir: dir.to_owned(), lacks: lacks.join(", ") });
+    }
+    reader.check_build().map_err(|error| DiskError::Program(Box::new(error)))
 }
 
 /// Checks that the log and the tables overlap. The log is never purged beyond the last flush, so a

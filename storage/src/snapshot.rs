@@ -9,7 +9,7 @@
 //! intact.
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write};
 use std::ops::Bound;
 use std::path::Path;
 
@@ -88,7 +88,7 @@ fn write_rows(path: &Path, store: &dyn Store, meta: &FlushMeta) -> io::Result<()
 /// # Errors
 /// `InvalidData` if the file is not a snapshot, or its beginning is damaged.
 pub fn read_meta(path: &Path) -> io::Result<FlushMeta> {
-    Reader::open(path).map(|reader| reader.meta)
+    Reader::new(File::open(path)?).map(|reader| reader.meta)
 }
 
 /// Checks a whole snapshot, and returns its position.
@@ -96,7 +96,18 @@ pub fn read_meta(path: &Path) -> io::Result<FlushMeta> {
 /// # Errors
 /// `InvalidData` if the snapshot is damaged or incomplete.
 pub fn verify(path: &Path) -> io::Result<FlushMeta> {
-    read_rows(path, |_| Ok(()))
+    read_rows(File::open(path)?, |_| Ok(()))
+}
+
+/// Checks a whole snapshot, and returns the open file.
+///
+/// # Errors
+/// As [`verify`].
+pub fn open_verified(path: &Path) -> io::Result<File> {
+    let mut file = File::open(path)?;
+    read_rows(file.try_clone()?, |_| Ok(()))?;
+    file.rewind()?;
+    Ok(file)
 }
 
 /// Fills the empty `store` with the rows of the snapshot, without syncing them. Returns the
@@ -105,14 +116,14 @@ pub fn verify(path: &Path) -> io::Result<FlushMeta> {
 /// # Errors
 /// `InvalidData` if the snapshot is damaged or incomplete. The caller must then discard the store.
 pub fn load(path: &Path, store: &dyn Store) -> io::Result<FlushMeta> {
-    read_rows(path, |rows| store.fill(&rows))
+    read_rows(File::open(path)?, |rows| store.fill(&rows))
 }
 
 fn read_rows(
-    path: &Path,
+    file: File,
     mut each: impl FnMut(Vec<(&[u8], &[u8])>) -> io::Result<()>,
 ) -> io::Result<FlushMeta> {
-    let mut reader = Reader::open(path)?;
+    let mut reader = Reader::new(file)?;
     let mut hash = 0u128;
     while let Some(frame) = reader.next_frame()? {
         let mut rows = Vec::new();
@@ -137,8 +148,8 @@ struct Reader {
 }
 
 impl Reader {
-    fn open(path: &Path) -> io::Result<Self> {
-        let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
+    fn new(file: File) -> io::Result<Self> {
+        let mut file = BufReader::with_capacity(1 << 20, file);
         let mut magic = [0; 8];
         file.read_exact(&mut magic).map_err(short)?;
         if &magic != MAGIC {

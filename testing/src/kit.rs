@@ -35,9 +35,28 @@ pub struct Kit<S> {
 impl<S: Service> Kit<S> {
     /// Creates the replicas with empty tables.
     pub fn new(service: S) -> Self {
+        Self::at_version(service, S::VERSION)
+    }
+
+    /// Like [`Self::new`], during an upgrade: [`Context::version`](quorate_service::Context::version)
+    /// is `version` until [`Self::finalize`].
+    pub fn at_version(service: S, version: u32) -> Self {
         let service = Arc::new(service);
-        let replicas = Replicas::new(Registry::new().with_shared(Arc::clone(&service) as _));
-        Self { service, replicas, time: START, calls: Vec::new() }
+        let registry = Registry::new().with_shared(Arc::clone(&service) as _);
+        let mut versions = registry.versions().clone();
+        versions.services.entry(S::NAME.to_owned()).and_modify(|service| service.version = version);
+        Self {
+            service,
+            replicas: Replicas::with_versions(registry, &versions),
+            time: START,
+            calls: Vec::new(),
+        }
+    }
+
+    /// Finalizes the upgrade to the service's [`VERSION`](Service::VERSION).
+    pub fn finalize(&mut self) {
+        let finalize = SystemCommand::Finalize(self.replicas.registry().versions().clone());
+        self.send(&Command::sessionless(SYSTEM_SERVICE, codec::encode(&finalize)));
     }
 
     /// Opens a session. It ends with [`Self::end`], or after a day without a call.
@@ -72,8 +91,13 @@ impl<S: Service> Kit<S> {
         let delta = Command { session: session.0, sequence, acked, ..Command::sessionless(S::NAME, body) };
         let before = self.hash();
         let outcome = self.send(&delta);
-        if matches!(outcome.result, DeltaResult::Refused(_)) {
+        if let DeltaResult::Refused(refusal) = &outcome.result {
             assert_eq!(before, self.hash(), "the refused command changed rows: check first, then write");
+            assert!(
+                refusal.reason.is_some() && refusal.detail != refusal.code,
+                "a retry would get no text for {:?}: use `Refusal::of` and `Service::refusal_text`",
+                refusal.code
+            );
         }
         self.calls.push((delta, outcome.clone()));
         reply(outcome)
@@ -102,7 +126,7 @@ impl<S: Service> Kit<S> {
         let context = QueryContext { revision: self.replicas.reader().revision(), time: self.time };
         let answer = self.service.query(&view, &context, query);
         assert_eq!(view.damage(), None, "a row cannot be read");
-        answer
+        answer.map_err(|refusal| refusal.rendered(|key| self.service.refusal_text(key)))
     }
 
     /// Advances the time by `time` milliseconds, and runs the service's [`tick`](Service::tick).
@@ -150,6 +174,10 @@ impl<S: Service> Kit<S> {
             line("command", &delta.body);
             match &outcome.result {
                 DeltaResult::Reply(reply) => line("reply  ", reply),
+                DeltaResult::Refused(refusal) => {
+                    let Refusal { code, status, current, reason, .. } = &**refusal;
+                    line("refusal", &codec::encode(&(code, status, current, reason)));
+                }
                 other => line("result ", &codec::encode(other)),
             }
         }

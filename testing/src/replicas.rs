@@ -2,10 +2,11 @@
 
 use std::fmt::Debug;
 
-use quorate_machine::delta::{Command, Outcome, encode_entry};
+use quorate_machine::delta::{Command, Outcome, SYSTEM_SERVICE, encode_entry};
+use quorate_machine::versions::Versions;
 use quorate_machine::{ApplyError, BadRequest, Machine, QueryError, Reader, Registry};
 use quorate_service::Millis;
-use quorate_service::tables::{MemRows, Rows as _};
+use quorate_service::tables::{MemRows, Rows as _, Scratch, Tables};
 
 /// Two replicas of the same services. The second one is reopened after each entry, so it only keeps
 /// its rows. If a service keeps state anywhere else, the replicas differ.
@@ -45,7 +46,17 @@ impl Replica {
 impl Replicas {
     /// Creates two empty replicas.
     pub fn new(registry: Registry) -> Self {
-        let open = |registry| Replica::open(registry, MemRows::default(), 0, 0);
+        let versions = registry.versions().clone();
+        Self::with_versions(registry, &versions)
+    }
+
+    /// Creates two empty replicas of a cluster that has finalized `versions`.
+    pub fn with_versions(registry: Registry, versions: &Versions) -> Self {
+        let open = |registry| {
+            let mut rows = MemRows::default();
+            versions.write(&mut Tables::new(&mut rows, &Scratch::default(), SYSTEM_SERVICE));
+            Replica::open(registry, rows, 0, 0)
+        };
         Self { first: open(registry.clone()), second: open(registry), entries: 0 }
     }
 

@@ -121,7 +121,7 @@ impl Script {
 }
 
 fn refused(refusal: &Refusal) -> String {
-    let Refusal { code, detail, status, current } = refusal;
+    let Refusal { code, detail, status, current, .. } = refusal;
     let current = current.as_ref().map(|json| format!(" current={json}")).unwrap_or_default();
     format!("{status} {code}: {detail}{current}")
 }

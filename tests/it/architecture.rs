@@ -23,7 +23,7 @@ struct Layer {
 const PURE: &[&str] = &["tokio", "sled", "openraft", "rand"];
 
 /// The crates from the bottom up.
-const LAYERS: [Layer; 14] = [
+const LAYERS: [Layer; 15] = [
     Layer { name: "service", below: &[], without: PURE },
     Layer { name: "machine", below: &["service"], without: PURE },
     Layer { name: "testing", below: &["machine"], without: &[] },
@@ -38,7 +38,8 @@ const LAYERS: [Layer; 14] = [
         below: &["api", "service", "services", "tls"],
         without: &["openraft", "sled", "axum", "clap"],
     },
-    Layer { name: "server", below: &["cluster", "control", "api", "services"], without: &["clap"] },
+    Layer { name: "backup", below: &["api", "tls"], without: &["openraft", "sled", "aws-lc-rs"] },
+    Layer { name: "server", below: &["backup", "cluster", "control", "api", "services"], without: &["clap"] },
     // A test stub and an example.
     Layer { name: "testkit", below: &[], without: &[] },
     Layer { name: "tickets", below: &["server"], without: &[] },

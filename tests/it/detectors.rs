@@ -110,6 +110,46 @@ async fn a_detector_that_is_stopped_shuts_its_server_down() {
     watched.until_state(1, "dead").await;
 }
 
+/// The test acts as the service manager: it starts and kills the server.
+#[tokio::test]
+async fn a_detector_that_only_adopts_never_starts_or_stops_its_server() {
+    let mut watched = Watched::start(1, &[]).await;
+    watched.until_ready(0).await;
+    watched.lfds[0].terminate();
+    watched.lfds[0].words.insert(1, "--adopt-only".to_owned());
+    watched.lfds[0].start();
+    until_logged(&watched, |watched| watched.lfds[0].log(), "waiting for the server to be started").await;
+    assert!(watched.pids(0).is_empty());
+
+    watched.servers[0].start("", &[]);
+    let first = until_adopted(&watched).await;
+    watched.servers[0].kill9();
+    until_logged(&watched, |watched| watched.lfds[0].log(), "waiting for it to be started again").await;
+    watched.until_state(0, "dead").await;
+    assert_eq!(watched.launch(0, &json!(first)).await.json()["done"], "nothing to do");
+
+    watched.servers[0].start("", &[]);
+    assert!(until_adopted(&watched).await > first);
+    watched.until_state(0, "alive").await;
+    for request in ["launch", "stop", "hold"] {
+        assert_eq!(watched.post_lfd(0, request, json!({})).await.status, 409, "{request}");
+    }
+    assert_eq!(watched.lfds[0].terminate().code(), Some(0));
+    watched.until_ready(0).await;
+    assert!(watched.servers[0].ended().is_none(), "the server outlasts its detector");
+}
+
+/// Waits until LFD1 reports the current process of S1 as alive. Returns its incarnation.
+async fn until_adopted(watched: &Watched) -> u64 {
+    watched
+        .until("the detector has adopted the server", async || {
+            let lfd = watched.lfd(0).await?;
+            let is_adopted = lfd["pid"] == watched.servers[0].pid() && lfd["server"]["state"] == "alive";
+            lfd["server"]["incarnation"].as_u64().filter(|_| is_adopted).ok_or(lfd.to_string())
+        })
+        .await
+}
+
 #[tokio::test]
 async fn a_stopped_or_held_server_stays_down_until_it_is_launched_by_hand() {
     let watched = Watched::start(2, &["--restart", "always"]).await;

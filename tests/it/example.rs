@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::support::{Cluster, Setup};
 
-fn example(name: &str) -> PathBuf {
+pub(crate) fn example(name: &str) -> PathBuf {
     let program = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("examples").join(name);
     assert!(program.exists(), "{} is not built: `cargo build --examples`", program.display());
     program

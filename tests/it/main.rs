@@ -21,6 +21,7 @@ mod losses;
 mod manager;
 mod membership;
 mod mistakes;
+mod operations;
 mod passive;
 mod pins;
 mod recovery;

@@ -39,8 +39,9 @@ pub(crate) struct Own {
     pub(crate) key: PrivateKeyDer<'static>,
 }
 
+/// The cryptography for all TLS connections.
 #[allow(deprecated, reason = "the provider with post-quantum algorithms, aws-lc-rs, takes minutes to build")]
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

@@ -48,6 +48,7 @@ pub use authority::{Authority, ClusterKeys, Issued, SealingKey};
 pub use causes::{cause, error_of};
 pub use config::{
     ALPN_HTTP1, ALPN_HTTP2, ALPN_PEER, client_config, distrusting_config, fingerprint, joining_config,
+    provider,
 };
 pub use http_certificate::HttpCertificate;
 pub use introduction::Introduction;

@@ -10,6 +10,7 @@ use openraft::raft::{
 };
 use quorate_machine::Checkpoint;
 use quorate_machine::delta::{Author, Command, Outcome};
+use quorate_machine::versions::Versions;
 use quorate_service::Millis;
 use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, TypeConfig, Vote};
 use quorate_tls::{ClusterKeys, Issued, Secret};
@@ -111,6 +112,14 @@ pub enum Request {
     /// The primary asks a member to use other keys of the cluster, because the authority is being
     /// replaced.
     UseKeys(ClusterKeys),
+    /// Asks which versions the receiver's program supports. A build of cluster version 1 rejects this as
+    /// malformed.
+    Build,
+    /// The survivor of a recovery asks a member of its old cluster to stop. Answered like `Fence`.
+    Superseded {
+        /// The id of the new cluster.
+        by: [u8; 16],
+    },
 }
 
 /// The reply to a [`Request`].
@@ -171,6 +180,17 @@ pub enum Reply {
     JoinedWithToken(JoinReply, Issued),
     /// The reply to `UseKeys`.
     KeysUsed,
+    /// The reply to `Build`.
+    Build(Build),
+}
+
+/// The program of a server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Build {
+    /// The version of Quorate, such as `0.2.0`.
+    pub release: String,
+    /// The highest versions that it supports.
+    pub supports: Versions,
 }
 
 /// What both ends of a connection tell each other first, so that later builds can agree on a

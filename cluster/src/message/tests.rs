@@ -9,6 +9,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use quorate_machine::delta::DeltaResult;
+use quorate_machine::versions::{ServiceVersion, Versions};
 use quorate_service::codec;
 use quorate_storage::raft_types::{Deltas, Entry, Payload, log_id};
 
@@ -105,6 +106,8 @@ fn requests() -> Vec<Request> {
             public_key: Bytes::from_static(b"key"),
         }),
         Request::UseKeys(cluster_keys()),
+        Request::Build,
+        Request::Superseded { by: [7; 16] },
     ]
 }
 
@@ -175,6 +178,13 @@ fn replies() -> Vec<Reply> {
             Issued { certificate: vec![1], keys: cluster_keys() },
         ),
         Reply::KeysUsed,
+        Reply::Build(Build {
+            release: "0.2.0".to_owned(),
+            supports: Versions {
+                cluster: 2,
+                services: [("a".to_owned(), ServiceVersion { version: 3, commands: 4 })].into(),
+            },
+        }),
     ]
 }
 

@@ -272,7 +272,9 @@ impl Core {
         Some(format!(
             "this server, {name} (node {}, peer address {peer}), cannot find {found} Start the servers that \
              are down. If servers have new addresses, restart this one with --join and their new peer \
-             addresses. `quorate cluster status` shows which servers answer",
+             addresses. If most servers are lost for good, run `quorate recover plan`. If the cluster was \
+             already recovered or restored, let this server join it with an empty directory. `quorate \
+             cluster status` shows which servers answer",
             self.id,
         ))
     }

@@ -32,6 +32,8 @@ use super::log_ids::show_log_id;
 use crate::error::{Code, NodeError};
 use crate::failure::{Failure, FailureKind};
 use crate::message::{Evidence, Reply, Request, Reversion};
+use crate::transport::frame::ClusterId;
+use crate::transport::server::hex;
 
 /// Time limit for a fenced member to write its fence file.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -153,6 +155,23 @@ impl Fencing {
         // The time limit ensures that the server exits even if its disk hangs.
         let _ = tokio::time::timeout(FENCE_TIMEOUT, self.mark(cause.clone(), true)).await;
         Some(Failure::new(FailureKind::OnlyCopy, cause))
+    }
+
+    /// Stops this server for good, because the member `from` was recovered as the cluster `by`. Otherwise,
+    /// servers that were believed destroyed could form a majority and serve clients beside it.
+    pub(super) async fn superseded(&self, from: NodeId, by: ClusterId) -> Result<()> {
+        let Some(survivor) = self.core.member(from) else {
+            return Err(NodeError::not_applied(Code::Refused, format!("node {from} is not a member")));
+        };
+        self.life.fence();
+        let cause = format!(
+            "`quorate recover` has replaced its cluster with cluster {}, which continues from the data of {survivor}",
+            hex(&by)
+        );
+        // This directory may have acknowledged entries that the survivor lacked.
+        self.mark(cause.clone(), true).await;
+        self.life.fail_as(Failure::new(FailureKind::OnlyCopy, cause));
+        Ok(())
     }
 
     /// Writes the fence file and syncs it. Returns its content even if it cannot be written.

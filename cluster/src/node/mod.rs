@@ -26,7 +26,8 @@
 //! | `authority` | replaces the authority of a secured cluster | – |
 //! | `log_view` | shows the log to people | – |
 //!
-//! `upkeep` (flushes, ticks), `announce` and `contacts` only run tasks. `status` reads all parts.
+//! `upkeep` (flushes, ticks), `announce`, `contacts` and `predecessor` only run tasks. `status` and
+//! `survey` read all parts.
 //! `serve` passes each request of a peer to its part. This file creates and connects the parts.
 
 mod admission;
@@ -56,12 +57,14 @@ mod missing_members;
 mod mode;
 mod open;
 mod options;
+mod predecessor;
 mod proposer;
 mod queue;
 mod reader;
 mod senders;
 mod serve;
 mod status;
+mod survey;
 mod upkeep;
 
 #[cfg(test)]
@@ -110,12 +113,14 @@ pub use self::missing_members::Sought;
 use self::mode::Mode;
 pub use self::open::StartError;
 pub use self::options::{LOG_KEEP, NodeOptions, Timing};
+use self::predecessor::Predecessor;
 use self::proposer::Proposer;
 use self::reader::Reader;
 pub use self::reader::{ReadLevel, ReadPoint};
 use self::senders::Senders;
 use self::serve::PeerHandler;
 pub use self::status::{ClusterStatus, MemberStatus};
+pub use self::survey::Ping;
 use self::upkeep::Upkeep;
 use crate::error::{Code, NodeError};
 use crate::failure::{Failure, FailureKind};
@@ -176,6 +181,7 @@ impl Node {
             error: IdentityError::Damaged("its cluster id is invalid".to_owned()),
         })?;
         let id = disk.identity.node_id;
+        let predecessor = Predecessor::find(&options);
         let blocking = options.medium.blocking;
         let keyring = keys::open(&options.dir, &options.info, &options.clock, blocking).await?;
         let mut dial = options.dial.clone();
@@ -207,6 +213,9 @@ impl Node {
         let wall_clock = Arc::clone(&options.clock);
         let lanes = Arc::new(Lanes::new(network));
         let life = Arc::new(Life::new(core.clone()));
+        if let Some(predecessor) = predecessor {
+            life.run("stopping the old cluster", predecessor.stop_servers(core.clone(), cluster));
+        }
         let clock = Arc::new(LeaderClock::new(core.clone(), lanes.clone(), options.clock));
         let space = DiskSpace::new(options.dir.clone(), options.disk_reserve);
         let admission = Arc::new(Admission::new(core.clone(), life.clone(), state.clone(), space));
@@ -460,7 +469,15 @@ impl Node {
     /// `BadRequest` if the setting or the value is invalid; otherwise those of [`Self::propose`].
     pub async fn set(&self, name: &str, value: &str, deadline: impl Into<Instant>) -> Result<()> {
         let command = SystemCommand::Set { name: name.to_owned(), value: value.to_owned() };
-        let command = Command::sessionless(SYSTEM_SERVICE, codec::encode(&command));
+        self.run_system(&command, deadline).await
+    }
+
+    /// Applies a command of the built-in service `system`.
+    ///
+    /// # Errors
+    /// `BadRequest` if the command is refused; otherwise those of [`Self::propose`].
+    pub async fn run_system(&self, command: &SystemCommand, deadline: impl Into<Instant>) -> Result<()> {
+        let command = Command::sessionless(SYSTEM_SERVICE, codec::encode(command));
         match self.propose(command, deadline).await?.result {
             DeltaResult::Reply(_) => Ok(()),
             DeltaResult::Refused(refusal) => Err(NodeError::not_applied(Code::BadRequest, refusal.detail)),
@@ -567,6 +584,11 @@ impl Node {
     /// Returns the HTTP URL of the primary, if known.
     pub fn primary_url(&self) -> Option<String> {
         self.parts.core.leader_url()
+    }
+
+    /// Returns the heartbeat interval and the election timeouts.
+    pub fn timing(&self) -> Timing {
+        self.parts.core.timing
     }
 
     /// Returns the server's name.

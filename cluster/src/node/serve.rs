@@ -125,6 +125,8 @@ impl PeerHandler {
 
             Request::Status => self.node.status().map(|status| Reply::Status(Box::new(status))),
             Request::WhyNotReady => Ok(Reply::WhyNotReady(self.node.check_ready().err().map(|e| e.detail))),
+            Request::Build => Ok(Reply::Build(self.node.build())),
+            Request::Superseded { by } => parts.fencing.superseded(from, by).await.map(|()| Reply::Fenced),
             Request::Clock => Ok(Reply::Clock(parts.clock.wall())),
             Request::Services => Ok(Reply::Services(parts.state.registry().names())),
             Request::Hello(hello) => {

@@ -375,7 +375,8 @@ fn check(route: Route, local: Local, content: &Bytes) -> Result<Request, NodeErr
     if route.cluster != local.cluster && !(joins && route.cluster == NO_CLUSTER) {
         return misdirected(format!(
             "the request is for cluster {}, but this server belongs to another cluster: two clusters' \
-             addresses are mixed up, or a data directory is in the wrong place",
+             addresses are mixed up, a data directory is in the wrong place, or a recovery or a restore has \
+             replaced that cluster",
             hex(&route.cluster)
         ));
     }

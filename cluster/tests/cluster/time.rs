@@ -87,6 +87,7 @@ async fn clocks_that_are_ahead_are_used_if_a_majority_agrees() {
         for name in cluster.names() {
             cluster.start(&name).await;
         }
+        eventually("all are ready", async || cluster.nodes.all().iter().all(|node| node.ready())).await;
         cluster.primary().await;
         if let Some(wrong) = wrong {
             // One wrong clock is ignored, and does not keep the others from being used.

@@ -59,8 +59,7 @@ impl Service for Tickets {
                     next = Some(Ticket { number, who });
                     ControlFlow::Break(())
                 });
-                let nobody = || Refusal::new("nobody_waits", format!("nobody waits at {desk}"));
-                let ticket = next.ok_or_else(nobody)?;
+                let ticket = next.ok_or_else(|| Refusal::of("nobody_waits").with("desk", &desk))?;
                 tables.remove(&WAITING, &(desk.clone(), ticket.number));
                 context.emit(&desk, &ticket);
                 Ok(ticket)
@@ -70,8 +69,11 @@ impl Service for Tickets {
 
     fn query(&self, view: &View, _: &QueryContext, query: Query) -> Result<Ticket, Refusal> {
         let Query::Show { desk, number } = query;
-        let who = view.get(&WAITING, &(desk, number));
         let gone = || Refusal::new("not_found", format!("{number} does not wait")).with_status(404);
-        who.map(|who| Ticket { number, who }).ok_or_else(gone)
+        Ok(Ticket { number, who: view.get(&WAITING, &(desk, number)).ok_or_else(gone)? })
+    }
+
+    fn refusal_text(&self, key: &str) -> Option<&'static str> {
+        (key == "nobody_waits").then_some("nobody waits at {desk}")
     }
 }

@@ -488,6 +488,20 @@ pub(super) fn tick(tables: &mut Tables<'_>, revision: u64, time: Millis) {
     }
 }
 
+/// Ends the tokens of joining servers, and those of callers unless `keep_callers` is set.
+pub(super) fn end_tokens(tables: &mut Tables<'_>, keep_callers: bool, revision: u64) {
+    let mut ending = Vec::new();
+    tables.range(&TOKENS, (Bound::Unbounded, Bound::Unbounded), |hash, token| {
+        if !(keep_callers && matches!(token, Token::Caller(_))) {
+            ending.push(hash);
+        }
+        ControlFlow::Continue(())
+    });
+    for hash in ending {
+        end(tables, hash, revision);
+    }
+}
+
 /// The earliest time at which a token expires.
 pub(super) fn next_deadline(view: &View<'_>) -> Option<Millis> {
     let mut first = None;

@@ -12,6 +12,7 @@ use super::params::ParamsDeserializer;
 use super::reply::Fields;
 use super::strict;
 use crate::delta::EncodedReply;
+use crate::versions::ServiceVersion;
 
 /// The request is not a valid command or query of the service.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -32,6 +33,15 @@ pub trait ErasedService: Send + Sync {
 
     /// [`Service::VERSION`].
     fn version(&self) -> u32;
+
+    /// The version, and the number of commands.
+    fn service_version(&self) -> ServiceVersion;
+
+    /// [`Service::refusal_text`].
+    fn refusal_text(&self, key: &str) -> Option<&'static str>;
+
+    /// [`Service::restored`].
+    fn restored(&self, tables: &mut Tables<'_>, context: &mut Context<'_>);
 
     /// Applies an encoded command, and returns the encoded reply.
     ///
@@ -121,6 +131,18 @@ impl<S: Service> ErasedService for S {
         S::VERSION
     }
 
+    fn service_version(&self) -> ServiceVersion {
+        ServiceVersion::with_commands::<S::Command>(S::VERSION)
+    }
+
+    fn refusal_text(&self, key: &str) -> Option<&'static str> {
+        Service::refusal_text(self, key)
+    }
+
+    fn restored(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
+        Service::restored(self, tables, context);
+    }
+
     fn apply(
         &self,
         tables: &mut Tables<'_>,
@@ -129,7 +151,8 @@ impl<S: Service> ErasedService for S {
     ) -> Result<Result<EncodedReply, Refusal>, CodecError> {
         let command: S::Command = codec::decode(body)?;
         Ok(Service::apply(self, tables, context, command)
-            .map(|reply| EncodedReply::from(&tables.encode(&reply)[..])))
+            .map(|reply| EncodedReply::from(&tables.encode(&reply)[..]))
+            .map_err(|refusal| refusal.rendered(|key| Service::refusal_text(self, key))))
     }
 
     fn next_deadline(&self, tables: &View<'_>) -> Option<Millis> {
@@ -209,7 +232,7 @@ impl<S: Service> ErasedService for S {
                 let json = serde_json::to_vec(&answer).map_err(|e| BadRequest::Fields(e.to_string()))?;
                 Ok(Ok(json))
             }
-            Err(refusal) => Ok(Err(refusal)),
+            Err(refusal) => Ok(Err(refusal.rendered(|key| Service::refusal_text(self, key)))),
         }
     }
 

@@ -12,12 +12,30 @@ use std::sync::Arc;
 pub use self::batch::EncodedCommands;
 pub use self::erased::{BadRequest, ErasedService};
 pub use self::params::from_params;
+use crate::access::AccessCommand;
+use crate::delta::{ACCESS_SERVICE, SESSION_SERVICE, SYSTEM_SERVICE};
+use crate::sessions::SessionCommand;
+use crate::system::SystemCommand;
+use crate::versions::{CLUSTER_VERSION, ServiceVersion, Versions};
 
 /// The services that a node runs. All nodes of a cluster must register the same services in the
 /// same order.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Registry {
     services: Vec<Arc<dyn ErasedService>>,
+    versions: Arc<Versions>,
+}
+
+impl Default for Registry {
+    fn default() -> Self {
+        let built_in = [
+            (ACCESS_SERVICE, ServiceVersion::with_commands::<AccessCommand>(1)),
+            (SESSION_SERVICE, ServiceVersion::with_commands::<SessionCommand>(1)),
+            (SYSTEM_SERVICE, ServiceVersion::with_commands::<SystemCommand>(1)),
+        ];
+        let services = built_in.map(|(name, version)| (name.to_owned(), version)).into();
+        Self { services: Vec::new(), versions: Arc::new(Versions { cluster: CLUSTER_VERSION, services }) }
+    }
 }
 
 impl Registry {
@@ -47,9 +65,9 @@ impl Registry {
             "the service name {name:?} must consist of lower-case letters"
         );
         let reserved = [
-            crate::delta::SESSION_SERVICE,
-            crate::delta::SYSTEM_SERVICE,
-            crate::delta::ACCESS_SERVICE,
+            SESSION_SERVICE,
+            SYSTEM_SERVICE,
+            ACCESS_SERVICE,
             "event",
             // Segments of the HTTP API.
             "sessions",
@@ -61,7 +79,21 @@ impl Registry {
         ];
         assert!(!reserved.contains(&name), "the service name {name:?} is reserved");
         assert!(self.get(name).is_none(), "two services have the name {name:?}");
+        Arc::make_mut(&mut self.versions).services.insert(name.to_owned(), service.service_version());
         self.services.push(service);
+        self
+    }
+
+    /// The highest versions that this build supports.
+    pub fn versions(&self) -> &Versions {
+        &self.versions
+    }
+
+    /// Claims support for the next cluster version, to test upgrades before that version exists.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_next_version(mut self) -> Self {
+        Arc::make_mut(&mut self.versions).cluster += 1;
         self
     }
 

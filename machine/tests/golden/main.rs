@@ -5,14 +5,16 @@
 
 mod script;
 mod services;
+mod versions;
 
 use quorate_machine::access::{AccessCommand, Authority};
 use quorate_machine::delta::{
     ACCESS_SERVICE, Author, Command, DeltaResult, Outcome, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry,
 };
+use quorate_machine::versions::Versions;
 use quorate_machine::{ApplyError, MAX_SESSIONS, SessionReply, SystemCommand, id_base, supports};
 use quorate_service::codec;
-use quorate_service::tables::Rows as _;
+use quorate_service::tables::row_hash;
 use quorate_testing::Replicas;
 use services::registry;
 use test_each_file::test_each_path;
@@ -21,6 +23,12 @@ test_each_path! { in "machine/tests/testdata" as scripts => run }
 
 fn run(path: &std::path::Path) {
     goldenscript::run(&mut script::Runner::new(), path).expect("the script runs");
+}
+
+/// The hash of all rows but that of the versions, which changes with each new command.
+fn hash_without_versions(replicas: &Replicas) -> u128 {
+    let rows = replicas.rows().iter().filter(|(key, _)| !key.starts_with(b"system\0versions\0"));
+    rows.fold(0, |sum, (key, value)| sum.wrapping_add(row_hash(key, value)))
 }
 
 /// Not a golden script, because it opens 100,000 sessions.
@@ -93,7 +101,7 @@ fn the_rows_of_replies_depend_only_on_the_log() {
     }
     replicas.reopen();
     assert_eq!(
-        replicas.rows().hash(),
+        hash_without_versions(&replicas),
         249_208_081_835_187_009_526_312_825_206_898_929_329,
         "the rows have changed"
     );
@@ -123,7 +131,7 @@ fn the_rows_of_tokens_do_not_change() {
     replicas.apply(5, &[Command { author, ..script::open(Some("desk"), None) }]);
     replicas.reopen();
     assert_eq!(
-        replicas.rows().hash(),
+        hash_without_versions(&replicas),
         160_644_546_737_424_551_409_852_441_215_399_250_530,
         "the rows have changed"
     );
@@ -138,26 +146,34 @@ fn an_entry_that_does_not_decode_stops_the_machine() {
 }
 
 /// Another build can send commands that this build does not know. The caller can detect them before
-/// they are logged. Once they are logged, the machine must stop, because skipping them would make
-/// the replicas differ.
+/// they are logged. Once they are logged, the machine may skip only those that are newer than the
+/// finalized versions. Skipping others would make the replicas differ.
 #[test]
-fn a_command_that_this_build_does_not_know_stops_the_machine() {
-    let bodies: [(&str, &[u8]); 8] = [
-        ("nothing", &[1, 0]),
-        // An unknown variant, an unknown version, an empty body, and an additional field.
-        ("tally", &[1, 255]),
-        ("tally", &[0, 0]),
-        ("tally", &[]),
-        ("tally", &[1, 0, 5, 255]),
-        (SESSION_SERVICE, &[1, 99]),
-        (SYSTEM_SERVICE, &[1, 99]),
-        (ACCESS_SERVICE, &[1, 99]),
+fn an_unknown_command_stops_the_machine_unless_all_builds_skip_it() {
+    let bodies: [(&str, &[u8], bool); 9] = [
+        ("nothing", &[1, 0], true),
+        ("tally", &[1, 99], true),
+        (SESSION_SERVICE, &[1, 99], true),
+        (SYSTEM_SERVICE, &[1, 99], true),
+        (ACCESS_SERVICE, &[1, 99], true),
+        // A malformed variant, an unknown version, an empty body, and an additional field.
+        ("tally", &[1, 255], false),
+        ("tally", &[0, 0], false),
+        ("tally", &[], false),
+        ("tally", &[1, 0, 5, 255], false),
     ];
-    for (service, body) in bodies {
+    for (service, body, is_newer) in bodies {
         let command = Command::sessionless(service, body.to_vec());
         assert!(!supports(&registry(), service, body), "{command:?}");
-        let error = Replicas::new(registry()).apply_entry(&encode_entry(1, &[command])).unwrap_err();
-        assert_eq!(error, ApplyError::Unsupported(service.to_owned()));
+        let entry = encode_entry(1, &[command]);
+        let stopped = Err(ApplyError::Unsupported(service.to_owned()));
+        assert_eq!(Replicas::with_versions(registry(), &Versions::default()).apply_entry(&entry), stopped);
+        let applied = Replicas::new(registry()).apply_entry(&entry);
+        if is_newer {
+            assert!(matches!(applied.unwrap()[0].result, DeltaResult::Unsupported(_)), "{service}");
+        } else {
+            assert_eq!(applied, stopped);
+        }
     }
     for command in [script::open(None, None), Command::sessionless("tally", vec![1, 0, 5])] {
         assert!(supports(&registry(), &command.service, &command.body), "{command:?}");

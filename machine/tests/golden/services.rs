@@ -67,7 +67,7 @@ impl Service for Tally {
             }
             TallyCommand::Refuse { why } => {
                 context.emit("refused", &why);
-                Err(Refusal::new("refused", why).with_current(tables.get(&TOTAL, &())))
+                Err(Refusal::of("refused").with("why", why).with_current(tables.get(&TOTAL, &())))
             }
             TallyCommand::Emit { count, bytes } => {
                 for n in 0..count {
@@ -82,6 +82,10 @@ impl Service for Tally {
                 session: context.session(),
             }),
         }
+    }
+
+    fn refusal_text(&self, key: &str) -> Option<&'static str> {
+        (key == "refused").then_some("{why}")
     }
 
     fn query(

@@ -18,8 +18,9 @@ use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest};
 use quorate_cluster::node;
 use quorate_control::detect::view::{Replica, Standing};
 use quorate_control::policy::{Part, Watch, missing};
-use quorate_machine::Settings;
+use quorate_machine::backups::Schedule;
 use quorate_machine::delta::Delta;
+use quorate_machine::{BACKUP_SCHEDULE, Settings};
 use quorate_storage::identity::valid_name;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -28,6 +29,7 @@ use tokio::time::timeout_at;
 use super::input::{self, Nothing};
 use super::{Answer, App, CHANGE_TIMEOUT, Shared, to_json};
 use crate::access::Caller;
+use crate::backups::snapshot_file;
 use crate::pipeline::deadline;
 use crate::ports::Problem;
 use crate::status::{describe, hex, own_status, role, seeking};
@@ -277,6 +279,11 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
     // Check all settings before the first one is changed.
     for (name, value) in &settings {
         Settings::check(name, value).map_err(Problem::bad_request)?;
+        if name == BACKUP_SCHEDULE
+            && let Ok(Schedule { to, .. }) = value.parse()
+        {
+            app.backups.destination(&to)?;
+        }
     }
     app.pipeline.primary().await?;
     let set: Vec<String> = settings.iter().map(|(name, value)| format!("{name} {value}")).collect();
@@ -294,27 +301,7 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
 pub(super) async fn snapshot(State(app): Shared, body: Body) -> Answer {
     // This is not noted in the audit log, because it must also work without a majority.
     let Nothing {} = parse(&app, body).await?;
-    let status = app.node.status()?;
-    if status.differs_at.is_some() {
-        let text = "the state of this server differs from the majority's, so its snapshot would be wrong; \
-                    use another server";
-        return Err(Problem::new(503, code::NOT_READY, text));
-    }
-    if status.disk_low {
-        let text = "the disk of this server has less free space than its reserve, so no snapshot was \
-                    written; free some space there, or use another server";
-        return Err(Problem::new(507, code::DISK_FULL, text));
-    }
-    let (path, meta) = app.node.state().snapshot_file().await.map_err(|e| match e.kind() {
-        std::io::ErrorKind::StorageFull => {
-            Problem::new(507, code::DISK_FULL, format!("cannot write the snapshot: {e}")).retry_after(1000)
-        }
-        std::io::ErrorKind::InvalidData => {
-            app.node.fail(&e);
-            Problem::new(503, code::SHUTTING_DOWN, e.to_string())
-        }
-        _ => Problem::new(500, code::FAILED, format!("cannot write the snapshot: {e}")),
-    })?;
+    let (path, meta) = snapshot_file(&app.node).await?;
     // Return an absolute path, because the client may have another working directory.
     let path = tokio::fs::canonicalize(&path).await.unwrap_or(path);
     let bytes = tokio::fs::metadata(&path).await.map(|file| file.len()).unwrap_or(0);

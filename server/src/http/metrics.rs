@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
+use quorate_cluster::clock::{Clock as _, SystemClock};
 
 use super::{Answer, Shared};
 use crate::outlet;
@@ -58,6 +59,23 @@ pub(super) async fn metrics(State(app): Shared) -> Answer {
         "Seconds by which the server's clock is ahead, if that is so much that the clock is ignored; else 0",
         status.clock_ahead_ms.unwrap_or(0) / 1000,
     );
+    let (version, backup) = app
+        .pipeline
+        .look(|reader| Ok((reader.versions().cluster, reader.last_backup()?.unwrap_or_default())))?;
+    metric("cluster_version", "gauge", "The cluster version that was finalized", version.into());
+    metric(
+        "backup_last_success_timestamp_seconds",
+        "gauge",
+        "Time of the cluster's newest verified backup; 0 if there is none",
+        backup.time / 1000,
+    );
+    metric(
+        "backup_age_seconds",
+        "gauge",
+        "Age of the newest verified backup; the time since 1970 if there is none",
+        SystemClock.wall().saturating_sub(backup.time) / 1000,
+    );
+    metric("backup_size_bytes", "gauge", "Compressed size of the newest verified backup", backup.bytes);
     metric("http_requests_total", "counter", "HTTP requests", app.requests.load(Ordering::Relaxed));
     metric(
         "http_errors_total",

@@ -10,6 +10,7 @@ mod gateway;
 mod independent;
 pub mod input;
 mod metrics;
+mod operations;
 mod options;
 mod query;
 pub(crate) mod routes;
@@ -43,6 +44,7 @@ use self::body::Bodies;
 pub use self::options::{Events, UNBUFFERED};
 use self::view::ViewSource;
 use self::watch::Hub;
+use crate::backups::Backups;
 use crate::pipeline::Pipeline;
 use crate::ports::origin::Allowed;
 use crate::ports::places::Places;
@@ -111,6 +113,7 @@ impl HttpOptions {
 struct App {
     node: Node,
     pipeline: Pipeline,
+    backups: Arc<Backups>,
     cluster: ClusterHeader,
     options: HttpOptions,
     bodies: Bodies,
@@ -129,9 +132,10 @@ type Answer = Result<Response, Problem>;
 ///
 /// # Errors
 /// If the node's cluster id is invalid.
-pub async fn serve(
+pub(crate) async fn serve(
     listener: TcpListener,
     pipeline: Pipeline,
+    backups: Arc<Backups>,
     keyring: Option<Keyring>,
     options: HttpOptions,
     stop: watch_channel::Receiver<bool>,
@@ -154,6 +158,7 @@ pub async fn serve(
         cluster,
         node,
         pipeline,
+        backups,
         options,
         bodies: Bodies::new(),
         hub: Arc::clone(&hub),

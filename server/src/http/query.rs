@@ -113,7 +113,9 @@ mod tests {
     #[test]
     fn parameters_are_split() {
         let split = split_params;
-        assert_eq!(split("").unwrap(), (ReadLevel::Linearizable, String::new()));
+        assert_eq!(split("").unwrap(), (ReadLevel::Linearizable, "".into()));
+        assert_eq!(split("a=1&read=linearizable").unwrap(), (ReadLevel::Linearizable, "a=1".into()));
+        assert!(split("read=lease&read=linearizable").is_err());
         let (level, rest) = split("name=a%26b&read=stale&max_age_ms=5&limit=3").unwrap();
         assert_eq!(level, ReadLevel::Stale { max_age: Some(Duration::from_millis(5)) });
         assert_eq!(rest, "name=a%26b&limit=3");

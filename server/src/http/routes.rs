@@ -14,7 +14,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodFilter, MethodRouter, on};
 use quorate_machine::access::Level;
 
-use super::{App, cluster, gateway, independent, input, metrics, query, sessions, tokens, watch};
+use super::{App, cluster, gateway, independent, input, metrics, operations, query, sessions, tokens, watch};
 use crate::access::Caller;
 
 /// What a route needs from its caller.
@@ -73,6 +73,11 @@ pub(crate) fn all() -> Vec<Route> {
         route(POST, "/v1/cluster/transfer", admin, Refuses::Both, cluster::transfer),
         route(POST, "/v1/cluster/settings", admin, Refuses::Both, cluster::settings),
         route(POST, "/v1/cluster/snapshot", admin, Refuses::Both, cluster::snapshot),
+        route(GET, "/v1/cluster/version", Cluster(Level::Read), Refuses::Both, operations::version),
+        route(POST, "/v1/cluster/finalize", admin, Refuses::Both, operations::finalize),
+        route(GET, "/v1/cluster/backups", Cluster(Level::Read), Refuses::Both, operations::backups),
+        route(POST, "/v1/cluster/backups", admin, Refuses::Both, operations::create_backup),
+        route(POST, "/v1/cluster/checkup", admin, Refuses::Both, operations::checkup),
         route(GET, "/v1/cluster/tokens", admin, Refuses::Both, tokens::list),
         route(POST, "/v1/cluster/tokens", admin, Refuses::Both, tokens::change),
         route(POST, "/v1/cluster/authority", admin, Refuses::Both, tokens::replace_authority),

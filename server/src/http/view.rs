@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_api::view::View;
+use quorate_api::view::{Managers, View};
 use reqwest::Url;
+use serde::de::DeserializeOwned;
 
 use crate::ports::who::{Client, Kind, chain, why};
 
@@ -29,8 +30,17 @@ impl ViewSource {
     /// # Errors
     /// A message if the detector does not answer.
     pub(super) async fn get(&self) -> Result<View, String> {
-        match tokio::time::timeout(ASK, self.ask()).await {
-            Ok(Ok(view)) => Ok(view),
+        self.fetch("view").await
+    }
+
+    /// Fetches the number of managers that follow the view. Fails like [`Self::get`].
+    pub(super) async fn managers(&self) -> Result<u64, String> {
+        self.fetch("managers").await.map(|Managers { managers }| managers)
+    }
+
+    async fn fetch<T: DeserializeOwned>(&self, path: &str) -> Result<T, String> {
+        match tokio::time::timeout(ASK, self.ask(path)).await {
+            Ok(Ok(answer)) => Ok(answer),
             Ok(Err(error)) => {
                 let error = format!(
                     "the request to the global fault detector at {} failed: {}",
@@ -43,8 +53,8 @@ impl ViewSource {
         }
     }
 
-    async fn ask(&self) -> reqwest::Result<View> {
-        let url = format!("{}v1/view", self.url);
+    async fn ask<T: DeserializeOwned>(&self, path: &str) -> reqwest::Result<T> {
+        let url = format!("{}v1/{path}", self.url);
         self.client.get(url).send().await?.error_for_status()?.json().await
     }
 }

@@ -152,7 +152,8 @@ impl RedisPort {
             return Ok(Problem::from(missing).into());
         }
         let answer = reader.view(Redis::NAME, |view| self.answer(view, read))?;
-        Ok(answer.unwrap_or_else(|refusal| Value::error(refusal.detail)))
+        Ok(answer
+            .unwrap_or_else(|refusal| Value::error(refusal.rendered(|key| Redis.refusal_text(key)).detail)))
     }
 
     fn answer(&self, view: &View<'_>, read: Read) -> Result<Value, Refusal> {

@@ -25,14 +25,12 @@ pub(super) fn login(
     check_name("device", &device)?;
     let session = context.session();
     if session == 0 {
-        let text = "a login needs a session, and this request has none; open one first";
-        return Err(Refusal::new("no_session", text).with_status(400));
+        return Err(Refusal::of("no_session").with_status(400));
     }
     if let Some((other, on)) =
         tables.get(&LOGINS, &session).filter(|login| *login != (name.clone(), device.clone()))
     {
-        let text = format!("this session is logged in as {other} on {on}; log out first");
-        return Err(Refusal::new("logged_in", text));
+        return Err(Refusal::of("logged_in").with("account", other).with("device", on));
     }
     let mut state = State::of(tables);
     let known = tables.get(&ACCOUNTS, &name);
@@ -41,18 +39,14 @@ pub(super) fn login(
         return Err(unknown_account(&name));
     }
     if created && state.accounts >= MAX_ACCOUNTS {
-        let text = format!("there are already {MAX_ACCOUNTS} accounts, the maximum; delete one first");
-        return Err(Refusal::new("too_many_accounts", text));
+        return Err(Refusal::of("too_many_accounts").with("max", MAX_ACCOUNTS));
     }
     let mut account =
         known.unwrap_or(Account { since: state.newest, created_ms: context.time(), devices: 0, online: 0 });
     let key = (name.clone(), device.clone());
     let known = tables.get(&DEVICES, &key);
     if known.is_none() && account.devices >= MAX_DEVICES {
-        let text = format!(
-            "{name} already has {MAX_DEVICES} devices, the maximum; `forget` one that is no longer used"
-        );
-        return Err(Refusal::new("too_many_devices", text));
+        return Err(Refusal::of("too_many_devices").with("account", name).with("max", MAX_DEVICES));
     }
     let mut row = known.clone().unwrap_or(Device {
         since: account.since,
@@ -61,11 +55,7 @@ pub(super) fn login(
         read: account.since,
     });
     if row.session != 0 && row.session != session {
-        let text = format!(
-            "{name} is already logged in on device {device}. Log out there, wait until that session expires, \
-             or use another device name"
-        );
-        return Err(Refusal::new("active_elsewhere", text));
+        return Err(Refusal::of("active_elsewhere").with("account", name).with("device", device));
     }
     let dropped = (state.oldest - 1).saturating_sub(row.delivered);
     row.delivered += dropped;
@@ -86,11 +76,7 @@ pub(super) fn login(
 
 /// Returns the account and the device that the current session is logged in as.
 pub(super) fn logged_in(view: &impl Readable, context: &Context<'_>) -> Result<(String, String), Refusal> {
-    view.get(&LOGINS, &context.session()).ok_or_else(|| {
-        let text = "this session is not logged in: the login may have expired, or the account was deleted. \
-                    Log in again";
-        Refusal::new("not_logged_in", text)
-    })
+    view.get(&LOGINS, &context.session()).ok_or_else(|| Refusal::of("not_logged_in"))
 }
 
 /// Ends the login of a device.
@@ -117,8 +103,10 @@ pub(super) fn say(
 ) -> Result<Reply, Refusal> {
     let (from, _) = logged_in(tables, context)?;
     if text.is_empty() || text.len() > MAX_TEXT_BYTES {
-        let detail = format!("the text takes {} bytes; a message has 1 to {MAX_TEXT_BYTES}", text.len());
-        return Err(Refusal::new("bad_text", detail).with_status(400));
+        return Err(Refusal::of("bad_text")
+            .with("bytes", text.len())
+            .with("max", MAX_TEXT_BYTES)
+            .with_status(400));
     }
     if let Some(to) = &to
         && tables.get(&ACCOUNTS, to).is_none()
@@ -189,12 +177,13 @@ pub(super) fn forget(
     let (name, _) = logged_in(tables, context)?;
     let key = (name, device.to_owned());
     let Some(row) = tables.get(&DEVICES, &key) else {
-        let text = format!("{} has no device {device}", key.0);
-        return Err(Refusal::new("unknown_device", text).with_status(404));
+        return Err(Refusal::of("unknown_device")
+            .with("account", &key.0)
+            .with("device", device)
+            .with_status(404));
     };
     if row.session != 0 {
-        let text = format!("{} is logged in on {device}; log out there first", key.0);
-        return Err(Refusal::new("active", text));
+        return Err(Refusal::of("active").with("account", &key.0).with("device", device));
     }
     tables.remove(&DEVICES, &key);
     if let Some(mut account) = tables.get(&ACCOUNTS, &key.0) {
@@ -211,8 +200,7 @@ pub(super) fn delete(
     admin: bool,
 ) -> Result<Reply, Refusal> {
     if !admin && logged_in(tables, context)?.0 != *name {
-        let text = format!("{name} is not your account; only an administrator can delete it");
-        return Err(Refusal::new("not_yours", text).with_status(403));
+        return Err(Refusal::of("not_yours").with("account", name).with_status(403));
     }
     if tables.get(&ACCOUNTS, name).is_none() {
         return Err(unknown_account(name));

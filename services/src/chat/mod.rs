@@ -13,6 +13,7 @@
 
 mod apply;
 mod query;
+mod refusals;
 mod stored;
 mod types;
 
@@ -66,8 +67,7 @@ impl Service for Chat {
             Command::Forget { device } => apply::forget(tables, context, &device),
             Command::Retain { messages } => {
                 if messages == 0 {
-                    let text = "the number of messages to keep is 0; use 1 or more";
-                    return Err(Refusal::new("bad_retention", text).with_status(400));
+                    return Err(Refusal::of("bad_retention").with_status(400));
                 }
                 tables.put(&STATE, &(), &State { retention: messages, ..State::of(tables) });
                 Ok(Reply::Done)
@@ -114,6 +114,10 @@ impl Service for Chat {
         }
     }
 
+    fn refusal_text(&self, key: &str) -> Option<&'static str> {
+        refusals::text(key)
+    }
+
     fn command_names<'a>(&self, command: &'a Command) -> Names<'a> {
         match command {
             Command::Login { name, .. } => Names::Prefix(name),
@@ -141,7 +145,7 @@ impl Service for Chat {
 }
 
 fn unknown_account(name: &str) -> Refusal {
-    Refusal::new("unknown_account", format!("there is no account {name}")).with_status(404)
+    Refusal::of("unknown_account").with("account", name).with_status(404)
 }
 
 fn check_limit(limit: u32, most: u32) -> Result<usize, Refusal> {
@@ -153,5 +157,6 @@ fn check_limit(limit: u32, most: u32) -> Result<usize, Refusal> {
 
 /// Refuses an invalid name of an account or a device. `what` is the word for it in the refusal.
 pub fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
-    names::check_plain(what, name, MAX_NAME_BYTES)
+    // Clients call this too, and need the text.
+    names::check_plain(what, name, MAX_NAME_BYTES).map_err(|refusal| refusal.rendered(names::refusal_text))
 }

@@ -27,14 +27,16 @@ pub(super) fn order(
     };
     names::check(&client)?;
     if quantity == 0 {
-        let text = "the quantity is 0; the minimum is 1";
-        return Err(Refusal::new("bad_quantity", text).with_status(400));
+        return Err(Refusal::of("bad_quantity").with_status(400));
     }
     let before = stock(tables, &name).ok_or_else(|| unknown_stock(&name))?;
     let left = match side {
         Side::Buy => before.quantity.checked_sub(quantity).ok_or_else(|| {
-            let text = format!("only {} of {name} are on offer, not {quantity}", before.quantity);
-            Refusal::new("not_enough", text).with_current(before.quantity)
+            Refusal::of("not_enough")
+                .with("offered", before.quantity)
+                .with("stock", &name)
+                .with("quantity", quantity)
+                .with_current(before.quantity)
         })?,
         Side::Sell => before.quantity.checked_add(quantity).ok_or_else(|| overflow(&name))?,
     };
@@ -63,22 +65,21 @@ pub(super) fn load(
     stocks: Vec<NewStock>,
 ) -> Result<Reply, Refusal> {
     if stocks.is_empty() || stocks.len() > MAX_LOAD {
-        let text =
-            format!("a load has 1 to {MAX_LOAD} stocks, not {}; use `add_stock` for more", stocks.len());
-        return Err(Refusal::new("bad_catalog", text).with_status(400));
+        return Err(Refusal::of("bad_catalog.size")
+            .with("max", MAX_LOAD)
+            .with("stocks", stocks.len())
+            .with_status(400));
     }
     let mut seen = BTreeSet::new();
     for stock in &stocks {
         names::check(&stock.name)?;
         check_price(stock.price)?;
         if !seen.insert(&stock.name) {
-            let text = format!("{} is in the catalog twice", stock.name);
-            return Err(Refusal::new("bad_catalog", text).with_status(400));
+            return Err(Refusal::of("bad_catalog.twice").with("stock", &stock.name).with_status(400));
         }
     }
     if tables.get(&COUNT, &()).unwrap_or(0) > 0 {
-        let text = "the catalog cannot be replaced after the first order; use `add_stock` and `reprice`";
-        return Err(Refusal::new("already_traded", text));
+        return Err(Refusal::of("already_traded"));
     }
     let mut before = Vec::new();
     tables.range(&STOCKS, (Bound::Unbounded, Bound::Unbounded), |name, _| {
@@ -86,9 +87,7 @@ pub(super) fn load(
         if before.len() <= MAX_LOAD { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     if before.len() > MAX_LOAD {
-        let text =
-            format!("the catalog has more than {MAX_LOAD} stocks, which are too many to replace at once");
-        return Err(Refusal::new("too_many_stocks", text));
+        return Err(Refusal::of("too_many_stocks").with("max", MAX_LOAD));
     }
     open(tables);
     for name in before.into_iter().chain(OPENING.map(str::to_owned)) {

@@ -10,6 +10,7 @@
 
 mod apply;
 mod query;
+mod refusals;
 mod stored;
 mod types;
 
@@ -55,8 +56,7 @@ impl Service for Exchange {
                 names::check(&name)?;
                 check_price(price)?;
                 if apply::stock(tables, &name).is_some() {
-                    let text = format!("{name} is already in the catalog; `reprice` changes its price");
-                    return Err(Refusal::new("stock_exists", text));
+                    return Err(Refusal::of("stock_exists").with("stock", name));
                 }
                 apply::open(tables);
                 Ok(Reply::Stock(apply::put(tables, context, name, Stock { price, quantity, volume: 0 })))
@@ -82,6 +82,10 @@ impl Service for Exchange {
             Query::Catalog(listing) => query::catalog(view, &listing),
             Query::Orders(wanted) => query::orders(view, &wanted),
         }
+    }
+
+    fn refusal_text(&self, key: &str) -> Option<&'static str> {
+        refusals::text(key)
     }
 
     fn command_names<'a>(&self, command: &'a Command) -> Names<'a> {
@@ -110,14 +114,13 @@ fn check_price(price: u64) -> Result<(), Refusal> {
     if price > 0 {
         return Ok(());
     }
-    Err(Refusal::new("bad_price", "the price is 0; the minimum is 1 cent").with_status(400))
+    Err(Refusal::of("bad_price").with_status(400))
 }
 
 fn unknown_stock(name: &str) -> Refusal {
-    let text = format!("{name} is not in the catalog; `catalog` lists the stocks");
-    Refusal::new("unknown_stock", text).with_status(404)
+    Refusal::of("unknown_stock").with("stock", name).with_status(404)
 }
 
 fn overflow(name: &str) -> Refusal {
-    Refusal::new("overflow", format!("the quantity of {name} would become too large; nothing was changed"))
+    Refusal::of("overflow").with("stock", name)
 }

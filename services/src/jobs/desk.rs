@@ -7,8 +7,8 @@ use super::ring::slot_of;
 use super::stored::{DROPS, Front, Job, KeyLine, LINES, MEMBERS, NOBODY, Queue, first};
 use super::{
     JobEvent, MAX_ATTEMPTS, MAX_BACKOFF_MS, MAX_DELAY_MS, MAX_ERROR_BYTES, MAX_OPEN, MAX_PAYLOAD_BYTES,
-    MAX_PRIORITY, MAX_QUEUES, MAX_RESULT_BYTES, PURGED_BYTES, ReadyEvent, Reply, State, bad, check_queue,
-    cut, names, unknown_job, unknown_queue,
+    MAX_PRIORITY, MAX_QUEUES, MAX_RESULT_BYTES, PURGED_BYTES, ReadyEvent, Reply, State, check_queue, cut,
+    names, unknown_job, unknown_queue,
 };
 
 pub(super) const JOBS: Table<u64, Job> = Table::new("jobs");
@@ -157,39 +157,40 @@ pub(super) fn submit(
     check_queue(&job.queue)?;
     job.key.as_deref().map_or(Ok(()), names::check)?;
     if payload.len() > MAX_PAYLOAD_BYTES {
-        let text = format!(
-            "the payload takes {} bytes; the maximum is {MAX_PAYLOAD_BYTES}. Store it elsewhere, and submit \
-             its address",
-            payload.len()
-        );
-        return Err(Refusal::new("too_large", text).with_status(413));
+        return Err(Refusal::of("too_large.payload")
+            .with("bytes", payload.len())
+            .with("max", MAX_PAYLOAD_BYTES)
+            .with_status(413));
     }
     if job.priority > MAX_PRIORITY {
-        let text = format!(
-            "the priority is {}; use 0 to {MAX_PRIORITY}. Jobs with a higher one run first",
-            job.priority
-        );
-        return Err(bad("bad_priority", text));
+        return Err(Refusal::of("bad_priority")
+            .with("priority", job.priority)
+            .with("max", MAX_PRIORITY)
+            .with_status(400));
     }
     if !(1..=MAX_ATTEMPTS).contains(&job.most_attempts) {
-        return Err(bad("bad_attempts", format!("{} attempts; use 1 to {MAX_ATTEMPTS}", job.most_attempts)));
+        return Err(Refusal::of("bad_attempts")
+            .with("attempts", job.most_attempts)
+            .with("max", MAX_ATTEMPTS)
+            .with_status(400));
     }
     let delay = job.due_ms - job.submitted_ms;
     if delay > MAX_DELAY_MS {
-        return Err(bad("bad_delay", format!("the delay is {delay} ms; the maximum is {MAX_DELAY_MS} ms")));
+        return Err(Refusal::of("bad_delay").with("delay", delay).with("max", MAX_DELAY_MS).with_status(400));
     }
     if job.backoff_ms > MAX_BACKOFF_MS {
-        let text = format!("the backoff is {} ms; the maximum is {MAX_BACKOFF_MS} ms", job.backoff_ms);
-        return Err(bad("bad_backoff", text));
+        return Err(Refusal::of("bad_backoff")
+            .with("backoff", job.backoff_ms)
+            .with("max", MAX_BACKOFF_MS)
+            .with_status(400));
     }
     ensure_queue(tables, &job.queue)?;
     let mut desk = Desk::open(tables, context, &job.queue);
     if desk.queue.counts.open() >= MAX_OPEN {
-        let text = format!(
-            "the queue {} has {MAX_OPEN} jobs that are not done, dead letters included; wait, or cancel some",
-            job.queue
-        );
-        return Err(Refusal::new("queue_full", text).with_status(429));
+        return Err(Refusal::of("queue_full.submit")
+            .with("queue", &job.queue)
+            .with("max", MAX_OPEN)
+            .with_status(429));
     }
     let mut all = desk.tables.get(&STATE, &()).unwrap_or_default();
     all.jobs += 1;
@@ -209,9 +210,7 @@ pub(super) fn ensure_queue(tables: &mut Tables<'_>, name: &str) -> Result<(), Re
     }
     let mut all = tables.get(&STATE, &()).unwrap_or_default();
     if all.queues >= MAX_QUEUES {
-        let text =
-            format!("there are already {MAX_QUEUES} queues, the maximum; `purge` one that is no longer used");
-        return Err(Refusal::new("too_many_queues", text));
+        return Err(Refusal::of("too_many_queues").with("max", MAX_QUEUES));
     }
     all.queues += 1;
     tables.put(&STATE, &(), &all);
@@ -224,15 +223,16 @@ fn held(tables: &Tables<'_>, id: u64, token: u64) -> Result<Job, Refusal> {
     if job.state == State::Running && job.token == token {
         return Ok(job);
     }
-    let what = match job.state {
-        State::Running => format!("{} runs it now, with token {}", job.worker, job.token),
-        State::Done => "it is done".to_owned(),
-        State::Cancelled => "it was cancelled".to_owned(),
-        State::Dead => "it is a dead letter".to_owned(),
-        State::Waiting | State::Delayed | State::Ready => "it waits for another attempt".to_owned(),
+    let refusal = match job.state {
+        State::Running => {
+            Refusal::of("stale_token.running").with("worker", &job.worker).with("current", job.token)
+        }
+        State::Done => Refusal::of("stale_token.done"),
+        State::Cancelled => Refusal::of("stale_token.cancelled"),
+        State::Dead => Refusal::of("stale_token.dead"),
+        State::Waiting | State::Delayed | State::Ready => Refusal::of("stale_token.waiting"),
     };
-    let text = format!("token {token} no longer holds job {id}: {what}");
-    Err(Refusal::new("stale_token", text).with_current(job.token))
+    Err(refusal.with("token", token).with("job", id).with_current(job.token))
 }
 
 /// Records that the member of a job's last claim no longer holds it.
@@ -253,12 +253,10 @@ pub(super) fn complete(
     result: &String,
 ) -> Result<Reply, Refusal> {
     if result.len() > MAX_RESULT_BYTES {
-        let text = format!(
-            "the result takes {} bytes; the maximum is {MAX_RESULT_BYTES}. Store it elsewhere, and give its \
-             address",
-            result.len()
-        );
-        return Err(Refusal::new("too_large", text).with_status(413));
+        return Err(Refusal::of("too_large.result")
+            .with("bytes", result.len())
+            .with("max", MAX_RESULT_BYTES)
+            .with_status(413));
     }
     // A repeated request. Tokens are unique, so it is the same completion.
     if let Some(job) = tables.get(&JOBS, &id).filter(|job| job.state == State::Done && job.token == token) {
@@ -304,8 +302,8 @@ fn backoff(job: &Job) -> u64 {
 pub(super) fn cancel(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64) -> Result<Reply, Refusal> {
     let mut job = tables.get(&JOBS, &id).ok_or_else(|| unknown_job(id))?;
     match job.state {
-        State::Done => return Err(Refusal::new("already_done", format!("job {id} is done"))),
-        State::Cancelled => return Err(Refusal::new("already_cancelled", format!("job {id} was cancelled"))),
+        State::Done => return Err(Refusal::of("already_done").with("job", id)),
+        State::Cancelled => return Err(Refusal::of("already_cancelled").with("job", id)),
         State::Running => return cancel_running(tables, context, id, job),
         State::Waiting | State::Delayed | State::Ready | State::Dead => {}
     }
@@ -394,17 +392,15 @@ pub(super) fn retry(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64)
     let mut job = tables.get(&JOBS, &id).ok_or_else(|| unknown_job(id))?;
     match job.state {
         State::Dead | State::Cancelled => {}
-        State::Done => return Err(Refusal::new("already_done", format!("job {id} is done"))),
+        State::Done => return Err(Refusal::of("already_done").with("job", id)),
         State::Waiting | State::Delayed | State::Ready | State::Running => {
-            let text = format!("job {id} has not ended, so it needs no retry");
-            return Err(Refusal::new("not_ended", text));
+            return Err(Refusal::of("not_ended").with("job", id));
         }
     }
     (job.attempts, job.ended_ms, job.due_ms) = (0, 0, context.time());
     let mut desk = Desk::open(tables, context, &job.queue);
     if job.state == State::Cancelled && desk.queue.counts.open() >= MAX_OPEN {
-        let text = format!("the queue {} is full; wait, or cancel some jobs", job.queue);
-        return Err(Refusal::new("queue_full", text).with_status(429));
+        return Err(Refusal::of("queue_full.retry").with("queue", &job.queue).with_status(429));
     }
     let state = desk.first_state(id, &job);
     desk.set_state(id, &mut job, state);

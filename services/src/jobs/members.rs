@@ -9,7 +9,7 @@ use super::ring::{Slots, assign};
 use super::stored::{Job, MEMBERS, Member, NOBODY, Ring};
 use super::{
     Claim, MAX_LEASE_MS, MAX_MEMBERS, MAX_NAME_BYTES, MAX_PROGRESS_BYTES, MIN_LEASE_MS, Phase, Reply,
-    RingEvent, Standing, State, bad, check_queue, cut, names,
+    RingEvent, Standing, State, check_queue, cut, names,
 };
 
 /// The next check of each lease: time, member. A heartbeat does not move the row. Instead, a check
@@ -53,10 +53,7 @@ fn usable(ring: &Ring, member: &Member) -> Slots {
 }
 
 fn member(tables: &Tables<'_>, id: u64) -> Result<Member, Refusal> {
-    tables.get(&MEMBERS, &id).ok_or_else(|| {
-        let text = format!("there is no member {id}: it has left, or missed its lease. Join again");
-        Refusal::new("unknown_member", text).with_status(404)
-    })
+    tables.get(&MEMBERS, &id).ok_or_else(|| Refusal::of("unknown_member").with("member", id).with_status(404))
 }
 
 impl Desk<'_, '_, '_> {
@@ -200,8 +197,11 @@ pub(super) fn join(
     check_queue(queue)?;
     names::check_plain("worker", &worker, MAX_NAME_BYTES)?;
     if !(MIN_LEASE_MS..=MAX_LEASE_MS).contains(&lease_ms) {
-        let text = format!("the lease is {lease_ms} ms; use {MIN_LEASE_MS} to {MAX_LEASE_MS}");
-        return Err(bad("bad_lease", text));
+        return Err(Refusal::of("bad_lease")
+            .with("lease", lease_ms)
+            .with("min", MIN_LEASE_MS)
+            .with("max", MAX_LEASE_MS)
+            .with_status(400));
     }
     let name = (queue.to_owned(), worker);
     let there = tables.get(&NAMES, &name).and_then(|id| Some((id, tables.get(&MEMBERS, &id)?)));
@@ -215,18 +215,16 @@ pub(super) fn join(
             return Ok(Reply::Standing(desk.standing(id, &other)));
         }
         let left = other.until_ms.saturating_sub(context.time());
-        let text = format!(
-            "{queue} already has a worker {}. Use another name. If that worker is dead, its lease ends in \
-             {left} ms",
-            name.1
-        );
-        return Err(Refusal::new("worker_exists", text).with_current(left));
+        return Err(Refusal::of("worker_exists")
+            .with("queue", queue)
+            .with("worker", &name.1)
+            .with("left", left)
+            .with_current(left));
     }
     ensure_queue(tables, queue)?;
     let mut desk = Desk::open(tables, context, queue);
     if desk.queue.members >= MAX_MEMBERS {
-        let text = format!("{queue} already has {MAX_MEMBERS} workers, the maximum; stop one first");
-        return Err(Refusal::new("too_many_workers", text));
+        return Err(Refusal::of("too_many_workers").with("queue", queue).with("max", MAX_MEMBERS));
     }
     let (id, until_ms) = (desk.context.new_id(), desk.context.time().saturating_add(lease_ms));
     let member = Member {
@@ -267,6 +265,20 @@ pub(super) fn leave(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64)
     desk.end_membership(id, &member, false);
     desk.close();
     Ok(Reply::Left)
+}
+
+/// Ends all memberships as if the workers had left, so their attempts do not count.
+pub(super) fn end_all(tables: &mut Tables<'_>, context: &mut Context<'_>) {
+    // Only the ids, because the end of one membership can change the rows of other members.
+    let mut ids = Vec::new();
+    tables.range(&MEMBERS, (Bound::Unbounded, Bound::Unbounded), |id, _| {
+        ids.push(id);
+        ControlFlow::Continue(())
+    });
+    for id in ids {
+        let has_left = leave(tables, context, id).is_ok();
+        tables.check(has_left, "every stored member can leave");
+    }
 }
 
 /// Evicts the member if its lease has ended. Otherwise schedules the next check for the end of the
@@ -363,13 +375,11 @@ pub(super) fn acknowledge(
     let is_to_come =
         epoch > ring.epoch || epoch == ring.epoch && ring.phase != Phase::Normal && phase > ring.phase;
     if is_to_come || phase == Phase::Normal {
-        let text = format!(
-            "there is no phase {} of resize {epoch} to acknowledge; the ring is in phase {} of {}",
-            u8::from(phase),
-            u8::from(ring.phase),
-            ring.epoch
-        );
-        return Err(Refusal::new("bad_phase", text));
+        return Err(Refusal::of("bad_phase")
+            .with("phase", u8::from(phase))
+            .with("epoch", epoch)
+            .with("ring_phase", u8::from(ring.phase))
+            .with("ring_epoch", ring.epoch));
     }
     desk.extend(&mut member);
     desk.release_key(&mut member, token);

@@ -14,6 +14,7 @@
 //!   [`Phase`]). A phase ends when every member has acknowledged it. A member that does not
 //!   acknowledge within its lease is evicted, so no phase lasts for ever. Keys that keep their
 //!   owner are served throughout.
+//! - A restore ends all memberships, so no token of the old cluster can complete a job.
 //! - Events: `ready:QUEUE` announces a job that can be claimed, `QUEUE` any other change of a job,
 //!   `cancelled:QUEUE` a job that was cancelled while a worker had it, and `ring:QUEUE` a change of
 //!   the ring.
@@ -24,6 +25,7 @@ mod desk;
 mod members;
 mod places;
 mod query;
+mod refusals;
 mod ring;
 mod stored;
 
@@ -121,6 +123,10 @@ impl Service for Jobs {
         }
     }
 
+    fn refusal_text(&self, key: &str) -> Option<&'static str> {
+        refusals::text(key)
+    }
+
     fn command_names<'a>(&self, command: &'a Command) -> Names<'a> {
         match command {
             Command::Submit { queue, .. } | Command::Join { queue, .. } | Command::Purge { queue } => {
@@ -151,6 +157,10 @@ impl Service for Jobs {
     fn topic_names<'a>(&self, topic: &'a str) -> Names<'a> {
         // `QUEUE` or `KIND:QUEUE`
         Names::Prefix(topic.split_once(':').map_or(topic, |(_, queue)| queue))
+    }
+
+    fn restored(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
+        members::end_all(tables, context);
     }
 
     fn next_deadline(&self, view: &View<'_>) -> Option<u64> {
@@ -240,19 +250,10 @@ fn check_queue(name: &str) -> Result<(), Refusal> {
     names::check_plain("queue", name, MAX_NAME_BYTES)
 }
 
-fn bad(code: &str, text: String) -> Refusal {
-    Refusal::new(code, text).with_status(400)
-}
-
 fn unknown_queue(name: &str) -> Refusal {
-    let text = format!("there is no queue {name}; the first job or worker creates it");
-    Refusal::new("unknown_queue", text).with_status(404)
+    Refusal::of("unknown_queue").with("queue", name).with_status(404)
 }
 
 fn unknown_job(id: u64) -> Refusal {
-    let text = format!(
-        "there is no job {id}. It may have been deleted: each queue keeps only the last {KEPT} jobs that \
-         have ended"
-    );
-    Refusal::new("unknown_job", text).with_status(404)
+    Refusal::of("unknown_job").with("job", id).with("kept", KEPT).with_status(404)
 }

@@ -10,7 +10,7 @@ use super::places::DEAD;
 use super::ring::slot_of;
 use super::stored::{Job, MEMBERS, Member, Queue};
 use super::{
-    Answer, JobRow, Listing, MemberRow, Phase, QueueRow, SLOTS, State, bad, check_queue, names, unknown_job,
+    Answer, JobRow, Listing, MemberRow, Phase, QueueRow, SLOTS, State, check_queue, names, unknown_job,
     unknown_queue,
 };
 
@@ -62,7 +62,7 @@ pub(super) fn list(
 ) -> Result<Answer, Refusal> {
     if !(1..=MAX_ROWS).contains(&limit) {
         let text = format!("the limit is {limit}; use 1 to {MAX_ROWS}, and `after` to get the next ones");
-        return Err(bad("bad_limit", text));
+        return Err(Refusal::new("bad_limit", text).with_status(400));
     }
     if let Some(name) = &queue {
         self::queue(view, name)?;

@@ -7,6 +7,8 @@ mod jobs_model;
 mod model;
 mod names;
 mod redis_model;
+mod refusals;
+mod restore;
 mod stored_bytes;
 
 use quorate_machine::Registry;

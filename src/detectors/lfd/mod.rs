@@ -1,5 +1,8 @@
 //! The local fault detector. It launches its server, sends it heartbeats, notices at once when it
 //! exits, and reports its state to the global fault detector.
+//!
+//! With `--adopt-only`, a service manager runs the server. The detector then launches no process,
+//! sends no signal, and writes nothing to the server's directory.
 
 mod directory;
 mod http;
@@ -35,6 +38,7 @@ use self::directory::Directory;
 use self::http::{Call, Published, Request, Shared, router};
 use self::process::Process;
 use super::guard::{Guard, Servers};
+use super::lasting::LastingProblem;
 use super::{DetectorError, LOOKS, beat, keys, listen, over_tls, terminated, web};
 
 /// After SIGTERM, the server has this much time to hand over leadership and flush. Then the
@@ -45,6 +49,9 @@ const END_LIMIT: Duration = Duration::from_secs(20);
 const RECORD_LIMIT: Duration = Duration::from_secs(1);
 /// Maximum number of requests of managers and operators that wait to be executed.
 const MAX_CALLS: usize = 16;
+/// The answer to an operator who asks a detector with `--adopt-only` to control its server.
+const ONLY_ADOPTS: &str = "this detector does not start or stop its server (--adopt-only); use the service \
+                           manager, for example `systemctl stop quorate` or `systemctl start quorate`";
 
 /// The parsed arguments of `quorate lfd`.
 #[derive(Debug, Clone)]
@@ -63,6 +70,8 @@ pub struct LfdArgs {
     pub timeout: Duration,
     /// When to launch the server again after it exits.
     pub restart: Restart,
+    /// Whether a service manager starts and stops the server, so that the detector only monitors it.
+    pub adopt_only: bool,
     /// Prints each heartbeat on stdout.
     pub transcript: Transcript,
     /// The origins and host names that requests may have, besides the detector's own.
@@ -87,6 +96,8 @@ struct Lfd {
     client: Client,
     supervisor: Supervisor,
     process: Option<Process>,
+    /// Keeps an adoption that fails at each heartbeat from filling the log.
+    adoption_failure: LastingProblem,
     /// The health of the running process; `None` until it answers a heartbeat.
     accrual: Option<Accrual>,
     /// The server's replica, as it reported it.
@@ -104,7 +115,8 @@ struct Answered {
     says: Option<ServerSays>,
 }
 
-/// Runs a local fault detector until SIGTERM, SIGINT or SIGQUIT. Then it stops its server, too.
+/// Runs a local fault detector until SIGTERM, SIGINT or SIGQUIT. Then it stops its server, too,
+/// unless [`LfdArgs::adopt_only`] is set.
 ///
 /// # Errors
 /// [`DetectorError`].
@@ -117,7 +129,7 @@ pub async fn run(args: LfdArgs) -> Result<(), DetectorError> {
     if claim.is_none() {
         return Err(DetectorError::Claimed(directory.path().display().to_string()));
     }
-    let held = directory.is_held();
+    let held = !args.adopt_only && directory.is_held();
     let server = Report {
         lfd: args.name.clone(),
         lfd_url: args.url.clone().unwrap_or(format!("http://{address}")),
@@ -186,6 +198,7 @@ pub async fn run(args: LfdArgs) -> Result<(), DetectorError> {
         client,
         supervisor,
         process: None,
+        adoption_failure: LastingProblem::default(),
         accrual: None,
         replica: None,
         heartbeats: 0,
@@ -228,14 +241,14 @@ impl Lfd {
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut terminated = std::pin::pin!(terminated()?);
-        if self.supervisor.held() {
+        if self.supervisor.held() || self.args.adopt_only {
             // No launch is due, but the server may be running.
             self.launch().await;
         }
         loop {
             tokio::select! {
                 how = ended(&mut self.process) => self.ended(&how),
-                () = due(self.supervisor.due()) => self.launch().await,
+                () = due(self.supervisor.due()), if !self.args.adopt_only => self.launch().await,
                 Some(answered) = answers.recv() => self.answered(answered),
                 Some(Call(request, reply)) = calls.recv() => {
                     let answer = self.execute(request).await;
@@ -248,12 +261,14 @@ impl Lfd {
             }
             self.show();
         }
-        self.take_down().await;
+        if !self.args.adopt_only {
+            self.take_down().await;
+        }
         Ok(())
     }
 
-    /// Launches the server, unless it is held down. If it already runs because an earlier detector
-    /// was killed, adopts it instead: a second process could not use the same directory.
+    /// Launches the server, unless it is held down or a service manager runs it. If it already runs,
+    /// adopts it instead: a second process could not use the same directory.
     async fn launch(&mut self) {
         let cluster = ClusterHeader::of_directory(&self.args.data);
         self.published.send_if_modified(|published| {
@@ -280,6 +295,9 @@ impl Lfd {
                         "adopted server does not answer"
                     );
                 }
+            }
+            None if self.args.adopt_only => {
+                tracing::info!(server = self.args.server, "waiting for the server to be started");
             }
             None if self.supervisor.held() => tracing::info!(
                 server = self.args.server,
@@ -353,6 +371,11 @@ impl Lfd {
     fn ended(&mut self, how: &str) {
         (self.process, self.accrual, self.replica) = (None, None, None);
         self.supervisor.ended(Instant::now());
+        if self.args.adopt_only {
+            // The service manager gets the exit code, and decides whether a fenced server rejoins.
+            tracing::warn!(server = self.args.server, "server exited, waiting for it to be started again");
+            return;
+        }
         let fence = Fence::read(&self.args.data);
         match &fence {
             Ok(Some(Fence { only_copy: true, .. })) => self.supervisor.hold(),
@@ -387,7 +410,7 @@ impl Lfd {
 
     /// Sends a heartbeat without waiting for the answer, so that the next one is on time.
     fn beat(&mut self) {
-        if self.process.is_none() {
+        if self.process.is_none() && !self.args.adopt_only {
             return;
         }
         self.heartbeats += 1;
@@ -404,7 +427,34 @@ impl Lfd {
         });
     }
 
+    /// Adopts the process that answered a heartbeat, if it is this detector's server. It counts as
+    /// alive only after its next answer, because it may have exited since this one.
+    fn adopt(&mut self, says: &ServerSays) {
+        let (pid, now) = (says.pid, Instant::now());
+        if says.name != self.args.server || self.directory.is_of(pid) == Some(false) {
+            return;
+        }
+        match Process::adopt(pid) {
+            Ok(process) => {
+                self.supervisor.adopted(says.incarnation, now, SystemClock.wall());
+                self.process = Some(process);
+                tracing::info!(pid, server = self.args.server, "adopted running server");
+            }
+            Err(error) => {
+                if self.adoption_failure.found(&format!("{pid}: {error}"), now) {
+                    tracing::warn!(%error, pid, server = self.args.server, "cannot adopt running server");
+                }
+            }
+        }
+    }
+
     fn answered(&mut self, Answered { incarnation, says }: Answered) {
+        if self.args.adopt_only && self.process.is_none() {
+            if let Some(says) = &says {
+                self.adopt(says);
+            }
+            return;
+        }
         // The answer may come from a process that has exited since, or from another one at the same
         // address.
         let Some(process) = &self.process else { return };
@@ -420,6 +470,10 @@ impl Lfd {
 
     async fn execute(&mut self, request: Request) -> Result<&'static str, String> {
         let by_manager = matches!(request, Request::Launch(Some(_)));
+        if self.args.adopt_only {
+            // The manager's request is no mistake: it sends one for every dead server.
+            return if by_manager { Ok("nothing to do") } else { Err(ONLY_ADOPTS.to_owned()) };
+        }
         let answer = match request {
             Request::Launch(after) => match self.supervisor.launch(after, Instant::now()) {
                 Ok(Launch::Soon) => Ok("launching"),

@@ -63,12 +63,17 @@ impl State {
         self.shared.reserve.store(bytes, Ordering::Relaxed);
     }
 
+    /// How many bytes snapshots must leave free on the disk.
+    pub fn reserve(&self) -> u64 {
+        self.shared.reserve.load(Ordering::Relaxed)
+    }
+
     /// Checks that the disk has room for a snapshot of `bytes`.
     ///
     /// # Errors
     /// `StorageFull`, with the remedy, if it does not.
     pub fn check_room(&self, bytes: u64) -> io::Result<()> {
-        let (dir, reserve) = (&self.shared.dir, self.shared.reserve.load(Ordering::Relaxed));
+        let (dir, reserve) = (self.dir(), self.reserve());
         let free = free_bytes(dir)?;
         if free >= reserve.saturating_add(bytes) {
             return Ok(());

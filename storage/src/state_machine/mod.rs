@@ -99,7 +99,7 @@ pub struct Flushed {
 }
 
 /// The target of the symbolic link `state`.
-fn link(dir: &Path) -> io::Result<PathBuf> {
+pub(crate) fn link(dir: &Path) -> io::Result<PathBuf> {
     std::fs::read_link(dir.join("state")).map_err(|e| match e.kind() {
         io::ErrorKind::InvalidInput => damaged(
             "state is not a link to state-N/: the directory was copied without its links. Copy it again \
@@ -117,11 +117,7 @@ impl Flushed {
     /// `InvalidData` if they are damaged; `WouldBlock` if another process has the directory open.
     pub fn open(medium: &Medium, dir: &Path) -> io::Result<Self> {
         // Lock first: files that look like leftovers may belong to a running install.
-        let lock = files::when_unlocked(|| {
-            let dir = File::open(dir)?;
-            dir.try_lock()?;
-            Ok(dir)
-        })?;
+        let lock = files::lock(dir)?;
         install::remove_leftovers(dir)?;
         install::sweep_snapshots(dir)?;
         // Opened by its real name, because a later install points the link at another directory.
@@ -545,6 +541,11 @@ impl State {
         Ok(meta)
     }
 
+    /// The server's directory.
+    pub fn dir(&self) -> &Path {
+        &self.shared.dir
+    }
+
     /// The directory of the snapshot files.
     pub fn snapshots_dir(&self) -> PathBuf {
         self.shared.dir.join("snapshots")
@@ -552,7 +553,7 @@ impl State {
 }
 
 /// Compares the hash of all rows with the hash of the last flush, to detect lost and damaged rows.
-fn check_hash(store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
+pub(crate) fn check_hash(store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
     use std::ops::Bound::Unbounded;
     let mut hash = 0u128;
     for row in store.range(Unbounded, Unbounded) {

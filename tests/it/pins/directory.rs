@@ -1,5 +1,5 @@
 //! The directory of a server of an earlier build. Every later build must be able to start with it.
-//! `directory.sh` created it.
+//! It is older than the first release. scripts/scenarios/compatibility.sh checks those of releases.
 
 use std::path::Path;
 use std::process::Command;

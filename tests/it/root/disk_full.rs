@@ -286,3 +286,42 @@ fn snapshot_files(cluster: &Cluster) -> Vec<String> {
     let files = std::fs::read_dir(cluster.server("S1").data.join("snapshots")).into_iter().flatten();
     files.map(|file| file.expect("a file").file_name().to_string_lossy().into_owned()).collect()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+async fn a_disk_that_fills_during_a_backup_loses_nothing() {
+    let (own, target) = (small_disk(), small_disk());
+    let cluster = cluster_on(&own, 1).await;
+    let client = cluster.client().timeout(std::time::Duration::from_secs(60)).build().expect("a client");
+    let to = target.path().join("backups").display().to_string();
+    let before = accepted(&cluster, "S1").await;
+    let first = client.create_backup(&to).await.expect("a backup").data.backup;
+    for batch in 0..5 {
+        set_large(&cluster, "S1", batch * 10..(batch + 1) * 10).await;
+    }
+    client.snapshot().await.expect("a flush");
+
+    // The destination has room for the first of two blocks.
+    target.fill(8 * MIB);
+    let error = client.create_backup(&to).await.expect_err("a full destination").to_string();
+    assert!(error.contains("No space left"), "{error}");
+    let left: Vec<_> = std::fs::read_dir(&to).unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert_eq!(left, [std::path::Path::new(&first.location)]);
+    target.empty();
+
+    // The server's own disk has no room for the snapshot file.
+    assert_eq!(accepted(&cluster, "S1").await, before + 1);
+    std::fs::remove_dir_all(cluster.server("S1").data.join("snapshots")).unwrap();
+    own.fill(RESERVE + 8 * MIB);
+    let error = client.create_backup(&to).await.expect_err("a full disk").to_string();
+    assert!(error.contains("reserve"), "{error}");
+    own.empty();
+
+    assert_eq!(accepted(&cluster, "S1").await, before + 2);
+    client.create_backup(&to).await.expect("a backup");
+    for backup in [&first.location, &to] {
+        let verified =
+            Command::new(env!("CARGO_BIN_EXE_quorate")).args(["backup", "verify", backup]).output().unwrap();
+        assert!(verified.status.success(), "{verified:?}");
+    }
+}

@@ -177,7 +177,8 @@ impl Arrivals {
     /// others.
     fn check_services(&self, has: &[String]) -> Result<()> {
         let mut lacks = self.state.registry().names();
-        lacks.retain(|name| !has.contains(name));
+        let versions = self.read(|reader| Ok(reader.versions().clone()))?;
+        lacks.retain(|name| !has.contains(name) && versions.of(name).is_some());
         if lacks.is_empty() {
             return Ok(());
         }

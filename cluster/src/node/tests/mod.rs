@@ -66,10 +66,10 @@ impl Single {
         let path = dir.path().join("S1");
         let medium = Medium::simulated(MemDisk::default());
         let commands = match secured {
-            true => secure(&path, &identity.cluster_id, &info, &SystemClock).unwrap(),
+            true => secure(&path, &identity, &info, &SystemClock).unwrap(),
             false => Vec::new(),
         };
-        let founding = Founding { info: info.clone(), id_base: None, commands };
+        let founding = Founding { info: info.clone(), commands };
         node_disk::create_on(&medium, &path, &identity, Some(founding)).await.unwrap();
         let options = NodeOptions {
             dir: path,

@@ -151,10 +151,10 @@ impl Cluster {
         };
         let (first, dir) = (cluster.info(name), &cluster.servers[name].dir);
         let commands = match options.secured {
-            true => secure(dir, &identity.cluster_id, &first, cluster.clock(name)).unwrap(),
+            true => secure(dir, &identity, &first, cluster.clock(name)).unwrap(),
             false => Vec::new(),
         };
-        let founding = Founding { info: first, id_base: None, commands };
+        let founding = Founding { info: first, commands };
         node_disk::create(dir, &identity, Some(founding)).await.unwrap();
         cluster.start(name).await;
         cluster

@@ -1,17 +1,17 @@
-//! `quorate recover`: regains control of a cluster with the files of one of its servers.
+//! `quorate recover admin-token`: regains access to a secured cluster with the keys of a server.
 
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand};
+use clap::Args;
 use quorate_api::problem::code;
 use quorate_api::tokens::{Hash, TokenChange};
 use quorate_client::Client;
 use quorate_machine::access::Grant;
 use quorate_tls::Secret;
 
-use super::cluster::open_keys;
-use super::connect::{runtime, servers_or_default};
-use super::output::{CliError, Exit, Output};
+use crate::cli::cluster::open_keys;
+use crate::cli::connect::{runtime, servers_or_default};
+use crate::cli::output::{CliError, Exit, Output};
 use crate::config::{self, Config};
 
 const EXAMPLE: &str = "\
@@ -23,28 +23,17 @@ servers must be running. All other tokens stay valid.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
-pub(crate) struct RecoverArgs {
-    #[command(subcommand)]
-    action: Action,
+pub(super) struct Flags {
+    /// Data directory of a server of the secured cluster
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// URLs of the servers; one that answers is enough [default: those of your login, or
+    /// 127.0.0.1:8001,…8002,…8003]
+    #[arg(long, value_name = "URL,…", value_delimiter = ',')]
+    servers: Vec<String>,
 }
 
-#[derive(Debug, Subcommand)]
-enum Action {
-    /// Create and print a token that permits everything, without an existing token
-    #[command(after_help = EXAMPLE)]
-    AdminToken {
-        /// Data directory of a server of the secured cluster
-        #[arg(long, value_name = "DIR")]
-        data: Option<PathBuf>,
-        /// URLs of the servers; one that answers is enough [default: those of your login, or
-        /// 127.0.0.1:8001,…8002,…8003]
-        #[arg(long, value_name = "URL,…", value_delimiter = ',')]
-        servers: Vec<String>,
-    },
-}
-
-pub(crate) fn run(arguments: RecoverArgs, file: Option<&Path>) -> Result<Exit, CliError> {
-    let Action::AdminToken { data, servers } = arguments.action;
+pub(super) fn run(Flags { data, servers }: Flags, file: Option<&Path>) -> Result<Exit, CliError> {
     let data = Config::load(file, "server")?.require("data", data, config::parsed)?;
     let servers = servers_or_default(servers, &Config::load(file, "cluster")?)?;
     let keyring = open_keys(&data)?;

@@ -1,0 +1,36 @@
+//! Backups in a directory or in S3. This crate treats a snapshot file as opaque bytes.
+//!
+//! ```text
+//! DEST/NAME/000000.zst      the snapshot file, in compressed blocks
+//! DEST/NAME/manifest.json   what the backup contains, and the checksums of its blocks
+//! ```
+//!
+//! Invariants:
+//! - No object is ever overwritten.
+//! - The manifest is written last, after every block was read back and compared. So a backup with a
+//!   manifest was complete and verified when it was written.
+//! - The manifest is deleted first.
+//!
+//! ```no_run
+//! use quorate_backup::{BackupError, Credentials, Location};
+//!
+//! async fn check_newest() -> Result<u64, BackupError> {
+//!     let backup = Location::open("/var/backups/quorate", &Credentials::default())?.newest().await?;
+//!     backup.fetch(tokio::io::sink()).await?;
+//!     Ok(backup.manifest().revision)
+//! }
+//! ```
+
+mod catalog;
+mod error;
+mod format;
+mod location;
+#[cfg(test)]
+mod tests;
+mod upload;
+
+pub use self::catalog::{Entry, Stored};
+pub use self::error::BackupError;
+pub use self::format::FORMAT;
+pub use self::location::{Credentials, Location};
+pub use self::upload::Upload;

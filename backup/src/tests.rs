@@ -1,0 +1,77 @@
+use std::fs;
+
+use quorate_api::backup::Manifest;
+
+use crate::format::BLOCK_BYTES;
+use crate::{BackupError, Credentials, FORMAT, Location, Upload};
+
+const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
+
+fn destination() -> (tempfile::TempDir, Location) {
+    let dir = tempfile::tempdir().unwrap();
+    let location = Location::open(&format!("{}/a b", dir.path().display()), &Credentials::default());
+    (dir, location.unwrap())
+}
+
+fn begin(to: &Location, run: u64) -> Upload {
+    let (cluster_id, time_ms) = (CLUSTER.to_owned(), run);
+    Upload::new(to, Manifest { format: FORMAT, cluster_id, time_ms, run: Some(run), ..Manifest::default() })
+}
+
+async fn write(to: &Location, run: u64, mut snapshot: &[u8]) -> String {
+    let mut upload = begin(to, run);
+    while upload.copy_block(&mut snapshot).await.unwrap() {}
+    upload.finish().await.unwrap().location
+}
+
+async fn fetch(from: &Location) -> Result<Vec<u8>, BackupError> {
+    let mut snapshot = Vec::new();
+    from.newest().await?.fetch(&mut snapshot).await?;
+    Ok(snapshot)
+}
+
+#[tokio::test]
+async fn every_damaged_byte_is_found() {
+    let (_dir, to) = destination();
+    write(&to, 1, b"an older backup must not hide the damage").await;
+    for file in fs::read_dir(write(&to, 2, b"rows rows rows").await).unwrap() {
+        let path = file.unwrap().path();
+        let intact = fs::read(&path).unwrap();
+        for at in 0..intact.len() {
+            let mut flipped = intact.clone();
+            flipped[at] ^= 1 << (at % 8);
+            for damaged in [&flipped[..], &intact[..at]] {
+                fs::write(&path, damaged).unwrap();
+                assert!(matches!(fetch(&to).await, Err(BackupError::Damaged { .. })), "{path:?}, byte {at}");
+            }
+        }
+        fs::write(&path, intact).unwrap();
+    }
+    assert_eq!(fetch(&to).await.unwrap(), b"rows rows rows");
+}
+
+#[tokio::test]
+async fn an_incomplete_backup_is_skipped_and_no_backup_is_overwritten() {
+    let (_dir, to) = destination();
+    let snapshot = b"seven b".repeat(BLOCK_BYTES / 6);
+    write(&to, 1, &snapshot).await;
+    begin(&to, 2).copy_block(&b"interrupted"[..]).await.unwrap();
+    let mut second_writer = begin(&to, 1);
+    second_writer.copy_block(&b"other"[..]).await.unwrap_err();
+    second_writer.abandon().await;
+    assert!(fetch(&to).await.unwrap() == snapshot);
+
+    let entries = to.list().await.unwrap();
+    assert_eq!((entries[1].run_of(CLUSTER), entries[1].run_of(&"f".repeat(32))), (Some(2), None));
+    entries[0].delete().await.unwrap();
+    assert!(matches!(fetch(&to).await, Err(BackupError::Missing(_))));
+}
+
+#[test]
+fn a_location_is_absolute_and_has_no_credentials() {
+    for text in
+        ["", "relative", "file://host/a", "http://a/b", "s3://key:secret@bucket", "s3://a/b?key=1", "s3:///a"]
+    {
+        assert!(matches!(Location::open(text, &Credentials::default()), Err(BackupError::Invalid)), "{text}");
+    }
+}

@@ -1,0 +1,66 @@
+//! Turns the state of one cluster into the first state of its successor, for a restore or a recovery.
+//!
+//! The old cluster may have continued beyond this state, and its clients may remember later
+//! revisions, sessions and fencing tokens. So these jump ahead, and none is used twice.
+
+use quorate_service::Millis;
+use quorate_service::tables::Rows;
+
+use crate::system::Predecessor;
+use crate::{ApplyError, Machine, access, backups, events, sessions, settings, system};
+
+/// How far revisions, ids and node ids jump ahead.
+pub const GAP: u64 = 1_000_000_000;
+
+/// What a new cluster takes over besides the data of the services.
+#[derive(Debug, Clone, Default)]
+pub struct Succession {
+    /// The id of the old cluster, if it is known.
+    pub predecessor: Option<String>,
+    /// Whether the tokens of callers stay valid.
+    pub keep_tokens: bool,
+    /// Whether scheduled backups continue.
+    pub keep_schedule: bool,
+}
+
+impl Machine {
+    /// Changes the rows to the first state of a new cluster, at the wall-clock time `now`. Returns
+    /// the node id of its first server. Other servers get this state as a snapshot.
+    ///
+    /// # Errors
+    /// [`ApplyError`]. The rows must then be discarded.
+    pub fn succeed(
+        &mut self,
+        rows: &mut dyn Rows,
+        succession: Succession,
+        now: Millis,
+    ) -> Result<u64, ApplyError> {
+        self.check_build()?;
+        let Succession { predecessor: cluster_id, keep_tokens, keep_schedule } = succession;
+        let predecessor =
+            Predecessor { cluster_id, revision: self.revision, hash: rows.hash(), time: self.time };
+        let revision = self.revision + GAP;
+        (self.revision, self.time) = (revision, self.time.max(now));
+
+        let node_id = self.change(rows, system::NAMESPACE, |tables| {
+            tables.put(&system::PREDECESSOR, &(), &predecessor);
+            backups::clear(tables);
+            if !keep_schedule {
+                settings::reset(tables, settings::BACKUP_SCHEDULE);
+            }
+            system::skip_ids(tables, GAP)
+        })?;
+        self.read_system(rows)?;
+        self.change_access(rows, |tables| access::end_tokens(tables, keep_tokens, revision))?;
+        for session in self.change(rows, sessions::NAMESPACE, sessions::end_all)? {
+            self.session_ended(rows, session)?;
+        }
+        self.each_service(rows, 0, |service, tables, context| service.restored(tables, context))?;
+
+        self.emitted = Default::default();
+        let mut kept = std::mem::take(&mut self.events);
+        self.change(rows, events::NAMESPACE, |tables| kept.compact(tables, revision))?;
+        self.events = kept;
+        Ok(node_id)
+    }
+}

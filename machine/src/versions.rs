@@ -1,0 +1,121 @@
+//! The versions that the cluster has finalized. They decide how commands are applied, so that an old
+//! build and a new one have the same state during an upgrade.
+//!
+//! | cluster version | release | what it adds |
+//! |---|---|---|
+//! | 1 | none | This is the version of a cluster that has no row for its versions. |
+//! | 2 | 0.2.0 | Versions, refusals without texts in the state, and records of backups. |
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use quorate_service::tables::{Table, Tables};
+use quorate_service::{Readable, codec};
+use serde::de::value::U32Deserializer;
+use serde::de::{DeserializeOwned, Expected, Unexpected};
+use serde::{Deserialize, Serialize};
+
+/// The highest cluster version that this build supports.
+pub const CLUSTER_VERSION: u32 = 2;
+/// The cluster version of the first release. Lower ones keep the texts of refusals in the state, and
+/// their servers stop at commands that they do not know.
+pub const FIRST_RELEASE: u32 = 2;
+
+const FINALIZED: Table<(), Versions> = Table::new("versions");
+
+/// What a build supports, or what a cluster has finalized.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Versions {
+    /// The version of Quorate's own behaviour and formats.
+    pub cluster: u32,
+    /// The services by name, the built-in ones included.
+    pub services: BTreeMap<String, ServiceVersion>,
+}
+
+/// The version of one service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceVersion {
+    /// Its [`VERSION`](quorate_service::Service::VERSION).
+    pub version: u32,
+    /// The number of its commands. New commands are appended, so the number says which ones exist.
+    pub commands: u32,
+}
+
+impl Default for Versions {
+    fn default() -> Self {
+        Self { cluster: 1, services: BTreeMap::new() }
+    }
+}
+
+impl Versions {
+    pub(crate) fn read(tables: &impl Readable) -> Self {
+        tables.get(&FINALIZED, &()).unwrap_or_default()
+    }
+
+    /// Writes the row to the tables of the service `system`.
+    #[doc(hidden)]
+    pub fn write(&self, tables: &mut Tables<'_>) {
+        tables.put(&FINALIZED, &(), self);
+    }
+
+    /// Lists what these versions have beyond `other`, as text for people. The list is empty if a
+    /// build that supports `other` can run these versions.
+    pub fn beyond(&self, other: &Self) -> Vec<String> {
+        let cluster = (self.cluster > other.cluster).then(|| format!("cluster version {}", self.cluster));
+        let services = self.services.iter().filter_map(|(name, own)| match other.services.get(name) {
+            None if other.cluster < FIRST_RELEASE => None,
+            None => Some(format!("the service {name}")),
+            Some(old) if own.version > old.version => Some(format!("version {} of {name}", own.version)),
+            Some(old) => (own.commands > old.commands).then(|| format!("new commands of {name}")),
+        });
+        cluster.into_iter().chain(services).collect()
+    }
+
+    /// The finalized version of a service; `None` if the service must not run yet.
+    pub fn of(&self, service: &str) -> Option<ServiceVersion> {
+        match self.cluster < FIRST_RELEASE {
+            true => Some(ServiceVersion { version: u32::MAX, commands: UNLIMITED }),
+            false => self.services.get(service).copied(),
+        }
+    }
+}
+
+/// The number of commands of a service whose commands cannot be counted, because they are no enum.
+const UNLIMITED: u32 = u32::MAX;
+/// More variants than any enum of commands has.
+const MAX_COMMANDS: u32 = 10_000;
+
+impl ServiceVersion {
+    /// Describes a service whose commands have the type `C`.
+    pub(crate) fn with_commands<C: DeserializeOwned>(version: u32) -> Self {
+        let is_missing =
+            |index: &u32| matches!(C::deserialize(U32Deserializer::new(*index)), Err(Probe::NoSuchVariant));
+        Self { version, commands: (0..MAX_COMMANDS).find(is_missing).unwrap_or(UNLIMITED) }
+    }
+
+    /// Whether an encoded command is newer than this version. Builds that do not know the command
+    /// give the same answer as those that do.
+    pub(crate) fn lacks(self, body: &[u8]) -> bool {
+        let variant = codec::body(body).and_then(|mut body| codec::take::<u32>(&mut body));
+        self.commands != UNLIMITED && variant.is_ok_and(|variant| variant >= self.commands)
+    }
+}
+
+/// Why a number does not decode as an enum. serde reports a number without a variant as an invalid
+/// value, and a variant with fields as an invalid type.
+#[derive(Debug, thiserror::Error)]
+#[error("{self:?}")]
+enum Probe {
+    NoSuchVariant,
+    Other,
+}
+
+impl serde::de::Error for Probe {
+    fn custom<T: Display>(_: T) -> Self {
+        Self::Other
+    }
+
+    fn invalid_value(_: Unexpected<'_>, _: &dyn Expected) -> Self {
+        Self::NoSuchVariant
+    }
+}

@@ -1,0 +1,66 @@
+#!/usr/bin/env bash
+# Builds the files of a release for this machine's platform. It publishes nothing.
+#
+# Usage: scripts/release.sh [--allow-dirty]
+#
+# Replaces the directory release-files in target/ (or CARGO_TARGET_DIR):
+#   quorate-VERSION-PLATFORM.tar.gz  stripped binary, completions, man pages, licences and deploy/
+#   *.crate                          all crates that can be published; cargo checks that they build
+#   SHA256SUMS                       checksums of these files
+#
+# Fails if the binary is larger than 20 MiB. Without --allow-dirty, it also fails if there are
+# uncommitted changes, because `quorate --version` would name a commit that lacks them.
+#
+# Needs cargo, git, GNU tar, gzip and sha256sum. Exit code 0: all files were written.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+readonly MAX_BYTES=$((20 * 1024 * 1024))
+
+step() { printf '\n== %s (after %s s)\n' "$*" "$SECONDS"; }
+fail() { echo "release.sh: $*" >&2 && exit 1; }
+
+case $* in
+    '') [[ -z $(git status --porcelain) ]] || fail "there are uncommitted changes; commit them, or add --allow-dirty" ;;
+    --allow-dirty) ;;
+    *) echo "usage: scripts/release.sh [--allow-dirty]" >&2 && exit 2 ;;
+esac
+
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-target}
+out=$CARGO_TARGET_DIR/release-files
+binary=$CARGO_TARGET_DIR/dist/quorate
+rm -rf "$out"
+
+step "binary"
+cargo build --locked --profile dist --bin quorate
+bytes=$(stat -c %s "$binary")
+((bytes <= MAX_BYTES)) || fail "$binary has $bytes bytes, but the limit is $MAX_BYTES; look for new dependencies with cargo tree"
+echo "$bytes of at most $MAX_BYTES bytes"
+
+step "archive"
+version=$("$binary" --version | awk 'NR == 1 { print $2 }')
+name=quorate-$version-$(rustc --print host-tuple)
+# bin/ and share/ have the layout of /usr/local.
+share=$out/$name/share
+install -D "$binary" "$out/$name/bin/quorate"
+mkdir -p "$share"/{bash-completion/completions,zsh/site-functions,fish/vendor_completions.d,man/man1}
+"$binary" completions bash >"$share/bash-completion/completions/quorate"
+"$binary" completions zsh >"$share/zsh/site-functions/_quorate"
+"$binary" completions fish >"$share/fish/vendor_completions.d/quorate.fish"
+"$binary" man "$share/man/man1"
+cp -r LICENSE-APACHE LICENSE-MIT README.md CHANGELOG.md deploy "$out/$name"
+# The same files give the same archive, whatever the user, the umask and the time.
+tar --create --directory "$out" --sort=name --owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX \
+    --mtime="@$(git log -1 --format=%ct)" "$name" | gzip -9 --no-name >"$out/$name.tar.gz"
+rm -r "${out:?}/$name"
+
+step "crates"
+rm -f "$CARGO_TARGET_DIR"/package/*.crate
+# --workspace includes the crates with `publish = false`.
+cargo package --locked --no-metadata --workspace --exclude quorate-testkit --exclude tickets "$@"
+cp "$CARGO_TARGET_DIR"/package/*.crate "$out"
+
+step "checksums"
+(cd "$out" && sha256sum -- *.tar.gz *.crate | tee SHA256SUMS)
+
+step "The release is in $out"

@@ -1,0 +1,90 @@
+#!/usr/bin/env bash
+# Causes faults, and checks that `quorate doctor` finds each of them, and none in a healthy cluster.
+#
+# Needs a C compiler.
+# Exit codes: 0 passed, 1 failed.
+set -euo pipefail
+
+# shellcheck source=scripts/lib/by_hand.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib/by_hand.sh"
+
+next=$(next_version)
+cc -shared -fPIC -o faults.so "$ROOT/scripts/lib/faults.c"
+
+# reports TEXT…: succeeds if the doctor exits with 1, and prints each text.
+reports() {
+    local text status=0
+    quorate doctor >doctor.txt || status=$?
+    for text; do prints "$text" cat doctor.txt || return; done
+    ((status == 1))
+}
+finds() {
+    soon reports "$@"
+    ok "found $*"
+}
+# The disk and the limits of this machine are not under test.
+is_healthy() {
+    quorate doctor >doctor.txt ||
+        { grep -q '\]$' doctor.txt && ! grep '\]$' doctor.txt | grep -v -e slow_disk -e low_resources; }
+}
+
+step "1. A new server, and the fixes that the doctor prints"
+export QUORATE_GFD=$HOST:8101
+new_cluster 1
+finds '[not_settled]' '[no_detector]' '[no_backup]'
+quorate cluster set target-size 1
+quorate backup schedule --every 1h --to backups
+launch gfd.pid gfd.log quorate gfd --listen "$QUORATE_GFD"
+finds '[no_manager]' 'no local fault detector'
+as_server 1 launch lfd.pid lfd.log quorate lfd --name LFD1 --listen "$HOST:8201" --adopt-only -- server
+launch rm.pid rm.log quorate rm --listen "$HOST:8102"
+soon is_healthy
+ok "the findings are gone"
+kill_now rm.pid && kill_now lfd.pid
+
+step "2. A second server with a wrong clock, a slow disk, low limits and another program"
+(
+    ulimit -n 400
+    rm -rf d2
+    LD_PRELOAD=$PWD/faults.so AHEAD_SECS=5 SYNC_MS=60 PROGRAM=$next \
+        serve 2 --join "$HOST:9001" --heartbeat 90ms
+)
+until_ready 2
+promote 2
+rm -r backups && touch backups
+finds '[clock_offset]' 'S2: the 99th percentile of fsync' 'file descriptors are free' '[mixed_versions]' \
+    '[two_voters]' '[timeouts]' '[backup_destination]'
+refused 'no: ' quorate cluster safe-to-stop S2
+
+step "3. A server that is down, and a disk that is nearly full"
+kill_now S1.pid && kill_now S2.pid
+serve 1 --disk-reserve 1000000GB
+finds '[no_primary]' '[unreachable]' 'from S1 to S2' 'writes stop at'
+kill_now S1.pid
+
+step "4. An upgrade to a service that is not deterministic"
+PROGRAM=$next serve 1
+PROGRAM=$next serve 2
+finds '[not_finalized]'
+soon quorate cluster upgrade finalize
+soon request 1 v1/novelty/diverge --fail -d '{}'
+finds '[hashes_differ]'
+
+step "5. A certificate that the server cannot renew"
+unset QUORATE_GFD
+new_cluster 1 --tls
+kill_now S1.pid
+mkdir d1/secrets.tmp
+LD_PRELOAD=$PWD/faults.so AHEAD_SECS=$((25 * 24 * 3600)) serve 1
+finds '[certificate]'
+kill_now S1.pid
+
+step "6. Directories of stopped servers"
+before=$(tar c d1 | sha256sum)
+quorate doctor --offline d1
+[[ $(tar c d1 | sha256sum) == "$before" ]] || die "the doctor has changed d1"
+for file in identity.json log/00000000000000000001.wal; do
+    rm -rf damaged && cp -a d1 damaged
+    printf '\377\377' | dd of="damaged/$file" bs=1 seek=24 conv=notrunc status=none
+    refused '[damaged]' quorate doctor --offline damaged
+done

@@ -1,0 +1,99 @@
+#!/usr/bin/env bash
+# Upgrades a cluster of the last release under load, server by server, to a test build with higher
+# versions (tests/next_version). While both run, it kills servers, sends snapshots both ways, promotes
+# a learner, replaces the witness and downgrades a server. Then it finalizes the upgrade.
+#
+# Builds the first commit in RELEASES.md once, in target/releases/. QUORATE_BIN replaces that build.
+# Exit codes: 0 passed, 1 failed.
+set -euo pipefail
+
+# shellcheck source=scripts/lib/by_hand.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib/by_hand.sh"
+
+old=$BIN new=$(next_version)
+if [[ -z ${QUORATE_BIN:-} ]]; then
+    commit=$(grep -m 1 -oE '[0-9a-f]{40}' "$ROOT/RELEASES.md")
+    old=$TARGET/releases/$commit
+    if [[ ! -x $old ]]; then
+        say "Building the release $commit; this takes a few minutes."
+        git clone --quiet --no-checkout "$ROOT" release
+        git -C release checkout --quiet "$commit"
+        cargo build --locked --quiet --manifest-path release/Cargo.toml --target-dir "$TARGET/releases/build" --bin quorate
+        mv "$TARGET/releases/build/debug/quorate" "$old"
+    fi
+fi
+# Servers purge their logs at each checkpoint, so a new replica needs a snapshot.
+export QUORATE_LOG_KEEP=0
+
+# switch N PROGRAM [FLAG…]: restarts a server with another program, as a rollout does.
+switch() {
+    soon quorate cluster safe-to-stop "S$1"
+    stop_all 30 "S$1.pid"
+    PROGRAM=$2 serve "$1" "${@:3}"
+    until_ready "$1"
+    load_continues
+}
+
+# crash N PROGRAM: kills a server while it is the primary.
+crash() {
+    soon quorate cluster transfer "S$1"
+    kill_now "S$1.pid"
+    load_continues
+    PROGRAM=$2 serve "$1"
+    until_ready "$1"
+}
+
+has_purged() { (($(request "$1" 'v1/log?limit=1' | json_field oldest) > 1)); }
+
+# replace N PROGRAM SENDER [FLAG…]: gives a server an empty disk, and a snapshot from the server SENDER.
+replace() {
+    soon quorate cluster transfer "S$3"
+    soon has_purged "$3"
+    kill_now "S$1.pid"
+    mv "S$1.log" "S$1-replaced.log"
+    PROGRAM=$2 join "$1" "${@:4}"
+    soon grep 'snapshot installed' "S$1.log"
+}
+
+step "1. Start the release: three servers and the witness S4"
+PROGRAM=$old new_cluster 3
+PROGRAM=$old join 4 --role witness
+quorate cluster set checkpoint-interval 1s
+version=$(quorate cluster version)
+start_load
+
+step "2. Upgrade S1, and let both programs lead and crash"
+switch 1 "$new"
+crash 1 "$new"
+crash 2 "$old"
+refused 'cannot be finalized yet' quorate cluster upgrade finalize
+soon quorate cluster transfer S1
+soon prints 'upgrade finalize' request 1 v1/novelty/touch -d '{}'
+soon prints 'a reworded text' quorate client cas 7 8 --counter other --session remembers
+ok "the new service waits for the end of the upgrade; the new wording is in use"
+
+step "3. Send snapshots both ways"
+replace 3 "$old" 1
+promote 3
+ok "the old program has installed a snapshot of the new one, and votes"
+replace 4 "$new" 2 --role witness
+# A manager would remove the old replica.
+soon prints 'remains a member' quorate cluster remove S4
+ok "the new program has installed a snapshot of the old one, as the new witness"
+
+step "4. Downgrade S1, and then upgrade all servers"
+switch 1 "$old"
+for n in 1 2 3; do switch "$n" "$new"; done
+[[ $(quorate cluster version) == "$version" ]] || die "the cluster version has changed by itself"
+
+step "5. Finalize"
+soon quorate cluster upgrade finalize
+soon prints "the cluster version is $((version + 1))" quorate cluster upgrade status
+soon request 1 v1/novelty/touch --fail -d '{}'
+load_continues
+check_load
+soon same_state 1 2 3 4
+! grep 'state hash.* differ' ./*.log || die "the states have differed at a checkpoint"
+ok "all servers had the same state at every checkpoint"
+stop_all 30 S3.pid
+refused 'too old' as_server 3 "$old" server

@@ -1,0 +1,80 @@
+//! Measures this server's disk, limits and connections. `quorate doctor` judges the results.
+
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use quorate_api::checkup::{Checkup, Link};
+use quorate_cluster::clock::{Clock as _, SystemClock};
+use quorate_cluster::node::Node;
+use quorate_cluster::open_files::Budget;
+
+/// How long the disk is measured.
+const PERIOD: Duration = Duration::from_secs(2);
+/// Pause between two syncs, which leaves the disk to the log.
+const PAUSE: Duration = Duration::from_millis(5);
+/// A disk that has not answered by then hangs.
+const LIMIT: Duration = Duration::from_secs(10);
+
+/// Measures everything that needs only the node.
+pub(crate) async fn measure(node: &Node) -> Checkup {
+    let dir = node.state().dir().to_owned();
+    let disk = tokio::time::timeout(LIMIT, node.state().blocking().run(move || disk(&dir)));
+    let (disk, pings) = tokio::join!(disk, node.pings());
+    let disk = disk.map_err(io::Error::from).flatten();
+    let links = pings.into_iter().map(|(info, ping)| Link {
+        name: info.name,
+        peer: info.peer,
+        round_trip_us: ping.as_ref().ok().map(|ping| ping.round_trip.as_micros() as u64),
+        clock_offset_ms: ping.as_ref().ok().map(|ping| ping.clock_offset_ms),
+        error: ping.err(),
+    });
+    Checkup {
+        name: node.name().to_owned(),
+        links: links.collect(),
+        disk_reserve: node.state().reserve(),
+        heartbeat_ms: node.timing().heartbeat.as_millis() as u64,
+        election_timeout_ms: node.timing().election.0.as_millis() as u64,
+        certificate_secs: node
+            .keyring()
+            .map(|keys| keys.expires().as_secs().saturating_sub(SystemClock.wall() / 1000)),
+        ..disk.unwrap_or_else(|error| Checkup { disk_error: Some(error.to_string()), ..Checkup::default() })
+    }
+}
+
+fn disk(dir: &Path) -> Checkup {
+    let (space, fsync) = (rustix::fs::statvfs(dir).ok(), fsync_p99(dir));
+    let open = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as u64);
+    Checkup {
+        fsync_p99_us: fsync.as_ref().ok().map(|time| time.as_micros() as u64),
+        disk_error: fsync.err().map(|error| error.to_string()),
+        disk_free: space.as_ref().map(|space| space.f_bavail.saturating_mul(space.f_frsize)),
+        // File systems without a limit report no inodes at all.
+        inodes_free: space.filter(|space| space.f_files > 0).map(|space| space.f_favail),
+        descriptors_free: Budget::of_process()
+            .limit
+            .zip(open)
+            .map(|(limit, open)| limit.saturating_sub(open)),
+        ..Checkup::default()
+    }
+}
+
+/// Overwrites and syncs a block again and again, as the log does.
+fn fsync_p99(dir: &Path) -> io::Result<Duration> {
+    let file = tempfile::tempfile_in(dir)?;
+    let sync = || {
+        let begun = Instant::now();
+        file.write_all_at(&[1; 4096], 0)?;
+        file.sync_data().map(|()| begun.elapsed())
+    };
+    // The first write also allocates the block.
+    sync()?;
+    let (begun, mut times) = (Instant::now(), vec![sync()?]);
+    while begun.elapsed() < PERIOD {
+        std::thread::sleep(PAUSE);
+        times.push(sync()?);
+    }
+    times.sort_unstable();
+    Ok(times[times.len() * 99 / 100])
+}

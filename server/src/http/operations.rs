@@ -1,0 +1,68 @@
+//! Handles the requests for upgrades, backups and checkups.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{Extension, State};
+use quorate_api::backup::CreateBackup;
+use quorate_api::problem::code;
+
+use super::cluster::parse;
+use super::input::Nothing;
+use super::{Answer, Shared, to_json};
+use crate::access::Caller;
+use crate::checkup::measure;
+use crate::ports::Problem;
+use crate::upgrade;
+
+/// `GET /v1/cluster/version`
+pub(super) async fn version(State(app): Shared) -> Answer {
+    to_json(&upgrade::status(&app.pipeline).await?)
+}
+
+/// `POST /v1/cluster/finalize`
+pub(super) async fn finalize(State(app): Shared, Extension(caller): Extension<Caller>, body: Body) -> Answer {
+    let Nothing {} = parse(&app, body).await?;
+    app.pipeline.primary().await?;
+    app.pipeline.note(&caller, "finalize", "").await?;
+    to_json(&upgrade::finalize(&app.pipeline).await?)
+}
+
+/// `GET /v1/cluster/backups`
+pub(super) async fn backups(State(app): Shared) -> Answer {
+    to_json(&app.backups.status()?)
+}
+
+/// `POST /v1/cluster/backups`
+pub(super) async fn create_backup(
+    State(app): Shared,
+    Extension(caller): Extension<Caller>,
+    body: Body,
+) -> Answer {
+    let CreateBackup { to } = parse(&app, body).await?;
+    // Before the audit, which must not show a password in the URL.
+    app.backups.destination(&to)?;
+    if let Err(problem) = app.pipeline.note(&caller, "backup", &to).await {
+        // Without a majority, the backup goes on, unless the token may have been revoked long ago.
+        app.pipeline.check_recent().await.and(app.pipeline.identify(&caller).await)?;
+        tracing::warn!(to, error = problem.detail(), "backup not recorded in the audit");
+    }
+    // A task finishes the backup even if the caller stops waiting.
+    let backups = Arc::clone(&app.backups);
+    let created = tokio::spawn(async move { backups.create(&to).await }).await;
+    to_json(&created.map_err(|error| Problem::new(500, code::FAILED, error.to_string()).unknown())??)
+}
+
+/// `POST /v1/cluster/checkup`
+pub(super) async fn checkup(State(app): Shared, body: Body) -> Answer {
+    let Nothing {} = parse(&app, body).await?;
+    let (mut checkup, probed) = tokio::join!(measure(&app.node), app.backups.probe());
+    checkup.backup_error = probed.err().map(|problem| problem.detail());
+    if let Some(view) = &app.options.view {
+        match view.managers().await {
+            Ok(managers) => checkup.managers = Some(managers),
+            Err(error) => checkup.detector_error = Some(error),
+        }
+    }
+    to_json(&checkup)
+}

@@ -1,0 +1,173 @@
+//! `quorate backup`: creates, schedules, lists and verifies backups.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use quorate_api::backup::Created;
+use quorate_backup::BackupError;
+use quorate_client::{Client, DEFAULT_TIMEOUT};
+use quorate_machine::BACKUP_SCHEDULE;
+use quorate_machine::backups::{Retention, Schedule};
+
+use super::connect::{ConnectFlags, runtime};
+use super::output::{CliError, Exit, Output, Printed};
+use super::source::{self, Source};
+use super::status::{table, trimmed, utc};
+use super::terminal::line;
+use crate::config::Config;
+
+const EXAMPLE: &str = "\
+Examples:
+  quorate backup create /var/backups/quorate
+  quorate backup schedule --every 1h --to s3://backups/quorate --keep 24h,7d,4w
+
+A destination (DEST) is a path, file:///PATH or s3://BUCKET/PATH. Servers write backups, with their
+own AWS_* variables and to paths on their own machines. `list`, `verify` and `quorate cluster
+restore` read them directly.";
+
+/// The default of `--timeout` for `create`.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLE)]
+pub(crate) struct BackupArgs {
+    #[command(flatten)]
+    connect: ConnectFlags,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Let a server write and verify a backup, and print its location. Waits up to 1h by default
+    #[command(after_help = EXAMPLE)]
+    Create {
+        /// Destination for the backup
+        #[arg(value_name = "DEST")]
+        to: String,
+    },
+    /// Check a backup: rebuild its tables in TMPDIR, and compare their hash
+    #[command(after_help = "Example:\n  quorate backup verify /var/backups/quorate")]
+    Verify {
+        /// A backup, a destination (for its newest backup), or a snapshot file
+        #[arg(value_name = "SRC")]
+        source: String,
+        /// Check all checksums, but do not rebuild the tables
+        #[arg(long)]
+        quick: bool,
+    },
+    /// List the backups in a destination, the newest last
+    #[command(after_help = "Example:\n  quorate backup list s3://backups/quorate")]
+    List {
+        /// Destination to list [default: that of the schedule, or of the last backup]
+        #[arg(value_name = "DEST")]
+        from: Option<String>,
+    },
+    /// Let the primary write backups regularly. Without flags, show the schedule
+    #[command(after_help = EXAMPLE)]
+    Schedule(ScheduleFlags),
+}
+
+#[derive(Debug, Args)]
+struct ScheduleFlags {
+    /// Interval of the backups, at least 1s (required with --to)
+    #[arg(long, value_name = "TIME", requires = "to")]
+    every: Option<String>,
+    /// Destination for the backups (required with --every)
+    #[arg(long, value_name = "DEST", requires = "every")]
+    to: Option<String>,
+    /// Scheduled backups to keep. 24h: the newest one of each of the last 24 hours; likewise d for
+    /// days and w for weeks. A number alone: that many of the newest
+    #[arg(long, value_name = "LIST", default_value = "24h,7d,4w", requires = "to")]
+    keep: Retention,
+    /// End the schedule. Its backups stay
+    #[arg(long, conflicts_with_all = ["every", "to", "keep"])]
+    off: bool,
+}
+
+pub(crate) fn run(arguments: BackupArgs, config: &Config) -> Result<Exit, CliError> {
+    let timeout =
+        if matches!(arguments.action, Action::Create { .. }) { CREATE_TIMEOUT } else { DEFAULT_TIMEOUT };
+    let connection = arguments.connect.resolve_with(config, timeout)?;
+    let client = connection.builder().build()?;
+    super::log_to_stderr("warn")?;
+    let printed = runtime()?.block_on(async {
+        match arguments.action {
+            Action::Create { to } => create(&client, &to).await,
+            Action::Verify { source, quick } => verify(&source, quick).await,
+            Action::List { from } => list(&client, from).await,
+            Action::Schedule(flags) => schedule(&client, flags).await,
+        }
+    })?;
+    connection.output().reply(&printed)?;
+    Ok(Exit::Done)
+}
+
+async fn create(client: &Client, to: &str) -> Result<Printed, CliError> {
+    let reply = client.create_backup(&source::absolute(to)?).await?;
+    let Created { backup, server, current } = reply.data;
+    let mut note = format!(
+        "written and verified by {server}: revision {}, {} bytes",
+        backup.manifest.revision, backup.bytes
+    );
+    if !current {
+        note +=
+            "\nwarning: that server could not catch up with a majority, so the backup may lack recent writes";
+    }
+    Ok(Printed { note: Some(note), ..Printed::new(line(&backup.location), reply.body) })
+}
+
+async fn verify(source: &str, quick: bool) -> Result<Printed, CliError> {
+    let source = Source::fetch(source).await?;
+    if !quick {
+        source.rebuild()?;
+    }
+    Ok(Printed::local(format!("verified {source}"), &source.backup))
+}
+
+async fn list(client: &Client, from: Option<String>) -> Result<Printed, CliError> {
+    let from = match from {
+        Some(from) => from,
+        None => client.backups().await?.data.to.ok_or_else(|| {
+            CliError::failed("this cluster has no backups yet. To list others: `quorate backup list DEST`")
+        })?,
+    };
+    let (mut rows, mut backups) = (table(&["time (UTC)", "revision", "bytes", "backup"]), Vec::new());
+    for entry in source::location(&from)?.list().await? {
+        match entry.read().await {
+            Ok(Some(stored)) => backups.push(stored.describe()),
+            Ok(None) => Output::note(&format!("{} is incomplete", entry.location())),
+            Err(error) => Output::note(&error.to_string()),
+        }
+    }
+    for backup in &backups {
+        rows.add_row([
+            utc(backup.manifest.time_ms),
+            backup.manifest.revision.to_string(),
+            backup.bytes.to_string(),
+            line(&backup.location),
+        ]);
+    }
+    let note = backups.is_empty().then(|| BackupError::Missing(from).to_string());
+    Ok(Printed { note, ..Printed::local(trimmed(&rows), &backups) })
+}
+
+async fn schedule(client: &Client, flags: ScheduleFlags) -> Result<Printed, CliError> {
+    const NEVER: &str = "never";
+    let (value, note) = match flags.every.zip(flags.to) {
+        Some((every, to)) => {
+            let value =
+                format!("every {} keep {} to {}", every.replace(' ', ""), flags.keep, source::absolute(&to)?);
+            value.parse::<Schedule>().map_err(CliError::usage)?;
+            (value, Some("to check that every server can write there, run `quorate doctor`".to_owned()))
+        }
+        None if flags.off => (NEVER.to_owned(), None),
+        None => {
+            let settings = client.cluster().await?.data.settings;
+            let value = line(settings.get(BACKUP_SCHEDULE).map_or(NEVER, String::as_str));
+            return Ok(Printed::new(value, client.backups().await?.body));
+        }
+    };
+    let reply = client.set_setting(BACKUP_SCHEDULE, &value.as_str().into()).await?;
+    Ok(Printed { note, ..Printed::new(value, reply.body) })
+}

@@ -1,0 +1,84 @@
+//! `quorate doctor`: collects facts about a cluster or about data directories, and prints findings.
+
+mod finding;
+mod offline;
+mod rules;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use futures_util::future::join_all;
+use quorate_client::{Client, Error};
+use quorate_machine::Registry;
+use serde::Serialize;
+
+use self::finding::Finding;
+use self::rules::Facts;
+use super::connect::{ConnectFlags, runtime};
+use super::output::{CliError, Exit, Printed};
+use super::terminal::whole;
+use crate::config::Config;
+
+const EXAMPLE: &str = "\
+Examples:
+  quorate doctor
+  quorate doctor --offline /var/lib/quorate
+
+Each server measures its disk and its connections for two seconds.
+Exit codes: 0 no findings; 1 findings, or the check itself failed.";
+
+/// Time limit for the measurements of one server.
+const CHECKUP_LIMIT: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLE)]
+pub(crate) struct DoctorArgs {
+    /// Check the data directories of stopped servers, on copies in TMPDIR [default: check the running
+    /// cluster]
+    #[arg(long, value_name = "DIR", num_args = 1.., conflicts_with = "servers")]
+    offline: Vec<PathBuf>,
+    #[command(flatten)]
+    connect: ConnectFlags,
+}
+
+/// What `--json` prints.
+#[derive(Serialize)]
+struct Report<'a> {
+    findings: &'a [Finding],
+}
+
+pub(crate) fn run(arguments: DoctorArgs, config: &Config, registry: &Registry) -> Result<Exit, CliError> {
+    let (connection, runtime) = (arguments.connect.resolve(config)?, runtime()?);
+    let mut findings = match arguments.offline.is_empty() {
+        true => runtime.block_on(collect(&connection.builder().build()?))?.findings(),
+        false => runtime.block_on(offline::findings(&arguments.offline, registry))?,
+    };
+    findings.sort_by_key(|finding| finding.severity);
+    let (text, exit) = match findings.is_empty() {
+        true => ("no findings".to_owned(), Exit::Done),
+        false => (findings.iter().map(Finding::to_string).collect::<Vec<_>>().join("\n\n"), Exit::Failed),
+    };
+    connection.output().reply(&Printed::local(whole(text), &Report { findings: &findings }))?;
+    Ok(exit)
+}
+
+async fn collect(client: &Client) -> Result<Facts, Error> {
+    let (cluster, version, backups) = tokio::try_join!(client.cluster(), client.version(), client.backups())?;
+    let patient = client.with_timeout(CHECKUP_LIMIT);
+    let urls: Vec<_> = cluster
+        .servers
+        .iter()
+        .filter_map(|member| Some((&member.server.name, member.server.url.as_ref()?)))
+        .collect();
+    let answers = join_all(urls.iter().map(|(_, url)| patient.checkup(url))).await;
+    let (mut checkups, mut silent) = (Vec::new(), Vec::new());
+    for ((name, url), answer) in urls.into_iter().zip(answers) {
+        match answer {
+            Ok(checkup) => checkups.push(checkup.data),
+            Err(error) if error.code() == Some(quorate_api::problem::code::FORBIDDEN) => return Err(error),
+            Err(_) => silent.push(format!("this machine gets no measurements from {name} at {url}")),
+        }
+    }
+    Ok(Facts { cluster: cluster.data, version: version.data, backups: backups.data, checkups, silent })
+}

@@ -1,0 +1,52 @@
+//! Checks the data directories of stopped servers.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use quorate_machine::Registry;
+use quorate_storage::node_disk::DiskError;
+use quorate_storage::offline::Inspection;
+
+use super::finding::{self, Finding, disagreement, first_difference};
+use crate::cli::output::{CliError, Output};
+
+pub(super) async fn findings(dirs: &[PathBuf], registry: &Registry) -> Result<Vec<Finding>, CliError> {
+    let names: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
+    let (mut damaged, mut fenced, mut copies) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut nodes, mut states) = (BTreeMap::new(), Vec::new());
+    for (dir, name) in dirs.iter().zip(names.iter().map(String::as_str)) {
+        let found = match Inspection::of(dir, registry.clone()).await {
+            Ok(found) => found,
+            Err(DiskError::Unusable(cause)) => {
+                damaged.push(cause);
+                continue;
+            }
+            Err(error) => return Err(CliError::failed(error)),
+        };
+        let Inspection { identity, committed, .. } = &found;
+        Output::note(&format!(
+            "{name}: the log and the tables of {} are intact up to revision {}",
+            identity.name, found.last.revision
+        ));
+        fenced.extend(found.fence.as_ref().map(|fence| format!("{name}: {}", fence.cause)));
+        if let Some(other) = nodes.insert((identity.cluster_id.clone(), identity.node_id), name) {
+            copies.push(format!("{other} and {name} are both node {}", identity.node_id));
+        }
+        // A checkpoint has the hash before its own revision. Logs may differ after the committed entries.
+        let checkpoints =
+            found.checkpoints.iter().map(|checkpoint| (checkpoint.revision - 1, checkpoint.hash));
+        let hashes = checkpoints
+            .filter(|(revision, _)| *revision < committed.revision)
+            .chain([(committed.revision, committed.hash)]);
+        states.extend(hashes.map(|(revision, hash)| (revision, name, format!("{hash:032x}"))));
+    }
+    let clusters =
+        disagreement(nodes.iter().map(|((cluster, _), name)| (*name, format!("cluster {cluster}"))));
+    let findings = [
+        finding::DAMAGED.given(damaged),
+        finding::FENCED.given(fenced),
+        finding::HASHES_DIFFER.given(first_difference(states).filter(|_| clusters.is_none())),
+        finding::MIXED_IDENTITIES.given(clusters.into_iter().chain(copies)),
+    ];
+    Ok(findings.into_iter().flatten().collect())
+}

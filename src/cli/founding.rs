@@ -1,0 +1,108 @@
+//! `quorate cluster init` and `restore`: write the data directory of a new cluster's first server.
+
+use std::path::Path;
+
+use clap::Args;
+use quorate_machine::{Registry, Succession};
+use quorate_storage::fence::{ADMIN_TOKEN, AUTHORITY};
+use quorate_storage::node_disk;
+
+use super::connect::runtime;
+use super::identity::IdentityFlags;
+use super::output::{CliError, Output};
+use super::source::Source;
+use crate::config::{Config, ConfigError};
+use crate::detectors::over_tls;
+use crate::server::args::{InitArgs, is_secured};
+
+const RESTORE_EXAMPLE: &str = "\
+Example:
+  quorate cluster restore s3://backups/quorate --name S1 --data d1 \\
+      --listen 127.0.0.1:8001 --peer-listen 127.0.0.1:9001
+
+The new cluster has a new id, no sessions and no schedule of backups. If the old one was secured,
+the new one is too, with a new authority. Continue as after `quorate cluster init`.";
+
+/// The flags of `quorate cluster init`.
+#[derive(Debug, Args)]
+pub(super) struct InitFlags {
+    #[command(flatten)]
+    identity: IdentityFlags,
+    /// Secure the cluster: all connections use TLS, and clients need a token. The first token is in
+    /// DIR/admin.token [default: only if other machines can connect, and without --insecure]
+    #[arg(long, conflicts_with = "insecure")]
+    tls: bool,
+}
+
+impl InitFlags {
+    fn resolve(self, config: &Config) -> Result<InitArgs, ConfigError> {
+        let insecure = self.identity.insecure(config)?;
+        let args = self.identity.resolve(config, true)?;
+        let is_local = args.listen.ip().is_loopback() && args.peer_listen.ip().is_loopback();
+        Ok(InitArgs { secured: self.tls || !(is_local || insecure), ..args })
+    }
+}
+
+/// The flags of `quorate cluster restore`.
+#[derive(Debug, Args)]
+#[command(after_help = RESTORE_EXAMPLE)]
+pub(super) struct RestoreFlags {
+    /// A backup, a destination (for its newest backup), or a snapshot file
+    #[arg(value_name = "SRC")]
+    source: String,
+    /// Keep the tokens of callers, even those that were revoked after the backup
+    #[arg(long)]
+    keep_security: bool,
+    #[command(flatten)]
+    init: InitFlags,
+}
+
+pub(super) fn init(flags: InitFlags, config: &Config, registry: &Registry) -> Result<(), CliError> {
+    let arguments = flags.resolve(config)?;
+    super::log_to_stderr("info")?;
+    crate::server::init(arguments.clone(), registry)?;
+    Output::note(&created(&arguments));
+    Ok(())
+}
+
+pub(super) fn restore(flags: RestoreFlags, config: &Config, registry: &Registry) -> Result<(), CliError> {
+    let arguments = flags.init.resolve(config)?;
+    super::log_to_stderr("warn")?;
+    node_disk::check_new(&arguments.data).map_err(CliError::failed)?;
+    let (server, runtime) = (crate::server::first_server(arguments.clone(), registry)?, runtime()?);
+    let source = runtime.block_on(Source::fetch(&flags.source))?;
+    let manifest = &source.backup.manifest;
+    if let Some(name) = manifest.services.keys().find(|name| registry.get(name).is_none()) {
+        return Err(CliError::failed(format!(
+            "this program lacks the service {name}. Restore the backup with the program that the servers run"
+        )));
+    }
+    let predecessor = Some(manifest.cluster_id.clone()).filter(|id| !id.is_empty());
+    let succession = Succession { predecessor, keep_tokens: flags.keep_security, keep_schedule: false };
+    runtime.block_on(server.restore_cluster(&source.snapshot, succession)).map_err(CliError::failed)?;
+    Output::note(&format!("restored {source}"));
+    Output::note(&created(&arguments));
+    Output::note("the new cluster writes no backups until you run `quorate backup schedule`");
+    Ok(())
+}
+
+/// Says how to use the new cluster.
+fn created(arguments: &InitArgs) -> String {
+    let InitArgs { name, data, advertise, listen, .. } = arguments;
+    let url = advertise.clone().unwrap_or_else(|| format!("http://{listen}"));
+    let login = login(&url, data)
+        .map(|login| format!(". The cluster is secured. When the server runs, log in: `{login}`"));
+    format!(
+        "created a cluster with the server {name} in {}; to start it, run `quorate server` with the same \
+         flags{}",
+        data.display(),
+        login.unwrap_or_default()
+    )
+}
+
+/// The command with which the first administrator logs in; `None` if the cluster is not secured.
+pub(super) fn login(url: &str, data: &Path) -> Option<String> {
+    let (url, dir) = (over_tls(url), data.display());
+    is_secured(data)?
+        .then(|| format!("quorate login {url} --ca {dir}/{AUTHORITY} --token-file {dir}/{ADMIN_TOKEN}"))
+}

@@ -1,0 +1,210 @@
+//! `quorate recover apply`: restores the state at the end of a survivor's log as a new cluster, in the
+//! survivor's own directory.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use quorate_cluster::clock::{Clock as _, SystemClock};
+use quorate_machine::{Registry, Succession};
+use quorate_server::Server;
+use quorate_storage::offline::{Exchange, Inspection, OldCluster};
+use quorate_storage::raft_types::NodeInfo;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::survivor::Survivor;
+use crate::cli::founding::login;
+use crate::cli::output::{CliError, Output};
+use crate::cli::source::scratch;
+use crate::config::{self, Config};
+use crate::server::{keep_private, quoted};
+
+const EXAMPLE: &str = "\
+Examples:
+  quorate recover apply --data /var/lib/quorate --drill
+  quorate recover apply --data /var/lib/quorate --destroyed S2,S3 --accept-loss
+
+Stop the server first, and run the command as the server's user. The old files are kept in
+DIR/set-aside. Tokens stay valid, but a secured cluster gets a new authority.";
+
+/// A server that accepts no connection within this time does not answer.
+const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+/// Time limit for the server of a drill to become ready, and to stop.
+const DRILL_LIMIT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLE)]
+pub(super) struct Flags {
+    /// Data directory of the server that `quorate recover plan` recommends (required)
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// The servers that will never run with their data again (required, except in a drill)
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    destroyed: Vec<String>,
+    /// Accept that writes which only the other servers had are lost
+    #[arg(long, required_unless_present = "drill")]
+    accept_loss: bool,
+    /// Recover and start a temporary copy. Changes nothing, and contacts no other server
+    #[arg(long)]
+    drill: bool,
+}
+
+pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> Result<(), CliError> {
+    let dir = &config.require("data", flags.data, config::parsed)?;
+    keep_private();
+    if flags.drill {
+        return drill(dir, registry).await;
+    }
+    let failed = |error| {
+        CliError::failed(format!(
+            "cannot recover {}: {error}. Fix that, and run the command again",
+            dir.display()
+        ))
+    };
+    let owner = dir.metadata().map_err(failed)?.uid();
+    if owner != rustix::process::geteuid().as_raw() {
+        return Err(CliError::failed(format!(
+            "{} belongs to user {owner}. Run the command as that user, so that the server can use the new files",
+            dir.display()
+        )));
+    }
+    let exchange = Exchange::new(dir);
+    if exchange.is_committed().map_err(failed)? {
+        exchange.finish().map_err(failed)?;
+        return Ok(Output::line(
+            "Finished the interrupted recovery. Start the server, and run `quorate recover verify`.",
+        )?);
+    }
+
+    let found = Inspection::of(dir, registry.clone()).await.map_err(CliError::failed)?;
+    let survivor = Survivor::stopped(dir, &found);
+    let membership = found.membership.membership();
+    let own = membership.get_node(&survivor.node_id).cloned().ok_or_else(|| {
+        CliError::failed(format!(
+            "{} is not a member of its cluster. Recover another server, or restore a backup",
+            survivor.name
+        ))
+    })?;
+    let others: Vec<_> = membership.nodes().filter(|(_, info)| info.name != own.name).collect();
+    check_destroyed(&survivor, &others, &flags.destroyed).await?;
+
+    let server = Server::builder(&own.name, exchange.prepare().map_err(failed)?)
+        .services(registry.clone())
+        .advertise(&own.url)
+        .peer_advertise(&own.peer);
+    let succession =
+        Succession { predecessor: Some(survivor.cluster_id.clone()), keep_tokens: true, keep_schedule: true };
+    let snapshot = found.snapshot().await.map_err(failed)?;
+    let cluster_id = server.restore_cluster(&snapshot, succession).await.map_err(CliError::failed)?;
+    let peers = others.iter().map(|(id, info)| (**id, info.peer.clone())).collect();
+    let old = OldCluster {
+        cluster_id: survivor.cluster_id.clone(),
+        node_id: survivor.node_id,
+        peers,
+        recovered_ms: SystemClock.wall(),
+    };
+    exchange.commit(&old).map_err(failed)?;
+    drop(found);
+    exchange.finish().map_err(failed)?;
+
+    let done = format!(
+        "{} is now the only member of cluster {cluster_id}.\nIt continues cluster {} after revision {}.\nThe old files are in {}.",
+        own.name,
+        old.cluster_id,
+        survivor.revision,
+        old.kept_in(dir).display()
+    );
+    Output::line(&format!("{done}\n\n{}", next_steps(dir, &own, &survivor)))
+        .map_err(|error| CliError::unseen(&error))
+}
+
+/// Checks that the cluster cannot continue without the `destroyed` servers, and that they are gone.
+async fn check_destroyed(
+    survivor: &Survivor,
+    others: &[(&u64, &NodeInfo)],
+    destroyed: &[String],
+) -> Result<(), CliError> {
+    let names: Vec<&str> = others.iter().map(|(_, info)| info.name.as_str()).collect();
+    let members = match names.is_empty() {
+        true => format!("{} is the only member", survivor.name),
+        false => format!("the members besides {} are {}", survivor.name, names.join(",")),
+    };
+    if let Some(name) = destroyed.iter().find(|name| !names.contains(&name.as_str())) {
+        return Err(CliError::usage(format!("--destroyed names {name}, but {members}")));
+    }
+    let (lost, left): (Vec<_>, Vec<_>) =
+        others.iter().copied().partition(|(_, info)| destroyed.contains(&info.name));
+    let remains = |id| {
+        id == survivor.node_id && survivor.defect.is_none() || left.iter().any(|(other, _)| **other == id)
+    };
+    if survivor.has_quorum(remains) {
+        return Err(CliError::failed(format!(
+            "a majority of the voters remains, so no recovery is needed: start them. If more servers are lost, \
+             name them with --destroyed; {members}"
+        )));
+    }
+    for (_, info) in lost {
+        // A server that hangs or is still starting accepts connections, but answers no request.
+        if let Ok(Ok(_)) = timeout(CONNECT_LIMIT, TcpStream::connect(&info.peer)).await {
+            return Err(CliError::failed(format!(
+                "{info} still answers, so nothing was changed. If it has its data, include it in `quorate \
+                 recover plan`. Otherwise, stop it"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn next_steps(dir: &Path, own: &NodeInfo, survivor: &Survivor) -> String {
+    let NodeInfo { name, url, peer, witness } = own;
+    let (data, listen) = (quoted(&dir.to_string_lossy()), url.rsplit("://").next().unwrap_or(url));
+    let role = if *witness { ", but without --role witness" } else { "" };
+    let verify = format!("quorate recover verify --state-hash {}", survivor.state_hash);
+    let (check, token, ca) = match login(url, dir) {
+        Some(login) => (
+            format!("{login}\n  {verify}"),
+            " and a new token (`quorate token create --server`)",
+            format!(" Clients need the new {data}/ca.pem."),
+        ),
+        None => (format!("{verify} --servers {url}"), "", String::new()),
+    };
+    [
+        format!("1. Start {name} with its usual flags{role}. For example:"),
+        format!("  quorate server --name {name} --data {data} --listen {listen} --peer-listen {peer}"),
+        format!("2. Check the new cluster:\n  {check}"),
+        format!("3. Start the other servers with empty directories, with --join {peer}{token}."),
+        "   Without a manager, promote each: `quorate cluster promote NAME`.".to_owned(),
+        format!("4. Start the detectors and the manager again, and restart all clients.{ca}"),
+    ]
+    .join("\n")
+}
+
+/// Recovers a copy, and starts it on free loopback ports.
+async fn drill(dir: &Path, registry: &Registry) -> Result<(), CliError> {
+    let found = Inspection::of(dir, registry.clone()).await.map_err(CliError::failed)?;
+    let (survivor, copy) = (Survivor::stopped(dir, &found), scratch()?);
+    let snapshot = found.snapshot().await.map_err(CliError::failed)?;
+    let server = Server::builder(&survivor.name, copy.path()).services(registry.clone()).disk_reserve(0);
+    let started = async {
+        server.restore_cluster(&snapshot, Succession::default()).await?;
+        server.bind().await?.start().await
+    };
+    let server = started.await.map_err(CliError::failed)?;
+    let ready = timeout(DRILL_LIMIT, async {
+        while !server.is_ready() {
+            sleep(Duration::from_millis(50)).await;
+        }
+    });
+    if ready.await.is_err() {
+        let reason = server.status().map_err(CliError::failed)?.reason.unwrap_or_default();
+        return Err(CliError::failed(format!("the recovered copy did not become ready: {reason}")));
+    }
+    server.shutdown(DRILL_LIMIT).await.map_err(CliError::failed)?;
+    Ok(Output::line(&format!(
+        "The drill passed: a recovered copy of {} became ready. Nothing was changed.\n{}",
+        survivor.name,
+        survivor.promise()
+    ))?)
+}

@@ -1,0 +1,59 @@
+//! `quorate recover`: regains control of a cluster with the files of one of its servers.
+
+mod apply;
+mod plan;
+mod survivor;
+mod token;
+mod verify;
+
+use std::path::Path;
+
+use clap::{Args, Subcommand};
+use quorate_machine::Registry;
+
+use super::connect::runtime;
+use super::output::{CliError, Exit};
+use crate::config::Config;
+
+const EXAMPLE: &str = "\
+Example:
+  quorate recover plan /var/lib/quorate
+
+If most servers are lost for good, begin with `plan`. Each step prints the next one.";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLE)]
+pub(crate) struct RecoverArgs {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Show what the remaining servers hold, which one to recover, and what may be lost
+    Plan(plan::Flags),
+    /// Make a stopped server the only member of a new cluster with its data
+    Apply(apply::Flags),
+    /// Check that a recovered or restored cluster works, and show the state that it took over
+    Verify(verify::Flags),
+    /// Create and print a token that permits everything, without an existing token
+    AdminToken(token::Flags),
+}
+
+pub(crate) fn run(
+    arguments: RecoverArgs,
+    file: Option<&Path>,
+    registry: &Registry,
+) -> Result<Exit, CliError> {
+    match arguments.action {
+        Action::Plan(flags) => {
+            runtime()?.block_on(plan::run(flags, &Config::load(file, "cluster")?, registry))?
+        }
+        Action::Apply(flags) => {
+            runtime()?.block_on(apply::run(flags, &Config::load(file, "server")?, registry))?
+        }
+        Action::Verify(flags) => runtime()?.block_on(verify::run(flags, &Config::load(file, "cluster")?))?,
+        Action::AdminToken(flags) => return token::run(flags, file),
+    }
+    Ok(Exit::Done)
+}

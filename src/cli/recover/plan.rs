@@ -1,0 +1,165 @@
+//! `quorate recover plan`: compares the remaining servers. It changes nothing.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use clap::Args;
+use futures_util::future::join_all;
+use quorate_client::Client;
+use quorate_machine::Registry;
+use quorate_storage::node_disk::DiskError;
+use quorate_storage::offline::Inspection;
+use serde::Serialize;
+
+use super::survivor::Survivor;
+use crate::cli::connect::ConnectFlags;
+use crate::cli::output::{CliError, Output, Printed};
+use crate::cli::status::{table, trimmed};
+use crate::cli::terminal::{cell, whole};
+use crate::config::Config;
+use crate::server::quoted;
+
+const EXAMPLE: &str = "\
+Examples:
+  quorate recover plan /var/lib/quorate
+  quorate recover plan --servers 10.0.0.1:8001
+
+The command changes nothing. It copies each directory to TMPDIR to read it.";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLE)]
+pub(super) struct Flags {
+    /// Data directories of stopped servers. With --servers, running servers are asked too [default:
+    /// ask only the running servers]
+    #[arg(value_name = "DIR")]
+    dirs: Vec<PathBuf>,
+    #[command(flatten)]
+    connect: ConnectFlags,
+}
+
+/// What `--json` prints.
+#[derive(Serialize)]
+struct Plan<'a> {
+    servers: &'a [Survivor],
+    /// The server to recover; absent if a majority remains.
+    survivor: Option<&'a Survivor>,
+    /// The members that were not found, or that cannot continue.
+    destroyed: Vec<&'a str>,
+}
+
+pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> Result<(), CliError> {
+    let asks = flags.dirs.is_empty() || flags.connect.given() == Some("--servers");
+    let connection = flags.connect.resolve(config)?;
+    let mut servers = if asks { running(&connection.builder().build()?).await? } else { Vec::new() };
+    for dir in &flags.dirs {
+        match Inspection::of(dir, registry.clone()).await {
+            Ok(found) => servers.push(Survivor::stopped(dir, &found)),
+            Err(DiskError::Unusable(cause)) => Output::note(&format!("skipped: {cause}")),
+            Err(DiskError::Io { path, error }) if error.kind() == std::io::ErrorKind::NotFound => {
+                Output::note(&format!("skipped: {} does not exist", path.display()));
+            }
+            // This directory may be the best one.
+            Err(error) => return Err(CliError::failed(error)),
+        }
+    }
+    let best = Survivor::best(&servers).ok_or_else(|| {
+        CliError::failed("no server has usable data. Restore a backup: `quorate cluster restore`")
+    })?;
+    if let Some(other) = servers.iter().find(|other| other.cluster_id != best.cluster_id) {
+        return Err(CliError::failed(format!(
+            "{} belongs to cluster {}, but {} to cluster {}. Name only servers of one cluster",
+            best.name, best.cluster_id, other.name, other.cluster_id
+        )));
+    }
+    let remains = |id| servers.iter().any(|server| server.node_id == id && server.defect.is_none());
+    let lost = best.members.iter().filter(|(id, name)| !remains(*id) && *name != best.name);
+    let destroyed = Vec::from_iter(lost.map(|(_, name)| name.as_str()).collect::<BTreeSet<_>>());
+    let plan =
+        Plan { servers: &servers, survivor: Some(best).filter(|best| !best.has_quorum(remains)), destroyed };
+    let text = format!("{}\n\n{}", plan.table(), whole(plan.advice().join("\n")));
+    connection.output().reply(&Printed::local(text, &plan))?;
+    Ok(())
+}
+
+async fn running(client: &Client) -> Result<Vec<Survivor>, CliError> {
+    let cluster = client.cluster().await.map_err(|error| {
+        CliError::failed(format!(
+            "{error}\nIf no server runs, name their data directories: `quorate recover plan DIR…`"
+        ))
+    })?;
+    let urls = cluster.servers.iter().filter_map(|member| member.server.url.as_deref());
+    let answers = join_all(urls.collect::<BTreeSet<_>>().into_iter().map(|url| client.status_of(url))).await;
+    let found: Vec<_> =
+        answers.into_iter().flatten().map(|own| Survivor::running(own.data, &cluster)).collect();
+    let mut alive =
+        cluster.servers.iter().map(|member| &member.server).filter(|server| server.revision.is_some());
+    match alive.find(|server| found.iter().all(|found| Some(found.node_id) != server.node_id)) {
+        Some(server) => Err(CliError::failed(format!(
+            "{} runs, but this machine cannot reach it. Run the command on another machine",
+            server.name
+        ))),
+        None => Ok(found),
+    }
+}
+
+impl Plan<'_> {
+    fn table(&self) -> String {
+        let mut rows = table(&[
+            "server",
+            "term",
+            "last log",
+            "applied",
+            "revision",
+            "state hash",
+            "checkpoint",
+            "directory",
+        ]);
+        for server in self.servers {
+            rows.add_row([
+                cell(&server.name),
+                server.term.to_string(),
+                format!("{}-{}", server.last_log.0, server.last_log.1),
+                server.applied.to_string(),
+                server.revision.to_string(),
+                format!("{:.8}", cell(&server.state_hash)),
+                server.checkpoint.map_or("-".to_owned(), |number| number.to_string()),
+                cell(server.dir.as_deref().unwrap_or("(running)")),
+            ]);
+        }
+        trimmed(&rows)
+    }
+
+    fn advice(&self) -> Vec<String> {
+        let defects = self
+            .servers
+            .iter()
+            .filter_map(|server| Some(format!("{}: {}.", server.name, server.defect.as_ref()?)));
+        let mut lines: Vec<String> = defects.collect();
+        let Some(best) = self.survivor else {
+            lines.push(
+                "No recovery is needed, because a majority of the voters remains. Start those servers."
+                    .to_owned(),
+            );
+            lines.push("Then let the others join with empty directories.".to_owned());
+            return lines;
+        };
+        let (name, destroyed) = (&best.name, self.destroyed.join(","));
+        let dir = best.dir.as_deref().map_or("DIR".to_owned(), quoted);
+        let mut command = format!("  quorate recover apply --data {dir} --accept-loss");
+        if !destroyed.is_empty() {
+            lines.push(format!(
+                "No majority remains. Lost: {destroyed}. If you can bring them back, do that instead."
+            ));
+            command += &format!(" --destroyed {destroyed}");
+        }
+        let reason =
+            if self.servers.len() == 1 { "it is the only server left" } else { "it has the most recent log" };
+        lines.extend([
+            format!("Recover {name}, because {reason}."),
+            best.promise(),
+            format!("Stop all servers, detectors and managers. Then run this on the machine of {name}:"),
+            command,
+        ]);
+        lines
+    }
+}

@@ -1,0 +1,144 @@
+//! What a remaining server holds, and which of them is the best one to recover.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use quorate_api::cluster::ClusterStatus;
+use quorate_api::status::{OwnStatus, Role, ServerState};
+use quorate_storage::offline::Inspection;
+use quorate_storage::raft_types::{NodeId, term_of};
+use serde::Serialize;
+
+use crate::cli::status::utc;
+
+/// A server whose data still exists.
+#[derive(Debug, Clone, Default, Serialize)]
+pub(super) struct Survivor {
+    pub(super) name: String,
+    pub(super) node_id: NodeId,
+    pub(super) cluster_id: String,
+    /// Its data directory; `None` if the server is running and was asked.
+    pub(super) dir: Option<String>,
+    pub(super) witness: bool,
+    /// Why the server cannot simply continue as a member.
+    pub(super) defect: Option<String>,
+    /// Whether its state is known to differ from the majority's.
+    pub(super) differs: bool,
+    pub(super) term: u64,
+    /// The term and the index of its last entry.
+    pub(super) last_log: (u64, u64),
+    pub(super) applied: u64,
+    /// The revision that a recovery keeps, with its hash and time. A running server may hold more.
+    pub(super) revision: u64,
+    pub(super) state_hash: String,
+    pub(super) time_ms: u64,
+    pub(super) checkpoint: Option<u64>,
+    /// The members that it knows, by node id and name.
+    #[serde(skip)]
+    pub(super) members: Vec<(NodeId, String)>,
+    /// The voters: two sets during a membership change.
+    #[serde(skip)]
+    pub(super) voters: Vec<BTreeSet<NodeId>>,
+}
+
+/// Elections never reach such a term. Near the highest possible one, they become impossible.
+const ABSURD_TERM: u64 = 1 << 48;
+
+fn absurd(term: u64) -> Option<String> {
+    (term >= ABSURD_TERM).then(|| format!("its term {term} is implausible; a recovery resets it"))
+}
+
+impl Survivor {
+    pub(super) fn stopped(dir: &Path, found: &Inspection) -> Self {
+        let (identity, membership) = (found.identity.clone(), found.membership.membership());
+        Self {
+            name: identity.name,
+            node_id: identity.node_id,
+            cluster_id: identity.cluster_id,
+            dir: Some(dir.display().to_string()),
+            witness: membership.get_node(&identity.node_id).is_some_and(|info| info.witness),
+            defect: found
+                .fence
+                .as_ref()
+                .map(|fence| format!("it is fenced: {}", fence.cause))
+                .or(absurd(found.term)),
+            differs: false,
+            term: found.term,
+            last_log: found.last.applied.map_or((0, 0), |id| (term_of(&id), id.index)),
+            applied: found.committed.applied.map_or(0, |id| id.index),
+            revision: found.last.revision,
+            state_hash: format!("{:032x}", found.last.hash),
+            time_ms: found.last.time,
+            checkpoint: found.checkpoints.last().map(|checkpoint| checkpoint.number),
+            members: membership.nodes().map(|(id, info)| (*id, info.name.clone())).collect(),
+            voters: membership.get_joint_config().clone(),
+        }
+    }
+
+    pub(super) fn running(own: OwnStatus, cluster: &ClusterStatus) -> Self {
+        let (server, members) = (own.server, cluster.servers.iter());
+        let voters = members.clone().filter(|member| member.voter == Some(true));
+        Self {
+            name: server.name,
+            node_id: server.node_id.unwrap_or_default(),
+            cluster_id: own.cluster_id,
+            dir: None,
+            witness: server.role == Some(Role::Witness),
+            defect: server.term.and_then(absurd),
+            differs: server.state == Some(ServerState::Differs),
+            term: server.term.unwrap_or_default(),
+            last_log: own.last_log_term.zip(server.last_log).unwrap_or_default(),
+            applied: server.applied.unwrap_or_default(),
+            revision: server.revision.unwrap_or_default(),
+            state_hash: server.state_hash.unwrap_or_default(),
+            time_ms: own.time_ms,
+            checkpoint: server.checkpoint.map(|checkpoint| checkpoint.number),
+            members: members
+                .filter_map(|member| Some((member.server.node_id?, member.server.name.clone())))
+                .collect(),
+            voters: vec![voters.filter_map(|member| member.server.node_id).collect()],
+        }
+    }
+
+    /// Selects the server with the most recent log, as an election would (Ongaro 2014, §3.6.1).
+    pub(super) fn best(all: &[Self]) -> Option<&Self> {
+        all.iter().rev().max_by_key(|survivor| (!survivor.differs, survivor.last_log, !survivor.witness))
+    }
+
+    /// Whether the nodes for which `remains` is true can elect a primary.
+    pub(super) fn has_quorum(&self, remains: impl Fn(NodeId) -> bool) -> bool {
+        let is_majority =
+            |voters: &BTreeSet<NodeId>| voters.iter().filter(|id| remains(**id)).count() * 2 > voters.len();
+        !self.voters.is_empty() && self.voters.iter().all(is_majority)
+    }
+
+    /// Says what a recovery of this server keeps and what it may lose.
+    pub(super) fn promise(&self) -> String {
+        format!(
+            "A recovery keeps everything up to revision {}, which was written at {} UTC.\n\
+             Later writes may be lost, even if they were acknowledged.",
+            self.revision,
+            utc(self.time_ms)
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_term_beats_a_longer_log_and_a_data_server_beats_an_equal_witness() {
+        let with =
+            |node_id, last_log, witness| Survivor { node_id, last_log, witness, ..Survivor::default() };
+        let all = [with(1, (2, 90), false), with(2, (3, 50), true), with(3, (3, 50), false)];
+        assert_eq!(Survivor::best(&all[..2]).unwrap().node_id, 2);
+        assert_eq!(Survivor::best(&all).unwrap().node_id, 3);
+    }
+
+    #[test]
+    fn a_membership_change_needs_both_majorities() {
+        let joint = Survivor { voters: vec![[1, 2, 3].into(), [1, 2, 4].into()], ..Survivor::default() };
+        assert!(joint.has_quorum(|id| id <= 2) && !joint.has_quorum(|id| id % 2 == 1));
+    }
+}

@@ -1,0 +1,132 @@
+//! Finds out what a directory holds, without changing it.
+//!
+//! sled and the log write to their files when they are opened. So this opens a temporary copy, with
+//! all checks of a normal start.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use openraft::storage::RaftLogStorage as _;
+use quorate_machine::{Checkpoint, Registry};
+use tempfile::TempDir;
+
+use crate::fence::Fence;
+use crate::files;
+use crate::identity::{self, Identity};
+use crate::log::{self, LogOptions};
+use crate::node_disk::{self, DiskError, NodeDisk, io_at};
+use crate::raft_types::StoredMembership;
+use crate::state_machine::{Standing, State, link};
+
+/// What the directory of a stopped server holds. No server can start there while this value exists.
+pub struct Inspection {
+    /// The server's identity.
+    pub identity: Identity,
+    /// The fence, if the server must not start with this directory.
+    pub fence: Option<Fence>,
+    /// The term of the server's last vote.
+    pub term: u64,
+    /// The state after the last entry that the server knew to be committed.
+    pub committed: Standing,
+    /// The state after the last entry of its log. Clients may have got replies up to here.
+    pub last: Standing,
+    /// The membership after that entry.
+    pub membership: StoredMembership,
+    /// The last checkpoints, oldest first.
+    pub checkpoints: Vec<Checkpoint>,
+    state: State,
+    _copy: TempDir,
+    _lock: File,
+}
+
+impl Inspection {
+    /// Checks the identity, the log's checksums and continuity and the hash of the rows, and applies
+    /// the whole log. The temporary directory (`TMPDIR`) needs room for a copy of `dir`.
+    ///
+    /// # Errors
+    /// [`DiskError::InUse`] if the server is running. Otherwise, why it could not start.
+    pub async fn of(dir: &Path, registry: Registry) -> Result<Self, DiskError> {
+        let lock = files::lock(dir).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => DiskError::InUse(dir.to_owned()),
+            _ => io_at(dir)(error),
+        })?;
+        let file = dir.join(identity::FILE);
+        file.metadata().map_err(io_at(&file))?;
+        let fence = Fence::read(dir).map_err(io_at(dir))?;
+        let copy = copy(dir).map_err(|error| DiskError::NoCopy { dir: dir.to_owned(), error })?;
+        // The operator does not know the copy.
+        let rename = |text: String| text.replace(&*copy.path().to_string_lossy(), &dir.to_string_lossy());
+        let opened = node_disk::open(copy.path(), registry, &LogOptions::default());
+        let NodeDisk { identity, mut log, state, .. } = opened.map_err(|error| match error {
+            DiskError::Services { lacks, .. } => DiskError::Services { dir: dir.to_owned(), lacks },
+            DiskError::Io { error, .. } => DiskError::NoCopy { dir: dir.to_owned(), error },
+            DiskError::Program(_) => error,
+            _ => DiskError::Unusable(rename(
+                error.fence().map_or_else(|| error.to_string(), |fence| fence.cause.clone()),
+            )),
+        })?;
+        let mark = log.mark();
+        let replayed = async {
+            state.replay().await?;
+            let committed = state.standing()?;
+            log.save_committed(mark.last).await?;
+            state.replay().await?;
+            Ok((committed, state.standing()?, state.applied_state()?.1))
+        };
+        let (committed, last, membership) = replayed.await.map_err(io_at(dir))?;
+        let (term, checkpoints) =
+            (mark.vote.map_or(0, |vote| vote.leader_id.term), state.checkpoints().borrow().clone());
+        Ok(Self {
+            identity,
+            fence,
+            term,
+            committed,
+            last,
+            membership,
+            checkpoints,
+            state,
+            _copy: copy,
+            _lock: lock,
+        })
+    }
+
+    /// Writes the state [`Self::last`] to a snapshot file, which exists as long as this value.
+    ///
+    /// # Errors
+    /// I/O errors.
+    pub async fn snapshot(&self) -> io::Result<PathBuf> {
+        Ok(self.state.snapshot_file().await?.0)
+    }
+}
+
+/// Copies the parts of a replica that exist.
+fn copy(dir: &Path) -> io::Result<TempDir> {
+    let copy = tempfile::tempdir()?;
+    files::make_private(copy.path())?;
+    for part in [identity::FILE, log::DIR, log::MARK_FILE] {
+        copy_tree(&dir.join(part), &copy.path().join(part))?;
+    }
+    if dir.join("state").try_exists()? {
+        let tables = link(dir)?;
+        // Only the name: an absolute link would lead back to the original.
+        let name = tables.file_name().unwrap_or_default().to_string_lossy();
+        copy_tree(&dir.join(&tables), &copy.path().join(&*name))?;
+        files::point(&copy.path().join("state"), &name)?;
+    }
+    Ok(copy)
+}
+
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    if from.is_dir() {
+        fs::create_dir(to)?;
+        for entry in fs::read_dir(from)? {
+            let name = entry?.file_name();
+            copy_tree(&from.join(&name), &to.join(&name))?;
+        }
+    } else if from.try_exists()? {
+        // Not `fs::copy`, which would keep a file read-only.
+        io::copy(&mut File::open(from)?, &mut File::create(to)?)?;
+    }
+    Ok(())
+}

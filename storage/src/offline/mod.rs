@@ -1,0 +1,12 @@
+//! Works on the data of a server that is not running: inspects a directory, creates the first
+//! directory of a new cluster from a snapshot, and exchanges the two.
+//!
+//! These functions block, because nothing else runs beside them.
+
+mod exchange;
+mod inspection;
+mod successor;
+
+pub use self::exchange::{Exchange, OldCluster};
+pub use self::inspection::Inspection;
+pub use self::successor::{Successor, rebuild};
