@@ -13,7 +13,7 @@ use quorate_cluster::open_files::Budget;
 use quorate_machine::Registry;
 use quorate_server::{Builder, Failure, FailureKind, Server, Timing, outlet};
 pub use quorate_server::{Call, Hooks};
-use quorate_storage::fence;
+use quorate_storage::fence::{self, Fence};
 use quorate_storage::identity::{self, IdentityError};
 use quorate_storage::node_disk::DiskError;
 use quorate_tls::{HttpCertificate, JoinToken, KeyError, TokenError};
@@ -71,14 +71,26 @@ pub enum ServerError {
     #[error(
         "this server is fenced, and does not rejoin by itself: {cause}. Its directory may have the only copy \
          of acknowledged entries, so copy it first: cp -a {data} {data}.kept. Then see which revisions the \
-         other servers have: `quorate cluster log`. To keep the entries of this server, restore the other \
-         servers, delete {data}/{mark} and start it. To accept the state of the others, run `mv {data} \
+         other servers have: `quorate cluster log`. To keep the entries of this server, put back the other \
+         servers' directories that have them, delete {data}/{mark} and start it. To accept the state of the others, run `mv {data} \
          {data}.old` and start this server with --join. See \"Servers that cannot go on\" in \
          the Troubleshooting chapter of the Quorate book",
         mark = fence::FILE
     )]
     OnlyCopy {
         /// How the loss was detected.
+        cause: String,
+        /// The server's data directory.
+        data: String,
+    },
+    /// A recovery has replaced the server's cluster.
+    #[error(
+        "this server must not run with this directory again: {cause}. The directory may contain writes that \
+         the recovery lost, so keep it: `mv {data} {data}.old`. Then start this server with --join and an \
+         address of the new cluster"
+    )]
+    Superseded {
+        /// Names the new cluster.
         cause: String,
         /// The server's data directory.
         data: String,
@@ -101,7 +113,7 @@ impl ServerError {
             Self::MustRejoin { .. } | Self::Server(Start(StartError::Join(JoinError::Alone { .. }))) => {
                 Exit::MustRejoin
             }
-            Self::OnlyCopy { .. } => Exit::OnlyCopy,
+            Self::OnlyCopy { .. } | Self::Superseded { .. } => Exit::OnlyCopy,
             Self::Failed(failure) => match failure.kind {
                 FailureKind::Other => Exit::Failed,
                 FailureKind::DiskFull => Exit::DiskFull,
@@ -147,7 +159,10 @@ impl Remedy {
     }
 
     fn only_copy(self, cause: String) -> ServerError {
-        ServerError::OnlyCopy { cause, data: self.data }
+        match Fence::read(Path::new(&self.data)) {
+            Ok(Some(Fence { superseded: true, .. })) => ServerError::Superseded { cause, data: self.data },
+            _ => ServerError::OnlyCopy { cause, data: self.data },
+        }
     }
 
     fn not_started(self, error: quorate_server::ServerError) -> ServerError {

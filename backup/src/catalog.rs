@@ -70,6 +70,11 @@ impl Entry {
         parse_name(&self.name).filter(|(cluster, _)| cluster_id.starts_with(cluster))?.1
     }
 
+    /// The beginning of its cluster's id.
+    pub fn cluster(&self) -> &str {
+        parse_name(&self.name).unwrap_or_default().0
+    }
+
     /// Reads the manifest; `None` if the backup is incomplete.
     ///
     /// # Errors

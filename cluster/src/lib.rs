@@ -36,5 +36,7 @@ mod acknowledged;
 mod raft_network;
 mod terms;
 
-/// The version of the peer protocol. Both ends of a connection reject frames of any other version.
+/// The newest version of the peer protocol that this build reads.
 pub const PROTOCOL_VERSION: u8 = 4;
+/// The oldest version that it reads. It sends frames in this one, so that the previous release can read them.
+pub const OLDEST_PROTOCOL_VERSION: u8 = 4;

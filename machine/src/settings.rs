@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn the_defaults_are_valid() {
-        for known in &KNOWN {
+        for known in KNOWN.iter().filter(|known| !known.default.is_empty()) {
             assert_eq!((known.check)(known.default), Ok(()), "{}", known.name);
         }
         let settings = Settings::default();

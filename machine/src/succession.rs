@@ -1,7 +1,7 @@
 //! Turns the state of one cluster into the first state of its successor, for a restore or a recovery.
 //!
 //! The old cluster may have continued beyond this state, and its clients may remember later
-//! revisions, sessions and fencing tokens. So these jump ahead, and none is used twice.
+//! revisions, sessions and fencing tokens. So these jump ahead, far beyond the old ones.
 
 use quorate_service::Millis;
 use quorate_service::tables::Rows;

@@ -53,7 +53,7 @@ soon() { wait_until 60 "$@" >soon.out 2>&1 || die "still failing after 60 s: $*"
 prints() {
     local output
     output=$("${@:2}" 2>&1) || true
-    [[ $output == *"$1"* ]] || { say "'${*:2}' should print '$1': $output" >&2 && false; }
+    [[ -n $1 && $output == *"$1"* ]] || { say "'${*:2}' should print '$1': $output" >&2 && false; }
 }
 
 # request N PATH [CURL OPTION…]: prints the answer of server N.
@@ -137,6 +137,7 @@ check_load() {
     wait "${BACKGROUND[0]}" || die "an add failed"
     BACKGROUND=()
     [[ $(quorate client get) == "$(acknowledged)" ]] || die "$(acknowledged) adds gave $(quorate client get)"
-    ok "$(acknowledged) adds, each applied once; the longest pause was" \
-        "$(awk 'NR > 1 && $1 - last > most { most = $1 - last } { last = $1 } END { print most }' adds) ms"
+    ok "$(acknowledged) adds, each applied once; the longest pause was $(longest_pause) ms"
 }
+
+longest_pause() { awk 'NR > 1 && $1 - last > most { most = $1 - last } { last = $1 } END { print most }' adds; }

@@ -69,6 +69,7 @@ refused 'fails its checksum' quorate backup verify --quick "$backup"
 step "5. A secured cluster"
 new_cluster 1 --tls
 backup=$(quorate backup create backups)
+refused 'several clusters' as_server 8 quorate cluster restore backups
 restore "$backup"
 soon restored client get --ca d9/ca.pem --token-file d9/admin.token
 refused 'authority' restored client get

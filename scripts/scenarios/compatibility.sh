@@ -17,7 +17,8 @@ for recording in "$ROOT"/tests/it/pins/releases/*.tar.gz; do
     prints "$(<expected/snapshot)" quorate backup verify backups --json
     ok "the log, the snapshot and the backup give the recorded hashes"
     serve 1
-    prints 11 quorate client get --counter hits
+    use_keys_of 1
+    prints '"value":11,' quorate client get --counter hits --json
     kill_all
     rm -r d1
     as_server 1 quorate cluster restore backups 2>>S1.log
@@ -25,6 +26,7 @@ for recording in "$ROOT"/tests/it/pins/releases/*.tar.gz; do
 done
 
 step "A directory of cluster version 1"
+unset QUORATE_CA QUORATE_TOKEN_FILE
 rm -r d1
 tar xzf "$ROOT/tests/it/pins/directory.tar.gz" --no-same-owner
 mv data d1

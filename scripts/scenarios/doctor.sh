@@ -70,14 +70,15 @@ soon quorate cluster upgrade finalize
 soon request 1 v1/novelty/diverge --fail -d '{}'
 finds '[hashes_differ]'
 
-step "5. A certificate that the server cannot renew"
+step "5. A certificate that the server cannot renew, and an old backup"
 unset QUORATE_GFD
 new_cluster 1 --tls
+quorate backup create manual
 kill_now S1.pid
 mkdir d1/secrets.tmp
 LD_PRELOAD=$PWD/faults.so AHEAD_SECS=$((25 * 24 * 3600)) serve 1
-finds '[certificate]'
-kill_now S1.pid
+finds '[certificate]' 'minutes old'
+stop_all 30 S1.pid
 
 step "6. Directories of stopped servers"
 before=$(tar c d1 | sha256sum)
@@ -86,5 +87,10 @@ quorate doctor --offline d1
 for file in identity.json log/00000000000000000001.wal; do
     rm -rf damaged && cp -a d1 damaged
     printf '\377\377' | dd of="damaged/$file" bs=1 seek=24 conv=notrunc status=none
+    refused '[damaged]' quorate doctor --offline damaged
+done
+for part in 'log/00000000000000000001.wal' 'state/slabs/*'; do
+    rm -rf damaged && cp -a d1 damaged
+    compgen -G "damaged/$part" | xargs truncate --size 0
     refused '[damaged]' quorate doctor --offline damaged
 done

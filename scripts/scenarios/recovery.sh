@@ -58,10 +58,12 @@ for security in '' --tls; do
     for n in 1 2; do
         soon is_gone "S$n.pid"
         prints 'has replaced its cluster' cat "S$n.log"
-        refused 'start this server with --join' as_server "$n" quorate server --rejoin
+        refused 'start this server with --join' as_server "$n" timeout 60 quorate server --rejoin
     done
+    refused 'is out of date' quorate recover apply --data d1 --destroyed S2 --accept-loss
     prints '[fenced]' quorate doctor --offline d1
-    prints '[mixed_identities]' quorate doctor --offline d1 d3
+    cp -a d1 copy && prints '[mixed_identities]' quorate doctor --offline d1 copy
+    rm -r copy
 
     step "5. Let them join with empty directories"
     for n in 1 2; do

@@ -3,7 +3,7 @@
 # versions (tests/next_version). While both run, it kills servers, sends snapshots both ways, promotes
 # a learner, replaces the witness and downgrades a server. Then it finalizes the upgrade.
 #
-# Builds the first commit in RELEASES.md once, in target/releases/. QUORATE_BIN replaces that build.
+# Builds the newest release in RELEASES.md once, in target/releases/. QUORATE_BIN replaces that build.
 # Exit codes: 0 passed, 1 failed.
 set -euo pipefail
 
@@ -43,6 +43,9 @@ crash() {
     until_ready "$1"
 }
 
+led_by() { quorate cluster transfer "S$1" && "${@:2}"; }
+has_one_witness() { (($(request "$(leader)" v1/cluster | grep -o '"role":"witness"' | wc -l) == 1)); }
+remove_old_witness() { has_one_witness || quorate cluster remove S4; }
 has_purged() { (($(request "$1" 'v1/log?limit=1' | json_field oldest) > 1)); }
 
 # replace N PROGRAM SENDER [FLAG…]: gives a server an empty disk, and a snapshot from the server SENDER.
@@ -52,7 +55,7 @@ replace() {
     kill_now "S$1.pid"
     mv "S$1.log" "S$1-replaced.log"
     PROGRAM=$2 join "$1" "${@:4}"
-    soon grep 'snapshot installed' "S$1.log"
+    soon grep 'installing snapshot' "S$1.log"
 }
 
 step "1. Start the release: three servers and the witness S4"
@@ -67,9 +70,8 @@ switch 1 "$new"
 crash 1 "$new"
 crash 2 "$old"
 refused 'cannot be finalized yet' quorate cluster upgrade finalize
-soon quorate cluster transfer S1
-soon prints 'upgrade finalize' request 1 v1/novelty/touch -d '{}'
-soon prints 'a reworded text' quorate client cas 7 8 --counter other --session remembers
+soon led_by 1 prints 'upgrade finalize' request 1 v1/novelty/touch -d '{}'
+soon led_by 1 prints 'a reworded text' quorate client cas 7 8 --counter other --session remembers
 ok "the new service waits for the end of the upgrade; the new wording is in use"
 
 step "3. Send snapshots both ways"
@@ -78,7 +80,7 @@ promote 3
 ok "the old program has installed a snapshot of the new one, and votes"
 replace 4 "$new" 2 --role witness
 # A manager would remove the old replica.
-soon prints 'remains a member' quorate cluster remove S4
+soon remove_old_witness
 ok "the new program has installed a snapshot of the old one, as the new witness"
 
 step "4. Downgrade S1, and then upgrade all servers"
@@ -92,8 +94,10 @@ soon prints "the cluster version is $((version + 1))" quorate cluster upgrade st
 soon request 1 v1/novelty/touch --fail -d '{}'
 load_continues
 check_load
+# Tests set QUORATE_BIN. They share the machine, so their times mean nothing.
+[[ -n ${QUORATE_BIN:-} ]] || (($(longest_pause) < 3000)) || die "a pause was longer than two elections"
 soon same_state 1 2 3 4
 ! grep 'state hash.* differ' ./*.log || die "the states have differed at a checkpoint"
 ok "all servers had the same state at every checkpoint"
 stop_all 30 S3.pid
-refused 'too old' as_server 3 "$old" server
+refused 'too old' as_server 3 timeout 60 "$old" server

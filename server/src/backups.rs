@@ -5,7 +5,7 @@
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,10 +15,11 @@ use quorate_backup::{BackupError, Credentials, FORMAT, Location, Upload};
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::node::{Node, ReadLevel};
 use quorate_machine::SystemCommand;
-use quorate_machine::backups::{Record, Retention, Run};
+use quorate_machine::backups::{Record, Run, Schedule};
 use quorate_machine::versions::FIRST_RELEASE;
 use quorate_storage::store::FlushMeta;
 use quorate_storage::{snapshot, task};
+use tokio::fs::{self, File};
 use tokio::sync::{Mutex, watch};
 
 use crate::pipeline::{Pipeline, deadline};
@@ -29,6 +30,8 @@ use crate::status::hex;
 const POLL: Duration = Duration::from_secs(1);
 /// Time limit for a test of the destination.
 const PROBE_LIMIT: Duration = Duration::from_secs(10);
+/// Time limit for one step, such as a block. A destination that hangs must not block later backups.
+const STEP_LIMIT: Duration = Duration::from_secs(300);
 
 /// The backups of one server.
 pub(crate) struct Backups {
@@ -66,10 +69,11 @@ impl Backups {
     }
 
     /// Parses and checks a destination.
-    pub(crate) fn destination(&self, to: &str) -> Result<Location, Problem> {
+    pub(crate) async fn destination(&self, to: &str) -> Result<Location, Problem> {
         let location = Location::open(to, &self.credentials)?;
-        let data = self.node.state().dir().canonicalize().map_err(BackupError::Local)?;
-        if location.dir().and_then(existing_part).is_some_and(|dir| dir.starts_with(data)) {
+        let data = fs::canonicalize(self.node.state().dir()).await.map_err(BackupError::Local)?;
+        if limited(PROBE_LIMIT, existing_part(&location)).await?.is_some_and(|(dir, _)| dir.starts_with(data))
+        {
             return Err(Problem::bad_request(format!(
                 "{to} is in the server's data directory, and would be lost with it. Choose another destination"
             )));
@@ -79,7 +83,7 @@ impl Backups {
 
     /// Writes a backup now. This also works without a majority, when a backup is needed most.
     pub(crate) async fn create(&self, to: &str) -> Result<Created, Problem> {
-        let destination = self.destination(to)?;
+        let destination = self.destination(to).await?;
         let current = self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok();
         let backup = self.write(&destination, None).await?;
         // Servers of earlier versions would stop at the record.
@@ -105,13 +109,13 @@ impl Backups {
 
     /// Checks that this server could write the scheduled backups, if it became the primary.
     pub(crate) async fn probe(&self) -> Result<(), Problem> {
-        let schedule = self.pipeline.look(|reader| reader.settings())?.backup_schedule();
-        let Some(schedule) = schedule.filter(|_| !self.node.is_witness()) else { return Ok(()) };
-        let destination = self.destination(&schedule.to)?;
-        match tokio::time::timeout(PROBE_LIMIT, destination.probe(rand::random())).await {
-            Ok(probed) => Ok(probed?),
-            Err(_) => Err(refused(format!("{destination} did not answer within {PROBE_LIMIT:?}"))),
-        }
+        let Some(schedule) = self.schedule()?.filter(|_| !self.node.is_witness()) else { return Ok(()) };
+        let destination = self.destination(&schedule.to).await?;
+        Ok(limited(PROBE_LIMIT, destination.probe(rand::random())).await??)
+    }
+
+    fn schedule(&self) -> Result<Option<Schedule>, Problem> {
+        Ok(self.pipeline.look(|reader| reader.settings())?.backup_schedule())
     }
 
     async fn follow_schedule(&self) {
@@ -135,10 +139,13 @@ impl Backups {
         self.node.run_system(&SystemCommand::BeginBackup(run), deadline()).await?;
         tracing::info!(run = number, to = schedule.to, "backup started");
         self.check_holds(Some(number)).await?;
-        let destination = self.destination(&schedule.to)?;
+        let destination = self.destination(&schedule.to).await?;
+        // Otherwise, each retry for a broken destination would cost a snapshot.
+        limited(STEP_LIMIT, destination.probe(rand::random())).await??;
         let backup = self.write(&destination, Some(number)).await?;
         self.record(&backup, &schedule.to).await?;
-        if let Err(problem) = self.prune(&destination, number, &schedule.keep).await {
+        if let Err(problem) = limited(STEP_LIMIT, self.prune(&destination, number, &schedule)).await.flatten()
+        {
             tracing::warn!(error = problem.detail(), "old backups not deleted");
         }
         Ok(())
@@ -157,32 +164,28 @@ impl Backups {
     async fn write(&self, destination: &Location, run: Option<u64>) -> Result<Backup, Problem> {
         let _alone = self.writing.lock().await;
         let time_ms = SystemClock.wall();
-        let (path, meta) = snapshot_file(&self.node).await?;
-        let (state, dir) = (self.node.state().clone(), destination.dir().map(Path::to_owned));
-        let opening = self.node.state().blocking().run(move || {
-            // An open file stays readable if the next snapshot replaces it.
-            let file = snapshot::open_verified(&path)?;
-            let (size, device) = file.metadata().map(|file| (file.len(), file.dev()))?;
-            let target = dir.as_deref().and_then(existing_part).map(|dir| dir.metadata()).transpose()?;
-            if target.is_some_and(|target| target.dev() == device) {
-                state.check_room(size)?;
-            }
-            Ok(file)
-        });
-        let mut file = tokio::fs::File::from_std(opening.await.flatten().map_err(BackupError::Local)?);
+        let (mut file, meta) = self.spool().await?;
+        let spooled = file.metadata().await.map_err(BackupError::Local)?;
+        if limited(STEP_LIMIT, existing_part(destination))
+            .await?
+            .is_some_and(|(_, device)| device == spooled.dev())
+        {
+            self.node.state().check_room(spooled.len()).map_err(|error| refused(error.to_string()))?;
+        }
 
         let mut upload = Upload::new(destination, self.manifest(&meta, time_ms, run)?);
         let copying = async {
-            while upload.copy_block(&mut file).await? {
+            while limited(STEP_LIMIT, upload.copy_block(&mut file)).await?? {
                 self.check_holds(run).await?;
             }
             Ok(())
         };
         if let Err(problem) = copying.await {
-            upload.abandon().await;
+            // The first error is the useful one.
+            let _ = limited(PROBE_LIMIT, upload.abandon()).await;
             return Err(problem);
         }
-        let backup = upload.finish().await?;
+        let backup = limited(STEP_LIMIT, upload.finish()).await??;
         tracing::info!(
             location = backup.location,
             revision = meta.revision,
@@ -190,6 +193,22 @@ impl Backups {
             "backup written"
         );
         Ok(backup)
+    }
+
+    /// Writes a snapshot file, and checks it. An open file stays readable if the next snapshot replaces it.
+    async fn spool(&self) -> Result<(File, FlushMeta), Problem> {
+        let mut is_retry = false;
+        loop {
+            let (path, meta) = snapshot_file(&self.node).await?;
+            let source = path.clone();
+            match self.node.state().blocking().run(move || snapshot::open_verified(&source)).await.flatten() {
+                Ok(file) => return Ok((File::from_std(file), meta)),
+                Err(error) if is_retry => return Err(BackupError::Local(error).into()),
+                // An existing file was damaged, or the next snapshot has just replaced it.
+                Err(_) => drop(fs::remove_file(path).await),
+            }
+            is_retry = true;
+        }
     }
 
     fn manifest(&self, meta: &FlushMeta, time_ms: u64, run: Option<u64>) -> Result<Manifest, Problem> {
@@ -216,7 +235,7 @@ impl Backups {
 
     /// Deletes expired backups after the run `own` has succeeded. It only deletes earlier runs, so even
     /// a server that has lost its run without noticing cannot delete the newest verified backup.
-    async fn prune(&self, destination: &Location, own: u64, keep: &Retention) -> Result<(), Problem> {
+    async fn prune(&self, destination: &Location, own: u64, schedule: &Schedule) -> Result<(), Problem> {
         let (mut complete, mut candidates) = (Vec::new(), Vec::new());
         for entry in destination.list().await? {
             let Some(run) = entry.run_of(self.node.cluster_id()).filter(|run| *run <= own) else { continue };
@@ -232,9 +251,12 @@ impl Backups {
             }
             candidates.push((run, entry));
         }
-        let kept = keep.select(complete);
+        let kept = schedule.keep.select(complete);
         for (_, entry) in candidates.iter().filter(|(run, _)| !kept.contains(run)) {
             self.check_holds(Some(own)).await?;
+            if self.schedule()?.as_ref() != Some(schedule) {
+                break;
+            }
             entry.delete().await?;
             tracing::info!(location = %entry.location(), "backup deleted");
         }
@@ -242,9 +264,21 @@ impl Backups {
     }
 }
 
-/// The longest beginning of `path` that exists, without symbolic links.
-fn existing_part(path: &Path) -> Option<PathBuf> {
-    path.ancestors().find_map(|part| part.canonicalize().ok())
+/// The longest beginning of a local destination that exists, without symbolic links, and its device.
+async fn existing_part(location: &Location) -> Option<(PathBuf, u64)> {
+    for part in location.dir()?.ancestors() {
+        if let Ok(found) = fs::metadata(part).await {
+            return Some((fs::canonicalize(part).await.ok()?, found.dev()));
+        }
+    }
+    None
+}
+
+/// Limits the time of a step that uses the destination.
+async fn limited<T>(limit: Duration, step: impl Future<Output = T>) -> Result<T, Problem> {
+    tokio::time::timeout(limit, step).await.map_err(|_| {
+        refused(format!("the destination did not answer within {limit:?}; check it, or use another one"))
+    })
 }
 
 fn refused(detail: impl Into<String>) -> Problem {

@@ -98,10 +98,11 @@ impl Reason {
         let mut filled = parts.next().unwrap_or_default().to_owned();
         for part in parts {
             let known = part.split_once('}').and_then(|(name, rest)| {
-                let (_, value) = self.parameters.iter().find(|(known, _)| known == name)?;
-                Some([value.as_str(), rest])
+                let quoted = name.strip_suffix(":?");
+                let (_, value) = self.parameters.iter().find(|(known, _)| known == quoted.unwrap_or(name))?;
+                Some(if quoted.is_some() { format!("{value:?}{rest}") } else { format!("{value}{rest}") })
             });
-            filled.extend(known.unwrap_or(["{", part]));
+            filled += &known.unwrap_or_else(|| format!("{{{part}"));
         }
         filled
     }

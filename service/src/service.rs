@@ -66,7 +66,8 @@ pub trait Service: Send + Sync + 'static {
     ) -> Result<Self::Answer, Refusal>;
 
     /// The text for the refusals that [`Refusal::of`] creates with this key. `{name}` stands for the
-    /// parameter `name`. Texts are not part of the state, so a later build may reword them.
+    /// parameter `name`, and `{name:?}` quotes it. Texts are not part of the state, so a later build
+    /// may reword them.
     fn refusal_text(&self, _key: &str) -> Option<&'static str> {
         None
     }

@@ -19,6 +19,7 @@ pub mod redis;
 pub mod register;
 
 mod blocks;
+mod letters;
 mod names;
 
 #[cfg(test)]

@@ -41,12 +41,12 @@ pub(super) fn check(name: &str) -> Result<(), Refusal> {
 /// Refuses a name with characters other than letters, digits, `-`, `_` and `.`. Such names are safe
 /// before a colon, in a topic and in a file name.
 pub(super) fn check_plain(what: &str, name: &str, most: usize) -> Result<(), Refusal> {
-    let plain = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_' | '.');
+    let plain = |c: char| crate::letters::is_alphanumeric(c) || matches!(c, '-' | '_' | '.');
     if (1..=most).contains(&name.len()) && name.chars().all(plain) {
         return Ok(());
     }
     Err(Refusal::of("bad_name.plain")
-        .with("name", format_args!("{name:?}"))
+        .with("name", name)
         .with("kind", what)
         .with("max", most)
         .with_status(400))
@@ -64,7 +64,7 @@ pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
             "the name takes {bytes} bytes; use 1 to {max} bytes of UTF-8 without control characters"
         }
         "bad_name.plain" => {
-            "{name} is not a valid {kind} name: use 1 to {max} bytes of letters, digits, '-', '_' and '.'"
+            "{name:?} is not a valid {kind} name: use 1 to {max} bytes of letters, digits, '-', '_' and '.'"
         }
         _ => return None,
     })

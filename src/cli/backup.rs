@@ -129,7 +129,9 @@ async fn list(client: &Client, from: Option<String>) -> Result<Printed, CliError
     let from = match from {
         Some(from) => from,
         None => client.backups().await?.data.to.ok_or_else(|| {
-            CliError::failed("this cluster has no backups yet. To list others: `quorate backup list DEST`")
+            CliError::failed(
+                "this cluster has not written a backup yet. Name a destination: `quorate backup list DEST`",
+            )
         })?,
     };
     let (mut rows, mut backups) = (table(&["time (UTC)", "revision", "bytes", "backup"]), Vec::new());

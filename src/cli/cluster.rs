@@ -72,7 +72,7 @@ enum ClusterAction {
     /// Create a cluster with one server
     #[command(after_help = INIT_EXAMPLE)]
     Init(InitFlags),
-    /// Create a cluster with one server from a backup
+    /// Restore a backup as a new cluster with one server
     Restore(RestoreFlags),
     /// Show or replace the certificate authority of a secured cluster
     #[command(subcommand, after_help = "Example:\n  quorate cluster ca show --data /var/lib/quorate")]

@@ -10,7 +10,7 @@ use quorate_storage::node_disk;
 use super::connect::runtime;
 use super::identity::IdentityFlags;
 use super::output::{CliError, Output};
-use super::source::Source;
+use super::source::{Source, check_one_cluster};
 use crate::config::{Config, ConfigError};
 use crate::detectors::over_tls;
 use crate::server::args::{InitArgs, is_secured};
@@ -70,6 +70,7 @@ pub(super) fn restore(flags: RestoreFlags, config: &Config, registry: &Registry)
     super::log_to_stderr("warn")?;
     node_disk::check_new(&arguments.data).map_err(CliError::failed)?;
     let (server, runtime) = (crate::server::first_server(arguments.clone(), registry)?, runtime()?);
+    runtime.block_on(check_one_cluster(&flags.source))?;
     let source = runtime.block_on(Source::fetch(&flags.source))?;
     let manifest = &source.backup.manifest;
     if let Some(name) = manifest.services.keys().find(|name| registry.get(name).is_none()) {

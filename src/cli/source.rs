@@ -1,5 +1,6 @@
 //! The argument SRC of `backup verify` and `cluster restore`: a backup or a snapshot file.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::Permissions;
 use std::io;
@@ -48,6 +49,20 @@ fn no_room(error: io::Error) -> CliError {
     CliError::failed(format!(
         "cannot use the temporary directory: {error}. Set TMPDIR to a directory with enough room"
     ))
+}
+
+/// Fails if a destination has backups of several clusters. The newest one may then be the wrong one.
+pub(super) async fn check_one_cluster(text: &str) -> Result<(), CliError> {
+    let entries = location(text)?.list().await?;
+    let newest: BTreeMap<_, _> =
+        entries.iter().map(|entry| (entry.cluster(), entry.location().to_string())).collect();
+    if newest.len() <= 1 {
+        return Ok(());
+    }
+    let newest = Vec::from_iter(newest.into_values()).join("\n  ");
+    Err(CliError::failed(format!(
+        "{text} has backups of several clusters, so name one backup. The newest of each cluster:\n  {newest}"
+    )))
 }
 
 impl Source {

@@ -25,6 +25,9 @@ pub const SET_ASIDE: &str = "set-aside";
 /// holds the server down. Servers ignore it.
 pub const HELD: &str = "held";
 
+/// The cause in the fence while a recovery replaces the files.
+pub(crate) const INTERRUPTED: &str =
+    "a recovery was interrupted; run the same `quorate recover apply` again to finish it";
 /// The token of the first administrator, which `quorate cluster init` writes.
 pub const ADMIN_TOKEN: &str = "admin.token";
 /// The certificate of the cluster's authority, for callers.
@@ -52,6 +55,9 @@ pub struct Fence {
     /// The other servers lost committed entries, and this directory may have the only copy of them.
     #[serde(default)]
     pub only_copy: bool,
+    /// A recovery has replaced this server's cluster. `only_copy` is then set, too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub superseded: bool,
 }
 
 impl Fence {
@@ -83,6 +89,7 @@ impl Fence {
             cause: format!("{FILE} is damaged: {e}"),
             peers: Vec::new(),
             only_copy: true,
+            superseded: false,
         };
         Ok(Some(serde_json::from_slice(&content).unwrap_or_else(unreadable)))
     }
@@ -160,7 +167,7 @@ mod tests {
 
     fn fence(node_id: NodeId) -> Fence {
         let peers = vec!["127.0.0.1:9001".to_owned()];
-        Fence { node_id, cause: "it lacks an entry".to_owned(), peers, only_copy: false }
+        Fence { node_id, cause: "it lacks an entry".to_owned(), peers, ..Fence::default() }
     }
 
     fn names(dir: &Path) -> Vec<String> {

@@ -149,6 +149,15 @@ mod tests {
     }
 
     #[test]
+    fn a_field_of_a_later_build_is_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        identity().write(dir.path()).unwrap();
+        let text = std::fs::read_to_string(dir.path().join(FILE)).unwrap();
+        std::fs::write(dir.path().join(FILE), text.replacen('{', r#"{"later":[1],"#, 1)).unwrap();
+        assert_eq!(Identity::read(dir.path()).unwrap(), Some(identity()));
+    }
+
+    #[test]
     fn a_written_identity_is_read_back() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(Identity::read(dir.path()).unwrap(), None);

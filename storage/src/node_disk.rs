@@ -29,6 +29,7 @@ use quorate_machine::{ApplyError, Reader, Registry};
 use rustix::fs::{Access, access};
 
 use crate::fence::{self, Fence};
+use crate::files;
 pub use crate::files::free_bytes;
 use crate::identity::{Identity, IdentityError, Stored};
 use crate::log::{DAMAGED_DIR, DeltaLog, LogMark, LogOptions, LostTail, MARK_FILE, TornTail, begin_after};
@@ -36,7 +37,9 @@ use crate::medium::Medium;
 use crate::raft_types::{Deltas, Entry, LogId, NodeId, NodeInfo, Payload, StoredMembership, log_id};
 use crate::state_machine::{Flushed, State};
 use crate::store::{FlushMeta, Store};
-use crate::{FORMAT_VERSION, files};
+
+/// The format version of release 0.2.0.
+const FIRST_RELEASED_FORMAT: u32 = 6;
 
 /// Why a server's directory cannot be used. The message names the cause and the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -143,7 +146,7 @@ pub enum DiskError {
     },
     /// An inspection cannot create or use its copy of the directory.
     #[error(
-        "cannot work on a copy of {dir}: {error}. The copy needs room in the temporary directory (TMPDIR)"
+        "cannot work on a copy of {dir}: {error}. Check its disk and its permissions, and that TMPDIR has room"
     )]
     NoCopy {
         /// The directory.
@@ -151,7 +154,7 @@ pub enum DiskError {
         /// The error of the operating system.
         error: io::Error,
     },
-    /// An inspection found that parts of the directory are damaged or missing.
+    /// Parts of the directory are damaged or missing, and a rejoin is not the remedy.
     #[error("{0}")]
     Unusable(String),
     /// Another process has the directory open.
@@ -488,14 +491,17 @@ pub fn open_on(
     if let Some(Fence { cause, only_copy, .. }) = fenced {
         let dir = dir.to_owned();
         return Err(match only_copy {
+            true if cause == fence::INTERRUPTED => DiskError::Unusable(cause),
             true => DiskError::OnlyCopy { dir, cause },
             false => DiskError::Fenced { dir, cause },
         });
     }
     let Stored { identity, log_mark, .. } =
         Stored::read(dir).map_err(|error| unreadable(dir, error))?.ok_or_else(|| occupied(dir))?;
-    let is_current = log_mark && identity.format_version == FORMAT_VERSION;
-    let identity = Identity { format_version: FORMAT_VERSION, ..identity };
+    // A start raises the format only to that of the first release, so that a downgrade stays possible.
+    let format_version = identity.format_version.max(FIRST_RELEASED_FORMAT);
+    let is_current = log_mark && identity.format_version == format_version;
+    let identity = Identity { format_version, ..identity };
     check_access(dir)?;
     let state_dir = dir.join("state");
     if !medium.has_store(&state_dir).map_err(|error| DiskError::Io { path: state_dir.clone(), error })? {
@@ -643,5 +649,5 @@ fn fence_for(identity: &Identity, membership: &StoredMembership, cause: String) 
     peers.retain(|peer| own.iter().all(|(_, info)| info.peer != *peer));
     peers.sort();
     peers.dedup();
-    Box::new(Fence { node_id: identity.node_id, cause, peers, only_copy: false })
+    Box::new(Fence { node_id: identity.node_id, cause, peers, ..Fence::default() })
 }

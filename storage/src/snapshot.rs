@@ -230,3 +230,18 @@ fn short(e: io::Error) -> io::Error {
 fn damaged(text: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text.to_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_header_may_have_an_extension_of_a_later_build() {
+        let meta = FlushMeta { revision: 7, ..FlushMeta::default() };
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(MAGIC).unwrap();
+        write_frame(&mut file, &[&codec::encode(&meta)[..], b"+\x09\x03new"].concat()).unwrap();
+        write_frame(&mut file, &[]).unwrap();
+        assert_eq!(verify(file.path()).unwrap(), meta);
+    }
+}

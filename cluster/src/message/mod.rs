@@ -16,7 +16,7 @@ use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, TypeConfig, Vote};
 use quorate_tls::{ClusterKeys, Issued, Secret};
 use serde::{Deserialize, Serialize};
 
-use crate::PROTOCOL_VERSION;
+use crate::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 
 /// A request from one node to another.
 #[derive(Debug, Serialize, Deserialize)]
@@ -213,7 +213,7 @@ impl Hello {
     pub fn of(cluster: [u8; 16]) -> Self {
         let lineage = if cluster == [0; 16] { Vec::new() } else { vec![cluster] };
         let build = env!("CARGO_PKG_VERSION").to_owned();
-        Self { build, oldest: PROTOCOL_VERSION, newest: PROTOCOL_VERSION, lineage }
+        Self { build, oldest: OLDEST_PROTOCOL_VERSION, newest: PROTOCOL_VERSION, lineage }
     }
 
     /// Returns the newest version of the protocol that both builds support.

@@ -227,6 +227,17 @@ fn the_bytes_of_messages_never_change() {
     assert_eq!(now.lines().count(), golden.lines().count(), "{GOLDEN} lacks a new message");
 }
 
+#[test]
+fn every_message_may_have_an_extension_of_a_later_build() {
+    fn check<T: Serialize + serde::de::DeserializeOwned>(message: &T) {
+        let plain = codec::encode(message);
+        let extended = [&plain[..], b"+\x09\x03new"].concat();
+        assert_eq!(codec::encode(&codec::decode::<T>(&extended).unwrap()), plain);
+    }
+    requests().iter().for_each(check);
+    replies().iter().for_each(check);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]
 

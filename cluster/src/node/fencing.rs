@@ -169,7 +169,14 @@ impl Fencing {
             hex(&by)
         );
         // This directory may have acknowledged entries that the survivor lacked.
-        self.mark(cause.clone(), true).await;
+        let fence = Fence {
+            node_id: self.core.id,
+            cause: cause.clone(),
+            peers: Vec::new(),
+            only_copy: true,
+            superseded: true,
+        };
+        self.write(fence).await;
         self.life.fail_as(Failure::new(FailureKind::OnlyCopy, cause));
         Ok(())
     }
@@ -183,7 +190,10 @@ impl Fencing {
         peers.retain(|peer| *peer != self.core.info.peer);
         peers.sort();
         peers.dedup();
-        let fence = Fence { node_id: self.core.id, cause, peers, only_copy };
+        self.write(Fence { node_id: self.core.id, cause, peers, only_copy, superseded: false }).await
+    }
+
+    async fn write(&self, fence: Fence) -> Fence {
         let (mark, dir) = (fence.clone(), self.dir.clone());
         let written = self.state.blocking().run(move || mark.write(&dir)).await;
         if let Err(error) = written.flatten() {

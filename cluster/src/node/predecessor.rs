@@ -18,14 +18,17 @@ use super::keys;
 use super::lanes::ASK;
 use super::options::NodeOptions;
 use crate::clock::Clock;
+use crate::error::Code;
 use crate::message::Request;
+use crate::repeated::Repeated;
 use crate::transport::Dial;
 use crate::transport::frame::{ClusterId, Route};
-use crate::transport::lane::Lane;
+use crate::transport::lane::{CallError, Lane};
 use crate::transport::tls::{Handshakes, TlsDial};
 
 /// Interval of the attempts. By default, servers need longer to elect a primary.
 const PAUSE: Duration = Duration::from_millis(200);
+const LOG_PERIOD: Duration = Duration::from_secs(30);
 /// How long after the recovery the survivor looks for old servers. Its old certificate lasts as long.
 const WATCH: Duration = Duration::from_secs(10 * 24 * 3_600);
 
@@ -67,17 +70,26 @@ impl Predecessor {
         Ok(lanes.collect())
     }
 
-    /// Asks the old servers to stop, until members of the cluster `by` have their addresses.
+    /// Asks the old servers to stop. Skips addresses that members of the new cluster `by` use.
     pub(super) async fn stop_servers(self, core: Arc<Core>, by: ClusterId) {
         let mut lanes =
             self.lanes(&core).await.inspect_err(|error| warn(&self.kept, error)).unwrap_or_default();
+        let refusals = Repeated::every(LOG_PERIOD);
         while self.is_recent() && !lanes.is_empty() {
             let members = core.members();
             lanes.retain(|lane| members.values().all(|member| member.peer != lane.peer()));
             let request = Request::Superseded { by };
             let answers = join_all(lanes.iter().map(|lane| lane.call(&request, ASK))).await;
-            for (lane, _) in lanes.iter().zip(answers).filter(|(_, answer)| answer.is_ok()) {
-                tracing::warn!(peer = lane.peer(), "stopped a server of the cluster before the recovery");
+            for (peer, answer) in lanes.iter().map(Lane::peer).zip(answers) {
+                match answer {
+                    Ok(_) => tracing::warn!(peer, "stopped a server of the old cluster"),
+                    Err(CallError::Peer(error))
+                        if error.code != Code::Misdirected && refusals.note().is_some() =>
+                    {
+                        tracing::error!(peer, %error, "a server of the old cluster refuses to stop; stop it yourself");
+                    }
+                    Err(_) => {}
+                }
             }
             core.pace(PAUSE).await;
         }
@@ -85,5 +97,5 @@ impl Predecessor {
 }
 
 fn warn(dir: &Path, error: &dyn std::error::Error) {
-    tracing::warn!(dir = %dir.display(), %error, "cannot stop the servers of the cluster before the recovery");
+    tracing::warn!(dir = %dir.display(), %error, "cannot stop the servers of the old cluster");
 }

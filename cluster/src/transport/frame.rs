@@ -8,7 +8,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_storage::raft_types::NodeId;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::PROTOCOL_VERSION;
+use crate::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 
 /// Maximum length of a frame, enough for one read of the log (4 MiB) or one large entry.
 pub const MAX_FRAME: usize = 24 << 20;
@@ -93,7 +93,7 @@ impl Frame {
         out.put_u32_le(length as u32);
         let checksum_at = out.len();
         out.put_u32_le(0);
-        out.put_u8(PROTOCOL_VERSION);
+        out.put_u8(OLDEST_PROTOCOL_VERSION);
         out.put_u8(self.kind as u8);
         out.put_u64_le(self.id);
         out.put_slice(&self.route.cluster);
@@ -125,7 +125,7 @@ impl Frame {
         }
         // The version is checked first, so that the error names it if the peer has another version.
         if let Some(&version) = buffer.get(PREFIX)
-            && version != PROTOCOL_VERSION
+            && !(OLDEST_PROTOCOL_VERSION..=PROTOCOL_VERSION).contains(&version)
         {
             return Err(invalid(format!(
                 "the peer uses protocol version {version}, but this build uses version {PROTOCOL_VERSION}"

@@ -282,7 +282,7 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
         if name == BACKUP_SCHEDULE
             && let Ok(Schedule { to, .. }) = value.parse()
         {
-            app.backups.destination(&to)?;
+            app.backups.destination(&to).await?;
         }
     }
     app.pipeline.primary().await?;

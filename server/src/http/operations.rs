@@ -41,7 +41,7 @@ pub(super) async fn create_backup(
 ) -> Answer {
     let CreateBackup { to } = parse(&app, body).await?;
     // Before the audit, which must not show a password in the URL.
-    app.backups.destination(&to)?;
+    app.backups.destination(&to).await?;
     if let Err(problem) = app.pipeline.note(&caller, "backup", &to).await {
         // Without a majority, the backup goes on, unless the token may have been revoked long ago.
         app.pipeline.check_recent().await.and(app.pipeline.identify(&caller).await)?;

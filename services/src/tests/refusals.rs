@@ -30,7 +30,10 @@ fn every_key_has_a_text_with_known_parameters() {
         for key in keys {
             let text = service.refusal_text(key).unwrap_or_else(|| panic!("{name}: {key} has no text"));
             for parameter in between(text, "{", '}') {
-                assert!(parameters.contains(&parameter), "{name}: nothing sets {parameter} for {key}");
+                assert!(
+                    parameters.contains(&parameter.trim_end_matches(":?")),
+                    "{name}: nothing sets {parameter} for {key}"
+                );
             }
         }
     }

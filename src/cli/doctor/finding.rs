@@ -154,9 +154,9 @@ pub(super) const HASHES_DIFFER: Finding = Finding {
     title: "servers have different data at the same revision",
     evidence: Vec::new(),
     cause: "A service is not deterministic, or a disk or the memory has damaged data.",
-    fix: "A server that differs from a majority repairs itself. Otherwise, save each state with \
-            `quorate cluster snapshot --servers URL`, and replace the wrong server: `quorate cluster \
-            remove NAME`",
+    fix: "A server that differs from a majority repairs itself. Otherwise, make a correct server the \
+            primary with `quorate cluster transfer NAME`. Then restart the others with empty \
+            directories, one at a time, and keep the old ones.",
 };
 
 pub(super) const NO_DETECTOR: Finding = Finding {
@@ -166,7 +166,8 @@ pub(super) const NO_DETECTOR: Finding = Finding {
     evidence: Vec::new(),
     cause: "The detector is not running, or --gfd is missing. The cluster cannot replace a dead \
             server by itself.",
-    fix: "Start `quorate gfd` once, and `quorate lfd --gfd HOST:PORT` for each server.",
+    fix: "Start `quorate gfd` once, and `quorate lfd --gfd HOST:PORT … -- server …` for each \
+            server. With --adopt-only, also give --gfd to the server.",
 };
 
 pub(super) const NO_MANAGER: Finding = Finding {

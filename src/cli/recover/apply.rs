@@ -79,7 +79,7 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
     }
 
     let found = Inspection::of(dir, registry.clone()).await.map_err(CliError::failed)?;
-    let survivor = Survivor::stopped(dir, &found);
+    let survivor = Survivor::stopped(dir, &found)?;
     let membership = found.membership.membership();
     let own = membership.get_node(&survivor.node_id).cloned().ok_or_else(|| {
         CliError::failed(format!(
@@ -120,7 +120,7 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
         .map_err(|error| CliError::unseen(&error))
 }
 
-/// Checks that the cluster cannot continue without the `destroyed` servers, and that they are gone.
+/// Checks that the cluster cannot continue without the `destroyed` servers, and that no other server runs.
 async fn check_destroyed(
     survivor: &Survivor,
     others: &[(&u64, &NodeInfo)],
@@ -134,8 +134,7 @@ async fn check_destroyed(
     if let Some(name) = destroyed.iter().find(|name| !names.contains(&name.as_str())) {
         return Err(CliError::usage(format!("--destroyed names {name}, but {members}")));
     }
-    let (lost, left): (Vec<_>, Vec<_>) =
-        others.iter().copied().partition(|(_, info)| destroyed.contains(&info.name));
+    let left: Vec<_> = others.iter().filter(|(_, info)| !destroyed.contains(&info.name)).collect();
     let remains = |id| {
         id == survivor.node_id && survivor.defect.is_none() || left.iter().any(|(other, _)| **other == id)
     };
@@ -145,12 +144,12 @@ async fn check_destroyed(
              name them with --destroyed; {members}"
         )));
     }
-    for (_, info) in lost {
+    for (_, info) in others {
         // A server that hangs or is still starting accepts connections, but answers no request.
         if let Ok(Ok(_)) = timeout(CONNECT_LIMIT, TcpStream::connect(&info.peer)).await {
             return Err(CliError::failed(format!(
-                "{info} still answers, so nothing was changed. If it has its data, include it in `quorate \
-                 recover plan`. Otherwise, stop it"
+                "{info} still answers, so nothing was changed. Stop it. If it still has its data, include it \
+                 in `quorate recover plan`"
             )));
         }
     }
@@ -184,7 +183,7 @@ fn next_steps(dir: &Path, own: &NodeInfo, survivor: &Survivor) -> String {
 /// Recovers a copy, and starts it on free loopback ports.
 async fn drill(dir: &Path, registry: &Registry) -> Result<(), CliError> {
     let found = Inspection::of(dir, registry.clone()).await.map_err(CliError::failed)?;
-    let (survivor, copy) = (Survivor::stopped(dir, &found), scratch()?);
+    let (survivor, copy) = (Survivor::stopped(dir, &found)?, scratch()?);
     let snapshot = found.snapshot().await.map_err(CliError::failed)?;
     let server = Server::builder(&survivor.name, copy.path()).services(registry.clone()).disk_reserve(0);
     let started = async {

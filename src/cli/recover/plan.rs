@@ -53,7 +53,7 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
     let mut servers = if asks { running(&connection.builder().build()?).await? } else { Vec::new() };
     for dir in &flags.dirs {
         match Inspection::of(dir, registry.clone()).await {
-            Ok(found) => servers.push(Survivor::stopped(dir, &found)),
+            Ok(found) => servers.push(Survivor::stopped(dir, &found)?),
             Err(DiskError::Unusable(cause)) => Output::note(&format!("skipped: {cause}")),
             Err(DiskError::Io { path, error }) if error.kind() == std::io::ErrorKind::NotFound => {
                 Output::note(&format!("skipped: {} does not exist", path.display()));
@@ -122,7 +122,7 @@ impl Plan<'_> {
                 server.applied.to_string(),
                 server.revision.to_string(),
                 format!("{:.8}", cell(&server.state_hash)),
-                server.checkpoint.map_or("-".to_owned(), |number| number.to_string()),
+                server.checkpoint.as_ref().map_or("-".to_owned(), |last| last.number.to_string()),
                 cell(server.dir.as_deref().unwrap_or("(running)")),
             ]);
         }
@@ -151,6 +151,12 @@ impl Plan<'_> {
                 "No majority remains. Lost: {destroyed}. If you can bring them back, do that instead."
             ));
             command += &format!(" --destroyed {destroyed}");
+        }
+        for other in self.servers.iter().filter(|other| best.contradicts(other)) {
+            lines.push(format!(
+                "Warning: {name} and {} had different data at their last checkpoint. One of them is wrong.",
+                other.name
+            ));
         }
         let reason =
             if self.servers.len() == 1 { "it is the only server left" } else { "it has the most recent log" };

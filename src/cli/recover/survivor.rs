@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use quorate_api::cluster::ClusterStatus;
-use quorate_api::status::{OwnStatus, Role, ServerState};
+use quorate_api::status::{Checkpoint, OwnStatus, Role, ServerState};
 use quorate_storage::offline::Inspection;
 use quorate_storage::raft_types::{NodeId, term_of};
 use serde::Serialize;
 
+use crate::cli::output::CliError;
 use crate::cli::status::utc;
 
 /// A server whose data still exists.
@@ -32,7 +33,7 @@ pub(super) struct Survivor {
     pub(super) revision: u64,
     pub(super) state_hash: String,
     pub(super) time_ms: u64,
-    pub(super) checkpoint: Option<u64>,
+    pub(super) checkpoint: Option<Checkpoint>,
     /// The members that it knows, by node id and name.
     #[serde(skip)]
     pub(super) members: Vec<(NodeId, String)>,
@@ -49,9 +50,18 @@ fn absurd(term: u64) -> Option<String> {
 }
 
 impl Survivor {
-    pub(super) fn stopped(dir: &Path, found: &Inspection) -> Self {
+    /// Fails if the server's cluster was recovered already. There must not be two successors.
+    pub(super) fn stopped(dir: &Path, found: &Inspection) -> Result<Self, CliError> {
+        if let Some(fence) = found.fence.as_ref().filter(|fence| fence.superseded) {
+            return Err(CliError::failed(format!(
+                "{dir} is out of date: {}. Only if all servers of the new cluster are lost, delete \
+                 {dir}/fenced.json and try again",
+                fence.cause,
+                dir = dir.display()
+            )));
+        }
         let (identity, membership) = (found.identity.clone(), found.membership.membership());
-        Self {
+        Ok(Self {
             name: identity.name,
             node_id: identity.node_id,
             cluster_id: identity.cluster_id,
@@ -69,10 +79,14 @@ impl Survivor {
             revision: found.last.revision,
             state_hash: format!("{:032x}", found.last.hash),
             time_ms: found.last.time,
-            checkpoint: found.checkpoints.last().map(|checkpoint| checkpoint.number),
+            checkpoint: found.checkpoints.last().map(|last| Checkpoint {
+                number: last.number,
+                revision: last.revision,
+                state_hash: format!("{:032x}", last.hash),
+            }),
             members: membership.nodes().map(|(id, info)| (*id, info.name.clone())).collect(),
             voters: membership.get_joint_config().clone(),
-        }
+        })
     }
 
     pub(super) fn running(own: OwnStatus, cluster: &ClusterStatus) -> Self {
@@ -92,7 +106,7 @@ impl Survivor {
             revision: server.revision.unwrap_or_default(),
             state_hash: server.state_hash.unwrap_or_default(),
             time_ms: own.time_ms,
-            checkpoint: server.checkpoint.map(|checkpoint| checkpoint.number),
+            checkpoint: server.checkpoint,
             members: members
                 .filter_map(|member| Some((member.server.node_id?, member.server.name.clone())))
                 .collect(),
@@ -110,6 +124,14 @@ impl Survivor {
         let is_majority =
             |voters: &BTreeSet<NodeId>| voters.iter().filter(|id| remains(**id)).count() * 2 > voters.len();
         !self.voters.is_empty() && self.voters.iter().all(is_majority)
+    }
+
+    /// Whether both servers had different data at the same checkpoint.
+    pub(super) fn contradicts(&self, other: &Self) -> bool {
+        self.checkpoint
+            .iter()
+            .zip(&other.checkpoint)
+            .any(|(own, other)| own.revision == other.revision && own != other)
     }
 
     /// Says what a recovery of this server keeps and what it may lose.

@@ -15,13 +15,11 @@ use std::path::{Path, PathBuf};
 use quorate_service::Millis;
 use serde::{Deserialize, Serialize};
 
-use crate::fence::{self, Fence, HELD, SET_ASIDE};
+use crate::fence::{self, Fence, HELD, INTERRUPTED, SET_ASIDE};
 use crate::files;
 use crate::raft_types::NodeId;
 
 const FILE: &str = "predecessor.json";
-const INTERRUPTED: &str =
-    "a recovery was interrupted; run the same `quorate recover apply` again to finish it";
 
 /// What the survivor of a recovery needs to stop the other servers of its old cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,10 +85,11 @@ impl Exchange {
         fs::create_dir_all(&self.leaving)?;
         let cause = Fence::read(&self.dir)?
             .map_or("a recovery has replaced its cluster".to_owned(), |fence| fence.cause);
-        let kept = Fence { node_id: old.node_id, cause, peers: Vec::new(), only_copy: true };
+        let kept =
+            Fence { node_id: old.node_id, cause, peers: Vec::new(), only_copy: true, superseded: true };
         kept.write(&self.leaving)?;
         files::sync_parent(&self.leaving)?;
-        let fence = Fence { cause: INTERRUPTED.to_owned(), ..kept };
+        let fence = Fence { cause: INTERRUPTED.to_owned(), superseded: false, ..kept };
         files::write_atomically(&self.dir.join(fence::FILE), &serde_json::to_vec_pretty(&fence)?)
     }
 

@@ -80,7 +80,7 @@ impl State {
         }
         let text = format!(
             "no room for a snapshot: it needs about {} MiB besides the reserve of {} MiB, but the disk of \
-             {} has {} MiB free. Free some space there; the server then retries by itself",
+             {} has {} MiB free. Free some space there",
             bytes.div_ceil(MIB),
             reserve.div_ceil(MIB),
             dir.display(),
@@ -241,6 +241,7 @@ impl State {
         let state = self.clone();
         let (store, meta) = self.run(move || state.switch(&built, mark)).await?;
         let replica = Replica::new(self.shared.registry.clone(), store, meta.clone())?;
+        replica.reader().check_build().map_err(io::Error::other)?;
         let checkpoints = replica.checkpoints()?;
         let old = {
             let mut current = self.replica()?;

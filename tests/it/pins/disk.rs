@@ -118,7 +118,7 @@ async fn write(dir: &Path, batches: Vec<Vec<Command>>) {
     applied.expect("the entries can be applied");
     disk.state.snapshot_file().await.expect("a snapshot");
     let cause = "it lost an entry".to_owned();
-    let fence = Fence { node_id: 1, cause, peers: vec!["127.0.0.1:9002".to_owned()], only_copy: false };
+    let fence = Fence { node_id: 1, cause, peers: vec!["127.0.0.1:9002".to_owned()], ..Fence::default() };
     fence.write(dir).expect("the fence can be written");
 }
 

@@ -2,6 +2,13 @@
 
 use super::*;
 
+/// The files of the log, without an empty one that is prepared for later.
+fn files(dir: &TempDir) -> Vec<PathBuf> {
+    let mut files = super::files(dir);
+    files.pop_if(|last| used(last) == 0);
+    files
+}
+
 fn refused(dir: &TempDir) -> io::Error {
     match open_after(dir, &LogMark::default()) {
         Ok(_) => panic!("a damaged log was opened"),
