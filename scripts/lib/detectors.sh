@@ -117,6 +117,10 @@ bring_up_managed() {
     init_once
     touch "$DIR/managed"
     is_running "$(pid_file GFD)" || start_gfd
+    # Servers with data come first, because the others need their majority.
+    for name in "${NAMES[@]}" W; do
+        ! has_identity "$name" || is_running "$(pid_file "$(lfd_of "$name")")" || start_lfd "$name"
+    done
     for name in "${NAMES[@]}"; do
         is_running "$(pid_file "$(lfd_of "$name")")" && continue
         # In a secured cluster, a new server needs a token, which a primary creates.

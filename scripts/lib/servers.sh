@@ -47,7 +47,7 @@ as_admin() {
 # collect_keys NAME: copies the keys from the directory of the cluster's first server.
 collect_keys() {
     is_secured || return 0
-    [[ -s $DIR/keys/admin.token ]] || cp "$DIR/$1/data/admin.token" "$DIR/keys/"
+    [[ ! $DIR/$1/data/admin.token -nt $DIR/keys/admin.token ]] || cp "$DIR/$1/data/admin.token" "$DIR/keys/"
     use_keys
 }
 
@@ -275,10 +275,14 @@ init_once() {
     local name
     for name in "${NAMES[@]}"; do
         has_identity "$name" || continue
+        # `quorate cluster restore` may have created the server.
+        [[ ! -f $DIR/$name/data/admin.token ]] || { mkdir -p "$DIR/keys" && collect_keys "$name"; }
         [[ -z ${TLS:-} ]] || is_secured || die "this cluster is not secured, and cannot be secured later; 'down --clean' deletes it"
         use_keys
         return
     done
+    ! has_identity W || die "only the witness has data, and this script cannot continue from it." \
+        "Run 'quorate recover plan $DIR/W/data', or delete the cluster with 'down --clean'"
     mkdir -p "$DIR/S1"
     [[ -z ${TLS:-} ]] || mkdir -p "$DIR/keys"
     "$BIN" cluster init --name S1 --data "$DIR/S1/data" --listen 127.0.0.1:8001 --peer-listen 127.0.0.1:9001 \

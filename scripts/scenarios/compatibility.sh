@@ -18,7 +18,8 @@ for recording in "$ROOT"/tests/it/pins/releases/*.tar.gz; do
     ok "the log, the snapshot and the backup give the recorded hashes"
     serve 1
     use_keys_of 1
-    prints '"value":11,' quorate client get --counter hits --json
+    # The recorded certificates must not tie this test to the date.
+    soon prints '"value":11,' request 1 'v1/counter/get?name=hits' --insecure
     kill_all
     rm -r d1
     as_server 1 quorate cluster restore backups 2>>S1.log

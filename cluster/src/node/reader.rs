@@ -241,6 +241,8 @@ pub(super) async fn run(reader: Arc<Reader>, Inbox(mut inbox): Inbox) {
                 None => return,
             },
         };
+        // Requests that have already arrived on other connections can then share this round.
+        tokio::task::yield_now().await;
         let mut waiting = vec![first];
         while let Ok(next) = inbox.try_recv() {
             waiting.push(next);

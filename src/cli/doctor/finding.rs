@@ -215,7 +215,7 @@ pub(super) const BACKUP_DESTINATION: Finding = Finding {
     title: "a server cannot write the scheduled backups",
     evidence: Vec::new(),
     cause: "Its credentials or permissions are wrong, or the destination is full or unreachable.",
-    fix: "Correct the destination, or restart the server with the right AWS_* variables. To test \
+    fix: "Correct the destination, or, for S3, the AWS_* variables of the server. To test \
             it: `quorate backup create DEST --servers URL`",
 };
 

@@ -5,6 +5,7 @@ use quorate_api::checkup::{Checkup, Link};
 use quorate_api::cluster::ClusterStatus;
 use quorate_api::status::{ServerState, ServerStatus};
 use quorate_api::version::ClusterVersion;
+use quorate_api::view::Health;
 
 use super::finding::{self, Finding, disagreement, first_difference};
 
@@ -42,7 +43,7 @@ impl Facts {
             finding::HASHES_DIFFER.given(self.hashes_differ()),
             finding::BACKUP_DESTINATION.given(self.each(|server| server.backup_error.clone())),
             finding::CERTIFICATE.given(self.each(certificate)),
-            finding::NOT_SETTLED.given(self.not_settled()),
+            finding::NOT_SETTLED.given(self.not_settled().into_iter().chain(self.idle_servers())),
             finding::TWO_VOTERS.given(self.two_voters()),
             finding::LOW_RESOURCES.given(self.each(low_resources)),
             finding::SLOW_DISK.given(self.each(slow_disk)),
@@ -112,6 +113,19 @@ impl Facts {
         });
         let reasons: Vec<String> = self.cluster.missing.iter().cloned().chain(unready).collect();
         if reasons.is_empty() { vec!["a membership change is in progress".to_owned()] } else { reasons }
+    }
+
+    /// Finds servers that have a detector, but cannot take part. The cluster may be settled without them.
+    fn idle_servers(&self) -> impl Iterator<Item = String> {
+        self.cluster.view.iter().flat_map(|view| &view.members).filter_map(|seen| match &seen.replica {
+            _ if seen.state == Health::Dead && !seen.lfd_silent => {
+                Some(format!("{} is down, according to {}", seen.name, seen.lfd))
+            }
+            Some(replica) if Some(&replica.cluster_id) != self.cluster.cluster_id.as_ref() => {
+                Some(format!("{} belongs to another cluster: {}", seen.name, replica.cluster_id))
+            }
+            _ => None,
+        })
     }
 
     fn two_voters(&self) -> Option<String> {

@@ -88,6 +88,12 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
         ))
     })?;
     let others: Vec<_> = membership.nodes().filter(|(_, info)| info.name != own.name).collect();
+    if others.is_empty() && survivor.defect.is_none() && OldCluster::read(dir).map_err(failed)?.is_some() {
+        return Ok(Output::line(&format!(
+            "{} was recovered already. Start it, and run `quorate recover verify`.",
+            own.name
+        ))?);
+    }
     check_destroyed(&survivor, &others, &flags.destroyed).await?;
 
     let server = Server::builder(&own.name, exchange.prepare().map_err(failed)?)
@@ -160,6 +166,11 @@ fn next_steps(dir: &Path, own: &NodeInfo, survivor: &Survivor) -> String {
     let NodeInfo { name, url, peer, witness } = own;
     let (data, listen) = (quoted(&dir.to_string_lossy()), url.rsplit("://").next().unwrap_or(url));
     let role = if *witness { ", but without --role witness" } else { "" };
+    let again = if *witness {
+        format!("\n5. When three other servers run, restart {name} with --role witness.")
+    } else {
+        String::new()
+    };
     let verify = format!("quorate recover verify --state-hash {}", survivor.state_hash);
     let (check, token, ca) = match login(url, dir) {
         Some(login) => (
@@ -173,9 +184,11 @@ fn next_steps(dir: &Path, own: &NodeInfo, survivor: &Survivor) -> String {
         format!("1. Start {name} with its usual flags{role}. For example:"),
         format!("  quorate server --name {name} --data {data} --listen {listen} --peer-listen {peer}"),
         format!("2. Check the new cluster:\n  {check}"),
-        format!("3. Start the other servers with empty directories, with --join {peer}{token}."),
+        format!(
+            "3. Start all other servers, a witness too, with empty directories, with --join {peer}{token}."
+        ),
         "   Without a manager, promote each: `quorate cluster promote NAME`.".to_owned(),
-        format!("4. Start the detectors and the manager again, and restart all clients.{ca}"),
+        format!("4. Start the detectors and the manager again, and restart all clients.{ca}{again}"),
     ]
     .join("\n")
 }

@@ -136,11 +136,11 @@ impl Plan<'_> {
             .filter_map(|server| Some(format!("{}: {}.", server.name, server.defect.as_ref()?)));
         let mut lines: Vec<String> = defects.collect();
         let Some(best) = self.survivor else {
+            lines.push("No recovery is needed, because a majority of the voters remains.".to_owned());
             lines.push(
-                "No recovery is needed, because a majority of the voters remains. Start those servers."
+                "Start the servers that are down. One that has lost its data joins with an empty directory."
                     .to_owned(),
             );
-            lines.push("Then let the others join with empty directories.".to_owned());
             return lines;
         };
         let (name, destroyed) = (&best.name, self.destroyed.join(","));
@@ -158,8 +158,11 @@ impl Plan<'_> {
                 other.name
             ));
         }
-        let reason =
-            if self.servers.len() == 1 { "it is the only server left" } else { "it has the most recent log" };
+        let reason = if self.servers.len() == 1 {
+            "it is the only server left"
+        } else {
+            "no other server has a more recent log"
+        };
         lines.extend([
             format!("Recover {name}, because {reason}."),
             best.promise(),
