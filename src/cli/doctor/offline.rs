@@ -24,10 +24,16 @@ pub(super) async fn findings(dirs: &[PathBuf], registry: &Registry) -> Result<Ve
             Err(error) => return Err(CliError::failed(error)),
         };
         let Inspection { identity, committed, .. } = &found;
-        Output::note(&format!(
-            "{name}: the log and the tables of {} are intact up to revision {}",
-            identity.name, found.last.revision
-        ));
+        let (server, revision) = (&identity.name, found.last.revision);
+        if found.needs_new_log {
+            damaged.push(format!(
+                "{name}: the log is damaged; {server} can start from its tables without a loss"
+            ));
+        } else {
+            Output::note(&format!(
+                "{name}: the log and the tables of {server} are intact up to revision {revision}"
+            ));
+        }
         fenced.extend(found.fence.as_ref().map(|fence| format!("{name}: {}", fence.cause)));
         if let Some(other) = nodes.insert((identity.cluster_id.clone(), identity.node_id), name) {
             copies.push(format!("{other} and {name} are both node {}", identity.node_id));

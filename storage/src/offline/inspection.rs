@@ -25,6 +25,8 @@ pub struct Inspection {
     pub identity: Identity,
     /// The fence, if the server must not start with this directory.
     pub fence: Option<Fence>,
+    /// The log is damaged, but the server can start: it has no peers, and its tables have all entries.
+    pub needs_new_log: bool,
     /// The term of the server's last vote.
     pub term: u64,
     /// The state after the last entry that the server knew to be committed.
@@ -80,6 +82,7 @@ impl Inspection {
         Ok(Self {
             identity,
             fence,
+            needs_new_log: copy.path().join(log::DAMAGED_DIR).exists(),
             term,
             committed,
             last,
