@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Upgrades a cluster of the last release under load, server by server, to a test build with higher
-# versions (tests/next_version). While both run, it kills servers, sends snapshots both ways, promotes
+# versions (tests/programs/). While both run, it kills servers, sends snapshots both ways, promotes
 # a learner, replaces the witness and downgrades a server. Then it finalizes the upgrade.
 #
 # Builds the newest release in RELEASES.md once, in target/releases/. QUORATE_BIN replaces that build.
