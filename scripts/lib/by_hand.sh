@@ -36,8 +36,8 @@ trap 'exit 130' INT TERM
 # Prints the path of the test build that stands for the next release.
 next_version() {
     [[ -n ${QUORATE_TEST_NEXT_BIN:-} ]] ||
-        cargo build --release --locked --quiet --manifest-path "$ROOT/Cargo.toml" --example next_version >&2 || return
-    say "${QUORATE_TEST_NEXT_BIN:-$TARGET/release/examples/next_version}"
+        cargo build --locked --quiet --manifest-path "$ROOT/Cargo.toml" --example next_version >&2 || return
+    say "${QUORATE_TEST_NEXT_BIN:-$TARGET/debug/examples/next_version}"
 }
 
 # as_server N COMMAND…: runs the command with the name, directory and addresses of server N.
