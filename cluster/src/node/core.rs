@@ -139,7 +139,9 @@ impl Core {
     pub(super) fn quorum_age(&self) -> Duration {
         let (term, acked) = {
             let metrics = self.metrics.borrow_watched();
-            if metrics.membership_config.membership().voter_ids().all(|id| id == self.id) {
+            // This runs for each request, and `voter_ids` would allocate a set.
+            let voters = metrics.membership_config.membership().get_joint_config();
+            if voters.iter().flatten().all(|id| *id == self.id) {
                 return Duration::ZERO;
             }
             (metrics.current_term, metrics.last_quorum_acked.as_ref().map(|at| at.elapsed()))

@@ -78,7 +78,8 @@ where
     let is_closing = AtomicBool::new(false);
     let closes = &is_closing;
     let service = service_fn(move |request| {
-        let response = service.call(request);
+        // Boxed, because the future has 5 KiB, and hyper would copy it several times.
+        let response = Box::pin(service.call(request));
         async move {
             let mut response = response.await?;
             // HTTP/2 has a frame for this, and forbids the header.
