@@ -126,6 +126,15 @@ impl<'a> Reader<'a> {
         self.view(access::NAMESPACE, |view| access::has_server_token(view, hash))
     }
 
+    /// The node id that [`AdmitServer`](access::AccessCommand::AdmitServer) gave to this request, if the
+    /// request may still be repeated.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn admitted(&self, request: &[u8; 32]) -> Result<Option<u64>, Damage> {
+        self.view(access::NAMESPACE, |view| access::admitted(view, request, self.time()))
+    }
+
     /// Whether this node has ever been a member. Only secured clusters record that.
     ///
     /// # Errors

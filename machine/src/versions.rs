@@ -4,7 +4,7 @@
 //! | cluster version | release | what it adds |
 //! |---|---|---|
 //! | 1 | none | This is the version of a cluster that has no row for its versions. |
-//! | 2 | 0.2.0 | Versions, refusals without texts in the state, and records of backups. |
+//! | 2 | 0.2.0 | Versions, refusals without texts in the state, records of backups, and repeated joins. |
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -69,6 +69,11 @@ impl Versions {
             Some(old) => (own.commands > old.commands).then(|| format!("new commands of {name}")),
         });
         cluster.into_iter().chain(services).collect()
+    }
+
+    /// Whether every member is sure to know this encoded command of a service.
+    pub fn has_command(&self, service: &str, body: &[u8]) -> bool {
+        self.services.get(service).is_some_and(|version| !version.lacks(body))
     }
 
     /// The finalized version of a service; `None` if the service must not run yet.

@@ -83,6 +83,11 @@ impl Secret {
         sha256(self.as_bytes())
     }
 
+    /// The SHA-256 hash of the secret followed by `context`.
+    pub fn hash_with(&self, context: &[u8]) -> [u8; 32] {
+        sha256(&Zeroizing::new([self.as_bytes(), context].concat()))
+    }
+
     /// The secret bytes.
     pub fn as_bytes(&self) -> &[u8; 32] {
         &self.0

@@ -40,6 +40,8 @@ const KEPT_ACTS: u64 = 1_000;
 const KEPT_NAMES: u64 = 1_000;
 /// Maximum number of tokens that one tick expires. The next tick continues.
 const EXPIRIES_PER_TICK: usize = 128;
+/// How long a server may repeat its request to join. After a lost reply, it does so within seconds.
+const ADMISSION_MS: Millis = 60_000;
 
 const AUTHORITY: Table<(), Authority> = Table::new("authority");
 /// The revision of the permissions: that of the last command that ended a token.
@@ -53,6 +55,8 @@ const FORMER: Table<u64, String> = Table::new("former");
 const DEADLINES: Table<(u64, Hash), ()> = Table::new("deadlines");
 /// The node ids that have ever been members, except that of the first server.
 const JOINED: Table<u64, ()> = Table::new("joined");
+/// The servers that have lately used a token, by the hash of their request.
+const ADMISSIONS: Table<Hash, Admission> = Table::new("admissions");
 const ACTS: Table<u64, Act> = Table::new("acts");
 const COUNTS: Table<(), Counts> = Table::new("counts");
 
@@ -93,7 +97,7 @@ pub enum AccessCommand {
         /// The time until it expires, in milliseconds.
         ttl_ms: Millis,
     },
-    /// Uses a token to join. Refused with `token_unknown` or `token_expired`.
+    /// Like [`Self::AdmitServer`], but each attempt uses the token. For clusters from before 0.2.0.
     UseServerToken {
         /// The hash of its secret.
         hash: [u8; 32],
@@ -112,6 +116,18 @@ pub enum AccessCommand {
         /// The server's name, for the audit.
         name: String,
     },
+    /// Uses a token to join. Refused with `token_unknown` or `token_expired`.
+    ///
+    /// The reply may be lost. So the same request gets the same node id again without the token, until
+    /// its server has joined or a minute has passed.
+    AdmitServer {
+        /// The hash of the token's secret.
+        hash: [u8; 32],
+        /// A hash of the whole request, with the secret and the server's public key.
+        request: [u8; 32],
+        /// An unused node id. A repeated request ignores it.
+        node_id: u64,
+    },
 }
 
 /// The cluster's certificate authority.
@@ -128,6 +144,8 @@ pub struct Authority {
 pub enum AccessReply {
     /// The command was executed.
     Done,
+    /// The server may join with this node id.
+    Admitted(u64),
 }
 
 /// An administrative act.
@@ -172,6 +190,12 @@ enum Token {
     },
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Admission {
+    node_id: u64,
+    expires: Millis,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Row {
     name: String,
@@ -214,7 +238,7 @@ impl AccessCommand {
             Self::RotateToken { name, .. } => ("rotate_token", name.clone()),
             Self::RevokeToken { name } => ("revoke_token", name.clone()),
             Self::CreateServerToken { uses, .. } => ("create_server_token", format!("for {uses}")),
-            Self::UseServerToken { .. } => ("use_server_token", String::new()),
+            Self::UseServerToken { .. } | Self::AdmitServer { .. } => ("use_server_token", String::new()),
             Self::Note { act, subject } => (act, subject.clone()),
             Self::Joined { node_id, name } => ("join", format!("{name} (node {node_id})")),
         }
@@ -247,6 +271,7 @@ pub(super) fn apply(
     }
     let (act, subject) = command.describe();
     let (act, by) = (act.to_owned(), name_of(tables, at.principal).unwrap_or_default());
+    let mut reply = AccessReply::Done;
     let is_new = match command {
         AccessCommand::SetAuthority(authority) => {
             if tables.get(&CHANGED, &()).is_none() {
@@ -277,6 +302,17 @@ pub(super) fn apply(
             join(tables, Hash(hash), at)?;
             true
         }
+        AccessCommand::AdmitServer { hash, request, node_id } => {
+            let earlier = admitted(tables, &request, at.time);
+            if earlier.is_none() {
+                join(tables, Hash(hash), at)?;
+                forget_admissions(tables, at.time);
+                let expires = at.time.saturating_add(ADMISSION_MS);
+                tables.put(&ADMISSIONS, &Hash(request), &Admission { node_id, expires });
+            }
+            reply = AccessReply::Admitted(earlier.unwrap_or(node_id));
+            earlier.is_none()
+        }
         AccessCommand::Note { .. } => true,
         AccessCommand::Joined { node_id, .. } => {
             let is_new = !has_joined(tables, node_id);
@@ -287,7 +323,7 @@ pub(super) fn apply(
     if is_new {
         record(tables, Act { revision: at.revision, time: at.time, by, act, subject });
     }
-    Ok(AccessReply::Done)
+    Ok(reply)
 }
 
 fn create(tables: &mut Tables<'_>, row: Row, revision: u64) -> Result<bool, Refusal> {
@@ -460,6 +496,25 @@ fn join(tables: &mut Tables<'_>, hash: Hash, at: &At) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// The node id that an earlier attempt of a request got, if the request may still be repeated.
+pub(super) fn admitted(tables: &impl Readable, request: &[u8; 32], time: Millis) -> Option<u64> {
+    let Admission { node_id, expires } = tables.get(&ADMISSIONS, &Hash(*request))?;
+    // A member's public key is no secret, so whoever finds its used token could repeat its request.
+    (time < expires && !has_joined(tables, node_id)).then_some(node_id)
+}
+
+/// Removes the admissions that have expired at `time`.
+fn forget_admissions(tables: &mut Tables<'_>, time: Millis) {
+    let mut expired = Vec::new();
+    tables.range(&ADMISSIONS, (Bound::Unbounded, Bound::Unbounded), |request, admission| {
+        expired.extend((admission.expires <= time).then_some(request));
+        ControlFlow::Continue(())
+    });
+    for request in expired {
+        tables.remove(&ADMISSIONS, &request);
+    }
+}
+
 fn record(tables: &mut Tables<'_>, act: Act) {
     let mut counts = tables.get(&COUNTS, &()).unwrap_or_default();
     counts.last_act += 1;
@@ -490,6 +545,7 @@ pub(super) fn tick(tables: &mut Tables<'_>, revision: u64, time: Millis) {
 
 /// Ends the tokens of joining servers, and those of callers unless `keep_callers` is set.
 pub(super) fn end_tokens(tables: &mut Tables<'_>, keep_callers: bool, revision: u64) {
+    forget_admissions(tables, Millis::MAX);
     let mut ending = Vec::new();
     tables.range(&TOKENS, (Bound::Unbounded, Bound::Unbounded), |hash, token| {
         if !(keep_callers && matches!(token, Token::Caller(_))) {
@@ -578,7 +634,7 @@ mod tests {
         let allow = vec!["counter:a*=write".parse().unwrap()];
         let authority = Authority { certificates: vec![vec![1, 2]], sealed_key: vec![3] };
         let note = AccessCommand::Note { act: "x".to_owned(), subject: "y".to_owned() };
-        let commands: [(AccessCommand, &[&[u8]]); 8] = [
+        let commands: [(AccessCommand, &[&[u8]]); 9] = [
             (AccessCommand::SetAuthority(authority), &[b"\x00\x01\x02\x01\x02\x01\x03"]),
             (
                 AccessCommand::CreateToken { name: name.clone(), hash, allow, ttl_ms: Some(5) },
@@ -590,6 +646,10 @@ mod tests {
             (AccessCommand::UseServerToken { hash }, &[b"\x05", &hash]),
             (note, &[b"\x06\x01x\x01y"]),
             (AccessCommand::Joined { node_id: 2, name: "S2".to_owned() }, &[b"\x07\x02\x02S2"]),
+            (
+                AccessCommand::AdmitServer { hash, request: [8; 32], node_id: 2 },
+                &[b"\x08", &hash, &[8; 32], b"\x02"],
+            ),
         ];
         for (command, bytes) in commands {
             let wanted = [&[1][..], &bytes.concat()].concat();

@@ -11,7 +11,7 @@
 //! authority                               makes the cluster a secured one
 //! token NAME SECRET PERMISSION… [ttl=MS]  creates a token; a SECRET is a number
 //! rotate NAME SECRET | revoke NAME | note ACT SUBJECT
-//! server_token SECRET USES TTL | join SECRET
+//! server_token SECRET USES TTL | join SECRET | admit SECRET REQUEST NODE_ID | joined NODE_ID
 //! … as=NAME [checked=REVISION]            a command of the principal, checked at that revision of the
 //!                                         permissions, or at the current one
 //! principals | who SECRET | acts | names ID…
@@ -118,6 +118,13 @@ impl Runner {
                 access_command(&AccessCommand::CreateServerToken { hash, uses, ttl_ms })
             }
             "join" => access_command(&AccessCommand::UseServerToken { hash: hash(args)? }),
+            "admit" => {
+                let (hash, request, node_id) = (hash(args)?, hash(args)?, next(args)?.parse()?);
+                access_command(&AccessCommand::AdmitServer { hash, request, node_id })
+            }
+            "joined" => {
+                access_command(&AccessCommand::Joined { node_id: next(args)?.parse()?, name: String::new() })
+            }
             "note" => {
                 let (act, subject) = (next(args)?.to_owned(), next(args)?.to_owned());
                 access_command(&AccessCommand::Note { act, subject })
@@ -204,10 +211,10 @@ impl Runner {
                     SystemReply::Checkpoint(number) => format!("checkpoint {number}"),
                     SystemReply::NodeId(id) => format!("node id {id}"),
                 },
-                ACCESS_SERVICE => {
-                    let AccessReply::Done = codec::decode(reply)?;
-                    "done".to_owned()
-                }
+                ACCESS_SERVICE => match codec::decode(reply)? {
+                    AccessReply::Done => "done".to_owned(),
+                    AccessReply::Admitted(id) => format!("admitted as node {id}"),
+                },
                 service => {
                     let erased = self.replicas.registry().get(service).ok_or("no service")?;
                     let mut json = Vec::new();

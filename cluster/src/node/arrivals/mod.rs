@@ -11,7 +11,6 @@
 //! again with its data.
 
 mod namesakes;
-mod newcomers;
 mod strays;
 
 use std::collections::BTreeMap;
@@ -20,18 +19,17 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_machine::Reader;
-use quorate_machine::access::AccessCommand;
+use quorate_machine::access::{AccessCommand, AccessReply};
 use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult, SYSTEM_SERVICE};
 use quorate_machine::{SystemCommand, SystemReply};
 use quorate_service::codec;
 use quorate_service::tables::Damage;
 use quorate_storage::raft_types::{LogId, NodeId, NodeInfo};
 use quorate_storage::state_machine::State;
-use quorate_tls::{Issued, Keyring, Secret};
+use quorate_tls::{Issued, Keyring};
 use tokio::time::Instant;
 
 use self::namesakes::Namesakes;
-use self::newcomers::Newcomers;
 use self::strays::Strays;
 use super::changes::{CHANGE_TIMEOUT, Change, Changes};
 use super::core::{Core, RETRY_PAUSE};
@@ -58,7 +56,8 @@ pub(super) struct Arrivals {
     changes: Arc<Changes>,
     strays: Strays,
     namesakes: Namesakes,
-    newcomers: Newcomers,
+    /// `None` if the cluster is not secured.
+    keyring: Option<Keyring>,
 }
 
 impl Arrivals {
@@ -71,8 +70,7 @@ impl Arrivals {
         keyring: Option<Keyring>,
     ) -> Self {
         let (strays, namesakes) = (Strays::default(), Namesakes::default());
-        let newcomers = Newcomers::new(keyring);
-        Self { core, lanes, state, proposer, changes, strays, namesakes, newcomers }
+        Self { core, lanes, state, proposer, changes, strays, namesakes, keyring }
     }
 
     /// Returns the names of removed servers that are still running.
@@ -83,7 +81,7 @@ impl Arrivals {
     /// Assigns a node id to a joining server.
     pub(super) async fn admit(&self, request: JoinRequest) -> Result<JoinReply> {
         self.check_newcomer(&request)?;
-        self.assign_id(&request.info.name).await
+        Ok(self.join_reply(self.allocate_node_id(&request.info.name).await?))
     }
 
     fn check_newcomer(&self, request: &JoinRequest) -> Result<()> {
@@ -92,38 +90,54 @@ impl Arrivals {
         self.check_name_free(&request.info, 0)
     }
 
-    async fn assign_id(&self, name: &str) -> Result<JoinReply> {
-        let node_id = self.allocate_node_id(name).await?;
+    fn join_reply(&self, node_id: NodeId) -> JoinReply {
         let peers = self.core.members().into_values().map(|info| info.peer).collect();
-        Ok(JoinReply { cluster: self.lanes.cluster(), node_id, peers })
+        JoinReply { cluster: self.lanes.cluster(), node_id, peers }
     }
 
     /// Assigns a node id to a server that joins with a token, and signs its certificate.
     pub(super) async fn admit_with_token(&self, request: JoinWithToken) -> Result<(JoinReply, Issued)> {
-        let keyring = self.newcomers.keyring()?;
-        let JoinWithToken { join, secret, public_key } = &request;
-        let reply = match self.newcomers.reply_to(&request, Instant::now()) {
-            Some(reply) => reply,
-            None => {
-                // A stranger must neither write to the log, nor learn anything from an error.
-                self.check_token(secret)?;
-                // A wrong configuration must not use up the token.
-                self.check_newcomer(join)?;
-                self.run(&AccessCommand::UseServerToken { hash: secret.hash() }).await?;
-                let reply = self.assign_id(&join.info.name).await?;
-                self.newcomers.note(request.clone(), reply.clone(), Instant::now());
-                reply
-            }
+        let Some(keyring) = &self.keyring else {
+            let text = "this cluster is not secured: start the server without --token-file";
+            return Err(NodeError::not_applied(Code::Refused, text));
         };
-        let subject = subject_of(self.core.identity.cluster_id.clone(), reply.node_id, &join.info);
+        let JoinWithToken { join, secret, public_key } = &request;
+        let (hash, request) = (secret.hash(), secret.hash_with(&codec::encode(&(join, public_key))));
+        let earlier = self.read(|reader| reader.admitted(&request))?;
+        // The state records a new member a moment later than the membership does.
+        if earlier.is_none_or(|id| self.core.member(id).is_some()) {
+            // A stranger must neither write to the log, nor learn anything from an error.
+            self.check_token(&hash)?;
+        }
+        // A wrong configuration must not use up the token.
+        self.check_newcomer(join)?;
+        let node_id = match earlier {
+            Some(id) => id,
+            None => self.allocate_node_id(&join.info.name).await?,
+        };
+        // Also for a repeated request, because the logged time of an idle cluster stands still.
+        let node_id = self.use_token(hash, request, node_id).await?;
+        let subject = subject_of(self.core.identity.cluster_id.clone(), node_id, &join.info);
         let issued = keyring.admit(&subject, public_key);
         let issued = issued.map_err(|error| NodeError::not_applied(Code::Refused, error.to_string()))?;
         tracing::info!(name = subject.name, node_id = subject.node_id, "certificate signed for a new server");
-        Ok((reply, issued))
+        Ok((self.join_reply(node_id), issued))
     }
 
-    fn check_token(&self, secret: &Secret) -> Result<()> {
-        if self.read(|reader| reader.has_server_token(&secret.hash()))? {
+    /// Returns `node_id`, or the node id that an earlier attempt of the same request got.
+    async fn use_token(&self, hash: [u8; 32], request: [u8; 32], node_id: NodeId) -> Result<NodeId> {
+        let admit = AccessCommand::AdmitServer { hash, request, node_id };
+        let body = codec::encode(&admit);
+        let is_known = self.read(|reader| Ok(reader.versions().has_command(ACCESS_SERVICE, &body)))?;
+        let command = if is_known { admit } else { AccessCommand::UseServerToken { hash } };
+        Ok(match self.run(&command).await? {
+            AccessReply::Admitted(first) => first,
+            AccessReply::Done => node_id,
+        })
+    }
+
+    fn check_token(&self, hash: &[u8; 32]) -> Result<()> {
+        if self.read(|reader| reader.has_server_token(hash))? {
             return Ok(());
         }
         let text = "the token is unknown, was used up or has expired: create one with `quorate token create \
@@ -133,7 +147,7 @@ impl Arrivals {
 
     /// Fails if the cluster is secured, and the node `id` was removed from it.
     pub(super) fn check_not_removed(&self, id: NodeId) -> Result<()> {
-        let is_outside = self.newcomers.need_tokens() && !self.core.may_be_member(id);
+        let is_outside = self.keyring.is_some() && !self.core.may_be_member(id);
         if !is_outside || !self.read(|reader| reader.has_joined(id))? {
             return Ok(());
         }
@@ -147,7 +161,7 @@ impl Arrivals {
     /// Records the new members of a secured cluster. Without the record, a removed server would look
     /// like one that has just got its certificate.
     pub(super) async fn record_members(&self) -> Result<()> {
-        if !self.newcomers.need_tokens() || !self.core.is_leader() {
+        if self.keyring.is_none() || !self.core.is_leader() {
             return Ok(());
         }
         for (node_id, info) in self.core.members() {
@@ -163,13 +177,13 @@ impl Arrivals {
         found.map_err(|error| NodeError::not_applied(Code::Failed, error.to_string()))
     }
 
-    async fn run(&self, command: &AccessCommand) -> Result<()> {
+    async fn run(&self, command: &AccessCommand) -> Result<AccessReply> {
         let command = Command::sessionless(ACCESS_SERVICE, codec::encode(command));
         let outcome = self.proposer.propose_here(command, Instant::now() + CHANGE_TIMEOUT).await?;
         match outcome.result {
-            DeltaResult::Reply(_) => Ok(()),
+            DeltaResult::Reply(reply) => codec::decode(&reply).map_err(unexpected),
             DeltaResult::Refused(refusal) => Err(NodeError::not_applied(Code::Refused, refusal.detail)),
-            other => Err(NodeError::unknown(Code::Failed, format!("unexpected reply: {other:?}"))),
+            other => Err(unexpected(other)),
         }
     }
 
@@ -194,19 +208,17 @@ impl Arrivals {
         let command = SystemCommand::AllocateNodeId { name: name.to_owned() };
         let command = Command::sessionless(SYSTEM_SERVICE, codec::encode(&command));
         let outcome = self.proposer.propose_here(command, Instant::now() + CHANGE_TIMEOUT).await?;
-        let unexpected = |what| NodeError::unknown(Code::Failed, format!("unexpected reply: {what}"));
         match outcome.result {
             DeltaResult::Reply(reply) => match codec::decode(&reply) {
                 Ok(SystemReply::NodeId(id)) => Ok(id),
-                other => Err(unexpected(format!("{other:?}"))),
+                other => Err(unexpected(other)),
             },
-            other => Err(unexpected(format!("{other:?}"))),
+            other => Err(unexpected(other)),
         }
     }
 
     /// Adds the server to the membership, or updates its addresses there.
     pub(super) async fn announced(&self, id: NodeId, info: NodeInfo) -> Result<()> {
-        self.newcomers.forget(id);
         match self.core.member(id) {
             Some(known) if known == info => Ok(()),
             Some(known) => {
@@ -335,4 +347,8 @@ impl Arrivals {
         self.strays.forget(id);
         Ok(taken)
     }
+}
+
+fn unexpected(reply: impl std::fmt::Debug) -> NodeError {
+    NodeError::unknown(Code::Failed, format!("unexpected reply: {reply:?}"))
 }

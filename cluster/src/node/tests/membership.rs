@@ -1,3 +1,4 @@
+use quorate_machine::SystemCommand;
 use quorate_machine::access::AccessCommand;
 use quorate_machine::delta::{ACCESS_SERVICE, Command};
 use quorate_service::codec;
@@ -66,29 +67,49 @@ async fn a_removed_server_that_still_runs_can_be_added_again() {
     single.end().await;
 }
 
-/// The reply contains the key of the authority, and everybody can read the server's public key.
-#[tokio::test]
-async fn a_used_token_is_refused_when_its_server_has_joined() {
-    let single = Single::start_secured().await;
-    let arrivals = &single.node.parts.arrivals;
+/// Creates a token for one server, and returns a request of S2 with it.
+async fn request_with_token(single: &Single) -> JoinWithToken {
     let (secret, joining) = (Secret::new().unwrap(), Joining::new().unwrap());
     let create = AccessCommand::CreateServerToken { hash: secret.hash(), uses: 1, ttl_ms: 3_600_000 };
     let create = Command::sessionless(ACCESS_SERVICE, codec::encode(&create));
     single.node.propose(create, within(30_000)).await.unwrap();
-
     // Nothing listens at that address.
-    let second = info("S2", "127.0.0.1:1");
-    let join = JoinRequest { info: second.clone(), services: Vec::new() };
-    let request = JoinWithToken { join, secret, public_key: joining.public_key().to_vec().into() };
-    let id = arrivals.admit_with_token(request.clone()).await.unwrap().0.node_id;
-    let retried = arrivals.admit_with_token(request.clone()).await.unwrap().0.node_id;
-    assert_eq!(retried, id, "the first reply may have been lost");
-    arrivals.announced(id, second).await.unwrap();
-    // Everybody can send this request again, also with another name.
-    let renamed = JoinRequest { info: info("S3", "127.0.0.1:2"), services: Vec::new() };
-    for request in [JoinWithToken { join: renamed, ..request.clone() }, request] {
-        let error = arrivals.admit_with_token(request).await.unwrap_err();
-        assert_eq!(error.code, Code::Refused, "{error:?}");
+    let join = JoinRequest { info: info("S2", "127.0.0.1:1"), services: Vec::new() };
+    JoinWithToken { join, secret, public_key: joining.public_key().to_vec().into() }
+}
+
+async fn admit(single: &Single, request: &JoinWithToken) -> Result<u64, Code> {
+    let admitted = single.node.parts.arrivals.admit_with_token(request.clone()).await;
+    admitted.map(|(reply, _)| reply.node_id).map_err(|error| error.code)
+}
+
+/// The reply contains the key of the authority, and everybody can read a member's public key.
+#[tokio::test]
+async fn only_the_same_server_can_repeat_a_join_and_only_until_it_is_a_member() {
+    let single = Single::start_secured().await;
+    let finalize = SystemCommand::Finalize(single.node.build().supports);
+    single.node.run_system(&finalize, within(30_000)).await.unwrap();
+    let request = request_with_token(&single).await;
+    let id = admit(&single, &request).await.unwrap();
+    assert_eq!(admit(&single, &request).await, Ok(id), "the first reply may have been lost");
+
+    let mut others = [request.clone(), request.clone(), request.clone()];
+    others[0].join.info.name = "S3".to_owned();
+    others[1].public_key = Joining::new().unwrap().public_key().to_vec().into();
+    others[2].secret = Secret::new().unwrap();
+    for other in &others {
+        assert_eq!(admit(&single, other).await, Err(Code::Refused), "{other:?}");
     }
+    single.node.parts.arrivals.announced(id, request.join.info.clone()).await.unwrap();
+    assert_eq!(admit(&single, &request).await, Err(Code::Refused));
+    single.end().await;
+}
+
+#[tokio::test]
+async fn in_cluster_version_1_each_attempt_to_join_uses_the_token() {
+    let single = Single::start_secured().await;
+    let request = request_with_token(&single).await;
+    assert_eq!(admit(&single, &request).await, Ok(2));
+    assert_eq!(admit(&single, &request).await, Err(Code::Refused));
     single.end().await;
 }
