@@ -1,5 +1,12 @@
-/* For LD_PRELOAD in scripts/scenarios/doctor.sh: a wall clock that is AHEAD_SECS ahead, and an
- * fdatasync that takes SYNC_MS longer. */
+/* Faults for LD_PRELOAD in scripts/scenarios/doctor.sh. These variables turn them on:
+ *
+ *   AHEAD_SECS     the wall clock is this far ahead
+ *   SYNC_MS        fdatasync takes this much longer
+ *   SEND_MS        sending takes this much longer
+ *   BLOCKED_PORT   connections to this port fail, as behind a firewall
+ */
+#include <errno.h>
+#include <netinet/in.h>
 #include <stdlib.h>
 #include <sys/syscall.h>
 #include <time.h>
@@ -19,4 +26,17 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 int fdatasync(int file) {
     usleep(1000 * setting("SYNC_MS"));
     return syscall(SYS_fdatasync, file);
+}
+
+ssize_t send(int socket, const void *data, size_t length, int flags) {
+    usleep(1000 * setting("SEND_MS"));
+    return sendto(socket, data, length, flags, NULL, 0);
+}
+
+int connect(int socket, const struct sockaddr *to, socklen_t length) {
+    if (to->sa_family == AF_INET && ntohs(((struct sockaddr_in *)to)->sin_port) == setting("BLOCKED_PORT")) {
+        errno = EHOSTUNREACH;
+        return -1;
+    }
+    return syscall(SYS_connect, socket, to, length);
 }

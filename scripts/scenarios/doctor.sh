@@ -70,8 +70,18 @@ soon quorate cluster upgrade finalize
 soon request 1 v1/novelty/diverge --fail -d '{}'
 finds '[hashes_differ]'
 
-step "5. A certificate that the server cannot renew, and an old backup"
+step "5. A slow network, and a firewall that blocks one direction"
 unset QUORATE_GFD
+export QUORATE_HEARTBEAT=250ms QUORATE_ELECTION_TIMEOUT=750ms
+new_cluster 1
+join 2
+LD_PRELOAD=$PWD/faults.so BLOCKED_PORT=9002 join 3
+finds '[unreachable]' 'from S3 to S2'
+kill_now S3.pid
+LD_PRELOAD=$PWD/faults.so SEND_MS=40 serve 3 --heartbeat 50ms --election-timeout 150ms
+finds '[timeouts]' 'a round trip from S3 to S1'
+
+step "6. A certificate that the server cannot renew, and an old backup"
 new_cluster 1 --tls
 quorate backup create manual
 kill_now S1.pid
@@ -80,7 +90,7 @@ LD_PRELOAD=$PWD/faults.so AHEAD_SECS=$((25 * 24 * 3600)) serve 1
 finds '[certificate]' 'minutes old'
 stop_all 30 S1.pid
 
-step "6. Directories of stopped servers"
+step "7. Directories of stopped servers"
 before=$(tar c d1 | sha256sum)
 quorate doctor --offline d1
 [[ $(tar c d1 | sha256sum) == "$before" ]] || die "the doctor has changed d1"

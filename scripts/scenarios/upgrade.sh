@@ -34,19 +34,27 @@ switch() {
     load_continues
 }
 
-# crash N PROGRAM: kills a server while it is the primary.
+# crash N PROGRAM: kills a server while it is the primary. Nobody knows its program while it is down.
 crash() {
     soon quorate cluster transfer "S$1"
     kill_now "S$1.pid"
     load_continues
+    cannot_finalize
     PROGRAM=$2 serve "$1"
     until_ready "$1"
 }
 
 led_by() { quorate cluster transfer "S$1" && "${@:2}"; }
-has_one_witness() { (($(request "$(leader)" v1/cluster | grep -o '"role":"witness"' | wc -l) == 1)); }
-remove_old_witness() { has_one_witness || quorate cluster remove S4; }
+cannot_finalize() { soon prints 'cannot be finalized yet' quorate cluster upgrade finalize; }
 has_purged() { (($(request "$1" 'v1/log?limit=1' | json_field oldest) > 1)); }
+
+# The condition keeps a repeated attempt from removing the new witness, too.
+remove_old_witness() {
+    local cluster
+    cluster=$(request "$(leader)" v1/cluster --fail) || return
+    (($(grep -o '"role":"witness"' <<<"$cluster" | wc -l) == 1)) ||
+        quorate cluster remove S4 --if-membership "$(json_field log_id <<<"$cluster")"
+}
 
 # replace N PROGRAM SENDER [FLAG…]: gives a server an empty disk, and a snapshot from the server SENDER.
 replace() {
@@ -69,7 +77,7 @@ step "2. Upgrade S1, and let both programs lead and crash"
 switch 1 "$new"
 crash 1 "$new"
 crash 2 "$old"
-refused 'cannot be finalized yet' quorate cluster upgrade finalize
+cannot_finalize
 soon led_by 1 prints 'upgrade finalize' request 1 v1/novelty/touch -d '{}'
 soon led_by 1 prints 'a reworded text' quorate client cas 7 8 --counter other --session remembers
 ok "the new service waits for the end of the upgrade; the new wording is in use"

@@ -45,12 +45,13 @@ pub(crate) async fn finalize(pipeline: &Pipeline) -> Result<ClusterVersion, Prob
     // Otherwise, this server might not know all members.
     node.read_point(ReadLevel::Linearizable, deadline()).await?;
     let status = status(pipeline).await?;
-    if status.pending.is_empty() {
-        return Ok(status);
-    }
+    // Also if nothing seems to be pending: a silent member may run a newer program.
     if !status.obstacles.is_empty() {
         let text = format!("the upgrade cannot be finalized yet: {}", status.obstacles.join("; "));
         return Err(Problem::new(409, code::REFUSED, text));
+    }
+    if status.pending.is_empty() {
+        return Ok(status);
     }
     let versions = node.build().supports;
     let version = versions.cluster;

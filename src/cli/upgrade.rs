@@ -40,11 +40,9 @@ fn render(status: &ClusterVersion) -> String {
         rows.add_row([cell(&server.name), cell(server.build.as_deref().unwrap_or("-")), supports]);
     }
     let next = match (status.pending.join(", "), status.obstacles.join("\n")) {
+        (_, obstacles) if !obstacles.is_empty() => obstacles,
         (pending, _) if pending.is_empty() => "there is nothing left to finalize".to_owned(),
-        (pending, obstacles) if obstacles.is_empty() => {
-            format!("to use {pending}, run `quorate cluster upgrade finalize`")
-        }
-        (_, obstacles) => obstacles,
+        (pending, _) => format!("to use {pending}, run `quorate cluster upgrade finalize`"),
     };
     format!("{}\nthe cluster version is {}\n{}", trimmed(&rows), status.version, whole(next))
 }

@@ -229,7 +229,7 @@ fn low_resources(server: &Checkup) -> Option<String> {
     low.into_iter().flatten().reduce(|first, next| format!("{first}; {next}"))
 }
 
-/// scripts/scenarios/doctor.sh causes each finding. These are the limits that it does not reach.
+/// scripts/scenarios/doctor.sh causes each finding. This test checks exact limits.
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -325,3 +325,22 @@ async fn a_disk_that_fills_during_a_backup_loses_nothing() {
         assert!(verified.status.success(), "{verified:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+async fn the_doctor_finds_a_disk_with_few_inodes() {
+    let mount = small_disk();
+    let cluster = cluster_on(&mount, 1).await;
+    let free = rustix::fs::statvfs(mount.path()).unwrap().f_favail;
+    for number in 500..free {
+        std::fs::File::create(mount.path().join(number.to_string())).unwrap();
+    }
+    let mut doctor = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
+    doctor.args(["doctor", "--servers"]).arg(cluster.url("S1"));
+    cluster
+        .until("the doctor reports the inodes", async || {
+            let findings = String::from_utf8(doctor.output().unwrap().stdout).unwrap();
+            if findings.contains("inodes are free") { Ok(()) } else { Err(findings) }
+        })
+        .await;
+}

@@ -36,8 +36,7 @@ impl Mount {
     /// Fills the disk with a file until `left` bytes are free, as another program's log would.
     pub(crate) fn fill(&self, left: u64) {
         let mut file = File::create(self.filler()).expect("a file on the small disk");
-        // The space of deleted files becomes free with the next commit of the journal.
-        run("sync", &["-f"], &[&self.path()]).expect("the removals on disk");
+        self.commit_removals();
         let chunk = vec![7; 256 << 10];
         while self.free() > left + chunk.len() as u64 {
             file.write_all(&chunk).expect("room for the filling");
@@ -48,6 +47,12 @@ impl Mount {
 
     pub(crate) fn empty(&self) {
         fs::remove_file(self.filler()).expect("the filling");
+        self.commit_removals();
+    }
+
+    /// The space of deleted files becomes free with the next commit of the journal.
+    fn commit_removals(&self) {
+        run("sync", &["-f"], &[&self.path()]).expect("the removals on disk");
     }
 
     fn filler(&self) -> PathBuf {
