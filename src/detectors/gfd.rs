@@ -82,6 +82,8 @@ struct Gfd {
     cluster: watch::Sender<Option<ClusterHeader>>,
     /// By server name: the addresses that get heartbeats, and the task that sends them.
     lfds: Mutex<BTreeMap<String, (Watched, JoinHandle<()>)>>,
+    /// By server name: when its detector last sent a report by itself.
+    last_reports: Mutex<BTreeMap<String, Instant>>,
     /// By URL of the local detector: when the rejection of its reports was last logged.
     refused: Mutex<BTreeMap<String, Instant>>,
     watchers: Watchers,
@@ -105,6 +107,7 @@ pub async fn run(args: GfdArgs) -> Result<(), DetectorError> {
         view: watch::Sender::default(),
         cluster: watch::Sender::default(),
         lfds: Mutex::default(),
+        last_reports: Mutex::default(),
         refused: Mutex::default(),
         watchers: Watchers::default(),
     });
@@ -169,6 +172,10 @@ impl Gfd {
         self.views.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn last_reports(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
+        self.last_reports.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn change<E>(&self, change: impl FnOnce(&mut Views) -> Result<bool, E>) -> Result<(), E> {
         let mut views = self.views();
         if change(&mut views)? {
@@ -199,6 +206,7 @@ impl Gfd {
         let checked = self.views().check(&report);
         checked.map_err(|conflict| self.refuse(&report.lfd_url, conflict))?;
         self.watch(&report)?;
+        self.last_reports().insert(report.name.clone(), Instant::now());
         let url = report.lfd_url.clone();
         self.reported(report).map_err(|conflict| self.refuse(&url, conflict))
     }
@@ -409,7 +417,11 @@ impl Watching {
         // dead at the same time.
         let direct = self.direct.get_or_insert_with(|| self.health.clone());
         let state = direct.look(now);
-        if health == Health::Dead {
+        // A detector that gets no heartbeats repeats its report. If these reports arrive, they decide.
+        // Otherwise, the server would alternate between dead and alive.
+        let still_reports =
+            self.gfd.last_reports().get(&self.name).is_some_and(|at| at.elapsed() < self.gfd.args.timeout);
+        if health == Health::Dead && !still_reports {
             self.gfd.judged(&self.name, state, self.replica.clone());
         }
         health == Health::Dead

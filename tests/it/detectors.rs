@@ -229,6 +229,30 @@ async fn a_stream_of_the_view_begins_with_the_current_view() {
     assert!(later["revision"].as_u64() > first["revision"].as_u64());
 }
 
+/// The network fails in one direction: reports arrive, but heartbeats do not.
+#[tokio::test]
+async fn a_server_stays_alive_while_the_reports_of_its_detector_arrive() {
+    let watched = Watched::start(1, &[]).await;
+    let (url, nowhere) = (format!("{}/v1/report", watched.gfd.url()), "http://127.0.0.1:1");
+    let report = json!({
+        "lfd": "LFD9", "lfd_url": nowhere, "order": [1, 0], "name": "S9", "url": nowhere,
+        "state": "alive", "incarnation": 1, "held": false,
+    });
+    let mut steady = (Value::Null, Instant::now());
+    watched
+        .until("the view of S9 stays the same, although its detector is unreachable", async || {
+            let reply = watched.http.post(&url, &report).await.expect("an answer");
+            assert_eq!(reply.status, 204);
+            let member = watched.view().await?["members"][1].clone();
+            if member != steady.0 || !watched.gfd.log().contains(r#"to its server lfd="LFD9""#) {
+                steady = (member.clone(), Instant::now());
+            }
+            let is_steady = member["state"] == "alive" && steady.1.elapsed() > Duration::from_secs(1);
+            if is_steady { Ok(()) } else { Err(member.to_string()) }
+        })
+        .await;
+}
+
 async fn until_logged(watched: &Watched, role: impl Fn(&Watched) -> String, text: &str) {
     watched
         .until(&format!("the log contains {text:?}"), async || {
