@@ -12,6 +12,7 @@ mod exit;
 mod logging;
 pub mod manager;
 mod nearest;
+mod runtime;
 pub mod server;
 pub mod services;
 mod signals;

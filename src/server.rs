@@ -23,6 +23,7 @@ use tokio::runtime::Handle;
 
 use self::args::{InitArgs, Role, ServerArgs};
 use crate::exit::Exit;
+use crate::runtime::Runtime;
 use crate::signals::Signals;
 use crate::{config, stopping};
 
@@ -282,11 +283,8 @@ pub(crate) fn keep_private() {
 
 /// A single thread serves small requests faster than several (docs/book/src/performance.md).
 /// Blocking disk operations run on other threads.
-fn runtime() -> Result<tokio::runtime::Runtime, ServerError> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| ServerError::System { what: "cannot start the runtime", error })
+fn runtime() -> Result<Runtime, ServerError> {
+    Runtime::on_this_thread().map_err(|error| ServerError::System { what: "cannot start the runtime", error })
 }
 
 /// Creates the runtime that takes over connections when there are many. A current-thread runtime

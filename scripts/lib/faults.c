@@ -3,9 +3,11 @@
  *   AHEAD_SECS     the wall clock is this far ahead
  *   SYNC_MS        fdatasync takes this much longer
  *   SEND_MS        sending takes this much longer
+ *   LOOKUP_SECS    lookups of host names fail after this time
  *   BLOCKED_PORT   connections to this port fail, as behind a firewall
  */
 #include <errno.h>
+#include <netdb.h>
 #include <netinet/in.h>
 #include <stdlib.h>
 #include <sys/syscall.h>
@@ -39,4 +41,9 @@ int connect(int socket, const struct sockaddr *to, socklen_t length) {
         return -1;
     }
     return syscall(SYS_connect, socket, to, length);
+}
+
+int getaddrinfo(const char *host, const char *port, const struct addrinfo *hints, struct addrinfo **found) {
+    for (unsigned left = setting("LOOKUP_SECS"); left;) left = sleep(left);
+    return EAI_AGAIN;
 }

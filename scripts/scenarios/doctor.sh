@@ -81,7 +81,15 @@ kill_now S3.pid
 LD_PRELOAD=$PWD/faults.so SEND_MS=40 serve 3 --heartbeat 50ms --election-timeout 150ms
 finds '[timeouts]' 'a round trip from S3 to S1'
 
-step "6. A certificate that the server cannot renew, and an old backup"
+step "6. A name server that hangs delays neither the doctor nor a stop"
+without_names() { LD_PRELOAD=$PWD/faults.so LOOKUP_SECS=600 "$@"; }
+without_names refused 'lost.invalid' timeout 60 quorate doctor --servers lost.invalid:8001 --timeout 1s
+without_names serve 4 --join lost.invalid:9001
+soon grep 'join failed' S4.log
+stop_all 30 S4.pid
+! grep 'shutdown timed out' S4.log || die "S4 has waited for the name server"
+
+step "7. A certificate that the server cannot renew, and an old backup"
 new_cluster 1 --tls
 quorate backup create manual
 kill_now S1.pid
@@ -90,7 +98,7 @@ LD_PRELOAD=$PWD/faults.so AHEAD_SECS=$((25 * 24 * 3600)) serve 1
 finds '[certificate]' 'minutes old'
 stop_all 30 S1.pid
 
-step "7. Directories of stopped servers"
+step "8. Directories of stopped servers"
 before=$(tar c d1 | sha256sum)
 quorate doctor --offline d1
 [[ $(tar c d1 | sha256sum) == "$before" ]] || die "the doctor has changed d1"

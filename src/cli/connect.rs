@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_client::{Client, ClientBuilder, DEFAULT_SERVERS, DEFAULT_TIMEOUT};
-use tokio::runtime::{Builder, Runtime};
 
 use super::output::{CliError, Output};
 use super::profile::Profile;
 use crate::config::{self, Config, ConfigError};
+use crate::runtime::Runtime;
 
 /// The heading of these flags in the help.
 pub(crate) const CONNECTION: &str = "Connection";
@@ -207,13 +207,13 @@ impl Connection {
 
 /// Creates a runtime that works only while the command waits for it.
 pub(crate) fn runtime() -> Result<Runtime, CliError> {
-    Builder::new_current_thread().enable_all().build().map_err(|error| cannot_start(&error))
+    Runtime::on_this_thread().map_err(|error| cannot_start(&error))
 }
 
 /// Creates a runtime that continues to work in the background, for example while the command waits
 /// for input.
 pub(crate) fn background_runtime() -> Result<Runtime, CliError> {
-    Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(|error| cannot_start(&error))
+    Runtime::in_background().map_err(|error| cannot_start(&error))
 }
 
 fn cannot_start(error: &std::io::Error) -> CliError {

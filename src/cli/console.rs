@@ -11,7 +11,6 @@ use rustyline::error::ReadlineError;
 use rustyline::hint::HistoryHinter;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Context, Editor, Helper, Highlighter, Hinter, Validator};
-use tokio::runtime::Runtime;
 
 use super::common::{CommonFlags, Defaults, Uses};
 use super::connect::{Connection, close};
@@ -19,6 +18,7 @@ use super::output::{CliError, Exit, Output};
 use super::single::{Single, print_single};
 use super::{status, words};
 use crate::config;
+use crate::runtime::Runtime;
 
 const WELCOME: &str = "quorate console: `help` lists the commands, Tab completes, Ctrl-D exits.";
 /// Maximum number of lines in the history file.

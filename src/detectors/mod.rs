@@ -24,6 +24,7 @@ use quorate_tls::KeyError;
 use reqwest::Url;
 use tokio::net::TcpListener;
 
+use crate::runtime::Runtime;
 use crate::signals::Signals;
 
 /// Number of times per heartbeat interval that a detector checks whether its peer is dead.
@@ -72,9 +73,7 @@ pub enum DetectorError {
 /// # Errors
 /// [`DetectorError`].
 pub fn run(detector: impl Future<Output = Result<(), DetectorError>>) -> Result<(), DetectorError> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
+    Runtime::on_this_thread()
         .map_err(|error| DetectorError::System { what: "cannot start the runtime", error })?
         .block_on(detector)
 }

@@ -10,6 +10,7 @@
 pub mod frame;
 mod guests;
 pub mod lane;
+mod lookup;
 pub mod peer;
 pub mod server;
 pub mod tls;
@@ -72,7 +73,8 @@ pub struct TcpDial;
 impl Dial for TcpDial {
     fn dial<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
-            let connect = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(peer));
+            let connect = async { TcpStream::connect(&*lookup::addresses(peer).await?).await };
+            let connect = tokio::time::timeout(CONNECT_TIMEOUT, connect);
             let stream = connect.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
             stream.set_nodelay(true)?;
             Ok(Box::new(stream) as Box<dyn Stream>)
