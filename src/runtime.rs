@@ -1,4 +1,4 @@
-//! A tokio runtime that cannot delay the end of the program for long.
+//! A tokio runtime that abandons blocking work when the program ends.
 
 use std::io;
 use std::ops::Deref;
@@ -9,7 +9,9 @@ use tokio::runtime::Builder;
 /// How long the program waits for blocking work whose result nobody needs any more.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Tokio's own runtime waits for all blocking work when it is dropped. That includes lookups of host
+/// A runtime that waits at most [`GRACE`] for blocking work when it is dropped.
+///
+/// Tokio's own runtime waits for all of it. That includes lookups of host
 /// names, which cannot be cancelled, and which take many seconds if the name server is silent.
 pub(crate) struct Runtime(Option<tokio::runtime::Runtime>);
 

@@ -3,7 +3,7 @@
  *   AHEAD_SECS     the wall clock is this far ahead
  *   SYNC_MS        fdatasync takes this much longer
  *   SEND_MS        sending takes this much longer
- *   LOOKUP_SECS    lookups of host names fail after this time
+ *   LOOKUP_SECS    lookups of host names, which always fail, take this long
  *   BLOCKED_PORT   connections to this port fail, as behind a firewall
  */
 #include <errno.h>

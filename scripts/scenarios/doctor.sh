@@ -86,7 +86,8 @@ without_names() { LD_PRELOAD=$PWD/faults.so LOOKUP_SECS=600 "$@"; }
 without_names refused 'lost.invalid' timeout 60 quorate doctor --servers lost.invalid:8001 --timeout 1s
 without_names serve 4 --join lost.invalid:9001
 soon grep 'join failed' S4.log
-stop_all 30 S4.pid
+signal TERM S4.pid
+soon is_gone S4.pid
 ! grep 'shutdown timed out' S4.log || die "S4 has waited for the name server"
 
 step "7. A certificate that the server cannot renew, and an old backup"

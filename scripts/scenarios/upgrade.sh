@@ -34,7 +34,7 @@ switch() {
     load_continues
 }
 
-# crash N PROGRAM: kills a server while it is the primary. Nobody knows its program while it is down.
+# crash N PROGRAM: kills a server while it is the primary. Meanwhile, `finalize` must refuse.
 crash() {
     soon quorate cluster transfer "S$1"
     kill_now "S$1.pid"

@@ -82,7 +82,7 @@ struct Gfd {
     cluster: watch::Sender<Option<ClusterHeader>>,
     /// By server name: the addresses that get heartbeats, and the task that sends them.
     lfds: Mutex<BTreeMap<String, (Watched, JoinHandle<()>)>>,
-    /// By server name: when its detector last sent a report by itself.
+    /// By server name: when its detector last sent `POST /v1/report`.
     last_reports: Mutex<BTreeMap<String, Instant>>,
     /// By URL of the local detector: when the rejection of its reports was last logged.
     refused: Mutex<BTreeMap<String, Instant>>,
@@ -417,11 +417,11 @@ impl Watching {
         // dead at the same time.
         let direct = self.direct.get_or_insert_with(|| self.health.clone());
         let state = direct.look(now);
-        // A detector that gets no heartbeats repeats its report. If these reports arrive, they decide.
-        // Otherwise, the server would alternate between dead and alive.
+        // A detector that gets no heartbeats repeats its report. These reports outweigh a silent server.
+        // Without this rule, the server would alternate between dead and alive.
         let still_reports =
             self.gfd.last_reports().get(&self.name).is_some_and(|at| at.elapsed() < self.gfd.args.timeout);
-        if health == Health::Dead && !still_reports {
+        if health == Health::Dead && (state == Health::Alive || !still_reports) {
             self.gfd.judged(&self.name, state, self.replica.clone());
         }
         health == Health::Dead

@@ -2,7 +2,7 @@
 //!
 //! A lookup blocks a thread, and cannot be cancelled. If each attempt to connect started one, a silent
 //! name server would use up the threads that the disk needs. So attempts share the lookup that is in
-//! progress. A name server may then also take longer than one attempt.
+//! progress.
 
 use std::collections::BTreeMap;
 use std::io;

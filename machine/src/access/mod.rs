@@ -118,7 +118,7 @@ pub enum AccessCommand {
     },
     /// Uses a token to join. Refused with `token_unknown` or `token_expired`.
     ///
-    /// The reply may be lost. So the same request gets the same node id again without the token, until
+    /// The reply may be lost. So the same request gets the same node id and does not use the token again, until
     /// its server has joined or a minute has passed.
     AdmitServer {
         /// The hash of the token's secret.
@@ -499,7 +499,7 @@ fn join(tables: &mut Tables<'_>, hash: Hash, at: &At) -> Result<(), Refusal> {
 /// The node id that an earlier attempt of a request got, if the request may still be repeated.
 pub(super) fn admitted(tables: &impl Readable, request: &[u8; 32], time: Millis) -> Option<u64> {
     let Admission { node_id, expires } = tables.get(&ADMISSIONS, &Hash(*request))?;
-    // A member's public key is no secret, so whoever finds its used token could repeat its request.
+    // A member's public key is no secret, so an attacker with its used token could repeat its request.
     (time < expires && !has_joined(tables, node_id)).then_some(node_id)
 }
 

@@ -78,7 +78,7 @@ where
     let is_closing = AtomicBool::new(false);
     let closes = &is_closing;
     let service = service_fn(move |request| {
-        // Boxed, because the future has 5 KiB, and hyper would copy it several times.
+        // Boxed, because the future takes 5 KiB, and hyper would copy it several times.
         let response = Box::pin(service.call(request));
         async move {
             let mut response = response.await?;
