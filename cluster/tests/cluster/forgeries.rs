@@ -138,10 +138,16 @@ async fn a_voter_that_lags_behind_elects_a_server_that_it_does_not_know() {
         cluster.status("S4").applied == cluster.status(&primary).last_log
     })
     .await;
+    let members = cluster.node("S4").member_names();
     cluster.kill(&removed).await;
     cluster.kill(&primary).await;
     cluster.start(&lagging).await;
-    assert_eq!(cluster.primary().await, "S4");
-    eventually("the lagging server is ready", async || cluster.node(&lagging).ready()).await;
+    // Only S4 has the new membership, and only a primary sends entries. After that, either server
+    // may win another election.
+    eventually("the lagging server has caught up with S4", async || {
+        let node = cluster.node(&lagging);
+        node.ready() && node.member_names() == members
+    })
+    .await;
     cluster.finish().await;
 }
