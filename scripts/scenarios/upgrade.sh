@@ -39,13 +39,14 @@ crash() {
     soon quorate cluster transfer "S$1"
     kill_now "S$1.pid"
     load_continues
-    cannot_finalize
+    soon cannot_finalize
     PROGRAM=$2 serve "$1"
     until_ready "$1"
 }
 
 led_by() { quorate cluster transfer "S$1" && "${@:2}"; }
-cannot_finalize() { soon prints 'cannot be finalized yet' quorate cluster upgrade finalize; }
+# `refused` exits if it fails, so it runs in a subshell.
+cannot_finalize() (refused 'cannot be finalized yet' quorate cluster upgrade finalize)
 has_purged() { (($(request "$1" 'v1/log?limit=1' | json_field oldest) > 1)); }
 
 # The condition keeps a repeated attempt from removing the new witness, too.
@@ -77,7 +78,7 @@ step "2. Upgrade S1, and let both programs lead and crash"
 switch 1 "$new"
 crash 1 "$new"
 crash 2 "$old"
-cannot_finalize
+soon cannot_finalize
 soon led_by 1 prints 'upgrade finalize' request 1 v1/novelty/touch -d '{}'
 soon led_by 1 prints 'a reworded text' quorate client cas 7 8 --counter other --session remembers
 ok "the new service waits for the end of the upgrade; the new wording is in use"

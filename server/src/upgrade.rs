@@ -45,7 +45,7 @@ pub(crate) async fn finalize(pipeline: &Pipeline) -> Result<ClusterVersion, Prob
     // Otherwise, this server might not know all members.
     node.read_point(ReadLevel::Linearizable, deadline()).await?;
     let status = status(pipeline).await?;
-    // Also if nothing seems to be pending: a silent member may run a newer program.
+    // Refuse even if nothing seems to be pending: a silent member may run a newer program.
     if !status.obstacles.is_empty() {
         let text = format!("the upgrade cannot be finalized yet: {}", status.obstacles.join("; "));
         return Err(Problem::new(409, code::REFUSED, text));

@@ -118,8 +118,8 @@ pub enum AccessCommand {
     },
     /// Uses a token to join. Refused with `token_unknown` or `token_expired`.
     ///
-    /// The reply may be lost. So the same request gets the same node id and does not use the token again, until
-    /// its server has joined or a minute has passed.
+    /// The reply may be lost, so a server may repeat its request. It then gets the same node id, and does
+    /// not use the token again. This ends after a minute, or when the server has joined.
     AdmitServer {
         /// The hash of the token's secret.
         hash: [u8; 32],

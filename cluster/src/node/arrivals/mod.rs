@@ -115,7 +115,7 @@ impl Arrivals {
             Some(id) => id,
             None => self.allocate_node_id(&join.info.name).await?,
         };
-        // Also for a repeated request, because the logged time of an idle cluster stands still.
+        // A repeated request goes through the log, too: only a new entry shows whether it has expired.
         let node_id = self.use_token(hash, request, node_id).await?;
         let subject = subject_of(self.core.identity.cluster_id.clone(), node_id, &join.info);
         let issued = keyring.admit(&subject, public_key);
