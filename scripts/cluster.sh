@@ -234,11 +234,23 @@ start_managed() {
     say "Started $1; it is ready, and no repair is left to do."
 }
 
+# known_voters: prints the voters, also during an election. If no server knows them, prints all
+# servers except the witness.
+known_voters() {
+    local name
+    cluster_field voters && return
+    for name in "${NAMES[@]}"; do
+        is_paused "$(pid_file "$name")" && continue
+        http_get "$(url "$name")/v1/cluster" | json_field voters | grep S && return
+    done
+    printf '%s\n' "${NAMES[@]}" | grep S
+}
+
 # check_copies NAME: fails if fewer than a majority of the voters would have data after NAME was
 # wiped. Then no server could join any more.
 check_copies() {
     local voters voter kept=()
-    mapfile -t voters < <(cluster_field voters | grep -oE 'S[1-9]|W')
+    mapfile -t voters < <(known_voters | grep -oE 'S[1-9]|W')
     [[ " ${voters[*]} " == *" $1 "* ]] || return 0
     for voter in "${voters[@]}"; do
         if [[ $voter != "$1" ]] && has_identity "$voter"; then kept+=("$voter"); fi

@@ -265,8 +265,10 @@ pub fn run(args: ServerArgs, services: Services) -> Result<(), ServerError> {
     keep_private();
     let runtime = runtime()?;
     let second = second_runtime()?;
+    // First, so that a signal cannot start the time limit without also starting the shutdown.
+    let signals = runtime.block_on(async { Signals::listen() }).map_err(cannot_listen)?;
     stopping::end_in_time().map_err(cannot_listen)?;
-    let result = runtime.block_on(serve(args, services, second.handle().clone()));
+    let result = runtime.block_on(serve(args, services, second.handle().clone(), signals));
     // A client that is still reading must not delay the exit.
     second.shutdown_background();
     result
@@ -298,7 +300,12 @@ fn second_runtime() -> Result<tokio::runtime::Runtime, ServerError> {
         .map_err(|error| ServerError::System { what: "cannot start the runtime", error })
 }
 
-async fn serve(args: ServerArgs, services: Services, second: Handle) -> Result<(), ServerError> {
+async fn serve(
+    args: ServerArgs,
+    services: Services,
+    second: Handle,
+    mut signals: Signals,
+) -> Result<(), ServerError> {
     let remedy = Remedy::new(&args);
     let (token, text_token) =
         (join_token(&args)?, args.text_token_file.as_deref().map(read_token).transpose()?);
@@ -314,7 +321,6 @@ async fn serve(args: ServerArgs, services: Services, second: Handle) -> Result<(
         builder = builder.join_token(token);
     }
     let bound = builder.bind().await?;
-    let mut signals = Signals::listen().map_err(cannot_listen)?;
     let server = tokio::select! {
         started = bound.start() => started.map_err(|error| remedy.clone().not_started(error))?,
         // The server is still joining, so it has no leadership to transfer.

@@ -8,7 +8,16 @@ use std::io;
 use futures_util::future::select_all;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The signals that a server, detector or manager handles.
+/// What a signal means.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Received {
+    /// SIGTERM, SIGINT or SIGQUIT.
+    Stop,
+    /// SIGHUP.
+    Hangup,
+}
+
+/// The signals that a program handles if it must clean up before it exits.
 pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -30,16 +39,20 @@ impl Signals {
         })
     }
 
-    /// Waits for a signal to stop. Cancel safe.
+    /// Waits for the next signal. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Received {
+        tokio::select! {
+            _ = self.terminate.recv() => Received::Stop,
+            _ = self.interrupt.recv() => Received::Stop,
+            _ = self.quit.recv() => Received::Stop,
+            _ = self.hangup.recv() => Received::Hangup,
+        }
+    }
+
+    /// Waits for a signal to stop, and ignores SIGHUP. Cancel safe.
     pub(crate) async fn stop(&mut self) {
-        loop {
-            tokio::select! {
-                _ = self.terminate.recv() => return,
-                _ = self.interrupt.recv() => return,
-                _ = self.quit.recv() => return,
-                // Without a handler, SIGHUP would kill the process.
-                _ = self.hangup.recv() => tracing::info!("ignoring SIGHUP: no configuration to reload"),
-            }
+        while self.next().await == Received::Hangup {
+            tracing::info!("ignoring SIGHUP: no configuration to reload");
         }
     }
 }

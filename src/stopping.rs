@@ -9,7 +9,8 @@ use std::io;
 use std::time::Duration;
 
 use quorate_server::outlet;
-use tokio::signal::unix::{SignalKind, signal};
+
+use crate::signals::{Received, Signals};
 
 /// Maximum time from the signal to the end of the process. A graceful shutdown takes up to 8 s: two
 /// leadership transfers, and the open requests.
@@ -21,17 +22,10 @@ const LIMIT: Duration = Duration::from_secs(12);
 /// If the system cannot start the thread or register the signal handlers.
 pub(crate) fn end_in_time() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (mut terminate, mut interrupt, mut quit) = {
-        let _entered = runtime.enter();
-        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::quit())?)
-    };
+    let mut signals = runtime.block_on(async { Signals::listen() })?;
     let waiting = move || {
         runtime.block_on(async {
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-                _ = quit.recv() => {}
-            }
+            while signals.next().await == Received::Hangup {}
             tokio::time::sleep(LIMIT).await;
         });
         tracing::error!(

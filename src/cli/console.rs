@@ -174,10 +174,12 @@ async fn interruptible(
     connection: &Connection,
 ) -> Result<Exit, CliError> {
     tokio::select! {
-        done = perform(client, line, defaults, connection) => done,
+        // The handler must be registered before the command is sent.
+        biased;
         _ = tokio::signal::ctrl_c() => {
             Err(CliError::new(Exit::Unknown, "interrupted; if this was a change, its outcome is unknown"))
         }
+        done = perform(client, line, defaults, connection) => done,
     }
 }
 

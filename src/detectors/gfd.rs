@@ -127,12 +127,13 @@ pub async fn run(args: GfdArgs) -> Result<(), DetectorError> {
         Box::pin(std::future::ready(servers))
     });
     let secured = keyring.clone().map(|keyring| (keyring.clone(), Guard::new(keyring, servers)));
+    let stopped = terminated()?;
     tracing::info!(listen = %address, "global fault detector started");
     tokio::select! {
         never = web::serve(listener, Kind::Gfd, router, port, secured) => match never {},
         never = keys::follow(keyring) => match never {},
         never = print_members(transcript, gfd.view.subscribe()) => match never {},
-        () = terminated()? => Ok(()),
+        () = stopped => Ok(()),
     }
 }
 

@@ -121,7 +121,8 @@ pub(crate) async fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAd
     Ok((listener, bound))
 }
 
-/// Waits for a signal to stop. The handlers are registered when this function is called.
+/// Waits for a signal to stop. The handlers are registered when this function is called. A program
+/// calls it before it reports its start, because a signal may follow that report at once.
 pub(crate) fn terminated() -> Result<impl Future<Output = ()>, DetectorError> {
     let failed = |error| DetectorError::System { what: "cannot listen for signals", error };
     let mut signals = Signals::listen().map_err(failed)?;

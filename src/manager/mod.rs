@@ -138,6 +138,7 @@ pub async fn run(args: RmArgs) -> Result<(), DetectorError> {
     let servers: Servers = Box::new(move || Box::pin(std::future::ready(known.borrow().urls())));
     let secured = keyring.clone().map(|keyring| (keyring.clone(), Guard::new(keyring, servers)));
     let serving = web::serve(listener, Kind::Rm, router, port, secured);
+    let stopped = terminated()?;
     tracing::info!(listen = %address, gfd = %args.gfd, dry_run = args.dry_run, "replication manager started");
     let manager = Manager {
         args,
@@ -159,7 +160,7 @@ pub async fn run(args: RmArgs) -> Result<(), DetectorError> {
         never = keys::follow(keyring) => match never {},
         error = following => Err(error),
         never = manager.run(views) => match never {},
-        () = terminated()? => Ok(()),
+        () = stopped => Ok(()),
     }
 }
 

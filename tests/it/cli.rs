@@ -325,7 +325,8 @@ async fn a_loop_without_any_server_stops_with_an_unknown_outcome() {
         cluster
             .until("the loop has written again", async || {
                 match cluster.http.json(&register).await?["text"].as_str() {
-                    Some(text) if text != "hello_world1" => Ok(()),
+                    // After the third write, the loop has printed the second.
+                    Some(text) if !matches!(text, "hello_world1" | "hello_world2") => Ok(()),
                     text => Err(format!("{text:?}")),
                 }
             })

@@ -47,6 +47,11 @@ async fn a_server_that_hangs_is_reported_dead_until_it_answers_again() {
 #[tokio::test]
 async fn a_server_survives_its_detector_and_is_adopted_by_the_next_one() {
     let mut watched = Watched::start(2, &["--restart", "always"]).await;
+    // The GFD waits a quarter of its timeout for the server's own answer. A busy machine needs longer.
+    watched.gfd.kill9();
+    watched.gfd.words.extend(["--timeout", "4s"].map(str::to_owned));
+    watched.gfd.start();
+    watched.until_state(0, "alive").await;
     let before = watched.member(0).await.expect("S1");
     let pids = watched.pids(0);
     let since = before["since_ms"].clone();
@@ -84,7 +89,7 @@ async fn a_dead_server_is_reported_even_if_its_detector_is_dead_too() {
     watched.lfds[1].kill9();
     watched.signal(1, "KILL");
     watched.until_state(1, "dead").await;
-    assert_eq!(watched.member(0).await.expect("S1")["state"], "alive");
+    watched.until_state(0, "alive").await;
 }
 
 #[tokio::test]
@@ -354,7 +359,7 @@ async fn a_second_detector_for_the_same_directory_does_not_start() {
     let server = ["--name", "S1", "--data", &data, "--listen", "127.0.0.1:1", "--peer-listen", "127.0.0.1:2"];
     let run = quorate([&words[..], &server].concat()).await.expect(1);
     assert!(run.stderr.contains("another local fault detector") && run.stderr.contains(&data), "{run:?}");
-    assert_eq!(watched.member(0).await.expect("S1")["state"], "alive");
+    watched.until_state(0, "alive").await;
 }
 
 /// If an address belongs to another process, the error says what that process is.

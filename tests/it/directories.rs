@@ -211,7 +211,10 @@ async fn check_loss(http: &Http, server: &Server, (what, take, said): Loss) {
     // Longer than the interval at which the server checks its files.
     tokio::time::sleep(Duration::from_millis(700)).await;
     assert!(server.ended().is_none(), "{what}: {}", server.tail());
+    // The server must not see a loss that is half done.
+    server.signal("STOP");
     take(&server.data).unwrap_or_else(|e| panic!("{what}: {e}"));
+    server.signal("CONT");
     let url = format!("{}/v1/counter/add", server.url());
     let deadline = Instant::now() + PATIENCE;
     // The test keeps writing until the server stops, as a busy client would.

@@ -218,6 +218,21 @@ fn the_cluster_script_works() {
     script.run("down --clean");
     assert!(is_free(8003), "the server must end before its data is deleted");
     assert!(script.run("status").contains("No cluster in"));
+    check_wipes_without_a_primary(&script);
+}
+
+fn check_wipes_without_a_primary(script: &Script) {
+    script.run("up 3 --bare");
+    script.run("wipe S3");
+    for stop in ["kill S1", "down"] {
+        script.run(stop);
+        let refused = script.output("wipe S2");
+        assert!(
+            String::from_utf8_lossy(&refused.stderr).contains("nothing was deleted"),
+            "{stop}: {refused:?}"
+        );
+    }
+    script.run("down --clean");
 }
 
 /// Until the joint membership is left, the cluster needs two majorities, and wiping the next server

@@ -101,9 +101,14 @@ async fn a_dead_voter_is_removed_and_taken_back_when_it_returns() {
     let after = watched.until_voters(&THREE).await;
     assert_eq!(node_id(&after, "S3"), node_id(&before, "S3"), "the server keeps its node id");
     // One removal, one return and one promotion, without repetitions.
-    let log = watched.rm.log();
-    let changes = log.lines().filter(|line| line.contains("changing membership")).count();
-    assert!((5..=8).contains(&changes), "{changes} changes");
+    let changes = watched
+        .until("the manager has logged its changes", async || {
+            let log = watched.rm.log();
+            let changes = log.matches("changing membership").count();
+            if changes >= 5 { Ok(changes) } else { Err(log) }
+        })
+        .await;
+    assert!(changes <= 8, "{changes} changes");
 }
 
 #[tokio::test]

@@ -32,14 +32,14 @@ async fn a_server_that_missed_a_purge_gets_a_snapshot() {
     load.progress(&cluster, SWING).await;
     let down = cluster.backup().await;
     cluster.kill9(&down);
-    // The stopped server cannot have applied more than this.
+    // The stopped server cannot have more than this, even with the entries that were in flight.
     let primary = cluster.primary().await;
-    let known = revision(&cluster, &primary).await;
+    let known = revision(&cluster, &primary).await + CLIENTS as u64;
     cluster.until_purged(&primary, known).await;
 
     let before = cluster.snapshots(&down);
     cluster.restart(&down).await;
-    assert!(cluster.snapshots(&down) > before, "{down} did not get a snapshot");
+    cluster.until_snapshot(&down, before).await;
     // The server's own log also begins later, so it cannot have caught up from the log.
     cluster.until_purged(&down, known).await;
     load.progress(&cluster, SWING).await;
@@ -79,7 +79,7 @@ async fn kills_during_the_installation_of_a_snapshot_do_no_harm() {
             .await;
         cluster.kill9(&down);
     }
-    assert!(cluster.snapshots(&down) > 0, "{down} did not get a snapshot");
+    cluster.until_snapshot(&down, 0).await;
     cluster.restart(&down).await;
     cluster.equal_hashes().await;
 }
@@ -101,7 +101,7 @@ async fn a_wiped_server_rejoins_with_a_new_node_id() {
     let snapshots = cluster.snapshots(&wiped);
     cluster.start_server(&wiped);
     cluster.settle(&wiped).await;
-    assert!(cluster.snapshots(&wiped) > snapshots, "{wiped} did not get a snapshot");
+    cluster.until_snapshot(&wiped, snapshots).await;
     let after = cluster.status(&wiped).await.expect("a status")["node_id"].clone();
     assert!(after.as_u64() > before.as_u64(), "node id {before} before the wipe, {after} after");
     let names = voters(&cluster).await;

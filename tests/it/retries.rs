@@ -156,7 +156,7 @@ async fn a_retry_gets_the_first_reply_from_a_server_that_installed_a_snapshot() 
     load.verify(&cluster).await;
     let before = cluster.snapshots(&down);
     cluster.restart(&down).await;
-    assert!(cluster.snapshots(&down) > before, "{down} did not get a snapshot");
+    cluster.until_snapshot(&down, before).await;
     cluster.until_purged(&down, revision).await;
     let transfer = json!({"to": down});
     let url = format!("{}/v1/cluster/transfer", cluster.url(&primary));

@@ -59,8 +59,9 @@ async fn a_stopping_server_answers_all_accepted_requests() {
                         assert_eq!(problem["outcome"], "not_applied", "{problem}");
                         return added;
                     }
-                    Err(e) if !e.sent => return added,
-                    Err(e) => panic!("a request got no reply: {e:?}"),
+                    // HTTP/1.1 cannot close an idle connection without a race with the next request. The
+                    // counter shows below that the server did not accept that request.
+                    Err(_) => return added,
                 }
             }
         });

@@ -82,7 +82,7 @@ async fn a_replaced_cluster_is_reported_and_an_unknown_outcome_stays_unknown() {
 async fn the_client_waits_for_its_own_servers_and_names_those_of_another_cluster() {
     let (away, ours) = mortal(|seen| of(OURS, seen)).await;
     let others = server_of(OTHERS).await;
-    let client = client(&[ours.url(), others.url()]).timeout(Duration::from_millis(600)).build().unwrap();
+    let client = client(&[ours.url(), others.url()]).timeout(SHORT_TIMEOUT).build().unwrap();
     client.counter("hits").add(5).await.unwrap();
     away.store(true, Ordering::SeqCst);
     let error = client.counter("hits").get(ReadLevel::Linearizable).await.unwrap_err();

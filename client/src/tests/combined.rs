@@ -151,7 +151,7 @@ async fn a_caller_that_gives_up_does_not_disturb_the_others() {
     .await;
     let client = client(&[server.url()]).attempt_timeout(Duration::from_secs(5)).build().unwrap();
     let others: Vec<_> = (0..30).map(|amount| tokio::spawn(add(&client, amount))).collect();
-    let hasty = client.with_timeout(Duration::from_millis(300));
+    let hasty = client.with_timeout(SHORT_TIMEOUT);
     let hasty = tokio::spawn(add(&hasty, 7));
     server.wait_for("/v1/batch", 1).await;
     // This command waits for the next batch, and was never sent.

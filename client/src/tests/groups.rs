@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_testkit::{Act, Stub, nobody, usual};
 use serde_json::json;
 
-use super::client;
+use super::{SHORT_TIMEOUT, client};
 use crate::{Call, Error, Group, Hooks};
 
 #[tokio::test]
@@ -39,7 +39,7 @@ async fn a_command_that_one_server_has_applied_is_never_reported_as_not_applied(
     .await;
     for other in [nobody(), stranger.url(), backup.url()] {
         let primary = Stub::start(usual).await;
-        let client = client(&[primary.url(), other]).timeout(Duration::from_millis(500)).build().unwrap();
+        let client = client(&[primary.url(), other]).timeout(SHORT_TIMEOUT).build().unwrap();
         for group in [Group::Majority, Group::All] {
             let error = client.group(group).counter("hits").add(5).await.unwrap_err();
             assert!(matches!(error, Error::Unknown(_)), "{error:?}");
@@ -63,7 +63,7 @@ async fn a_refusal_by_the_service_counts_as_a_reply() {
     let refusing =
         Stub::start(|seen| if seen.path == "/v1/counter/add" { refuse() } else { usual(seen) }).await;
     let servers = [refusing.url(), nobody()];
-    let client = client(&servers).timeout(Duration::from_millis(500)).build().unwrap();
+    let client = client(&servers).timeout(SHORT_TIMEOUT).build().unwrap();
     let error = client.group(Group::All).counter("hits").add(5).await.unwrap_err();
     assert!(error.refused().is_some_and(|refused| refused.is_by_service()), "{error:?}");
 }

@@ -38,6 +38,8 @@ fn a_token_is_only_sent_where_nobody_can_read_it() {
 
 /// The time limit for each attempt in tests whose server hangs.
 const SHORT_ATTEMPT: Duration = Duration::from_millis(200);
+/// The timeout of a request that must fail. It leaves a busy machine time to open a session first.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Configures a client whose attempts do not time out on a busy machine.
 fn client(servers: &[String]) -> ClientBuilder {
@@ -136,7 +138,7 @@ async fn after_a_timeout_the_outcome_of_a_command_is_unknown_and_a_query_has_fai
 
 #[tokio::test]
 async fn a_command_that_was_never_sent_was_not_applied() {
-    let client = client(&[nobody()]).timeout(Duration::from_millis(100)).build().unwrap();
+    let client = client(&[nobody()]).timeout(SHORT_TIMEOUT).build().unwrap();
     let error = client.counter("hits").add(5).await.unwrap_err();
     let Error::NotApplied(failure) = &error else { panic!("{error:?}") };
     assert!(failure.tried[0].cause.contains("refused"), "{error}");
@@ -272,7 +274,7 @@ async fn hints_in_a_circle_do_not_keep_the_client_busy() {
 #[tokio::test]
 async fn an_error_has_the_right_kind() {
     let lost = always(|| Act::Lose).await;
-    let client_of = |servers: &[String]| client(servers).timeout(Duration::from_millis(300)).build().unwrap();
+    let client_of = |servers: &[String]| client(servers).timeout(SHORT_TIMEOUT).build().unwrap();
     let without_session = client(&[lost.url()]).session(SessionMode::Off).build().unwrap();
     let error = without_session.counter("hits").add(5).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "there was time left: {error}");

@@ -14,7 +14,7 @@ use crate::{Stop, WorkerEvent};
 /// The worker's state, with a lease that has nearly expired.
 fn standing(token: u64) -> Value {
     json!({
-        "member": 1, "until_ms": 9, "left_ms": 100, "token": token, "epoch": 0, "phase": 0, "asked": false,
+        "member": 1, "until_ms": 9, "left_ms": 1000, "token": token, "epoch": 0, "phase": 0, "asked": false,
         "revision": 1,
     })
 }
@@ -58,7 +58,7 @@ async fn a_job_is_never_reported_as_both_lost_and_ended() {
     });
     stub.wait_for("/v1/jobs/complete", 1).await;
     // Wait longer than the lease.
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    tokio::time::sleep(Duration::from_millis(1200)).await;
     release.send(()).unwrap();
     stub.wait_for("/v1/jobs/claim", 2).await;
     stop.send_replace(Stop::AfterJob);

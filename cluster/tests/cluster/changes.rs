@@ -10,11 +10,12 @@ use crate::members::change;
 use crate::support::client::Client;
 use crate::support::tally::held;
 use crate::support::{Cluster, Options, eventually, within};
+use crate::syncs::Hang;
 
 /// Each change is based on the voters that it saw, so neither may undo the other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_concurrent_changes_are_both_made() {
-    let mut cluster = Cluster::single(Options::patient()).await;
+    let mut cluster = Cluster::single(Options::default()).await;
     for name in ["S2", "S3"] {
         cluster.join(name).await;
     }
@@ -49,21 +50,16 @@ async fn begin(cluster: &Cluster, primary: &str, op: MemberOp, name: &str) {
 }
 
 async fn begin_request(cluster: &Cluster, primary: &str, request: MembersRequest) {
-    // The round trip leaves enough time to cut off the answers before the second step begins.
-    let way = Duration::from_millis(150);
+    // The others cannot acknowledge the first step while their disks hang, but they answer heartbeats.
     let others = cluster.others(primary);
-    for other in &others {
-        cluster.net.delay(primary, other, way);
-        cluster.net.delay(other, primary, way);
-    }
-    let backup = others.iter().find(|other| **other != request.name).unwrap();
+    let _hang = Hang::of(cluster, &others, "log");
     let before = cluster.status(primary).last_log;
     let node = cluster.node(primary);
     let if_membership = Some(node.cluster_status().await.unwrap().membership);
     let first_step = async {
-        eventually("the first step begins", async || cluster.status(primary).last_log > before).await;
+        let arrived = async || others.iter().all(|other| cluster.status(other).last_log > before);
+        eventually("the first step arrives", arrived).await;
         others.iter().for_each(|other| cluster.net.cut(other, primary));
-        eventually("the first step arrives", async || cluster.status(backup).last_log > before).await;
     };
     tokio::select! {
         done = node.change_members(MembersRequest { if_membership, ..request.clone() }, within(20_000)) => {
@@ -75,7 +71,7 @@ async fn begin_request(cluster: &Cluster, primary: &str, request: MembersRequest
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_is_finished_even_if_its_client_disconnects() {
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
     let name = cluster.others(&primary).remove(1);
     begin(&cluster, &primary, MemberOp::Demote, &name).await;
@@ -105,7 +101,7 @@ async fn leave_half_done(cluster: &Cluster, op: MemberOp, name: &str) -> Node {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_next_change_finishes_one_that_was_left_half_done() {
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     let name = cluster.others(&cluster.primary().await).remove(1);
     let node = leave_half_done(&cluster, MemberOp::Demote, &name).await;
     let error = change(&node, MemberOp::Demote, &name, "1-1").await.unwrap_err();
@@ -150,7 +146,7 @@ async fn a_wiped_server_replaces_its_old_replica_after_a_half_done_change() {
 /// A learner replaces a dead voter, and the primary dies between the two steps of that change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_is_finished_after_the_primary_died_half_way() {
-    let mut cluster = Cluster::start_with(Options::patient()).await;
+    let mut cluster = Cluster::start_three().await;
     cluster.join("S4").await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     client.add().await;

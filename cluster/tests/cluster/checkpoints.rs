@@ -4,13 +4,13 @@
 use quorate_cluster::message::MemberOp;
 use quorate_cluster::node::ReadLevel;
 
-use crate::support::{Cluster, Options, eventually, tally, throughout, within};
+use crate::support::{Cluster, eventually, tally, throughout, within};
 
 const EVERY: u64 = 5;
 
 /// Starts three servers and waits until all of them have flushed a checkpoint.
 async fn three_at_a_checkpoint() -> Cluster {
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     let primary = cluster.node(&cluster.primary().await);
     primary.set("checkpoint-interval", &EVERY.to_string(), within(5_000)).await.unwrap();
     for n in 0..30 {

@@ -55,7 +55,7 @@ fn takeovers(node: NodeId, term: u64) -> Vec<Request> {
 /// Neither a server outside the cluster nor a term that cannot exist changes anything.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forged_votes_and_appends_do_not_depose_the_primary() {
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
     let (term, member) = (cluster.status(&primary).term, cluster.status(&primary).node_id);
     let backup = cluster.status(&cluster.others(&primary)[0]).node_id;

@@ -40,6 +40,7 @@ async fn a_server_stops_when_a_new_primary_lacks_entries_that_it_has_applied() {
         cluster.start(name).await;
     }
     let second = cluster.primary_among(&losers).await;
+    let terms = [held.term, cluster.status(&second).term];
     let any = cluster.node(&second);
     any.propose(tally::add("other"), within(10_000)).await.unwrap();
     assert_eq!(
@@ -51,7 +52,7 @@ async fn a_server_stops_when_a_new_primary_lacks_entries_that_it_has_applied() {
     cluster.net.heal();
     let cause = tokio::time::timeout(PATIENCE, node.failed()).await.expect("the server does not fail");
     assert!(cause.cause.contains("may have been acknowledged"), "{cause}");
-    for id in [format!("entry {} of term 1", held.last_log), format!("entry {} of term 2", held.last_log)] {
+    for id in terms.map(|term| format!("entry {} of term {term}", held.last_log)) {
         assert!(cause.cause.contains(&id), "{id} is missing in {cause}");
     }
     assert!(cause.cause.ends_with(&format!("up to {}", held.revision)), "{cause}");

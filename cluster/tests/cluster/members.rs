@@ -27,7 +27,7 @@ pub(crate) async fn change(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_of_leadership_needs_no_election_timeout() {
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     let load = Load::start(&cluster.nodes, 2).await;
     for target in ["S2", "S3", "S1"] {
         // Read the term from the primary, because a backup may not know it yet.
@@ -227,7 +227,7 @@ async fn a_primary_transfers_leadership_before_it_is_removed() {
     // The removed server does not come back by itself.
     let members = || cluster.status(&new).term;
     let term = members();
-    throughout("it causes no election", Duration::from_secs(2), || members() == term).await;
+    throughout("it causes no election", Duration::from_secs(4), || members() == term).await;
     cluster.kill(&primary).await;
     let summary = load.stop().await;
     cluster.converge().await;

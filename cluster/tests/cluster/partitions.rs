@@ -56,7 +56,7 @@ async fn a_partitioned_primary_acknowledges_no_write_and_answers_only_stale_read
 /// The remaining backup still gets heartbeats from the old leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_a_majority_does_not_count_as_primary() {
-    let cluster = Cluster::start_with(Options { servers: 5, ..Options::default() }).await;
+    let cluster = Cluster::start_with(Options { servers: 5, ..Options::quick() }).await;
     let old = cluster.primary().await;
     let mut down = cluster.others(&old);
     let left = down.pop().unwrap();
@@ -124,7 +124,11 @@ async fn commands_wait_while_the_primary_has_no_lease() {
     let primary = cluster.primary().await;
     let node = cluster.node(&primary);
     for other in cluster.others(&primary) {
-        cluster.net.delay(&other, &primary, Duration::from_millis(800));
+        cluster.net.delay(
+            &other,
+            &primary,
+            Options::default().timing.election.1 + Duration::from_millis(200),
+        );
     }
     let add = async || node.propose(tally::add("hits"), within(10_000)).await.map(|it| tally::value(&it));
     assert_eq!(add().await, Ok(1));

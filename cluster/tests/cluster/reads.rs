@@ -6,7 +6,7 @@ use quorate_cluster::error::Code;
 use quorate_cluster::node::{Node, ReadLevel};
 use tokio::time::Instant;
 
-use crate::support::{Cluster, Options, eventually, tally, within};
+use crate::support::{Cluster, eventually, tally, within};
 
 const STALE: ReadLevel = ReadLevel::Stale { max_age: None };
 
@@ -16,7 +16,7 @@ async fn age(node: &Node, level: ReadLevel) -> Option<Duration> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_age_of_a_stale_read_counts_from_when_the_read_index_was_sent() {
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
     let name = cluster.others(&primary).remove(0);
     let node = cluster.node(&name);
@@ -86,7 +86,7 @@ async fn a_server_without_the_primary_answers_stale_reads_and_no_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_read_does_not_contact_the_voters() {
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     // Without the voters, the lease expires soon. A busy machine may miss it, so the test retries.
     eventually("the primary answers a lease read without the voters", async || {
         let primary = cluster.primary().await;

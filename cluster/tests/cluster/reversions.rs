@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
 use crate::support::client::{Client, Load};
-use crate::support::{Cluster, Options, PATIENCE, eventually, tally, within};
+use crate::support::{Cluster, PATIENCE, eventually, tally, within};
 
 const LOST: &str = "lost log entries that it had acknowledged";
 
@@ -69,9 +69,10 @@ async fn check_fenced(cluster: &Cluster, name: &str, node_id: NodeId) {
     drop(node);
     // The real process would exit now.
     cluster.kill(name).await;
-    let primary = cluster.others(name).into_iter().find(|other| cluster.node(other).is_primary()).unwrap();
+    // A backup asks the primary for this status.
+    let other = cluster.others(name).remove(0);
     eventually("the primary reports the fenced member", async || {
-        let status = cluster.node(&primary).cluster_status().await.unwrap();
+        let status = cluster.node(&other).cluster_status().await.unwrap();
         let member = status.members.into_iter().find(|member| member.node_id == node_id).unwrap();
         assert!(!status.repaired, "the status claims that the cluster is repaired");
         member.fenced && member.reason.is_some_and(|reason| reason.contains(LOST))
@@ -103,7 +104,7 @@ async fn rejoin(cluster: &Cluster, name: &str, node_id: NodeId) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_with_an_older_copy_of_its_directory_is_fenced_and_rejoins_under_load() {
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     let load = Load::start(&cluster.nodes, 2).await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     let mut name = String::new();
@@ -127,7 +128,7 @@ async fn a_backup_with_an_older_copy_of_its_directory_is_fenced_and_rejoins_unde
 /// third server is back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_primary_does_not_count_a_fenced_backup_towards_its_majority() {
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     let (mut primary, mut name, mut down) = Default::default();
     eventually("a directory is replaced within one term", async || {
@@ -166,7 +167,7 @@ async fn the_primary_does_not_count_a_fenced_backup_towards_its_majority() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_does_not_move_to_a_server_that_lost_entries() {
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     let mut name = String::new();
     eventually("a directory is replaced within one term", async || {
@@ -225,7 +226,7 @@ impl Handler for Behind {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_does_not_move_to_a_server_that_lacks_entries_before_it_is_fenced() {
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     client.add().await;
     let primary = cluster.primary().await;
@@ -259,15 +260,14 @@ async fn leadership_does_not_move_to_a_server_that_lacks_entries_before_it_is_fe
 /// data is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_whose_log_was_cut_off_must_rejoin() {
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     let primary = cluster.primary().await;
     let name = cluster.others(&primary).pop().unwrap();
     for _ in 0..20 {
         client.add().await;
     }
-    let committed = cluster.status(&primary).committed;
-    eventually("it has all entries", async || cluster.status(&name).last_log >= committed).await;
+    until_acknowledged(&cluster, &primary, &name).await;
     let (node_id, term) = (cluster.status(&name).node_id, cluster.status(&primary).term);
     cluster.kill(&name).await;
     cluster.wait_until_closed(&name);

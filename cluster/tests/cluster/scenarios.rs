@@ -53,7 +53,7 @@ impl Scenario {
         let mut random = SmallRng::seed_from_u64(seed);
         let servers = if random.random_bool(0.25) { 5 } else { 3 };
         let log_keep = if random.random_bool(0.5) { 50 } else { 10_000 };
-        let cluster = Cluster::start_with(Options { servers, log_keep, ..Options::default() }).await;
+        let cluster = Cluster::start_with(Options { servers, log_keep, ..Options::quick() }).await;
         let mut scenario = Self { cluster, random, down: Vec::new() };
 
         let load = Load::start(&scenario.cluster.nodes, 3).await;

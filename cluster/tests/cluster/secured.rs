@@ -114,7 +114,7 @@ async fn a_server_whose_keys_are_missing_does_not_start() {
 /// Somebody may have a copy of a server's disk, so the cluster gets a new authority under load.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_authority_is_replaced_while_the_cluster_works() {
-    let mut cluster = Cluster::start_with(Options { secured: true, ..Options::patient() }).await;
+    let mut cluster = Cluster::start_with(secured()).await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     let primary = cluster.node(&cluster.primary().await);
     let old = primary.keyring().unwrap().fingerprint();
@@ -179,7 +179,7 @@ async fn a_removed_server_may_only_ask_whether_it_is_a_member_and_needs_a_token_
 /// The backup's clock is also an hour behind the one that signed the new certificate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_accepts_a_new_server_before_it_has_applied_its_addition() {
-    let mut cluster = Cluster::start_with(Options { secured: true, ..Options::patient() }).await;
+    let mut cluster = Cluster::start_with(secured()).await;
     let backup = cluster.others(&cluster.primary().await).pop().unwrap();
     cluster.clock(&backup).set_offset(-DAY_MS / 24);
     cluster.place_new("S4").await;
@@ -197,7 +197,7 @@ async fn a_backup_accepts_a_new_server_before_it_has_applied_its_addition() {
 /// The clocks advance so fast that each certificate lives for about a second.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_are_renewed_under_load_without_a_failed_command() {
-    let cluster = Cluster::start_with(Options { secured: true, ..Options::patient() }).await;
+    let cluster = Cluster::start_with(secured()).await;
     let backup = cluster.others(&cluster.primary().await).pop().unwrap();
     let expiries = || cluster.nodes.all().into_iter().map(|node| node.keyring().unwrap().expires());
     for round in 1..=4 {

@@ -84,7 +84,7 @@ async fn a_server_that_lacks_purged_entries_gets_a_snapshot_with_the_sessions() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_snapshot_is_sent_again() {
-    let cluster = Cluster::start_with(Options { log_keep: KEEP, ..Options::patient() }).await;
+    let cluster = Cluster::start_with(Options { log_keep: KEEP, ..Options::default() }).await;
     let behind = leave_a_backup_behind(&cluster, async || {
         let primary = cluster.primary().await;
         for n in 0..60 {

@@ -88,11 +88,11 @@ fn break_syncs(dir: &Path) {
 }
 
 /// Stalls the syncs in these directories until this is dropped.
-struct Hang(Vec<PathBuf>);
+pub(crate) struct Hang(Vec<PathBuf>);
 
 impl Hang {
     /// Stalls the syncs in a subdirectory, `log` or `state`, of the given servers.
-    fn of(cluster: &Cluster, names: &[String], part: &str) -> Self {
+    pub(crate) fn of(cluster: &Cluster, names: &[String], part: &str) -> Self {
         let dirs = names.iter().map(|name| cluster.dir(name).join(part).canonicalize().unwrap());
         let dirs: Vec<PathBuf> = dirs.collect();
         HUNG.lock().unwrap().extend(dirs.clone());
@@ -171,7 +171,7 @@ async fn the_cluster_continues_without_a_primary_whose_log_sync_fails() {
 /// All servers may share one disk. An election would not make it faster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_all_disks_stall_the_primary_stays_and_reads_work() {
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
     let term = cluster.status(&primary).term;
     let node = cluster.node(&primary);
@@ -235,7 +235,7 @@ async fn a_primary_transfers_leadership_if_only_its_own_disk_stalls() {
 /// transferred, because nothing is written that would show that the other disks work.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_whose_disk_stalls_rejects_writes_after_five_seconds() {
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
     let node = cluster.node(&primary);
     let hang = Hang::of(&cluster, std::slice::from_ref(&primary), "log");
@@ -244,9 +244,13 @@ async fn a_primary_whose_disk_stalls_rejects_writes_after_five_seconds() {
     eventually("its sync has begun", async || node.state().log().sync_time().is_some()).await;
     throughout("it stays the primary", Duration::from_secs(5), || node.is_primary()).await;
     let before = cluster.status(&primary).last_log;
-    let error = node.propose(tally::add("hits"), within(500)).await.unwrap_err();
-    assert_eq!((error.code, error.attempt), (Code::NotReady, Attempt::NotApplied), "{error:?}");
-    assert!(error.detail.contains("the primary's disk hangs"), "{error}");
+    // The deadline may pass in the middle of an attempt, whose outcome is then unknown.
+    eventually("a write is rejected because the disk hangs", async || {
+        let error = node.propose(tally::add("hits"), within(500)).await.unwrap_err();
+        (error.code, error.attempt) == (Code::NotReady, Attempt::NotApplied)
+            && error.detail.contains("the primary's disk hangs")
+    })
+    .await;
     assert_eq!(cluster.status(&primary).last_log, before, "its log grew");
     drop(hang);
     eventually("it accepts writes again", async || {
@@ -273,7 +277,7 @@ fn std_uses_the_replaced_sync() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_are_rejected_while_a_flush_stalls_and_accepted_after_it() {
     const TEXT: usize = 4 << 20;
-    let cluster = Cluster::start_with(Options { servers: 1, ..Options::patient() }).await;
+    let cluster = Cluster::start_with(Options { servers: 1, ..Options::default() }).await;
     let node = cluster.node("S1");
     let hang = Hang::of(&cluster, &cluster.names(), "state");
     let (mut written, mut refused) = (0, None);

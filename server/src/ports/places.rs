@@ -246,8 +246,9 @@ impl Places {
     pub async fn close(&self) {
         let ending = async {
             loop {
-                self.end_idle();
+                // Waits first, because the last tick may have been a moment ago.
                 tokio::time::sleep(DRAIN_TICK).await;
+                self.end_idle();
             }
         };
         tokio::select! {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcsetattr};
 use rustyline::error::ReadlineError;
 use rustyline::{DefaultEditor, ExternalPrinter};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::words::Command;
@@ -49,6 +50,7 @@ impl Input {
             Self::Terminal(mut editor, above) => {
                 let (typed, lines) = mpsc::channel(lines::WAITING);
                 let turns = Arc::clone(&above.turns);
+                let runtime = Handle::current();
                 std::thread::spawn(move || {
                     loop {
                         turns.fetch_add(1, Ordering::SeqCst);
@@ -59,9 +61,7 @@ impl Input {
                         let _ = editor.add_history_entry(&line);
                         // A terminal with bracketed paste sends several pasted lines as one.
                         for line in line.split('\n') {
-                            // After a logout, no new prompt may appear.
-                            let last = matches!(Command::parse(line), Ok(Command::Logout));
-                            if typed.blocking_send(Typed::Line(line.to_owned())).is_err() || last {
+                            if !runtime.block_on(pass_on(line, &typed)) {
                                 return;
                             }
                         }
@@ -71,6 +71,19 @@ impl Input {
             }
         }
     }
+}
+
+/// Passes a line to the chat, and returns whether the chat goes on. If it does not, no new prompt may
+/// appear, because a prompt changes the terminal's settings.
+async fn pass_on(line: &str, typed: &mpsc::Sender<Typed>) -> bool {
+    let send = async |line: &str| typed.send(Typed::Line(line.to_owned())).await.is_ok();
+    send(line).await
+        && match Command::parse(line) {
+            Ok(Command::Logout) => false,
+            // This may be the user's own account. Only a chat that goes on takes the empty line.
+            Ok(Command::Delete(_)) => send("").await && typed.reserve_many(lines::WAITING).await.is_ok(),
+            _ => true,
+        }
 }
 
 impl Above {

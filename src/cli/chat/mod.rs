@@ -12,15 +12,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use futures_util::future::select_all;
 use quorate_client::{Chat, ChatLine, Client, Error, Failure};
 use quorate_machine::TTL_BOUNDS;
 use quorate_machine::span;
 use quorate_storage::task;
 use regex::RegexBuilder;
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use self::cursor::Cursor;
 use self::events::EventPrinter;
@@ -33,6 +31,7 @@ use super::output::{CliError, Exit, Output};
 use super::terminal::cell;
 use crate::config::{self, Config};
 use crate::services::chat::{DEFAULT_DEVICE, MAX_TEXT_BYTES, check_name};
+use crate::signals::Signals;
 
 /// Default time after which the cluster logs a killed client out.
 const SESSION_TTL: Duration = Duration::from_secs(10);
@@ -40,6 +39,8 @@ const SESSION_TTL: Duration = Duration::from_secs(10);
 const MARK: Duration = Duration::from_secs(1);
 /// Timeout of each request to the cluster at exit.
 const LEAVE: Duration = Duration::from_secs(2);
+/// How long the client waits at exit for a line that the reading thread has not passed on yet.
+const UNSENT: Duration = Duration::from_millis(500);
 /// Maximum size of a compiled search pattern, in bytes.
 const PATTERN_MAX: usize = 1 << 20;
 /// Default number of messages of `/history`.
@@ -95,8 +96,16 @@ pub(crate) fn run(arguments: ChatArgs, config: &Config) -> Result<Exit, CliError
     super::log_to_stderr("warn")?;
     let settings = Settings { name, device, ttl, admin: arguments.admin, json: connection.json };
     background_runtime()?.block_on(async {
-        let (session, lines, events) = Session::begin(&client, settings, arguments.cursor).await?;
-        let ended = session.run(lines, events).await;
+        // The handlers come first. Without them, a signal would kill a client that has logged in,
+        // read lines or changed the terminal's settings.
+        let mut signals = Signals::listen()?;
+        let ended = tokio::select! {
+            begun = Session::begin(&client, settings, arguments.cursor) => {
+                let (session, lines, events) = begun?;
+                session.run(lines, events, &mut signals).await
+            }
+            _ = signals.next() => Err(CliError::failed("interrupted during the login; no message was sent")),
+        };
         let _ = client.with_timeout(LEAVE).close().await;
         ended
     })
@@ -208,15 +217,12 @@ impl Session {
         Ok((session, lines, events))
     }
 
-    async fn run(mut self, mut lines: Lines, events: EventPrinter) -> Result<Exit, CliError> {
-        let mut signals =
-            [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup(), SignalKind::quit()]
-                .map(signal)
-                .into_iter()
-                .collect::<Result<Vec<_>, _>>()?;
-        let mut told = async || {
-            select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
-        };
+    async fn run(
+        mut self,
+        mut lines: Lines,
+        events: EventPrinter,
+        signals: &mut Signals,
+    ) -> Result<Exit, CliError> {
         let printer = self.printer.clone();
         let failed = printer.clone();
         let showing = task::spawn_vital("watching the chat", events.run(), move |cause| failed.end(cause));
@@ -227,21 +233,24 @@ impl Session {
         let end = tokio::select! {
             () = talking => End::Left,
             why = printer.over() => End::Cut(why),
-            () = told() => End::Signal,
+            _ = signals.next() => End::Signal,
         };
         showing.abort();
         self.printer.finish().await;
-        lines.close();
+        if std::io::stdin().is_terminal() {
+            // No new prompt may appear after the settings are restored.
+            lines.close();
+        }
         self.terminal.restore();
         match end {
             End::Left => {}
             End::Cut(_) if self.deletes_own => {}
             End::Cut(why) => {
-                self.cut_short(&mut lines);
+                self.cut_short(&mut lines).await;
                 let exit = if self.ended == Exit::Unknown { Exit::Unknown } else { Exit::Failed };
                 return Err(CliError::new(exit, why));
             }
-            End::Signal => self.cut_short(&mut lines),
+            End::Signal => self.cut_short(&mut lines).await,
         }
         let leaving = async {
             let chat = self.chat.with_timeout(LEAVE);
@@ -255,18 +264,18 @@ impl Session {
         };
         tokio::select! {
             () = leaving => {}
-            () = told() => {}
+            _ = signals.next() => {}
         }
         Ok(self.ended)
     }
 
     /// Reports the lines of a script that were not executed, or may not have been.
-    fn cut_short(&mut self, lines: &mut Lines) {
+    async fn cut_short(&mut self, lines: &mut Lines) {
         if let Some(line) = self.under_way.take() {
             self.note_end(Exit::Unknown);
             Output::note(&format!("`{}`: outcome unknown, because the chat ended; {LOOK}", line.trim()));
         }
-        if lines.try_recv().is_ok() {
+        if let Ok(Some(_)) = timeout(UNSENT, lines.recv()).await {
             self.note_end(Exit::Failed);
             Output::note("the chat ended; the remaining input was not sent");
         }

@@ -71,6 +71,7 @@ pub(super) async fn serve(
             problem(StatusCode::METHOD_NOT_ALLOWED, code::BAD_REQUEST, ADDRESSES)
         })
         .with_state(front);
+    let stopped = terminated().map_err(CliError::failed)?;
     Output::note(&format!("the front end listens on http://{address}"));
     if let Err(error) = client.with_timeout(LOOK).cluster().await {
         Output::note(&format!("waiting for the cluster: {error}"));
@@ -78,7 +79,6 @@ pub(super) async fn serve(
     let known = client.clone();
     let cluster = move || known.cluster_id().and_then(ClusterHeader::new);
     let port = Port::new(allowed, |_, uri| uri.path() == "/healthz", cluster);
-    let stopped = terminated().map_err(CliError::failed)?;
     tokio::select! {
         never = web::serve(listener, Kind::Front, router, port, None) => match never {},
         () = stopped => {}

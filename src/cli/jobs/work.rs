@@ -9,7 +9,6 @@ use quorate_client::{Client, DEFAULT_LEASE, Stop, Tally, WorkerEvent};
 use quorate_machine::span;
 use quorate_server::outlet;
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use super::command::Program;
@@ -18,6 +17,7 @@ use super::show::{counted, word};
 use crate::cli::output::{CliError, Exit, Output};
 use crate::config;
 use crate::services::jobs::{MAX_LEASE_MS, MIN_LEASE_MS, SLOTS};
+use crate::signals::{Received, Signals};
 
 #[derive(Debug, Args)]
 #[command(after_help = super::WORK_EXAMPLE)]
@@ -106,21 +106,13 @@ pub(super) async fn run(
 /// closes.
 fn listen(stop: watch::Sender<Stop>) -> Result<impl Future<Output = ()>, CliError> {
     let failed = |error| CliError::failed(format!("cannot listen for signals: {error}"));
-    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
-    // Without this handler, closing the terminal would kill the worker but not its command, and
-    // another worker would start the job again.
-    let mut hangup = signal(SignalKind::hangup()).map_err(failed)?;
-    let mut quit = signal(SignalKind::quit()).map_err(failed)?;
+    // Without a handler for SIGHUP, closing the terminal would kill the worker but not its command,
+    // and another worker would start the job again.
+    let mut signals = Signals::listen().map_err(failed)?;
     Ok(async move {
         // `run` drops this future when the worker has stopped.
         loop {
-            let is_hangup = tokio::select! {
-                _ = terminate.recv() => false,
-                _ = interrupt.recv() => false,
-                _ = quit.recv() => false,
-                _ = hangup.recv() => true,
-            };
+            let is_hangup = signals.next().await == Received::Hangup;
             let now = *stop.borrow();
             let (when, text) = match now {
                 Stop::No => (

@@ -205,9 +205,10 @@ pub async fn run(args: LfdArgs) -> Result<(), DetectorError> {
         answers,
         published,
     };
+    let stopped = terminated()?;
     tracing::info!(listen = %address, "local fault detector started");
     tokio::select! {
-        result = lfd.run(inbox, answered) => result,
+        result = lfd.run(inbox, answered, stopped) => result,
         failed = serving => failed.map(|never| match never {}),
     }
 }
@@ -235,12 +236,13 @@ impl Lfd {
         mut self,
         mut calls: mpsc::Receiver<Call>,
         mut answers: mpsc::Receiver<Answered>,
+        terminated: impl Future<Output = ()>,
     ) -> Result<(), DetectorError> {
         let mut beats = interval(self.args.heartbeat);
         let mut looks = interval(self.args.heartbeat / LOOKS);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut terminated = std::pin::pin!(terminated()?);
+        let mut terminated = std::pin::pin!(terminated);
         if self.supervisor.held() || self.args.adopt_only {
             // No launch is due, but the server may be running.
             self.launch().await;

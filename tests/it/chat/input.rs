@@ -1,7 +1,7 @@
 //! The input of `quorate chat`, from a pipe or a terminal, and what happens when it ends.
 
 use std::fs;
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Child, Stdio};
 
@@ -97,6 +97,24 @@ async fn a_terminated_chat_reports_unsent_lines() {
     // The first message may still wait for a mark that is being sent. Then its outcome is certain.
     let is_unknown = noted.contains("`nobody hears 0`: outcome unknown");
     assert_eq!(code, Some(if is_unknown { 3 } else { 1 }), "{noted}");
+}
+
+/// A chat that the signal killed would not log out, and so would block its device.
+#[tokio::test]
+async fn a_chat_handles_a_signal_right_after_its_greeting() {
+    let cluster = Cluster::start(1).await;
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    for round in 0..10 {
+        let name = format!("user{round}");
+        let mut command = crate::support::cli::quorate_command();
+        command.args(["chat", "--name", &name, "--servers", &cluster.urls().join(","), "--cursor"]);
+        command.arg(dir.path().join(&name)).stdin(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().expect("quorate can be run");
+        let mut notes = BufReader::new(child.stderr.take().expect("a pipe")).lines();
+        assert!(notes.any(|note| note.expect("a line").contains("/help lists the commands")));
+        terminate(&child);
+        assert_eq!(ended(&cluster, &mut child).await, Some(0));
+    }
 }
 
 /// Whatever ends the chat, the terminal must get its old settings back.

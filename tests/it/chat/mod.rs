@@ -51,11 +51,13 @@ impl<'c> Talker<'c> {
         let cluster = self.cluster;
         cluster
             .until(&format!("{} is logged in", self.name), async || {
+                // Asked first, so that the notes of a client that has ended are complete.
+                let has_ended = child.try_wait().map_err(|e| e.to_string())?.is_some();
                 let noted = fs::read_to_string(self.file(self.runs, "err")).map_err(|e| e.to_string())?;
                 if noted.contains("/help lists the commands") {
                     return Ok(());
                 }
-                if child.try_wait().map_err(|e| e.to_string())?.is_some() {
+                if has_ended {
                     assert!(noted.contains("active_elsewhere"), "{noted}");
                     child = self.launch();
                 }
@@ -78,7 +80,8 @@ impl<'c> Talker<'c> {
 
     fn types(&mut self, line: &str) {
         let stdin = self.child.as_mut().and_then(|child| child.stdin.as_mut()).expect("a running client");
-        writeln!(stdin, "{line}").expect("the client reads its input");
+        // One write, because the client may exit after the first of several lines.
+        stdin.write_all(format!("{line}\n").as_bytes()).expect("the client reads its input");
     }
 
     fn kill9(&mut self) {
@@ -258,8 +261,7 @@ async fn a_killed_client_receives_all_messages_that_it_missed() {
     ada.until_shown(18).await;
     dora.until_shown(1).await;
     ada.leave().await;
-    dora.types("/delete dora");
-    dora.types("am I still here?");
+    dora.types("/delete dora\nam I still here?");
     let mut child = dora.child.take().expect("it runs");
     assert_eq!(ended(&cluster, &mut child).await, Some(0), "deleting the own account is no failure");
     let client = cluster.client().build().expect("a client");

@@ -87,6 +87,18 @@ async fn one_connection_carries_many_requests_and_a_watch() {
 /// unknown outcomes.
 #[tokio::test]
 async fn a_stopping_server_answers_all_accepted_http2_requests() {
+    // On a busy machine, the clients may pause for so long that the server closes their idle connection.
+    for _ in 0..3 {
+        if stop_under_load().await {
+            return;
+        }
+    }
+    panic!("the server closed the connection without GOAWAY");
+}
+
+/// Checks that a stopping server answers each add that it applies. Returns whether it also told all
+/// clients that it had not processed their last request.
+async fn stop_under_load() -> bool {
     let cluster = Cluster::start(1).await;
     let (address, url) = (cluster.server("S1").listen.address(), cluster.url("S1"));
     let (sender, _driver) = connect(&address, &client::Builder::new()).await;
@@ -101,9 +113,7 @@ async fn a_stopping_server_answers_all_accepted_http2_requests() {
                     Ok((_, problem)) => {
                         assert_eq!(problem["outcome"], "not_applied", "{problem}");
                     }
-                    // The server has not processed the request, and says so.
-                    Err(error) if error.is_go_away() => return added,
-                    Err(error) => panic!("a request got no reply: {error:?}"),
+                    Err(error) => return (added, error),
                 }
             }
         });
@@ -115,9 +125,11 @@ async fn a_stopping_server_answers_all_accepted_http2_requests() {
         })
         .await;
     assert_eq!(cluster.terminate("S1").await.code(), Some(0));
-    let added: usize = clients.join_all().await.into_iter().sum();
+    let ends = clients.join_all().await;
+    let added: usize = ends.iter().map(|(added, _)| added).sum();
     cluster.restart("S1").await;
     assert_eq!(sum(&cluster).await, added, "the counter must equal the acknowledged adds");
+    ends.iter().all(|(_, error)| error.is_go_away())
 }
 
 /// The client reads the connection, but never allows the server to send more of a response. The

@@ -297,6 +297,7 @@ async fn refused_clients_do_not_keep_a_peer_from_catching_up() {
     let periods = begun.elapsed().as_secs() as usize / 30 + 1;
     check_serves(&cluster).await;
     for (name, _) in refused {
+        cluster.until_logged(&name, "connection limit reached").await;
         let log = cluster.server(&name).log();
         for (what, least) in [("connection limit reached", 1), ("accept failed", 0)] {
             let lines = log.lines().filter(|line| line.contains(what)).count();
@@ -322,8 +323,8 @@ async fn idle_connections_do_not_keep_a_peer_from_catching_up() {
     cluster.kill9(&late);
     let mut open = Vec::new();
     for name in cluster.running() {
-        let log = cluster.server(&name).log();
-        assert!(log.contains("this process may open 150 files") && log.contains("ulimit -n"), "{log}");
+        let line = cluster.until_logged(&name, "this process may open 150 files").await;
+        assert!(line.contains("ulimit -n"), "{line}");
         let server = cluster.server(&name);
         for n in 0..60 {
             let address = if n % 2 == 0 { server.listen.address() } else { server.peer.address() };

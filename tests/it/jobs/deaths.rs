@@ -50,13 +50,26 @@ async fn done_in_order(client: Client, from: u64, count: usize) -> Vec<u64> {
     done
 }
 
+/// Kills the only worker while it has a job. A kill at a random time may come between two jobs.
+async fn lose_a_worker_during_a_job(cluster: &Cluster) {
+    let client = client(cluster);
+    let mut worker = Worker::start(cluster, "work", "lost", "2s", &STAY);
+    cluster
+        .until("the worker has a job", async || {
+            let queues = client.jobs().queues().await.map_err(|e| e.to_string())?;
+            if queues[0].jobs.running > 0 { Ok(()) } else { Err(format!("{queues:?}")) }
+        })
+        .await;
+    worker.kill9();
+}
+
 #[tokio::test]
 async fn jobs_are_done_once_while_servers_and_workers_die() {
     let count = std::env::var("QUORATE_TEST_JOBS").map_or(JOBS, |count| count.parse().expect("a number"));
     let cluster = Cluster::start(3).await;
     let client = client(&cluster);
     let start = |n: usize| Worker::start(&cluster, "work", &format!("W{n}"), "2s", &["cat"]);
-    let mut workers: BTreeMap<usize, Worker> = (0..WORKERS / 2).map(|n| (n, start(n))).collect();
+    let mut workers = BTreeMap::new();
     let from =
         client.command::<Value>("counter", "add", &json!({"amount": 1})).await.unwrap().data["revision"]
             .as_u64()
@@ -67,6 +80,10 @@ async fn jobs_are_done_once_while_servers_and_workers_die() {
         let submitted = jobs.submit_all(batch);
         if at != 1 {
             submitted.await.expect("submitted jobs");
+            if at == 0 {
+                lose_a_worker_during_a_job(&cluster).await;
+                workers.extend((0..WORKERS / 2).map(|n| (n, start(n))));
+            }
             continue;
         }
         // Kill the primary during this submission. The client repeats it, but must not create jobs

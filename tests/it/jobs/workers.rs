@@ -122,6 +122,11 @@ async fn the_directory_of_a_killed_worker_is_deleted_by_the_next_worker() {
     first.kill9();
     assert_eq!(left(), dead, "a killed worker cannot delete its directory");
     let _second = start("W2");
+    // Until W2 has locked its directory, another worker may delete it.
+    super::ring(&cluster, &client(&cluster), "q", "W2 has joined", |ring| {
+        ring.workers.iter().any(|worker| worker.name == "W2")
+    })
+    .await;
     let second = cluster
         .until("the directory of the killed worker is deleted", async || {
             let now = left();

@@ -86,6 +86,12 @@ async fn the_front_end_and_workers_run_without_a_working_output() {
                 })
                 .await;
         }
+        cluster
+            .until("both workers have joined", async || {
+                let ring = client.jobs().ring(queue).await.map_err(|e| e.to_string())?.data;
+                if ring.workers.len() == 2 { Ok(()) } else { Err(format!("{ring:?}")) }
+            })
+            .await;
         for program in workers.into_iter().chain([front]) {
             assert_eq!(program.terminate().await.code(), Some(0), "{queue}");
         }

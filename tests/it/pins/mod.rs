@@ -185,7 +185,7 @@ impl Runner {
         let deadline = Instant::now() + PATIENCE;
         loop {
             let answer = shown(&self.answer(request)?);
-            if answer.contains(text) {
+            if without_random_parts(&answer).contains(text) {
                 return Ok(answer);
             }
             if Instant::now() > deadline {
@@ -298,7 +298,7 @@ fn without_random_parts(text: &str) -> String {
                 "${1}_",
             ),
             (r"\b\d{9,18}\b", "NUMBER"),
-            (r"tried \d+ times", "tried N times"),
+            (r"tried (?:once|\d+ times)", "tried N times"),
             (r"\d+ MiB free", "N MiB free"),
             (r#""order":\[[^\]]*\]"#, r#""order":_"#),
             // The number of changes of the view, in its JSON and as the id of its event.

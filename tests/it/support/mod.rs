@@ -385,6 +385,14 @@ impl Cluster {
         self.server(name).log().matches("installing snapshot").count()
     }
 
+    /// Waits until the server has begun to install more than `before` snapshots.
+    pub(crate) async fn until_snapshot(&self, name: &str, before: usize) {
+        self.until(&format!("{name} gets a snapshot"), async || {
+            if self.snapshots(name) > before { Ok(()) } else { Err(self.server(name).tail()) }
+        })
+        .await;
+    }
+
     /// `GET /v1/status` of one server.
     pub(crate) async fn status(&self, name: &str) -> Result<Value, String> {
         self.http.json(&format!("{}/v1/status", self.url(name))).await

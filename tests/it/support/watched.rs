@@ -466,11 +466,17 @@ fn words(words: &[&str]) -> Vec<String> {
 fn pids_with(text: &str) -> Vec<u32> {
     let processes = fs::read_dir("/proc").expect("/proc").flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    pids.filter(|pid| {
+    let is_server = |pid: u32| {
         // The file is missing if the process has ended, and empty for a zombie.
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let line = String::from_utf8_lossy(&line).replace('\0', " ");
         line.contains(text) && line.split(' ').nth(1) == Some("server")
-    })
-    .collect()
+    };
+    // sled runs `sync`. Between fork and exec, that process has the server's command line.
+    pids.filter(|pid| is_server(*pid) && parent_of(*pid).is_some_and(|parent| !is_server(parent))).collect()
+}
+
+fn parent_of(pid: u32) -> Option<u32> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
 }

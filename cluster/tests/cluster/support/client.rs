@@ -201,8 +201,8 @@ async fn read(nodes: Nodes, key: String, history: Arc<History>, stop: Arc<Atomic
             _ => ReadLevel::Stale { max_age: None },
         };
         let acked = history.acked.load(Ordering::SeqCst);
+        let asked = Instant::now();
         let Ok(point) = node.read_point(level, Instant::now() + ATTEMPT).await else { continue };
-        let allowed = Instant::now();
         let seen = held(node, &key);
         let started = history.started.load(Ordering::SeqCst);
         let at = format!("{key} through {} at {level:?}", node.name());
@@ -210,7 +210,7 @@ async fn read(nodes: Nodes, key: String, history: Arc<History>, stop: Arc<Atomic
         match (level, point.age) {
             (ReadLevel::Stale { .. }, None) => {}
             (ReadLevel::Stale { .. }, Some(age)) => {
-                let then = allowed.checked_sub(age).map_or(0, |then| history.acked_by(then));
+                let then = asked.checked_sub(age).map_or(0, |then| history.acked_by(then));
                 assert!(seen >= then, "invariant 3: {at}: {seen} seen, {then} were acknowledged {age:?} ago");
                 reads.stale += 1;
             }

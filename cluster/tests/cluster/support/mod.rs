@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_cluster::error::NodeError;
 use quorate_cluster::founding::secure;
 use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest, NodeStatus};
 use quorate_cluster::node::{LOG_KEEP, Node, NodeOptions, StartError, Timing};
@@ -57,10 +58,10 @@ pub(crate) struct Options {
 }
 
 impl Default for Options {
-    /// Three servers. Elections take about a second, which leaves room for a busy machine.
+    /// Three servers. The timeouts are long enough to avoid elections on a busy machine.
     fn default() -> Self {
         let ms = Duration::from_millis;
-        let timing = Timing { heartbeat: ms(50), election: (ms(300), ms(600)) };
+        let timing = Timing { heartbeat: ms(100), election: (ms(1000), ms(1500)) };
         // To run all tests with TLS: QUORATE_TEST_TLS=1 cargo test …
         let secured = std::env::var_os("QUORATE_TEST_TLS").is_some();
         Self { servers: 3, timing, log_keep: LOG_KEEP, secured }
@@ -73,10 +74,10 @@ impl Options {
         Self { secured: false, ..Self::default() }
     }
 
-    /// Uses timeouts that are long enough to avoid elections on a busy machine.
-    pub(crate) fn patient() -> Self {
+    /// Uses short timeouts. The test must tolerate elections that a busy machine causes.
+    pub(crate) fn quick() -> Self {
         let ms = Duration::from_millis;
-        let timing = Timing { heartbeat: ms(100), election: (ms(1000), ms(1500)) };
+        let timing = Timing { heartbeat: ms(50), election: (ms(300), ms(600)) };
         Self { timing, ..Self::default() }
     }
 }
@@ -444,11 +445,16 @@ impl Cluster {
     pub(crate) async fn change(&self, op: MemberOp, name: &str) -> MembersReply {
         let request = MembersRequest::new(op, name.to_owned());
         let deadline = Instant::now() + PATIENCE;
+        // On a busy machine, a member may answer too late to count as alive.
+        let is_transient = |e: &NodeError| {
+            e.retry_after_ms.is_some()
+                || ["future voters answer", "alive and caught up"].iter().any(|text| e.detail.contains(text))
+        };
         loop {
             let any = self.nodes.all().remove(0);
             match any.change_members(request.clone(), deadline).await {
                 Ok(reply) => return reply,
-                Err(e) if Instant::now() < deadline && e.retry_after_ms.is_some() => {
+                Err(e) if Instant::now() < deadline && is_transient(&e) => {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
                 Err(e) => panic!("{op:?} {name}: {e}"),
