@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, PreconditionFailed, RaftError};
 use openraft::raft::Precondition;
+use openraft::{ChangeMembers, RaftMetrics};
 use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, TypeConfig};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -67,7 +67,16 @@ impl Changes {
             let _alone = alone;
             let result = raft.change_membership_if(change, retain, preconditions).await;
             match &result {
-                Ok(_) => tracing::info!(change = description, "membership changed"),
+                Ok(done) => {
+                    // openraft answers before it publishes its metrics. The caller reads the voters there,
+                    // and would base its reply or its next change on the old ones.
+                    let is_published = |now: &RaftMetrics<TypeConfig>| {
+                        *now.committed_membership_config.log_id() >= Some(done.log_id)
+                    };
+                    // An error means that Raft has stopped. The change is committed all the same.
+                    let _ = raft.wait(None).metrics(is_published, "the new membership").await;
+                    tracing::info!(change = description, "membership changed");
+                }
                 Err(error) => tracing::warn!(change = description, %error, "membership change failed"),
             }
             result
@@ -105,8 +114,14 @@ impl Changes {
                 PreconditionFailed::LastMembershipLogIdMismatch { expected, actual },
             )) if expected == condition => changed(actual),
             RaftError::APIError(e) => {
+                let cause = match e {
+                    ClientWriteError::ForwardToLeader(_) => {
+                        "the primary lost its majority during the change".to_owned()
+                    }
+                    e => e.to_string(),
+                };
                 let text =
-                    format!("{e}. The change may have been made: check with `quorate cluster members`");
+                    format!("{cause}. The change may have been made: check with `quorate cluster members`");
                 NodeError::unknown(Code::NoPrimary, text)
             }
         }

@@ -43,6 +43,17 @@ async fn two_concurrent_changes_are_both_made() {
     cluster.finish().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_reply_to_a_change_shows_its_result() {
+    let mut cluster = Cluster::single(Options::default()).await;
+    cluster.join("S2").await;
+    for _ in 0..100 {
+        assert_eq!(cluster.change(MemberOp::Promote, "S2").await.voters, ["S1", "S2"]);
+        assert_eq!(cluster.change(MemberOp::Demote, "S2").await.voters, ["S1"]);
+    }
+    cluster.finish().await;
+}
+
 /// Sends the primary a change and returns when its first step has reached the other servers. The
 /// primary does not get their answers, and nothing waits for the change any more.
 async fn begin(cluster: &Cluster, primary: &str, op: MemberOp, name: &str) {

@@ -26,13 +26,15 @@ fn entry_sizes(cluster: &Cluster, name: &str) -> Vec<usize> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_beyond_the_queue_limit_fail_at_once_and_are_not_applied() {
     let cluster = Cluster::start_three().await;
+    // The proposer's queue holds 64 MiB. The commands are built first, so that they arrive together.
+    let commands: Vec<_> = (0..80).map(|n| tally::put(&format!("text{n}"), 1 << 20)).collect();
     let primary = cluster.primary().await;
     cluster.net.isolate(&primary);
     let node = cluster.node(&primary);
-    // The proposer's queue holds 64 MiB.
-    let waiting: Vec<_> = (0..80)
-        .map(|n| {
-            let (node, command) = (node.clone(), tally::put(&format!("text{n}"), 1 << 20));
+    let waiting: Vec<_> = commands
+        .into_iter()
+        .map(|command| {
+            let node = node.clone();
             tokio::spawn(async move { node.propose(command, within(1000)).await.unwrap_err() })
         })
         .collect();
