@@ -26,9 +26,10 @@ const MAX_RANGES: usize = 1 << 16;
 /// A kept reply: the sequence, the hash of the service and body, and the encoded outcome.
 pub(super) type Kept<'a> = (u64, u64, &'a [u8]);
 
-/// A map for lookups by number.
-#[expect(clippy::disallowed_types, reason = "the order of its items affects nothing")]
-pub(super) type ByNumber<V> = std::collections::HashMap<u64, V, foldhash::fast::RandomState>;
+/// A map for lookups by number. The machine assigns the numbers, so clients cannot choose keys that
+/// collide.
+#[expect(clippy::disallowed_types, reason = "its seed is fixed, so its order is not random")]
+pub(super) type ByNumber<V> = std::collections::HashMap<u64, V, foldhash::fast::FixedState>;
 
 /// The directories that are in memory, by session.
 #[derive(Default)]

@@ -79,14 +79,28 @@ pub(super) fn logged_in(view: &impl Readable, context: &Context<'_>) -> Result<(
     view.get(&LOGINS, &context.session()).ok_or_else(|| Refusal::of("not_logged_in"))
 }
 
+/// Returns the device of a login. If it is missing, the server stops.
+fn device_of_login(tables: &Tables<'_>, key: &(String, String)) -> Option<Device> {
+    let device = tables.get(&DEVICES, key);
+    tables.check(device.is_some(), "every login has a device");
+    device
+}
+
+/// Returns the account of a login. If it is missing, the server stops.
+fn account_of_login(tables: &Tables<'_>, name: &String) -> Option<Account> {
+    let account = tables.get(&ACCOUNTS, name);
+    tables.check(account.is_some(), "every login has an account");
+    account
+}
+
 /// Ends the login of a device.
 pub(super) fn log_out(tables: &mut Tables<'_>, context: &mut Context<'_>, name: &String, device: &str) {
     let key = (name.clone(), device.to_owned());
-    if let Some(row) = tables.get(&DEVICES, &key) {
+    if let Some(row) = device_of_login(tables, &key) {
         tables.remove(&LOGINS, &row.session);
         tables.put(&DEVICES, &key, &Device { session: 0, ..row });
     }
-    if let Some(mut account) = tables.get(&ACCOUNTS, name) {
+    if let Some(mut account) = account_of_login(tables, name) {
         tables.count_down("an account's number of logins", &mut account.online, 1);
         tables.put(&ACCOUNTS, name, &account);
         if account.online == 0 {
@@ -151,12 +165,7 @@ pub(super) fn mark(
 ) -> Result<Reply, Refusal> {
     let key = logged_in(tables, context)?;
     let newest = State::of(tables).newest;
-    let before = tables.get(&DEVICES, &key).unwrap_or(Device {
-        since: newest,
-        session: 0,
-        delivered: newest,
-        read: newest,
-    });
+    let Some(before) = device_of_login(tables, &key) else { return Ok(Reply::Done) };
     let is_in_order = before.read <= before.delivered && before.delivered <= newest;
     tables.check(is_in_order, "read <= delivered <= newest");
     // A message that was read was also delivered. Marks never decrease.
@@ -186,7 +195,7 @@ pub(super) fn forget(
         return Err(Refusal::of("active").with("account", &key.0).with("device", device));
     }
     tables.remove(&DEVICES, &key);
-    if let Some(mut account) = tables.get(&ACCOUNTS, &key.0) {
+    if let Some(mut account) = account_of_login(tables, &key.0) {
         tables.count_down("an account's number of devices", &mut account.devices, 1);
         tables.put(&ACCOUNTS, &key.0, &account);
     }
@@ -230,4 +239,43 @@ pub(super) fn delete(
 
 pub(super) fn emit_account(context: &mut Context<'_>, name: &str, online: bool, exists: bool) {
     context.emit("accounts", &AccountRow { name: name.to_owned(), online, exists });
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_service::events::Emitted;
+    use quorate_service::tables::{MemRows, Scratch};
+    use quorate_service::{Moment, Service as _};
+
+    use super::super::{Chat, Command};
+    use super::*;
+
+    /// Logs ada in, removes a row with `damage`, and applies `command`. Returns why the server stops.
+    fn cause_of_stop(damage: impl FnOnce(&mut Tables<'_>), command: Command) -> String {
+        let (mut rows, scratch, mut emitted) = (MemRows::default(), Scratch::default(), Emitted::default());
+        let mut tables = Tables::new(&mut rows, &scratch, Chat::NAME);
+        let mut context = Context::new(Chat::NAME, Moment::default(), 1, &mut emitted);
+        login(&mut tables, &mut context, phone(), true).unwrap();
+        damage(&mut tables);
+        let _ = Chat.apply(&mut tables, &mut context, command);
+        tables.damage().expect("the server stops").to_string()
+    }
+
+    fn phone() -> (String, String) {
+        ("ada".to_owned(), "phone".to_owned())
+    }
+
+    #[test]
+    fn a_login_without_its_device_stops_the_server() {
+        for command in [Command::Logout {}, Command::Mark { delivered: 0, read: 0 }] {
+            let cause = cause_of_stop(|tables| tables.remove(&DEVICES, &phone()), command);
+            assert!(cause.contains("every login has a device"), "{cause}");
+        }
+    }
+
+    #[test]
+    fn a_login_without_its_account_stops_the_server() {
+        let cause = cause_of_stop(|tables| tables.remove(&ACCOUNTS, &phone().0), Command::Logout {});
+        assert!(cause.contains("every login has an account"), "{cause}");
+    }
 }

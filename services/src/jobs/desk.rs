@@ -221,6 +221,7 @@ pub(super) fn ensure_queue(tables: &mut Tables<'_>, name: &str) -> Result<(), Re
 fn held(tables: &Tables<'_>, id: u64, token: u64) -> Result<Job, Refusal> {
     let job = tables.get(&JOBS, &id).ok_or_else(|| unknown_job(id))?;
     if job.state == State::Running && job.token == token {
+        tables.check(job.attempts > 0, "a running job has begun an attempt");
         return Ok(job);
     }
     let refusal = match job.state {
