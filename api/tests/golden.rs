@@ -5,7 +5,9 @@ use std::any::type_name;
 use std::path::Path;
 
 use quorate_api::authority::{AuthorityChange, AuthorityChanged};
+use quorate_api::backup::{BackupStatus, CreateBackup, Created};
 use quorate_api::batch::Outcome;
+use quorate_api::checkup::Checkup;
 use quorate_api::cluster::{ClusterStatus, Snapshot};
 use quorate_api::headers::PROBLEM_JSON;
 use quorate_api::lfd::{Done, Launch, LfdStatus};
@@ -18,7 +20,8 @@ use quorate_api::session::{Open, Session};
 use quorate_api::settings::{Settings, SettingsChange};
 use quorate_api::status::OwnStatus;
 use quorate_api::tokens::{Audit, TokenChange, TokenChanged, Tokens};
-use quorate_api::view::{Report, View};
+use quorate_api::version::ClusterVersion;
+use quorate_api::view::{Managers, Report, View};
 use quorate_api::watch::Position;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -92,10 +95,15 @@ fn exchanges(script: &str) -> Vec<Exchange<'_>> {
 
 /// Replaces the scripts' placeholders for values that differ between runs.
 fn with_values(script: &str) -> String {
-    let texts = ["version", "file", "host", "boot", "dir"];
-    let script = texts.into_iter().fold(script.replace("\"order\":_", "\"order\":[7,7]"), |script, name| {
-        script.replace(&format!("\"{name}\":_"), &format!("\"{name}\":\"x\""))
-    });
+    let texts = ["version", "build", "file", "host", "boot", "dir", "location"];
+    let script = script
+        .replace("\"order\":_", "\"order\":[7,7]")
+        .replace("\"authority\":_", &format!("\"authority\":\"{}\"", "7".repeat(64)))
+        // The cluster's version is a number, and that of a program is a text.
+        .replace("{\"version\":_,\"servers\"", "{\"version\":7,\"servers\"");
+    let script = texts
+        .into_iter()
+        .fold(script, |script, name| script.replace(&format!("\"{name}\":_"), &format!("\"{name}\":\"x\"")));
     script.replace("\":_", "\":7").replace("NUMBER", "17")
 }
 
@@ -122,6 +130,7 @@ fn check_response(exchange: &Exchange<'_>) {
             positions.iter().for_each(|position| unchanged::<Position>(&format!("\"{position}\"")));
         }
         (JSON, "GFD", ["view"]) => unchanged::<View>(body),
+        (JSON, "GFD", ["managers"]) => unchanged::<Managers>(body),
         (JSON, "LFD1", ["lfd"]) => unchanged::<LfdStatus>(body),
         (JSON, "LFD1", ["heartbeat"]) => unchanged::<Report>(body),
         (JSON, "LFD1", ["launch" | "stop" | "hold"]) => unchanged::<Done>(body),
@@ -138,6 +147,15 @@ fn check_response(exchange: &Exchange<'_>) {
         (JSON, _, ["cluster", "tokens"]) => unchanged::<TokenChanged>(body),
         (JSON, _, ["cluster", "authority"]) => unchanged::<AuthorityChanged>(body),
         (JSON, _, ["cluster", "audit"]) => unchanged::<Audit>(body),
+        (JSON, _, ["cluster", "version" | "finalize"]) => unchanged::<ClusterVersion>(body),
+        (JSON, _, ["cluster", "backups"]) if exchange.request.starts_with("GET") => {
+            unchanged::<BackupStatus>(body)
+        }
+        (JSON, _, ["cluster", "backups"]) => unchanged::<Created>(body),
+        (JSON, _, ["cluster", "checkup"]) => unchanged::<Checkup>(body),
+        (JSON, _, ["cluster", ..]) => {
+            panic!("this test lacks the type of the response to {}", exchange.request)
+        }
         (JSON, _, ["sessions", ..]) => unchanged::<Session>(body),
         (JSON, _, ["batch"]) => unchanged::<Vec<Outcome>>(body),
         (JSON, _, ["log"]) => unchanged::<LogPage>(body),
@@ -159,6 +177,7 @@ fn check_request(exchange: &Exchange<'_>) {
         ["cluster", "transfer"] => unchanged::<Transfer>(body),
         ["cluster", "tokens"] => unchanged::<TokenChange>(body),
         ["cluster", "authority"] => unchanged::<AuthorityChange>(body),
+        ["cluster", "backups"] => unchanged::<CreateBackup>(body),
         ["launch"] => unchanged::<Launch>(body),
         _ => {}
     }

@@ -1,8 +1,10 @@
+//! Tests of backups in a directory.
+
 use std::fs;
 
 use quorate_api::backup::Manifest;
 
-use crate::format::BLOCK_BYTES;
+use crate::format::{self, BLOCK_BYTES, Block, Contents};
 use crate::{BackupError, Credentials, FORMAT, Location, Upload};
 
 const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
@@ -74,4 +76,21 @@ fn a_location_is_absolute_and_has_no_credentials() {
     {
         assert!(matches!(Location::open(text, &Credentials::default()), Err(BackupError::Invalid)), "{text}");
     }
+}
+
+/// Other builds must be able to restore the backup.
+#[test]
+fn the_manifest_never_changes() {
+    let manifest = Manifest {
+        format: 1,
+        cluster_id: CLUSTER.to_owned(),
+        revision: 2,
+        state_hash: "f".repeat(32),
+        services: [("counter".to_owned(), 3)].into(),
+        time_ms: 4,
+        run: Some(5),
+    };
+    assert_eq!(format::name(&manifest), "19700101T000000.004Z-0123456789ab-5");
+    let contents = Contents { manifest, blocks: vec![Block::of(b"rows")] };
+    assert_eq!(contents.encode().unwrap(), include_str!("testdata/manifest.json"));
 }

@@ -261,6 +261,16 @@ fn tokens_are_parsed_as_they_are_printed() {
     assert!(!format!("{token:?}").contains(&token.secret.to_token()[3..]));
 }
 
+/// Other builds must be able to read the file.
+#[test]
+fn the_fields_of_the_file_never_change() {
+    let (_, dir) = found(CLUSTER, &TestClock::new());
+    let file: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(dir.path().join(FILE)).unwrap()).unwrap();
+    let fields: Vec<&String> = file.as_object().unwrap().keys().collect();
+    assert_eq!(fields, ["version", "certificate", "key", "authorities", "sealed_key", "sealing_key"]);
+}
+
 #[test]
 fn a_damaged_file_is_reported() {
     let (_, dir) = found(CLUSTER, &TestClock::new());

@@ -10,10 +10,13 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use quorate_machine::delta::DeltaResult;
 use quorate_machine::versions::{ServiceVersion, Versions};
-use quorate_service::codec;
+use quorate_service::{Refusal, codec};
 use quorate_storage::raft_types::{Deltas, Entry, Payload, log_id};
+use serde::de::DeserializeOwned;
 
 use super::*;
+use crate::error::{Attempt, Code, NodeError};
+use crate::transport::frame::{Frame, Kind, Route};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/message/testdata/bytes");
 
@@ -188,21 +191,80 @@ fn replies() -> Vec<Reply> {
     ]
 }
 
-/// Formats each message as a line with its name and its bytes. The first byte is the version of the
-/// format, the second byte is the number of the variant.
-fn lines<T: Serialize + std::fmt::Debug>(kind: &str, messages: &[T]) -> String {
-    let line = |(number, message): (usize, &T)| {
-        let bytes = codec::encode(message);
+/// The enums within messages, and the result that contains a reply.
+fn parts() -> String {
+    use Code::*;
+    use MemberOp::*;
+    let refusal = Refusal::new("code", "detail").with_current(1);
+    let results = [
+        DeltaResult::Reply(b"reply"[..].into()),
+        DeltaResult::Refused(Box::new(refusal)),
+        DeltaResult::SessionExpired,
+        DeltaResult::SequenceReused,
+        DeltaResult::SequenceAcked,
+        DeltaResult::SessionFull,
+        DeltaResult::Unsupported("counter".to_owned()),
+        DeltaResult::PermissionsChanged,
+    ];
+    let codes = [
+        Overloaded,
+        NoPrimary,
+        NotPrimary,
+        NotReady,
+        ShuttingDown,
+        Timeout,
+        DiskFull,
+        Changed,
+        BadRequest,
+        NotFound,
+        Refused,
+        Failed,
+        Misdirected,
+        NotServing,
+    ];
+    let error = NodeError::unknown(Timeout, "why").with_primary(Some("http://a:1".to_owned())).retry_after(7);
+    [
+        lines("MemberOp", &[Promote, Demote, Remove, Transfer, Replace, Finish, TakeBack]),
+        lines("DeltaResult", &results),
+        lines("Code", &codes),
+        lines("Attempt", &[Attempt::NotApplied, Attempt::Unknown]),
+        lines("Result", &[Ok(Reply::Announced), Err(error)]),
+    ]
+    .concat()
+}
+
+fn frames() -> String {
+    let line = |kind| {
+        let route = Route { cluster: [7; 16], from: 1, to: 2 };
+        let mut bytes = bytes::BytesMut::new();
+        Frame { kind, id: 9, route, content: Bytes::from_static(b"content") }.encode_into(&mut bytes);
+        format!("Frame::{kind:?} {}\n", hex(&bytes))
+    };
+    [Kind::Request, Kind::Ordered, Kind::Reply].map(line).concat()
+}
+
+/// Formats each variant of an enum as a line with its name and its bytes. The first byte is the
+/// version of the format, the second byte is the number of the variant.
+fn lines<T: Serialize + DeserializeOwned + std::fmt::Debug>(kind: &str, variants: &[T]) -> String {
+    let line = |(number, variant): (usize, &T)| {
+        let bytes = codec::encode(variant);
         assert_eq!(
             usize::from(bytes[1]),
             number,
-            "{message:?}: the list in this test must follow the order of the variants"
+            "{variant:?}: the list in this test must follow the order of the variants"
         );
-        let name: String = format!("{message:?}").chars().take_while(char::is_ascii_alphanumeric).collect();
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("{kind}::{name} {hex}\n")
+        let name: String = format!("{variant:?}").chars().take_while(char::is_ascii_alphanumeric).collect();
+        format!("{kind}::{name} {}\n", hex(&bytes))
     };
-    messages.iter().enumerate().map(line).collect()
+    let next = [codec::encode(&variants[0])[0], variants.len() as u8];
+    let is_complete =
+        codec::decode::<T>(&next).is_err_and(|error| error.to_string().contains("invalid value: integer"));
+    assert!(is_complete, "the list in this test lacks the last variant of {kind}");
+    variants.iter().enumerate().map(line).collect()
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[test]
@@ -216,7 +278,7 @@ fn two_builds_use_the_newest_version_that_both_support() {
 
 #[test]
 fn the_bytes_of_messages_never_change() {
-    let now = lines("Request", &requests()) + &lines("Reply", &replies());
+    let now = lines("Request", &requests()) + &lines("Reply", &replies()) + &parts() + &frames();
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         std::fs::write(GOLDEN, &now).unwrap();
     }
@@ -229,7 +291,7 @@ fn the_bytes_of_messages_never_change() {
 
 #[test]
 fn every_message_may_have_an_extension_of_a_later_build() {
-    fn check<T: Serialize + serde::de::DeserializeOwned>(message: &T) {
+    fn check<T: Serialize + DeserializeOwned>(message: &T) {
         let plain = codec::encode(message);
         let extended = [&plain[..], b"+\x09\x03new"].concat();
         assert_eq!(codec::encode(&codec::decode::<T>(&extended).unwrap()), plain);

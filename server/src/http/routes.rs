@@ -143,3 +143,23 @@ async fn guard(State((app, needs)): State<(Arc<App>, Needs)>, request: Request, 
         Err(problem) => problem.into_response(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_route_of_the_api_is_pinned() {
+        let scripts = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/it/pins/golden"));
+        let scripts: String =
+            scripts.unwrap().map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect();
+        let methods =
+            [("GET", MethodFilter::GET), ("POST", MethodFilter::POST), ("DELETE", MethodFilter::DELETE)];
+        for route in all().into_iter().filter(|route| route.path.starts_with("/v1/")) {
+            let (method, _) = methods.iter().find(|(_, method)| *method == route.method).unwrap();
+            let path = route.path.replace("{id}", "$session").replace("{service}/{name}", "counter/");
+            let request = format!("{method} {path}");
+            assert!(scripts.contains(&request), "no script in tests/it/pins/golden has {request}");
+        }
+    }
+}

@@ -3,7 +3,8 @@
 //!
 //! `disk/` has one golden file for each kind of file. `disk/snapshot` shows the position of the
 //! last flush and the rows of every table. sled stores the same keys and values; its own files are
-//! not pinned ([`super::directory`] opens them).
+//! not pinned ([`super::directory`] opens them). `disk/built-in` shows the commands, replies and rows
+//! for tokens, backups, upgrades and restores.
 //!
 //! After an intended change of the format, run
 //! `UPDATE_GOLDENFILES=1 cargo test --test it pins::disk` and review the diff.
@@ -14,19 +15,27 @@ use std::path::Path;
 use openraft::storage::{IOFlushed, RaftLogStorage as _, RaftStateMachine as _};
 use openraft::type_config::TypeConfigExt as _;
 use quorate::services::registry;
-use quorate_machine::delta::{Command, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry};
-use quorate_machine::{SessionCommand, SystemCommand};
+use quorate_machine::access::{AccessCommand, Authority};
+use quorate_machine::backups::{Record, Run};
+use quorate_machine::delta::{
+    ACCESS_SERVICE, Author, Command, DeltaResult, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry,
+};
+use quorate_machine::versions::{ServiceVersion, Versions};
+use quorate_machine::{Machine, SessionCommand, Succession, SystemCommand};
 use quorate_service::codec;
+use quorate_service::tables::MemRows;
 use quorate_storage::fence::Fence;
 use quorate_storage::identity::Identity;
 use quorate_storage::log::LogOptions;
+use quorate_storage::offline::OldCluster;
 use quorate_storage::raft_types::{Deltas, Entry, NodeInfo, Payload, TypeConfig, Vote, log_id};
 use quorate_storage::state_machine::StateMachine;
 use quorate_storage::{FORMAT_VERSION, node_disk};
+use regex::Regex;
 
-/// Commands, each with the number of times that it is applied. Together they fill every table
-/// except `evicted`. Each one gets a log entry of its own. The first has revision 2, and the ids of
-/// members and tokens are revisions.
+/// Commands, each with the number of times that it is applied. Together they fill the tables of all
+/// services. Each one gets a log entry of its own. The first has revision 2, and the ids of members
+/// and tokens are revisions.
 const COMMANDS: &str = r#"
 1 counter/add {"name":"hits","amount":5}
 1 register/set {"name":"greeting","text":"hello"}
@@ -73,8 +82,11 @@ fn identity() -> Identity {
     }
 }
 
+fn system(command: SystemCommand) -> Command {
+    Command::sessionless(SYSTEM_SERVICE, codec::encode(&command))
+}
+
 fn commands() -> Vec<Command> {
-    let system = |command: SystemCommand| Command::sessionless(SYSTEM_SERVICE, codec::encode(&command));
     let open = SessionCommand::Open { name: Some("ada".to_owned()), ttl_ms: Some(600_000) };
     let mut commands = vec![Command::sessionless(SESSION_SERVICE, codec::encode(&open))];
     let registry = registry();
@@ -95,6 +107,44 @@ fn commands() -> Vec<Command> {
         system(SystemCommand::SetIdBase { base: 1_000_000 }),
     ]);
     commands
+}
+
+/// The commands of a secured cluster that writes a backup and is upgraded. The first has revision 1.
+fn built_in_commands() -> Vec<Command> {
+    let access = |command: AccessCommand| Command::sessionless(ACCESS_SERVICE, codec::encode(&command));
+    let token = |name: &str, hash: u8, allow: &str, ttl_ms| {
+        let allow = vec![allow.parse().expect("a permission")];
+        access(AccessCommand::CreateToken { name: name.to_owned(), hash: [hash; 32], allow, ttl_ms })
+    };
+    let open = SessionCommand::Open { name: Some("ada".to_owned()), ttl_ms: Some(600_000) };
+    let admin = Author { principal: 2, checked: 1 };
+    let to = "/backups".to_owned();
+    let services = [(SYSTEM_SERVICE.to_owned(), ServiceVersion { version: 1, commands: 9 })].into();
+    let versions = Versions { cluster: 2, services };
+    vec![
+        access(AccessCommand::SetAuthority(Authority { certificates: vec![vec![1]], sealed_key: vec![2] })),
+        token("admin", b'a', "*=admin", None),
+        Command { author: admin, ..Command::sessionless(SESSION_SERVICE, codec::encode(&open)) },
+        token("web", b'b', "counter:hits/*=write", Some(600_000)),
+        token("old", b'c', "*=read", None),
+        access(AccessCommand::RotateToken { name: "web".to_owned(), hash: [b'd'; 32] }),
+        access(AccessCommand::RevokeToken { name: "old".to_owned() }),
+        access(AccessCommand::CreateServerToken { hash: [b'e'; 32], uses: 3, ttl_ms: 600_000 }),
+        access(AccessCommand::UseServerToken { hash: [b'e'; 32] }),
+        access(AccessCommand::AdmitServer { hash: [b'e'; 32], request: [b'f'; 32], node_id: 2 }),
+        access(AccessCommand::Joined { node_id: 2, name: "S2".to_owned() }),
+        access(AccessCommand::Note { act: "promote".to_owned(), subject: "S2".to_owned() }),
+        system(SystemCommand::BeginBackup(Run {
+            number: 1,
+            holder: 2,
+            begun: 3,
+            to: to.clone(),
+            is_done: false,
+        })),
+        system(SystemCommand::EndBackup(Record { run: Some(1), time: 4, revision: 5, bytes: 6, to })),
+        system(SystemCommand::Init { base: 1_000_000, versions: versions.clone() }),
+        system(SystemCommand::Finalize(versions)),
+    ]
 }
 
 /// Creates the directory of a server that applied one entry for each batch, wrote a snapshot, and
@@ -145,6 +195,53 @@ async fn the_bytes_of_an_eviction_never_change() {
     let rows = rows(&only_file(&dir.path().join("snapshots"), "snapshot"));
     let evicted = rows.lines().filter(|row| row.starts_with(r"event\x00evicted\x00"));
     check("evicted", &evicted.map(|row| format!("{row}\n")).collect::<String>());
+}
+
+#[test]
+fn the_bytes_of_built_in_services_never_change() {
+    let (mut rows, mut text) = (MemRows::default(), String::new());
+    let mut machine = Machine::new(registry(), &rows, 0, 0).expect("a new machine");
+    for (second, command) in (1..).zip(built_in_commands()) {
+        let entry = encode_entry(second * 1_000, &[command]);
+        let outcome = machine.apply(&mut rows, &entry).expect("an intact state").remove(0);
+        let DeltaResult::Reply(reply) = outcome.result else { panic!("command {second}: {outcome:?}") };
+        text += &format!("{} -> {}\n", entry.escape_ascii(), reply.escape_ascii());
+    }
+    let before: Vec<String> = rows.iter().map(|(key, value)| row(key, value)).collect();
+    text += &format!("rows\n{}rows that a restore writes\n", before.concat());
+    let succession = Succession { predecessor: Some(identity().cluster_id), ..Succession::default() };
+    machine.succeed(&mut rows, succession, 100_000).expect("an intact state");
+    text.extend(rows.iter().map(|(key, value)| row(key, value)).filter(|row| !before.contains(row)));
+    check("built-in", &text);
+}
+
+#[test]
+fn the_file_of_a_recovery_never_changes() {
+    let peers = [(2, "127.0.0.1:9002".to_owned())].into();
+    let old = OldCluster { cluster_id: identity().cluster_id, node_id: 1, peers, recovered_ms: 3 };
+    check("predecessor.json", &(serde_json::to_string_pretty(&old).expect("JSON") + "\n"));
+}
+
+#[test]
+fn every_table_has_a_pinned_row() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let pins = all_text(&root.join("tests/it/pins/disk"));
+    let sources = all_text(&root.join("machine/src")) + &all_text(&root.join("services/src"));
+    let declaration = Regex::new(r#"Table::(?:new\(|of\([^,]+, )"(\w+)""#).expect("a pattern");
+    let tables: Vec<&str> =
+        declaration.captures_iter(&sources).map(|found| found.extract::<1>().1[0]).collect();
+    assert!(tables.contains(&"counters") && tables.contains(&"sessions"), "{tables:?}");
+    let missing: Vec<_> =
+        tables.iter().filter(|table| !pins.contains(&format!(r"\x00{table}\x00"))).collect();
+    assert!(missing.is_empty(), "add commands to this file that write rows to {missing:?}");
+}
+
+/// The text of a file, or of all files below a directory.
+fn all_text(path: &Path) -> String {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.map(|entry| all_text(&entry.expect("an entry").path())).collect(),
+        Err(_) => text(path),
+    }
 }
 
 /// Compares `now` with the golden file. With `UPDATE_GOLDENFILES`, writes the file instead.
@@ -237,10 +334,14 @@ fn rows(snapshot: &[u8]) -> String {
         }
         while !frame.is_empty() {
             let (key, value) = (take_bytes(&mut frame), take_bytes(&mut frame));
-            text += &format!("{} = {}\n", key.escape_ascii(), value.escape_ascii());
+            text += &row(key, value);
         }
     }
     text
+}
+
+fn row(key: &[u8], value: &[u8]) -> String {
+    format!("{} = {}\n", key.escape_ascii(), value.escape_ascii())
 }
 
 fn take_number(bytes: &mut &[u8]) -> u32 {

@@ -24,9 +24,9 @@
 //! In a HEADER, + stands for a space. A secured server gets the administrator's token, unless the
 //! request has a header `Authorization`.
 //!
-//! The process PEER is the port of S1 for other servers, and PLAIN is S1 without TLS. `$field` is
-//! replaced by the value of that field in the latest response that has it, and `[3*ITEM]` by a list
-//! of three ITEMs.
+//! The process PEER is the port of S1 for other servers, and PLAIN is S1 without TLS. `$field` or
+//! `$outer.field` is replaced by the value of that field in the latest response that has it, `$tmp`
+//! by an empty directory, and `[3*ITEM]` by a list of three ITEMs.
 //!
 //! `api/tests/golden.rs` reads the requests and responses in these scripts, too.
 
@@ -39,7 +39,8 @@ use std::sync::LazyLock;
 use std::time::Instant;
 
 use regex::Regex;
-use serde_json::Value;
+use serde_json::{Value, json};
+use tempfile::TempDir;
 use test_each_file::test_each_path;
 use tokio::runtime::{Builder, Runtime};
 
@@ -64,13 +65,16 @@ struct Runner {
     watched: Option<Watched>,
     front: Option<Front>,
     seen: Vec<Value>,
+    _tmp: TempDir,
 }
 
 impl Runner {
     fn new() -> Self {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
         let cluster = runtime.block_on(Cluster::start(1));
-        Self { runtime, cluster, watched: None, front: None, seen: Vec::new() }
+        let tmp = TempDir::new().expect("a directory");
+        let seen = vec![json!({ "tmp": tmp.path() })];
+        Self { runtime, cluster, watched: None, front: None, seen, _tmp: tmp }
     }
 }
 
@@ -139,9 +143,10 @@ impl Runner {
     /// Replaces each `$field` by the field's value in the latest response that has it.
     fn recall(&self, line: &str) -> Result<String, Box<dyn Error>> {
         let Some((before, rest)) = line.split_once('$') else { return Ok(line.to_owned()) };
-        let end = rest.find(|c: char| !(c.is_alphanumeric() || c == '_')).unwrap_or(rest.len());
+        let end = rest.find(|c: char| !(c.is_alphanumeric() || c == '_' || c == '.')).unwrap_or(rest.len());
         let (field, after) = rest.split_at(end);
-        let found = self.seen.iter().rev().find_map(|answer| answer.pointer(&format!("/{field}")));
+        let pointer = format!("/{}", field.replace('.', "/"));
+        let found = self.seen.iter().rev().find_map(|answer| answer.pointer(&pointer));
         let found = found.ok_or_else(|| format!("no answer has {field}"))?;
         let text = found.as_str().map_or_else(|| found.to_string(), str::to_owned);
         Ok(format!("{before}{text}{}", self.recall(after)?))
@@ -285,13 +290,16 @@ pub(crate) async fn help(path: Vec<String>) -> String {
 
 /// Replaces everything that differs from run to run: addresses, hashes, times and random numbers.
 fn without_random_parts(text: &str) -> String {
-    static RANDOM_PARTS: LazyLock<[(Regex, &str); 9]> = LazyLock::new(|| {
+    static RANDOM_PARTS: LazyLock<[(Regex, &str); 11]> = LazyLock::new(|| {
         [
             (r"127\.0\.0\.1:\d{4,5}", "ADDRESS"),
             (r"\b[0-9a-f]{32}\b", "HASH"),
+            (r#""authority":"[0-9a-f]{64}""#, r#""authority":_"#),
+            (r#""to":"/[^"]*""#, r#""to":"DIR""#),
             (
                 concat!(
-                    r#"("(?:pid|version|file|bytes|time_ms|silent_ms|uptime_secs|flushed|dirty_bytes|log_bytes"#,
+                    r#"("(?:pid|version|build|location|age_ms|fsync_p99_us|inodes_free|descriptors_free"#,
+                    r#"|round_trip_us|clock_offset_ms|file|bytes|time_ms|silent_ms|uptime_secs|flushed|dirty_bytes|log_bytes"#,
                     r#"|disk_free|last_log|committed|applied|heartbeats|gfd_silent_ms|steady_ms|since_ms"#,
                     r#"|view_revision|host|boot|dir|left_ms|hits|misses|pushes)":)[^,}]+"#
                 ),
