@@ -4,7 +4,7 @@
 //! come first, then connections of the other servers, because nothing is committed without them.
 //! Clients get the rest.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 
 /// The server's own files: its tables (78 files), the log, the runtimes, and connections to the
 /// other servers.
@@ -20,14 +20,6 @@ const CLIENTS: u64 = 6;
 const LEAST: u64 = OWN + PEERS + CLIENTS;
 /// The recommended limit. Below it, a server may be unable to install a snapshot.
 const ENOUGH: u64 = OWN + INSTALL + 2 * PEERS;
-
-/// Raises the limit of the process as far as the system allows. Call it from programs, not from
-/// libraries.
-pub fn raise_limit() {
-    let most = getrlimit(Resource::Nofile).maximum;
-    // If this fails, the budget is smaller.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most });
-}
 
 /// The limit of open files of this process, and its division.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

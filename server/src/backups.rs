@@ -23,7 +23,7 @@ use tokio::fs::{self, File};
 use tokio::sync::{Mutex, watch};
 
 use crate::pipeline::{Pipeline, deadline};
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 use crate::status::hex;
 
 /// Interval at which the primary checks whether a backup is due.
@@ -69,12 +69,12 @@ impl Backups {
     }
 
     /// Parses and checks a destination.
-    pub(crate) async fn destination(&self, to: &str) -> Result<Location, Problem> {
+    pub(crate) async fn destination(&self, to: &str) -> Result<Location, ErrorResponse> {
         let location = Location::open(to, &self.credentials)?;
         let data = fs::canonicalize(self.node.state().dir()).await.map_err(BackupError::Local)?;
         if limited(PROBE_LIMIT, existing_part(&location)).await?.is_some_and(|(dir, _)| dir.starts_with(data))
         {
-            return Err(Problem::bad_request(format!(
+            return Err(ErrorResponse::bad_request(format!(
                 "{to} is in the server's data directory, and would be lost with it. Choose another destination"
             )));
         }
@@ -82,7 +82,7 @@ impl Backups {
     }
 
     /// Writes a backup now. This also works without a majority, when a backup is needed most.
-    pub(crate) async fn create(&self, to: &str) -> Result<Created, Problem> {
+    pub(crate) async fn create(&self, to: &str) -> Result<Created, ErrorResponse> {
         let destination = self.destination(to).await?;
         let current = self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok();
         let backup = self.write(&destination, None).await?;
@@ -97,7 +97,7 @@ impl Backups {
         Ok(Created { backup, server: self.node.name().to_owned(), current })
     }
 
-    pub(crate) fn status(&self) -> Result<BackupStatus, Problem> {
+    pub(crate) fn status(&self) -> Result<BackupStatus, ErrorResponse> {
         let (schedule, last) =
             self.pipeline.look(|reader| Ok((reader.settings()?.backup_schedule(), reader.last_backup()?)))?;
         Ok(BackupStatus {
@@ -108,13 +108,13 @@ impl Backups {
     }
 
     /// Checks that this server could write the scheduled backups, if it became the primary.
-    pub(crate) async fn probe(&self) -> Result<(), Problem> {
+    pub(crate) async fn probe(&self) -> Result<(), ErrorResponse> {
         let Some(schedule) = self.schedule()?.filter(|_| !self.node.is_witness()) else { return Ok(()) };
         let destination = self.destination(&schedule.to).await?;
         Ok(limited(PROBE_LIMIT, destination.probe(rand::random())).await??)
     }
 
-    fn schedule(&self) -> Result<Option<Schedule>, Problem> {
+    fn schedule(&self) -> Result<Option<Schedule>, ErrorResponse> {
         Ok(self.pipeline.look(|reader| reader.settings())?.backup_schedule())
     }
 
@@ -128,7 +128,7 @@ impl Backups {
         }
     }
 
-    async fn run_if_due(&self) -> Result<(), Problem> {
+    async fn run_if_due(&self) -> Result<(), ErrorResponse> {
         let (schedule, last) =
             self.pipeline.look(|reader| Ok((reader.settings()?.backup_schedule(), reader.backup_run()?)))?;
         let (holder, begun, number) = (self.node.node_id(), SystemClock.wall(), last.number + 1);
@@ -152,7 +152,7 @@ impl Backups {
     }
 
     /// Fails if another server has begun a run after this one.
-    async fn check_holds(&self, run: Option<u64>) -> Result<(), Problem> {
+    async fn check_holds(&self, run: Option<u64>) -> Result<(), ErrorResponse> {
         let Some(number) = run else { return Ok(()) };
         self.node.read_point(ReadLevel::Linearizable, deadline()).await?;
         match self.pipeline.look(|reader| reader.backup_run())?.number == number {
@@ -161,7 +161,7 @@ impl Backups {
         }
     }
 
-    async fn write(&self, destination: &Location, run: Option<u64>) -> Result<Backup, Problem> {
+    async fn write(&self, destination: &Location, run: Option<u64>) -> Result<Backup, ErrorResponse> {
         let _alone = self.writing.lock().await;
         let time_ms = SystemClock.wall();
         let (mut file, meta) = self.spool().await?;
@@ -196,7 +196,7 @@ impl Backups {
     }
 
     /// Writes a snapshot file, and checks it. An open file stays readable if the next snapshot replaces it.
-    async fn spool(&self) -> Result<(File, FlushMeta), Problem> {
+    async fn spool(&self) -> Result<(File, FlushMeta), ErrorResponse> {
         let mut is_retry = false;
         loop {
             let (path, meta) = snapshot_file(&self.node).await?;
@@ -211,7 +211,7 @@ impl Backups {
         }
     }
 
-    fn manifest(&self, meta: &FlushMeta, time_ms: u64, run: Option<u64>) -> Result<Manifest, Problem> {
+    fn manifest(&self, meta: &FlushMeta, time_ms: u64, run: Option<u64>) -> Result<Manifest, ErrorResponse> {
         let versions = self.pipeline.look(|reader| Ok(reader.versions().clone()))?;
         let services = self.node.state().registry().iter().filter_map(|service| {
             Some((service.name().to_owned(), versions.of(service.name())?.version.min(service.version())))
@@ -227,7 +227,7 @@ impl Backups {
         })
     }
 
-    async fn record(&self, backup: &Backup, to: &str) -> Result<(), Problem> {
+    async fn record(&self, backup: &Backup, to: &str) -> Result<(), ErrorResponse> {
         let Manifest { run, time_ms: time, revision, .. } = backup.manifest;
         let record = Record { run, time, revision, bytes: backup.bytes, to: to.to_owned() };
         Ok(self.node.run_system(&SystemCommand::EndBackup(record), deadline()).await?)
@@ -235,7 +235,12 @@ impl Backups {
 
     /// Deletes expired backups after the run `own` has succeeded. It only deletes earlier runs, so even
     /// a server that has lost its run without noticing cannot delete the newest verified backup.
-    async fn prune(&self, destination: &Location, own: u64, schedule: &Schedule) -> Result<(), Problem> {
+    async fn prune(
+        &self,
+        destination: &Location,
+        own: u64,
+        schedule: &Schedule,
+    ) -> Result<(), ErrorResponse> {
         let (mut complete, mut candidates) = (Vec::new(), Vec::new());
         for entry in destination.list().await? {
             let Some(run) = entry.run_of(self.node.cluster_id()).filter(|run| *run <= own) else { continue };
@@ -275,17 +280,17 @@ async fn existing_part(location: &Location) -> Option<(PathBuf, u64)> {
 }
 
 /// Limits the time of a step that uses the destination.
-async fn limited<T>(limit: Duration, step: impl Future<Output = T>) -> Result<T, Problem> {
+async fn limited<T>(limit: Duration, step: impl Future<Output = T>) -> Result<T, ErrorResponse> {
     tokio::time::timeout(limit, step).await.map_err(|_| {
         refused(format!("the destination did not answer within {limit:?}; check it, or use another one"))
     })
 }
 
-fn refused(detail: impl Into<String>) -> Problem {
-    Problem::new(409, code::REFUSED, detail)
+fn refused(detail: impl Into<String>) -> ErrorResponse {
+    ErrorResponse::new(409, code::REFUSED, detail)
 }
 
-impl From<BackupError> for Problem {
+impl From<BackupError> for ErrorResponse {
     fn from(error: BackupError) -> Self {
         match error {
             BackupError::Invalid => Self::bad_request(error.to_string()),
@@ -295,26 +300,27 @@ impl From<BackupError> for Problem {
 }
 
 /// Writes the node's state to a snapshot file in its data directory.
-pub(crate) async fn snapshot_file(node: &Node) -> Result<(PathBuf, FlushMeta), Problem> {
+pub(crate) async fn snapshot_file(node: &Node) -> Result<(PathBuf, FlushMeta), ErrorResponse> {
     let status = node.status()?;
     if status.differs_at.is_some() {
         let text = "the state of this server differs from the majority's, so its snapshot would be wrong; \
                     use another server";
-        return Err(Problem::new(503, code::NOT_READY, text));
+        return Err(ErrorResponse::new(503, code::NOT_READY, text));
     }
     if status.disk_low {
         let text = "the disk of this server has less free space than its reserve, so no snapshot was \
                     written; free some space there, or use another server";
-        return Err(Problem::new(507, code::DISK_FULL, text));
+        return Err(ErrorResponse::new(507, code::DISK_FULL, text));
     }
     node.state().snapshot_file().await.map_err(|e| match e.kind() {
         io::ErrorKind::StorageFull => {
-            Problem::new(507, code::DISK_FULL, format!("cannot write the snapshot: {e}")).retry_after(1000)
+            ErrorResponse::new(507, code::DISK_FULL, format!("cannot write the snapshot: {e}"))
+                .retry_after(1000)
         }
         io::ErrorKind::InvalidData => {
             node.fail(&e);
-            Problem::new(503, code::SHUTTING_DOWN, e.to_string())
+            ErrorResponse::new(503, code::SHUTTING_DOWN, e.to_string())
         }
-        _ => Problem::new(500, code::FAILED, format!("cannot write the snapshot: {e}")),
+        _ => ErrorResponse::new(500, code::FAILED, format!("cannot write the snapshot: {e}")),
     })
 }

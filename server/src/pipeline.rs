@@ -22,7 +22,7 @@ use quorate_services::redis::{self, Redis};
 
 use crate::access::{Caller, Known, User};
 use crate::hooks::Hooked;
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 use crate::strangers::Strangers;
 
 /// Every request is answered within this time.
@@ -68,9 +68,12 @@ pub(crate) fn deadline() -> Instant {
 ///
 /// # Errors
 /// If there is none. The error names the services that exist.
-pub(crate) fn find_service<'a>(node: &'a Node, name: &str) -> Result<&'a Arc<dyn ErasedService>, Problem> {
+pub(crate) fn find_service<'a>(
+    node: &'a Node,
+    name: &str,
+) -> Result<&'a Arc<dyn ErasedService>, ErrorResponse> {
     let registry = node.state().registry();
-    registry.get(name).ok_or_else(|| Problem::unknown_service(name, registry))
+    registry.get(name).ok_or_else(|| ErrorResponse::unknown_service(name, registry))
 }
 
 /// Appends a reply of `service` to `out` as a JSON object.
@@ -81,22 +84,22 @@ pub(crate) fn push_reply(
     service: &dyn ErasedService,
     reply: &[u8],
     out: &mut Vec<u8>,
-) -> Result<(), Problem> {
+) -> Result<(), ErrorResponse> {
     service.reply_to_json(reply, out).map_err(|error| {
         let text = format!("the command was applied, but its reply cannot be read: {error}");
-        Problem::new(500, code::FAILED, text).unknown()
+        ErrorResponse::new(500, code::FAILED, text).unknown()
     })
 }
 
 /// Makes the node fail because its state cannot be read, and returns the error for the client.
-pub(crate) fn failed(node: &Node, error: impl ToString) -> Problem {
+pub(crate) fn failed(node: &Node, error: impl ToString) -> ErrorResponse {
     let text = error.to_string();
     node.fail(&text);
-    Problem::new(503, code::SHUTTING_DOWN, text)
+    ErrorResponse::new(503, code::SHUTTING_DOWN, text)
 }
 
-fn no_outcome() -> Problem {
-    Problem::new(500, code::FAILED, "the command has no outcome").unknown()
+fn no_outcome() -> ErrorResponse {
+    ErrorResponse::new(500, code::FAILED, "the command has no outcome").unknown()
 }
 
 /// Passes client requests to the node.
@@ -135,7 +138,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// If the caller needs a valid token and has none, or this server cannot check tokens yet.
-    pub(crate) async fn identify(&self, caller: &Caller) -> Result<User, Problem> {
+    pub(crate) async fn identify(&self, caller: &Caller) -> Result<User, ErrorResponse> {
         let permissions = self.node.state().permissions();
         if permissions == 0 && self.node.keyring().is_none() {
             return Ok(User::Unlimited);
@@ -149,14 +152,14 @@ impl Pipeline {
         Box::pin(self.find_user(caller)).await
     }
 
-    async fn find_user(&self, caller: &Caller) -> Result<User, Problem> {
+    async fn find_user(&self, caller: &Caller) -> Result<User, ErrorResponse> {
         if let Ok(user) = self.look_as(caller, |_, user| Ok(user.clone())) {
             return Ok(user);
         }
         if self.node.state().permissions() == 0 {
             let text = "this server has just joined the cluster, and cannot check tokens yet: nothing was \
                         done. Use another server, or retry later";
-            return Err(Problem::new(503, code::NOT_READY, text).retry_after(RETRY_MS));
+            return Err(ErrorResponse::new(503, code::NOT_READY, text).retry_after(RETRY_MS));
         }
         if !matches!(caller, Caller::Anonymous) {
             // The token or the member may be so new that this server does not know it yet.
@@ -189,7 +192,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// If it has no valid token, or lacks the permission.
-    pub(crate) async fn check_cluster(&self, caller: &Caller, level: Level) -> Result<(), Problem> {
+    pub(crate) async fn check_cluster(&self, caller: &Caller, level: Level) -> Result<(), ErrorResponse> {
         Ok(self.identify(caller).await?.check(CLUSTER, Names::All, level)?)
     }
 
@@ -199,7 +202,7 @@ impl Pipeline {
         caller: &Caller,
         user: User,
         commands: Vec<Command>,
-    ) -> Result<Vec<Outcome>, Problem> {
+    ) -> Result<Vec<Outcome>, ErrorResponse> {
         if matches!(user, User::Unlimited) {
             return Ok(self.node.propose_all(commands, deadline()).await?);
         }
@@ -212,7 +215,7 @@ impl Pipeline {
         caller: &Caller,
         mut user: User,
         mut commands: Vec<Command>,
-    ) -> Result<Vec<Outcome>, Problem> {
+    ) -> Result<Vec<Outcome>, ErrorResponse> {
         let (deadline, mut left) = (deadline(), MAX_PROPOSALS);
         loop {
             commands.iter_mut().for_each(|command| command.author = user.author());
@@ -231,7 +234,7 @@ impl Pipeline {
             let now = self.identify(caller).await?;
             // The permissions of a principal never change, so they need no other check.
             if now.author().principal != user.author().principal {
-                return Err(Problem::unauthenticated());
+                return Err(ErrorResponse::unauthenticated());
             }
             user = now;
         }
@@ -243,13 +246,13 @@ impl Pipeline {
     /// If the caller may not do that, this server does not serve clients, a hook refuses the command,
     /// or the node has no outcome in time. A refusal by the service or the session is not an error
     /// here, but part of the outcome.
-    pub(crate) async fn run(&self, caller: &Caller, command: Command) -> Result<Outcome, Problem> {
+    pub(crate) async fn run(&self, caller: &Caller, command: Command) -> Result<Outcome, ErrorResponse> {
         let user = self.identify(caller).await?;
         self.admit().await?;
         let registry = self.node.state().registry();
         user.check_command(registry, &command)?;
         self.check_redis([&command]).await?;
-        let call = self.hooked.before(registry, &command).map_err(Problem::of_hook)?;
+        let call = self.hooked.before(registry, &command).map_err(ErrorResponse::of_hook)?;
         let outcome = self.propose(caller, user, vec![command]).await?.pop().ok_or_else(no_outcome)?;
         self.hooked.after(registry, call.as_ref(), &outcome.result);
         Ok(outcome)
@@ -263,16 +266,17 @@ impl Pipeline {
         &self,
         caller: &Caller,
         commands: Vec<Command>,
-    ) -> Result<Vec<Outcome>, Problem> {
+    ) -> Result<Vec<Outcome>, ErrorResponse> {
         let user = self.identify(caller).await?;
         self.admit().await?;
         let registry = self.node.state().registry();
         for (n, command) in commands.iter().enumerate() {
-            user.check_command(registry, command).map_err(|missing| Problem::from(missing).in_item(n))?;
+            user.check_command(registry, command)
+                .map_err(|missing| ErrorResponse::from(missing).in_item(n))?;
         }
         self.check_redis(&commands).await?;
         let calls = self.hooked.before_all(registry, &commands);
-        let calls = calls.map_err(|(n, refusal)| Problem::of_hook(refusal).in_item(n))?;
+        let calls = calls.map_err(|(n, refusal)| ErrorResponse::of_hook(refusal).in_item(n))?;
         let outcomes = self.propose(caller, user, commands).await?;
         for (call, outcome) in calls.iter().zip(&outcomes) {
             self.hooked.after(registry, call.as_ref(), &outcome.result);
@@ -290,8 +294,8 @@ impl Pipeline {
     pub(crate) async fn run_each(
         &self,
         caller: &Caller,
-        commands: Vec<Result<Command, Problem>>,
-    ) -> Result<Vec<Result<Outcome, Problem>>, Problem> {
+        commands: Vec<Result<Command, ErrorResponse>>,
+    ) -> Result<Vec<Result<Outcome, ErrorResponse>>, ErrorResponse> {
         let user = self.identify(caller).await?;
         self.admit().await?;
         let registry = self.node.state().registry();
@@ -300,7 +304,7 @@ impl Pipeline {
         for command in commands {
             let hooked = command.and_then(|command| {
                 user.check_command(registry, &command)?;
-                let call = self.hooked.before(registry, &command).map_err(Problem::of_hook)?;
+                let call = self.hooked.before(registry, &command).map_err(ErrorResponse::of_hook)?;
                 Ok((command, call))
             });
             errors.push(match hooked {
@@ -327,7 +331,7 @@ impl Pipeline {
 
     /// Enables the service `redis` before its first command. Members that run an older build would
     /// stop at that command.
-    async fn check_redis(&self, commands: impl IntoIterator<Item = &Command>) -> Result<(), Problem> {
+    async fn check_redis(&self, commands: impl IntoIterator<Item = &Command>) -> Result<(), ErrorResponse> {
         if self.redis_enabled.load(Ordering::Relaxed)
             || commands.into_iter().all(|command| command.service != Redis::NAME)
         {
@@ -338,8 +342,8 @@ impl Pipeline {
             let enable = Command::sessionless(Redis::NAME, codec::encode(&redis::Command::Enable {}));
             // If this fails, the client's command was not proposed, so it was certainly not applied.
             let enabled = self.node.propose(enable, deadline()).await;
-            let enabled = enabled.map_err(|error| Problem::from(error).not_applied())?;
-            if let Some(problem) = Problem::of_result(&enabled.result) {
+            let enabled = enabled.map_err(|error| ErrorResponse::from(error).not_applied())?;
+            if let Some(problem) = ErrorResponse::of_result(&enabled.result) {
                 return Err(problem.not_applied());
             }
         }
@@ -351,7 +355,10 @@ impl Pipeline {
     ///
     /// # Errors
     /// If a row cannot be read. Then the server stops.
-    pub(crate) fn look<R>(&self, read: impl FnOnce(&Reader<'_>) -> Result<R, Damage>) -> Result<R, Problem> {
+    pub(crate) fn look<R>(
+        &self,
+        read: impl FnOnce(&Reader<'_>) -> Result<R, Damage>,
+    ) -> Result<R, ErrorResponse> {
         match self.node.state().read(read) {
             Ok(Ok(result)) => Ok(result),
             Ok(Err(damage)) => Err(failed(&self.node, damage)),
@@ -367,12 +374,12 @@ impl Pipeline {
         &self,
         caller: &Caller,
         read: impl FnOnce(&Reader<'_>, &User) -> Result<R, Damage>,
-    ) -> Result<R, Problem> {
+    ) -> Result<R, ErrorResponse> {
         let looked = self.look(|reader| match self.user(reader, caller)? {
             Some(user) => read(reader, &user).map(Some),
             None => Ok(None),
         });
-        looked?.ok_or_else(Problem::unauthenticated)
+        looked?.ok_or_else(ErrorResponse::unauthenticated)
     }
 
     /// Opens, extends or closes a session of the caller. This does not call the hooks.
@@ -384,24 +391,24 @@ impl Pipeline {
         &self,
         caller: &Caller,
         command: SessionCommand,
-    ) -> Result<SessionReply, Problem> {
+    ) -> Result<SessionReply, ErrorResponse> {
         let user = self.identify(caller).await?;
         // The number of sessions is limited, and those of a reader would be useless.
         if matches!(command, SessionCommand::Open { .. }) && !user.may_write(self.node.state().registry()) {
             let text = "this token lacks the permission to send commands, and nothing else needs a session: \
                         nothing was done. An administrator can create a token with such a permission, for \
                         example counter=write: `quorate token create`";
-            return Err(Problem::new(403, code::FORBIDDEN, text));
+            return Err(ErrorResponse::new(403, code::FORBIDDEN, text));
         }
         self.admit().await?;
         let command = Command::sessionless(SESSION_SERVICE, codec::encode(&command));
         let outcome = self.propose(caller, user, vec![command]).await?.pop().ok_or_else(no_outcome)?;
-        let failed = |text: String| Problem::new(500, code::FAILED, text).unknown();
+        let failed = |text: String| ErrorResponse::new(500, code::FAILED, text).unknown();
         match &outcome.result {
             DeltaResult::Reply(reply) => codec::decode(reply).map_err(|error| {
                 failed(format!("the session command was applied, but its reply cannot be read: {error}"))
             }),
-            other => Err(Problem::of_result(other)
+            other => Err(ErrorResponse::of_result(other)
                 .unwrap_or_else(|| failed("the session command has no reply".to_owned()))),
         }
     }
@@ -411,30 +418,34 @@ impl Pipeline {
     ///
     /// # Errors
     /// As for [`Self::run`], and if the command is refused, such as in a cluster without an authority.
-    pub(crate) async fn run_access(&self, caller: &Caller, command: &AccessCommand) -> Result<u64, Problem> {
+    pub(crate) async fn run_access(
+        &self,
+        caller: &Caller,
+        command: &AccessCommand,
+    ) -> Result<u64, ErrorResponse> {
         let user = self.identify(caller).await?;
         if !self.is_secured() {
             // Servers of earlier versions would stop at such a command.
             let text = "this cluster is not secured, so everybody may do everything, and tokens have no \
                         effect. `quorate cluster init --tls` creates a secured one";
-            return Err(Problem::new(409, code::REFUSED, text));
+            return Err(ErrorResponse::new(409, code::REFUSED, text));
         }
         self.primary().await?;
         let command = Command::sessionless(ACCESS_SERVICE, codec::encode(command));
         let outcome = self.propose(caller, user, vec![command]).await?.pop().ok_or_else(no_outcome)?;
-        Problem::of_result(&outcome.result).map_or(Ok(outcome.revision), Err)
+        ErrorResponse::of_result(&outcome.result).map_or(Ok(outcome.revision), Err)
     }
 
     /// Records an administrative act before it is carried out, if the cluster has an authority.
     ///
     /// # Errors
     /// As for [`Self::run_access`]. Then the act must not be carried out.
-    pub(crate) async fn note(&self, caller: &Caller, act: &str, subject: &str) -> Result<(), Problem> {
+    pub(crate) async fn note(&self, caller: &Caller, act: &str, subject: &str) -> Result<(), ErrorResponse> {
         if !self.is_secured() {
             return Ok(());
         }
         let note = AccessCommand::Note { act: act.to_owned(), subject: subject.to_owned() };
-        self.run_access(caller, &note).await.map(drop).map_err(Problem::not_applied)
+        self.run_access(caller, &note).await.map(drop).map_err(ErrorResponse::not_applied)
     }
 
     /// Waits until this server's state is fresh enough to answer the caller's query at `level`.
@@ -442,7 +453,11 @@ impl Pipeline {
     /// # Errors
     /// If the caller has no valid token, this server does not serve clients, or it cannot confirm in
     /// time that its state is fresh enough.
-    pub(crate) async fn read_point(&self, caller: &Caller, level: ReadLevel) -> Result<ReadPoint, Problem> {
+    pub(crate) async fn read_point(
+        &self,
+        caller: &Caller,
+        level: ReadLevel,
+    ) -> Result<ReadPoint, ErrorResponse> {
         self.identify(caller).await?;
         self.serves().await?;
         let level = match level {
@@ -462,7 +477,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// If it had no contact to the primary for longer.
-    pub(crate) async fn check_recent(&self) -> Result<(), Problem> {
+    pub(crate) async fn check_recent(&self) -> Result<(), ErrorResponse> {
         if self.is_secured() {
             self.node.read_point(ReadLevel::Stale { max_age: Some(MAX_STALE) }, deadline()).await?;
         }
@@ -471,17 +486,17 @@ impl Pipeline {
 
     /// Waits for a primary. If there is none after [`NO_PRIMARY_PATIENCE`], the client gets an
     /// error before it gives up by itself.
-    pub(crate) async fn primary(&self) -> Result<(), Problem> {
+    pub(crate) async fn primary(&self) -> Result<(), ErrorResponse> {
         Ok(self.node.await_primary(NO_PRIMARY_PATIENCE).await?)
     }
 
     /// Checks that this server serves clients. A witness does not, and neither does a backup in
     /// passive mode.
-    async fn serves(&self) -> Result<(), Problem> {
+    async fn serves(&self) -> Result<(), ErrorResponse> {
         Ok(self.node.check_serves(NO_PRIMARY_PATIENCE).await?)
     }
 
-    async fn admit(&self) -> Result<(), Problem> {
+    async fn admit(&self) -> Result<(), ErrorResponse> {
         self.serves().await?;
         self.primary().await
     }

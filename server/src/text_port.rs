@@ -31,7 +31,6 @@ use quorate_machine::delta::{Command, DeltaResult};
 use quorate_machine::number::whole;
 use quorate_machine::{SessionCommand, TTL_BOUNDS};
 use quorate_storage::identity::valid_name;
-use serde_json::Value;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -41,7 +40,7 @@ use self::command::TextCommand;
 use crate::access::Caller;
 use crate::pipeline::{MAX_SEQUENCE, Pipeline, check_session_name, find_service, push_reply};
 use crate::ports::places::{Acceptor, Limits, Places, Seat, UnderWay};
-use crate::ports::{Problem, hang_up};
+use crate::ports::{ErrorResponse, hang_up};
 use crate::transcript::Transcript;
 
 /// Maximum number of bytes in a line, line end included.
@@ -126,8 +125,8 @@ impl Failed {
     }
 }
 
-impl From<Problem> for Failed {
-    fn from(problem: Problem) -> Self {
+impl From<ErrorResponse> for Failed {
+    fn from(problem: ErrorResponse) -> Self {
         let api::Problem { detail, primary, outcome, .. } = problem.body();
         let primary = primary.as_ref().map_or_else(String::new, |url| format!(" (the primary is {url})"));
         Self { why: format!("{detail}{primary}"), maybe_applied: *outcome == Some(api::Outcome::Unknown) }
@@ -258,11 +257,13 @@ impl TextPort {
         let Some(sequence) = whole(number).filter(|number| (1..=MAX_SEQUENCE).contains(number)) else {
             return Err(Failed::refused(format!("a number is from 1 to {MAX_SEQUENCE}")));
         };
-        let TextCommand { service, name, fields, text: stored } =
-            TextCommand::parse(body).map_err(Failed::refused)?;
-        let service = find_service(self.node(), service)?;
-        let encoded = service.command_from_json(name, fields.to_string().as_bytes());
-        let encoded = encoded.map_err(|error| Failed::refused(error.to_string()))?;
+        let parsed = TextCommand::parse(body).map_err(Failed::refused)?;
+        let service = find_service(self.node(), parsed.service())?;
+        // The service encodes the command itself, because an embedder's service may have this name.
+        let tagged = serde_json::to_string(&parsed).map_err(|error| Failed::refused(error.to_string()))?;
+        let mut encoded = Vec::new();
+        let checked = service.command_from_tagged_json(&tagged, &mut encoded);
+        checked.map_err(|error| Failed::refused(error.to_string()))?;
         let session = self.session(client).await?;
         let acked = sequence.saturating_sub(KEPT);
         let command = Command { session, sequence, acked, ..Command::sessionless(service.name(), encoded) };
@@ -276,17 +277,15 @@ impl TextPort {
                 DeltaResult::SequenceAcked => format!(
                     "the number is {KEPT} or more below the highest that {client} has used: go on above that"
                 ),
-                other => Problem::of_result(other).map_or_else(String::new, |problem| problem.detail()),
+                other => ErrorResponse::of_result(other).map_or_else(String::new, |problem| problem.detail()),
             };
             // The command may have been applied under the expired session.
             return Err(Failed { why, maybe_applied: expired });
         };
         let mut json = Vec::new();
         push_reply(&**service, reply, &mut json)?;
-        let reply: Value = serde_json::from_slice(&json)
-            .map_err(|error| Failed { why: error.to_string(), maybe_applied: true })?;
-        self.transcript.processed(own, &reply, || format!("<{client}, {own}, {number}, {body}, request>"));
-        Ok(stored.map_or_else(|| reply["value"].to_string(), str::to_owned))
+        self.transcript.processed(own, &json, || format!("<{client}, {own}, {number}, {body}, request>"));
+        parsed.value_after(&json).map_err(|error| Failed { why: error.to_string(), maybe_applied: true })
     }
 
     /// Returns the id of the session with the client's name. Opens the session if it does not

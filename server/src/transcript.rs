@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::node::Node;
 use quorate_machine::Checkpoint;
+use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -44,10 +45,11 @@ impl Transcript {
         self.timed(count, format_args!("{by} receives heartbeat from {from}"));
     }
 
-    /// Prints the state before and after a command, if `reply` contains both.
-    pub fn processed(self, server: &str, reply: &Value, request: impl FnOnce() -> String) {
-        let after = reply.get("value").or_else(|| reply.get("text"));
-        if let (true, Some(before), Some(after)) = (self.on, reply.get("previous"), after) {
+    /// Prints the state before and after a command, if its `reply` (JSON) contains both.
+    pub fn processed(self, server: &str, reply: &[u8], request: impl FnOnce() -> String) {
+        if self.on
+            && let Ok(Change { before, after }) = serde_json::from_slice(reply)
+        {
             let request = request();
             print(format_args!("my_state_{server} = {before} before processing {request}"));
             print(format_args!("my_state_{server} = {after} after processing {request}"));
@@ -123,6 +125,15 @@ impl Transcript {
             print(format_args!("[{}] [{mark}] {text}", time_of_day()));
         }
     }
+}
+
+/// The fields of a reply that show how a counter or a register has changed.
+#[derive(Deserialize)]
+struct Change {
+    #[serde(rename = "previous")]
+    before: Value,
+    #[serde(rename = "value", alias = "text")]
+    after: Value,
 }
 
 /// How long a client waits for one of its transcript lines to be printed.

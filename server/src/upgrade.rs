@@ -9,10 +9,10 @@ use quorate_machine::SystemCommand;
 use quorate_machine::versions::Versions;
 
 use crate::pipeline::{Pipeline, deadline};
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 
 /// Asks all members for their programs.
-pub(crate) async fn status(pipeline: &Pipeline) -> Result<ClusterVersion, Problem> {
+pub(crate) async fn status(pipeline: &Pipeline) -> Result<ClusterVersion, ErrorResponse> {
     let builds = pipeline.node().builds().await;
     let finalized = pipeline.look(|reader| Ok(reader.versions().clone()))?;
     let beyond = |versions: &Versions| {
@@ -40,7 +40,7 @@ pub(crate) async fn status(pipeline: &Pipeline) -> Result<ClusterVersion, Proble
 }
 
 /// Raises the cluster's versions to those of this program, if all members run it.
-pub(crate) async fn finalize(pipeline: &Pipeline) -> Result<ClusterVersion, Problem> {
+pub(crate) async fn finalize(pipeline: &Pipeline) -> Result<ClusterVersion, ErrorResponse> {
     let node = pipeline.node();
     // Otherwise, this server might not know all members.
     node.read_point(ReadLevel::Linearizable, deadline()).await?;
@@ -48,7 +48,7 @@ pub(crate) async fn finalize(pipeline: &Pipeline) -> Result<ClusterVersion, Prob
     // Refuse even if nothing seems to be pending: a silent member may run a newer program.
     if !status.obstacles.is_empty() {
         let text = format!("the upgrade cannot be finalized yet: {}", status.obstacles.join("; "));
-        return Err(Problem::new(409, code::REFUSED, text));
+        return Err(ErrorResponse::new(409, code::REFUSED, text));
     }
     if status.pending.is_empty() {
         return Ok(status);

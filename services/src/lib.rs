@@ -25,4 +25,4 @@ mod names;
 #[cfg(test)]
 mod tests;
 
-pub use self::names::Listing;
+pub use self::names::{DEFAULT_NAME, Listing};

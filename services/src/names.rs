@@ -15,9 +15,11 @@ pub(super) const MAX_PAGE_BYTES: usize = 1 << 20;
 
 const DEFAULT_ROWS: u32 = 100;
 
-/// The name that a request without one gets.
+/// The counter or register that a request without a name uses.
+pub const DEFAULT_NAME: &str = "default";
+
 pub(super) fn default_name() -> String {
-    "default".to_owned()
+    DEFAULT_NAME.to_owned()
 }
 
 /// Refuses an empty or overlong name, and one with control characters.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use quorate_client::ReadLevel;
+use quorate_services::DEFAULT_NAME;
 
 use super::output::CliError;
 use crate::config::{self, Config};
@@ -74,7 +75,7 @@ pub(crate) struct Defaults {
 impl Defaults {
     pub(crate) fn resolve(flags: CommonFlags, config: &Config) -> Result<Self, CliError> {
         let name = |key, flag| {
-            config.pick(key, flag, config::parsed).map(|name| name.unwrap_or_else(|| "default".to_owned()))
+            config.pick(key, flag, config::parsed).map(|name| name.unwrap_or_else(|| DEFAULT_NAME.to_owned()))
         };
         let read = config.pick("read", flags.read, |text| ReadName::from_str(text, false))?;
         let level = level(read.unwrap_or(ReadName::Linearizable), flags.max_age)?;

@@ -29,7 +29,7 @@ use quorate_control::detect::view::{Conflict, Replica, Report, View, Views};
 use quorate_server::http::{Events, UNBUFFERED, input};
 use quorate_server::ports::origin::Allowed;
 use quorate_server::ports::who::{Client, Kind, ServerSays, Who, alive, check_signed};
-use quorate_server::ports::{ClusterHeader, Port, Problem};
+use quorate_server::ports::{ClusterHeader, ErrorResponse, Port};
 use quorate_server::transcript::Transcript;
 use quorate_server::views;
 use quorate_storage::identity::valid_name;
@@ -430,12 +430,12 @@ impl Watching {
 }
 
 /// `POST /v1/report`, from a local detector.
-async fn report(State(gfd): State<Arc<Gfd>>, body: Bytes) -> Result<Response, Problem> {
+async fn report(State(gfd): State<Arc<Gfd>>, body: Bytes) -> Result<Response, ErrorResponse> {
     let report = views::read_report(input::json(&body)?)
-        .map_err(|error| Problem::bad_request(format!("invalid body: {error}")))?;
+        .map_err(|error| ErrorResponse::bad_request(format!("invalid body: {error}")))?;
     for (what, name) in [("lfd", &report.lfd), ("name", &report.name)] {
         if !valid_name(name) {
-            return Err(Problem::bad_request(format!(
+            return Err(ErrorResponse::bad_request(format!(
                 "{what}: {name:?} is not a valid name: use 1 to 64 letters, digits, '-', '_' or '.'"
             )));
         }
@@ -478,11 +478,11 @@ async fn watch_view(
     }
     if params.from.is_some_and(|from| from != MANAGER) {
         let text = format!("the parameter `from` must be {MANAGER}, and only replication managers send it");
-        return Problem::bad_request(text).into_response();
+        return ErrorResponse::bad_request(text).into_response();
     }
     let Some(watcher) = gfd.watchers.admit(manager) else {
         let text = "this detector has too many subscribers: poll GET /v1/view, or try again later";
-        return Problem::new(429, code::OVERLOADED, text).retry_after(RETRY_MS).into_response();
+        return ErrorResponse::new(429, code::OVERLOADED, text).retry_after(RETRY_MS).into_response();
     };
     let mut view = gfd.view.subscribe();
     view.mark_changed();

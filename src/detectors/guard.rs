@@ -13,7 +13,7 @@ use axum::http::{Method, StatusCode};
 use futures_util::future::BoxFuture;
 use quorate_api::problem::code;
 use quorate_server::access::Caller;
-use quorate_server::ports::Problem;
+use quorate_server::ports::ErrorResponse;
 use quorate_tls::{Keyring, client_config};
 
 use super::{detail, over_tls};
@@ -47,7 +47,7 @@ type Question = ([u8; 32], &'static str);
 /// The answer of a server about a token.
 struct Answer {
     at: Instant,
-    result: Result<(), Problem>,
+    result: Result<(), ErrorResponse>,
 }
 
 impl Answer {
@@ -63,7 +63,7 @@ impl Guard {
     }
 
     /// Checks whether the sender of a request with this head may send it.
-    pub(crate) async fn check(&self, request: &Parts) -> Result<(), Problem> {
+    pub(crate) async fn check(&self, request: &Parts) -> Result<(), ErrorResponse> {
         let is_member = matches!(request.extensions.get(), Some(Caller::Member(_)));
         if is_member || request.uri.path() == "/healthz" {
             return Ok(());
@@ -71,7 +71,7 @@ impl Guard {
         if request.uri.path() == HEARTBEAT {
             let text =
                 "in a secured cluster, only detectors with a certificate send heartbeats: nothing was done";
-            return Err(Problem::new(403, code::FORBIDDEN, text));
+            return Err(ErrorResponse::new(403, code::FORBIDDEN, text));
         }
         // Only an administrator may list the tokens.
         self.ask(request, if request.method == Method::GET { "v1/status" } else { "v1/cluster/tokens" })
@@ -84,26 +84,26 @@ impl Guard {
     }
 
     /// Checks that a server answers `GET path` with the token of `request`.
-    async fn ask(&self, request: &Parts, path: &'static str) -> Result<(), Problem> {
+    async fn ask(&self, request: &Parts, path: &'static str) -> Result<(), ErrorResponse> {
         let (Caller::Token(hash), Some(header)) =
             (Caller::of_headers(&request.headers), request.headers.get(AUTHORIZATION))
         else {
             let text = "this cluster is secured, and the request has no valid token: nothing was done. Send \
                         `Authorization: Bearer TOKEN`; `quorate token create` makes a token";
-            return Err(Problem::new(401, code::UNAUTHENTICATED, text));
+            return Err(ErrorResponse::new(401, code::UNAUTHENTICATED, text));
         };
         if let Some(answer) = self.known().get(&(hash, path)).filter(|answer| answer.is_fresh()) {
             return answer.result.clone();
         }
-        let client = self.client().map_err(|error| Problem::new(500, code::FAILED, error))?;
+        let client = self.client().map_err(|error| ErrorResponse::new(500, code::FAILED, error))?;
         for server in (self.servers)().await {
             let url = format!("{}/{path}", over_tls(&server).trim_end_matches('/'));
             let Ok(answer) = client.get(url).header(AUTHORIZATION, header).send().await else { continue };
             let result = match answer.status() {
                 StatusCode::UNAUTHORIZED => {
-                    Err(Problem::new(401, code::UNAUTHENTICATED, detail(answer).await))
+                    Err(ErrorResponse::new(401, code::UNAUTHENTICATED, detail(answer).await))
                 }
-                StatusCode::FORBIDDEN => Err(Problem::new(403, code::FORBIDDEN, detail(answer).await)),
+                StatusCode::FORBIDDEN => Err(ErrorResponse::new(403, code::FORBIDDEN, detail(answer).await)),
                 status if status.is_success() => Ok(()),
                 _ => continue,
             };
@@ -111,7 +111,7 @@ impl Guard {
             return result;
         }
         let text = "no server answers that could check the token: nothing was done. Retry later";
-        Err(Problem::new(503, code::NO_PRIMARY, text))
+        Err(ErrorResponse::new(503, code::NO_PRIMARY, text))
     }
 
     /// Returns a client that presents no certificate, so that only the token counts.
@@ -129,7 +129,7 @@ impl Guard {
         Ok(client)
     }
 
-    fn remember(&self, asked: Question, result: Result<(), Problem>) {
+    fn remember(&self, asked: Question, result: Result<(), ErrorResponse>) {
         let mut known = self.known();
         if known.len() >= MAX_KNOWN {
             // Strangers can cause any number of refusals.

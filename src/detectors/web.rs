@@ -17,7 +17,7 @@ use quorate_server::http::input;
 use quorate_server::ports::places::{Acceptor, Limits, Places};
 use quorate_server::ports::tls::Tls;
 use quorate_server::ports::who::Kind;
-use quorate_server::ports::{Port, Problem, unify};
+use quorate_server::ports::{ErrorResponse, Port, unify};
 use quorate_tls::Keyring;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -118,7 +118,7 @@ fn not_a_server(kind: Kind) -> Response {
         "{kind} listens here, and it has nothing at this path. Send commands and queries to the --listen \
          address of a server"
     );
-    Problem::new(404, code::NOT_A_SERVER, text).into_response()
+    ErrorResponse::new(404, code::NOT_A_SERVER, text).into_response()
 }
 
 /// `GET /metrics`, in the text format of Prometheus.
@@ -141,12 +141,12 @@ async fn whole(request: Request, next: Next) -> Response {
             let text = format!(
                 "the body cannot be read or exceeds {MAX_BODY} bytes: nothing was done; send a smaller one"
             );
-            Problem::new(413, code::TOO_LARGE, text).into_response()
+            ErrorResponse::new(413, code::TOO_LARGE, text).into_response()
         }
         Err(_) => {
             let text =
                 format!("the body did not arrive within {BODY_TIMEOUT:?}: nothing was done; send it again");
-            Problem::new(408, code::BAD_REQUEST, text).into_response()
+            ErrorResponse::new(408, code::BAD_REQUEST, text).into_response()
         }
     }
 }

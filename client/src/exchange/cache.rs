@@ -74,7 +74,7 @@ async fn follow(client: Client, watched: Weak<Cache>) {
             let event = watch.next().await;
             let Some(cache) = watched.upgrade() else { return };
             match event {
-                Ok(event) => cache.pushed(event.position.revision, event.data),
+                Ok(event) => cache.pushed(event.position.revision, &event.topic, event.data),
                 Err(_) => {
                     cache.stop();
                     drop(cache);
@@ -172,11 +172,11 @@ impl Cache {
         CacheStats { hits: count(&self.hits), misses: count(&self.misses), pushes: count(&self.pushes) }
     }
 
-    /// Updates a stock's entry with a pushed event, which contains the new state.
-    fn pushed(&self, revision: u64, data: serde_json::Value) {
+    /// Updates a stock's entry with a pushed event, which contains the new state. The event's topic
+    /// is the stock's name.
+    fn pushed(&self, revision: u64, name: &str, data: serde_json::Value) {
         let mut kept = self.kept();
         kept.has_changed(revision);
-        let name = data.get("name").and_then(serde_json::Value::as_str).unwrap_or_default();
         let newer = |entry: &&mut Entry| {
             entry.revision < revision || entry.revision == revision && entry.stock.is_none()
         };
@@ -211,7 +211,7 @@ mod tests {
     }
 
     fn push(cache: &Cache, quantity: u64, revision: u64) {
-        cache.pushed(revision, serde_json::to_value(stock(quantity, revision).row).unwrap());
+        cache.pushed(revision, "A", serde_json::to_value(stock(quantity, revision).row).unwrap());
     }
 
     #[test]

@@ -11,7 +11,7 @@ use quorate_api::problem::code;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 
 /// Maximum number of bytes in a body. This is enough for a register's text (at most 256 KiB), and
 /// for a batch (at most 4,096 commands).
@@ -37,7 +37,7 @@ impl Bodies {
         Self { room: Arc::new(Semaphore::new(MAX_BODIES)) }
     }
 
-    pub(super) async fn read(&self, body: Body) -> Result<Bytes, Problem> {
+    pub(super) async fn read(&self, body: Body) -> Result<Bytes, ErrorResponse> {
         let size = body.size_hint();
         let mut stream = body.into_data_stream();
         if size.lower() > MAX_BODY as u64 {
@@ -47,7 +47,7 @@ impl Bodies {
         let Ok(_room) = self.room_for(size.upper().unwrap_or(MAX_BODY as u64)) else {
             discard(stream);
             let text = "this server is already reading too many large bodies; retry later";
-            return Err(Problem::new(429, code::OVERLOADED, text).retry_after(200));
+            return Err(ErrorResponse::new(429, code::OVERLOADED, text).retry_after(200));
         };
         match timeout(BODY_TIMEOUT, collect(&mut stream)).await {
             Ok(Ok(Some(bytes))) => Ok(bytes),
@@ -55,19 +55,19 @@ impl Bodies {
                 discard(stream);
                 Err(too_large())
             }
-            Ok(Err(e)) => Err(Problem::bad_request(format!("the body cannot be read: {e}"))),
+            Ok(Err(e)) => Err(ErrorResponse::bad_request(format!("the body cannot be read: {e}"))),
             Err(_) => {
                 let text = format!(
                     "the body did not arrive within {BODY_TIMEOUT:?}; send it faster, or send less at once"
                 );
-                Err(Problem::new(408, code::BAD_REQUEST, text))
+                Err(ErrorResponse::new(408, code::BAD_REQUEST, text))
             }
         }
     }
 
     /// Discards the body of a caller without a valid token, so that it takes no memory. Returns the
     /// error for the caller.
-    pub(super) fn refuse(body: Body, problem: Problem) -> Problem {
+    pub(super) fn refuse(body: Body, problem: ErrorResponse) -> ErrorResponse {
         discard(body.into_data_stream());
         problem
     }
@@ -115,6 +115,10 @@ fn discard(mut stream: BodyDataStream) {
     }));
 }
 
-fn too_large() -> Problem {
-    Problem::new(413, code::TOO_LARGE, format!("a body may have at most {MAX_BODY} bytes; send less at once"))
+fn too_large() -> ErrorResponse {
+    ErrorResponse::new(
+        413,
+        code::TOO_LARGE,
+        format!("a body may have at most {MAX_BODY} bytes; send less at once"),
+    )
 }

@@ -31,7 +31,7 @@ use super::{Answer, App, CHANGE_TIMEOUT, Shared, to_json};
 use crate::access::Caller;
 use crate::backups::snapshot_file;
 use crate::pipeline::deadline;
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 use crate::status::{describe, hex, own_status, role, seeking};
 use crate::views::read_view;
 
@@ -47,7 +47,7 @@ pub(super) async fn log(State(app): Shared, Extension(caller): Extension<Caller>
         let text = format!(
             "the limit is {limit}, but must be from 1 to {MAX_LOG_LIMIT}; use `from` to read the next page"
         );
-        return Err(Problem::bad_request(text));
+        return Err(ErrorResponse::bad_request(text));
     }
     let limit = limit as usize;
     app.pipeline.check_recent().await?;
@@ -167,7 +167,7 @@ fn server(member: &node::MemberStatus, leader: Option<u64>) -> ServerStatus {
 }
 
 /// Converts an operation. A `transfer` is refused, because it has a path of its own.
-fn member_op(asked: &membership::MemberOp) -> Result<MemberOp, Problem> {
+fn member_op(asked: &membership::MemberOp) -> Result<MemberOp, ErrorResponse> {
     use membership::MemberOp as Asked;
     match asked {
         Asked::Promote => Ok(MemberOp::Promote),
@@ -176,11 +176,11 @@ fn member_op(asked: &membership::MemberOp) -> Result<MemberOp, Problem> {
         Asked::Replace => Ok(MemberOp::Replace),
         Asked::Finish => Ok(MemberOp::Finish),
         Asked::TakeBack => Ok(MemberOp::TakeBack),
-        Asked::Other(word) if word == "transfer" => Err(Problem::bad_request(
+        Asked::Other(word) if word == "transfer" => Err(ErrorResponse::bad_request(
             "a leadership transfer does not change the membership; use POST /v1/cluster/transfer \
              {\"to\":NAME}",
         )),
-        Asked::Other(word) => Err(Problem::bad_request(format!(
+        Asked::Other(word) => Err(ErrorResponse::bad_request(format!(
             "unknown op {word:?}; use promote, demote, remove, replace, finish or take_back"
         ))),
     }
@@ -194,7 +194,7 @@ pub(super) async fn members(State(app): Shared, Extension(caller): Extension<Cal
 }
 
 /// Checks that the operation has all fields that it needs, and no others.
-fn members_request(change: MembersChange) -> Result<MembersRequest, Problem> {
+fn members_request(change: MembersChange) -> Result<MembersRequest, ErrorResponse> {
     let MembersChange { op: asked, name, if_membership, node_id: node, by, if_settings } = change;
     let (op, word) = (member_op(&asked)?, asked.as_str());
     let names_one = op != MemberOp::Finish;
@@ -206,19 +206,19 @@ fn members_request(change: MembersChange) -> Result<MembersRequest, Problem> {
         ("by", by.is_some(), names_other),
     ] {
         if given && !taken {
-            return Err(Problem::bad_request(format!(
+            return Err(ErrorResponse::bad_request(format!(
                 "`{word}` does not use the field `{field}`; leave it out"
             )));
         }
     }
     if names_other && by.is_none() {
         let text = "`replace` needs the field `by`: the node id of the learner that becomes a voter";
-        return Err(Problem::bad_request(text));
+        return Err(ErrorResponse::bad_request(text));
     }
     let name = match name {
         Some(name) => checked_name(name)?,
         None if names_one => {
-            return Err(Problem::bad_request(format!(
+            return Err(ErrorResponse::bad_request(format!(
                 "`{word}` needs the field `name`: the name of a server"
             )));
         }
@@ -227,12 +227,12 @@ fn members_request(change: MembersChange) -> Result<MembersRequest, Problem> {
     Ok(MembersRequest { op, name, if_membership, node, by, if_settings })
 }
 
-fn checked_name(name: String) -> Result<String, Problem> {
+fn checked_name(name: String) -> Result<String, ErrorResponse> {
     if valid_name(&name) {
         return Ok(name);
     }
     let text = format!("{name:?} is not a valid server name; `quorate cluster members` lists the servers");
-    Err(Problem::bad_request(text))
+    Err(ErrorResponse::bad_request(text))
 }
 
 /// `POST /v1/cluster/transfer`
@@ -261,7 +261,7 @@ async fn change(app: &App, caller: &Caller, act: &str, request: MembersRequest) 
                  with `quorate cluster members`",
                 CHANGE_TIMEOUT.as_secs()
             );
-            Err(Problem::new(504, code::TIMEOUT, text).unknown())
+            Err(ErrorResponse::new(504, code::TIMEOUT, text).unknown())
         }
     }
 }
@@ -278,7 +278,7 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
         settings.into_iter().map(|(name, value)| (name, text(value))).collect();
     // Check all settings before the first one is changed.
     for (name, value) in &settings {
-        Settings::check(name, value).map_err(Problem::bad_request)?;
+        Settings::check(name, value).map_err(ErrorResponse::bad_request)?;
         if name == BACKUP_SCHEDULE
             && let Ok(Schedule { to, .. }) = value.parse()
         {
@@ -326,16 +326,16 @@ pub(super) async fn healthz(State(app): Shared, uri: Uri) -> Answer {
 pub(super) async fn readyz(State(app): Shared) -> Answer {
     app.node.check_ready().map_err(|reason| match app.pipeline.is_secured() {
         // Strangers may ask, too, and the reason can contain the names and addresses of servers.
-        true => Problem::new(
+        true => ErrorResponse::new(
             503,
             code::NOT_READY,
             "this server is not ready. `quorate cluster status` shows the reason",
         ),
-        false => Problem::not_ready(reason),
+        false => ErrorResponse::not_ready(reason),
     })?;
     Ok("ready\n".into_response())
 }
 
-pub(super) async fn parse<T: DeserializeOwned>(app: &App, body: Body) -> Result<T, Problem> {
+pub(super) async fn parse<T: DeserializeOwned>(app: &App, body: Body) -> Result<T, ErrorResponse> {
     input::json(&app.bodies.read(body).await?)
 }

@@ -25,7 +25,7 @@ use super::body::Bodies;
 use super::{Answer, App, Shared, json};
 use crate::access::Caller;
 use crate::pipeline::{MAX_SEQUENCE, find_service, push_reply};
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 
 /// A batch with a larger body, in bytes, is converted on a blocking thread.
 pub(super) const LARGE: usize = 16 << 10;
@@ -39,31 +39,31 @@ pub(super) struct SessionHeaders {
 }
 
 impl SessionHeaders {
-    fn read(headers: &HeaderMap) -> Result<Self, Problem> {
+    fn read(headers: &HeaderMap) -> Result<Self, ErrorResponse> {
         let (session, sequence) = (number(headers, headers::SESSION)?, number(headers, headers::SEQUENCE)?);
         let acked = number(headers, headers::ACKED)?;
         if acked.is_some() && session.is_none() {
-            return Err(Problem::bad_request(
+            return Err(ErrorResponse::bad_request(
                 "Quorate-Acked has no effect without Quorate-Session; send both, or neither",
             ));
         }
         let acked = acked.unwrap_or(0);
         match (session, sequence) {
             (None, None) => Ok(Self::default()),
-            (Some(_), Some(sequence)) if sequence > MAX_SEQUENCE => Err(Problem::bad_request(format!(
+            (Some(_), Some(sequence)) if sequence > MAX_SEQUENCE => Err(ErrorResponse::bad_request(format!(
                 "Quorate-Sequence is {sequence}, above the maximum {MAX_SEQUENCE}; number a session's \
                  requests from 1"
             ))),
             (Some(session), Some(sequence)) if session > 0 && sequence > 0 => {
                 if acked >= sequence {
-                    return Err(Problem::bad_request(
+                    return Err(ErrorResponse::bad_request(
                         "Quorate-Acked must be less than Quorate-Sequence, because the reply to this command \
                          cannot have arrived yet",
                     ));
                 }
                 Ok(Self { session, sequence, acked })
             }
-            _ => Err(Problem::bad_request(
+            _ => Err(ErrorResponse::bad_request(
                 "a request in a session needs both Quorate-Session and Quorate-Sequence, each at least 1",
             )),
         }
@@ -71,10 +71,10 @@ impl SessionHeaders {
 }
 
 /// Reads a header that contains a whole number.
-pub(super) fn number(headers: &HeaderMap, name: &str) -> Result<Option<u64>, Problem> {
+pub(super) fn number(headers: &HeaderMap, name: &str) -> Result<Option<u64>, ErrorResponse> {
     let Some(value) = headers.get(name) else { return Ok(None) };
     value.to_str().ok().and_then(whole).map(Some).ok_or_else(|| {
-        Problem::bad_request(format!("the header {name} is not a whole number from 0 to {}", u64::MAX))
+        ErrorResponse::bad_request(format!("the header {name} is not a whole number from 0 to {}", u64::MAX))
     })
 }
 
@@ -121,7 +121,7 @@ pub(super) async fn run(
     if request.uri().query().is_some_and(|query| !query.is_empty()) {
         let text =
             "this command has fields in its URL: nothing was done. Send a command's fields in its JSON body";
-        return Err(query().unwrap_or_else(|| Problem::bad_request(text)));
+        return Err(query().unwrap_or_else(|| ErrorResponse::bad_request(text)));
     }
     let fields = app.bodies.read(request.into_body()).await?;
     let encoded = service.command_from_json(name, &fields).map_err(|e| match e {
@@ -129,7 +129,7 @@ pub(super) async fn run(
         BadRequest::Fields(_) => bad(service.name(), e),
     })?;
     let outcome = app.pipeline.run(caller, command_of(session, service.name(), encoded.into())).await?;
-    if let Some(problem) = Problem::of_result(&outcome.result) {
+    if let Some(problem) = ErrorResponse::of_result(&outcome.result) {
         return Err(problem);
     }
     let mut reply = Vec::with_capacity(96);
@@ -148,8 +148,7 @@ pub(super) fn transcribe(app: &App, session: SessionHeaders, command: &str, fiel
         _ => session.session.to_string(),
     };
     let (own, number) = (app.node.name(), session.sequence);
-    let reply = serde_json::from_slice(reply).unwrap_or_default();
-    app.options.transcript.processed(own, &reply, || {
+    app.options.transcript.processed(own, reply, || {
         let fields: Value = serde_json::from_slice(fields).unwrap_or_default();
         // If the command has only one field, print its value without the JSON object.
         let rest = fields.as_object().and_then(|fields| match fields.iter().collect::<Vec<_>>()[..] {
@@ -175,12 +174,12 @@ pub(super) async fn batch(app: &App, caller: &Caller, request: Request) -> Answe
     }
     let node = app.node.clone();
     let replies = aside(large, move || replies_json(&node, &services, &outcomes)).await;
-    replies.map_err(Problem::unknown).map(json)
+    replies.map_err(ErrorResponse::unknown).map(json)
 }
 
 /// If the session refused every command of a batch for the same reason, returns that error as the
 /// answer to the whole batch. Otherwise each command gets its own answer.
-fn of_session(session: SessionHeaders, outcomes: &[Outcome]) -> Option<Problem> {
+fn of_session(session: SessionHeaders, outcomes: &[Outcome]) -> Option<ErrorResponse> {
     let first = &outcomes.first().filter(|_| session.session > 0)?.result;
     let by_session = matches!(
         first,
@@ -190,23 +189,27 @@ fn of_session(session: SessionHeaders, outcomes: &[Outcome]) -> Option<Problem> 
             | DeltaResult::SessionFull
     );
     let all = by_session && outcomes.iter().all(|outcome| outcome.result == *first);
-    all.then(|| Problem::of_result(first)).flatten()
+    all.then(|| ErrorResponse::of_result(first)).flatten()
 }
 
 /// Runs `work` on a blocking thread if it is `large`: long work on the node's own thread would
 /// delay its heartbeats.
 pub(super) async fn aside<R: Send + 'static>(
     large: bool,
-    work: impl FnOnce() -> Result<R, Problem> + Send + 'static,
-) -> Result<R, Problem> {
+    work: impl FnOnce() -> Result<R, ErrorResponse> + Send + 'static,
+) -> Result<R, ErrorResponse> {
     if !large {
         return work();
     }
     let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|e| Err(Problem::new(500, code::FAILED, e.to_string())))
+    done.unwrap_or_else(|e| Err(ErrorResponse::new(500, code::FAILED, e.to_string())))
 }
 
-fn replies_json(node: &Node, services: &[&'static str], outcomes: &[Outcome]) -> Result<Vec<u8>, Problem> {
+fn replies_json(
+    node: &Node,
+    services: &[&'static str],
+    outcomes: &[Outcome],
+) -> Result<Vec<u8>, ErrorResponse> {
     let mut out = Vec::with_capacity(outcomes.len() * 64);
     out.push(b'[');
     let mut last: Option<(&str, &Arc<dyn ErasedService>)> = None;
@@ -220,7 +223,7 @@ fn replies_json(node: &Node, services: &[&'static str], outcomes: &[Outcome]) ->
             _ => find_service(node, name)?,
         };
         last = Some((name, service));
-        match Problem::of_result(&outcome.result) {
+        match ErrorResponse::of_result(&outcome.result) {
             None => push_outcome(&**service, outcome, &mut out)?,
             Some(problem) => {
                 // Writing to a Vec cannot fail.
@@ -238,7 +241,7 @@ fn parse_batch(
     node: &Node,
     session: SessionHeaders,
     body: &Bytes,
-) -> Result<(Vec<Command>, Vec<&'static str>), Problem> {
+) -> Result<(Vec<Command>, Vec<&'static str>), ErrorResponse> {
     let text = text_of(body)?;
     if let Some((commands, service)) = parse_uniform(node, text) {
         let services = vec![service; commands.ends.len()];
@@ -258,8 +261,8 @@ fn parse_batch(
     Ok((numbered(session, encoded, &services)?, services))
 }
 
-pub(super) fn text_of(batch: &[u8]) -> Result<&str, Problem> {
-    std::str::from_utf8(batch).map_err(|_| Problem::bad_request("the batch is not UTF-8"))
+pub(super) fn text_of(batch: &[u8]) -> Result<&str, ErrorResponse> {
+    std::str::from_utf8(batch).map_err(|_| ErrorResponse::bad_request("the batch is not UTF-8"))
 }
 
 /// Parses a batch in one pass, if all its commands are valid and for the same service. Returns them
@@ -272,15 +275,15 @@ pub(super) fn parse_uniform(node: &Node, text: &str) -> Option<(EncodedCommands,
 }
 
 /// Splits a batch into its items, whose commands are not parsed yet.
-pub(super) fn parse_items(text: &str) -> Result<Vec<Item<'_>>, Problem> {
+pub(super) fn parse_items(text: &str) -> Result<Vec<Item<'_>>, ErrorResponse> {
     let Items(items) = serde_json::from_str(text).map_err(|e| {
-        Problem::bad_request(format!("the batch is not an array of {{\"SERVICE\":{{…}}}}: {e}"))
+        ErrorResponse::bad_request(format!("the batch is not an array of {{\"SERVICE\":{{…}}}}: {e}"))
     })?;
     items.ok_or_else(|| {
         let text = format!(
             "a batch may have at most {MAX_DELTAS_PER_ENTRY} commands; send the rest in another batch"
         );
-        Problem::new(413, code::TOO_LARGE, text)
+        ErrorResponse::new(413, code::TOO_LARGE, text)
     })
 }
 
@@ -289,7 +292,7 @@ fn numbered(
     session: SessionHeaders,
     EncodedCommands { bytes, ends }: EncodedCommands,
     services: &[&'static str],
-) -> Result<Vec<Command>, Problem> {
+) -> Result<Vec<Command>, ErrorResponse> {
     let encoded = Bytes::from(bytes);
     let mut commands = Vec::with_capacity(services.len());
     let mut start = 0;
@@ -301,7 +304,7 @@ fn numbered(
                 .checked_add(n as u64)
                 .filter(|sequence| *sequence <= MAX_SEQUENCE)
                 .ok_or_else(|| {
-                    Problem::bad_request(
+                    ErrorResponse::bad_request(
                         "the batch would exceed the last sequence of its session; open a new session",
                     )
                 })?;
@@ -385,10 +388,10 @@ pub(super) fn command_of(session: SessionHeaders, service: &'static str, body: B
     Command { session, sequence, acked, ..Command::sessionless(service, body) }
 }
 
-pub(super) fn bad(what: &str, error: BadRequest) -> Problem {
+pub(super) fn bad(what: &str, error: BadRequest) -> ErrorResponse {
     match error {
-        BadRequest::UnknownName(text) => Problem::new(404, code::NOT_FOUND, format!("{what}: {text}")),
-        BadRequest::Fields(text) => Problem::bad_request(format!("{what}: {text}")),
+        BadRequest::UnknownName(text) => ErrorResponse::new(404, code::NOT_FOUND, format!("{what}: {text}")),
+        BadRequest::Fields(text) => ErrorResponse::bad_request(format!("{what}: {text}")),
     }
 }
 
@@ -397,9 +400,9 @@ pub(super) fn push_outcome(
     service: &dyn ErasedService,
     outcome: &Outcome,
     out: &mut Vec<u8>,
-) -> Result<(), Problem> {
+) -> Result<(), ErrorResponse> {
     let DeltaResult::Reply(reply) = &outcome.result else {
-        return Err(Problem::new(500, code::FAILED, "a refusal is not a reply").unknown());
+        return Err(ErrorResponse::new(500, code::FAILED, "a refusal is not a reply").unknown());
     };
     push_reply(service, reply, out)?;
     push_fields(out, outcome.revision, None);

@@ -20,7 +20,7 @@ use super::{Answer, App, Shared, json};
 use crate::access::Caller;
 use crate::hooks::Call;
 use crate::pipeline::{MAX_SEQUENCE, find_service};
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 
 /// `POST /v1/batch`, also for other batches.
 pub(super) async fn batch(
@@ -46,7 +46,7 @@ struct Numbers {
 
 impl Numbers {
     /// Reads the headers. Returns `None` if `Quorate-Sequence` is not a list.
-    fn read(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
+    fn read(headers: &HeaderMap) -> Result<Option<Self>, ErrorResponse> {
         let text = headers.get(headers::SEQUENCE).and_then(|value| value.to_str().ok());
         // A list contains ranges, even for a single command. A negative number is none.
         let Some(text) = text.filter(|text| text.find('-').is_some_and(|at| at > 0)) else {
@@ -55,14 +55,14 @@ impl Numbers {
         let sequences: Option<Sequences> = text.parse().ok();
         let within = |ends: Option<(u64, u64)>| matches!(ends, Some((1.., ..=MAX_SEQUENCE)));
         let Some(sequences) = sequences.filter(|sequences| within(sequences.ends())) else {
-            return Err(Problem::bad_request(format!(
+            return Err(ErrorResponse::bad_request(format!(
                 "Quorate-Sequence is neither a number nor a list of ascending ranges from 1 to \
                  {MAX_SEQUENCE}, such as 5-8,10-10"
             )));
         };
         let session = gateway::number(headers, headers::SESSION)?.filter(|session| *session > 0);
         let session = session.ok_or_else(|| {
-            Problem::bad_request("a batch with Quorate-Sequence also needs Quorate-Session, at least 1")
+            ErrorResponse::bad_request("a batch with Quorate-Sequence also needs Quorate-Session, at least 1")
         })?;
         let acked = gateway::number(headers, headers::ACKED)?.unwrap_or(0);
         Ok(Some(Self { session, acked, sequences }))
@@ -70,7 +70,7 @@ impl Numbers {
 }
 
 /// A command of the batch, or the error if it is malformed.
-type Parsed = Result<Command, Problem>;
+type Parsed = Result<Command, ErrorResponse>;
 
 /// Runs the commands in one log entry. Each gets its own answer.
 async fn run(app: &App, caller: &Caller, numbers: Numbers, request: Request) -> Answer {
@@ -89,10 +89,10 @@ async fn run(app: &App, caller: &Caller, numbers: Numbers, request: Request) -> 
     }
     let node = app.node.clone();
     let answers = gateway::aside(large, move || Ok(to_json(&node, &services, outcomes))).await;
-    answers.map_err(Problem::unknown).map(json)
+    answers.map_err(ErrorResponse::unknown).map(json)
 }
 
-fn parse(node: &Node, numbers: &Numbers, body: &Bytes) -> Result<Vec<Parsed>, Problem> {
+fn parse(node: &Node, numbers: &Numbers, body: &Bytes) -> Result<Vec<Parsed>, ErrorResponse> {
     let text = gateway::text_of(body)?;
     let bodies: Vec<_> = match gateway::parse_uniform(node, text) {
         Some((commands, service)) => split(commands).map(|body| Ok((service, body))).collect(),
@@ -100,7 +100,7 @@ fn parse(node: &Node, numbers: &Numbers, body: &Bytes) -> Result<Vec<Parsed>, Pr
     };
     let (given, wanted) = (numbers.sequences.count(), bodies.len());
     if given != wanted as u64 {
-        return Err(Problem::bad_request(format!(
+        return Err(ErrorResponse::bad_request(format!(
             "Quorate-Sequence lists {given} sequences, but the batch has {wanted} commands"
         )));
     }
@@ -117,7 +117,7 @@ fn split(EncodedCommands { bytes, ends }: EncodedCommands) -> impl Iterator<Item
     ends.into_iter().map(move |end| bytes.slice(std::mem::replace(&mut start, end)..end))
 }
 
-fn parse_item(node: &Node, item: &Item<'_>) -> Result<(&'static str, Bytes), Problem> {
+fn parse_item(node: &Node, item: &Item<'_>) -> Result<(&'static str, Bytes), ErrorResponse> {
     let service = find_service(node, &item.service)?;
     let mut encoded = Vec::new();
     let parsed = service.command_from_tagged_json(item.command.get(), &mut encoded);
@@ -126,7 +126,11 @@ fn parse_item(node: &Node, item: &Item<'_>) -> Result<(&'static str, Bytes), Pro
 }
 
 /// Writes the answers as a JSON array. An answer is the reply, or `{"refused":{…}}`.
-fn to_json(node: &Node, services: &[Cow<'static, str>], outcomes: Vec<Result<Outcome, Problem>>) -> Vec<u8> {
+fn to_json(
+    node: &Node,
+    services: &[Cow<'static, str>],
+    outcomes: Vec<Result<Outcome, ErrorResponse>>,
+) -> Vec<u8> {
     let mut out = Vec::with_capacity(outcomes.len() * 64);
     out.push(b'[');
     for (outcome, service) in outcomes.into_iter().zip(services) {
@@ -134,7 +138,7 @@ fn to_json(node: &Node, services: &[Cow<'static, str>], outcomes: Vec<Result<Out
             out.push(b',');
         }
         let start = out.len();
-        let written = outcome.and_then(|outcome| match Problem::of_result(&outcome.result) {
+        let written = outcome.and_then(|outcome| match ErrorResponse::of_result(&outcome.result) {
             None => gateway::push_outcome(&**find_service(node, service)?, &outcome, &mut out),
             Some(problem) => Err(problem),
         });

@@ -10,7 +10,7 @@ use quorate_api::headers;
 use quorate_machine::registry::strict;
 use serde::Deserialize;
 
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 
 /// All headers with our prefix that a request may have. Another one is probably misspelt, and the
 /// request would do something else without it.
@@ -22,9 +22,9 @@ const SESSION_HEADERS: [&str; 3] = ["Quorate-Session", "Quorate-Sequence", "Quor
 const OURS: &str = "quorate-";
 
 /// Parses a JSON body. An empty body stands for `{}`.
-pub fn json<'de, T: Deserialize<'de>>(body: &'de [u8]) -> Result<T, Problem> {
+pub fn json<'de, T: Deserialize<'de>>(body: &'de [u8]) -> Result<T, ErrorResponse> {
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
-    strict::from_json(body).map_err(|error| Problem::bad_request(format!("invalid body: {error}")))
+    strict::from_json(body).map_err(|error| ErrorResponse::bad_request(format!("invalid body: {error}")))
 }
 
 /// The fields of a request that has none.
@@ -33,10 +33,10 @@ pub fn json<'de, T: Deserialize<'de>>(body: &'de [u8]) -> Result<T, Problem> {
 pub struct Nothing {}
 
 /// Parses the parameters in the URL.
-pub fn params<'de, T: Deserialize<'de>>(uri: &'de Uri) -> Result<T, Problem> {
+pub fn params<'de, T: Deserialize<'de>>(uri: &'de Uri) -> Result<T, ErrorResponse> {
     let params = uri.query().unwrap_or_default();
     quorate_machine::registry::from_params(params)
-        .map_err(|error| Problem::bad_request(format!("invalid parameters in the URL: {error}")))
+        .map_err(|error| ErrorResponse::bad_request(format!("invalid parameters in the URL: {error}")))
 }
 
 /// A middleware that refuses parameters in the URL.
@@ -56,12 +56,12 @@ pub async fn no_session(request: Request, next: Next) -> Response {
 }
 
 /// Refuses session headers, for requests on which they have no effect.
-pub fn check_no_session(headers: &HeaderMap) -> Result<(), Problem> {
+pub fn check_no_session(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     // This runs on every query. A lookup by text would parse and hash each name.
     let has = |name: &&str| headers.keys().any(|key| key.as_str().eq_ignore_ascii_case(name));
     match SESSION_HEADERS.into_iter().find(has) {
         None => Ok(()),
-        Some(name) => Err(Problem::bad_request(format!(
+        Some(name) => Err(ErrorResponse::bad_request(format!(
             "the header {name} has no effect on this request; leave it out. Only commands (POST \
              /v1/SERVICE/COMMAND) and batches (POST /v1/batch) use it"
         ))),
@@ -69,16 +69,18 @@ pub fn check_no_session(headers: &HeaderMap) -> Result<(), Problem> {
 }
 
 /// Refuses headers with our prefix that are unknown or repeated.
-pub fn check_headers(headers: &HeaderMap) -> Result<(), Problem> {
+pub fn check_headers(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     let mut seen = [false; HEADERS.len()];
     for name in headers.iter().map(|(name, _)| name.as_str()).filter(|name| name.starts_with(OURS)) {
         let Some(known) = HEADERS.iter().position(|known| *known == name) else {
             let known =
                 "Quorate-Session, Quorate-Sequence, Quorate-Acked, Quorate-Cluster and Quorate-Process";
-            return Err(Problem::bad_request(format!("unknown header {name}; a request may have {known}")));
+            return Err(ErrorResponse::bad_request(format!(
+                "unknown header {name}; a request may have {known}"
+            )));
         };
         if std::mem::replace(&mut seen[known], true) {
-            return Err(Problem::bad_request(format!(
+            return Err(ErrorResponse::bad_request(format!(
                 "the request has more than one {name} header; send it once"
             )));
         }
@@ -87,7 +89,7 @@ pub fn check_headers(headers: &HeaderMap) -> Result<(), Problem> {
 }
 
 /// Refuses a body on a request that does not use one: the client may expect it to have an effect.
-pub fn check_bodiless(request: &axum::http::Request<Body>) -> Result<(), Problem> {
+pub fn check_bodiless(request: &axum::http::Request<Body>) -> Result<(), ErrorResponse> {
     let bodiless = matches!(*request.method(), Method::GET | Method::HEAD | Method::DELETE);
     if bodiless && !request.body().is_end_stream() {
         let text = format!(
@@ -95,7 +97,7 @@ pub fn check_bodiless(request: &axum::http::Request<Body>) -> Result<(), Problem
              POST",
             request.method()
         );
-        return Err(Problem::bad_request(text));
+        return Err(ErrorResponse::bad_request(text));
     }
     Ok(())
 }

@@ -50,7 +50,7 @@ use crate::ports::origin::Allowed;
 use crate::ports::places::Places;
 use crate::ports::tls::{self, Tls};
 use crate::ports::who::ServerSays;
-use crate::ports::{ClusterHeader, Port, Problem};
+use crate::ports::{ClusterHeader, ErrorResponse, Port};
 use crate::transcript::Transcript;
 
 /// Maximum number of watches. It is lower if the system allows few connections.
@@ -100,7 +100,10 @@ impl HttpOptions {
         if uri.query().is_some_and(|query| !query.is_empty()) {
             let beat: Heartbeat = input::params(uri)?;
             if !valid_name(&beat.from) {
-                return Err(Problem::bad_request(format!("{:?} is not a valid detector name", beat.from)));
+                return Err(ErrorResponse::bad_request(format!(
+                    "{:?} is not a valid detector name",
+                    beat.from
+                )));
             }
             self.transcript.heartbeat_received(beat.number, &self.name, &beat.from);
         }
@@ -125,7 +128,7 @@ struct App {
 }
 
 type Shared = axum::extract::State<Arc<App>>;
-type Answer = Result<Response, Problem>;
+type Answer = Result<Response, ErrorResponse>;
 
 /// Serves a node on `listener` until `stop` becomes true, and then finishes the requests in
 /// progress. With a `keyring`, it serves only connections with TLS.
@@ -181,22 +184,22 @@ fn router(app: Arc<App>) -> Router {
     router.fallback(not_found).method_not_allowed_fallback(wrong_method).with_state(app)
 }
 
-async fn not_found(uri: Uri) -> Problem {
-    Problem::new(
+async fn not_found(uri: Uri) -> ErrorResponse {
+    ErrorResponse::new(
         404,
         code::NOT_FOUND,
         format!("there is nothing at {}; the HTTP reference in the Quorate book lists the paths", uri.path()),
     )
 }
 
-async fn wrong_method(request: Request<Body>) -> Problem {
+async fn wrong_method(request: Request<Body>) -> ErrorResponse {
     let text = format!(
         "{} does not work on {}: commands are POST, queries GET, and the HTTP reference in the Quorate book \
          lists the other paths",
         request.method(),
         request.uri().path()
     );
-    Problem::new(405, code::BAD_REQUEST, text)
+    ErrorResponse::new(405, code::BAD_REQUEST, text)
 }
 
 fn json(body: Vec<u8>) -> Response {
@@ -207,6 +210,6 @@ fn json(body: Vec<u8>) -> Response {
 }
 
 fn to_json(value: &impl serde::Serialize) -> Answer {
-    let body = serde_json::to_vec(value).map_err(|e| Problem::new(500, code::FAILED, e.to_string()))?;
+    let body = serde_json::to_vec(value).map_err(|e| ErrorResponse::new(500, code::FAILED, e.to_string()))?;
     Ok(json(body))
 }

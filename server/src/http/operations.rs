@@ -12,7 +12,7 @@ use super::input::Nothing;
 use super::{Answer, Shared, to_json};
 use crate::access::Caller;
 use crate::checkup::measure;
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 use crate::upgrade;
 
 /// `GET /v1/cluster/version`
@@ -50,7 +50,7 @@ pub(super) async fn create_backup(
     // A task finishes the backup even if the caller stops waiting.
     let backups = Arc::clone(&app.backups);
     let created = tokio::spawn(async move { backups.create(&to).await }).await;
-    to_json(&created.map_err(|error| Problem::new(500, code::FAILED, error.to_string()).unknown())??)
+    to_json(&created.map_err(|error| ErrorResponse::new(500, code::FAILED, error.to_string()).unknown())??)
 }
 
 /// `POST /v1/cluster/checkup`

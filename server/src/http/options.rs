@@ -12,7 +12,7 @@ use quorate_api::headers::PROBLEM_JSON;
 use quorate_api::problem::code;
 use serde::Deserialize;
 
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 
 /// The header that keeps a proxy such as nginx from buffering events.
 pub const UNBUFFERED: [(HeaderName, HeaderValue); 1] =
@@ -35,7 +35,7 @@ pub(super) struct StringInts;
 
 /// Removes `ints=…` from the request's URL. Returns whether the response's integers have to be
 /// strings.
-pub(super) fn take_ints(request: &mut Request<Body>) -> Result<bool, Problem> {
+pub(super) fn take_ints(request: &mut Request<Body>) -> Result<bool, ErrorResponse> {
     let Some(query) = request.uri().query().filter(|query| query.contains("ints=")) else { return Ok(false) };
     let (mine, rest): (Vec<&str>, Vec<&str>) = query.split('&').partition(|pair| pair.starts_with("ints="));
     let strings = match mine[..] {
@@ -44,15 +44,15 @@ pub(super) fn take_ints(request: &mut Request<Body>) -> Result<bool, Problem> {
         ["ints=number"] => false,
         [other] => {
             let text = format!("unknown value {other}; use ints=string or ints=number");
-            return Err(Problem::bad_request(text));
+            return Err(ErrorResponse::bad_request(text));
         }
-        _ => return Err(Problem::bad_request("the URL has more than one ints; send it once")),
+        _ => return Err(ErrorResponse::bad_request("the URL has more than one ints; send it once")),
     };
     let path = request.uri().path();
     let target = if rest.is_empty() { path.to_owned() } else { format!("{path}?{}", rest.join("&")) };
     let mut parts = request.uri().clone().into_parts();
     let unreadable =
-        |error: &dyn std::fmt::Display| Problem::bad_request(format!("the URL is malformed: {error}"));
+        |error: &dyn std::fmt::Display| ErrorResponse::bad_request(format!("the URL is malformed: {error}"));
     parts.path_and_query = Some(PathAndQuery::try_from(target).map_err(|error| unreadable(&error))?);
     *request.uri_mut() = Uri::from_parts(parts).map_err(|error| unreadable(&error))?;
     Ok(strings)
@@ -67,7 +67,9 @@ pub(super) async fn with_string_ints(response: Response) -> Response {
     let (mut head, body) = response.into_parts();
     // JSON responses are already in memory.
     let Ok(bytes) = to_bytes(body, usize::MAX).await else {
-        return Problem::new(500, code::FAILED, "the response cannot be read").unknown().into_response();
+        return ErrorResponse::new(500, code::FAILED, "the response cannot be read")
+            .unknown()
+            .into_response();
     };
     head.headers.remove(CONTENT_LENGTH);
     Response::from_parts(head, Body::from(string_ints(&bytes)))

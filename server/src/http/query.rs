@@ -13,7 +13,7 @@ use super::gateway::{bad, push_fields};
 use super::{Answer, App, Shared, json};
 use crate::access::Caller;
 use crate::pipeline::{failed, find_service};
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 
 /// The parameters of every query that select how fresh its answer must be.
 #[derive(Debug, Deserialize)]
@@ -61,7 +61,7 @@ pub(super) async fn ask(
         }
         Err(QueryError::BadRequest(e)) => Err(bad(service, e)),
         Err(QueryError::UnknownService) => {
-            Err(Problem::unknown_service(service, app.node.state().registry()))
+            Err(ErrorResponse::unknown_service(service, app.node.state().registry()))
         }
         Err(QueryError::Damage(damage)) => Err(failed(&app.node, damage)),
     }
@@ -80,7 +80,7 @@ fn with_command_hint(node: &Node, service: &str, name: &str, text: String) -> St
 }
 
 /// Splits the parameters into the read level, and the rest, which are the query's own fields.
-fn split_params(params: &str) -> Result<(ReadLevel, Cow<'_, str>), Problem> {
+fn split_params(params: &str) -> Result<(ReadLevel, Cow<'_, str>), ErrorResponse> {
     let own = |pair: &&str| !(pair.starts_with("read=") || pair.starts_with("max_age_ms="));
     // The usual case needs no allocation.
     let fields = params.strip_suffix("&read=linearizable").unwrap_or(params);
@@ -89,18 +89,18 @@ fn split_params(params: &str) -> Result<(ReadLevel, Cow<'_, str>), Problem> {
     }
     let (mine, rest): (Vec<&str>, Vec<&str>) = params.split('&').partition(|pair| !own(pair));
     let ReadParams { read, max_age_ms } = quorate_machine::registry::from_params(&mine.join("&"))
-        .map_err(|e| Problem::bad_request(format!("read, max_age_ms: {e}")))?;
+        .map_err(|e| ErrorResponse::bad_request(format!("read, max_age_ms: {e}")))?;
     let max_age = max_age_ms.map(Duration::from_millis);
     let level = match (read.as_deref(), max_age) {
         (None | Some("linearizable"), None) => ReadLevel::Linearizable,
         (Some("lease"), None) => ReadLevel::Lease,
         (Some("stale"), max_age) => ReadLevel::Stale { max_age },
         (None | Some("linearizable" | "lease"), Some(_)) => {
-            return Err(Problem::bad_request("max_age_ms requires read=stale"));
+            return Err(ErrorResponse::bad_request("max_age_ms requires read=stale"));
         }
         (Some(other), _) => {
             let text = format!("unknown value read={other}; use linearizable, lease or stale");
-            return Err(Problem::bad_request(text));
+            return Err(ErrorResponse::bad_request(text));
         }
     };
     Ok((level, rest.join("&").into()))

@@ -11,18 +11,20 @@ use super::input::{self, Nothing};
 use super::{Answer, Shared, to_json};
 use crate::access::Caller;
 use crate::pipeline::check_session_name;
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 
 /// `POST /v1/sessions`
 pub(super) async fn open(State(app): Shared, Extension(caller): Extension<Caller>, body: Body) -> Answer {
     let body = app.bodies.read(body).await?;
     let Open { name, ttl_ms } = input::json(&body)?;
     if let Some(name) = &name {
-        check_session_name(name).map_err(Problem::bad_request)?;
+        check_session_name(name).map_err(ErrorResponse::bad_request)?;
     }
     let (least, most) = TTL_BOUNDS;
     if let Some(ttl) = ttl_ms.filter(|ttl| !(least..=most).contains(ttl)) {
-        return Err(Problem::bad_request(format!("ttl_ms is {ttl}, but must be from {least} to {most}")));
+        return Err(ErrorResponse::bad_request(format!(
+            "ttl_ms is {ttl}, but must be from {least} to {most}"
+        )));
     }
     let reply = app.pipeline.run_session(&caller, SessionCommand::Open { name, ttl_ms }).await?;
     respond(if reply.created { StatusCode::CREATED } else { StatusCode::OK }, reply)
@@ -52,9 +54,9 @@ pub(super) async fn close(
     respond(StatusCode::OK, reply)
 }
 
-fn session_id(text: &str) -> Result<u64, Problem> {
+fn session_id(text: &str) -> Result<u64, ErrorResponse> {
     whole(text).filter(|id| *id > 0).ok_or_else(|| {
-        Problem::bad_request(format!("{text:?} is not a session id; POST /v1/sessions returns one"))
+        ErrorResponse::bad_request(format!("{text:?} is not a session id; POST /v1/sessions returns one"))
     })
 }
 

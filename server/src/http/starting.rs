@@ -18,8 +18,8 @@ use tokio::time::timeout;
 
 use super::HttpOptions;
 use crate::ports::ClusterHeader;
+use crate::ports::ErrorResponse;
 use crate::ports::Port;
-use crate::ports::Problem;
 use crate::ports::places::{Acceptor, Limits, Places};
 
 /// Each connection gets one response, which is available at once.
@@ -86,7 +86,7 @@ fn respond(uri: &Uri, doing: &str, options: &HttpOptions) -> Response {
     let text = format!(
         "this server is starting: it {doing}. Use another server, or wait; its log shows the progress"
     );
-    Problem::new(503, code::NOT_READY, text).retry_after(RETRY_MS).into_response()
+    ErrorResponse::new(503, code::NOT_READY, text).retry_after(RETRY_MS).into_response()
 }
 
 #[cfg(test)]

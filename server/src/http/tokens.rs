@@ -11,7 +11,7 @@ use quorate_tls::{Keyring, fingerprint};
 use super::cluster::parse;
 use super::{Answer, App, Shared, to_json};
 use crate::access::Caller;
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 
 /// `GET /v1/cluster/tokens`
 pub(super) async fn list(State(app): Shared, Extension(caller): Extension<Caller>) -> Answer {
@@ -81,8 +81,8 @@ pub(super) async fn audit(State(app): Shared, Extension(caller): Extension<Calle
 }
 
 /// Parses a permission, and checks that its service exists.
-fn grant(app: &App, text: &str) -> Result<Grant, Problem> {
-    let grant: Grant = text.parse().map_err(Problem::bad_request)?;
+fn grant(app: &App, text: &str) -> Result<Grant, ErrorResponse> {
+    let grant: Grant = text.parse().map_err(ErrorResponse::bad_request)?;
     let registry = app.node.state().registry();
     match &grant.service {
         Some(name) if name != CLUSTER && registry.get(name).is_none() => {
@@ -90,7 +90,7 @@ fn grant(app: &App, text: &str) -> Result<Grant, Problem> {
             let text = format!(
                 "{text:?} is not a permission: there is no service {name}; there are: {names}, {CLUSTER}"
             );
-            Err(Problem::bad_request(text))
+            Err(ErrorResponse::bad_request(text))
         }
         _ => Ok(grant),
     }

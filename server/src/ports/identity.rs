@@ -13,7 +13,7 @@ use quorate_api::headers;
 use quorate_api::problem::code;
 use quorate_storage::identity::{Identity, valid_cluster_id};
 
-use super::problem::Problem;
+use super::problem::ErrorResponse;
 
 /// The header's name.
 pub(crate) const HEADER: HeaderName = HeaderName::from_static(headers::CLUSTER);
@@ -36,11 +36,11 @@ impl ClusterHeader {
 
     /// Refuses a request for another cluster, and one whose header is malformed or repeated. A
     /// request without the header is accepted.
-    pub fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
+    pub fn check(&self, headers: &HeaderMap) -> Result<(), ErrorResponse> {
         let mut values = headers.get_all(HEADER).iter();
         let Some(value) = values.next() else { return Ok(()) };
         if values.next().is_some() {
-            return Err(Problem::bad_request(
+            return Err(ErrorResponse::bad_request(
                 "the request has more than one Quorate-Cluster header; send it once",
             ));
         }
@@ -49,12 +49,12 @@ impl ClusterHeader {
 
     /// Checks a cluster id in the same way. `origin` names its source in the error, such as a
     /// parameter.
-    pub fn check_id(&self, origin: &str, id: &str) -> Result<(), Problem> {
+    pub fn check_id(&self, origin: &str, id: &str) -> Result<(), ErrorResponse> {
         if !valid_cluster_id(id) {
             let text = format!(
                 "{origin} is not a cluster id (32 hexadecimal digits); GET /v1/cluster shows this one"
             );
-            return Err(Problem::bad_request(text));
+            return Err(ErrorResponse::bad_request(text));
         }
         if id.as_bytes().eq_ignore_ascii_case(self.0.as_bytes()) {
             return Ok(());
@@ -64,7 +64,7 @@ impl ClusterHeader {
              Check the address. If cluster {self} has replaced the other one, start a new client: sessions, \
              watch positions and fencing tokens of the old cluster are not valid here"
         );
-        Err(Problem::new(409, code::WRONG_CLUSTER, text))
+        Err(ErrorResponse::new(409, code::WRONG_CLUSTER, text))
     }
 
     /// Adds the id to a response.

@@ -5,7 +5,7 @@
 //! - [`origin`] decides which requests are accepted.
 //! - [`places`] limits the connections.
 //! - [`tls`] secures the connections, if the cluster has an authority.
-//! - [`Problem`] is an error response.
+//! - [`ErrorResponse`] reports an error to the caller.
 //! - [`ClusterHeader`] and [`who`] identify the cluster and the process that answer.
 
 mod http2;
@@ -46,7 +46,7 @@ pub use self::identity::ClusterHeader;
 use self::origin::{Allowed, Verdict};
 use self::parse_errors::ErrorExplainer;
 use self::places::{Seat, UnderWay};
-pub use self::problem::{Problem, unify};
+pub use self::problem::{ErrorResponse, unify};
 use self::stream::Stream;
 use self::tls::{Secured, Tls};
 use crate::access::Caller;
@@ -263,7 +263,7 @@ impl Port {
 }
 
 /// The error for a request that is not urgent.
-fn overloaded(full: Full) -> Problem {
+fn overloaded(full: Full) -> ErrorResponse {
     let text = match full {
         Full::Connections => {
             "all connections of this port are in use, and each has a request in progress: nothing was done. \
@@ -274,12 +274,12 @@ fn overloaded(full: Full) -> Problem {
              another server"
         }
     };
-    Problem::new(503, code::OVERLOADED, text).retry_after(RETRY_MS)
+    ErrorResponse::new(503, code::OVERLOADED, text).retry_after(RETRY_MS)
 }
 
 /// Formats a response that is written without hyper, before the connection is closed. `status` may
 /// include further header lines.
-fn last_answer(status: &str, problem: &Problem, cluster: Option<ClusterHeader>) -> Vec<u8> {
+fn last_answer(status: &str, problem: &ErrorResponse, cluster: Option<ClusterHeader>) -> Vec<u8> {
     let body = serde_json::to_string(problem.body()).unwrap_or_default();
     let cluster = cluster.map_or_else(String::new, |cluster| format!("{}: {cluster}\r\n", headers::CLUSTER));
     format!(

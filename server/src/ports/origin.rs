@@ -19,7 +19,7 @@ use axum::http::{HeaderMap, Method, Request, StatusCode, Version};
 use axum::response::{IntoResponse as _, Response};
 use quorate_api::problem::code;
 
-use super::Problem;
+use super::ErrorResponse;
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const PRIVATE_NETWORK: HeaderName = HeaderName::from_static("access-control-request-private-network");
@@ -242,7 +242,7 @@ impl Allowed {
 
     /// Returns the address that the client sent the request to, or `None` for an HTTP/1.0 request
     /// without `Host`.
-    fn check_host<'a>(&self, request: &'a Request<Body>) -> Result<Option<Authority<'a>>, Problem> {
+    fn check_host<'a>(&self, request: &'a Request<Body>) -> Result<Option<Authority<'a>>, ErrorResponse> {
         let mut hosts = request.headers().get_all(header::HOST).iter();
         let host = match (hosts.next(), hosts.next()) {
             (Some(host), None) => {
@@ -252,7 +252,7 @@ impl Allowed {
                         "the header Host is {host:?}, which is not HOST or HOST:PORT; send the host from \
                          this server's address"
                     );
-                    Problem::bad_request(text)
+                    ErrorResponse::bad_request(text)
                 })?)
             }
             (None, _) if request.version() < Version::HTTP_11 => None,
@@ -261,18 +261,18 @@ impl Allowed {
             (None, _) => {
                 let text = "the header Host is missing, which HTTP/1.1 requires; send the host from this \
                             server's address";
-                return Err(Problem::bad_request(text));
+                return Err(ErrorResponse::bad_request(text));
             }
             (Some(_), Some(_)) => {
                 let text = "the request has more than one Host header; send it once";
-                return Err(Problem::bad_request(text));
+                return Err(ErrorResponse::bad_request(text));
             }
         };
         // In `GET http://HOST/…`, the host in the request line takes precedence (RFC 9112, 3.2.2).
         let sent_to = match request.uri().authority() {
             None => host.clone(),
             Some(authority) => Some(Authority::parse(authority.as_str()).ok_or_else(|| {
-                Problem::bad_request(format!(
+                ErrorResponse::bad_request(format!(
                     "the request line contains {authority:?}, which is not HOST or HOST:PORT; send only the \
                      path"
                 ))
@@ -286,7 +286,7 @@ impl Allowed {
                      misuse it (DNS rebinding). Use the IP address or an advertised name, or start this \
                      process with --allow-host {name}"
                 );
-                return Err(Problem::new(421, code::WRONG_HOST, text));
+                return Err(ErrorResponse::new(421, code::WRONG_HOST, text));
             }
         }
         Ok(sent_to)
@@ -298,7 +298,7 @@ impl Allowed {
         &self,
         headers: &HeaderMap,
         sent_to: Option<&Authority<'_>>,
-    ) -> Result<Option<HeaderValue>, Problem> {
+    ) -> Result<Option<HeaderValue>, ErrorResponse> {
         let mut page = None;
         for value in headers.get_all(header::ORIGIN) {
             let origin = value.to_str().ok().and_then(Origin::parse);
@@ -339,18 +339,18 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    fn refused(problem: Problem) -> Self {
+    fn refused(problem: ErrorResponse) -> Self {
         Self::Answered(problem.into_response())
     }
 }
 
-fn foreign(what: &str, origin: Option<&str>) -> Problem {
+fn foreign(what: &str, origin: Option<&str>) -> ErrorResponse {
     let origin = origin.filter(|origin| Origin::parse(origin).is_some()).unwrap_or("ORIGIN");
     let text = format!(
         "the request is {what}, but this port accepts no requests from pages of other origins. If you trust \
          the page, start this process with --allow-origin {origin}"
     );
-    Problem::new(403, code::FOREIGN_ORIGIN, text)
+    ErrorResponse::new(403, code::FOREIGN_ORIGIN, text)
 }
 
 /// Refuses an encoded body.
@@ -363,7 +363,7 @@ fn check_encoding(headers: &HeaderMap) -> Option<Response> {
         "the body has the Content-Encoding {encoding:?}, but this port accepts only plain bodies; send it \
          without an encoding"
     );
-    let mut response = Problem::new(415, code::BAD_REQUEST, text).into_response();
+    let mut response = ErrorResponse::new(415, code::BAD_REQUEST, text).into_response();
     response.headers_mut().insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
     Some(response)
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-use super::{OwnCluster, Problem, last_answer};
+use super::{ErrorResponse, OwnCluster, last_answer};
 
 /// How long to read and discard what the client still sends after such a response. If a socket is
 /// closed while it holds unread bytes, the client may never see the response.
@@ -96,7 +96,7 @@ impl<S: AsyncWrite + AsyncRead + Unpin> AsyncWrite for ErrorExplainer<'_, S> {
                     return Pin::new(&mut this.stream).poll_write(context, &bytes[..at]);
                 }
                 Some((_, status, detail)) => {
-                    let problem = Problem::bad_request(detail);
+                    let problem = ErrorResponse::bad_request(detail);
                     this.answer = Some((last_answer(status, &problem, (this.cluster)()), 0));
                 }
             }

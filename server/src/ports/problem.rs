@@ -43,20 +43,20 @@ pub async fn unify(response: Response) -> Response {
         400..500 => code::BAD_REQUEST,
         _ => code::FAILED,
     };
-    let problem = Problem::new(status.as_u16(), code, text);
+    let problem = ErrorResponse::new(status.as_u16(), code, text);
     let problem = if status.is_server_error() { problem.unknown() } else { problem };
     problem.into_response()
 }
 
 /// An error response: an [`api::Problem`] with its HTTP status.
 #[derive(Debug, Clone)]
-pub struct Problem {
+pub struct ErrorResponse {
     status: u16,
     /// Boxed to keep every handler's result small: errors are rare.
     body: Box<api::Problem>,
 }
 
-impl Problem {
+impl ErrorResponse {
     /// An error whose request had no effect. `code` is one of [`code`].
     pub fn new(status: u16, code: &'static str, detail: impl Into<String>) -> Self {
         let body = api::Problem {
@@ -175,7 +175,7 @@ impl Problem {
     }
 }
 
-impl From<Missing> for Problem {
+impl From<Missing> for ErrorResponse {
     fn from(Missing { principal, grant }: Missing) -> Self {
         let text = format!(
             "the token {principal} lacks the permission {grant}: nothing was done. An administrator can create \
@@ -185,7 +185,7 @@ impl From<Missing> for Problem {
     }
 }
 
-impl From<Refusal> for Problem {
+impl From<Refusal> for ErrorResponse {
     fn from(refusal: Refusal) -> Self {
         let code = match refusal.status {
             400 => code::BAD_REQUEST,
@@ -206,7 +206,7 @@ impl From<Refusal> for Problem {
     }
 }
 
-impl Problem {
+impl ErrorResponse {
     /// The error for a command that a hook refused.
     pub fn of_hook(refusal: Refusal) -> Self {
         let mut problem = Self::from(refusal);
@@ -216,7 +216,7 @@ impl Problem {
     }
 }
 
-impl From<NodeError> for Problem {
+impl From<NodeError> for ErrorResponse {
     fn from(error: NodeError) -> Self {
         let (status, code) = match error.code {
             Code::Overloaded => (429, code::OVERLOADED),
@@ -244,7 +244,7 @@ impl From<NodeError> for Problem {
     }
 }
 
-impl IntoResponse for Problem {
+impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
         let body = serde_json::to_vec(&self.body).unwrap_or_default();
         let mut response = Response::new(Body::from(body));

@@ -24,7 +24,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::stalls::Stall;
 use super::stream::{Socket, Stream};
-use super::{Problem, hang_up, last_answer};
+use super::{ErrorResponse, hang_up, last_answer};
 
 /// The time limit for a handshake, from the connection's beginning.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -73,7 +73,7 @@ impl Tls {
                     the URL and give the certificate of the cluster's authority (--ca). Commands with \
                     --servers, --ca or --token-file do not use the login";
         // It does not name the cluster, because the client is unknown.
-        let answer = last_answer("400 Bad Request", &Problem::new(400, code::TLS_REQUIRED, text), None);
+        let answer = last_answer("400 Bad Request", &ErrorResponse::new(400, code::TLS_REQUIRED, text), None);
         Self::new(keyring, port, runtime, answer)
     }
 

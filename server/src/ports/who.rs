@@ -18,7 +18,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::Problem;
+use super::ErrorResponse;
 
 /// The kind of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +69,7 @@ pub fn signed(request: RequestBuilder, kind: Kind) -> RequestBuilder {
 ///
 /// # Errors
 /// 400 `bad_request` if the header that [`signed`] adds is missing or unknown.
-pub fn check_signed(headers: &HeaderMap) -> Result<(), Problem> {
+pub fn check_signed(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     let kind = headers.get(headers::PROCESS).and_then(|kind| kind.to_str().ok());
     if Kind::ALL.iter().any(|known| Some(known.word()) == kind) {
         return Ok(());
@@ -79,7 +79,7 @@ pub fn check_signed(headers: &HeaderMap) -> Result<(), Problem> {
         "only detectors and managers send this request, with the header {header}: nothing was done. To send \
          it yourself, add the header, for example `{header}: gfd`"
     );
-    Err(Problem::bad_request(text))
+    Err(ErrorResponse::bad_request(text))
 }
 
 /// The response to `GET /healthz` of a process other than a server. Its headers name the process.

@@ -26,7 +26,7 @@ use super::value::{Protocol, Value};
 use super::{RedisPort, about};
 use crate::access::{Caller, User};
 use crate::pipeline::{MAX_SEQUENCE, Pipeline};
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 use crate::ports::places::{Seat, UnderWay};
 use crate::ports::stream::Stream;
 use crate::strangers::Afterwards;
@@ -514,7 +514,7 @@ fn password(word: &[u8]) -> Caller {
 /// The reply to a write.
 fn outcome_value(outcome: Outcome) -> Value {
     let DeltaResult::Reply(reply) = &outcome.result else {
-        return Problem::of_result(&outcome.result).map_or(Value::Null, Value::from);
+        return ErrorResponse::of_result(&outcome.result).map_or(Value::Null, Value::from);
     };
     match codec::decode(reply) {
         Ok(Reply::Done {}) => Value::OK,

@@ -45,7 +45,7 @@ use crate::ports::places::{Acceptor, Limits, Places};
 use crate::ports::stream::Stream;
 use crate::ports::threads::Threads;
 use crate::ports::tls::Tls;
-use crate::ports::{Problem, hang_up, hang_up_stream};
+use crate::ports::{ErrorResponse, hang_up, hang_up_stream};
 
 /// The maximum. It is lower if the system allows few open files. Clients keep idle connections in a
 /// pool, so these last for a day, or until another client needs the place.
@@ -149,7 +149,7 @@ impl RedisPort {
     /// [`Damage`] if a row cannot be read.
     fn value_of(&self, reader: &Reader<'_>, user: &User, read: Read) -> Result<Value, Damage> {
         if let Err(missing) = user.check(Redis::NAME, read.names(), Level::Read) {
-            return Ok(Problem::from(missing).into());
+            return Ok(ErrorResponse::from(missing).into());
         }
         let answer = reader.view(Redis::NAME, |view| self.answer(view, read))?;
         Ok(answer
@@ -209,7 +209,7 @@ impl RedisPort {
     }
 
     /// Returns the number of keys.
-    async fn size(&self, caller: &Caller) -> Result<i64, Problem> {
+    async fn size(&self, caller: &Caller) -> Result<i64, ErrorResponse> {
         self.pipeline.read_point(caller, ReadLevel::Linearizable).await?;
         self.pipeline.identify(caller).await?.check(Redis::NAME, Names::All, Level::Read)?;
         let node = self.pipeline.node();

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use quorate_api::problem::{Outcome, code};
 
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 
 /// The version of the protocol that a connection uses. `HELLO` changes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -103,10 +103,10 @@ fn push_number(out: &mut Vec<u8>, kind: u8, number: i64) {
     push_line(out, kind, &digits[at..]);
 }
 
-impl From<Problem> for Value {
+impl From<ErrorResponse> for Value {
     /// The codes are those with which Redis reports similar conditions, so that clients react in the
     /// same way. `UNKNOWN` is our own: the command may have been applied.
-    fn from(problem: Problem) -> Self {
+    fn from(problem: ErrorResponse) -> Self {
         let body = problem.body();
         let code = match (body.outcome, &*body.code) {
             (Some(Outcome::Unknown), _) => "UNKNOWN",

@@ -10,75 +10,88 @@
 //! Any other body is refused, so that a misspelt command has no effect.
 
 use quorate_machine::number::{self, Whole as _};
-use serde_json::{Value, json};
+use quorate_service::Service as _;
+use quorate_services::{DEFAULT_NAME, counter, register};
+use serde::Serialize;
 
-/// The commands that take a number.
-const SUMS: [&str; 2] = ["add", "minus"];
 /// Maximum number of characters of the body that a refusal quotes.
 const MAX_SHOWN: usize = 40;
 
-/// A parsed body: the service, and the name and the fields of its command.
-#[derive(Debug, PartialEq)]
-pub(super) struct TextCommand<'a> {
-    pub(super) service: &'static str,
-    pub(super) name: &'static str,
-    pub(super) fields: Value,
-    /// The new text of the register, for `set`.
-    pub(super) text: Option<&'a str>,
+/// A parsed body. Its JSON is that of the service's command.
+#[derive(Debug, PartialEq, Serialize)]
+#[serde(untagged)]
+pub(super) enum TextCommand {
+    Counter(counter::Command),
+    Register(register::Command),
 }
 
-impl<'a> TextCommand<'a> {
+impl TextCommand {
     /// # Errors
     /// If the body is not a command: a message that says what to send instead.
-    pub(super) fn parse(body: &'a str) -> Result<Self, String> {
-        if let Some(text) = body.strip_prefix("set ") {
-            let fields = json!({ "text": text });
-            return Ok(Self { service: "register", name: "set", fields, text: Some(text) });
-        }
-        for name in SUMS {
-            if let Some(amount) = body.strip_prefix(name).and_then(|rest| rest.strip_prefix(' ')) {
-                let amount = amount_of(amount).ok_or_else(|| {
-                    format!(
-                        "{name} takes one whole number from {} to {}, such as: {name} 5",
-                        i64::MIN,
-                        i64::MAX
-                    )
-                })?;
-                let fields = json!({ "amount": amount });
-                return Ok(Self { service: "counter", name, fields, text: None });
+    pub(super) fn parse(body: &str) -> Result<Self, String> {
+        let name = DEFAULT_NAME.to_owned();
+        match body.split_once(' ') {
+            Some(("add", number)) => {
+                Ok(Self::Counter(counter::Command::Add { name, amount: amount_of("add", number)? }))
             }
+            Some(("minus", number)) => {
+                Ok(Self::Counter(counter::Command::Minus { name, amount: amount_of("minus", number)? }))
+            }
+            Some(("set", text)) => Ok(Self::Register(register::Command::Set { name, text: text.to_owned() })),
+            _ => Err(no_command(body)),
         }
-        // Escaped, because the mistake may be an invisible character.
-        let shown: String = body.chars().take(MAX_SHOWN).collect();
-        let more = if shown.len() < body.len() { "…" } else { "" };
-        Err(format!(
-            "{shown:?}{more} is not a command: nothing was done. The commands are: add NUMBER, minus NUMBER, \
-             set TEXT"
-        ))
+    }
+
+    /// The name of the service that executes the command.
+    pub(super) fn service(&self) -> &'static str {
+        match self {
+            Self::Counter(_) => counter::Counter::NAME,
+            Self::Register(_) => register::Register::NAME,
+        }
+    }
+
+    /// Returns the value after the command. `reply` is the service's reply as JSON.
+    pub(super) fn value_after(self, reply: &[u8]) -> serde_json::Result<String> {
+        match self {
+            // A register's reply leaves out a long text.
+            Self::Register(register::Command::Set { text, .. }) => Ok(text),
+            _ => serde_json::from_slice(reply).map(|reply: counter::Reply| reply.value.to_string()),
+        }
     }
 }
 
-/// Parses the number of a command. Spaces around it are allowed.
-fn amount_of(text: &str) -> Option<i64> {
-    number::parse(text.trim_matches(' '), &i64::ALL).ok()
+/// The refusal of a body that is not a command.
+fn no_command(body: &str) -> String {
+    // Escaped, because the mistake may be an invisible character.
+    let shown: String = body.chars().take(MAX_SHOWN).collect();
+    let more = if shown.len() < body.len() { "…" } else { "" };
+    format!(
+        "{shown:?}{more} is not a command: nothing was done. The commands are: add NUMBER, minus NUMBER, \
+         set TEXT"
+    )
+}
+
+/// Parses the number of `command`. Spaces around it are allowed.
+fn amount_of(command: &str, text: &str) -> Result<i64, String> {
+    number::parse(text.trim_matches(' '), &i64::ALL).map_err(|_| {
+        format!("{command} takes one whole number from {} to {}, such as: {command} 5", i64::MIN, i64::MAX)
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn commands_are_read() {
-        let amount =
-            |body| TextCommand::parse(body).map(|command| (command.name, command.fields["amount"].clone()));
-        assert_eq!(amount("add 5"), Ok(("add", json!(5))));
-        assert_eq!(amount("minus -3"), Ok(("minus", json!(-3))));
-        assert_eq!(amount("add -9223372036854775808"), Ok(("add", json!(i64::MIN))));
+        let read = |body: &str| json!(TextCommand::parse(body).unwrap());
+        assert_eq!(read("add 5"), json!({"add": {"name": "default", "amount": 5}}));
+        assert_eq!(read("minus -3"), json!({"minus": {"name": "default", "amount": -3}}));
+        assert_eq!(read("add -9223372036854775808"), json!({"add": {"name": "default", "amount": i64::MIN}}));
         for text in ["hello", "a, b, request>, <c>", "add 5", "", "ADD 1", " x", "5"] {
-            let body = format!("set {text}");
-            let command = TextCommand::parse(&body).unwrap();
-            assert_eq!((command.name, command.text), ("set", Some(text)));
-            assert_eq!(command.fields, json!({ "text": text }));
+            assert_eq!(read(&format!("set {text}")), json!({"set": {"name": "default", "text": text}}));
         }
     }
 

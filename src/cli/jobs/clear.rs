@@ -1,13 +1,13 @@
 //! Cancels all jobs of a queue.
 
-use quorate_client::{BatchCommand, Client, Error, JobList, Reply, WINDOW};
+use quorate_client::{Client, Error, JobList, Reply, WINDOW};
 use serde_json::json;
 
 use super::show::{counted, word};
 use super::{QUEUES_HINT, StateName, refused};
 use crate::cli::confirm::confirm;
 use crate::cli::output::{CliError, Exit, Output, Printed};
-use crate::services::jobs::{Counts, State};
+use crate::services::jobs::{Command, Counts, Jobs, State};
 
 /// Number of jobs after which the command reports its progress.
 const REMARK_EVERY: u64 = 10_000;
@@ -71,9 +71,8 @@ async fn page(client: &Client, selection: &Selection, after: u64) -> Result<Repl
 
 /// Cancels jobs, and returns the number of those that had not ended.
 async fn cancel(client: &Client, ids: &[u64]) -> Result<u64, Error> {
-    let commands: Vec<BatchCommand> =
-        ids.iter().map(|id| BatchCommand::new("jobs", "cancel", json!({ "id": id }))).collect();
-    let results = client.batch(&commands).await?.data;
+    let commands: Vec<Command> = ids.iter().map(|&id| Command::Cancel { id }).collect();
+    let results = client.service::<Jobs>().batch(&commands).await?.data;
     let mut cancelled = 0;
     for result in results {
         match result {

@@ -6,8 +6,9 @@ use std::time::Duration;
 use clap::Args;
 use quorate_api::batch;
 use quorate_api::problem::{self, Problem, code};
-use quorate_client::{BatchResult, Client, NewJob, WINDOW};
+use quorate_client::{BatchResult, Client, NewJob, Submitted, WINDOW};
 use quorate_machine::span;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::{done, refused, result};
@@ -199,7 +200,10 @@ async fn submit_lines(
 
 fn show(line: usize, result: &BatchResult, output: Output) -> std::io::Result<()> {
     match result {
-        Ok(reply) => output.reply(&Printed::new(reply["id"].to_string(), reply.to_string())).map(drop),
+        Ok(reply) => {
+            let Submitted { id, .. } = Submitted::deserialize(reply)?;
+            output.reply(&Printed::new(id.to_string(), reply.to_string())).map(drop)
+        }
         Err(problem) => refuse(line, &problem.to_string(), &problem.problem, output),
     }
 }

@@ -16,7 +16,7 @@ use quorate_control::detect::supervisor::Restart;
 use quorate_control::detect::view::Report;
 use quorate_server::http::input::{self, Nothing};
 use quorate_server::ports::who::{Kind, alive, check_signed};
-use quorate_server::ports::{ClusterHeader, Problem};
+use quorate_server::ports::{ClusterHeader, ErrorResponse};
 use quorate_server::transcript::Transcript;
 use quorate_server::views;
 use quorate_storage::identity::valid_name;
@@ -91,11 +91,11 @@ async fn heartbeat(
     State(shared): State<Arc<Shared>>,
     headers: HeaderMap,
     uri: Uri,
-) -> Result<Json<quorate_api::view::Report>, Problem> {
+) -> Result<Json<quorate_api::view::Report>, ErrorResponse> {
     check_signed(&headers)?;
     let from: Heartbeat = input::params(&uri)?;
     if !valid_name(&from.from) {
-        return Err(Problem::bad_request(format!("{:?} is not a detector's name", from.from)));
+        return Err(ErrorResponse::bad_request(format!("{:?} is not a detector's name", from.from)));
     }
     shared.gfd_heard.send_replace(Some(Instant::now()));
     let report = shared.published.borrow().server.clone();
@@ -109,19 +109,19 @@ async fn healthz(State(shared): State<Arc<Shared>>) -> Response {
 }
 
 /// `POST /v1/launch {"after"?}`
-async fn launch(State(shared): State<Arc<Shared>>, body: Bytes) -> Result<Response, Problem> {
+async fn launch(State(shared): State<Arc<Shared>>, body: Bytes) -> Result<Response, ErrorResponse> {
     let Launch { after } = input::json(&body)?;
     Ok(shared.call(Request::Launch(after)).await)
 }
 
 /// `POST /v1/stop`: stops the server with SIGTERM, and keeps it down.
-async fn stop(State(shared): State<Arc<Shared>>, body: Bytes) -> Result<Response, Problem> {
+async fn stop(State(shared): State<Arc<Shared>>, body: Bytes) -> Result<Response, ErrorResponse> {
     let Nothing {} = input::json(&body)?;
     Ok(shared.call(Request::Stop).await)
 }
 
 /// `POST /v1/hold`: keeps the server down after it exits.
-async fn hold(State(shared): State<Arc<Shared>>, body: Bytes) -> Result<Response, Problem> {
+async fn hold(State(shared): State<Arc<Shared>>, body: Bytes) -> Result<Response, ErrorResponse> {
     let Nothing {} = input::json(&body)?;
     Ok(shared.call(Request::Hold).await)
 }

@@ -32,7 +32,7 @@ use super::options::{Events, StringInts, UNBUFFERED};
 use super::{Answer, App, Shared};
 use crate::access::{Caller, Missing, User};
 use crate::pipeline::{NO_PRIMARY_PATIENCE, find_service};
-use crate::ports::Problem;
+use crate::ports::ErrorResponse;
 use crate::ports::threads::{Load, Uncounted};
 
 /// Maximum number of topics in one watch.
@@ -58,7 +58,7 @@ struct Params {
 
 impl Params {
     /// Reads the parameters in the URL. Only `topic` may be repeated.
-    fn read(pairs: Vec<(String, String)>) -> Result<Self, Problem> {
+    fn read(pairs: Vec<(String, String)>) -> Result<Self, ErrorResponse> {
         let mut params = Self::default();
         for (name, value) in pairs {
             let once = match name.as_str() {
@@ -72,7 +72,7 @@ impl Params {
                         _ => {
                             let text =
                                 format!("unknown value events={value}; use events=topic or events=message");
-                            return Err(Problem::bad_request(text));
+                            return Err(ErrorResponse::bad_request(text));
                         }
                     };
                     params.events.replace(events).is_none()
@@ -82,7 +82,7 @@ impl Params {
                     true
                 }
                 "topic" => {
-                    return Err(Problem::bad_request(format!(
+                    return Err(ErrorResponse::bad_request(format!(
                         "a watch may have at most {MAX_TOPICS} topics; leave out `topic` to watch all of them"
                     )));
                 }
@@ -91,11 +91,13 @@ impl Params {
                         "unknown parameter {name:?}; a watch has service, topic, from, cluster, events and \
                          ints"
                     );
-                    return Err(Problem::bad_request(text));
+                    return Err(ErrorResponse::bad_request(text));
                 }
             };
             if !once {
-                return Err(Problem::bad_request(format!("the URL has more than one {name}; send it once")));
+                return Err(ErrorResponse::bad_request(format!(
+                    "the URL has more than one {name}; send it once"
+                )));
             }
         }
         Ok(params)
@@ -132,7 +134,7 @@ pub(super) async fn watch(
         None => (revision(&app.node), u32::MAX),
     };
     let subscription = app.hub.open(&params.filter).ok_or_else(|| {
-        Problem::new(
+        ErrorResponse::new(
             429,
             code::OVERLOADED,
             "this server has reached its maximum number of watches; use another server",
@@ -174,12 +176,14 @@ fn check_filter(node: &Node, user: &User, filter: &EventFilter) -> Result<(), Mi
 
 /// Returns the position after which the watch begins. `Last-Event-ID` takes precedence over `from`,
 /// because a browser that reconnects repeats the original URL.
-fn begin(headers: &HeaderMap, params: &Params) -> Result<Option<Position>, Problem> {
+fn begin(headers: &HeaderMap, params: &Params) -> Result<Option<Position>, ErrorResponse> {
     let from = params.from.as_deref().map(position).transpose()?;
     let mut ids = headers.get_all("last-event-id").iter();
     let Some(id) = ids.next() else { return Ok(from) };
     if ids.next().is_some() {
-        return Err(Problem::bad_request("the request has more than one Last-Event-ID header; send it once"));
+        return Err(ErrorResponse::bad_request(
+            "the request has more than one Last-Event-ID header; send it once",
+        ));
     }
     position(id.to_str().unwrap_or("?")).map(Some)
 }
@@ -190,7 +194,7 @@ fn revision(node: &Node) -> u64 {
 }
 
 /// Refuses a position that the cluster has not reached yet: such a watch might never show an event.
-async fn check_reached(node: &Node, (from, _): Position) -> Result<(), Problem> {
+async fn check_reached(node: &Node, (from, _): Position) -> Result<(), ErrorResponse> {
     if from <= revision(node) {
         return Ok(());
     }
@@ -202,7 +206,7 @@ async fn check_reached(node: &Node, (from, _): Position) -> Result<(), Problem> 
     if asked.is_err() || from <= current {
         return Ok(());
     }
-    Err(Problem::bad_request(format!(
+    Err(ErrorResponse::bad_request(format!(
         "the watch starts after revision {from}, but the cluster is only at revision {current}. Use a \
          revision up to {current}, or leave it out to start now. A position from another cluster is not \
          valid here"
@@ -210,9 +214,9 @@ async fn check_reached(node: &Node, (from, _): Position) -> Result<(), Problem> 
 }
 
 /// Parses `REVISION`, which stands for all events of that delta, or `REVISION.N`.
-fn position(text: &str) -> Result<Position, Problem> {
+fn position(text: &str) -> Result<Position, ErrorResponse> {
     let api::Position { revision, event } = text.parse().map_err(|_| {
-        Problem::bad_request(format!("{text:?} is not a position: use REVISION or REVISION.N"))
+        ErrorResponse::bad_request(format!("{text:?} is not a position: use REVISION or REVISION.N"))
     })?;
     Ok((revision, event.unwrap_or(u32::MAX)))
 }
@@ -269,7 +273,7 @@ impl Watch {
     }
 
     /// Returns the next events, encoded; nothing if there are none yet.
-    fn read(&mut self) -> Result<Vec<u8>, Problem> {
+    fn read(&mut self) -> Result<Vec<u8>, ErrorResponse> {
         self.check_user()?;
         let mut out = Vec::new();
         loop {
@@ -293,7 +297,7 @@ impl Watch {
     }
 
     /// Looks the caller up again if the permissions have changed.
-    fn check_user(&mut self) -> Result<(), Problem> {
+    fn check_user(&mut self) -> Result<(), ErrorResponse> {
         let changed = self.app.node.state().permissions();
         let is_current = match &self.user {
             User::Unlimited => match &self.caller {
@@ -328,13 +332,13 @@ impl Watch {
     }
 
     /// Reads events from the table. Returns whether there may be more.
-    fn read_table(&mut self, out: &mut Vec<u8>) -> Result<bool, Problem> {
+    fn read_table(&mut self, out: &mut Vec<u8>) -> Result<bool, ErrorResponse> {
         let node = &self.app.node;
         let page = node.state().read(|machine| self.page(machine));
-        let page = page.map_err(|e| Problem::new(503, code::SHUTTING_DOWN, e.to_string()))?;
+        let page = page.map_err(|e| ErrorResponse::new(503, code::SHUTTING_DOWN, e.to_string()))?;
         let page = page.map_err(|damage| {
             node.fail(&damage);
-            Problem::new(503, code::SHUTTING_DOWN, damage.to_string())
+            ErrorResponse::new(503, code::SHUTTING_DOWN, damage.to_string())
         })?;
         match page {
             Ok((events, next)) => {
@@ -346,7 +350,7 @@ impl Watch {
                 let text = format!(
                     "events up to {revision}.{n} are no longer kept; read the state, then watch from there"
                 );
-                Err(Problem::new(410, code::COMPACTED, text)
+                Err(ErrorResponse::new(410, code::COMPACTED, text)
                     .with_oldest(api::Position { revision, event: Some(n) }))
             }
         }
