@@ -19,6 +19,8 @@ cargo fmt --all --check
 
 step "cargo clippy"
 cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
+# In the workspace, other crates turn the client's feature `tls` on.
+cargo clippy --package quorate-client --no-default-features --locked --quiet -- -D warnings
 
 step "cargo doc"
 RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked --quiet

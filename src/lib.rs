@@ -3,6 +3,29 @@
 //!
 //! A program implements [`Service`] and adds it to a [`Registry`]. A [`Server`] replicates the
 //! commands of these services to the other servers, and [`client`] sends them.
+//!
+//! This crate builds the program `quorate`: the command line, the server process, the fault
+//! detectors and the replication manager. It also re-exports the main types of the library crates.
+//! It is the top layer, so no library crate may depend on it.
+//!
+//! This example starts a cluster of one server, and sends it a command:
+//!
+//! ```no_run
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! use quorate::client::Client;
+//! use quorate::{Server, services};
+//!
+//! let bound = Server::builder("S1", "data/S1").services(services::registry()).bind().await?;
+//! if bound.is_new()? {
+//!     bound.init_cluster().await?;
+//! }
+//! let server = bound.start().await?;
+//! let client = Client::builder().servers([server.url()]).build()?;
+//! println!("{}", client.counter("hits").add(1).await?.value);
+//! server.shutdown(std::time::Duration::from_secs(10)).await?;
+//! # Ok(())
+//! # }
+//! ```
 
 mod children;
 pub mod cli;

@@ -59,6 +59,21 @@ impl fmt::Debug for BuildError {
 }
 
 /// Configures a [`Client`]. All options have defaults.
+///
+/// ```no_run
+/// # fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// use std::time::Duration;
+///
+/// use quorate_client::{Client, SessionMode};
+///
+/// let client = Client::builder()
+///     .servers(["http://10.0.0.1:8001", "http://10.0.0.2:8001"])
+///     .timeout(Duration::from_secs(10))
+///     .session(SessionMode::Named("billing".to_owned()))
+///     .build()?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct ClientBuilder {
@@ -152,6 +167,17 @@ impl ClientBuilder {
 
     /// The certificate of the authority of a secured cluster, in PEM. The client then uses TLS for
     /// all addresses, and accepts only servers of this cluster.
+    ///
+    /// ```no_run
+    /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// let client = quorate_client::Client::builder()
+    ///     .servers(["https://10.0.0.1:8001"])
+    ///     .ca_pem(std::fs::read_to_string("ca.pem")?)
+    ///     .token(std::fs::read_to_string("billing.token")?.trim())
+    ///     .build()?;
+    /// # Ok(())
+    /// # }
+    /// ```
     #[cfg(feature = "tls")]
     pub fn ca_pem(mut self, pem: impl Into<String>) -> Self {
         self.trust = Some(Trust::Authority(pem.into()));

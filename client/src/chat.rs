@@ -101,6 +101,22 @@ impl Client {
     /// Logs in to the chat. Creates the account if it does not exist. The login lasts as long as
     /// this client's session.
     ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::ChatEvent;
+    ///
+    /// let (chat, login) = client.chat("ada", "laptop").await?;
+    /// chat.say(None, "hello, everyone").await?;
+    /// let mut events = chat.events(login.delivered);
+    /// loop {
+    ///     if let ChatEvent::Message(message) = events.next().await? {
+    ///         println!("{}: {}", message.from, message.text);
+    ///         chat.mark(message.number, message.number).await?;
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// Refused with `active_elsewhere` if another session is logged in to the account on this
     /// device.

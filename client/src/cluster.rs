@@ -53,6 +53,17 @@ impl From<MembershipChange> for MemberOp {
 
 impl Client {
     /// The status of the whole cluster, as the server that answers sees it.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// let status = client.cluster().await?;
+    /// println!("primary: {}", status.primary.as_deref().unwrap_or("none"));
+    /// for member in &status.servers {
+    ///     println!("{}: {:?}", member.server.name, member.server.role);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn cluster(&self) -> Result<Reply<ClusterStatus>> {
         let reply: Reply<ClusterStatus> = self.get(vec!["v1", "cluster"], Vec::new()).await?;
         if reply.cluster_id.is_none() && reply.servers.is_empty() {
@@ -84,6 +95,18 @@ impl Client {
     /// Changes the membership. With `if_membership`, the change is only made if the membership
     /// still has this log id. If the reply is lost, the outcome is unknown: the client does not
     /// retry the change.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::MembershipChange;
+    ///
+    /// // Remove S4, unless the membership has changed since this status.
+    /// let status = client.cluster().await?;
+    /// let log_id = status.membership.log_id.as_deref();
+    /// client.change_membership(MembershipChange::Remove, "S4", log_id).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn change_membership(
         &self,
         change: MembershipChange,

@@ -16,6 +16,19 @@ use super::problem::{Received, is_of_session, means_wrong_address};
 use super::servers::is_loopback;
 
 /// Why a request failed. The variant says whether the command may have been applied.
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::Client) {
+/// use quorate_client::Error;
+///
+/// match client.counter("stock").add(-1).await {
+///     Ok(reply) => println!("{} left", reply.value),
+///     Err(Error::Refused(refused)) => println!("change the request: {refused}"),
+///     Err(Error::NotApplied(failure)) => println!("send it again: {failure}"),
+///     Err(Error::Unknown(failure)) => println!("read the counter first: {failure}"),
+/// }
+/// # }
+/// ```
 #[derive(Clone, thiserror::Error)]
 pub enum Error {
     /// The cluster refused the request, and nothing was changed. The same request would be refused

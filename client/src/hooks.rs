@@ -16,6 +16,24 @@ pub struct Call {
 /// Callbacks that observe the commands and replies of a client. The client calls them only for
 /// commands with a session. All methods are optional. They must return quickly, because the request
 /// waits for them.
+///
+/// ```no_run
+/// # fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// use quorate_client::{Call, Client, Hooks};
+///
+/// #[derive(Debug)]
+/// struct Trace;
+///
+/// impl Hooks for Trace {
+///     fn before_call(&self, call: &Call) {
+///         println!("sending command {} to {}", call.sequence, call.server);
+///     }
+/// }
+///
+/// let client = Client::builder().hooks(Trace).build()?;
+/// # Ok(())
+/// # }
+/// ```
 pub trait Hooks: Debug + Send + Sync {
     /// Runs before a command is sent, also for each retry.
     fn before_call(&self, _: &Call) {}

@@ -168,6 +168,19 @@ pub struct Jobs {
 
 impl Client {
     /// Returns a handle on the job queues.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::NewJob;
+    ///
+    /// let jobs = client.jobs();
+    /// let job = NewJob { queue: "mails".into(), payload: "to: ada".into(), ..NewJob::default() };
+    /// let submitted = jobs.submit(&job).await?;
+    /// let ended = jobs.wait(submitted.id).await?;
+    /// println!("{:?}: {:?}", ended.job.state, ended.result);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn jobs(&self) -> Jobs {
         Jobs { client: self.clone() }
     }

@@ -21,6 +21,9 @@
 //! keeps its own reply, error and time limit. Commands in flight at the same time can be applied in
 //! any order.
 //!
+//! This crate knows a cluster only through its HTTP API. It must not depend on the server, Raft,
+//! storage or the command line, so a program that uses it builds none of them.
+//!
 //! Caveats:
 //!
 //! - Without a session ([`SessionMode::Off`]), a command whose reply was lost is not retried. Its
@@ -197,6 +200,16 @@ impl Client {
     }
 
     /// Returns a handle on the same client with another time limit for its requests.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use std::time::Duration;
+    ///
+    /// let patient = client.with_timeout(Duration::from_secs(60));
+    /// patient.counter("hits").add(1).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }
@@ -205,6 +218,16 @@ impl Client {
     /// Returns a handle on the same client that sends each command to all servers at once. So a
     /// server that hangs or dies delays no command. Each command is still applied once. This
     /// requires a session: without one, commands through this handle fail.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::Group;
+    ///
+    /// let reply = client.group(Group::First).counter("hits").add(1).await?;
+    /// println!("{} answered first: {}", reply.server, reply.value);
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use]
     pub fn group(&self, group: Group) -> Self {
         Self { group: Some(group), ..self.clone() }
@@ -232,6 +255,18 @@ impl Client {
     }
 
     /// Sends a command to a service. It is applied exactly once, even if it has to be retried.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::Reply;
+    /// use serde_json::{Value, json};
+    ///
+    /// let body = json!({"name": "hits", "amount": 5});
+    /// let reply: Reply<Value> = client.command("counter", "add", &body).await?;
+    /// println!("{}", reply.data["value"]);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn command<T: DeserializeOwned>(
         &self,
         service: &str,
@@ -244,6 +279,23 @@ impl Client {
 
     /// Sends up to [`WINDOW`] commands as one log entry. The results have the same order as the
     /// commands. If one command is refused, the others are still applied.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::BatchCommand;
+    /// use serde_json::json;
+    ///
+    /// let add = BatchCommand::new("counter", "add", json!({"name": "hits", "amount": 1}));
+    /// let set = BatchCommand::new("register", "set", json!({"name": "last", "text": "ada"}));
+    /// for result in client.batch(&[add, set]).await?.data {
+    ///     match result {
+    ///         Ok(reply) => println!("{reply}"),
+    ///         Err(refused) => println!("refused: {refused}"),
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn batch(&self, commands: &[BatchCommand]) -> Result<Reply<Vec<BatchResult>>> {
         let count = commands.len();
         if count == 0 || count > WINDOW {
@@ -273,6 +325,22 @@ impl Client {
     }
 
     /// Sends a query to a service. Queries change nothing.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use std::time::Duration;
+    ///
+    /// use quorate_client::{ReadLevel, Reply};
+    /// use serde_json::Value;
+    ///
+    /// // Any server may answer, if its state is at most 2 s old.
+    /// let stale = ReadLevel::Stale { max_age: Some(Duration::from_secs(2)) };
+    /// let params = [("name", "hits")];
+    /// let answer: Reply<Value> = client.query("counter", "get", &params, stale).await?;
+    /// println!("{} on {}", answer.data["value"], answer.server);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn query<T: DeserializeOwned>(
         &self,
         service: &str,

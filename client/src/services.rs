@@ -191,11 +191,41 @@ pub struct ListQuery {
 
 impl Client {
     /// Returns a handle on the counter with this name.
+    ///
+    /// This loop doubles a counter, even if other clients change it at the same time:
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::ReadLevel;
+    ///
+    /// let hits = client.counter("hits");
+    /// let doubled = loop {
+    ///     let value = hits.get(ReadLevel::Linearizable).await?.value;
+    ///     match hits.compare_and_set(value, value * 2).await {
+    ///         Err(error) if error.is_refusal("compare_failed") => continue,
+    ///         result => break result?.value,
+    ///     }
+    /// };
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn counter(&self, name: impl Into<String>) -> Counter {
         Counter { client: self.clone(), name: name.into() }
     }
 
     /// Returns a handle on the register with this name.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::ReadLevel;
+    ///
+    /// let greeting = client.register("greeting");
+    /// greeting.set("hello").await?;
+    /// greeting.append(", world").await?;
+    /// println!("{:?}", greeting.get(ReadLevel::Linearizable).await?.text);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn register(&self, name: impl Into<String>) -> Register {
         Register { client: self.clone(), name: name.into() }
     }

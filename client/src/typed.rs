@@ -63,6 +63,21 @@ impl<S: Service> Typed<S> {
 
     /// Sends many commands as one log entry.
     ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_services::counter::{Command, Counter};
+    ///
+    /// let adds = ["hits", "visits"].map(|name| Command::Add { name: name.to_owned(), amount: 1 });
+    /// for result in client.service::<Counter>().batch(&adds).await?.data {
+    ///     match result {
+    ///         Ok(reply) => println!("{}", reply["value"]),
+    ///         Err(refused) => println!("refused: {refused}"),
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`Client::batch`].
     pub async fn batch(&self, commands: &[S::Command]) -> Result<Reply<Vec<BatchResult>>> {
@@ -92,6 +107,22 @@ impl<S: Service> Typed<S> {
 
     /// Watches the service's events on these topics, or on all topics if there are none. The watch
     /// begins after the position `from`, or now. `E` is the type of the events' data.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_services::counter::Counter;
+    ///
+    /// #[derive(serde::Deserialize)]
+    /// struct Changed {
+    ///     value: i64,
+    /// }
+    ///
+    /// let mut watch = client.service::<Counter>().watch::<Changed>(&["hits", "visits"], None);
+    /// let event = watch.next().await?;
+    /// println!("{} is now {}", event.topic, event.data.value);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn watch<E: DeserializeOwned>(&self, topics: &[&str], from: Option<Position>) -> TypedWatch<E> {
         TypedWatch { watch: self.client.watch(S::NAME, topics, from), event: PhantomData }
     }

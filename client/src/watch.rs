@@ -54,6 +54,24 @@ impl fmt::Debug for Watch {
 impl Client {
     /// Watches the events of a service on these topics, or on all topics if there are none. The
     /// watch begins after the position `from`, or now.
+    ///
+    /// To miss no change, read the value first, and watch from its revision:
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::{Position, ReadLevel};
+    ///
+    /// let now = client.counter("hits").get(ReadLevel::Linearizable).await?;
+    /// let mut watch = client.watch("counter", &["hits"], Some(Position::after(now.revision)));
+    /// let event = watch.next().await?;
+    /// println!("{} at {}", event.data["value"], event.position);
+    ///
+    /// // A new watch resumes after the last event that the old one returned.
+    /// let mut resumed = client.watch("counter", &["hits"], watch.position());
+    /// println!("{}", resumed.next().await?.data["value"]);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn watch(&self, service: &str, topics: &[&str], from: Option<Position>) -> Watch {
         Watch {
             client: self.clone(),

@@ -119,6 +119,30 @@ fn a_crate_builds_no_forbidden_crate() {
 }
 
 #[test]
+fn the_client_without_tls_builds_at_most_110_packages() {
+    let client = ["tree", "--package", "quorate-client", "--no-default-features"];
+    let tree = cargo(&[&client[..], &["--edges", "normal", "--prefix", "none", "--no-dedupe"]].concat());
+    let built: BTreeSet<&str> = tree.lines().collect();
+    assert!(built.len() <= 110, "it builds {} packages: {built:#?}", built.len());
+}
+
+#[test]
+fn a_cycle_is_found_also_after_code_for_tests() {
+    let source = "
+        mod a { struct A { #[cfg(test)] field: u8 } use super::b::B; }
+        mod b { fn f() { match 1 { #[cfg(test)] 0 => 0, _ => crate::a::one() } } }
+        mod c { use super::a::A; }
+        mod d { #[cfg(test)] fn f<A, B>() { super::e::f() } }
+        mod e { use super::d::f; }
+    ";
+    let mut modules = Modules::default();
+    modules.places.extend(["a", "b", "c", "d", "e"].map(|name| vec![name.to_owned()]));
+    modules.scan(&tokens(source), Path::new(""), &[]);
+    let found: Vec<_> = modules.uses().values().flat_map(cycles).collect();
+    assert_eq!(found, [BTreeSet::from(["a", "b"])]);
+}
+
+#[test]
 fn sibling_modules_form_no_cycles() {
     let (mut found, mut reasons) = (Vec::new(), String::new());
     for package in packages() {
@@ -168,7 +192,8 @@ impl Modules {
         let mut at = 0;
         while at < tokens.len() {
             at = match &tokens[at..] {
-                ["#", "[", "cfg", "(", "test", ")", "]", item @ ..] => {
+                // Fields, variants and match arms for tests count, because their end is hard to find.
+                ["#", "[", "cfg", "(", "test", ")", "]", item @ ..] if is_item(item) => {
                     tokens.len() - item.len() + end_of_item(item)
                 }
                 // Re-exports do not count.
@@ -260,6 +285,18 @@ fn tokens(source: &str) -> Vec<&str> {
         Regex::new(&format!(r"(?s){}|(\w+|::|\S)", skipped.join("|"))).expect("a pattern")
     });
     TOKEN.captures_iter(source).filter_map(|found| Some(found.get(1)?.as_str())).collect()
+}
+
+/// Whether the tokens begin with an item, such as a module or a function.
+fn is_item(tokens: &[&str]) -> bool {
+    match tokens {
+        ["#", "[", ..] => {
+            tokens.iter().position(|token| *token == "]").is_some_and(|at| is_item(&tokens[at + 1..]))
+        }
+        ["pub", "(", _, ")", rest @ ..] | ["pub" | "async", rest @ ..] => is_item(rest),
+        [word, ..] => ["const", "enum", "fn", "impl", "mod", "struct", "type", "use"].contains(word),
+        [] => false,
+    }
 }
 
 /// Returns the number of tokens of the first item, up to its `;` or the `}` of its body.

@@ -12,6 +12,9 @@
 //! certificates of a resumed session again. Clients can reach a server at any address, so they
 //! verify the name of the cluster ([`cluster_name`]), not the host in the URL.
 //!
+//! This crate knows nothing about Raft or the replicated state. Both clients and servers use it, so
+//! it must not depend on another Quorate crate, an async runtime or a storage engine.
+//!
 //! ```
 //! use quorate_tls::{Authority, Joining, Keyring, Role, SealingKey, Subject};
 //! use rustls::pki_types::UnixTime;

@@ -93,6 +93,19 @@ pub struct Exchange {
 
 impl Client {
     /// Returns a handle on the exchange without a cache: each look-up sends a query to the cluster.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_services::exchange::Side;
+    ///
+    /// let exchange = client.exchange();
+    /// let stock = exchange.lookup("GameStart").await?;
+    /// println!("{} at {} cents", stock.row.quantity, stock.row.price);
+    /// let reply = exchange.order(Side::Buy, "GameStart", 3, "ada").await?;
+    /// println!("order {} was executed", reply.order.number);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn exchange(&self) -> Exchange {
         Exchange { client: self.clone(), cache: None }
     }

@@ -127,6 +127,23 @@ pub struct Tally {
 }
 
 /// The configuration of a worker. [`Worker::run`] runs it.
+///
+/// ```no_run
+/// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+/// use quorate_client::{Attempt, Stop, Task};
+///
+/// async fn send(task: Task) -> Attempt {
+///     Ok(format!("sent to {}", task.claim.payload))
+/// }
+///
+/// // To stop the worker early, send `Stop::AfterJob` or `Stop::Now`.
+/// let (sender, stop) = tokio::sync::watch::channel(Stop::No);
+/// let worker = client.worker("mails", "W1").until_empty(true);
+/// let tally = worker.run(send, stop, |event| println!("{event:?}")).await?;
+/// println!("{} done, {} dead", tally.done, tally.dead);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone)]
 pub struct Worker {
     client: Client,

@@ -1,3 +1,5 @@
+//! A log in memory, which loses its unsynced entries in a simulated crash.
+
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;

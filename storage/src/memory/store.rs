@@ -1,3 +1,5 @@
+//! Tables in memory, which keep their last batch in a simulated crash.
+
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;

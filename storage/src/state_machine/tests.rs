@@ -1,3 +1,5 @@
+//! Tests of the state that openraft applies entries to.
+
 use std::path::Path;
 
 use bytes::Bytes;

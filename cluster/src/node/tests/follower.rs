@@ -1,3 +1,5 @@
+//! Tests of the follower on a node in memory.
+
 use std::time::Duration;
 
 use openraft::raft::AppendEntriesRequest;

@@ -1,3 +1,5 @@
+//! Tests of the membership on a node in memory.
+
 use quorate_machine::SystemCommand;
 use quorate_machine::access::AccessCommand;
 use quorate_machine::delta::{ACCESS_SERVICE, Command};

@@ -1,3 +1,5 @@
+//! Tests of the proposer on a node in memory.
+
 use quorate_machine::delta::{Command, DeltaResult};
 
 use super::{Single, tick, within};

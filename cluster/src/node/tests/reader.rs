@@ -1,3 +1,5 @@
+//! Tests of the reader on a node in memory.
+
 use std::time::Duration;
 
 use tokio::time::Instant;
