@@ -16,7 +16,7 @@ use crate::support::front::Front;
 use crate::support::http::{Keys, trusting};
 use crate::support::process::{Port, Server};
 use crate::support::watched::Watched;
-use crate::support::{Cluster, PATIENCE, Setup};
+use crate::support::{Cluster, PATIENCE, Setup, bench};
 
 #[tokio::test]
 async fn a_secured_cluster_serves_clients_with_a_token_and_survives_a_loss() {
@@ -116,9 +116,8 @@ async fn commands_work(cluster: &Cluster) {
     cluster.http.ok(&format!("{}/stocks/GameStart", front.url)).await.expect("a stock");
     let keys = ["--servers", &url, "--ca", &ca, "--token-file", &token];
     for load in [&["--connections", "2"][..], &["--watches", "2"], &["--one-client"]] {
-        let words = ["bench", "--clients", "4", "--secs", "0.2", "--warmup", "0.1", "--json"];
-        let run = quorate([&words, &keys[..], load].concat()).await.expect(0);
-        assert_eq!(run.json()["errors"], 0, "{run:?}");
+        let words = ["--clients", "4", "--secs", "0.2", "--warmup", "0.1"];
+        bench::measure(&[&words, &keys[..], load].concat()).await;
     }
 }
 

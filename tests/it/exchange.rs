@@ -31,13 +31,13 @@ async fn until_traded(cluster: &Cluster, trading: &Cell<bool>) {
         .await;
 }
 
-#[tokio::test]
-async fn traders_agree_with_the_log_while_servers_are_killed() {
-    let cluster = Cluster::start(3).await;
+/// Runs two traders for 20 seconds, and kills each server in turn. Returns how many orders each
+/// trader has placed.
+async fn trade_while_servers_are_killed(cluster: &Cluster) -> [u64; 2] {
     let trading = Cell::new(true);
     let traders = ["on", "off"].map(|cache| {
         let words = ["trade", "--seconds", "20", "--json", "--cache", cache];
-        let (cluster, trading) = (&cluster, &trading);
+        let trading = &trading;
         async move {
             let report = exchange(cluster, &words).await;
             trading.set(false);
@@ -47,20 +47,32 @@ async fn traders_agree_with_the_log_while_servers_are_killed() {
     let [first, second] = traders;
     let kills = async {
         for name in cluster.names() {
-            until_traded(&cluster, &trading).await;
+            until_traded(cluster, &trading).await;
             cluster.kill9(&name);
-            until_traded(&cluster, &trading).await;
+            until_traded(cluster, &trading).await;
             cluster.restart(&name).await;
         }
     };
     let (first, second, ()) = tokio::join!(first, second, kills);
-    let mut carried_out = 0;
-    for trader in [first, second] {
+    [first, second].map(|trader| {
         let report = trader.expect(0).json();
         assert_eq!(report["differences"], 0, "{report}");
-        assert!(report["orders"].as_u64().unwrap() > 100, "{report}");
-        carried_out += report["orders"].as_u64().unwrap();
+        report["orders"].as_u64().unwrap()
+    })
+}
+
+#[tokio::test]
+async fn traders_agree_with_the_log_while_servers_are_killed() {
+    let cluster = Cluster::start(3).await;
+    // A few orders would prove little. A slow machine may need several rounds for enough of them.
+    let (mut placed, mut rounds) = ([0, 0], 0);
+    while placed.iter().any(|orders| *orders <= 100) {
+        assert!(rounds < 3, "the traders placed only {placed:?} orders in {rounds} rounds");
+        let [first, second] = trade_while_servers_are_killed(&cluster).await;
+        placed = [placed[0] + first, placed[1] + second];
+        rounds += 1;
     }
+    let carried_out: u64 = placed.iter().sum();
     cluster.equal_hashes().await;
 
     // The order numbers have no gap, and the quantities add up.

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::support::cli::quorate;
+use crate::support::http::Numbered;
 use crate::support::process::Server;
 use crate::support::{Cluster, PATIENCE, end_of_log};
 use serde_json::json;
@@ -20,12 +21,13 @@ async fn a_backup_that_lost_acknowledged_entries_does_not_start_but_can_rejoin()
     let names = cluster.names();
     let other = names.iter().find(|name| **name != backup && **name != primary).expect("a third");
     cluster.kill9(other);
-    let url = format!("{}/v1/counter/add", cluster.url(&primary));
+    // With a session, an add can be repeated after an election.
+    let session = cluster.session(&primary, 600_000).await;
     let server = cluster.server(&backup);
     let mut borders = Vec::new();
     for value in 1..=20 {
         borders.push(end_of_log(&server.data).1);
-        let reply = cluster.http.post(&url, &json!({"name": "hits", "amount": 1})).await.expect("a reply");
+        let reply = cluster.send(&primary, &Numbered::add(session, value, "hits", 1)).await;
         assert_eq!(reply.json()["value"], value, "{reply:?}");
     }
     cluster.kill9(&backup);

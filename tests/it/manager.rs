@@ -228,23 +228,25 @@ async fn a_server_that_lost_acknowledged_entries_rejoins_by_itself() {
     let lost = (0..3).rev().find(|n| before["primary"] != *watched.servers[*n].name).expect("a backup");
     let (name, data) = (watched.servers[lost].name.clone(), watched.servers[lost].data.clone());
     let leads = (0..3).find(|n| before["primary"] == *watched.servers[*n].name).expect("the primary");
+    // The manager must not remove a server that is only away for the preparations.
+    watched.set("stabilization", "10m").await;
     // Copy the disk while the server is stopped, as after a crash.
     watched.signal(lost, "STOP");
     let old = data.with_extension("old");
     copy(&data, &old);
     watched.signal(lost, "CONT");
     watched.until_voters(&THREE).await;
+    // No status shows what a server has acknowledged: its log may have entries that are not yet on
+    // its disk. But without the third server, each add needs the acknowledgement of this one.
+    let third = (0..3).find(|n| ![lost, leads].contains(n)).expect("a third server");
+    watched.kill_and_hold(third).await;
     for _ in 0..20 {
         assert_eq!(add(&watched, leads).await, 200);
     }
-    let end = async |n: usize| {
-        let status = watched.http.json(&format!("{}/v1/status", watched.servers[n].url())).await?;
-        status["last_log"].as_u64().ok_or_else(|| status.to_string())
-    };
-    let acknowledged = end(leads).await.expect("the primary's log");
-    let has_all =
-        async || end(lost).await.and_then(|end| (end >= acknowledged).then_some(()).ok_or(end.to_string()));
-    watched.until("the server has acknowledged all entries", has_all).await;
+    watched.release(third).await;
+    watched.until_ready(third).await;
+    watched.until_voters(&THREE).await;
+    watched.set("stabilization", "1s").await;
     watched.kill_and_hold(lost).await;
     std::fs::remove_dir_all(&data).expect("its directory");
     std::fs::rename(&old, &data).expect("the older copy in its place");

@@ -78,16 +78,6 @@ async fn until_seen_down(cluster: &Cluster, name: &str, via: &str) {
         .await;
 }
 
-async fn until_writable(cluster: &Cluster, via: &str) {
-    let url = format!("{}/v1/counter/add", cluster.url(via));
-    cluster
-        .until("writes work", async || {
-            let reply = cluster.http.post(&url, &json!({"amount": 1})).await?;
-            if reply.status == 200 { Ok(()) } else { Err(format!("{reply:?}")) }
-        })
-        .await;
-}
-
 fn check_problem(reply: &Reply, status: u16, code: &str, text: &str) {
     assert_eq!((reply.status, reply.code().as_str()), (status, code), "{reply:?}");
     let problem = reply.json();
@@ -100,7 +90,7 @@ fn check_problem(reply: &Reply, status: u16, code: &str, text: &str) {
 
 #[tokio::test]
 async fn a_server_joins_is_promoted_removed_and_taken_back() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::steady().await;
     cluster.add("S4");
     join(&cluster, "S4", "S2").await;
     let backup = cluster.backup().await;
@@ -129,7 +119,7 @@ async fn a_server_joins_is_promoted_removed_and_taken_back() {
         (vec!["S1", "S2", "S3"], vec!["S4"])
     );
     assert_ne!(cluster.primary().await, "S4");
-    until_writable(&cluster, "S4").await;
+    cluster.until_writable("S4").await;
     cluster_command(&cluster, "S2", &["promote", "S4"]).await.expect(0);
     cluster_command(&cluster, "S2", &["transfer", "S4"]).await.expect(0);
     let removed = cluster_command(&cluster, "S2", &["remove", "S4"]).await.expect(0);
@@ -139,13 +129,14 @@ async fn a_server_joins_is_promoted_removed_and_taken_back() {
         "no warning while three voters remain"
     );
     until_members(&cluster, "S1", &["S1", "S2", "S3"], &[]).await;
-    until_writable(&cluster, "S1").await;
+    cluster.until_writable("S1").await;
 
     // The removed server learns of its removal, even after a restart, and starts no election.
     let term = cluster.status("S1").await.expect("its status")["term"].clone();
     until_removal_known(&cluster, "S4").await;
     cluster.kill9("S4");
-    cluster.start_server("S4");
+    // It gets the default election timeout, because the long one would hide an election here.
+    cluster.server("S4").start(&cluster.server("S1").peer.address(), &[]);
     until_removal_known(&cluster, "S4").await;
     assert_eq!(
         cluster.status("S1").await.expect("its status")["term"],
@@ -168,7 +159,7 @@ async fn a_server_joins_is_promoted_removed_and_taken_back() {
         })
         .await;
     assert_eq!(cluster.status("S4").await.expect("its status")["node_id"], node_id);
-    until_writable(&cluster, "S4").await;
+    cluster.until_writable("S4").await;
 }
 
 /// Waits until a removed server reports its removal, and checks that it serves no requests.
@@ -224,7 +215,7 @@ async fn a_change_that_would_lose_the_quorum_is_refused() {
             })
             .await;
     }
-    until_writable(&cluster, stays).await;
+    cluster.until_writable(stays).await;
     // The server that is down can be removed, then one of the remaining two, but not the last one.
     let two = cluster_command(&cluster, stays, &["remove", away]).await.expect(0);
     assert!(two.stderr.contains("warning: only two voters are left"), "{two:?}");
@@ -233,7 +224,7 @@ async fn a_change_that_would_lose_the_quorum_is_refused() {
     assert_eq!(cluster.primary().await, *stays);
     let last = change(&cluster, stays, json!({"op": "remove", "name": stays})).await;
     check_problem(&last, 409, "refused", "only voter");
-    until_writable(&cluster, stays).await;
+    cluster.until_writable(stays).await;
 }
 
 #[tokio::test]
@@ -241,7 +232,7 @@ async fn a_wiped_server_replaces_its_old_replica_in_one_change() {
     let cluster = Cluster::start(3).await;
     let primary = cluster.primary().await;
     let name = cluster.backup().await;
-    until_writable(&cluster, &name).await;
+    cluster.until_writable(&name).await;
     let old = cluster.status(&name).await.expect("its status")["node_id"].as_u64().expect("a node id");
     cluster.wipe(&name);
     cluster.start_server(&name);
@@ -281,7 +272,7 @@ async fn a_wiped_server_replaces_its_old_replica_in_one_change() {
     let new = server(&after, &name).expect("one server of that name")["node_id"].as_u64().expect("a node id");
     assert!(new > 3 && new != old, "node {new} after {old}");
     cluster.wait_ready(&name).await;
-    until_writable(&cluster, &name).await;
+    cluster.until_writable(&name).await;
     cluster.equal_hashes().await;
 }
 
@@ -317,7 +308,7 @@ async fn a_majority_of_servers_can_move_at_once() {
 #[tokio::test]
 async fn all_servers_can_move_at_once() {
     let mut cluster = Cluster::start(3).await;
-    until_writable(&cluster, "S1").await;
+    cluster.until_writable("S1").await;
     let before = overview(&cluster, "S1").await.expect("the cluster");
     let id = |overview: &Value, name: &str| server(overview, name).expect("a server")["node_id"].clone();
     for hinted in ["S1", "S2"] {
@@ -337,7 +328,7 @@ async fn all_servers_can_move_at_once() {
         let after = overview(&cluster, hinted).await.expect("the cluster");
         for name in cluster.names() {
             assert_eq!(id(&after, &name), id(&before, &name), "{name} keeps its node id");
-            until_writable(&cluster, &name).await;
+            cluster.until_writable(&name).await;
         }
     }
     cluster.kill9_all();
@@ -355,7 +346,7 @@ async fn all_servers_can_move_at_once() {
 #[tokio::test]
 async fn servers_that_find_no_member_report_what_they_look_for() {
     let mut cluster = Cluster::start(3).await;
-    until_writable(&cluster, "S1").await;
+    cluster.until_writable("S1").await;
     let seen = overview(&cluster, "S1").await.expect("the cluster");
     let places: BTreeMap<String, String> = (cluster.names().into_iter())
         .map(|name| {
@@ -451,7 +442,7 @@ async fn move_servers(cluster: &mut Cluster, names: &[&str]) {
     }
     for name in names {
         until_located(cluster, name).await;
-        until_writable(cluster, name).await;
+        cluster.until_writable(name).await;
     }
 }
 
@@ -462,7 +453,7 @@ async fn a_server_of_another_cluster_is_not_accepted_as_a_member() {
     let cluster = Cluster::start(3).await;
     let primary = cluster.primary().await;
     let name = cluster.backup().await;
-    until_writable(&cluster, &name).await;
+    cluster.until_writable(&name).await;
     let ours = cluster.status(&name).await.expect("its status");
     cluster.wipe(&name);
     cluster.server(&name).init();
@@ -475,7 +466,7 @@ async fn a_server_of_another_cluster_is_not_accepted_as_a_member() {
         .await;
     let status = cluster.status(&name).await.expect("its status");
     assert_ne!(status["cluster_id"], ours["cluster_id"]);
-    until_writable(&cluster, &primary).await;
+    cluster.until_writable(&primary).await;
     let seen = overview(&cluster, &primary).await.expect("the cluster");
     assert_eq!(
         server(&seen, &name).expect("our server")["state"],
@@ -516,7 +507,7 @@ async fn a_copy_of_a_data_directory_is_rejected() {
     let (log, peer) = (cluster.server("copy").log(), cluster.server(&original).peer.address());
     assert!(log.contains("has a copy of its data directory") && log.contains(&peer), "{log}");
     cluster.until_logged(&primary, "refused a second server with the same name or address").await;
-    until_writable(&cluster, &original).await;
+    cluster.until_writable(&original).await;
     let shown = overview(&cluster, &primary).await.expect("the cluster");
     assert_eq!(server(&shown, &original).expect("the original")["peer"], *peer);
 }

@@ -2,9 +2,12 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
+use std::time::{Duration, Instant};
 
-use crate::support::Cluster;
+use crate::support::bench::benched;
 use crate::support::cli::{Run, quorate, with_environment};
+use crate::support::running::Running;
+use crate::support::{Cluster, until};
 
 const DONE: i32 = 0;
 const FAILED: i32 = 1;
@@ -80,13 +83,13 @@ async fn an_address_without_http_fails_at_once() {
 }
 
 /// Runs `quorate client console` with `lines` on stdin.
-async fn console(lines: &str, servers: &str) -> Run {
+async fn console(lines: &str, servers: &str, timeout: &str) -> Run {
     use std::io::Seek as _;
     let mut file = tempfile::tempfile().expect("a file");
     file.write_all(lines.as_bytes()).expect("lines");
     file.rewind().expect("its beginning");
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
-    command.args(["client", "console", "--servers", servers, "--timeout", "1500ms"]).stdin(file);
+    command.args(["client", "console", "--servers", servers, "--timeout", timeout]).stdin(file);
     // Without these variables, the console stores no history.
     command.env_remove("HOME").env_remove("XDG_STATE_HOME");
     crate::support::cli::run_with_stdin(command).await
@@ -96,19 +99,19 @@ async fn console(lines: &str, servers: &str) -> Run {
 async fn a_piped_console_reports_the_line_that_failed_and_stops_if_no_server_answers() {
     let cluster = Cluster::start(1).await;
     let url = cluster.url("S1");
-    let run = console("add 5\n\ncas 3 4\nadd x\nadd 1\n", &url).await.expect(FAILED);
+    let run = console("add 5\n\ncas 3 4\nadd x\nadd 1\n", &url, "40s").await.expect(FAILED);
     assert_eq!(run.stdout, "5\n6\n", "{run:?}");
     for text in ["line 3, `cas 3 4`: refused", "line 4, `add x`: error: invalid value"] {
         assert!(run.stderr.contains(text), "no {text:?} in {run:?}");
     }
-    let run = console("ad 5\nadd 1\n", &url).await.expect(USAGE);
+    let run = console("ad 5\nadd 1\n", &url, "40s").await.expect(USAGE);
     assert_eq!(run.stdout, "7\n", "{run:?}");
-    let run = console("help\nquit\nadd 1\n", &url).await.expect(DONE);
+    let run = console("help\nquit\nadd 1\n", &url, "40s").await.expect(DONE);
     assert!(run.stdout.is_empty() && !run.stderr.contains("line 1"), "{run:?}");
 
     let nobody = crate::support::process::Port::reserve().address();
     for servers in [nobody, cluster.server("S1").peer.address()] {
-        let run = console("\nadd 1\nget\nget\nget\nget\n", &servers).await.expect(FAILED);
+        let run = console("\nadd 1\nget\nget\nget\nget\n", &servers, "1500ms").await.expect(FAILED);
         says(&run, &["line 2, `add 1`: ", &servers, "the remaining lines were not run"]);
         assert!(!run.stderr.contains("line 3"), "{run:?}");
     }
@@ -319,25 +322,36 @@ async fn the_log_shows_the_newest_commands_unless_from_is_given() {
     assert!(whole.stdout.contains(":1}") && whole.stderr.is_empty(), "{whole:?}");
 }
 
-/// Runs `quorate bench` and sends SIGINT after `secs` seconds.
-async fn interrupted_bench(secs: &str, words: &[&str]) -> Run {
-    let mut command = std::process::Command::new("timeout");
-    command
-        .args(["--preserve-status", "--signal=INT", secs, env!("CARGO_BIN_EXE_quorate"), "bench"])
-        .args(words);
-    crate::support::cli::run(command).await
+/// Runs `quorate bench`, and sends SIGINT when it has measured for more than half a second.
+async fn interrupted_bench(cluster: &Cluster, words: &[&str]) -> Run {
+    let url = cluster.url("S1");
+    let before = benched(&cluster.http, &url).await;
+    let load =
+        ["bench", "--servers", &url, "--clients", "2", "--keys", "2", "--warmup", "0", "--secs", "600"];
+    let bench = Running::start("the bench", &[&load[..], words].concat());
+    // A client counts its add before it sends the next one. Each client of this bench, and of an
+    // earlier one, may have one add that is not counted.
+    cluster
+        .until("the bench has counted an add", async || match benched(&cluster.http, &url).await {
+            now if now > before + 4 => Ok(()),
+            now => Err(format!("from {before} to {now}: {}", bench.stderr())),
+        })
+        .await;
+    tokio::time::sleep(Duration::from_millis(600)).await;
+    bench.interrupt().await
 }
 
 #[tokio::test]
 async fn an_interrupted_bench_prints_its_results_so_far() {
     let cluster = Cluster::start(1).await;
-    let flags = ["--servers", &cluster.url("S1"), "--clients", "2", "--warmup", "0", "--secs", "50"];
-    let run = interrupted_bench("3", &[&flags[..], &["--json"]].concat()).await.expect(DONE);
+    let begun = Instant::now();
+    let run = interrupted_bench(&cluster, &["--json"]).await.expect(DONE);
     let report = run.json();
     let secs = report["secs"].as_f64().expect("seconds");
-    assert!(secs > 0.5 && secs < 20.0 && report["ops"].as_u64().is_some_and(|ops| ops > 0), "{report}");
+    assert!(secs > 0.5 && secs < begun.elapsed().as_secs_f64(), "{report}");
+    assert!(report["ops"].as_u64().is_some_and(|ops| ops > 0), "{report}");
     assert!(run.stderr.contains("interrupted after"), "{run:?}");
-    let run = interrupted_bench("2", &flags).await.expect(DONE);
+    let run = interrupted_bench(&cluster, &[]).await.expect(DONE);
     assert!(run.stdout.contains("ops/s") && run.stderr.contains("interrupted after"), "{run:?}");
 }
 
@@ -347,7 +361,13 @@ async fn a_bench_reports_why_it_waits_and_rejects_wrong_flags() {
         "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 58\r\nconnection: close\r\n\r\n\
          {\"code\":\"no_primary\",\"detail\":\"-\",\"outcome\":\"not_applied\"}",
     );
-    let run = interrupted_bench("2.5", &["--servers", &electing, "--json"]).await.expect(FAILED);
+    let bench = Running::start("the bench", &["bench", "--servers", &electing, "--json"]);
+    until("the bench reports that it waits", async || match bench.stderr() {
+        said if said.contains("waiting up to") => Ok(()),
+        said => Err(said),
+    })
+    .await;
+    let run = bench.interrupt().await.expect(FAILED);
     says(&run, &["waiting up to 15 s to begin: no server knows a primary", &electing, "interrupted before"]);
     let nobody = crate::support::process::Port::reserve().address();
     let run = quorate(["bench", "--servers", &nobody]).await.expect(FAILED);

@@ -12,8 +12,7 @@ async fn set_mode(cluster: &Cluster, mode: &str) {
     let set = cluster
         .until("a primary answers", async || {
             let url = format!("{}/v1/cluster/settings", cluster.url(&cluster.primary().await));
-            let reply = cluster.http.post(&url, &json!({ "mode": mode })).await?;
-            if reply.is_passing() { Err(format!("{reply:?}")) } else { Ok(reply) }
+            cluster.http.post(&url, &json!({ "mode": mode })).await?.if_final()
         })
         .await;
     assert_eq!((set.status, &set.json()["settings"]["mode"]), (200, &json!(mode)));
@@ -32,7 +31,7 @@ async fn until_serves(cluster: &Cluster, name: &str, serves: bool) {
 
 #[tokio::test]
 async fn in_passive_mode_a_backup_redirects_clients_to_the_primary() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::steady().await;
     let (primary, backup) = (cluster.primary().await, cluster.backup().await);
     let url = cluster.url(&backup);
     let session = cluster.http.session(&url, 60_000).await;
@@ -63,7 +62,7 @@ async fn in_passive_mode_a_backup_redirects_clients_to_the_primary() {
     assert_eq!(status["mode"], "passive");
 
     // A client that only knows the backup is redirected.
-    let client = quorate::client::Client::builder().servers([&url]).build().expect("a client");
+    let client = cluster.client().servers([&url]).build().expect("a client");
     assert_eq!(client.counter("hits").add(5).await.expect("an add").data.value, 5);
 
     // After a start, a server knows the mode before it answers requests.

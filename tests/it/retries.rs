@@ -16,30 +16,20 @@ use serde_json::json;
 const TTL: u64 = 600_000;
 const NAME: &str = "hits";
 
-async fn proxied(flags: &[&str]) -> Cluster {
-    let flags = flags.iter().map(ToString::to_string).collect();
-    Cluster::with(Setup { proxied: true, flags, ..Setup::default() }).await
+fn proxied() -> Setup {
+    Setup { proxied: true, ..Setup::default() }
 }
 
-/// Sends a request to `server` and drops the reply. Returns the dropped reply, which proves that
-/// the server has carried out the request.
+/// Sends a request to `server` and drops the reply, until that reply is final. Returns the dropped
+/// reply, which proves that the server has carried out the request.
 async fn lose_reply(cluster: &Cluster, server: &str, request: &Numbered) -> Reply {
     let proxy = cluster.proxy(server);
-    let lost = proxy.lose_next();
-    let seen = cluster.http.numbered(&proxy.url(), request).await;
-    assert!(seen.is_err(), "the reply should have been lost: {seen:?}");
-    lost.await.expect("the server replied")
-}
-
-/// Sends a request to `server` until the reply is final.
-async fn send(cluster: &Cluster, server: &str, request: &Numbered) -> Reply {
-    let url = cluster.url(server);
     cluster
         .until(&format!("{server} answers {request:?}"), async || {
-            match cluster.http.numbered(&url, request).await? {
-                reply if reply.is_passing() => Err(format!("{reply:?}")),
-                reply => Ok(reply),
-            }
+            let lost = proxy.lose_next();
+            let seen = cluster.http.numbered(&proxy.url(), request).await;
+            assert!(seen.is_err(), "the reply should have been lost: {seen:?}");
+            lost.await.expect("the server replied").if_final()
         })
         .await
 }
@@ -47,7 +37,7 @@ async fn send(cluster: &Cluster, server: &str, request: &Numbered) -> Reply {
 /// Checks that every running server answers a retry with the lost reply.
 async fn assert_same_reply(cluster: &Cluster, request: &Numbered, lost: &Reply) {
     for server in cluster.running() {
-        assert_eq!(&send(cluster, &server, request).await, lost, "the retry through {server}");
+        assert_eq!(&cluster.send(&server, request).await, lost, "the retry through {server}");
     }
 }
 
@@ -61,9 +51,9 @@ async fn assert_value(cluster: &Cluster, expected: i64) {
 
 #[tokio::test]
 async fn a_retry_gets_the_first_reply_after_a_failover() {
-    let cluster = proxied(&[]).await;
+    let cluster = Cluster::with(proxied()).await;
     let primary = cluster.primary().await;
-    let session = cluster.http.session(&cluster.url(&primary), TTL).await;
+    let session = cluster.session(&primary, TTL).await;
     let first = Numbered::add(session, 1, NAME, 5);
     let lost = lose_reply(&cluster, &primary, &first).await;
     assert_eq!((lost.status, lost.json()["value"].as_i64()), (200, Some(5)));
@@ -75,11 +65,11 @@ async fn a_retry_gets_the_first_reply_after_a_failover() {
 
     // The same sequence with another body is refused. An acknowledged sequence is refused as well.
     let backup = cluster.backup().await;
-    let other = send(&cluster, &backup, &Numbered::add(session, 1, NAME, 6)).await;
+    let other = cluster.send(&backup, &Numbered::add(session, 1, NAME, 6)).await;
     assert_eq!((other.status, other.code().as_str()), (409, "sequence_reused"), "{other:?}");
     let next = Numbered { acked: 1, ..Numbered::add(session, 2, NAME, 7) };
-    assert_eq!(send(&cluster, &backup, &next).await.json()["value"], 12);
-    let late = send(&cluster, &primary, &first).await;
+    assert_eq!(cluster.send(&backup, &next).await.json()["value"], 12);
+    let late = cluster.send(&primary, &first).await;
     assert_eq!((late.status, late.code().as_str()), (409, "sequence_acked"), "{late:?}");
     assert_value(&cluster, 12).await;
     cluster.equal_hashes().await;
@@ -88,9 +78,9 @@ async fn a_retry_gets_the_first_reply_after_a_failover() {
 /// The reply is lost between the client and a backup that forwarded the request.
 #[tokio::test]
 async fn a_retry_through_a_backup_gets_the_first_reply_after_a_failover() {
-    let cluster = proxied(&[]).await;
+    let cluster = Cluster::with(proxied()).await;
     let (primary, backup) = (cluster.primary().await, cluster.backup().await);
-    let session = cluster.http.session(&cluster.url(&backup), TTL).await;
+    let session = cluster.session(&backup, TTL).await;
     let request = Numbered::add(session, 1, NAME, 5);
     let lost = lose_reply(&cluster, &backup, &request).await;
     assert_eq!(lost.status, 200, "{lost:?}");
@@ -103,9 +93,9 @@ async fn a_retry_through_a_backup_gets_the_first_reply_after_a_failover() {
 
 #[tokio::test]
 async fn a_retry_gets_the_first_reply_after_a_restart_of_all_servers() {
-    let cluster = proxied(&[]).await;
+    let cluster = Cluster::with(proxied()).await;
     let primary = cluster.primary().await;
-    let session = cluster.http.session(&cluster.url(&primary), TTL).await;
+    let session = cluster.session(&primary, TTL).await;
     let add = Numbered::add(session, 1, NAME, 5);
     let added = lose_reply(&cluster, &primary, &add).await;
     // A refusal is remembered like a reply. A retry gets it even if the compare would succeed by
@@ -114,7 +104,7 @@ async fn a_retry_gets_the_first_reply_after_a_restart_of_all_servers() {
     let compare = Numbered { session, sequence: 2, acked: 0, command: "counter/compare_and_set", body };
     let refused = lose_reply(&cluster, &primary, &compare).await;
     assert_eq!((refused.status, refused.json()["current"].as_i64()), (409, Some(5)), "{refused:?}");
-    assert_eq!(send(&cluster, &primary, &Numbered::add(session, 3, NAME, 72)).await.json()["value"], 77);
+    assert_eq!(cluster.send(&primary, &Numbered::add(session, 3, NAME, 72)).await.json()["value"], 77);
 
     // The first restart reads the log. The second one reads the flushed state, because SIGTERM
     // flushes.
@@ -141,12 +131,13 @@ async fn a_retry_gets_the_first_reply_after_a_restart_of_all_servers() {
 /// A server that got the state by a snapshot, not from the log, also knows the reply.
 #[tokio::test]
 async fn a_retry_gets_the_first_reply_from_a_server_that_installed_a_snapshot() {
-    let cluster = proxied(&["--log-keep", "10"]).await;
+    let flags = ["--log-keep", "10"].map(str::to_owned).to_vec();
+    let cluster = Cluster::with(Setup { flags, ..proxied() }.steady()).await;
     cluster.flush_often().await;
     let primary = cluster.primary().await;
     let down = cluster.backup().await;
     cluster.kill9(&down);
-    let session = cluster.http.session(&cluster.url(&primary), TTL).await;
+    let session = cluster.session(&primary, TTL).await;
     let request = Numbered::add(session, 1, NAME, 5);
     let lost = lose_reply(&cluster, &primary, &request).await;
     let revision = lost.json()["revision"].as_u64().expect("a revision");
@@ -173,16 +164,17 @@ async fn a_retry_gets_the_first_reply_from_a_server_that_installed_a_snapshot() 
 /// not applied a second time.
 #[tokio::test]
 async fn a_retry_after_the_session_expired_is_refused() {
-    let cluster = proxied(&[]).await;
+    let cluster = Cluster::with(proxied().steady()).await;
     let primary = cluster.primary().await;
-    let session = cluster.http.session(&cluster.url(&primary), 4_000).await;
+    // The request and its first retry must arrive within this time, even if the disk stalls.
+    let session = cluster.session(&primary, 8_000).await;
     let request = Numbered::add(session, 1, NAME, 5);
     let lost = lose_reply(&cluster, &primary, &request).await;
-    assert_eq!(send(&cluster, &primary, &request).await, lost);
+    assert_eq!(cluster.send(&primary, &request).await, lost);
     for server in cluster.names() {
         let expired = cluster
             .until("the session has expired", async || {
-                let reply = send(&cluster, &server, &request).await;
+                let reply = cluster.send(&server, &request).await;
                 if reply == lost { Err("the session is still open".to_owned()) } else { Ok(reply) }
             })
             .await;
@@ -197,9 +189,9 @@ async fn a_retry_after_the_session_expired_is_refused() {
 /// log then contains the delta several times, sometimes within one entry.
 #[tokio::test]
 async fn concurrent_repetitions_are_applied_once() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::steady().await;
     let primary = cluster.primary().await;
-    let session = cluster.http.session(&cluster.url(&primary), TTL).await;
+    let session = cluster.session(&primary, TTL).await;
     let mut shared_an_entry = false;
     let rounds = 20;
     for sequence in 1..=rounds {
@@ -237,7 +229,7 @@ async fn concurrent_repetitions_are_applied_once() {
 /// The client library on a network that loses every seventh reply, while the primary is killed.
 #[tokio::test]
 async fn the_client_library_survives_lost_replies() {
-    let cluster = proxied(&[]).await;
+    let cluster = Cluster::with(proxied()).await;
     let load = Load::start(8, &["hits", "stock"], &cluster.client());
     load.progress(&cluster, 100).await;
     for name in cluster.names() {

@@ -4,13 +4,6 @@ use crate::support::load::Load;
 use crate::support::{Cluster, Setup};
 use serde_json::json;
 
-/// Starts three servers with a long election timeout. So a busy machine causes no elections, and
-/// each new term is a transfer.
-async fn patient_cluster() -> Cluster {
-    let flags = vec!["--election-timeout".to_owned(), "2s".to_owned()];
-    Cluster::with(Setup { flags, ..Setup::default() }).await
-}
-
 /// The revision that the server's tables had when it started. It replays the log after it.
 async fn flushed_at_start(cluster: &Cluster, name: &str) -> u64 {
     let status = cluster.status(name).await.expect("its status");
@@ -19,16 +12,18 @@ async fn flushed_at_start(cluster: &Cluster, name: &str) -> u64 {
 
 #[tokio::test]
 async fn a_stopping_primary_transfers_leadership_without_client_errors() {
-    let cluster = patient_cluster().await;
+    let cluster = Cluster::steady().await;
     let load = Load::start(8, &["hits", "stock"], &cluster.client());
     for _ in 0..3 {
         load.progress(&cluster, 200).await;
         let primary = cluster.primary().await;
         let term = cluster.status(&primary).await.expect("its status")["term"].as_u64().expect("a term");
+        // The log also has the server's earlier runs, with their transfers.
+        let transfers = || cluster.server(&primary).log().matches("leadership transferred").count();
+        let before = transfers();
         // Exit code 1 would mean that the shutdown was forced.
         assert_eq!(cluster.terminate(&primary).await.code(), Some(0));
-        let log = cluster.server(&primary).log();
-        assert!(log.contains("leadership transferred"), "{}", cluster.server(&primary).tail());
+        assert!(transfers() > before, "{}", cluster.server(&primary).tail());
         load.progress(&cluster, 200).await;
         let next = cluster.primary().await;
         let now = cluster.status(&next).await.expect("its status")["term"].as_u64().expect("a term");
@@ -43,7 +38,7 @@ async fn a_stopping_primary_transfers_leadership_without_client_errors() {
 /// outcomes.
 #[tokio::test]
 async fn a_stopping_server_answers_all_accepted_requests() {
-    let cluster = patient_cluster().await;
+    let cluster = Cluster::steady().await;
     let primary = cluster.primary().await;
     let url = format!("{}/v1/counter/add", cluster.url(&primary));
     let mut clients = tokio::task::JoinSet::new();

@@ -6,6 +6,9 @@ use quorate_client::{Client, MembershipChange, Position, ReadLevel, Reply};
 use quorate_server::{Handle, Server};
 use tickets::{Command, Query, Ticket, Tickets};
 
+/// The clients' timeout. A busy machine may need longer than the default for a failover.
+const TIMEOUT: Duration = Duration::from_secs(40);
+
 #[tokio::test]
 async fn the_queue_survives_the_loss_of_a_server() {
     let dir = tempfile::tempdir().unwrap();
@@ -13,7 +16,7 @@ async fn the_queue_survives_the_loss_of_a_server() {
     let first = builder("S1").bind().await.unwrap();
     first.init_cluster().await.unwrap();
     let mut servers = vec![first.start().await.unwrap()];
-    let client = Client::builder().servers([servers[0].url()]).build().unwrap();
+    let client = Client::builder().servers([servers[0].url()]).timeout(TIMEOUT).build().unwrap();
     for name in ["S2", "S3"] {
         let server = builder(name).join([servers[0].peer()]).bind().await.unwrap().start().await.unwrap();
         // A learner can be promoted once it has caught up.
@@ -24,7 +27,7 @@ async fn the_queue_survives_the_loss_of_a_server() {
         servers.push(server);
     }
 
-    let client = Client::builder().servers(servers.iter().map(Handle::url)).build().unwrap();
+    let client = Client::builder().servers(servers.iter().map(Handle::url)).timeout(TIMEOUT).build().unwrap();
     let tickets = client.service::<Tickets>();
     let take = |who: &str| Command::Take { desk: "visa".to_owned(), who: who.to_owned() };
     let ada: Reply<Ticket> = tickets.call(&take("ada")).await.unwrap();

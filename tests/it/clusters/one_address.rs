@@ -6,8 +6,10 @@ use std::time::Duration;
 use quorate::client::{Client, Group, NewJob, Position, ReadLevel};
 use serde_json::json;
 
-use super::{Running, counter};
+use super::counter;
+use crate::support::bench::benched;
 use crate::support::http::Http;
+use crate::support::running::Running;
 use crate::support::{Cluster, PATIENCE, Setup};
 
 /// Waits until the value of `now` has grown.
@@ -19,14 +21,6 @@ async fn grows(cluster: &Cluster, what: &str, mut now: impl AsyncFnMut() -> usiz
             if now > before + 2 { Ok(()) } else { Err(format!("from {before} to {now}")) }
         })
         .await;
-}
-
-/// The sum of the counters that `quorate bench` uses.
-async fn benched(http: &Http, url: &str) -> usize {
-    let list =
-        http.json(&format!("{url}/v1/counter/list?prefix=bench-&read=stale")).await.unwrap_or_default();
-    let rows = list["counters"].as_array().cloned().unwrap_or_default();
-    rows.iter().filter_map(|row| row["value"].as_u64()).sum::<u64>() as usize
 }
 
 /// Whether the trader has placed orders since number `since`.

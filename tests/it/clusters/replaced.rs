@@ -1,14 +1,13 @@
 //! A cluster is wiped and created again at the same addresses, while clients of the old cluster are
 //! running.
 
-use std::time::Duration;
-
 use quorate::client::{Error, NewJob, Position, ReadLevel};
 use serde_json::{Value, json};
 
-use super::{Running, counter};
+use super::counter;
 use crate::support::Cluster;
 use crate::support::http::Numbered;
+use crate::support::running::Running;
 
 /// Replaces the cluster, which has one server, by a new one at the same address.
 async fn replace(cluster: &Cluster) {
@@ -29,7 +28,7 @@ async fn clients_of_a_replaced_cluster_stop_and_change_nothing() {
     let cluster = Cluster::start(1).await;
     let url = cluster.url("S1");
     let old_id = id_of(&cluster).await;
-    let old = cluster.client().timeout(Duration::from_secs(3)).build().expect("a client");
+    let old = cluster.client().build().expect("a client");
     old.counter("hits").add(1).await.expect("a reply");
     assert_eq!(old.cluster_id(), Some(&*old_id));
     let job = NewJob { queue: "q".to_owned(), payload: "old".to_owned(), ..NewJob::default() };
@@ -39,7 +38,8 @@ async fn clients_of_a_replaced_cluster_stop_and_change_nothing() {
     old.counter("hits").add(1).await.expect("a reply");
     watch.next().await.expect("an event");
 
-    let servers = ["--servers", url.as_str(), "--timeout", "3s"];
+    // The timeout outlasts the replacement. The new cluster then refuses each request at once.
+    let servers = ["--servers", url.as_str(), "--timeout", "30s"];
     let words = |words: &[&'static str]| -> Vec<String> {
         words.iter().copied().chain(servers).map(str::to_owned).collect()
     };

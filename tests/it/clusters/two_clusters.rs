@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
-use super::{Running, counter};
-use crate::support::Cluster;
+use super::counter;
 use crate::support::cli::quorate;
+use crate::support::running::Running;
+use crate::support::{BRIEF_TIMEOUT, Cluster, bench};
 
 async fn id_of(cluster: &Cluster) -> String {
     let status = cluster.http.json(&format!("{}/v1/cluster", cluster.url("S1"))).await.expect("a status");
@@ -28,8 +29,8 @@ async fn a_client_with_servers_of_two_clusters_uses_only_the_first_cluster() {
 
     // The only server of the first cluster dies. The client must stop, and explain why it does not
     // use the second cluster.
-    let mut looping =
-        Running::start("loop", &["client", "loop", "--servers", &list, "--every", "50ms", "--timeout", "1s"]);
+    let words = ["client", "loop", "--servers", &list, "--every", "50ms", "--timeout", BRIEF_TIMEOUT];
+    let mut looping = Running::start("loop", &words);
     looping.until_says(&a, "hello_world3").await;
     a.kill9("S1");
     let code = looping.ended(&b).await;
@@ -42,9 +43,7 @@ async fn a_client_with_servers_of_two_clusters_uses_only_the_first_cluster() {
     let nobody = format!("http://127.0.0.1:9,{},{}", a.url("S1"), b.url("S1"));
     let run = quorate(["client", "--servers", &nobody, "--timeout", "20s", "add", "1"]).await.expect(0);
     assert_eq!((run.stdout.as_str(), counter(&b.urls(), "default").await), ("1\n", 1));
-    let bench = ["bench", "--servers", &nobody, "--clients", "2", "--secs", "0.5", "--warmup", "0", "--json"];
-    let run = quorate(bench).await.expect(0).json();
-    assert!(run["ops"].as_u64().is_some_and(|ops| ops > 0), "{run}");
+    bench::measure(&["--servers", &nobody, "--clients", "2", "--secs", "0.5", "--warmup", "0"]).await;
     // The first address is a peer port. Its error does not decide which cluster the client uses.
     a.start_server("S1");
     a.wait_ready("S1").await;

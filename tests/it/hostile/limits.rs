@@ -122,7 +122,12 @@ async fn bodies_that_never_end_do_not_fill_the_memory() {
 /// clients nor the server's shutdown.
 #[tokio::test]
 async fn idle_connections_block_neither_clients_nor_the_shutdown() {
-    let cluster = Cluster::start(1).await;
+    wire::need_open_files(7_000);
+    let mut cluster = Cluster::start(1).await;
+    // With this limit, the server accepts about 4,000 connections on any machine.
+    cluster.kill9("S1");
+    cluster.server_mut("S1").file_limit = Some(6_000);
+    cluster.restart("S1").await;
     check_serves(&cluster).await;
     let server = cluster.server("S1");
     let before = wire::memory(server.pid());
@@ -135,22 +140,29 @@ async fn idle_connections_block_neither_clients_nor_the_shutdown() {
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
     ];
     let mut open = Vec::new();
-    // More connections than the server accepts, unless the limit on open files is lower.
-    for n in 0..wire::file_limit().saturating_sub(300).min(6_000) {
+    for n in 0..6_000 {
         let mut connection = Connection::open(&server.listen.address()).await.expect("a connection");
         connection.send(parts[n % parts.len()]).await.expect("sent");
         open.push(connection);
+        // Let the server catch up. If its queue of new connections overflows, TCP pauses a second.
+        if n % 100 == 0 {
+            let _ = wire::exchange(&server.listen.address(), &get("/healthz")).await;
+        }
     }
     check_serves(&cluster).await;
     // The server closed idle connections to make room for new ones. Otherwise it would have refused
     // thousands.
     let metrics = cluster.http.ok(&format!("{}/metrics", server.url())).await.expect("metrics");
-    let refused =
-        metrics.lines().find_map(|line| line.strip_prefix("quorate_http_connections_refused_total "));
-    let refused: usize = refused.and_then(|count| count.parse().ok()).expect("a number of connections");
+    let count = |name: &str| -> usize {
+        let count = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        count.and_then(|count| count.parse().ok()).expect("a number of connections")
+    };
+    let (kept, refused) =
+        (count("quorate_http_connections"), count("quorate_http_connections_refused_total"));
+    assert!(kept < 5_000, "the server kept {kept} connections, so the test has not reached its limit");
     assert!(refused < 100, "{refused} connections were refused");
     let grown = wire::memory(server.pid()).now.saturating_sub(before.now);
-    assert!(grown < 200 << 20, "{} connections took {} MiB", open.len(), grown >> 20);
+    assert!(grown < 130 << 20, "{kept} of {} connections took {} MiB", open.len(), grown >> 20);
     // If the connections blocked the shutdown, the server would be stopped by force and exit with
     // 1.
     assert_eq!(cluster.terminate("S1").await.code(), Some(0));
@@ -184,13 +196,14 @@ async fn a_client_that_reads_no_responses_is_disconnected() {
 /// the files that it needs.
 #[tokio::test]
 async fn a_server_works_with_a_low_limit_on_open_files() {
+    wire::need_open_files(1_024);
     let mut cluster = Cluster::start(1).await;
     assert_eq!(cluster.terminate("S1").await.code(), Some(0));
     cluster.server_mut("S1").file_limit = Some(400);
     cluster.restart("S1").await;
     let server = cluster.server("S1");
     let mut open = Vec::new();
-    for n in 0..wire::file_limit().saturating_sub(100).min(800) {
+    for n in 0..800 {
         let address = if n % 2 == 0 { server.listen.address() } else { server.peer.address() };
         open.push(Connection::open(&address).await.expect("a connection"));
     }
@@ -256,10 +269,9 @@ async fn refused_clients_do_not_keep_a_peer_from_catching_up() {
     let late = cluster.backup().await;
     cluster.kill9(&late);
     // The entries that the stopped server will miss.
-    let url = cluster.url(&cluster.primary().await);
+    let primary = cluster.primary().await;
     for _ in 0..50 {
-        let added = cluster.http.post(&format!("{url}/v1/counter/add"), &json!({"amount": 1})).await;
-        assert_eq!(added.expect("an answer").status, 200);
+        cluster.until_writable(&primary).await;
     }
     let begun = Instant::now();
     let mut clients = JoinSet::new();

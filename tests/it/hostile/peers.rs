@@ -11,15 +11,16 @@ use quorate_service::codec;
 use tokio::time::timeout;
 
 use super::{check_serves, frame, get};
-use crate::support::Cluster;
 use crate::support::wire::{self, Connection};
+use crate::support::{Cluster, PATIENCE};
 
 /// Sends `bytes` to the peer port. Returns the reply, or `None` if the server closes the
 /// connection.
 async fn ask_peer(address: &str, bytes: &[u8]) -> Option<Result<Reply, NodeError>> {
     let mut stream = tokio::net::TcpStream::connect(address).await.expect("the peer port");
     let _ = tokio::io::AsyncWriteExt::write_all(&mut stream, bytes).await;
-    let answer = timeout(Duration::from_secs(15), FrameReader::new(stream).next()).await;
+    // The server waits 10 s for the rest of a frame, and closes an idle connection after 120 s.
+    let answer = timeout(PATIENCE, FrameReader::new(stream).next()).await;
     let frame = answer.expect("the peer port neither answers nor hangs up").ok().flatten()?;
     assert_eq!(frame.kind, Kind::Reply);
     Some(codec::decode(&frame.content).expect("a reply that decodes"))
@@ -27,7 +28,7 @@ async fn ask_peer(address: &str, bytes: &[u8]) -> Option<Result<Reply, NodeError
 
 #[tokio::test]
 async fn the_peer_port_rejects_invalid_and_foreign_frames() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::steady().await;
     let primary = cluster.primary().await;
     let status = cluster.status(&primary).await.expect("its status");
     let peer = cluster.server(&primary).peer.address();
@@ -100,9 +101,10 @@ async fn the_peer_port_rejects_invalid_and_foreign_frames() {
             other => panic!("{what}: {other:?}"),
         }
     }
+    // If the requests have disabled the primary, the servers only serve again after an election.
+    check_serves(&cluster).await;
     let after = cluster.status(&primary).await.expect("its status");
     assert_eq!(after["term"], status["term"], "the requests caused an election");
-    check_serves(&cluster).await;
     cluster.equal_hashes().await;
 }
 

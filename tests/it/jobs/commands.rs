@@ -11,7 +11,7 @@ use quorate::services::jobs::State;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{Worker, client, jobs};
+use super::{LONG_LEASE, Worker, client, jobs, ring};
 use crate::support::Cluster;
 use crate::support::cli::{Run, quorate, quorate_command, run_with_stdin};
 
@@ -53,14 +53,14 @@ async fn a_worker_stops_the_command_when_it_loses_the_job() {
     let submit = async || {
         client.jobs().submit(&NewJob { queue: "q".to_owned(), ..NewJob::default() }).await.unwrap().id
     };
-    let start = |cluster: &Cluster, file: &Path| {
+    let start = |cluster: &Cluster, file: &Path, lease: &str| {
         let command = dots(file);
-        Worker::start(cluster, "q", "W1", "2s", &command.each_ref().map(String::as_str))
+        Worker::start(cluster, "q", "W1", lease, &command.each_ref().map(String::as_str))
     };
 
     // The job is cancelled while its command runs. The worker continues with other jobs.
     let file = dir.path().join("one");
-    let worker = start(&cluster, &file);
+    let worker = start(&cluster, &file, LONG_LEASE);
     let id = submit().await;
     running(&cluster, id, &file).await;
     jobs(&cluster, &["cancel", &id.to_string()]).await.expect(0);
@@ -88,7 +88,11 @@ async fn a_worker_stops_the_command_when_it_loses_the_job() {
 
     // A closed terminal sends SIGHUP twice. The worker still finishes its job.
     drop(worker);
-    let worker = Worker::start(&cluster, "q", "W1", "2s", &["sh", "-c", "sleep 1; cat"]);
+    // The command waits for this file, so that it cannot end before the first signal.
+    let signalled = dir.path().join("signalled");
+    let wait = format!("while kill -0 $PPID && [ ! -e {} ]; do sleep 0.05; done", signalled.display());
+    let worker =
+        Worker::start(&cluster, "q", "W1", LONG_LEASE, &["sh", "-c", &format!("{wait}; sleep 1; cat")]);
     cluster
         .until("the job runs again", async || match state(id).await {
             Ok((State::Running, _)) => Ok(()),
@@ -96,6 +100,7 @@ async fn a_worker_stops_the_command_when_it_loses_the_job() {
         })
         .await;
     worker.signal(Signal::HUP);
+    fs::write(&signalled, "").expect("a file");
     cluster
         .until("the job is done", async || {
             worker.signal(Signal::HUP);
@@ -105,12 +110,14 @@ async fn a_worker_stops_the_command_when_it_loses_the_job() {
             }
         })
         .await;
+    // If the worker were killed before it has left, the next one would wait for its lease.
+    ring(&cluster, &client, "q", "the worker has left", |ring| ring.workers.is_empty()).await;
     let id = submit().await;
 
     // The cluster is down for longer than the lease.
     let file = dir.path().join("two");
     drop(worker);
-    let _worker = start(&cluster, &file);
+    let _worker = start(&cluster, &file, "2s");
     running(&cluster, id, &file).await;
     cluster.kill9("S1");
     until_no_dots(&cluster, &file).await;

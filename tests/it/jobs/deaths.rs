@@ -9,7 +9,7 @@ use quorate::services::jobs::{JobRow, Phase, State};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{STAY, Worker, client, jobs, ring};
+use super::{BRIEF_LEASE_MS, LONG_LEASE, STAY, Worker, client, jobs, ring};
 use crate::support::Cluster;
 
 /// Number of jobs in the long test. `QUORATE_TEST_JOBS` sets another one, above 1,000. Half of the
@@ -194,7 +194,7 @@ async fn check_record(client: &Client, count: usize, order: &[u64]) {
 async fn the_job_of_a_dead_worker_is_done_by_another_one() {
     let cluster = Cluster::start(3).await;
     let client = client(&cluster);
-    let mut first = Worker::start(&cluster, "q", "W1", "2s", &STAY);
+    let mut first = Worker::start(&cluster, "q", "W1", &format!("{BRIEF_LEASE_MS}ms"), &STAY);
     let id = jobs(&cluster, &["submit", "--queue", "q", "x"]).await.expect(0).stdout.trim().to_owned();
     let job = async || client.jobs().result(id.parse().unwrap()).await.expect("the job").data.job;
     cluster
@@ -203,7 +203,7 @@ async fn the_job_of_a_dead_worker_is_done_by_another_one() {
             if job.state == State::Running { Ok(()) } else { Err(format!("{job:?}")) }
         })
         .await;
-    let _second = Worker::start(&cluster, "q", "W2", "2s", &["cat"]);
+    let _second = Worker::start(&cluster, "q", "W2", LONG_LEASE, &["cat"]);
     ring(&cluster, &client, "q", "two workers", |ring| {
         ring.workers.len() == 2 && ring.phase == Phase::Normal
     })
@@ -219,7 +219,7 @@ async fn the_job_of_a_dead_worker_is_done_by_another_one() {
 /// Joins as a worker that acknowledges all phases before `phase` and then stops responding.
 async fn stop_responding_in(cluster: &Cluster, client: &Client, phase: Phase) {
     let join = async |worker: &str| -> u64 {
-        let join = json!({"queue": "q", "worker": worker, "lease_ms": 3_000});
+        let join = json!({"queue": "q", "worker": worker, "lease_ms": BRIEF_LEASE_MS});
         let joined: Value = client.command("jobs", "join", &join).await.expect("a membership").data;
         joined["member"].as_u64().expect("a number")
     };
@@ -249,7 +249,7 @@ async fn stop_responding_in(cluster: &Cluster, client: &Client, phase: Phase) {
 async fn a_resize_completes_if_a_worker_and_the_primary_die_in_any_phase() {
     let cluster = Cluster::start(3).await;
     let client = client(&cluster);
-    let _workers = ["W1", "W2"].map(|name| Worker::start(&cluster, "q", name, "2s", &["cat"]));
+    let _workers = ["W1", "W2"].map(|name| Worker::start(&cluster, "q", name, LONG_LEASE, &["cat"]));
     let settled = |ring: &RingView| {
         let names: Vec<&str> = ring.workers.iter().map(|worker| worker.name.as_str()).collect();
         let owned: u32 = ring.workers.iter().map(|worker| worker.slots).sum();

@@ -41,7 +41,8 @@ async fn a_panic_fails_the_attempt_and_the_worker_continues() {
 async fn a_worker_reports_an_outage_once() {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster);
-    let hasty = cluster.client().timeout(Duration::from_secs(1)).build().expect("a client");
+    // The worker reports the outage after this timeout. A busy disk must not look like an outage.
+    let hasty = cluster.client().timeout(Duration::from_secs(5)).build().expect("a client");
     let (sender, mut events) = mpsc::unbounded_channel();
     let (stop, stopped) = watch::channel(Stop::No);
     // The lease is longer than the outage, so the worker is not evicted.
@@ -77,7 +78,7 @@ async fn two_workers_of_one_client_cannot_share_a_name() {
     let client = client(&cluster);
     let (stop, stopped) = watch::channel(Stop::No);
     let run = |sender: mpsc::UnboundedSender<WorkerEvent>| {
-        let worker = client.worker("default", "W1").lease(Duration::from_secs(2));
+        let worker = client.worker("default", "W1").lease(Duration::from_secs(60));
         let report = move |event: WorkerEvent| drop(sender.send(event));
         tokio::spawn(worker.run(async |_| Ok(String::new()), stopped.clone(), report))
     };

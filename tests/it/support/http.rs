@@ -70,6 +70,11 @@ impl Reply {
     pub(crate) fn is_passing(&self) -> bool {
         matches!(self.status, 421 | 429 | 503 | 504)
     }
+
+    /// Returns the reply, or an error for a probe if a later attempt may succeed.
+    pub(crate) fn if_final(self) -> Result<Self, String> {
+        if self.is_passing() { Err(format!("{self:?}")) } else { Ok(self) }
+    }
 }
 
 /// The reason for a missing reply.

@@ -4,6 +4,7 @@
 //! When a [`Cluster`] is dropped, its processes end.
 
 pub(crate) mod adder;
+pub(crate) mod bench;
 pub(crate) mod cli;
 pub(crate) mod front;
 pub(crate) mod http;
@@ -12,6 +13,7 @@ pub(crate) mod mount;
 pub(crate) mod netns;
 pub(crate) mod process;
 pub(crate) mod proxy;
+pub(crate) mod running;
 pub(crate) mod sink;
 pub(crate) mod watched;
 pub(crate) mod wire;
@@ -25,7 +27,7 @@ use quorate::client::{Client, ClientBuilder, MembershipChange};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use self::http::{Http, Keys};
+use self::http::{Http, Keys, Numbered, Reply};
 use self::process::Server;
 use self::proxy::Proxy;
 use self::sink::Sink;
@@ -34,6 +36,26 @@ use self::sink::Sink;
 /// seconds, but other tests may keep the machine busy.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(40);
 pub(crate) const POLL: Duration = Duration::from_millis(25);
+/// The timeout of a client whose first requests must succeed and whose last one must time out. It
+/// outlasts several stalls of a busy disk, and is short enough to wait for.
+pub(crate) const BRIEF_TIMEOUT: &str = "5s";
+
+/// Polls until `probe` succeeds. Fails the test after [`PATIENCE`], with the last error of the
+/// probe.
+pub(crate) async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Result<T, String>) -> T {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let error = match probe().await {
+            Ok(value) => return value,
+            Err(error) => error,
+        };
+        assert!(
+            Instant::now() < deadline,
+            "timed out after {PATIENCE:?} waiting until {what}. Last error: {error}"
+        );
+        tokio::time::sleep(POLL).await;
+    }
+}
 
 /// Returns the file with the end of the log in the server's directory `data`, and the position of
 /// the end in it. The rest of the file is unused.
@@ -94,6 +116,15 @@ impl Default for Setup {
     }
 }
 
+impl Setup {
+    /// Sets a long election timeout, so that a busy machine causes no elections. The start and
+    /// transfers of leadership take no longer, but a failover takes six to eight seconds.
+    pub(crate) fn steady(mut self) -> Self {
+        self.flags.extend(["--election-timeout", "2s"].map(str::to_owned));
+        self
+    }
+}
+
 /// A running cluster of servers S1, S2, …
 #[derive(Debug)]
 pub(crate) struct Cluster {
@@ -111,6 +142,11 @@ impl Cluster {
     /// Starts `n` servers, and waits until all are voters and ready.
     pub(crate) async fn start(n: usize) -> Self {
         Self::with(Setup { servers: n, ..Setup::default() }).await
+    }
+
+    /// Starts three servers that keep their primary on a busy machine; see [`Setup::steady`].
+    pub(crate) async fn steady() -> Self {
+        Self::with(Setup::default().steady()).await
     }
 
     pub(crate) async fn with(setup: Setup) -> Self {
@@ -289,27 +325,18 @@ impl Cluster {
 
     // ---- Waiting ----
 
-    /// Polls until `probe` succeeds. Fails the test after [`PATIENCE`], with the last error of the
-    /// probe.
+    /// As [`until`], but fails at once if a server has exited by itself.
     pub(crate) async fn until<T>(&self, what: &str, mut probe: impl AsyncFnMut() -> Result<T, String>) -> T {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let error = match probe().await {
-                Ok(value) => return value,
-                Err(error) => error,
-            };
-            // Fails at once, instead of after the deadline, if a server has exited by itself.
-            for server in self.servers.values() {
-                if let Some(status) = server.ended() {
-                    panic!("while waiting until {what}: {} exited by itself with {status}", server.name);
+        until(what, async || {
+            probe().await.inspect_err(|_| {
+                for server in self.servers.values() {
+                    if let Some(status) = server.ended() {
+                        panic!("while waiting until {what}: {} exited by itself with {status}", server.name);
+                    }
                 }
-            }
-            assert!(
-                Instant::now() < deadline,
-                "timed out after {PATIENCE:?} waiting until {what}. Last error: {error}"
-            );
-            tokio::time::sleep(POLL).await;
-        }
+            })
+        })
+        .await
     }
 
     /// Waits until a line of the server's log contains `text`, and returns the last such line. A
@@ -376,6 +403,34 @@ impl Cluster {
             }
         })
         .await;
+    }
+
+    // ---- Requests that outlast an election ----
+
+    /// Adds 1 to the default counter through `via` until an add succeeds.
+    pub(crate) async fn until_writable(&self, via: &str) {
+        let url = format!("{}/v1/counter/add", self.url(via));
+        self.until("writes work", async || {
+            let reply = self.http.post(&url, &json!({"amount": 1})).await?;
+            if reply.status == 200 { Ok(()) } else { Err(format!("{reply:?}")) }
+        })
+        .await;
+    }
+
+    /// Opens a session through `via`.
+    pub(crate) async fn session(&self, via: &str, ttl_ms: u64) -> u64 {
+        let (url, body) = (format!("{}/v1/sessions", self.url(via)), json!({"ttl_ms": ttl_ms}));
+        let open = async || self.http.post(&url, &body).await?.if_final();
+        let reply = self.until(&format!("{via} opens a session"), open).await;
+        assert_eq!(reply.status, 201, "{reply:?}");
+        reply.json()["session"].as_u64().expect("a session's number")
+    }
+
+    /// Sends a request to `via` until the reply is final.
+    pub(crate) async fn send(&self, via: &str, request: &Numbered) -> Reply {
+        let url = self.url(via);
+        let send = async || self.http.numbered(&url, request).await?.if_final();
+        self.until(&format!("{via} answers {request:?}"), send).await
     }
 
     // ---- State of the cluster ----

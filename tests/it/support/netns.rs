@@ -7,7 +7,8 @@ use std::process::Command;
 const NET: &str = "10.77.0";
 const OWN: u8 = 254;
 
-/// Set if the test already runs in its own namespaces.
+/// Set if the test already runs in its own namespaces. It names a file that the test creates when
+/// it has passed.
 const INSIDE: &str = "QUORATE_TEST_NAMESPACE";
 
 /// Network namespaces on a bridge. They are deleted with this value.
@@ -20,15 +21,20 @@ pub(crate) struct Net {
 /// Runs `test` in its own network and mount namespaces: starts this program again there, with only
 /// the test `name`.
 pub(crate) fn enter<F: Future<Output = ()>>(name: &str, test: impl FnOnce() -> F) {
-    if std::env::var_os(INSIDE).is_some() {
+    if let Some(passed) = std::env::var_os(INSIDE) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-        return runtime.expect("a runtime").block_on(test());
+        runtime.expect("a runtime").block_on(test());
+        return std::fs::write(passed, "").expect("a file");
     }
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let passed = dir.path().join("passed");
     let mut command = Command::new("unshare");
     command.args(["--net", "--mount", "--"]).arg(std::env::current_exe().expect("this program"));
-    command.args(["--exact", name, "--ignored", "--nocapture"]).env(INSIDE, "1");
+    command.args(["--exact", name, "--ignored", "--nocapture"]).env(INSIDE, &passed);
     let status = command.status().expect("unshare can be run");
     assert!(status.success(), "{name}, in its namespaces, ended with {status}");
+    // The program also succeeds if no test has this name.
+    assert!(passed.exists(), "no test ran in the namespaces; is {name} the full name of an ignored test?");
 }
 
 impl Net {

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -148,10 +149,11 @@ pub(crate) fn memory(pid: u32) -> Memory {
     Memory { now: field("VmRSS:"), peak: field("VmHWM:") }
 }
 
-/// Maximum number of files that this process may open.
-pub(crate) fn file_limit() -> usize {
-    let limits = std::fs::read_to_string("/proc/self/limits").expect("this process' limits");
-    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
-    let soft = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
-    soft.unwrap_or(usize::MAX)
+/// Raises this process's limit on open files as far as the system allows. Fails the test if that is
+/// less than `files`, because with fewer connections it would pass without testing anything.
+pub(crate) fn need_open_files(files: u64) {
+    let most = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most }).expect("a higher limit");
+    let most = most.unwrap_or(u64::MAX);
+    assert!(most >= files, "this test needs {files} open files, but `ulimit -Hn` allows only {most}");
 }
