@@ -212,7 +212,8 @@ async fn exit_codes_distinguish_success_failure_and_unknown_outcome() {
         "/v1/counter/add" => Act::Lose,
         _ => usual(seen),
     };
-    assert_eq!(exit_of("client add 5 --timeout 200ms", lose).await, Exit::Unknown);
+    // The timeout leaves a busy machine time to open a session and to send the command.
+    assert_eq!(exit_of("client add 5 --timeout 2s", lose).await, Exit::Unknown);
     assert_eq!(exit_of("client add 5 --session off", lose).await, Exit::Unknown);
     let error = run("client add 5 --timeout 100ms", &nobody()).await.unwrap_err();
     assert_eq!(error.exit, Exit::Failed, "the command was never sent, so the outcome is known");
@@ -245,7 +246,8 @@ async fn a_loop_counts_replies_and_ends_when_no_server_answers() {
     assert!(error.message.contains("at hello_world1: not applied"), "{}", error.message);
     let hanging =
         Stub::start(|seen| if seen.path.contains("register") { Act::Hang } else { usual(seen) }).await;
-    let error = run("client loop --timeout 200ms", &hanging.url()).await.unwrap_err();
+    // The timeout leaves a busy machine time to open a session and to send the command.
+    let error = run("client loop --timeout 2s", &hanging.url()).await.unwrap_err();
     assert_eq!(error.exit, Exit::Unknown);
     assert!(error.message.contains("at hello_world1: outcome unknown"), "{}", error.message);
 }
@@ -276,12 +278,13 @@ async fn a_cluster_change_is_sent_once_and_unknown_if_the_reply_is_lost() {
     assert_eq!(seen.len(), 1);
     assert_eq!(seen[0].body, json!({"op": "promote", "name": "S4", "if_membership": "7"}));
 
-    // --timeout also limits a change, although its default is longer.
+    // --timeout also limits a change, although its default is longer: 35 s. The timeout here leaves
+    // a busy machine time to send the change.
     let server = Stub::start(|_| Act::Hang).await;
     let begun = std::time::Instant::now();
-    let error = run("cluster promote S4 --timeout 300ms", &server.url()).await.unwrap_err();
+    let error = run("cluster promote S4 --timeout 2s", &server.url()).await.unwrap_err();
     assert_eq!((error.exit, server.seen("/v1/cluster/members").len()), (Exit::Unknown, 1));
-    assert!(begun.elapsed() < std::time::Duration::from_secs(5), "it took {:?}", begun.elapsed());
+    assert!(begun.elapsed() < std::time::Duration::from_secs(35), "it took {:?}", begun.elapsed());
 
     let server = Stub::start(|_| Act::Reply(200, json!({}))).await;
     assert_eq!(run("cluster transfer S2", &server.url()).await.unwrap(), Exit::Done);

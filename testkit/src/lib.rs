@@ -43,6 +43,8 @@ pub enum Act {
     Reply(u16, Value),
     /// Answers with status 200 and this body when the sender of the channel is used or dropped.
     Later(tokio::sync::oneshot::Receiver<()>, Value),
+    /// Waits for this long, and then does the rest.
+    After(Duration, Box<Act>),
     /// Breaks the connection in the middle of the answer.
     Lose,
     /// Never answers.
@@ -122,6 +124,23 @@ impl Stub {
     }
 }
 
+/// Makes the paused clock of a test (`start_paused = true`) advance in steps of a millisecond.
+/// Otherwise it would jump to the next timeout while an answer is still in the kernel.
+///
+/// The clock advances only while the runtime is idle, so work takes no time, even on a busy
+/// machine. The stubs and their clients must run on the test's runtime. A client that sends without
+/// a pause stops the clock for ever, unless the stub answers with [`Act::After`].
+pub fn steady_clock() {
+    const TICK: Duration = Duration::from_millis(1);
+    tokio::spawn(async {
+        loop {
+            sleep(TICK).await;
+            // The clock must not run ahead of the kernel, which delivers the data in real time.
+            std::thread::sleep(TICK);
+        }
+    });
+}
+
 /// An address at which no process listens. A port that was just freed would not be safe, because
 /// another test could get it.
 pub fn nobody() -> String {
@@ -179,6 +198,10 @@ async fn act_out(act: Act) -> Response<Body> {
             let mut response = Box::pin(act_out(*act)).await;
             response.headers_mut().insert("quorate-cluster", cluster.parse().unwrap());
             response
+        }
+        Act::After(delay, act) => {
+            sleep(delay).await;
+            Box::pin(act_out(*act)).await
         }
         Act::Reply(status, body) => json_response(status, &body),
         Act::Later(released, body) => {

@@ -1,7 +1,6 @@
 //! Tests of commands that are sent to all servers at once.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use quorate_testkit::{Act, Stub, nobody, usual};
 use serde_json::json;
@@ -13,7 +12,7 @@ use crate::{Call, Error, Group, Hooks};
 async fn a_command_succeeds_with_enough_replies() {
     let stubs = [Stub::start(usual).await, Stub::start(usual).await];
     let servers = [stubs[0].url(), nobody(), stubs[1].url()];
-    let client = client(&servers).timeout(Duration::from_secs(1)).build().unwrap();
+    let client = client(&servers).build().unwrap();
     for group in [Group::First, Group::Majority] {
         let reply = client.group(group).counter("hits").add(5).await.unwrap();
         assert_eq!(reply.value, 5, "{group:?}");

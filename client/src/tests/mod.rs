@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_testkit::{Act, Stub, counter_reply, nobody, problem, usual};
+use quorate_testkit::{Act, Stub, counter_reply, nobody, problem, steady_clock, usual};
 use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -63,6 +63,11 @@ async fn rejected_until(timeout: Duration, server: &Stub) -> Error {
         }
     }
     panic!("the outcome is always unknown, although the server rejects the command");
+}
+
+/// Delays an answer. Otherwise a client that retried without a pause would stop a [`steady_clock`].
+fn soon(act: Act) -> Act {
+    Act::After(Duration::from_millis(1), Box::new(act))
 }
 
 /// A stub that executes `first` for the first request to `path`, and gives the usual answers
@@ -117,8 +122,9 @@ async fn any_one_server_may_be_down_from_the_first_request_on() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn after_a_timeout_the_outcome_of_a_command_is_unknown_and_a_query_has_failed() {
+    steady_clock();
     let server =
         Stub::start(|seen| if seen.path.contains("counter") { Act::Hang } else { usual(seen) }).await;
     let client = client(&[server.url()])
@@ -184,9 +190,10 @@ async fn a_server_that_comes_back_is_found_although_another_address_is_wrong() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_error_is_not_applied_if_all_servers_say_so() {
-    let server = always(|| problem(503, "no_primary", "not_applied")).await;
+    steady_clock();
+    let server = always(|| soon(problem(503, "no_primary", "not_applied"))).await;
     let error = rejected_until(Duration::from_secs(1), &server).await;
     assert!(matches!(error, Error::NotApplied(_)) && error.code() == Some("no_primary"), "{error:?}");
     assert!(server.seen("/counter/add").len() > 2, "it was not retried");
@@ -220,18 +227,19 @@ async fn after_a_lost_reply_only_a_refusal_by_the_service_settles_the_outcome() 
     assert!(error.is_unknown() && error.code() == Some("too_large"), "{error:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_hint_to_an_unknown_server_is_followed_at_once() {
+    steady_clock();
     let primary = Stub::start(usual).await;
     let url = primary.url();
     let backup = Stub::start(move |seen| {
         if !seen.path.starts_with("/v1/counter") {
             return usual(seen);
         }
-        Act::Reply(
-            421,
-            json!({"code": "not_primary", "detail": "", "outcome": "not_applied", "primary": url}),
-        )
+        // A client that paused first would obey `retry_after_ms`, and run into its timeout.
+        let body =
+            json!({"code": "not_primary", "outcome": "not_applied", "primary": url, "retry_after_ms": 60_000});
+        Act::Reply(421, body)
     })
     .await;
     let client = client(&[backup.url()]).build().unwrap();
@@ -258,11 +266,12 @@ async fn the_primary_is_found_before_the_first_command() {
     assert_eq!(client.counter("hits").add(5).await.unwrap().server, primary.url());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hints_in_a_circle_do_not_keep_the_client_busy() {
+    steady_clock();
     let server = always(|| {
         let body = json!({"code": "not_primary", "outcome": "not_applied", "primary": "http://127.0.0.1:1"});
-        Act::Reply(421, body)
+        soon(Act::Reply(421, body))
     })
     .await;
     let error = rejected_until(Duration::from_millis(400), &server).await;

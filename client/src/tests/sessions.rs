@@ -46,8 +46,9 @@ async fn acked_is_the_largest_number_up_to_which_all_replies_have_arrived() {
     assert_eq!(numbers, [(1, 0), (2, 1), (3, 1), (4, 1), (5, 4)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_command_that_was_given_up_does_not_hold_back_acked() {
+    steady_clock();
     let server = once_on("/v1/counter/add", || Act::Hang).await;
     let client = client(&[server.url()]).timeout(Duration::from_secs(1)).build().unwrap();
     assert!(client.counter("hits").add(1).await.unwrap_err().is_unknown());

@@ -316,7 +316,7 @@ async fn a_peer_without_a_common_protocol_version_is_named() {
     assert!(lost.to_string().contains("9.9.9") && lost.to_string().contains("200 to 201"), "{lost}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn errors_distinguish_requests_that_were_not_sent_from_lost_ones() {
     let (lane, dial, mut ends) = HandOut::lane(1 << 16);
     let pending = lane.send(Kind::Request, &QUICK).unwrap();
@@ -341,7 +341,7 @@ async fn errors_distinguish_requests_that_were_not_sent_from_lost_ones() {
     assert!(dial_refused.dialled.load(Ordering::Relaxed) < 100);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_silent_connection_is_replaced_after_timeouts_and_after_dropped_calls() {
     for by_drop in [false, true] {
         let (lane, dial, mut ends) = HandOut::lane(1 << 16);
@@ -369,7 +369,7 @@ async fn a_silent_connection_is_replaced_after_timeouts_and_after_dropped_calls(
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_with_a_slow_request_is_kept_while_others_are_answered() {
     let (lane, dial, mut ends) = HandOut::lane(1 << 16);
     let slow = lane.send(Kind::Request, &SLOW).unwrap();

@@ -82,7 +82,8 @@ async fn a_backup_with_a_damaged_state_rejects_requests_until_it_is_repaired() {
         999,
         "the damage is not noticed before the next checkpoint"
     );
-    // The state has 3 MB. The limit leaves time to check the server while it waits for them.
+    // The state has 3 MB. With this limit, its first piece of 1 MiB takes longer than the 10 s that
+    // the primary allows for one. So the state cannot arrive, however long the checks below take.
     for sender in cluster.others(&damaged) {
         cluster.net.limit(&sender, &damaged, 60_000);
     }

@@ -85,9 +85,12 @@ async fn a_primary_that_can_only_send_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unstable_link_to_a_backup_causes_no_series_of_elections() {
-    let cluster = Cluster::start_with(Options::quick()).await;
+    let mut cluster = Cluster::start_with(Options::patient()).await;
     let primary = cluster.primary().await;
     let flapping = cluster.others(&primary).remove(0);
+    // Only this backup has short timeouts. So it misses the primary and asks for votes, but a busy
+    // machine does not make the others give up on the primary.
+    cluster.restart_with(&flapping, Options::quick().timing).await;
     let term = cluster.status(&primary).term;
     let load = Load::start(&cluster.nodes, 2).await;
     let mut client = Client::open(&cluster.nodes, "flapping").await;
@@ -107,8 +110,8 @@ async fn an_unstable_link_to_a_backup_causes_no_series_of_elections() {
     cluster.converge().await;
     summary.check(&cluster.nodes);
     let now = cluster.primary().await;
-    // A bad link to one backup is no reason to replace the primary. A busy machine may cause one
-    // more election.
+    // A bad link to one backup is no reason to replace the primary. A primary whose disk stalls
+    // may transfer leadership once.
     assert!(cluster.status(&now).term <= term + 1, "from term {term} to {}", cluster.status(&now).term);
     cluster.finish().await;
 }

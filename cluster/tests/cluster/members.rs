@@ -27,7 +27,8 @@ pub(crate) async fn change(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_of_leadership_needs_no_election_timeout() {
-    let cluster = Cluster::start_three().await;
+    // A transfer that waited for one of these timeouts would exceed its own time limit.
+    let cluster = Cluster::start_with(Options::patient()).await;
     let load = Load::start(&cluster.nodes, 2).await;
     for target in ["S2", "S3", "S1"] {
         // Read the term from the primary, because a backup may not know it yet.

@@ -89,7 +89,9 @@ async fn a_leader_without_a_majority_does_not_count_as_primary() {
 /// report that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_outcome_of_an_appended_command_is_unknown_and_never_not_applied() {
-    let cluster = Cluster::start_three().await;
+    // A command stays queued after its deadline, but the primary appends it only while its lease
+    // lasts.
+    let cluster = Cluster::start_with(Options::patient()).await;
     let mut attempts = Attempts::default();
     for round in 0..3 {
         let primary = cluster.primary().await;

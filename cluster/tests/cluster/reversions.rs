@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
 use crate::support::client::{Client, Load};
-use crate::support::{Cluster, PATIENCE, eventually, tally, within};
+use crate::support::{Cluster, Options, PATIENCE, eventually, tally, within};
 
 const LOST: &str = "lost log entries that it had acknowledged";
 
@@ -260,10 +260,14 @@ async fn leadership_does_not_move_to_a_server_that_lacks_entries_before_it_is_fe
 /// data is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_whose_log_was_cut_off_must_rejoin() {
-    let cluster = Cluster::start_three().await;
+    let mut cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     let primary = cluster.primary().await;
-    let name = cluster.others(&primary).pop().unwrap();
+    let mut others = cluster.others(&primary);
+    let (name, other) = (others.pop().unwrap(), others.pop().unwrap());
+    // A new primary would not know what the backup had acknowledged. With these timeouts, the other
+    // backup neither starts an election nor votes in one.
+    cluster.restart_with(&other, Options::patient().timing).await;
     for _ in 0..20 {
         client.add().await;
     }
@@ -273,11 +277,11 @@ async fn a_backup_whose_log_was_cut_off_must_rejoin() {
     cluster.wait_until_closed(&name);
     lose_last_batches(&cluster.dir(&name).join("log"));
     match cluster.try_start(&name).await {
-        Ok(()) if cluster.status(&primary).term == term => {
+        Ok(()) => {
+            assert_eq!(cluster.status(&primary).term, term, "there was an election");
             check_fenced(&cluster, &name, node_id).await;
             rejoin(&cluster, &name, node_id).await;
         }
-        Ok(()) => {}
         Err(StartError::Disk(DiskError::TailLost { .. })) => {
             assert!(!cluster.dir(&name).join(SET_ASIDE).exists(), "nothing was changed");
             rejoin(&cluster, &name, node_id).await;

@@ -2,7 +2,8 @@
 //! all invariants.
 //!
 //! `QUORATE_SEEDS=17,18` or `QUORATE_SEEDS=100..200` runs other seeds than the default ones. A
-//! failure prints its seed.
+//! failure prints its seed. A seed repeats the faults and their order. It cannot repeat how they
+//! interleave with the work of the servers, which run on real threads and the real clock.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -16,8 +17,9 @@ use tokio::time::Instant;
 use crate::support::client::{Attempts, Load};
 use crate::support::{Cluster, Options, within};
 
-/// How long a scenario causes faults.
-const FAULT_TIME: Duration = Duration::from_secs(5);
+/// The number of faults and repairs in a scenario. With a time limit instead, a seed would cause
+/// fewer of them on a slower machine.
+const EVENTS: usize = 20;
 
 fn seeds() -> Vec<u64> {
     let Ok(text) = std::env::var("QUORATE_SEEDS") else { return (1..=3).collect() };
@@ -58,11 +60,8 @@ impl Scenario {
 
         let load = Load::start(&scenario.cluster.nodes, 3).await;
         let mut attempts = Attempts::default();
-        let end = Instant::now() + FAULT_TIME;
-        let mut events = 0;
-        while Instant::now() < end {
+        for _ in 0..EVENTS {
             scenario.event().await;
-            events += 1;
             let pause = scenario.random.random_range(20..400);
             scenario.attempt(&mut attempts, pause).await;
         }
@@ -77,7 +76,7 @@ impl Scenario {
         scenario.check_log().await;
         assert!(summary.adds > 0, "no add was acknowledged");
         scenario.cluster.finish().await;
-        format!("{events} events, {} adds, {:?}", summary.adds, summary.reads)
+        format!("{} adds, {:?}", summary.adds, summary.reads)
     }
 
     /// Causes a random fault, or repairs one.
@@ -126,11 +125,14 @@ impl Scenario {
 
     /// Sends requests without retries for `pause` milliseconds.
     async fn attempt(&mut self, attempts: &mut Attempts, pause: u64) {
-        let until = within(pause);
+        // The number of requests depends on the machine, so they must not draw from the generator
+        // that chooses the faults.
+        let mut random = SmallRng::seed_from_u64(self.random.random());
+        let (names, until) = (self.cluster.names(), within(pause));
         while Instant::now() < until {
-            let name = self.pick(&self.cluster.names());
-            if let Some(node) = self.cluster.nodes.get(&name) {
-                attempts.add(&node, within(self.random.random_range(5..200))).await;
+            let name = &names[random.random_range(0..names.len())];
+            if let Some(node) = self.cluster.nodes.get(name) {
+                attempts.add(&node, within(random.random_range(5..200))).await;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::Parser;
-use quorate_testkit::{Act, Seen, Stub, nobody, problem, usual};
+use quorate_testkit::{Act, Seen, Stub, nobody, problem, steady_clock, usual};
 use serde_json::{Value, json};
 
 use super::*;
@@ -31,7 +31,8 @@ async fn primary(command: impl Fn(&Seen) -> Act + Send + Sync + 'static) -> Stub
             Act::Reply(201, json!({"session": session, "next_sequence": 1}))
         }
         path if path.starts_with("/v1/counter/") || matches!(path, "/v1/batch" | "/v1/watch") => {
-            command(seen)
+            // The clock of these tests advances only while all clients wait.
+            Act::After(Duration::from_millis(5), Box::new(command(seen)))
         }
         _ => usual(seen),
     })
@@ -45,7 +46,8 @@ fn shared(arguments: &BenchArgs) -> Arc<Shared> {
     Arc::new(Shared::new(target, arguments.connections).unwrap())
 }
 
-/// Runs the benchmark, and returns its report and the first error.
+/// Runs the benchmark, and returns its report and the first error. The test needs a
+/// [`steady_clock`], so that the number of requests does not depend on the machine.
 async fn bench(line: &str, server: &str) -> (Value, Option<String>) {
     let line = format!("bench --servers {server} --warmup 0.1 --secs 0.3 {line}");
     let arguments = Cli::try_parse_from(line.split_whitespace()).unwrap().arguments;
@@ -80,18 +82,21 @@ async fn check_adds(flags: &str, is_http2: bool) {
     assert_eq!(closed, 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_client_numbers_its_adds_without_gaps() {
+    steady_clock();
     check_adds("", false).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn clients_can_share_http2_connections() {
+    steady_clock();
     check_adds("--connections 2", true).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_counts_each_add() {
+    steady_clock();
     let server = primary(|_| Act::Reply(200, json!([]))).await;
     let (report, _) = bench("--clients 1 --batch 20 --json", &server.url()).await;
     let batches = server.seen("/v1/batch");
@@ -100,8 +105,9 @@ async fn a_batch_counts_each_add() {
     assert_eq!((batches[0].sequence, batches[1].sequence), (Some(1), Some(21)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_add_is_repeated_with_the_same_sequence() {
+    steady_clock();
     let calls = AtomicUsize::new(0);
     let server = primary(move |seen| match calls.fetch_add(1, Ordering::SeqCst) {
         3 => problem(503, "no_primary", "not_applied"),
@@ -120,8 +126,9 @@ async fn a_failed_add_is_repeated_with_the_same_sequence() {
     assert_eq!(adds[5].body, adds[6].body, "a retry has the same body");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refused_batch_does_not_count() {
+    steady_clock();
     let lost = json!({"refused": {"code": "session_expired", "detail": "gone", "outcome": "unknown"}});
     let server = primary(move |_| Act::Reply(200, json!([lost, lost]))).await;
     let (report, error) = bench("--clients 1 --batch 2 --json", &server.url()).await;
@@ -130,8 +137,9 @@ async fn a_refused_batch_does_not_count() {
     assert!(server.seen("/v1/sessions").len() > 1, "no new session was opened");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn gets_need_no_session() {
+    steady_clock();
     let server = primary(usual).await;
     let (report, error) = bench("--clients 2 --op get --read lease --json", &server.url()).await;
     assert_eq!((report["op"].as_str(), error), (Some("get"), None));
@@ -140,8 +148,9 @@ async fn gets_need_no_session() {
     assert!(server.seen("/v1/counter/get")[0].query.ends_with("&read=lease"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_idle_watch_has_a_topic_of_its_own() {
+    steady_clock();
     let server = primary(|seen| match seen.path.as_str() {
         "/v1/watch" => Act::Reply(200, json!({})),
         _ => usual(seen),
@@ -154,8 +163,9 @@ async fn each_idle_watch_has_a_topic_of_its_own() {
     assert!(topics.contains("service=counter&topic=bench-idle-69"), "{topics:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fails_if_a_watch_is_rejected() {
+    steady_clock();
     let server = primary(|_| problem(429, "overloaded", "not_applied")).await;
     let line = format!("bench --servers {} --clients 1 --secs 0.1 --watches 1", server.url());
     let arguments = Cli::try_parse_from(line.split_whitespace()).unwrap().arguments;
@@ -164,8 +174,9 @@ async fn fails_if_a_watch_is_rejected() {
     assert!(error.contains("no server accepts watch 1") && error.contains("429"), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fails_at_once_if_no_server_answers() {
+    steady_clock();
     let away = nobody();
     let line = format!("bench --servers {away} --clients 1 --secs 0.1");
     let arguments = Cli::try_parse_from(line.split_whitespace()).unwrap().arguments;

@@ -80,6 +80,14 @@ impl Options {
         let timing = Timing { heartbeat: ms(50), election: (ms(300), ms(600)) };
         Self { timing, ..Self::default() }
     }
+
+    /// Uses timeouts that even a stalled machine does not reach. For tests that need no election,
+    /// and that one would disturb. A primary with them counts a killed server as alive for 45 s.
+    pub(crate) fn patient() -> Self {
+        let election = (Duration::from_secs(10), Duration::from_secs(15));
+        let options = Self::default();
+        Self { timing: Timing { election, ..options.timing }, ..options }
+    }
 }
 
 /// The running nodes, by name.
@@ -249,6 +257,15 @@ impl Cluster {
     /// Sets the timing of servers that are started from now on.
     pub(crate) fn set_timing(&mut self, timing: Timing) {
         self.options.timing = timing;
+    }
+
+    /// Restarts one server with another timing than the others, and waits until it is ready.
+    pub(crate) async fn restart_with(&mut self, name: &str, timing: Timing) {
+        let usual = std::mem::replace(&mut self.options.timing, timing);
+        self.kill(name).await;
+        self.start(name).await;
+        self.options.timing = usual;
+        eventually("it is ready", async || self.node(name).ready()).await;
     }
 
     /// Gives a stopped server another address.

@@ -9,7 +9,7 @@
 //! of the directory. The copy must not open, unless no acknowledged write is missing.
 //!
 //! `QUORATE_CUTS=300` makes a long run (`scripts/soak/power-cuts.sh`). `QUORATE_SEED=N` repeats the
-//! random choices of an earlier run.
+//! random choices of an earlier run. It cannot repeat how far a writer gets before a cut.
 
 mod check;
 mod history;
@@ -45,6 +45,8 @@ mod root {
         let rig = Rig::new("cuts");
         let cuts = number("QUORATE_CUTS").unwrap_or(25);
         let seed = number("QUORATE_SEED").unwrap_or_else(|| u64::from(std::process::id()));
+        // Printed first, so that every failure shows it.
+        println!("to repeat the random choices: QUORATE_SEED={seed} QUORATE_CUTS={cuts}");
         let mut run = Run { rig, rng: Rng(seed), journal: Vec::new(), seen: BTreeMap::new(), seed };
         run.cut_again_and_again(cuts);
         println!("power cuts: {cuts}, seed {seed}, nothing lost; {:?}", run.seen);

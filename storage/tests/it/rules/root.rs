@@ -51,7 +51,9 @@ fn fill_up_when_building(dir: &Path) {
     }
     let filling = std::fs::File::create(dir.join("filling")).unwrap();
     let bytes = node_disk::free_bytes(dir).unwrap() - (1 << 20);
-    rustix::fs::fallocate(filling, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
+    // The tables may have grown since the free space was read. The file then takes what is left.
+    let filled = rustix::fs::fallocate(filling, rustix::fs::FallocateFlags::empty(), 0, bytes);
+    assert!(matches!(filled, Ok(()) | Err(rustix::io::Errno::NOSPC)), "{filled:?}");
 }
 
 #[tokio::test]
