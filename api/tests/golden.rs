@@ -99,7 +99,7 @@ fn with_values(script: &str) -> String {
     let script = script
         .replace("\"order\":_", "\"order\":[7,7]")
         .replace("\"authority\":_", &format!("\"authority\":\"{}\"", "7".repeat(64)))
-        // The cluster's version is a number, and that of a program is a text.
+        // `version` is a number for the cluster, but a string for a program.
         .replace("{\"version\":_,\"servers\"", "{\"version\":7,\"servers\"");
     let script = texts
         .into_iter()

@@ -259,7 +259,8 @@ impl TextPort {
         };
         let parsed = TextCommand::parse(body).map_err(Failed::refused)?;
         let service = find_service(self.node(), parsed.service())?;
-        // The service encodes the command itself, because an embedder's service may have this name.
+        // An embedding program may register its own `counter` or `register` with another encoding.
+        // So pass the command as JSON, and let the service encode it.
         let tagged = serde_json::to_string(&parsed).map_err(|error| Failed::refused(error.to_string()))?;
         let mut encoded = Vec::new();
         let checked = service.command_from_tagged_json(&tagged, &mut encoded);

@@ -43,7 +43,7 @@ pub enum Act {
     Reply(u16, Value),
     /// Answers with status 200 and this body when the sender of the channel is used or dropped.
     Later(tokio::sync::oneshot::Receiver<()>, Value),
-    /// Waits for this long, and then does the rest.
+    /// Waits for the duration, and then performs the inner act.
     After(Duration, Box<Act>),
     /// Breaks the connection in the middle of the answer.
     Lose,

@@ -192,7 +192,7 @@ impl Modules {
         let mut at = 0;
         while at < tokens.len() {
             at = match &tokens[at..] {
-                // Fields, variants and match arms for tests count, because their end is hard to find.
+                // Skip only whole items. The end of a field, variant or match arm is hard to find.
                 ["#", "[", "cfg", "(", "test", ")", "]", item @ ..] if is_item(item) => {
                     tokens.len() - item.len() + end_of_item(item)
                 }

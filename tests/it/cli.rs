@@ -171,7 +171,7 @@ async fn a_lost_reply_is_an_unknown_outcome() {
     client(&cluster, &named).await.expect(DONE);
     cluster.pause("S1");
     // A request only has an unknown outcome if the client had the time to send it. The commands run
-    // at once, because each one waits for its whole timeout.
+    // concurrently, because each one waits for its whole timeout.
     let add = ["add", "1", "--session", "off", "--timeout", BRIEF_TIMEOUT];
     let (lost, read, change) = tokio::join!(
         client(&cluster, &add),

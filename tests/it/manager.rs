@@ -228,7 +228,7 @@ async fn a_server_that_lost_acknowledged_entries_rejoins_by_itself() {
     let lost = (0..3).rev().find(|n| before["primary"] != *watched.servers[*n].name).expect("a backup");
     let (name, data) = (watched.servers[lost].name.clone(), watched.servers[lost].data.clone());
     let leads = (0..3).find(|n| before["primary"] == *watched.servers[*n].name).expect("the primary");
-    // The manager must not remove a server that is only away for the preparations.
+    // The next steps stop servers briefly. The manager must not remove them.
     watched.set("stabilization", "10m").await;
     // Copy the disk while the server is stopped, as after a crash.
     watched.signal(lost, "STOP");

@@ -329,8 +329,8 @@ async fn interrupted_bench(cluster: &Cluster, words: &[&str]) -> Run {
     let load =
         ["bench", "--servers", &url, "--clients", "2", "--keys", "2", "--warmup", "0", "--secs", "600"];
     let bench = Running::start("the bench", &[&load[..], words].concat());
-    // A client counts its add before it sends the next one. Each client of this bench, and of an
-    // earlier one, may have one add that is not counted.
+    // Up to four adds may be uncounted: one for each client of this bench and of the previous one.
+    // So a fifth add proves that this bench has counted one.
     cluster
         .until("the bench has counted an add", async || match benched(&cluster.http, &url).await {
             now if now > before + 4 => Ok(()),

@@ -20,8 +20,8 @@ fn proxied() -> Setup {
     Setup { proxied: true, ..Setup::default() }
 }
 
-/// Sends a request to `server` and drops the reply, until that reply is final. Returns the dropped
-/// reply, which proves that the server has carried out the request.
+/// Sends a request to `server` and drops the reply. Repeats this while the reply is a temporary
+/// error. Returns the dropped reply, which proves that the server has carried out the request.
 async fn lose_reply(cluster: &Cluster, server: &str, request: &Numbered) -> Reply {
     let proxy = cluster.proxy(server);
     cluster

@@ -65,7 +65,7 @@ async fn rejected_until(timeout: Duration, server: &Stub) -> Error {
     panic!("the outcome is always unknown, although the server rejects the command");
 }
 
-/// Delays an answer. Otherwise a client that retried without a pause would stop a [`steady_clock`].
+/// Delays an answer, so that a [`steady_clock`] advances even if the client retries at once.
 fn soon(act: Act) -> Act {
     Act::After(Duration::from_millis(1), Box::new(act))
 }

@@ -191,7 +191,7 @@ fn replies() -> Vec<Reply> {
     ]
 }
 
-/// The enums within messages, and the result that contains a reply.
+/// Formats the enums that messages contain, and the `Result` that wraps each reply.
 fn parts() -> String {
     use Code::*;
     use MemberOp::*;

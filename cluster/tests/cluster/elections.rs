@@ -100,7 +100,8 @@ async fn an_unstable_link_to_a_backup_causes_no_series_of_elections() {
             1 => cluster.net.cut(&flapping, &primary),
             _ => cluster.net.refuse(&primary, &flapping),
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        // The first fault of each kind lasts longer than the backup's election timeout.
+        tokio::time::sleep(Duration::from_millis(if round < 3 { 1_500 } else { 100 })).await;
         // The cluster commits in every state of the link.
         client.add().await;
         cluster.net.heal();

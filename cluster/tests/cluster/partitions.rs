@@ -89,8 +89,8 @@ async fn a_leader_without_a_majority_does_not_count_as_primary() {
 /// report that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_outcome_of_an_appended_command_is_unknown_and_never_not_applied() {
-    // A command stays queued after its deadline, but the primary appends it only while its lease
-    // lasts.
+    // The primary appends a queued command only while its lease lasts. Long timeouts keep the lease
+    // valid on a busy machine.
     let cluster = Cluster::start_with(Options::patient()).await;
     let mut attempts = Attempts::default();
     for round in 0..3 {

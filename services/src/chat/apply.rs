@@ -250,7 +250,8 @@ mod tests {
     use super::super::{Chat, Command};
     use super::*;
 
-    /// Logs ada in, removes a row with `damage`, and applies `command`. Returns why the server stops.
+    /// Logs ada in, removes a row with `damage`, and applies `command`. Returns why the server
+    /// stops.
     fn cause_of_stop(damage: impl FnOnce(&mut Tables<'_>), command: Command) -> String {
         let (mut rows, scratch, mut emitted) = (MemRows::default(), Scratch::default(), Emitted::default());
         let mut tables = Tables::new(&mut rows, &scratch, Chat::NAME);

@@ -1,4 +1,4 @@
-//! Tables in memory, which keep their last batch in a simulated crash.
+//! Tables in memory. A simulated crash reverts them to the last flush or sync.
 
 use std::collections::BTreeMap;
 use std::io;

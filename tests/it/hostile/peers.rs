@@ -20,6 +20,7 @@ async fn ask_peer(address: &str, bytes: &[u8]) -> Option<Result<Reply, NodeError
     let mut stream = tokio::net::TcpStream::connect(address).await.expect("the peer port");
     let _ = tokio::io::AsyncWriteExt::write_all(&mut stream, bytes).await;
     // The server waits 10 s for the rest of a frame, and closes an idle connection after 120 s.
+    // `PATIENCE` is between the two, so only the first limit can end this wait.
     let answer = timeout(PATIENCE, FrameReader::new(stream).next()).await;
     let frame = answer.expect("the peer port neither answers nor hangs up").ok().flatten()?;
     assert_eq!(frame.kind, Kind::Reply);
@@ -101,7 +102,7 @@ async fn the_peer_port_rejects_invalid_and_foreign_frames() {
             other => panic!("{what}: {other:?}"),
         }
     }
-    // If the requests have disabled the primary, the servers only serve again after an election.
+    // Check this before the term: if the requests disabled the primary, it waits for the election.
     check_serves(&cluster).await;
     let after = cluster.status(&primary).await.expect("its status");
     assert_eq!(after["term"], status["term"], "the requests caused an election");

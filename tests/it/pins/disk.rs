@@ -3,8 +3,8 @@
 //!
 //! `disk/` has one golden file for each kind of file. `disk/snapshot` shows the position of the
 //! last flush and the rows of every table. sled stores the same keys and values; its own files are
-//! not pinned ([`super::directory`] opens them). `disk/built-in` shows the commands, replies and rows
-//! for tokens, backups, upgrades and restores.
+//! not pinned ([`super::directory`] opens them). `disk/built-in` shows the commands, replies and
+//! rows for tokens, backups, upgrades and restores.
 //!
 //! After an intended change of the format, run
 //! `UPDATE_GOLDENFILES=1 cargo test --test it pins::disk` and review the diff.
@@ -109,7 +109,8 @@ fn commands() -> Vec<Command> {
     commands
 }
 
-/// The commands of a secured cluster that writes a backup and is upgraded. The first has revision 1.
+/// The commands of a secured cluster that writes a backup and is upgraded. The first command has
+/// revision 1.
 fn built_in_commands() -> Vec<Command> {
     let access = |command: AccessCommand| Command::sessionless(ACCESS_SERVICE, codec::encode(&command));
     let token = |name: &str, hash: u8, allow: &str, ttl_ms| {

@@ -11,7 +11,8 @@ const DELAYS: [&str; 4] = ["timed out", "HTTP 421", "HTTP 503", "HTTP 504"];
 /// no errors.
 ///
 /// One stall of the disk can take the whole measurement, and the bench counts an answer that takes
-/// a second as an error. No flag changes that, so a run that only reports a delay is repeated.
+/// a second as an error. No flag changes that. So this function repeats a run that measured
+/// nothing, or whose first error is one of [`DELAYS`].
 pub(crate) async fn measure(words: &[&str]) -> Run {
     let bench = async || quorate([&["bench", "--json"], words].concat()).await;
     let mut run = bench().await;

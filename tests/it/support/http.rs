@@ -71,7 +71,7 @@ impl Reply {
         matches!(self.status, 421 | 429 | 503 | 504)
     }
 
-    /// Returns the reply, or an error for a probe if a later attempt may succeed.
+    /// Returns the reply if it is final. Otherwise returns an error, so that `until` tries again.
     pub(crate) fn if_final(self) -> Result<Self, String> {
         if self.is_passing() { Err(format!("{self:?}")) } else { Ok(self) }
     }

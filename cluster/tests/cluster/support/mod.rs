@@ -81,8 +81,8 @@ impl Options {
         Self { timing, ..Self::default() }
     }
 
-    /// Uses timeouts that even a stalled machine does not reach. For tests that need no election,
-    /// and that one would disturb. A primary with them counts a killed server as alive for 45 s.
+    /// Uses timeouts that even a stalled machine does not reach. Use them if an election would
+    /// disturb the test. With these timeouts, the primary counts a killed server as alive for 45 s.
     pub(crate) fn patient() -> Self {
         let election = (Duration::from_secs(10), Duration::from_secs(15));
         let options = Self::default();
