@@ -184,8 +184,8 @@ impl<S: Service> ErasedService for S {
     }
 
     fn command_from_tagged_json(&self, tagged: &str, out: &mut Vec<u8>) -> Result<(), BadRequest> {
-        let command: S::Command =
-            strict::from_json(tagged.as_bytes()).map_err(|e| bad_request(without_position(&e)))?;
+        let command: S::Command = strict::from_json(tagged.as_bytes())
+            .or_else(|error| unit_variant(tagged).ok_or_else(|| bad_request(without_position(&error))))?;
         encode_command::<S>(&command, out).map_err(|e| {
             let text =
                 format!("this service has a bug: its command cannot be decoded after it was encoded: {e}");
@@ -255,6 +255,13 @@ impl<S: Service> ErasedService for S {
     }
 }
 
+/// Decodes `{"reset":{}}` as a variant without fields, which serde only reads from `"reset"`.
+fn unit_variant<C: DeserializeOwned>(tagged: &str) -> Option<C> {
+    let (name, rest) = tagged.trim_ascii().strip_prefix('{')?.split_once(':')?;
+    let has_no_fields = rest.bytes().filter(|byte| !byte.is_ascii_whitespace()).eq(*b"{}}");
+    strict::from_json(name.as_bytes()).ok().filter(|_| has_no_fields)
+}
+
 /// Decodes the query `name` with URL parameters.
 fn decode_query<Q: DeserializeOwned>(name: &str, params: &str) -> Result<Q, BadRequest> {
     check_name(name)?;
@@ -318,6 +325,7 @@ mod tests {
             #[serde(default, skip_serializing_if = "Option::is_none")]
             text: Option<String>,
         },
+        Reset,
     }
 
     #[derive(Serialize, Deserialize)]
@@ -346,6 +354,17 @@ mod tests {
     fn has_query_ignores_missing_parameters() {
         assert!(Careless.has_query("notes"));
         assert!(!Careless.has_query("note") && !Careless.has_query(""));
+    }
+
+    #[test]
+    fn a_command_without_fields_takes_an_empty_object_and_nothing_else() {
+        for fields in ["", "{}", " { } "] {
+            let encoded = Careless.command_from_json("reset", fields.as_bytes());
+            assert_eq!(encoded, Ok(codec::encode(&CarelessCommand::Reset)), "{fields:?}");
+        }
+        for fields in [r#"{"all":true}"#, "[]", "{}}", r#"{},"reset":{}"#] {
+            assert!(Careless.command_from_json("reset", fields.as_bytes()).is_err(), "{fields:?}");
+        }
     }
 
     #[test]
