@@ -420,8 +420,8 @@ fn bad_request(detail: String) -> Error {
 fn unreadable_reply(server: &str, cause: String, changes: bool) -> Error {
     let mut history = History::default();
     history.add(server, cause, None);
-    let summary = "the reply cannot be parsed; check that this is a Quorate server of the same version as \
-                   the client";
+    let summary = "the reply cannot be parsed; check that the expected type fits the reply, and that this is a \
+                   Quorate server of the same version as the client";
     if changes { history.fail(true, summary.to_owned()) } else { history.fail_query(summary.to_owned()) }
 }
 

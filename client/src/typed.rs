@@ -106,7 +106,8 @@ impl<S: Service> Typed<S> {
     }
 
     /// Watches the service's events on these topics, or on all topics if there are none. The watch
-    /// begins after the position `from`, or now. `E` is the type of the events' data.
+    /// begins after the position `from`. With `None`, it begins at the first call of `next`. `E` is
+    /// the type of the events' data.
     ///
     /// ```no_run
     /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
+use quorate_api::problem::code;
 use quorate_api::watch::{Event, Position};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -53,7 +54,7 @@ impl fmt::Debug for Watch {
 
 impl Client {
     /// Watches the events of a service on these topics, or on all topics if there are none. The
-    /// watch begins after the position `from`, or now.
+    /// watch begins after the position `from`. With `None`, it begins at the first call of `next`.
     ///
     /// To miss no change, read the value first, and watch from its revision:
     ///
@@ -87,7 +88,8 @@ impl Client {
 
 impl Watch {
     /// The position up to which the watch has returned all events. It also advances while there are
-    /// only events of other topics. `None` if the watch is to begin now, but [`Watch::next`] has not been called yet.
+    /// only events of other topics. `None` if the watch has no `from`, and [`Watch::next`] has not
+    /// been called yet.
     pub fn position(&self) -> Option<Position> {
         self.position
     }
@@ -150,13 +152,25 @@ impl Watch {
         Some(Event { position, topic: event.name, data })
     }
 
+    /// Returns the revision after which a watch without a position begins.
+    async fn current_revision(&mut self) -> Result<u64> {
+        match self.client.query::<CounterValue>("counter", "get", &[], ReadLevel::Linearizable).await {
+            // The cluster has no counters, or the token may not read them. The status is only the
+            // second choice, because it waits for servers that are down, and may be outdated
+            // without a primary.
+            Err(error) if matches!(error.code(), Some(code::UNKNOWN_SERVICE | code::FORBIDDEN)) => {
+                let servers = self.client.cluster().await?.data.servers;
+                Ok(servers.iter().filter_map(|member| member.server.revision).max().unwrap_or(0))
+            }
+            answer => Ok(answer?.revision),
+        }
+    }
+
     async fn connect(&mut self) -> Result<Events> {
         if self.position.is_none() {
             // Find out the current revision first. Otherwise, a retry would begin later and miss
             // events.
-            let now: super::Reply<CounterValue> =
-                self.client.query("counter", "get", &[], ReadLevel::Linearizable).await?;
-            self.position = Some(Position::after(now.revision));
+            self.position = Some(Position::after(self.current_revision().await?));
         }
         let deadline = self.client.deadline();
         let transport = Arc::clone(&self.client.inner.transport);

@@ -63,6 +63,24 @@ async fn a_watch_from_now_reads_the_revision_before_it_connects() {
     assert_eq!(server.seen("/v1/watch")[0].query, "service=counter&from=40");
 }
 
+#[tokio::test]
+async fn a_watch_from_now_needs_no_permission_for_counters() {
+    let server = Stub::start(|seen| match seen.path.as_str() {
+        "/v1/counter/get" => problem(403, "forbidden", "not_applied"),
+        "/v1/cluster" => {
+            let servers = [("S1", json!(48)), ("S2", json!(50)), ("S3", json!(null))];
+            let servers = servers.map(|(name, revision)| json!({"name": name, "revision": revision}));
+            Act::Reply(200, json!({ "servers": servers }))
+        }
+        "/v1/watch" => Act::Events(vec!["id: 51.0\nevent: all\ndata: 1\n\n"]),
+        _ => usual(seen),
+    })
+    .await;
+    let client = client(&[server.url()]).build().unwrap();
+    client.watch("chat", &[], None).next().await.unwrap();
+    assert_eq!(server.seen("/v1/watch")[0].query, "service=chat&from=50");
+}
+
 /// While there are only events of other topics, servers send the position without an event. A watch
 /// that continues from an old position might be too late.
 #[tokio::test]

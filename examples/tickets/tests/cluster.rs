@@ -44,6 +44,18 @@ async fn the_queue_survives_the_loss_of_a_server() {
     assert_eq!(called.data, ada.data);
     let event = tickets.watch::<Ticket>(&["visa"], Some(Position::after(0))).next().await.unwrap();
     assert_eq!(event.data, ada.data);
+
+    // A watch without a position skips ada's event. It needs no other service for that.
+    let mut watch = tickets.watch::<Ticket>(&["visa"], None);
+    let calling = async {
+        loop {
+            tickets.call::<Ticket>(&take("eve")).await.unwrap();
+            tickets.call::<Ticket>(&Command::Call { desk: "visa".to_owned() }).await.unwrap();
+        }
+    };
+    let next = tokio::time::timeout(TIMEOUT, watch.next());
+    let event = tokio::select! { event = next => event.unwrap().unwrap(), never = calling => never };
+    assert!(event.data.number > ada.number, "{event:?}");
     client.close().await.unwrap();
     for server in servers {
         server.shutdown(Duration::from_secs(30)).await.unwrap();
