@@ -44,7 +44,7 @@ build_quorate() {
     if [[ -n ${QUORATE_BIN:-} ]]; then
         [[ -x $BIN ]] || die "QUORATE_BIN=$BIN is not an executable file"
     elif command -v cargo >/dev/null; then
-        [[ -x $BIN ]] || say "Building $BIN; this takes a few minutes." >&2
+        [[ -x $BIN ]] || say "Building $BIN; on two cores, this takes about ten minutes." >&2
         cargo build --release --locked --quiet --manifest-path "$ROOT/Cargo.toml" --bin quorate >&2 ||
             die "cargo failed to build quorate; see its message above"
     elif [[ -x $BIN ]]; then

@@ -57,7 +57,7 @@ async fn trade_while_servers_are_killed(cluster: &Cluster) -> [u64; 2] {
     [first, second].map(|trader| {
         let report = trader.expect(0).json();
         assert_eq!(report["differences"], 0, "{report}");
-        report["orders"].as_u64().unwrap()
+        report["orders"].as_u64().expect("a number")
     })
 }
 
