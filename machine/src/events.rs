@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::{Bound, ControlFlow};
 
-use quorate_service::events::{BLOCK_BYTES, Block, Emitted, Extent};
+use quorate_service::events::{BLOCK_BYTES, Block, Emitted, Extent, TopicHash};
 use quorate_service::tables::{Table, Tables, View};
 use quorate_service::{Event, MAX_EVENT_BYTES, Position};
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ impl Kept {
                 kept.push(extent);
             }
             for (position, event) in &block.events {
-                kept.last.note(*position, &event.service, &event.topic);
+                kept.last.note(*position, TopicHash::of(&event.service, &event.topic));
             }
             ControlFlow::Continue(())
         });
@@ -71,9 +71,11 @@ impl Kept {
 
     /// Stores the emitted events, and evicts the oldest ones if a limit is exceeded.
     pub(super) fn store(&mut self, tables: &mut Tables<'_>, emitted: &mut Emitted) {
+        for &(position, topic) in emitted.topics() {
+            self.last.note(position, topic);
+        }
         emitted.finish(|extent, block| {
             self.push(extent);
-            self.last.note_all(block.0);
             if let Some(collected) = &mut self.collected {
                 collected.push(block.0.to_vec());
             }

@@ -4,8 +4,7 @@
 //! This is not part of the replicated state: a server that has restarted knows less than the others.
 
 use quorate_service::Position;
-use quorate_service::events::stored;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use quorate_service::events::TopicHash;
 
 /// The number of slots. Topics that share a slot are taken for one topic.
 const SLOTS: usize = 1 << 16;
@@ -47,17 +46,9 @@ impl LastEvents {
         Self { slots: vec![(0, 0); SLOTS].into(), unknown }
     }
 
-    pub(super) fn note(&mut self, position: Position, service: &str, topic: &str) {
-        let service = xxh3_64(service.as_bytes());
-        self.slots[slot(service)] = position;
-        self.slots[slot(of_topic(service, topic))] = position;
-    }
-
-    /// Notes the events of an encoded block.
-    pub(super) fn note_all(&mut self, block: &[u8]) {
-        for (position, service, topic, _) in stored(block).flatten() {
-            self.note(position, service, topic);
-        }
+    pub(super) fn note(&mut self, position: Position, hash: TopicHash) {
+        self.slots[slot(hash.service)] = position;
+        self.slots[slot(hash.topic)] = position;
     }
 
     /// Whether there may be events after `after` that `filter` accepts. `false` is certain.
@@ -69,12 +60,9 @@ impl LastEvents {
         services: impl Iterator<Item = &'a str>,
     ) -> bool {
         let newer = |hash: u64| self.slots[slot(hash)] > after;
-        let newer_in = |service: &str| {
-            let service = xxh3_64(service.as_bytes());
-            match &filter.topics[..] {
-                [] => newer(service),
-                topics => topics.iter().any(|topic| newer(of_topic(service, topic))),
-            }
+        let newer_in = |service: &str| match &filter.topics[..] {
+            [] => newer(TopicHash::of(service, "").service),
+            topics => topics.iter().any(|topic| newer(TopicHash::of(service, topic).topic)),
         };
         self.unknown > after
             || match &filter.service {
@@ -82,10 +70,6 @@ impl LastEvents {
                 None => services.into_iter().any(newer_in),
             }
     }
-}
-
-fn of_topic(service: u64, topic: &str) -> u64 {
-    xxh3_64_with_seed(topic.as_bytes(), service)
 }
 
 fn slot(hash: u64) -> usize {
@@ -99,9 +83,9 @@ mod tests {
     #[test]
     fn a_quiet_topic_has_no_newer_events_whatever_the_others_do() {
         let mut last = LastEvents::unknown_through((10, 3));
-        last.note((12, 0), "counter", "quiet");
+        last.note((12, 0), TopicHash::of("counter", "quiet"));
         for revision in 13..10_000 {
-            last.note((revision, 0), "counter", "busy");
+            last.note((revision, 0), TopicHash::of("counter", "busy"));
         }
         let follows = |after: Position, service: Option<&str>, topics: &[&str]| {
             let topics = topics.iter().map(ToString::to_string).collect();

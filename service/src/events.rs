@@ -2,6 +2,7 @@
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::codec::{self, CodecError, Raw};
 
@@ -34,6 +35,22 @@ pub fn stored(block: &[u8]) -> impl Iterator<Item = Result<Stored<'_>, CodecErro
     codec::items(block)
 }
 
+/// Identifies the service and the topic of an event, without their names.
+#[derive(Debug, Clone, Copy)]
+pub struct TopicHash {
+    /// The hash of the service alone.
+    pub service: u64,
+    /// The hash of the service and the topic.
+    pub topic: u64,
+}
+
+impl TopicHash {
+    pub fn of(service: &str, topic: &str) -> Self {
+        let service = xxh3_64(service.as_bytes());
+        Self { service, topic: xxh3_64_with_seed(topic.as_bytes(), service) }
+    }
+}
+
 /// Collects events, encoded as [`Block`]s, until they are written to rows. A row with thousands of
 /// events is much cheaper than thousands of rows.
 #[derive(Default)]
@@ -44,6 +61,8 @@ pub struct Emitted {
     extent: Option<Extent>,
     /// The position of the last event. Determines the number of the next one.
     last: Position,
+    /// The topic of each event. Decoding the blocks to find them would make an add 25 % slower.
+    topics: Vec<(Position, TopicHash)>,
 }
 
 impl Emitted {
@@ -56,6 +75,7 @@ impl Emitted {
         codec::push_item(&(position, service, topic), &mut self.encoded);
         codec::push_sized(&mut self.encoded, |out| push_json(event, out));
         self.last = position;
+        self.topics.push((position, TopicHash::of(service, topic)));
         let extent =
             self.extent.get_or_insert(Extent { first: position, last: position, events: 0, bytes: 0 });
         extent.last = position;
@@ -72,8 +92,14 @@ impl Emitted {
         !self.full.is_empty()
     }
 
+    /// The positions and topics of the events since the last [`Self::finish`], in order.
+    pub fn topics(&self) -> &[(Position, TopicHash)] {
+        &self.topics
+    }
+
     /// Passes all events to `store`, as encoded [`Block`]s, and removes them.
     pub fn finish(&mut self, mut store: impl FnMut(Extent, Raw<'_>)) {
+        self.topics.clear();
         for (extent, encoded) in self.full.drain(..) {
             store(extent, Raw(&encoded));
         }
