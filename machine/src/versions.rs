@@ -5,6 +5,7 @@
 //! |---|---|---|
 //! | 1 | none | This is the version of a cluster that has no row for its versions. |
 //! | 2 | 0.2.0 | Versions, refusals without texts in the state, records of backups, and repeated joins. |
+//! | 3 | next | Limits on the state and on each principal, and the revocation of join tokens and sessions. |
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -16,10 +17,13 @@ use serde::de::{DeserializeOwned, Expected, Unexpected};
 use serde::{Deserialize, Serialize};
 
 /// The highest cluster version that this build supports.
-pub const CLUSTER_VERSION: u32 = 2;
+pub const CLUSTER_VERSION: u32 = VERSION_3;
 /// The cluster version of the first release. Lower ones keep the texts of refusals in the state, and
 /// their servers stop at commands that they do not know.
 pub const FIRST_RELEASE: u32 = 2;
+/// The cluster version after the first release. Until it is finalized, servers of release 0.2.0 may
+/// be members, or may return. So rows, events, messages and files must stay as they know them.
+pub const VERSION_3: u32 = 3;
 
 const FINALIZED: Table<(), Versions> = Table::new("versions");
 
