@@ -40,6 +40,33 @@ pub fn whole(text: &str) -> Option<u64> {
     parse(text, &u64::ALL).ok()
 }
 
+/// Parses a number of bytes, such as `1048576`, `256MiB` or `1GB`.
+///
+/// # Errors
+/// A message with the text and the accepted units.
+pub fn bytes(text: &str) -> Result<u64, String> {
+    let fail = || {
+        format!(
+            "`{text}` is not a number of bytes from 0 to {}, such as 1048576, 256MiB or 1GB (units: B, KiB, \
+             MiB, GiB, kB, MB, GB)",
+            u64::MAX
+        )
+    };
+    let (number, unit) = crate::span::split_unit(text);
+    let factor: u64 = match unit {
+        "" | "B" => 1,
+        "KiB" => 1 << 10,
+        "MiB" => 1 << 20,
+        "GiB" => 1 << 30,
+        "kB" | "KB" => 1_000,
+        "MB" => 1_000_000,
+        "GB" => 1_000_000_000,
+        _ => return Err(fail()),
+    };
+    let number = parse(number, &u64::ALL).map_err(|_| fail())?;
+    number.checked_mul(factor).ok_or_else(fail)
+}
+
 /// Describes the numbers that [`parse`] accepts.
 pub fn expected<T: Whole>(range: &RangeInclusive<T>) -> String {
     format!("a whole number from {} to {}", range.start(), range.end())

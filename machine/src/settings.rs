@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checkpoints::Interval;
 use crate::backups::Schedule;
-use crate::versions::{FIRST_RELEASE, Versions};
+use crate::versions::{FIRST_RELEASE, VERSION_3, Versions};
 use crate::{number, span};
 
 const VALUES: Table<String, String> = Table::new("settings");
@@ -23,7 +23,6 @@ const CHANGED: Table<(), u64> = Table::new("settings_changed");
 /// The accepted target sizes: the number of data servers that vote.
 const TARGET_SIZES: RangeInclusive<usize> = 1..=9;
 const STABILIZATIONS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3_600);
-
 /// A setting that this build knows.
 struct Known {
     name: &'static str,
@@ -35,7 +34,7 @@ struct Known {
     check: fn(&str) -> Result<(), String>,
 }
 
-const KNOWN: [Known; 6] = [
+const KNOWN: [Known; 8] = [
     Known {
         name: BACKUP_SCHEDULE,
         since: FIRST_RELEASE,
@@ -48,7 +47,9 @@ const KNOWN: [Known; 6] = [
         default: "60s",
         check: |value| Interval::parse(value).map(drop),
     },
+    Known { name: MAX_STATE_SIZE, since: VERSION_3, default: "", check: |value| state_size(value).map(drop) },
     Known { name: MODE, since: 1, default: "active", check: |value| one_of(value, &["active", PASSIVE]) },
+    Known { name: PRINCIPAL_SHARE, since: VERSION_3, default: "", check: |value| share(value).map(drop) },
     Known { name: RESTART, since: 1, default: ALWAYS, check: |value| one_of(value, &[ALWAYS, "never"]) },
     Known { name: STABILIZATION, since: 1, default: "5s", check: |value| stabilization(value).map(drop) },
     Known { name: TARGET_SIZE, since: 1, default: "3", check: |value| target_size(value).map(drop) },
@@ -57,8 +58,11 @@ const KNOWN: [Known; 6] = [
 /// The name of the setting whose value is a [`Schedule`], or `never`.
 pub const BACKUP_SCHEDULE: &str = "backup-schedule";
 const CHECKPOINT_INTERVAL: &str = "checkpoint-interval";
+const MAX_STATE_SIZE: &str = "max-state-size";
 const MODE: &str = "mode";
+const OFF: &str = "off";
 const PASSIVE: &str = "passive";
+const PRINCIPAL_SHARE: &str = "principal-share";
 const RESTART: &str = "restart";
 const STABILIZATION: &str = "stabilization";
 const TARGET_SIZE: &str = "target-size";
@@ -81,6 +85,43 @@ fn target_size(value: &str) -> Result<usize, String> {
 fn stabilization(value: &str) -> Result<Duration, String> {
     let span = span::parse(value).ok().filter(|span| STABILIZATIONS.contains(span));
     span.ok_or_else(|| "it must be a span of time from 100ms to 1h, such as 10s".to_owned())
+}
+
+fn state_size(value: &str) -> Result<Option<u64>, String> {
+    if value == OFF {
+        return Ok(None);
+    }
+    let size = number::bytes(value).ok().filter(|size| *size > 0).map(Some);
+    size.ok_or_else(|| "it must be off, or a number of bytes above 0, such as 512MiB or 2GB".to_owned())
+}
+
+fn share(value: &str) -> Result<Share, String> {
+    if value == OFF {
+        return Ok(Share::default());
+    }
+    let percent = number::parse(value.strip_suffix('%').unwrap_or(value), &(1..=100));
+    let share = percent.map(|percent| Share { percent });
+    share.map_err(|_| "it must be off, or a percentage from 1% to 100%".to_owned())
+}
+
+/// The part of each shared limit that one principal may use: of the sessions, watches, connections
+/// and cursors. It does not apply to administrators. The default is the whole limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Share {
+    percent: usize,
+}
+
+impl Default for Share {
+    fn default() -> Self {
+        Self { percent: 100 }
+    }
+}
+
+impl Share {
+    /// How much of `limit` one principal may hold, rounded up.
+    pub fn of(self, limit: usize) -> usize {
+        limit / 100 * self.percent + (limit % 100 * self.percent).div_ceil(100)
+    }
 }
 
 /// All settings, including those with their default.
@@ -154,6 +195,17 @@ impl Settings {
         self.parsed(BACKUP_SCHEDULE, schedule)
     }
 
+    /// The size of the services' rows, in bytes, from which on the cluster refuses commands that
+    /// add data. `None` if there is no limit.
+    pub fn max_state_size(&self) -> Option<u64> {
+        self.parsed(MAX_STATE_SIZE, state_size)
+    }
+
+    /// The part of each shared limit that one principal may use.
+    pub fn principal_share(&self) -> Share {
+        self.parsed(PRINCIPAL_SHARE, share)
+    }
+
     /// Whether dead servers are restarted automatically.
     pub fn relaunch(&self) -> bool {
         self.parsed(RESTART, |value| Ok(value == ALWAYS))
@@ -169,7 +221,7 @@ impl Settings {
 
 /// Whether the number in a value is written in its shortest form. True if the value has no number.
 fn is_canonical(value: &str) -> bool {
-    let number = value.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let number = value.trim_end_matches(|c: char| c.is_ascii_alphabetic() || c == '%');
     let whole = number.parse().map(|number: u64| number.to_string());
     let fraction = number.parse().map(|number: f64| number.to_string());
     number.is_empty() || whole.as_deref() == Ok(number) || fraction.as_deref() == Ok(number)
@@ -226,6 +278,28 @@ mod tests {
         let settings = Settings::default();
         assert_eq!((settings.target_size(), settings.relaunch()), (3, true));
         assert_eq!(settings.stabilization(), Duration::from_secs(5));
+    }
+
+    #[test]
+    fn limits_are_off_until_they_are_set() {
+        let with = |name: &str, value: &str| {
+            Settings::check(name, value)?;
+            Ok::<_, String>(Settings { revision: 1, values: [(name.to_owned(), value.to_owned())].into() })
+        };
+        let unset = Settings::default();
+        assert_eq!((unset.max_state_size(), unset.principal_share().of(usize::MAX)), (None, usize::MAX));
+        for (value, size) in [("off", None), ("4096", Some(4_096)), ("2GiB", Some(2 << 30))] {
+            assert_eq!(with(MAX_STATE_SIZE, value).unwrap().max_state_size(), size);
+        }
+        for (value, part) in [("off", 250), ("1%", 3), ("50%", 125), ("100", 250)] {
+            assert_eq!(with(PRINCIPAL_SHARE, value).unwrap().principal_share().of(250), part);
+        }
+        for bad in ["", "0", "-1", "1.5GiB", "2gib", "2 GiB", "99999999999GiB"] {
+            assert!(with(MAX_STATE_SIZE, bad).is_err(), "{bad}");
+        }
+        for bad in ["", "0%", "101%", "05%", "5%%", "half"] {
+            assert!(with(PRINCIPAL_SHARE, bad).is_err(), "{bad}");
+        }
     }
 
     #[test]

@@ -109,6 +109,12 @@ pub struct Principal {
 }
 
 impl Principal {
+    /// Whether the principal can change the cluster, and create and revoke tokens. Shared limits
+    /// keep a reserve for such principals.
+    pub fn is_admin(&self) -> bool {
+        self.check(CLUSTER, Names::All, Level::Admin).is_ok()
+    }
+
     /// Checks a permission for names of a service.
     ///
     /// # Errors

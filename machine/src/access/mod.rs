@@ -17,7 +17,7 @@ mod grant;
 use std::ops::{Bound, ControlFlow};
 
 use quorate_service::tables::{Key, Table, Tables, View};
-use quorate_service::{Millis, Names, Readable, Refusal};
+use quorate_service::{Millis, Readable, Refusal};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -208,7 +208,7 @@ struct Row {
 impl Row {
     /// Whether the token can create and revoke tokens.
     fn is_admin(&self) -> bool {
-        self.clone().into_principal(0).check(CLUSTER, Names::All, Level::Admin).is_ok()
+        self.clone().into_principal(0).is_admin()
     }
 
     fn into_principal(self, id: u64) -> Principal {
