@@ -23,13 +23,14 @@ struct Layer {
 const PURE: &[&str] = &["tokio", "sled", "openraft", "rand"];
 
 /// The crates from the bottom up.
-const LAYERS: [Layer; 15] = [
+const LAYERS: [Layer; 16] = [
+    Layer { name: "text", below: &[], without: PURE },
     Layer { name: "service", below: &[], without: PURE },
     Layer { name: "machine", below: &["service"], without: PURE },
     Layer { name: "testing", below: &["machine"], without: &[] },
     Layer { name: "services", below: &["service"], without: PURE },
-    Layer { name: "storage", below: &["machine"], without: &[] },
-    Layer { name: "tls", below: &[], without: &["tokio", "sled", "openraft", "aws-lc-rs"] },
+    Layer { name: "storage", below: &["machine", "text"], without: &[] },
+    Layer { name: "tls", below: &["text"], without: &["tokio", "sled", "openraft", "aws-lc-rs"] },
     Layer { name: "cluster", below: &["storage", "tls"], without: &["aws-lc-rs"] },
     Layer { name: "control", below: &[], without: PURE },
     Layer { name: "api", below: &[], without: &["tokio", "sled", "openraft", "rand", "axum", "clap"] },
