@@ -30,6 +30,7 @@ pub mod node_disk;
 pub mod offline;
 pub mod presence;
 pub mod raft_types;
+pub mod ram;
 pub mod rows;
 pub mod runtime;
 pub mod snapshot;
@@ -39,9 +40,12 @@ pub mod task;
 
 mod files;
 
-/// The version of all formats that this crate writes to disk. A directory with a later version is
-/// refused.
+/// The format version of a new directory. Release 0.2.0 can open it.
 pub const FORMAT_VERSION: u32 = 6;
+
+/// The format version of a directory whose tables keep large values in a separate file. A directory
+/// gets it after its cluster has finalized version 3. A directory with a later version is refused.
+pub const NEWEST_FORMAT_VERSION: u32 = 7;
 
 /// The oldest format version that this crate reads. [`node_disk::open`] converts such a directory.
 pub const OLDEST_FORMAT_VERSION: u32 = 5;

@@ -1,0 +1,71 @@
+//! How much memory this process uses, and how much it may use.
+//!
+//! sled keeps each page that it has written in memory, so a server's memory grows with its data.
+//! All replicas have the same data, and would reach their limit at the same time.
+
+use std::path::Path;
+
+/// The share of the limit from which an operator should act, in percent. The rest is needed for a
+/// snapshot install, which holds the old and the new tables at once.
+pub const WARN_PERCENT: u64 = 50;
+
+/// The memory of this process, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ram {
+    /// Resident memory that the kernel cannot drop (`RssAnon`).
+    pub used: u64,
+    /// The memory of the machine, or the limit of the process's cgroup if that is lower.
+    pub limit: u64,
+}
+
+impl Ram {
+    /// Reads `/proc` and `/sys`, and never waits for a disk. `None` if `/proc` is not mounted.
+    pub fn read() -> Option<Self> {
+        Self::read_below(Path::new("/"))
+    }
+
+    fn read_below(root: &Path) -> Option<Self> {
+        let text = |path: &Path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
+        let kib = |file: &str, field: &str| {
+            let number = |line: &str| line.strip_prefix(field)?.split_whitespace().next()?.parse().ok();
+            text(Path::new(file)).lines().find_map(number).map(|kib: u64| kib << 10)
+        };
+        let used = kib("proc/self/status", "RssAnon:")?;
+        let mut limit = kib("proc/meminfo", "MemTotal:")?;
+        for line in text(Path::new("proc/self/cgroup")).lines() {
+            let (mount, file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+                [_, "", group] => ("sys/fs/cgroup", "memory.max", group),
+                [_, "memory", group] => ("sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+                _ => continue,
+            };
+            // The limits of the parent groups apply, too. A group without a limit has the text `max`.
+            let groups = Path::new(group.trim_start_matches('/')).ancestors();
+            let limits = groups.map(|group| text(&Path::new(mount).join(group).join(file)));
+            limit = limits.filter_map(|text| text.trim().parse().ok()).fold(limit, u64::min);
+        }
+        Some(Self { used, limit })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_limit_of_the_machine_and_the_cgroups_applies() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+            Ram::read_below(root.path()).map(|ram| (ram.used, ram.limit))
+        };
+        assert_eq!(write("proc/self/status", "VmRSS:\t9 kB\nRssAnon:\t   2 kB\n"), None);
+        assert_eq!(write("proc/meminfo", "MemTotal:   64 kB\n"), Some((2048, 65536)));
+        write("proc/self/cgroup", "4:memory:/old\n0::/slice/unit\n");
+        assert_eq!(write("sys/fs/cgroup/slice/unit/memory.max", "max\n"), Some((2048, 65536)));
+        assert_eq!(write("sys/fs/cgroup/slice/memory.max", "9000\n"), Some((2048, 9000)));
+        assert_eq!(write("sys/fs/cgroup/memory/memory.limit_in_bytes", "8000\n"), Some((2048, 8000)));
+        assert!(Ram::read().is_some_and(|ram| 0 < ram.used && ram.used < ram.limit));
+    }
+}
