@@ -43,8 +43,9 @@ pub(super) async fn create_backup(
     // Before the audit, which must not show a password in the URL.
     app.backups.destination(&to).await?;
     if let Err(problem) = app.pipeline.note(&caller, "backup", &to).await {
-        // Without a majority, the backup goes on, unless the token may have been revoked long ago.
-        app.pipeline.check_recent().await.and(app.pipeline.identify(&caller).await)?;
+        // A survivor may have the last copy of the data. So the backup goes on if the token is valid
+        // in this server's state, however old that is.
+        app.pipeline.identify(&caller).await?;
         tracing::warn!(to, error = problem.detail(), "backup not recorded in the audit");
     }
     // A task finishes the backup even if the caller stops waiting.
