@@ -139,8 +139,8 @@ fn recognize(start: &[u8]) -> io::Result<Encoding> {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
             Err(invalid("it is in UTF-32; save the text as UTF-8".to_owned()))
         }
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, 1.., 0, ..] => Ok(Encoding::Utf16(u16::from_le_bytes)),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, 1.., ..] => Ok(Encoding::Utf16(u16::from_be_bytes)),
+        [0xff, 0xfe, ..] | [1..=0x7f, 0, 1..=0xff, 0, ..] => Ok(Encoding::Utf16(u16::from_le_bytes)),
+        [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, 1..=0xff, ..] => Ok(Encoding::Utf16(u16::from_be_bytes)),
         _ => Ok(Encoding::Utf8),
     }
 }
