@@ -65,10 +65,10 @@ impl MarkFile {
         let path = dir.join(FILE);
         let file =
             File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path)?;
-        if file.metadata()?.len() < SLOTS * SLOT_BYTES {
-            // Allocates the blocks, so that later writes need no free space.
-            file.write_all_at(&[0; (SLOTS * SLOT_BYTES) as usize], 0)?;
-        }
+        // Allocates the blocks, so that later writes need no free space. A file that was cut keeps
+        // its contents: they may have the only intact mark.
+        let length = file.metadata()?.len();
+        file.write_all_at(&vec![0; (SLOTS * SLOT_BYTES).saturating_sub(length) as usize], length)?;
         let mut begun = Self { file, number, record: Vec::new(), failed: false };
         for _ in 0..SLOTS {
             begun.write(mark)?;

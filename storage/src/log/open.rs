@@ -38,7 +38,7 @@ impl DeltaLog {
         let found = segments::find(&files_dir, options, lock)?;
         let number = check_mark(dir, found.tail(), flushed)?;
         let reached = found.tail().reached.clone();
-        // Syncs the end of the log. After a kill, it may only be in the page cache, but openraft
+        // Syncs the log. After a kill or a copy, it may only be in the page cache, but openraft
         // treats everything that it reads at start as durable, and acknowledges it.
         let (log, thread, torn) = found.open()?;
         let mark = MarkFile::begin(dir, number, &reached)?;

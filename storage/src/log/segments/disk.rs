@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
 
-use super::batch::BLOCK;
+use super::batch::{BLOCK, padded};
 use crate::files;
 
 const SUFFIX: &str = ".wal";
@@ -33,6 +33,22 @@ pub(super) fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
     }
     numbers.sort_unstable();
     Ok(numbers)
+}
+
+/// Syncs the file `number`, whose batches end at byte `used`. If the file was cut before that,
+/// restores the zeros at its end.
+pub(super) fn settle(dir: &Path, number: u64, used: u64) -> io::Result<()> {
+    let file = File::options().write(true).open(dir.join(name(number)))?;
+    if file.metadata()?.len() < used {
+        file.set_len(used)?;
+    }
+    file.sync_all()
+}
+
+/// Erases the header of the incomplete batch at `offset` in the file `number`. Otherwise the batch
+/// could be complete again at the next start, if it lacks only zeros and the file is extended.
+pub(super) fn erase_header(dir: &Path, number: u64, offset: u64) -> io::Result<()> {
+    SegmentFile::open(dir.join(name(number)), OFlags::DSYNC)?.write(&[0], offset, &mut Buffer::default())
 }
 
 /// Opens the file `number` for writes. Creates it if necessary, and fills it with zeros up to
@@ -82,7 +98,8 @@ impl SegmentFile {
     /// Fills the file with zeros up to `size`. If the disk is too full, the file keeps its length,
     /// and grows with the writes.
     fn extend(&mut self, size: u64, pause: impl Fn()) -> io::Result<()> {
-        let length = self.file.metadata()?.len() / BLOCK as u64 * BLOCK as u64;
+        // An incomplete last block can contain the end of a batch.
+        let length = padded(self.file.metadata()?.len());
         match self.fill(length, size, pause) {
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                 tracing::warn!(%error, file = %self.path.display(), "no room to prepare a file for the log");
@@ -106,6 +123,7 @@ impl SegmentFile {
 
     /// Writes `bytes` at `offset`, and syncs them. Fills the last block with zeros.
     pub(super) fn write(&mut self, bytes: &[u8], mut offset: u64, buffer: &mut Buffer) -> io::Result<()> {
+        assert!(offset == padded(offset), "a batch at byte {offset} would share a block with another");
         for piece in bytes.chunks(PIECE) {
             self.write_piece(buffer.fill(piece), offset)?;
             offset += piece.len() as u64;

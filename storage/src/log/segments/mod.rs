@@ -127,8 +127,8 @@ impl Found {
         &self.recovered.tail
     }
 
-    /// Starts the log and its thread. Also returns the incomplete batch at its end, which will be
-    /// overwritten.
+    /// Starts the log and its thread. Also returns the incomplete batch at its end, which is
+    /// removed.
     ///
     /// # Errors
     /// `InvalidData` if entries are missing. Other kinds are I/O errors.
@@ -144,6 +144,12 @@ impl Found {
         // Files that were prepared for later, and those that a power cut has restored.
         for number in numbers.into_iter().filter(|number| !(oldest..=segment).contains(number)) {
             std::fs::remove_file(dir.join(disk::name(number)))?;
+        }
+        for &(number, used) in &recovered.files {
+            disk::settle(&dir, number, used)?;
+        }
+        if recovered.torn.as_ref().is_some_and(|torn| torn.file == recovered.tail.file) {
+            disk::erase_header(&dir, segment, offset)?;
         }
         let length = padded(dir.join(disk::name(segment)).metadata()?.len());
         let at = Position { segment, offset, size: length.max(FIRST_FILE.min(max_size)) };

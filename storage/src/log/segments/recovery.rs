@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::batch::{BLOCK, Header};
+use super::batch::{BLOCK, Header, padded};
 use super::disk;
 use super::index::Index;
 use crate::log::LogMark;
@@ -21,7 +21,8 @@ pub(super) struct Recovered {
     /// The header of the last batch. `None` if no batch can be read.
     pub(super) last: Option<Header>,
     pub(super) index: Index,
-    /// The number and the used bytes of each file, oldest first.
+    /// The number and the used bytes of each file, oldest first. They are whole blocks, even if the
+    /// file ends within the last one.
     pub(super) files: VecDeque<(u64, u64)>,
     pub(super) tail: Tail,
     pub(super) torn: Option<TornTail>,
@@ -50,7 +51,9 @@ fn read(dir: &Path, numbers: &[u64], cache_bytes: usize) -> io::Result<Recovered
     let mut reader = Reader { dir, last: None, torn: None, later: None, index: Index::new(cache_bytes) };
     let mut files = VecDeque::new();
     for &number in numbers {
-        let bytes = std::fs::read(dir.join(disk::name(number)))?;
+        let mut bytes = std::fs::read(dir.join(disk::name(number)))?;
+        // A file that ends within a block has the same batches before and after it is extended.
+        bytes.resize(padded(bytes.len() as u64) as usize, 0);
         let used = reader.follow(number, &bytes);
         if used > 0 {
             files.push_back((number, used as u64));
@@ -114,6 +117,7 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     /// Reads the batches at the beginning of a file that continue the log. Returns their length.
+    /// The file consists of whole blocks.
     fn follow(&mut self, number: u64, file: &[u8]) -> usize {
         let mut at = 0;
         while let Some(header) = Header::read(&file[at..]) {
@@ -132,7 +136,7 @@ impl Reader<'_> {
             }
             self.index.fit(&header.extent);
             self.index.place(number, at as u32);
-            at = file.len().min(at + header.batch_length() as usize);
+            at += header.batch_length() as usize;
             (self.last, self.torn) = (Some(header), None);
         }
         at

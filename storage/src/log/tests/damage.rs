@@ -98,6 +98,46 @@ async fn a_lost_acknowledged_end_is_always_detected() {
     assert_eq!(ids(&open(&dir)).len(), 13);
 }
 
+/// The last batch is a vote, or entries whose last bytes are zeros and reach into a second block.
+#[tokio::test]
+async fn a_log_that_is_cut_at_any_length_survives_a_write_and_a_second_start() {
+    for is_vote in [true, false] {
+        // In memory if possible, because each start syncs several files.
+        let dir = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).unwrap();
+        let mut log = open(&dir);
+        // The content of entry 251 consists of zeros.
+        log.purge(log_id(1, 248)).await.unwrap();
+        append(&mut log, entries(1, 249..250)).await;
+        let start = log.disk_bytes() as usize;
+        match is_vote {
+            true => log.save_vote(&vote(2)).await.unwrap(),
+            false => append(&mut log, vec![entry_of(1, 250, 3_700), entry_of(1, 251, 200)]).await,
+        }
+        let (end, whole_log, file) = (log.disk_bytes() as usize, log.mark(), files(&dir).pop().unwrap());
+        drop(log);
+        let (whole, needed) = (std::fs::read(&file).unwrap(), used(&file) as usize);
+        // The block of a vote has nothing but zeros after its header.
+        for length in start..=if is_vote { start + 300 } else { end } {
+            super::files(&dir).iter().for_each(|file| std::fs::remove_file(file).unwrap());
+            std::fs::write(&file, &whole[..length]).unwrap();
+            forget_mark(&dir);
+            let (mut log, _) = open_after(&dir, &LogMark::default()).unwrap();
+            let is_intact = length.next_multiple_of(4096) == end && length >= needed;
+            assert_eq!(log.mark() == whole_log, is_intact, "cut to {length}");
+            // Sometimes the server crashes before it writes.
+            if length % 8 != 7 {
+                let next = log.range().unwrap().1 + 1;
+                append(&mut log, entries(2, next..next + 1)).await;
+            }
+            let acknowledged = (log.mark(), ids(&log));
+            drop(log);
+            forget_mark(&dir);
+            let log = open(&dir);
+            assert_eq!((log.mark(), ids(&log)), acknowledged, "cut to {length}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn the_error_names_the_lost_records() {
     let lost_after =

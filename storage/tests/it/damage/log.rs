@@ -88,6 +88,7 @@ pub(super) async fn log_cases() -> Tally {
             (0..length).map(|at| Damage::Flip { at, bit: rng.below(8) as u8 }).collect();
         // Cut at every byte, and thus also between entries.
         let mut damages: Vec<Damage> = (0..length).map(|to| Damage::Cut { to }).collect();
+        damages.extend((length..good.len()).step_by(97).map(|to| Damage::Cut { to }));
         for from in (0..length).step_by(16) {
             for size in [16, 512] {
                 damages.push(Damage::Zero { from, to: (from + size).min(length) });
@@ -159,6 +160,7 @@ async fn log_case(
         }
     };
     let found = contents(&log).await;
+    write_and_start_again(log, dir.path(), &truth.flushed).await;
     if found == truth.log {
         tally.intact += 1;
         return;
@@ -168,4 +170,15 @@ async fn log_case(
     assert_eq!(found, truth.shorter, "more than the last batch was lost");
     assert!(torn.len() <= 1);
     tally.tail_lost += 1;
+}
+
+/// Checks that the start has not destroyed what it has read, and that a write after it is durable.
+async fn write_and_start_again(mut log: DeltaLog, dir: &Path, flushed: &LogMark) {
+    let next = log.range().map_or(0, |(_, last)| last + 1);
+    append(&mut log, [small(9, next)]).await;
+    let written = contents(&log).await;
+    // Closing the log writes nothing more. It only ends the thread that prepares the next file.
+    drop(log);
+    let (log, torn) = DeltaLog::open_after(dir, &options(), flushed).unwrap();
+    assert_eq!((contents(&log).await, torn), (written, vec![]), "at the second start");
 }

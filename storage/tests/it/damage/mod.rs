@@ -2,7 +2,7 @@
 //!
 //! Either all acknowledged data is still there, or the directory does not open, and the error names
 //! the cause and the remedy. There must be no panic, hang, abort, huge allocation, silent loss or
-//! silent change.
+//! silent change. A log that opens must also survive a further write and a second start.
 //!
 //! What the checks detect, and what they cannot detect:
 //!
