@@ -80,18 +80,19 @@ impl Fence {
     /// # Errors
     /// If the file exists but cannot be read.
     pub fn read(dir: &Path) -> io::Result<Option<Self>> {
-        let content = match fs::read(dir.join(FILE)) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-            content => content?,
-        };
-        let unreadable = |e| Self {
+        let unreadable = |e: &dyn std::error::Error| Self {
             node_id: 0,
             cause: format!("{FILE} is damaged: {e}"),
             peers: Vec::new(),
             only_copy: true,
             superseded: false,
         };
-        Ok(Some(serde_json::from_slice(&content).unwrap_or_else(unreadable)))
+        match quorate_text::read(dir.join(FILE), quorate_text::FILE_LIMIT) {
+            Ok(text) => Ok(Some(serde_json::from_str(&text).unwrap_or_else(|e| unreadable(&e)))),
+            Err(e) if e.kind() == io::ErrorKind::InvalidData => Ok(Some(unreadable(&e))),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(e) => Err(e),
+        }
     }
 
     /// The fence of the replica that was set aside last. A server uses it to rejoin if a crash

@@ -1,6 +1,6 @@
 //! Helpers for files and directories: atomic writes, syncs, permissions and remedies for errors.
 
-use std::fs::{File, Permissions};
+use std::fs::{File, Metadata, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
@@ -20,25 +20,30 @@ pub(crate) fn write_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
 
 /// Removes all permissions of other users from `dir` and everything in it. The files contain data
 /// of clients, such as chats.
+///
+/// What belongs to another user keeps its mode, because only its owner may change that: a volume
+/// that root shares with the server's group, and `lost+found`.
 pub(crate) fn make_private(dir: &Path) -> io::Result<()> {
-    const OTHERS: u32 = 0o077;
-    let permissions = dir.metadata()?.permissions();
-    if permissions.mode() & OTHERS != 0 {
-        std::fs::set_permissions(dir, Permissions::from_mode(permissions.mode() & !OTHERS))?;
-    }
+    restrict(dir, &dir.metadata()?)?;
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let kind = entry.file_type()?;
-        if kind.is_dir() {
+        if kind.is_dir() && entry.file_name() != "lost+found" {
             make_private(&entry.path())?;
         } else if kind.is_file() {
-            let mode = entry.metadata()?.permissions().mode();
-            if mode & OTHERS != 0 {
-                std::fs::set_permissions(entry.path(), Permissions::from_mode(mode & !OTHERS))?;
-            }
+            restrict(&entry.path(), &entry.metadata()?)?;
         }
     }
     Ok(())
+}
+
+fn restrict(path: &Path, metadata: &Metadata) -> io::Result<()> {
+    const OTHERS: u32 = 0o077;
+    let user = rustix::process::geteuid();
+    if metadata.mode() & OTHERS == 0 || !(user.is_root() || user.as_raw() == metadata.uid()) {
+        return Ok(());
+    }
+    std::fs::set_permissions(path, Permissions::from_mode(metadata.mode() & !OTHERS))
 }
 
 /// The remedy for an I/O error at `path`, to append to its message; empty if none is known.
@@ -113,6 +118,20 @@ pub(crate) fn sync_tree(dir: &Path) -> io::Result<()> {
     sync_dir(dir)
 }
 
+/// Syncs `dir` and the files in it, but not its subdirectories. Skips files of other users.
+pub(crate) fn sync_files(dir: &Path) -> io::Result<()> {
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() {
+            match File::open(entry.path()) {
+                Err(e) if matches!(e.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound) => {}
+                file => file?.sync_all()?,
+            }
+        }
+    }
+    sync_dir(dir)
+}
+
 /// Truncates all files in `dir` to length 0.
 pub(crate) fn empty_tree(dir: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
@@ -137,8 +156,8 @@ pub(crate) fn lock(dir: &Path) -> io::Result<File> {
 
 /// Calls `open`, and retries for about a second while it returns `WouldBlock`.
 ///
-/// sled runs the command `sync` when it opens. Between fork and exec, that process briefly holds
-/// the locks of all files that this process has open or has just closed.
+/// Between fork and exec, a child of this process holds the locks of all files that this process
+/// has open or has just closed. sled starts one whenever it opens a store.
 pub(crate) fn when_unlocked<R>(mut open: impl FnMut() -> io::Result<R>) -> io::Result<R> {
     const ATTEMPTS: u32 = 100;
     const PAUSE: Duration = Duration::from_millis(10);

@@ -6,12 +6,12 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::raft_types::NodeId;
-use crate::{FORMAT_VERSION, OLDEST_FORMAT_VERSION, files};
+use crate::{NEWEST_FORMAT_VERSION, OLDEST_FORMAT_VERSION, files};
 
 /// The name of the identity file, in a server's directory.
 pub const FILE: &str = "identity.json";
 
-/// The identity of a server. Written when its directory is created, and never changed.
+/// The identity of a server. Written when its directory is created. Only its format version changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// The cluster id: 32 hexadecimal digits, chosen by `quorate cluster init`.
@@ -20,8 +20,8 @@ pub struct Identity {
     pub node_id: NodeId,
     /// The server's stable name.
     pub name: String,
-    /// The format version of all files in the directory: [`FORMAT_VERSION`], or an older one that
-    /// the next start converts.
+    /// The format version of all files in the directory, from [`OLDEST_FORMAT_VERSION`] to
+    /// [`NEWEST_FORMAT_VERSION`].
     pub format_version: u32,
     /// Peer addresses known when the server joined. Used until the membership is known.
     #[serde(default)]
@@ -57,7 +57,7 @@ pub enum IdentityError {
     /// The directory has another format version.
     #[error(
         "the directory has format version {0}, but this build reads versions {OLDEST_FORMAT_VERSION} to \
-         {FORMAT_VERSION}"
+         {NEWEST_FORMAT_VERSION}"
     )]
     Format(u32),
 }
@@ -65,9 +65,12 @@ pub enum IdentityError {
 impl Stored {
     /// Reads the file in `dir`; `None` if it does not exist.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, IdentityError> {
-        let text = match std::fs::read(dir.join(FILE)) {
+        let text = match quorate_text::read(dir.join(FILE), quorate_text::FILE_LIMIT) {
             Ok(text) => text,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(e) if e.kind() == io::ErrorKind::InvalidData => {
+                return Err(IdentityError::Damaged(e.to_string()));
+            }
             Err(e) => return Err(e.into()),
         };
         // Check the version first, because other formats may have other fields.
@@ -76,11 +79,11 @@ impl Stored {
             format_version: u32,
         }
         let damaged = |e: serde_json::Error| IdentityError::Damaged(e.to_string());
-        let Version { format_version } = serde_json::from_slice(&text).map_err(damaged)?;
-        if !(OLDEST_FORMAT_VERSION..=FORMAT_VERSION).contains(&format_version) {
+        let Version { format_version } = serde_json::from_str(&text).map_err(damaged)?;
+        if !(OLDEST_FORMAT_VERSION..=NEWEST_FORMAT_VERSION).contains(&format_version) {
             return Err(IdentityError::Format(format_version));
         }
-        let stored: Self = serde_json::from_slice(&text).map_err(damaged)?;
+        let stored: Self = serde_json::from_str(&text).map_err(damaged)?;
         let identity = &stored.identity;
         if stored.checksum != identity.checksum()? {
             return Err(IdentityError::Damaged("its checksum does not match".to_owned()));
@@ -110,9 +113,25 @@ impl Identity {
     /// # Errors
     /// I/O errors.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
+        files::write_atomically(&dir.join(FILE), &self.encode()?)
+    }
+
+    fn encode(&self) -> io::Result<Vec<u8>> {
         let stored = Stored { identity: self.clone(), log_mark: true, checksum: self.checksum()? };
-        let text = serde_json::to_string_pretty(&stored)? + "\n";
-        files::write_atomically(&dir.join(FILE), text.as_bytes())
+        Ok((serde_json::to_string_pretty(&stored)? + "\n").into_bytes())
+    }
+
+    /// Gives the directory `dir` the newest format version, so that older builds refuse it. Call it
+    /// before the directory gets anything that they cannot read.
+    pub(crate) fn raise_format(dir: &Path) -> io::Result<()> {
+        files::write_atomically(&dir.join(FILE), &Self::raised(dir)?)
+    }
+
+    /// The contents of the file after [`Self::raise_format`].
+    pub(crate) fn raised(dir: &Path) -> io::Result<Vec<u8>> {
+        let missing = || io::Error::new(io::ErrorKind::NotFound, format!("{FILE} is missing"));
+        let identity = Self::read(dir).map_err(io::Error::other)?.ok_or_else(missing)?;
+        Self { format_version: NEWEST_FORMAT_VERSION, ..identity }.encode()
     }
 
     /// The checksum of the fields, not of the bytes, so that the file can be reformatted.
@@ -142,7 +161,7 @@ mod tests {
             cluster_id: "0123456789abcdef0123456789abcdef".to_owned(),
             node_id: 3,
             name: "S1".to_owned(),
-            format_version: FORMAT_VERSION,
+            format_version: crate::FORMAT_VERSION,
             seeds: Vec::new(),
             services: Vec::new(),
         }
@@ -155,6 +174,17 @@ mod tests {
         let text = std::fs::read_to_string(dir.path().join(FILE)).unwrap();
         std::fs::write(dir.path().join(FILE), text.replacen('{', r#"{"later":[1],"#, 1)).unwrap();
         assert_eq!(Identity::read(dir.path()).unwrap(), Some(identity()));
+    }
+
+    #[test]
+    fn an_identity_that_an_editor_has_saved_is_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = format!("\u{feff}{}", String::from_utf8(identity().encode().unwrap()).unwrap());
+        let text = text.replace('\n', "\r\n");
+        for bytes in [text.encode_utf16().flat_map(u16::to_le_bytes).collect(), text.into_bytes()] {
+            std::fs::write(dir.path().join(FILE), bytes).unwrap();
+            assert_eq!(Identity::read(dir.path()).unwrap(), Some(identity()));
+        }
     }
 
     #[test]

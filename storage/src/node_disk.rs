@@ -26,6 +26,7 @@ use std::path::{Path, PathBuf};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use quorate_machine::delta::{Command, encode_entry};
 use quorate_machine::{ApplyError, Reader, Registry};
+use quorate_text::shell;
 use rustix::fs::{Access, access};
 
 use crate::fence::{self, Fence};
@@ -69,7 +70,9 @@ pub enum DiskError {
     /// The directory already belongs to a server.
     #[error(
         "{dir} is not empty: it holds server {name} of cluster {cluster}. To start that server, run: \
-         quorate server --name {name} --data {dir} …. For a new server, name another directory"
+         quorate server {flag} --data {path} …. For a new server, name another directory",
+        flag = shell::flag("--name", .name),
+        path = shell::path(.dir)
     )]
     Inhabited {
         /// The directory.

@@ -4,22 +4,19 @@
 //! still write to them, and syncs succeed. But the next start cannot open these files, so all data
 //! acknowledged since then would be lost. The system reports no error, so the server must check
 //! regularly.
+//!
+//! The server also replaces some of its own files. No check depends on how long that takes.
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use crate::identity::{self, Identity};
+use crate::log;
 use crate::state_machine::State;
 use crate::store::Store;
-use crate::{identity, log};
-
-/// A file counts as missing only after several checks in a row, because the log and the tables
-/// replace some of their files.
-const LOOKS: u32 = 4;
-const PAUSE: Duration = Duration::from_millis(50);
 
 /// Device and inode of a file. They identify it independently of its name.
 type FileId = (u64, u64);
@@ -33,7 +30,8 @@ pub struct Presence {
     dir: PathBuf,
     state: State,
     root: FileId,
-    identity: Vec<u8>,
+    /// The contents of the identity file, and its contents after a change of the format.
+    identity: [Vec<u8>; 2],
     log_dir: FileId,
     mark: FileId,
     log: BTreeMap<PathBuf, FileId>,
@@ -56,7 +54,7 @@ impl Presence {
         let id = |path: &Path| path.metadata().map(|metadata| id_of(&metadata));
         let mut presence = Self {
             root: id(dir)?,
-            identity: std::fs::read(dir.join(identity::FILE))?,
+            identity: [std::fs::read(dir.join(identity::FILE))?, Identity::raised(dir)?],
             log_dir: id(&dir.join("log"))?,
             mark: id(&dir.join(log::MARK_FILE))?,
             dir: dir.to_owned(),
@@ -64,7 +62,7 @@ impl Presence {
             log: BTreeMap::new(),
             tables: Tables::default(),
         };
-        match presence.look() {
+        match presence.lost() {
             Some(lost) => Err(io::Error::new(io::ErrorKind::NotFound, lost)),
             None => Ok(presence),
         }
@@ -75,12 +73,16 @@ impl Presence {
     ///
     /// I/O errors do not count as a loss, because the server detects a failed disk in other ways.
     pub fn lost(&mut self) -> Option<String> {
+        // The log and the tables stop listing a file before they delete it. So if they deleted one
+        // during a look, the next look does not expect it.
         let mut lost = self.look()?;
-        for _ in 1..LOOKS {
-            std::thread::sleep(PAUSE);
-            lost = self.look()?;
+        loop {
+            let again = self.look()?;
+            if again == lost {
+                return Some(lost);
+            }
+            lost = again;
         }
-        Some(lost)
     }
 
     fn look(&mut self) -> Option<String> {
@@ -90,7 +92,7 @@ impl Presence {
         }
         let identity = self.dir.join(identity::FILE);
         match std::fs::read(&identity) {
-            Ok(now) if now != self.identity => {
+            Ok(now) if !self.identity.contains(&now) => {
                 return Some(format!("{} was replaced by another one", identity.display()));
             }
             Err(e) if is_absence(&e) => return Some(format!("{} was deleted", identity.display())),
@@ -101,7 +103,7 @@ impl Presence {
         if let Some(change) = changed(&mark, self.mark) {
             return Some(format!("{} {change}", mark.display()));
         }
-        self.look_at_log().or_else(|| self.look_at_tables())
+        self.look_at_log().or_else(|| self.state.clone().unless_switching(|| self.look_at_tables()))
     }
 
     fn look_at_log(&mut self) -> Option<String> {

@@ -13,8 +13,10 @@ use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write};
 use std::ops::Bound;
 use std::path::Path;
 
+use quorate_machine::delta::SYSTEM_SERVICE;
+use quorate_machine::versions::{VERSION_3, Versions};
 use quorate_service::codec;
-use quorate_service::tables::row_hash;
+use quorate_service::tables::{Table, row_hash};
 
 use crate::files;
 use crate::store::{FlushMeta, Store};
@@ -24,6 +26,8 @@ const MAGIC: &[u8; 8] = b"QRSNAP\x00\x01";
 const FRAME_BYTES: usize = 256 << 10;
 /// Maximum size of a frame, in bytes. The largest row fits into it.
 const MAX_FRAME_BYTES: usize = 80 << 20;
+/// The table of the service `system` whose only row has the finalized versions.
+const VERSIONS: Table<(), Versions> = Table::new("versions");
 
 /// Writes the rows of `store`, whose last flush is `meta`, to `path`. The file appears atomically,
 /// and is synced.
@@ -116,7 +120,37 @@ pub fn open_verified(path: &Path) -> io::Result<File> {
 /// # Errors
 /// `InvalidData` if the snapshot is damaged or incomplete. The caller must then discard the store.
 pub fn load(path: &Path, store: &dyn Store) -> io::Result<FlushMeta> {
-    read_rows(File::open(path)?, |rows| store.fill(&rows))
+    Verified::new(path)?.load(store)
+}
+
+/// A snapshot file that is intact.
+pub(crate) struct Verified<'a> {
+    path: &'a Path,
+    pub(crate) meta: FlushMeta,
+    /// Its cluster has finalized version 3, so its tables keep large values apart.
+    pub(crate) separates_values: bool,
+}
+
+impl<'a> Verified<'a> {
+    /// Checks the file, as [`verify`] does.
+    pub(crate) fn new(path: &'a Path) -> io::Result<Self> {
+        let (wanted, mut separates_values) = (VERSIONS.prefix(SYSTEM_SERVICE), false);
+        let meta = read_rows(File::open(path)?, |rows| {
+            if let Some((_, row)) = rows.iter().find(|(key, _)| *key == wanted) {
+                separates_values = codec::decode(row).is_ok_and(|own: Versions| own.cluster >= VERSION_3);
+            }
+            Ok(())
+        })?;
+        Ok(Self { path, meta, separates_values })
+    }
+
+    /// Fills the empty `store`, as [`load`] does.
+    pub(crate) fn load(&self, store: &dyn Store) -> io::Result<FlushMeta> {
+        if self.separates_values {
+            store.separate_values()?;
+        }
+        read_rows(File::open(self.path)?, |rows| store.fill(&rows))
+    }
 }
 
 fn read_rows(

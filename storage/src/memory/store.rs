@@ -100,6 +100,15 @@ impl Store for MemStore {
         Ok(())
     }
 
+    /// Rows in memory share no pages.
+    fn separates_values(&self) -> bool {
+        true
+    }
+
+    fn separate_values(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     fn files(&self) -> io::Result<Vec<PathBuf>> {
         Ok(vec![self.dir.join(FILE)])
     }

@@ -40,9 +40,9 @@ impl OldCluster {
     /// # Errors
     /// If the file is damaged or cannot be read.
     pub fn read(dir: &Path) -> io::Result<Option<Self>> {
-        match fs::read(dir.join(FILE)) {
+        match quorate_text::read(dir.join(FILE), quorate_text::FILE_LIMIT) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            bytes => Ok(Some(serde_json::from_slice(&bytes?)?)),
+            text => Ok(Some(serde_json::from_str(&text?)?)),
         }
     }
 

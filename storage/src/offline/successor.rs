@@ -15,9 +15,9 @@ use crate::medium::Medium;
 use crate::node_disk::{self, DiskError, Founding, io_at};
 use crate::raft_types::{NodeId, StoredMembership, Vote, log_id};
 use crate::rows::OverlaidRows;
-use crate::snapshot;
 use crate::state_machine::check_hash;
 use crate::store::{FlushMeta, SledStore, Store};
+use crate::{NEWEST_FORMAT_VERSION, snapshot};
 
 /// The first term of the new cluster, however high that of the old one was.
 const TERM: u64 = 1;
@@ -92,7 +92,11 @@ impl Successor {
         let meta = FlushMeta { applied: Some(first), membership, revision, time, hash: rows.hash(), mark };
         let changed = rows.freeze();
         rows.store().flush(&mut changed.changes(), &meta).map_err(io_at(&dir))?;
-        node_disk::complete(&dir, identity)
+        let mut identity = identity.clone();
+        if rows.store().separates_values() {
+            identity.format_version = NEWEST_FORMAT_VERSION;
+        }
+        node_disk::complete(&dir, &identity)
     }
 }
 

@@ -11,9 +11,10 @@ use tokio::time::Instant;
 
 use super::{Applied, Positions, Replica, State, damaged, to_the_end};
 use crate::files::{self, free_bytes};
+use crate::identity::Identity;
 use crate::log::LogMark;
 use crate::raft_types::{Entry, LogId};
-use crate::snapshot;
+use crate::snapshot::{self, Verified};
 use crate::store::{FlushMeta, Store};
 
 /// Prefix of the names of snapshot files that openraft receives.
@@ -138,10 +139,11 @@ impl State {
         let dir = self.shared.dir.join(format!("state.new-{}", next_number(&self.shared.dir)?));
         // From here on, dropping `built` removes the tables after an error. The snapshot has been
         // verified, so only the disk can still fail.
-        let built = Built { meta: Box::new(snapshot::verify(file)?), dir };
+        let verified = Verified::new(file)?;
+        let built =
+            Built { meta: Box::new(verified.meta.clone()), dir, separates_values: verified.separates_values };
         let store = self.shared.medium.open_store(&built.dir)?;
-        let filled =
-            snapshot::load(file, &*store).and_then(|meta| store.flush(&mut std::iter::empty(), &meta));
+        let filled = verified.load(&*store).and_then(|meta| store.flush(&mut std::iter::empty(), &meta));
         match filled {
             Ok(()) => {
                 store.close();
@@ -239,6 +241,7 @@ impl State {
         let dir = &self.shared.dir;
         let old_dir = dir.join(std::fs::read_link(dir.join("state"))?);
         let state = self.clone();
+        self.shared.switches.fetch_add(1, Ordering::SeqCst);
         let (store, meta) = self.run(move || state.switch(&built, mark)).await?;
         let replica = Replica::new(self.shared.registry.clone(), store, meta.clone())?;
         replica.reader().check_build().map_err(io::Error::other)?;
@@ -248,6 +251,7 @@ impl State {
             self.shared.permissions.store(replica.reader().permissions(), Ordering::Release);
             std::mem::replace(&mut *current, replica)
         };
+        self.shared.switches.fetch_add(1, Ordering::SeqCst);
         *self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner) = meta.clone();
         let applied = Applied { log_id: meta.applied, revision: meta.revision };
         applied.log_id.into_iter().for_each(|id| self.shared.log.note_applied(id));
@@ -268,6 +272,14 @@ impl State {
         Ok(meta)
     }
 
+    /// Runs `look`, which compares the link `state` with [`Self::store`]. Returns `None` if an
+    /// install switched the tables meanwhile, because the two then differ for a good reason.
+    pub(crate) fn unless_switching<R>(&self, look: impl FnOnce() -> Option<R>) -> Option<R> {
+        let switches = || self.shared.switches.load(Ordering::SeqCst);
+        let before = Some(switches()).filter(|count| count % 2 == 0)?;
+        look().filter(|_| switches() == before)
+    }
+
     /// Points the link at the built tables. If the server crashes before the link is durable, the
     /// old state stays current.
     fn switch(&self, built: &Built, mark: LogMark) -> io::Result<(Box<dyn Store>, FlushMeta)> {
@@ -276,9 +288,21 @@ impl State {
             built.dir.file_name().unwrap_or_default().to_string_lossy().replace("state.new-", "state-");
         let new = dir.join(&name);
         std::fs::rename(&built.dir, &new)?;
-        let store = self.shared.medium.open_store(&new)?;
+        let store = loop {
+            match self.shared.medium.open_store(&new) {
+                // This process has locked the server's directory, so no other server has the
+                // tables open. A child that is being started shares the lock of their last use.
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    tracing::warn!(%error, "new tables are still locked, waiting");
+                }
+                opened => break opened?,
+            }
+        };
         let meta = FlushMeta { mark, ..FlushMeta::clone(&built.meta) };
         store.flush(&mut std::iter::empty(), &meta)?;
+        if built.separates_values {
+            Identity::raise_format(dir)?;
+        }
         files::sync_dir(dir)?;
         files::point(&dir.join("state"), &name)?;
         Ok((store, meta))
@@ -317,6 +341,7 @@ pub enum NotReplaced {
 pub struct Built {
     dir: PathBuf,
     meta: Box<FlushMeta>,
+    separates_values: bool,
 }
 
 impl Built {

@@ -25,6 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use quorate_machine::delta::Outcome;
+use quorate_machine::versions::VERSION_3;
 use quorate_machine::{Checkpoint, Reader, Registry};
 use quorate_service::Millis;
 use tokio::sync::{Notify, watch};
@@ -37,6 +38,7 @@ pub use self::positions::Place;
 use self::positions::Positions;
 use self::replica::Replica;
 use crate::files;
+use crate::identity::Identity;
 use crate::log::DeltaLog;
 use crate::medium::Medium;
 use crate::raft_types::{Entry, LogId, Payload, StoredMembership};
@@ -118,6 +120,8 @@ impl Flushed {
     pub fn open(medium: &Medium, dir: &Path) -> io::Result<Self> {
         // Lock first: files that look like leftovers may belong to a running install.
         let lock = files::lock(dir)?;
+        // A killed process, or a copy, may have left files that are not on disk yet.
+        files::sync_files(dir)?;
         install::remove_leftovers(dir)?;
         install::sweep_snapshots(dir)?;
         // Opened by its real name, because a later install points the link at another directory.
@@ -155,6 +159,8 @@ struct Shared {
     offered: AtomicBool,
     /// Held by a flush, by the writing of a snapshot file, and by an install.
     gate: tokio::sync::Mutex<()>,
+    /// Counts up before an install changes the link, and again when `replica` has the new tables.
+    switches: AtomicU64,
     last_flush: Mutex<FlushMeta>,
     /// How long the last flush took, in milliseconds.
     flush_ms: AtomicU64,
@@ -197,6 +203,7 @@ impl State {
                 skipping: Mutex::default(),
                 offered: AtomicBool::new(false),
                 gate: tokio::sync::Mutex::new(()),
+                switches: AtomicU64::new(0),
                 last_flush: Mutex::new(meta),
                 flush_ms: AtomicU64::new(0),
                 applied: watch::Sender::new(applied),
@@ -524,7 +531,14 @@ impl State {
         let begun = Instant::now();
         // Safety: the log on disk must contain all entries that the flush covers.
         meta.mark = self.shared.log.sync().await?;
-        let writing = move || store.flush(&mut frozen.changes(), &meta).map(|()| meta);
+        let (dir, version) = (self.shared.dir.clone(), self.read(|reader| reader.versions().cluster)?);
+        let writing = move || {
+            if version >= VERSION_3 && !store.separates_values() {
+                Identity::raise_format(&dir)?;
+                store.separate_values()?;
+            }
+            store.flush(&mut frozen.changes(), &meta).map(|()| meta)
+        };
         let meta = self.run(writing).await?;
         self.shared.flush_ms.store(begun.elapsed().as_millis() as u64, Ordering::Relaxed);
         let mut next = Some(0);

@@ -2,6 +2,12 @@
 
 mod journal;
 mod sled_store;
+mod space;
+mod values;
+mod writes;
+
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::ops::Bound;
@@ -13,6 +19,13 @@ use serde::{Deserialize, Serialize};
 pub use self::sled_store::{SledStore, catches_panics};
 use crate::log::LogMark;
 use crate::raft_types::{LogId, StoredMembership};
+
+/// sled's tree, with up to 1,024 rows in a page. sled opens a store only with the number that it was
+/// created with.
+type Db = sled::Db<1024>;
+
+/// The key of the [`FlushMeta`]. It sorts before all other keys, which start with a letter.
+const META_ROW: &[u8] = &[0];
 
 /// The position of a flush, written in the same atomic batch as the rows.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -79,6 +92,16 @@ pub trait Store: Send {
     /// # Errors
     /// If the sync fails.
     fn sync(&self) -> io::Result<()>;
+
+    /// Whether large values are kept apart from other rows.
+    fn separates_values(&self) -> bool;
+
+    /// Keeps large values apart from other rows from now on, also after a restart. The next flush
+    /// moves the existing ones. Builds before disk format 7 cannot read such a store.
+    ///
+    /// # Errors
+    /// I/O errors.
+    fn separate_values(&self) -> io::Result<()>;
 
     /// The files and directories that exist as long as the store does.
     ///

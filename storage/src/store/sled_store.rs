@@ -2,35 +2,67 @@
 //!
 //! The rows and the [`FlushMeta`] are in one tree, because sled's atomic batches are per tree. It
 //! is sled's default tree: sled reads the names of other trees while it opens, and deadlocks if
-//! such a page is damaged.
+//! such a page is damaged. Large values are in a file beside the tree (`values.rs`).
 
 use std::cell::Cell;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use quorate_service::codec;
+use sled::Tree;
 
-use super::{Change, FlushMeta, Row, Store, journal};
+use super::values::{self, Pointer, ValueFile, ValueWriter};
+use super::{Change, Db, FlushMeta, META_ROW, Row, Store, journal, writes};
 use crate::files;
 use crate::task::panic_text;
 
-/// The key of the [`FlushMeta`]. It sorts before all other keys, which start with a letter.
-const META_ROW: &[u8] = &[0];
-const LEAF_FANOUT: usize = 1024;
-
-/// Number of changes that a flush writes at once. sled locks the pages of a batch until it is
-/// written, and a read of such a page waits.
-const SLICE: usize = 64;
-
-/// Size of the cache of a store, in bytes. sled's default is 512 MiB.
+/// Size of the cache of a store, in bytes. sled's default is 512 MiB. It only limits the pages that
+/// were not written since the store was opened: sled never evicts the others.
 const CACHE_BYTES: usize = 64 << 20;
 
 /// Rows in a sled tree. sled's handles are `Send` but not `Sync`, so each thread needs its own.
 #[derive(Clone)]
 pub struct SledStore {
     dir: PathBuf,
-    db: sled::Db<LEAF_FANOUT>,
+    pub(super) db: Db,
+    large: Arc<Large>,
+}
+
+/// The large values of a store, shared by its handles.
+struct Large {
+    dir: PathBuf,
+    /// A handle for the rare second lookup of a row. One for each scan would cost more.
+    tree: Mutex<Tree>,
+    /// Empty while the store keeps them in its pages.
+    file: OnceLock<ValueFile>,
+    /// Created by the first write, because that takes a scan. Reads never take this lock.
+    writer: Mutex<Option<ValueWriter>>,
+}
+
+impl Large {
+    fn writer(&self) -> io::Result<MutexGuard<'_, Option<ValueWriter>>> {
+        self.writer.lock().map_err(|_| io::Error::other("an earlier write has failed"))
+    }
+
+    /// The value of the row `key`, for which sled has returned `stored`. `None` if a flush has
+    /// removed the row since.
+    fn resolve(&self, key: &[u8], stored: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        let Some(pointer) = Pointer::decode(stored) else { return Ok(Some(stored.to_vec())) };
+        let file = self.file.get().ok_or_else(|| damaged(format!("the file {} is missing", values::FILE)));
+        // An iterator reads a whole page at once, so a flush may have released the space since.
+        file.and_then(|file| file.read(pointer)).map(Some).or_else(|error| {
+            let tree = self.tree.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            match try_to(&self.dir, &tree, "read", || tree.get(key))? {
+                Some(now) if *now == *stored => {
+                    Err(failed_to(&self.dir, "read", error.kind(), &error.to_string()))
+                }
+                Some(now) => self.resolve(key, &now),
+                None => Ok(None),
+            }
+        })
+    }
 }
 
 impl SledStore {
@@ -53,9 +85,14 @@ impl SledStore {
             .zstd_compression_level(1);
         journal::make_ready(dir)?;
         // sled panics on some kinds of damage instead of returning an error.
-        let db = catching(dir, "open", || config.open::<LEAF_FANOUT>())?;
-        let base = Self { dir: dir.to_owned(), db };
+        let db: Db = catching(dir, "open", || config.open())?;
+        let tree = Mutex::new(Tree::clone(&db));
+        let large = Large { dir: dir.to_owned(), tree, file: OnceLock::new(), writer: Mutex::default() };
+        let base = Self { dir: dir.to_owned(), db, large: Arc::new(large) };
         base.try_to("open", |_| {
+            if let Some(file) = ValueFile::open(dir)? {
+                base.large.file.get_or_init(|| file);
+            }
             // sled does not sync the settings file of a new store. A power cut could leave the file
             // empty, and the store would not open again.
             files::sync_tree(dir)?;
@@ -72,15 +109,19 @@ impl SledStore {
         journal::exists(dir)
     }
 
-    /// Calls sled. After an error, the database must not be dropped: it would flush again, and
-    /// abort the process or wait forever for the failed flush. So its memory and open files are
-    /// leaked.
-    fn try_to<R>(
-        &self,
-        what: &str,
-        call: impl FnOnce(&sled::Db<LEAF_FANOUT>) -> io::Result<R>,
-    ) -> io::Result<R> {
-        catching(&self.dir, what, || call(&self.db)).inspect_err(|_| std::mem::forget(self.db.clone()))
+    fn try_to<R>(&self, what: &str, call: impl FnOnce(&Db) -> io::Result<R>) -> io::Result<R> {
+        try_to(&self.dir, &self.db, what, || call(&self.db))
+    }
+
+    /// Writes `changes` without syncing them.
+    fn write(&self, changes: &mut dyn Iterator<Item = Change<'_>>) -> io::Result<()> {
+        self.try_to("write", |db| {
+            let mut writer = self.large.writer()?;
+            if let Some(file) = self.large.file.get().filter(|_| writer.is_none()) {
+                *writer = Some(writes::begin(db, &self.dir, file)?);
+            }
+            writes::write(db, writer.as_mut(), changes)
+        })
     }
 }
 
@@ -100,8 +141,8 @@ impl Store for SledStore {
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let value = self.try_to("read", |db| db.get(key))?;
-        Ok(value.map(|value| value.to_vec()))
+        let stored = self.try_to("read", |db| db.get(key))?;
+        stored.map_or(Ok(None), |stored| self.large.resolve(key, &stored))
     }
 
     fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Box<dyn Iterator<Item = io::Result<Row>>> {
@@ -111,7 +152,7 @@ impl Store for SledStore {
         };
         // With an upper bound, sled would scan to the end of the tree to find that no more rows
         // match. So the iterator checks the bound itself.
-        let dir = self.dir.clone();
+        let large = Arc::clone(&self.large);
         let mut rows = Some(self.db.range::<&[u8], _>((from, Bound::Unbounded)));
         let to = to.map(<[u8]>::to_vec);
         let is_after = move |key: &[u8]| match &to {
@@ -120,59 +161,63 @@ impl Store for SledStore {
             Bound::Unbounded => false,
         };
         Box::new(std::iter::from_fn(move || {
-            let next = catching(&dir, "read", || rows.as_mut().and_then(Iterator::next).transpose());
-            match next {
-                Ok(Some((key, _))) if is_after(&key) => {
-                    rows = None;
-                    None
+            while let Some(open) = &mut rows {
+                let row = match catching(&large.dir, "read", || open.next().transpose()) {
+                    Ok(Some((key, stored))) if !is_after(&key) => {
+                        large.resolve(&key, &stored).map(|value| Some((key.to_vec(), value?)))
+                    }
+                    Ok(_) => break,
+                    Err(error) => {
+                        // The iterator contains a handle: see `try_to`.
+                        std::mem::forget(rows.take());
+                        Err(error)
+                    }
+                };
+                if let Some(row) = row.transpose() {
+                    return Some(row.inspect_err(|_| rows = None));
                 }
-                Err(error) => {
-                    // The iterator contains a handle: see `try_to`.
-                    std::mem::forget(rows.take());
-                    Some(Err(error))
-                }
-                Ok(row) => row.map(|(key, value)| Ok((key.to_vec(), value.to_vec()))),
             }
+            rows = None;
+            None
         }))
     }
 
     fn flush(&self, changes: &mut dyn Iterator<Item = Change<'_>>, meta: &FlushMeta) -> io::Result<()> {
-        // The slices and the position are still one atomic batch: nothing reaches the disk before
-        // the sync, and sled writes everything that one sync covers at once.
-        self.try_to("write", |db| {
-            let mut changes = changes.peekable();
-            while changes.peek().is_some() {
-                let mut slice = sled::Batch::default();
-                for (key, value) in changes.by_ref().take(SLICE) {
-                    match value {
-                        Some(value) => slice.insert(key, value),
-                        None => slice.remove(key),
-                    }
-                }
-                db.apply_batch(slice)?;
-            }
-            db.insert(META_ROW, codec::encode(meta)).map(drop)
-        })?;
+        // The changes and the position are one atomic batch: no page reaches the disk before the
+        // sync, and sled writes everything that one sync covers at once.
+        self.write(changes)?;
+        self.try_to("write", |db| db.insert(META_ROW, codec::encode(meta)))?;
         self.sync()
     }
 
     fn fill(&self, rows: &[(&[u8], &[u8])]) -> io::Result<()> {
-        let mut batch = sled::Batch::default();
-        for (key, value) in rows {
-            batch.insert(*key, *value);
-        }
-        self.try_to("write", |db| db.apply_batch(batch))
+        self.write(&mut rows.iter().map(|(key, value)| (key.to_vec(), Some(*value))))
     }
 
     fn sync(&self) -> io::Result<()> {
         self.try_to("sync", |db| {
+            let mut values = self.large.writer()?;
+            values.as_mut().map_or(Ok(()), ValueWriter::sync)?;
             // sled reuses the space of replaced pages only after the handle that flushed is dropped
             // and two more flushes have run. Without them, the files would grow with each flush.
             db.clone().flush()?;
             db.flush()?;
             db.flush()?;
-            journal::record(&self.dir)
+            journal::record(&self.dir)?;
+            values.as_mut().map_or(Ok(()), ValueWriter::release)
         })
+    }
+
+    fn separates_values(&self) -> bool {
+        self.large.file.get().is_some()
+    }
+
+    fn separate_values(&self) -> io::Result<()> {
+        if !self.separates_values() {
+            let file = self.try_to("write", |_| ValueFile::create(&self.dir))?;
+            self.large.file.get_or_init(|| file);
+        }
+        Ok(())
     }
 
     fn files(&self) -> io::Result<Vec<PathBuf>> {
@@ -184,7 +229,8 @@ impl Store for SledStore {
     }
 
     fn missing(&self) -> io::Result<Option<PathBuf>> {
-        journal::missing(&self.dir)
+        let values = self.large.file.get().map_or(Ok(None), ValueFile::missing)?;
+        Ok(journal::missing(&self.dir)?.or(values))
     }
 
     /// Lets sled merge its pages. An error loses no data.
@@ -215,6 +261,12 @@ thread_local! {
 /// Whether a panic on this thread becomes an error. The program's panic hook can then stay silent.
 pub fn catches_panics() -> bool {
     CATCHING.try_with(Cell::get).unwrap_or(false)
+}
+
+/// Calls sled. After an error, the database must not be dropped: it would flush again, and abort
+/// the process or wait forever for the failed flush. So its memory and open files are leaked.
+fn try_to<R>(dir: &Path, tree: &Tree, what: &str, call: impl FnOnce() -> io::Result<R>) -> io::Result<R> {
+    catching(dir, what, call).inspect_err(|_| std::mem::forget(tree.clone()))
 }
 
 /// Runs a sled call on the store in `dir`, and converts a panic into an error.
@@ -252,6 +304,7 @@ mod tests {
     use std::ops::Bound::Unbounded;
     use std::process::Command;
 
+    use super::writes::SLICE;
     use super::*;
 
     fn keys(base: &SledStore) -> Vec<Vec<u8>> {

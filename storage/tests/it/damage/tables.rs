@@ -16,6 +16,10 @@ async fn table_truth(purged: bool, reopened: bool) -> TableTruth {
     let live = scratch();
     create(live.path()).await;
     let mut disk = support::open(live.path()).unwrap();
+    // Half of the servers have their large values in a separate file.
+    if purged == reopened {
+        disk.state.store().unwrap().separate_values().unwrap();
+    }
     let mut machine = StateMachine::new(disk.state.clone());
     apply(&mut machine, read_all(&disk.log)).await;
     let last = 90;

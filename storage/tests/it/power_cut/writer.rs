@@ -258,6 +258,10 @@ impl Writer {
         if let Some(running) = self.flush.take() {
             running.await?;
         }
+        // Not always, so that both layouts and the change between them are tested.
+        if self.rng.one_in(2) {
+            self.disk.state.store()?.separate_values()?;
+        }
         self.op(Step::Flush);
         let mut machine = self.machine.clone();
         self.flush = Some(tokio::spawn(async move {

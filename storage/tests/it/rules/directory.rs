@@ -1,6 +1,6 @@
 //! Tests of a server's directory: creation, missing parts, other owners, and use by two processes.
 
-use quorate_storage::FORMAT_VERSION;
+use quorate_storage::{FORMAT_VERSION, NEWEST_FORMAT_VERSION};
 
 use super::*;
 
@@ -275,7 +275,7 @@ async fn another_format_version_is_refused() {
     let own = format!("\"format_version\": {FORMAT_VERSION}");
     std::fs::write(&file, text.replace(&own, "\"format_version\": 1")).unwrap();
     let text = refusal(open(dir.path())).to_string();
-    let wanted = format!("to {FORMAT_VERSION}");
+    let wanted = format!("to {NEWEST_FORMAT_VERSION}");
     assert!(text.contains("format version 1") && text.contains(&wanted), "{text}");
 }
 

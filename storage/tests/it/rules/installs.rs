@@ -1,5 +1,7 @@
 //! Tests of snapshot files, installs, and crashes during an install.
 
+use quorate_storage::presence::Presence;
+
 use super::*;
 
 /// Makes the same calls as a starting openraft, and compares the state with the model.
@@ -217,4 +219,41 @@ async fn a_joining_server_with_an_empty_log_can_install_a_snapshot() {
     drop((disk, machine));
     // A crash before the purge: the log has never had an entry.
     starts_with(dir.path(), 30).await;
+}
+
+/// Checks the files after each blocking step of an install. The install cannot continue meanwhile,
+/// as if that step took arbitrarily long.
+#[test]
+fn a_slow_install_is_no_loss_of_files() {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.max_blocking_threads(1).enable_all().build().unwrap().block_on(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, machine) = server_with(dir.path(), 1).await;
+        let mut presence = Presence::new(dir.path(), disk.state.clone()).unwrap();
+        let (mut last, mut saw_the_switch) = (1, false);
+        // An install can pass the switch before this task gets its turn.
+        while !saw_the_switch {
+            last += 1;
+            let file = disk.state.incoming_file(last).unwrap();
+            snapshot_of(last, &file).await;
+            let snapshot = SnapshotHandle::Received(disk.state.build(file).await.unwrap());
+            let mut machine = machine.clone();
+            let install =
+                tokio::spawn(
+                    async move { machine.install_snapshot(&SnapshotMeta::default(), snapshot).await },
+                );
+            while !install.is_finished() {
+                tokio::task::yield_now().await;
+                let (done, earlier_steps) = std::sync::mpsc::channel();
+                tokio::task::spawn_blocking(move || done.send(()));
+                earlier_steps.recv().unwrap();
+                let linked = dir.path().join(std::fs::read_link(dir.path().join("state")).unwrap());
+                saw_the_switch |= disk.state.store().unwrap().dir() != linked;
+                assert_eq!(presence.lost(), None);
+            }
+            install.await.unwrap().unwrap();
+        }
+        std::fs::remove_file(dir.path().join("state")).unwrap();
+        assert!(presence.lost().is_some_and(|lost| lost.contains("state was deleted")));
+    });
 }

@@ -3,6 +3,7 @@
 
 mod directory;
 mod flushes;
+mod formats;
 mod installs;
 mod root;
 

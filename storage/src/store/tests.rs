@@ -1,0 +1,188 @@
+//! Tests of large values, and of the memory and disk space that changes leave behind.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::Unbounded;
+use std::os::unix::fs::MetadataExt as _;
+use std::process::Command;
+
+use rand::rngs::StdRng;
+use rand::{Rng as _, RngExt as _, SeedableRng as _};
+
+use super::values::{FILE, MAX_SHORT, Pointer};
+use super::*;
+
+type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
+
+fn key(number: u64) -> Vec<u8> {
+    format!("k{number:08}").into_bytes()
+}
+
+/// Bytes that do not compress.
+fn noise(rng: &mut StdRng, length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    rng.fill_bytes(&mut bytes);
+    bytes
+}
+
+fn rows_of(count: u64, length: usize, seed: u64) -> Rows {
+    let mut rng = StdRng::seed_from_u64(seed);
+    (0..count).map(|number| (key(number), noise(&mut rng, length))).collect()
+}
+
+fn separated(dir: &Path) -> SledStore {
+    let store = SledStore::open(dir).unwrap();
+    store.separate_values().unwrap();
+    store
+}
+
+fn put(store: &SledStore, rows: &Rows) {
+    let mut changes = rows.iter().map(|(key, value)| (key.clone(), Some(&value[..])));
+    store.flush(&mut changes, &FlushMeta::default()).unwrap();
+}
+
+fn remove(store: &SledStore, numbers: std::ops::Range<u64>) {
+    store.flush(&mut numbers.map(|number| (key(number), None)), &FlushMeta::default()).unwrap();
+}
+
+fn all(store: &SledStore) -> Rows {
+    store.range(Unbounded, Unbounded).map(Result::unwrap).collect()
+}
+
+/// The bytes of the pages that sled writes for a change of one short row. It compresses them under
+/// their locks, and keeps them in memory.
+fn cost_of_a_small_change(store: &SledStore, value: u8) -> u64 {
+    let written = || store.db.stats().cache.heap.write_batch_sum.heap_bytes_written;
+    let before = written();
+    put(store, &Rows::from([(b"k0".to_vec(), vec![value])]));
+    written() - before
+}
+
+#[test]
+fn large_values_leave_the_pages_of_an_old_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = SledStore::open(dir.path()).unwrap();
+    let mut rows = rows_of(100, 16 << 10, 1);
+    put(&store, &rows);
+    assert!(cost_of_a_small_change(&store, 1) > 1 << 20);
+    assert!(!dir.path().join(FILE).exists(), "an older build could not read the store");
+
+    store.separate_values().unwrap();
+    put(&store, &Rows::new());
+    assert!(cost_of_a_small_change(&store, 2) < 16 << 10);
+    drop(store);
+    let store = SledStore::open(dir.path()).unwrap();
+    rows.insert(b"k0".to_vec(), vec![2]);
+    assert!(store.separates_values() && all(&store) == rows);
+}
+
+#[test]
+fn no_size_of_value_makes_a_page_large() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = separated(dir.path());
+    for (round, length) in [MAX_SHORT, MAX_SHORT + 1, 4 << 10].into_iter().enumerate() {
+        put(&store, &rows_of(1_000, length, 1));
+        assert!(cost_of_a_small_change(&store, round as u8) < 300 << 10, "values of {length} bytes");
+    }
+}
+
+/// Every fourth flush is interrupted: the test continues with a copy from before its sync.
+#[test]
+fn random_changes_survive_crashes_and_reuse_their_space() {
+    let root = tempfile::tempdir().unwrap();
+    let (mut store, mut model) = (separated(&root.path().join("first")), Rows::new());
+    let mut rng = StdRng::seed_from_u64(1);
+    let like_a_pointer = [&b"\xffQV\x01"[..], &[0; 16]].concat();
+    assert!(Pointer::decode(&like_a_pointer).is_some());
+    for round in 0..24 {
+        let mut changes = BTreeMap::new();
+        for _ in 0..100 {
+            let value = match rng.random_range(0..10) {
+                0 | 1 => None,
+                2 => Some(like_a_pointer.clone()),
+                3 | 4 => Some(noise(&mut rng, round)),
+                _ => {
+                    let length = rng.random_range(MAX_SHORT..4_000);
+                    Some(noise(&mut rng, length))
+                }
+            };
+            changes.insert(key(rng.random_range(0..100)), value);
+        }
+        let (copy, crashes) = (root.path().join(round.to_string()), round % 4 == 3);
+        let crash = std::iter::from_fn(|| {
+            assert!(
+                !crashes || Command::new("cp").arg("-r").args([store.dir(), &copy]).status().ok()?.success()
+            );
+            None
+        });
+        let rows = changes.iter().map(|(key, value)| (key.clone(), value.as_deref()));
+        store.flush(&mut rows.chain(crash), &FlushMeta::default()).unwrap();
+        if crashes {
+            store = SledStore::open(&copy).unwrap();
+        } else {
+            model.retain(|key, _| !changes.contains_key(key));
+            model.extend(changes.into_iter().filter_map(|(key, value)| Some((key, value?))));
+        }
+        assert!(all(&store) == model, "round {round}");
+        assert!((0..100).map(key).all(|key| store.get(&key).unwrap().as_ref() == model.get(&key)));
+        // About 100 KB are in use, and each flush writes 70 KB.
+        assert!(store.dir().join(FILE).metadata().unwrap().len() < 300_000, "round {round}");
+    }
+}
+
+#[test]
+fn removed_values_free_their_disk_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = separated(dir.path());
+    let file = || dir.path().join(FILE).metadata().unwrap();
+    let mut rows = rows_of(64, 64 << 10, 1);
+    put(&store, &rows);
+    remove(&store, 0..60);
+    assert!(file().blocks() * 512 < 1 << 20, "{} blocks", file().blocks());
+    assert!(all(&store) == rows.split_off(&key(60)));
+    remove(&store, 60..64);
+    assert_eq!(file().len(), 0);
+}
+
+#[test]
+fn a_scan_continues_while_flushes_replace_its_values() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = separated(dir.path());
+    put(&store, &rows_of(10, 1_000, 1));
+    let mut scan = store.range(Unbounded, Unbounded);
+    scan.next().unwrap().unwrap();
+    remove(&store, 0..10);
+    let mut rows = rows_of(5, 700, 2);
+    put(&store, &rows);
+    assert!(scan.map(Result::unwrap).collect::<Rows>() == rows.split_off(&key(1)));
+}
+
+/// As events and jobs do: the number of rows stays the same, but their keys grow.
+#[test]
+fn a_moving_window_of_keys_leaves_no_pages_behind() {
+    const WINDOW: u64 = 3_000;
+    let dir = tempfile::tempdir().unwrap();
+    let store = SledStore::open(dir.path()).unwrap();
+    let window = |from: u64| (from..from + WINDOW).map(|number| (key(number), vec![1])).collect::<Rows>();
+    for from in (0..20).map(|round| round * WINDOW) {
+        put(&store, &window(from));
+        remove(&store, from.saturating_sub(WINDOW)..from);
+    }
+    let stats = store.db.stats().cache;
+    let pages = stats.heap.allocator.objects_allocated - stats.tree_leaves_merged;
+    assert!(pages < 12, "{pages} pages for {WINDOW} rows");
+    drop(store);
+    assert!(all(&SledStore::open(dir.path()).unwrap()) == window(19 * WINDOW));
+}
+
+#[test]
+fn a_damaged_or_deleted_file_of_values_is_detected() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, file) = (separated(dir.path()), dir.path().join(FILE));
+    put(&store, &rows_of(1, 1_000, 1));
+    std::fs::write(&file, [0; 1_000]).unwrap();
+    let error = store.get(&key(0)).unwrap_err();
+    assert!(error.kind() == io::ErrorKind::InvalidData && error.to_string().contains("checksum"), "{error}");
+    assert_eq!(store.missing().unwrap(), None);
+    std::fs::remove_file(&file).unwrap();
+    assert_eq!(store.missing().unwrap(), Some(file));
+}
