@@ -97,19 +97,11 @@ can_mount() {
     return "$status"
 }
 
-# sled runs the command `sync` twice whenever it opens a store. That waits for everything that was
-# written on this machine, also by the build and by other tests. So `sync` does nothing in these
-# tests. Power cuts (root::) are tested with the real one.
-no_sync=$(mktemp -d)
-trap 'rm -rf "$no_sync"' EXIT
-printf '#!/bin/sh\n' >"$no_sync/sync"
-chmod +x "$no_sync/sync"
-
 step "cargo test"
-PATH=$no_sync:$PATH run_tests
+run_tests
 
 step "cargo test, with TLS: kills, partitions, replacements and forged requests"
-QUORATE_TEST_TLS=1 PATH=$no_sync:$PATH run_tests --test it --test cluster -- kills:: partitions:: members:: removals:: forgeries::
+QUORATE_TEST_TLS=1 run_tests --test it --test cluster -- kills:: partitions:: members:: removals:: forgeries::
 
 # Parts of the names of ignored tests to run.
 ignored=()

@@ -1,0 +1,64 @@
+//! `quorate` runs no `sync` from its `PATH`, and passes that `PATH` on to its children.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::Path;
+use std::process::{Child, Stdio};
+
+use crate::support::cli::{quorate, quorate_command, with_environment};
+use crate::support::http::Http;
+use crate::support::process::Server;
+use crate::support::{Cluster, until};
+
+/// A process that is killed when the test ends.
+struct Background(Child);
+
+impl Background {
+    fn start(words: &[String], path: &Path) -> Self {
+        let mut command = quorate_command();
+        command
+            .args(words)
+            .env("PATH", path)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        Self(command.spawn().expect("quorate can be run"))
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        // The process may have ended already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[tokio::test]
+async fn a_server_does_not_wait_for_other_file_systems() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let (program, trace) = (dir.path().join("sync"), dir.path().join("sync.ran"));
+    fs::write(&program, "#!/bin/sh\n: >\"$0.ran\"\n").expect("a script");
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("its mode");
+    let server = Server::new("S1", dir.path());
+    let words =
+        |first: &[&str]| first.iter().map(ToString::to_string).chain(server.identity()).collect::<Vec<_>>();
+
+    with_environment(words(&["cluster", "init"]), &[("PATH", &dir.path().to_string_lossy())]).await.expect(0);
+    let _running = Background::start(&words(&["server"]), dir.path());
+    let (http, ready) = (Http::new(), format!("{}/readyz", server.url()));
+    until("the server is ready", async || http.ok(&ready).await).await;
+    assert!(!trace.exists(), "`sync` has run");
+}
+
+#[tokio::test]
+async fn a_job_is_found_in_the_users_path_and_inherits_it() {
+    let cluster = Cluster::start(1).await;
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    symlink("/bin/sh", dir.path().join("own-shell")).expect("a link");
+    let url = cluster.url("S1");
+    let work = ["jobs", "work", "--queue", "q", "--servers", &url, "--", "own-shell", "-c", "echo \"$PATH\""];
+    let _worker = Background::start(&work.map(String::from), dir.path());
+    let run = quorate(["jobs", "submit", "--queue", "q", "--wait", "--servers", &url, "x"]).await.expect(0);
+    assert!(run.stdout.contains(&*dir.path().to_string_lossy()), "{run:?}");
+}
