@@ -64,6 +64,9 @@ fn unverified(error: &CertificateError) -> String {
             "the certificate of the other side was signed by an unknown authority: it belongs to another \
              cluster, the authority was replaced, or somebody intercepts the connection"
         }
+        E::NotValidForNameContext { expected, .. } if !expected.to_str().ends_with(".quorate.internal") => {
+            return format!("the certificate of the other side is not valid for {}", expected.to_str());
+        }
         E::NotValidForName | E::NotValidForNameContext { .. } => {
             "the certificate of the other side belongs to another cluster"
         }

@@ -17,6 +17,7 @@ use rustls::{
 };
 
 use crate::KeyError;
+use crate::proxy::ProxyVerifier;
 use crate::subject::{cluster_name, cluster_of, subject_of};
 use crate::token::sha256;
 
@@ -45,11 +46,11 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn unusable(error: impl std::fmt::Display) -> KeyError {
+pub(crate) fn unusable(error: impl std::fmt::Display) -> KeyError {
     KeyError::invalid("cannot use the certificates", error)
 }
 
-fn roots(authorities: &[CertificateDer<'_>]) -> Result<Arc<RootCertStore>, KeyError> {
+pub(crate) fn roots(authorities: &[CertificateDer<'_>]) -> Result<Arc<RootCertStore>, KeyError> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
         roots.add(authority.clone().into_owned()).map_err(unusable)?;
@@ -106,13 +107,34 @@ pub(crate) fn of_client(
 /// ([`Keyring::authority_pem`](crate::Keyring::authority_pem)). It accepts the servers of that
 /// cluster at any address.
 ///
+/// The text may also hold other CAs, such as a proxy's. Their certificates must be valid for the host
+/// in the URL.
+///
 /// # Errors
-/// When `authority_pem` has no certificate of a Quorate cluster.
+/// When `authority_pem` has no usable certificate.
 pub fn client_config(authority_pem: &str) -> Result<Arc<ClientConfig>, KeyError> {
-    let authorities: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(authority_pem.as_bytes()).collect();
-    let authorities = authorities.map_err(|error| KeyError::Invalid(format!("{error:?}")))?;
-    let time: Arc<dyn TimeProvider> = Arc::new(DefaultTimeProvider);
-    of_client(ClusterVerifier::new(&authorities)?, None, &time, &[ALPN_HTTP2, ALPN_HTTP1])
+    let (cluster, others): (Vec<_>, Vec<_>) =
+        certificates(authority_pem)?.into_iter().partition(|authority| cluster_of(authority).is_some());
+    let (time, protocols): (Arc<dyn TimeProvider>, _) =
+        (Arc::new(DefaultTimeProvider), [ALPN_HTTP2, ALPN_HTTP1]);
+    if others.is_empty() {
+        return of_client(ClusterVerifier::new(&cluster)?, None, &time, &protocols);
+    }
+    let mut config = of_client(ProxyVerifier::new(&cluster, others)?, None, &time, &protocols)?;
+    // A proxy chooses its certificate by the host name.
+    Arc::make_mut(&mut config).enable_sni = true;
+    Ok(config)
+}
+
+/// Returns whether [`client_config`] with this text accepts only the servers of one cluster. A token
+/// is then safe at any address.
+pub fn is_cluster_authority(authority_pem: &str) -> bool {
+    certificates(authority_pem).is_ok_and(|all| all.iter().all(|authority| cluster_of(authority).is_some()))
+}
+
+fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, KeyError> {
+    let all: Result<_, _> = CertificateDer::pem_slice_iter(quorate_text::tidy(pem).as_bytes()).collect();
+    all.map_err(|error| KeyError::invalid("it is not in PEM format", error))
 }
 
 /// Returns a client configuration that accepts no server. It is for programs that do not use TLS,
@@ -150,6 +172,22 @@ pub(crate) trait Trust: Debug + Send + Sync + 'static {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error>;
+
+    /// Checks the certificate of the server that the client reaches as `host`.
+    fn check_at(
+        &self,
+        _host: &ServerName<'_>,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        self.check(certificate, intermediates, now)
+    }
+
+    /// Whether to ask a server for the cluster's certificate, and not for that of `--http-cert`.
+    fn wants_cluster_certificate(&self) -> bool {
+        true
+    }
 }
 
 /// Verifies the certificates of servers with `trust`, and their signatures as rustls does.
@@ -164,11 +202,11 @@ impl<T: Trust> ServerCertVerifier for Verifier<T> {
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        _host: &ServerName<'_>,
+        host: &ServerName<'_>,
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.trust.check(certificate, intermediates, now).map(|()| ServerCertVerified::assertion())
+        self.trust.check_at(host, certificate, intermediates, now).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -191,7 +229,7 @@ impl<T: Trust> ServerCertVerifier for Verifier<T> {
     }
 
     fn root_hint_subjects(&self) -> Option<&[DistinguishedName]> {
-        Some(std::slice::from_ref(&OWN_AUTHORITY))
+        self.trust.wants_cluster_certificate().then(|| std::slice::from_ref(&*OWN_AUTHORITY))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

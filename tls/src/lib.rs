@@ -13,7 +13,7 @@
 //! verify the name of the cluster ([`cluster_name`]), not the host in the URL.
 //!
 //! This crate knows nothing about Raft or the replicated state. Both clients and servers use it, so
-//! it must not depend on another Quorate crate, an async runtime or a storage engine.
+//! it must not depend on an async runtime or a storage engine.
 //!
 //! ```
 //! use quorate_tls::{Authority, Joining, Keyring, Role, SealingKey, Subject};
@@ -37,6 +37,7 @@ mod config;
 mod http_certificate;
 mod introduction;
 mod keyring;
+mod proxy;
 mod secrets;
 mod subject;
 mod token;
@@ -50,8 +51,8 @@ use std::path::PathBuf;
 pub use authority::{Authority, ClusterKeys, Issued, SealingKey};
 pub use causes::{cause, error_of};
 pub use config::{
-    ALPN_HTTP1, ALPN_HTTP2, ALPN_PEER, client_config, distrusting_config, fingerprint, joining_config,
-    provider,
+    ALPN_HTTP1, ALPN_HTTP2, ALPN_PEER, client_config, distrusting_config, fingerprint, is_cluster_authority,
+    joining_config, provider,
 };
 pub use http_certificate::HttpCertificate;
 pub use introduction::Introduction;

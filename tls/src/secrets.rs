@@ -128,11 +128,10 @@ impl Secrets {
 
     /// Reads the file `path`; `None` if it does not exist.
     pub(crate) fn read(path: &Path) -> Result<Option<Self>, KeyError> {
-        match std::fs::read(path).map(Zeroizing::new) {
-            Ok(bytes) => {
-                let parsed = Self::parse(&bytes);
-                parsed.map(Some).map_err(|cause| KeyError::Damaged { path: path.to_owned(), cause })
-            }
+        let damaged = |cause| KeyError::Damaged { path: path.to_owned(), cause };
+        match quorate_text::read(path, quorate_text::FILE_LIMIT).map(Zeroizing::new) {
+            Ok(text) => Self::parse(text.as_bytes()).map(Some).map_err(damaged),
+            Err(error) if error.kind() == ErrorKind::InvalidData => Err(damaged(error.to_string())),
             // The path of the directory may name a file; others report that.
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
             Err(error) => Err(KeyError::Io { path: path.to_owned(), error }),
