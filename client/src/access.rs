@@ -87,7 +87,7 @@ impl Access {
 
 /// Parses a token. Returns `None` if it cannot be part of a header.
 pub(crate) fn header(token: &Secret) -> Option<HeaderValue> {
-    let mut header = HeaderValue::from_str(&format!("Bearer {}", token.0.trim())).ok()?;
+    let mut header = HeaderValue::from_str(&format!("Bearer {}", quorate_text::trim(&token.0))).ok()?;
     header.set_sensitive(true);
     Some(header)
 }

@@ -166,14 +166,15 @@ impl ClientBuilder {
     }
 
     /// The certificate of the authority of a secured cluster, in PEM. The client then uses TLS for
-    /// all addresses, and accepts only servers of this cluster.
+    /// all addresses, and accepts only servers of this cluster. For a proxy with its own certificate,
+    /// pass the proxy's CA, alone or together with the cluster's.
     ///
     /// ```no_run
     /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
     /// let client = quorate_client::Client::builder()
     ///     .servers(["https://10.0.0.1:8001"])
     ///     .ca_pem(std::fs::read_to_string("ca.pem")?)
-    ///     .token(std::fs::read_to_string("billing.token")?.trim())
+    ///     .token(std::fs::read_to_string("billing.token")?)
     ///     .build()?;
     /// # Ok(())
     /// # }
@@ -184,8 +185,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Your own TLS configuration, instead of [`Self::ca_pem`]. You need it for a proxy that has its
-    /// own certificate, or to present a client certificate.
+    /// Your own TLS configuration, instead of [`Self::ca_pem`]. You need it to present a client
+    /// certificate.
     #[cfg(feature = "tls")]
     pub fn tls_config(mut self, config: Arc<quorate_tls::rustls::ClientConfig>) -> Self {
         self.trust = Some(Trust::Configured(config));

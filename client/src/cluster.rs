@@ -41,6 +41,17 @@ pub enum MembershipChange {
     Remove,
 }
 
+impl MembershipChange {
+    /// The name of the change in the HTTP API and on the command line, such as `promote`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Promote => "promote",
+            Self::Demote => "demote",
+            Self::Remove => "remove",
+        }
+    }
+}
+
 impl From<MembershipChange> for MemberOp {
     fn from(change: MembershipChange) -> Self {
         match change {
@@ -178,6 +189,10 @@ impl Client {
     /// Changes a replicated setting.
     pub async fn set_setting(&self, name: &str, value: &Value) -> Result<Reply<Settings>> {
         let change = SettingsChange::one(name, value.clone());
+        // The server tests the destination of a schedule, which can take longer than one attempt.
+        if name == "backup-schedule" {
+            return self.change("settings", &change).await;
+        }
         // Setting the same value twice has the same effect as setting it once.
         let request = Request::post(vec!["v1", "cluster", "settings"], body(&change), Repeat::Harmless);
         self.administer(&request).await

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_api::problem::code;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -20,6 +20,8 @@ use super::ticket::Ticket;
 
 /// How long the client waits for duplicate replies.
 const STRAGGLERS: Duration = Duration::from_secs(1);
+/// The interval at which a command that waits for replies looks for new members.
+const LOOK_AGAIN: Duration = Duration::from_millis(250);
 
 /// How many servers must reply before the caller gets the reply.
 ///
@@ -81,32 +83,40 @@ pub(super) async fn call(
         let request = Request { ticket: Some(ticket), ..Request::post(path, body, Repeat::Harmless) };
         return inner.transport.call(&request, deadline).await;
     }
-    let servers = inner.transport.servers.group();
-    let (wanted, count) = (group.wanted(servers.len()), servers.len());
-    let (results, mut inbox) = mpsc::channel(servers.len());
     let mut attempts = JoinSet::new();
-    for server in servers {
-        let (inner, ticket, results, body) =
-            (Arc::clone(inner), Arc::clone(ticket), results.clone(), body.clone());
-        let path: Vec<String> = path.iter().map(ToString::to_string).collect();
-        attempts.spawn(async move {
-            let path = path.iter().map(String::as_str).collect();
-            let request = Request { ticket: Some(&ticket), ..Request::post(path, body, Repeat::Harmless) };
-            let result = inner.transport.call_on(&request, deadline, Route::only(server)).await;
-            let _ = results.send(result).await;
-        });
-    }
-    drop(results);
-    let mut replies = Vec::with_capacity(wanted);
-    let mut failure = None;
-    while replies.len() < wanted {
-        match inbox.recv().await {
-            Some(Ok(answer)) => replies.push(Ok(answer)),
+    let (mut asked, mut replies, mut failure) = (Vec::new(), Vec::new(), None);
+    loop {
+        // Members can be replaced while the command waits.
+        let servers = inner.transport.servers.group();
+        let (wanted, count) = (group.wanted(servers.len()), servers.len());
+        if replies.len() >= wanted {
+            break;
+        }
+        for server in servers {
+            if asked.is_empty() || (!asked.contains(&server) && Instant::now() < deadline) {
+                asked.push(server.clone());
+                let (inner, ticket, body) = (Arc::clone(inner), Arc::clone(ticket), body.clone());
+                let path: Vec<String> = path.iter().map(ToString::to_string).collect();
+                attempts.spawn(async move {
+                    let path = path.iter().map(String::as_str).collect();
+                    let request =
+                        Request { ticket: Some(&ticket), ..Request::post(path, body, Repeat::Harmless) };
+                    inner.transport.call_on(&request, deadline, Route::only(server)).await
+                });
+            }
+        }
+        let Ok(ended) = timeout(LOOK_AGAIN, attempts.join_next()).await else {
+            inner.transport.moved.notify_one();
+            continue;
+        };
+        match ended {
+            Some(Ok(Ok(answer))) => replies.push(Ok(answer)),
             // A refusal by the service counts as a reply.
-            Some(Err(Error::Refused(refused))) if refused.is_by_service() => {
+            Some(Ok(Err(Error::Refused(refused)))) if refused.is_by_service() => {
                 replies.push(Err(Error::Refused(refused)));
             }
-            Some(Err(error)) => failure = Some(worse(failure, error)),
+            Some(Ok(Err(error))) => failure = Some(worse(failure, error)),
+            Some(Err(panic)) => failure = Some(History::default().fail(true, panic.to_string())),
             None => return Err(too_few(replies, failure, (wanted, count))),
         }
     }
@@ -114,7 +124,7 @@ pub(super) async fn call(
     // acknowledged.
     ticket.settle();
     inner.transport.report_reply(ticket, &replies[0]);
-    count_the_rest(inner, attempts, inbox, Arc::clone(ticket));
+    count_the_rest(inner, attempts, Arc::clone(ticket));
     replies.swap_remove(0)
 }
 
@@ -141,19 +151,12 @@ fn too_few(
     History::default().fail(true, cause)
 }
 
-fn count_the_rest(
-    inner: &Arc<Inner>,
-    attempts: JoinSet<()>,
-    mut inbox: mpsc::Receiver<Result<Answer, Error>>,
-    ticket: Arc<Ticket>,
-) {
+fn count_the_rest(inner: &Arc<Inner>, mut attempts: JoinSet<Result<Answer, Error>>, ticket: Arc<Ticket>) {
     let inner = Arc::clone(inner);
     inner.duplicates.under_way.send_modify(|requests| *requests += 1);
     tokio::spawn(async move {
-        // Dropping the tasks cancels the attempts that are still running.
-        let _attempts = attempts;
         let end = Instant::now() + STRAGGLERS;
-        while let Ok(Some(result)) = timeout_at(end, inbox.recv()).await {
+        while let Ok(Some(Ok(result))) = timeout_at(end, attempts.join_next()).await {
             let from = match result {
                 Ok(Answer { server, .. }) => server,
                 // This server has applied the command too, and knows that the client has the reply.
@@ -164,6 +167,10 @@ fn count_the_rest(
             };
             inner.duplicates.count.fetch_add(1, Ordering::Relaxed);
             inner.transport.call_hooks(&ticket, &from, |hooks, call| hooks.duplicate(call));
+        }
+        // A server that hangs may have been replaced. Dropping the tasks cancels their attempts.
+        if !attempts.is_empty() {
+            inner.transport.moved.notify_one();
         }
         inner.duplicates.under_way.send_modify(|requests| *requests -= 1);
     });

@@ -55,6 +55,7 @@ mod servers;
 mod services;
 mod session;
 mod sse;
+mod survey;
 mod task;
 mod ticket;
 mod transport;
@@ -119,7 +120,12 @@ pub mod internals {
     pub use crate::problem::{Received, means_wrong_address};
     pub use crate::servers::{is_loopback, parse as parse_server};
     pub use crate::sse::events;
+    pub use crate::survey::mixed_clusters;
 }
+
+/// The former name of [`MemberStatus`].
+#[deprecated(since = "0.2.0", note = "use `MemberStatus`")]
+pub type ServerStatus = MemberStatus;
 
 /// The result of a request.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

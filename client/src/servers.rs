@@ -355,7 +355,7 @@ impl Route {
 
 /// Parses a server's address: `http://HOST:PORT`, `https://HOST:PORT` or `HOST:PORT`.
 pub fn parse(text: &str) -> Result<Url, String> {
-    let text = text.trim();
+    let text = quorate_text::trim(text);
     // The text may contain a password, so the error does not repeat it.
     if text.contains('@') {
         return Err(

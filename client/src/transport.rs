@@ -99,6 +99,15 @@ impl Attempt {
         Self::Broken { cause: describe(error), sent: !error.is_connect(), how: how_ended(error) }
     }
 
+    /// Whether a server that is no longer a member could be the cause.
+    fn may_have_left(&self) -> bool {
+        match self {
+            Self::Verdict(_, Verdict::Final(received)) => means_wrong_address(&received.problem.code),
+            Self::Reply(_) | Self::Verdict(_, Verdict::SessionLost(_)) => false,
+            _ => true,
+        }
+    }
+
     fn timed_out() -> Self {
         Self::Broken { cause: "no answer in time".to_owned(), sent: true, how: AttemptEnd::NetworkTimeout }
     }
@@ -189,6 +198,10 @@ impl Transport {
                     return Err(retries.give_up(cause));
                 }
             };
+            // A request for one server cannot move, but that server may have been replaced.
+            if retries.route.is_pinned() && attempt.may_have_left() {
+                self.moved.notify_one();
+            }
             match attempt {
                 Attempt::Reply(body) => {
                     if retries.history.attempts() > 0 {

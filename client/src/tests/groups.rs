@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use quorate_testkit::{Act, Stub, nobody, usual};
+use quorate_testkit::{Act, Stub, nobody, problem, usual};
 use serde_json::json;
 
 use super::{SHORT_TIMEOUT, client};
@@ -122,5 +122,45 @@ async fn in_passive_mode_only_the_primary_gets_the_command() {
         client.settle_duplicates().await;
         assert_eq!(primary.seen("/v1/counter/add").len(), before + 1, "{mode}");
         assert_eq!(backup.seen("/v1/counter/add").len(), asked, "{mode}");
+    }
+}
+
+/// The client has one address, a load balancer's. The only member that it knows is replaced.
+#[tokio::test]
+async fn a_command_reaches_members_that_joined_after_it_was_sent() {
+    let ends: [fn() -> Act; 3] = [|| Act::Lose, || Act::Hang, || problem(503, "no_primary", "not_applied")];
+    for (end, group) in ends.into_iter().zip([Group::First, Group::Majority, Group::All]) {
+        let member = Arc::new(Mutex::new(String::new()));
+        let (new, current) = (Stub::start(usual).await, Arc::clone(&member));
+        let new_url = new.url();
+        let old =
+            Stub::start(move |seen| if *current.lock().unwrap() == new_url { end() } else { usual(seen) })
+                .await;
+        let current = Arc::clone(&member);
+        let balancer = Stub::start(move |seen| match seen.path.as_str() {
+            "/v1/cluster" => {
+                Act::Reply(200, json!({"servers": [{"name": "S", "url": *current.lock().unwrap()}]}))
+            }
+            "/v1/counter/add" => problem(503, "no_primary", "not_applied"),
+            _ => usual(seen),
+        })
+        .await;
+        *member.lock().unwrap() = old.url();
+        let client = client(&[balancer.url()]).attempt_timeout(SHORT_TIMEOUT).build().unwrap().group(group);
+        assert_eq!(client.counter("hits").add(5).await.unwrap().server, old.url());
+        *member.lock().unwrap() = new.url();
+        assert_eq!(client.counter("hits").add(5).await.unwrap().server, new.url(), "{group:?}");
+    }
+}
+
+/// Otherwise the client would know only dead servers when the last old member goes.
+#[tokio::test]
+async fn a_member_that_fails_makes_the_client_look_for_new_ones() {
+    let alive = Stub::start(usual).await;
+    let client = client(&[alive.url(), nobody()]).build().unwrap().group(Group::First);
+    // The periodic look alone would need a minute for this.
+    for looks in 2..=4 {
+        client.counter("hits").add(5).await.unwrap();
+        alive.wait_for("/v1/cluster", looks).await;
     }
 }
