@@ -43,6 +43,7 @@ impl Drop for Own {
 /// # Errors
 /// As [`Command::spawn`].
 pub(crate) fn spawn(command: &mut Command) -> io::Result<(Child, Own)> {
+    crate::search_path::restore_for(command);
     // The lock is held until the child is recorded, because the child may exit at once.
     let mut own = own();
     let child = command.spawn()?;

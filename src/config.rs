@@ -21,9 +21,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_backup::Credentials;
+pub use quorate_machine::number::bytes;
 use quorate_machine::number::{self, Whole};
 use quorate_machine::span;
 pub use quorate_machine::span::parse as duration;
+use quorate_server::outlet;
 use quorate_server::transcript::Transcript;
 
 use crate::nearest::nearest;
@@ -249,7 +251,12 @@ impl Config {
     pub fn load(file: Option<&Path>, section: &'static str) -> Result<Self, ConfigError> {
         let environment = std::env::vars_os()
             .filter_map(|(key, value)| Some((key.into_string().ok()?, value)))
-            .filter(|(key, value)| key.starts_with(PREFIX) && !value.is_empty())
+            .filter(|(key, _)| key.starts_with(PREFIX))
+            // A file of variables that was saved on Windows leaves a CR on each value.
+            .map(|(key, value)| {
+                (key, value.to_str().map(quorate_text::trim).map_or(value.clone(), Into::into))
+            })
+            .filter(|(_, value)| !value.is_empty())
             .collect();
         Self::from_parts(environment, file, section)
     }
@@ -262,11 +269,18 @@ impl Config {
         debug_assert!(SECTIONS.contains(&section));
         let path = match file {
             Some(file) => Some(file.to_owned()),
-            None => environment.get("QUORATE_CONFIG").map(PathBuf::from),
+            None => {
+                environment.get("QUORATE_CONFIG").map(|file| expand_home(file.into())).transpose().map_err(
+                    |cause| ConfigError::Value {
+                        origin: "environment variable QUORATE_CONFIG".to_owned(),
+                        cause,
+                    },
+                )?
+            }
         };
         let mut config = Self { environment, section, ..Self::default() };
         if let Some(path) = path {
-            let text = std::fs::read_to_string(&path)
+            let text = quorate_text::read(&path, quorate_text::FILE_LIMIT)
                 .map_err(|cause| ConfigError::Unreadable { path: path.clone(), cause })?;
             config.file = text
                 .parse()
@@ -295,7 +309,11 @@ impl Config {
                             return unknown("setting", Some(key.as_str()), inner, KEYS);
                         }
                         if let Some(known) = other_section(key, inner) {
-                            return unknown("setting", Some(key.as_str()), inner, known);
+                            outlet::note(format!(
+                                "quorate: warning: `{key}.{inner}` in {} has no effect; the settings of [{key}] are: {}\n",
+                                self.path.display(),
+                                known.join(", ")
+                            ));
                         }
                         self.check_value(&format!("{key}.{inner}"), value)?;
                     }
@@ -481,7 +499,7 @@ pub(crate) fn backup_credentials() -> Credentials {
 
 /// Returns the directories in `PATH`.
 pub(crate) fn program_dirs() -> Vec<PathBuf> {
-    std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect()
+    std::env::split_paths(&crate::search_path::of_user().unwrap_or_default()).collect()
 }
 
 fn directory(variable: &str) -> Option<PathBuf> {
@@ -507,7 +525,7 @@ fn as_text(value: &toml::Value) -> Option<String> {
 }
 
 fn split_list(text: &str) -> Vec<String> {
-    text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+    text.split(',').map(quorate_text::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }
 
 /// Parses a value. The error includes the parser's own text.
@@ -519,11 +537,42 @@ where
     text.parse().map_err(|error| format!("`{text}` is not valid: {error}"))
 }
 
+/// Parses a path. A leading `~` stands for the home directory, as in a shell.
+pub(crate) fn path(text: &str) -> Result<PathBuf, String> {
+    expand_home(text.into())
+}
+
+/// Replaces a leading `~`, which a shell leaves alone in a file, in quotes and in `--data=~/q`.
+pub(crate) fn expand_home(path: PathBuf) -> Result<PathBuf, String> {
+    if !path.as_os_str().as_encoded_bytes().starts_with(b"~") {
+        return Ok(path);
+    }
+    let shown = path.display();
+    // Earlier versions took the `~` literally, so a server's data may be there.
+    if path != Path::new("~") && path.exists() {
+        outlet::note(format!(
+            "quorate: warning: using ./{shown} below the working directory, because it exists. Move it, or \
+             write ./{shown}\n"
+        ));
+        return Ok(Path::new(".").join(path));
+    }
+    match (path.strip_prefix("~"), directory("HOME")) {
+        (Ok(rest), Some(home)) => Ok(home.join(rest)),
+        (Ok(_), None) => {
+            Err(format!("cannot expand `~` in {shown}, because HOME is not set; write the whole path"))
+        }
+        (Err(_), _) => Err(format!("only `~/` is expanded; write the whole path of {shown}, or ./{shown}")),
+    }
+}
+
 /// Returns a parser for integers in `range`.
 pub fn whole<T: Whole + Send + Sync + 'static>(
     range: RangeInclusive<T>,
 ) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync {
-    move |text| number::parse(text, &range)
+    move |text| {
+        let unsigned = text.strip_prefix('+').filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
+        number::parse(unsigned.unwrap_or(text), &range)
+    }
 }
 
 /// Parses `true` or `1`, and `false` or `0`.
@@ -544,30 +593,6 @@ pub fn truth(text: &str) -> Result<bool, String> {
 /// As [`span::parse`], and if the time is shorter.
 pub fn timeout(text: &str) -> Result<Duration, String> {
     span::parse_in(text, &(Duration::from_micros(1)..=span::MAX))
-}
-
-/// Parses a number of bytes, such as `1048576`, `256MiB` or `1GB`.
-pub fn bytes(text: &str) -> Result<u64, String> {
-    let fail = || {
-        format!(
-            "`{text}` is not a number of bytes from 0 to {}, such as 1048576, 256MiB or 1GB (units: B, KiB, \
-             MiB, GiB, kB, MB, GB)",
-            u64::MAX
-        )
-    };
-    let (number, unit) = span::split_unit(text);
-    let factor: u64 = match unit {
-        "" | "B" => 1,
-        "KiB" => 1 << 10,
-        "MiB" => 1 << 20,
-        "GiB" => 1 << 30,
-        "kB" | "KB" => 1_000,
-        "MB" => 1_000_000,
-        "GB" => 1_000_000_000,
-        _ => return Err(fail()),
-    };
-    let number = number::parse(number, &u64::ALL).map_err(|_| fail())?;
-    number.checked_mul(factor).ok_or_else(fail)
 }
 
 #[cfg(test)]
@@ -642,12 +667,6 @@ mod tests {
         assert!(mistake("timeout = ").contains("TOML"));
         assert!(mistake("timeout = '1s'\ntimeout = '2s'").contains("TOML"), "a key twice");
         assert!(mistake("[server]\nname = 'x'\n[server]\ndata = 'y'").contains("TOML"), "a table twice");
-        let elsewhere = mistake("[bench]\ndata = 'x'");
-        assert!(
-            elsewhere.contains("`bench.data`") && elsewhere.contains("valid settings: ca, servers"),
-            "{elsewhere}"
-        );
-        assert!(mistake("[gfd]\nqueue = 'x'").contains("`gfd.queue`"));
         for value in ["1.5", "{ a = 1 }", "[1, 2]", "[['a']]", "2026-01-01"] {
             assert!(mistake(&format!("timeout = {value}")).contains("`timeout`"), "{value}");
             assert!(mistake(&format!("[server]\nlisten = {value}")).contains("`server.listen`"), "{value}");

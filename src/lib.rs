@@ -36,6 +36,8 @@ mod logging;
 pub mod manager;
 mod nearest;
 mod runtime;
+#[doc(hidden)]
+pub mod search_path;
 pub mod server;
 pub mod services;
 mod signals;
@@ -47,6 +49,11 @@ pub use quorate_server::{Bound, Handle, Server};
 pub use quorate_service::Millis;
 pub use quorate_service::tables::{Key, Readable, Table, Tables, View};
 pub use quorate_service::{Context, QueryContext, Refusal, Service};
+
+/// The transcript that `--transcript` prints. The arguments of servers and detectors contain it.
+pub mod transcript {
+    pub use quorate_server::transcript::Transcript;
+}
 
 /// The Rust blocks of the README and the book, compiled as documentation tests.
 #[cfg(doctest)]

@@ -10,6 +10,11 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    #[expect(unsafe_code, reason = "std cannot change the environment without it")]
+    // SAFETY: no other thread has been started yet.
+    unsafe {
+        quorate::search_path::hide()
+    };
     raise_open_files_limit();
     quorate::cli::run(std::env::args_os())
 }

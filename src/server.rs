@@ -16,6 +16,7 @@ pub use quorate_server::{Call, Hooks};
 use quorate_storage::fence::{self, Fence};
 use quorate_storage::identity::{self, IdentityError};
 use quorate_storage::node_disk::DiskError;
+use quorate_text::shell;
 use quorate_tls::{HttpCertificate, JoinToken, KeyError, TokenError};
 use rustix::fs::Mode;
 use rustix::process::umask;
@@ -71,12 +72,13 @@ pub enum ServerError {
     /// The other servers lost committed entries that this server still has.
     #[error(
         "this server is fenced, and does not rejoin by itself: {cause}. Its directory may have the only copy \
-         of acknowledged entries, so copy it first: cp -a {data} {data}.kept. Then see which revisions the \
+         of acknowledged entries, so copy it first: `cp -a {dir} {dir}.kept`. Then see which revisions the \
          other servers have: `quorate cluster log`. To keep the entries of this server, put back the other \
-         servers' directories that have them, delete {data}/{mark} and start it. To accept the state of the others, run `mv {data} \
-         {data}.old` and start this server with --join. See \"Servers that cannot go on\" in \
+         servers' directories that have them, delete {data}/{mark} and start it. To accept the state of the others, run `mv {dir} \
+         {dir}.old` and start this server with --join. See \"Servers that cannot go on\" in \
          the Troubleshooting chapter of the Quorate book",
-        mark = fence::FILE
+        mark = fence::FILE,
+        dir = shell::path(.data)
     )]
     OnlyCopy {
         /// How the loss was detected.
@@ -87,8 +89,9 @@ pub enum ServerError {
     /// A recovery has replaced the server's cluster.
     #[error(
         "this server must not run with this directory again: {cause}. The directory may contain writes that \
-         the recovery lost, so keep it: `mv {data} {data}.old`. Then start this server with --join and an \
-         address of the new cluster"
+         the recovery lost, so keep it: `mv {dir} {dir}.old`. Then start this server with --join and an \
+         address of the new cluster",
+        dir = shell::path(.data)
     )]
     Superseded {
         /// Names the new cluster.
@@ -146,7 +149,7 @@ struct Remedy {
 impl Remedy {
     fn new(args: &ServerArgs) -> Self {
         let data = std::path::absolute(&args.data).unwrap_or_else(|_| args.data.clone());
-        let mut words: Vec<String> = std::env::args().map(|word| quoted(&word)).collect();
+        let mut words: Vec<String> = std::env::args_os().map(shell::quote).collect();
         if !args.rejoin {
             words.push("--rejoin".to_owned());
         }
@@ -187,15 +190,6 @@ impl Remedy {
             FailureKind::OnlyCopy => self.only_copy(failure.cause),
             _ => ServerError::Failed(failure),
         }
-    }
-}
-
-/// Quotes a word for a shell.
-pub(crate) fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=@%+".contains(c);
-    match !word.is_empty() && word.chars().all(plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
     }
 }
 
@@ -350,7 +344,7 @@ async fn serve(
 
 fn read_token<T: FromStr<Err = TokenError>>(file: &Path) -> Result<T, ServerError> {
     let unusable = |cause: String| ServerError::Token { file: file.to_owned(), cause };
-    let text = std::fs::read_to_string(file).map_err(|error| unusable(error.to_string()))?;
+    let text = quorate_text::read_tidy(file).map_err(|error| unusable(error.to_string()))?;
     text.parse().map_err(|error: TokenError| unusable(error.to_string()))
 }
 

@@ -189,7 +189,7 @@ pub(super) fn open_keys(data: &Path) -> Result<Keyring, CliError> {
 
 /// Prints the authority of the server whose data directory is `data`.
 fn show_authority(data: Option<PathBuf>, config: &Config) -> Result<(), CliError> {
-    let data = config.require("data", data, config::parsed)?;
+    let data = config.require("data", data, config::path)?;
     let keyring = open_keys(&data)?;
     Output::line(&show_fingerprint(&keyring.fingerprint()))?;
     let (subject, expires) = (keyring.subject(), keyring.expires().as_secs() * 1000);

@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal as _, Write as _};
 
+use super::lines;
 use super::output::CliError;
 
 /// Asks the user to confirm `what`, unless `yes` is set.
@@ -17,10 +18,9 @@ pub(crate) fn confirm(what: &str, yes: bool) -> Result<(), CliError> {
             "{what}. stdin is not a terminal, so the command cannot ask: add --yes to confirm"
         )));
     }
-    let mut answer = String::new();
     let asked = write!(io::stderr().lock(), "{what}. Continue? [y/N] ");
-    asked.and_then(|()| io::stdin().read_line(&mut answer)).map_err(CliError::failed)?;
-    match answer.trim().to_lowercase().as_str() {
+    let answer = asked.and_then(|()| lines::answer()).map_err(CliError::failed)?;
+    match answer.to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
         _ => Err(CliError::failed("not confirmed; nothing was changed")),
     }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use quorate_client::internals::mixed_clusters;
 use quorate_client::{Client, ClientBuilder, DEFAULT_SERVERS, DEFAULT_TIMEOUT};
 
 use super::output::{CliError, Output};
@@ -16,6 +17,8 @@ pub(crate) const CONNECTION: &str = "Connection";
 
 /// Maximum time to close the session at the end of a command.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum time to ask the servers of a list for their cluster.
+const SURVEY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The flags that say which cluster to use, and how to prove who the user is.
 #[derive(Debug, Clone, Default, Args)]
@@ -30,7 +33,7 @@ pub(crate) struct TargetFlags {
 /// The flags for a secured cluster.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct AccessFlags {
-    /// Certificate of the authority of a secured cluster (PEM). `quorate login` can save it
+    /// CA certificate (PEM) of a secured cluster, or of its proxy. `quorate login` can save it
     #[arg(long, global = true, value_name = "FILE", help_heading = CONNECTION)]
     ca: Option<PathBuf>,
     /// File with your token for a secured cluster. `quorate login` can save it
@@ -43,6 +46,8 @@ pub(crate) struct AccessFlags {
 pub(crate) struct Target {
     pub(crate) servers: Vec<String>,
     pub(crate) access: Access,
+    /// Whether the servers are those of the saved login.
+    pub(crate) is_saved: bool,
 }
 
 /// What a secured cluster requires.
@@ -60,11 +65,24 @@ impl std::fmt::Debug for Access {
     }
 }
 
+impl Access {
+    /// Returns the saved login, unless the user has chosen another CA, or addresses without TLS.
+    pub(crate) fn login_for(&self, servers: &[String]) -> Result<Option<Profile>, ConfigError> {
+        let is_plain = |server: &String| server.to_lowercase().contains("http://");
+        if self.ca.is_some() || servers.iter().any(is_plain) { Ok(None) } else { Profile::load() }
+    }
+
+    /// Adds the login's CA, and its token unless there is another one.
+    pub(crate) fn with_login(self, login: &Profile) -> Self {
+        Self { ca: Some(login.ca.clone()), token: self.token.or_else(|| Some(login.token.clone())) }
+    }
+}
+
 impl AccessFlags {
     /// Reads the files that the settings name.
     pub(crate) fn resolve(self, config: &Config) -> Result<Access, ConfigError> {
         let read = |key, flag: Option<PathBuf>, what: &str| {
-            let path = config.pick(key, flag, config::parsed::<PathBuf>)?;
+            let path = config.pick(key, flag, config::path)?;
             path.map(|path| read_file(key, &path, what)).transpose()
         };
         Ok(Access {
@@ -81,11 +99,8 @@ impl AccessFlags {
 
 /// Reads a file that must contain `what`.
 fn read_file(key: &str, path: &Path, what: &str) -> Result<String, ConfigError> {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
-    let text = text.and_then(|text| match text.trim() {
-        "" => Err("it is empty".to_owned()),
-        text => Ok(text.to_owned()),
-    });
+    let text = quorate_text::read_tidy(path).map_err(|error| error.to_string());
+    let text = text.and_then(|text| if text.is_empty() { Err("it is empty".to_owned()) } else { Ok(text) });
     text.map_err(|cause| ConfigError::Value {
         origin: format!("--{key}"),
         cause: format!("cannot read {what} from {}: {cause}", path.display()),
@@ -93,19 +108,20 @@ fn read_file(key: &str, path: &Path, what: &str) -> Result<String, ConfigError> 
 }
 
 impl TargetFlags {
-    /// Completes the flags. Without any setting, uses the profile that `quorate login` saved, or
-    /// the default servers.
+    /// Completes the flags with the settings, and then with the saved login or the default servers.
     pub(crate) fn resolve(self, config: &Config) -> Result<Target, ConfigError> {
         let servers = config.pick_list("servers", self.servers)?;
         let access = self.access.resolve(config)?;
-        if servers.is_empty()
-            && access.ca.is_none()
-            && access.token.is_none()
-            && let Some(Profile { servers, token, ca }) = Profile::load()?
-        {
-            return Ok(Target { servers, access: Access { ca: Some(ca), token: Some(token) } });
-        }
-        Ok(Target { servers: if servers.is_empty() { default_servers() } else { servers }, access })
+        Ok(match access.login_for(&servers)? {
+            Some(login) if servers.is_empty() => {
+                Target { access: access.with_login(&login), servers: login.servers, is_saved: true }
+            }
+            Some(login) if servers.iter().all(|server| login.covers(server)) => {
+                Target { access: access.with_login(&login), servers, is_saved: false }
+            }
+            _ if servers.is_empty() => Target { servers: default_servers(), access, is_saved: false },
+            _ => Target { servers, access, is_saved: false },
+        })
     }
 }
 
@@ -123,6 +139,27 @@ fn default_servers() -> Vec<String> {
 }
 
 impl Target {
+    /// Warns if the servers belong to different clusters. The client notices that by itself, but only
+    /// after a short command has ended.
+    pub(crate) fn warn_if_mixed(&self) {
+        if self.servers.len() < 2 || self.is_saved {
+            return;
+        }
+        // The command itself reports what is wrong with its settings.
+        let survey = || {
+            let anonymous = Self { access: Access { token: None, ..self.access.clone() }, ..self.clone() };
+            let client = anonymous.builder().build().ok()?;
+            runtime().ok()?.block_on(mixed_clusters(client, SURVEY_TIMEOUT))
+        };
+        // On a thread, because the caller may be inside a runtime.
+        if let Ok(Some(servers)) = std::thread::scope(|scope| scope.spawn(survey).join()) {
+            Output::note(&format!(
+                "quorate: warning: --servers mixes clusters: {servers}. The command uses only one of them; \
+                 correct the list"
+            ));
+        }
+    }
+
     /// Configures a client of this cluster.
     pub(crate) fn builder(&self) -> ClientBuilder {
         let mut builder = Client::builder().servers(&self.servers);
@@ -192,7 +229,9 @@ impl ConnectFlags {
 }
 
 impl Connection {
+    /// Configures the command's client, after [`Target::warn_if_mixed`].
     pub(crate) fn builder(&self) -> ClientBuilder {
+        self.target.warn_if_mixed();
         let builder = self.target.builder().timeout(self.timeout);
         match &self.cluster {
             Some(id) => builder.cluster(id),

@@ -2,10 +2,11 @@
 //! completion.
 
 use std::collections::VecDeque;
-use std::io::IsTerminal as _;
+use std::io::{BufRead, IsTerminal as _};
 
 use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use quorate_client::Client;
+use quorate_text::Reader;
 use rustyline::completion::{Completer, Pair};
 use rustyline::error::ReadlineError;
 use rustyline::hint::HistoryHinter;
@@ -23,6 +24,8 @@ use crate::runtime::Runtime;
 const WELCOME: &str = "quorate console: `help` lists the commands, Tab completes, Ctrl-D exits.";
 /// Maximum number of lines in the history file.
 const HISTORY_MAX: usize = 1_000;
+/// Maximum length of a line of a script. It has room for two texts of a register, with escapes.
+const MAX_LINE_BYTES: usize = 2 << 20;
 
 /// A line of input: a command with its flags.
 #[derive(Debug, Parser)]
@@ -88,12 +91,27 @@ fn read_lines(
     let mut ended = Exit::Done;
     // A terminal with bracketed paste sends several pasted lines as one.
     let mut waiting: VecDeque<String> = VecDeque::new();
+    let mut stdin = script.then(|| Reader::new(std::io::stdin().lock()));
     for number in 1_u64.. {
-        let line = match waiting.pop_front() {
-            Some(line) => line,
-            None => match editor.readline("quorate> ") {
+        let line = match (waiting.pop_front(), &mut stdin) {
+            (Some(line), _) => line,
+            (None, Some(stdin)) => match read_script(stdin) {
+                Ok(Some(line)) => {
+                    let _ = editor.add_history_entry(&line);
+                    line
+                }
+                Ok(None) => break,
+                Err(cause) => {
+                    let exit = if ended == Exit::Done { Exit::Failed } else { ended };
+                    return Err(CliError::new(
+                        exit,
+                        format!("cannot read line {number}: {cause}; the remaining lines were not run"),
+                    ));
+                }
+            },
+            (None, None) => match editor.readline("quorate> ") {
                 Ok(lines) => {
-                    waiting = lines.split('\n').map(str::to_owned).collect();
+                    waiting = lines.split(['\n', '\r']).map(str::to_owned).collect();
                     waiting.pop_front().unwrap_or_default()
                 }
                 // Ctrl-C discards the line, but does not exit.
@@ -124,6 +142,16 @@ fn read_lines(
     Ok(ended)
 }
 
+fn read_script(stdin: &mut Reader<impl BufRead>) -> Result<Option<String>, String> {
+    match stdin.line(MAX_LINE_BYTES).map_err(|error| error.to_string())? {
+        None => Ok(None),
+        Some(quorate_text::Line::Text(line)) => Ok(Some(line)),
+        Some(quorate_text::Line::TooLong(bytes)) => {
+            Err(format!("it has {bytes} bytes, and the limit is {MAX_LINE_BYTES}"))
+        }
+    }
+}
+
 fn grammar() -> clap::Command {
     super::flags::hide_in_client(Line::command())
 }
@@ -131,9 +159,7 @@ fn grammar() -> clap::Command {
 fn parse(words: Vec<String>) -> Result<Line, clap::Error> {
     let mut grammar = grammar();
     let matches = grammar.try_get_matches_from_mut(&words)?;
-    if let Some(error) = super::flags::repeated_flag(&grammar, &words) {
-        return Err(error);
-    }
+    super::flags::warn_of_repeated_flag(&grammar, &words);
     Line::from_arg_matches(&matches).map_err(|error| error.format(&mut grammar))
 }
 

@@ -5,13 +5,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Args, Parser};
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser};
 use quorate_control::detect::supervisor::Restart;
 use quorate_server::ports::origin::Allowed;
 use quorate_server::transcript::Transcript;
 
 use super::addresses::{self, Exposure};
 use super::allow::AllowFlags;
+use super::flags::expand_paths;
 use super::output::CliError;
 use super::server_args::ServerFlags;
 use crate::config::{self, Config, ConfigError};
@@ -108,7 +109,7 @@ pub(super) struct HostFlags {
 impl HostFlags {
     /// Returns the directory for a process that listens on `listen`.
     pub(super) fn resolve(self, config: &Config, listen: SocketAddr) -> Result<Option<PathBuf>, ConfigError> {
-        let identity = config.pick("identity", self.identity, config::parsed)?;
+        let identity = config.pick("identity", self.identity, config::path)?;
         let insecure = config.pick("insecure", self.insecure.then_some(true), config::truth)?;
         let may_have_keys = identity.as_deref().is_some_and(|dir| is_secured(dir) != Some(false));
         let exposure = match may_have_keys || insecure == Some(true) {
@@ -194,7 +195,9 @@ impl LfdFlags {
                         quorate lfd … -- server --name S1 --data d1 --listen … --peer-listen …";
             return Err(CliError::usage(text));
         }
-        let launched = Launched::try_parse_from(&self.command)
+        let launched = expand_paths(Launched::command())
+            .try_get_matches_from(&self.command)
+            .and_then(|matches| Launched::from_arg_matches(&matches))
             .map_err(|error| CliError::usage(format!("in the command after --: {error}")))?;
         let launched = launched.flags.resolve(server)?;
         if launched.listen.port() == 0 {

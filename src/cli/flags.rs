@@ -1,14 +1,18 @@
-//! Adjusts clap's handling of global flags.
+//! Adjusts clap's handling of paths and global flags.
 //!
 //! A flag that several commands share belongs to their common parent, so that it can also come
 //! before the command's name. clap then shows it in the help of all commands below the parent. This
 //! module hides it from the commands that reject it, and finds flags that are given twice.
 
+use std::any::TypeId;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
-use clap::builder::ArgAction;
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::builder::{ArgAction, PathBufValueParser, TypedValueParser as _};
 use clap::{Arg, Command};
+
+use super::output::Output;
+use crate::config;
 
 const CONNECTION: [&str; 6] = ["servers", "ca", "token_file", "timeout", "cluster_id", "json"];
 const READS: [&str; 2] = ["read", "max_age"];
@@ -36,6 +40,15 @@ pub(super) fn hide_refused(command: Command) -> Command {
     ["init", "restore"].iter().fold(command, |command, name| hide(command, &["cluster", name], &CONNECTION))
 }
 
+/// Makes all arguments that are paths expand a leading `~`.
+pub(super) fn expand_paths(command: Command) -> Command {
+    let expanding = |argument: Arg| match argument.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+        true => argument.value_parser(PathBufValueParser::new().try_map(config::expand_home)),
+        false => argument,
+    };
+    command.mut_args(expanding).mut_subcommands(expand_paths)
+}
+
 /// Hides inherited flags from the command at `path`. It adds hidden flags of the same names, which
 /// clap does not replace by the inherited ones.
 fn hide(command: Command, path: &[&str], flags: &[&str]) -> Command {
@@ -55,9 +68,9 @@ fn hide_known(command: Command, path: &[&str], flags: &[&str], above: &BTreeMap<
     command.mut_subcommand(name, |inner| hide_known(inner, rest, flags, &known))
 }
 
-/// Returns an error if a flag is given both before and after a command's name. clap would silently
-/// use the second value. Words after `--` do not count.
-pub(super) fn repeated_flag(grammar: &Command, words: &[String]) -> Option<clap::Error> {
+/// Warns if a flag is given both before and after a command's name. clap silently uses the second
+/// value. Words after `--` do not count.
+pub(super) fn warn_of_repeated_flag(grammar: &Command, words: &[String]) {
     let once = |flag: &Arg| flag.is_global_set() && !matches!(flag.get_action(), ArgAction::Append);
     let mut flags = Vec::new();
     collect(grammar, &mut |flag| flags.extend(flag.get_long().filter(|_| once(flag)).map(str::to_owned)));
@@ -66,12 +79,9 @@ pub(super) fn repeated_flag(grammar: &Command, words: &[String]) -> Option<clap:
             |word: &&String| word.strip_prefix("--").is_some_and(|word| word.split('=').next() == Some(flag));
         words.iter().take_while(|word| *word != "--").filter(is_it).count()
     };
-    let twice = flags.iter().find(|flag| given(flag) > 1)?;
-    let mut error = clap::Error::new(ErrorKind::ArgumentConflict).with_cmd(grammar);
-    let argument = ContextValue::String(format!("--{twice}"));
-    error.insert(ContextKind::InvalidArg, argument.clone());
-    error.insert(ContextKind::PriorArg, argument);
-    Some(error)
+    if let Some(twice) = flags.iter().find(|flag| given(flag) > 1) {
+        Output::note(&format!("quorate: warning: --{twice} is given twice; the last one counts"));
+    }
 }
 
 fn collect(command: &Command, take: &mut impl FnMut(&Arg)) {

@@ -1,18 +1,23 @@
 //! `quorate cluster init` and `restore`: write the data directory of a new cluster's first server.
 
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use clap::Args;
 use quorate_machine::{Registry, Succession};
 use quorate_storage::fence::{ADMIN_TOKEN, AUTHORITY};
 use quorate_storage::node_disk;
+use quorate_text::shell;
 
 use super::connect::runtime;
+use super::handover::write_for_owner;
 use super::identity::IdentityFlags;
 use super::output::{CliError, Output};
 use super::source::{Source, check_one_cluster};
 use crate::config::{Config, ConfigError};
 use crate::detectors::over_tls;
+use crate::server::ServerError;
 use crate::server::args::{InitArgs, is_secured};
 
 const RESTORE_EXAMPLE: &str = "\
@@ -60,7 +65,9 @@ pub(super) struct RestoreFlags {
 pub(super) fn init(flags: InitFlags, config: &Config, registry: &Registry) -> Result<(), CliError> {
     let arguments = flags.resolve(config)?;
     super::log_to_stderr("info")?;
-    crate::server::init(arguments.clone(), registry)?;
+    let server = crate::server::first_server(arguments.clone(), registry)?;
+    let founded = async { server.init_cluster().await.map_err(|error| ServerError::from(error).into()) };
+    runtime()?.block_on(write_for_owner(&arguments.data, founded))?;
     Output::note(&created(&arguments));
     Ok(())
 }
@@ -80,11 +87,23 @@ pub(super) fn restore(flags: RestoreFlags, config: &Config, registry: &Registry)
     }
     let predecessor = Some(manifest.cluster_id.clone()).filter(|id| !id.is_empty());
     let succession = Succession { predecessor, keep_tokens: flags.keep_security, keep_schedule: false };
-    runtime.block_on(server.restore_cluster(&source.snapshot, succession)).map_err(CliError::failed)?;
+    let restored =
+        async { server.restore_cluster(&source.snapshot, succession).await.map_err(CliError::failed) };
+    runtime.block_on(write_for_owner(&arguments.data, restored))?;
     Output::note(&format!("restored {source}"));
     Output::note(&created(&arguments));
+    if rustix::process::geteuid().is_root() && arguments.data.metadata().is_ok_and(is_only_for_root) {
+        let dir = shell::path(&arguments.data);
+        Output::note(&format!(
+            "only root can open the files. For a server of another user: `chown -R USER: {dir}`"
+        ));
+    }
     Output::note("the new cluster writes no backups until you run `quorate backup schedule`");
     Ok(())
+}
+
+fn is_only_for_root(dir: Metadata) -> bool {
+    dir.uid() == 0 && dir.mode() & 0o070 == 0
 }
 
 /// Says how to use the new cluster.
@@ -103,7 +122,7 @@ fn created(arguments: &InitArgs) -> String {
 
 /// The command with which the first administrator logs in; `None` if the cluster is not secured.
 pub(super) fn login(url: &str, data: &Path) -> Option<String> {
-    let (url, dir) = (over_tls(url), data.display());
-    is_secured(data)?
-        .then(|| format!("quorate login {url} --ca {dir}/{AUTHORITY} --token-file {dir}/{ADMIN_TOKEN}"))
+    let url = shell::quote(over_tls(url));
+    let [ca, token] = [AUTHORITY, ADMIN_TOKEN].map(|file| shell::path(data.join(file)));
+    is_secured(data)?.then(|| format!("quorate login {url} --ca {ca} --token-file {token}"))
 }

@@ -56,7 +56,7 @@ impl IdentityFlags {
     pub(crate) fn resolve(self, config: &Config, written: bool) -> Result<InitArgs, ConfigError> {
         let args = InitArgs {
             name: config.require("name", self.name, config::parsed)?,
-            data: absolute(config.require("data", self.data, config::parsed)?),
+            data: absolute(config.require("data", self.data, config::path)?),
             listen: config.require("listen", self.listen, addresses::socket)?,
             peer_listen: config.require("peer-listen", self.peer_listen, addresses::socket)?,
             advertise: config.pick("advertise", self.advertise, config::parsed)?,

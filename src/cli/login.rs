@@ -14,6 +14,7 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use super::confirm::confirm;
 use super::connect::{Access, AccessFlags, runtime};
+use super::lines;
 use super::output::{CliError, Exit, Output};
 use super::profile::Profile;
 use crate::config::Config;
@@ -26,7 +27,8 @@ Examples:
 Without --ca, the command shows the hash of the authority's key. Compare it with the output of
 `quorate cluster ca show` on a server. Without --token-file, it asks for the token.
 
-The other commands use the saved login if none of --servers, --ca and --token-file is set.";
+The other commands use the saved login, unless --ca is set or --servers names other servers.
+For a proxy with its own certificate, --ca names the proxy's CA.";
 /// Maximum time for the first contact.
 const CONTACT: Duration = Duration::from_secs(5);
 
@@ -62,7 +64,10 @@ pub(crate) fn run(arguments: LoginArgs, config: &Config) -> Result<Exit, CliErro
     let servers = runtime.block_on(check(&client, &url))?;
     let path = Profile { servers, token, ca }.save();
     let path = path.map_err(|error| CliError::failed(format!("cannot save the login: {error}")))?;
-    Output::note(&format!("logged in to the cluster at {url}. To log out, delete {}", path.display()));
+    Output::note(&format!(
+        "logged in to the cluster at {url}. To log out, delete {}",
+        quorate_text::shell::path(path)
+    ));
     Ok(Exit::Done)
 }
 
@@ -73,13 +78,16 @@ async fn introduce(url: &str, yes: bool) -> Result<String, CliError> {
     let config = introduction.config().map_err(CliError::failed)?;
     let client = reqwest::Client::builder()
         .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
         .timeout(CONTACT)
         .tls_backend_preconfigured(quorate_tls::rustls::ClientConfig::clone(&config))
         .build()
         .map_err(CliError::failed)?;
     let answer = client.get(format!("{url}/healthz")).send().await;
     let cannot = |cause: &str| CliError::failed(format!("cannot log in to {url}: {cause}"));
-    answer.map_err(|error| cannot(&chain(&error)))?;
+    answer.map_err(|error| {
+        cannot(&format!("{}. For a proxy with its own certificate, add --ca", chain(&error)))
+    })?;
     let (Some(ca), Some(hash)) = (introduction.authority_pem(), introduction.fingerprint()) else {
         return Err(cannot("the server has presented no authority"));
     };
@@ -90,20 +98,18 @@ async fn introduce(url: &str, yes: bool) -> Result<String, CliError> {
 /// Reads the token from stdin. A terminal does not show it.
 fn ask_token() -> io::Result<String> {
     let stdin = io::stdin();
-    let mut token = String::new();
     if !stdin.is_terminal() {
-        stdin.read_line(&mut token)?;
-        return Ok(token.trim().to_owned());
+        return lines::answer();
     }
     write!(io::stderr().lock(), "Token: ")?;
     let shown = tcgetattr(&stdin)?;
     let mut hidden = shown.clone();
     hidden.local_modes.remove(LocalModes::ECHO);
     tcsetattr(&stdin, OptionalActions::Flush, &hidden)?;
-    let read = stdin.read_line(&mut token);
+    let read = lines::answer();
     tcsetattr(&stdin, OptionalActions::Now, &shown)?;
     writeln!(io::stderr().lock())?;
-    read.map(|_| token.trim().to_owned())
+    read
 }
 
 /// Checks that the cluster accepts the token. Returns the URLs of the servers, as far as the user

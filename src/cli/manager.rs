@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use quorate_api::manager::ManagerStatus;
 use quorate_server::ports::who::{Client, Keys, Kind, chain, why};
-use quorate_tls::client_config;
+use quorate_tls::{client_config, is_cluster_authority};
 use reqwest::Url;
 use reqwest::header::CONTENT_TYPE;
 
@@ -74,7 +74,11 @@ enum RmAction {
 pub(super) fn run(flags: RmFlags, config: &Config) -> Result<Exit, CliError> {
     if let Some(RmAction::Explain { rm, access, json }) = flags.action {
         let rm: String = config.pick("rm", rm, config::parsed)?.unwrap_or_else(|| DEFAULT_RM.to_owned());
-        return explain(&addresses::url_of("--rm", &rm)?, &access.resolve(config)?, json);
+        let access = access.resolve(config)?;
+        let login =
+            access.login_for(std::slice::from_ref(&rm))?.filter(|login| is_cluster_authority(&login.ca));
+        let logged_in = login.map(|login| access.clone().with_login(&login));
+        return explain(&addresses::url_of("--rm", &rm)?, logged_in, &access, json);
     }
     let gfd: String = config.require("gfd", flags.gfd, config::parsed)?;
     let listen = config.require("listen", flags.listen, addresses::socket)?;
@@ -93,8 +97,16 @@ pub(super) fn run(flags: RmFlags, config: &Config) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-fn explain(rm: &Url, access: &Access, json: bool) -> Result<Exit, CliError> {
-    let body = runtime()?.block_on(ask(rm, access)).map_err(|error| {
+fn explain(rm: &Url, logged_in: Option<Access>, access: &Access, json: bool) -> Result<Exit, CliError> {
+    let asked = async {
+        let Some(logged_in) = logged_in else { return ask(rm, access).await };
+        match ask(rm, &logged_in).await {
+            // The login does not name the managers, so this may be one of a cluster that is not secured.
+            Err(error) => ask(rm, access).await.map_err(|_| error),
+            answer => answer,
+        }
+    };
+    let body = runtime()?.block_on(asked).map_err(|error| {
         CliError::failed(format!(
             "no replication manager answers at {rm}: {error}. Start one with `quorate rm`, or give its \
              address with --rm"

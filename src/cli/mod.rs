@@ -19,6 +19,7 @@ mod doctor;
 mod exchange;
 mod flags;
 mod founding;
+mod handover;
 mod identity;
 mod jobs;
 mod lines;
@@ -28,7 +29,8 @@ pub(crate) mod output;
 mod profile;
 mod recover;
 mod repeat;
-mod server_args;
+#[doc(hidden)]
+pub mod server_args;
 mod single;
 mod source;
 mod status;
@@ -51,8 +53,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 use output::{CliError, Exit, Output};
-use quorate_machine::Registry;
-use quorate_machine::Settings;
+use quorate_machine::{Registry, Settings, secrets};
 use quorate_server::outlet;
 use server_args::ServerFlags;
 
@@ -70,7 +71,7 @@ static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
         "{}\ncommit {}\ndisk format {}\npeer protocol {}\ncluster version {}",
         env!("CARGO_PKG_VERSION"),
         env!("QUORATE_COMMIT"),
-        quorate_storage::FORMAT_VERSION,
+        quorate_storage::NEWEST_FORMAT_VERSION,
         quorate_cluster::PROTOCOL_VERSION,
         quorate_machine::versions::CLUSTER_VERSION
     )
@@ -220,9 +221,10 @@ fn run_services(arguments: impl IntoIterator<Item = OsString>, services: Service
         Ok(cli) => cli,
         Err(error) => {
             let exit = if error.use_stderr() { Exit::Usage } else { Exit::Done };
-            if error.use_stderr() && !std::io::stderr().is_terminal() {
-                // Unlike `print`, this does not block if stderr is a pipe that nobody reads.
-                outlet::note(error.render().to_string());
+            let text = error.render().to_string();
+            if error.use_stderr() && (!std::io::stderr().is_terminal() || secrets::contains(&text)) {
+                // Unlike `print`, this hides tokens, and does not block on a pipe that nobody reads.
+                outlet::note(text);
             } else {
                 // If printing fails, there is no other place to report it.
                 let _ = error.print();
@@ -264,7 +266,7 @@ fn completions(shell: Shell) -> Vec<u8> {
 
 /// Returns the definition of all commands and flags.
 fn grammar() -> clap::Command {
-    flags::hide_refused(Cli::command())
+    flags::expand_paths(flags::hide_refused(Cli::command()))
 }
 
 fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Cli, clap::Error> {
@@ -274,9 +276,7 @@ fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Cli
         .try_get_matches_from_mut(arguments.clone())
         .map_err(|error| with_group_tip(error, &grammar))?;
     let words: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    if let Some(error) = flags::repeated_flag(&grammar, &words) {
-        return Err(error);
-    }
+    flags::warn_of_repeated_flag(&grammar, &words);
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut grammar))
 }
 

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, Write};
 
 use quorate_backup::BackupError;
 use quorate_client::{BuildError, Error};
+use quorate_machine::secrets;
 use quorate_server::outlet;
 
 use super::terminal;
@@ -161,9 +162,9 @@ impl Output {
         }
     }
 
-    /// Prints a message on stderr. It is lost if stderr is closed, full or blocked.
+    /// Prints a message on stderr, without any token in it. It is lost if stderr is closed, full or blocked.
     pub(crate) fn note(text: &str) {
-        outlet::note(format!("{}\n", terminal::remark(text)));
+        outlet::note(format!("{}\n", terminal::remark(&secrets::redact(text))));
     }
 
     /// Prints an error on stderr.

@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use quorate_client::internals::parse_server;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{ConfigError, profile_file};
@@ -39,7 +40,7 @@ impl Profile {
     }
 
     fn read(path: &Path) -> Result<Option<Self>, ConfigError> {
-        let text = match fs::read_to_string(path) {
+        let text = match quorate_text::read(path, quorate_text::FILE_LIMIT) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(cause) => return Err(ConfigError::Unreadable { path: path.to_owned(), cause }),
@@ -49,6 +50,18 @@ impl Profile {
             origin: path.display().to_string(),
             cause: "this is not a profile; run `quorate login` again, or delete the file".to_owned(),
         })
+    }
+
+    /// Returns whether the login is meant for this address: it is one of the saved ones, or asks for
+    /// TLS. In the second case, only a server of the cluster can get the token.
+    pub(crate) fn covers(&self, server: &str) -> bool {
+        let place = |text: &str| {
+            let url = parse_server(text).ok()?;
+            Some((url.host_str()?.to_owned(), url.port_or_known_default()))
+        };
+        self.servers.iter().any(|saved| place(saved) == place(server))
+            || (parse_server(server).is_ok_and(|url| url.scheme() == "https")
+                && quorate_tls::is_cluster_authority(&self.ca))
     }
 
     /// Saves the profile, so that only this user can read it. Returns the file.

@@ -24,8 +24,8 @@ pub(crate) struct LoopArgs {
     /// Name of the register, 1 to 256 bytes [default: default]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Exit after this number of commands, 1 or more [default: never]
-    #[arg(long, value_name = "N", value_parser = config::whole(1..=u64::MAX))]
+    /// Exit after this number of commands [default: never]
+    #[arg(long, value_name = "N", value_parser = config::whole(0..=u64::MAX))]
     count: Option<u64>,
 }
 
@@ -80,13 +80,10 @@ fn next_due(last: Instant, every: Duration, now: Instant) -> Option<Instant> {
     Some(last + every).filter(|next| *next > now)
 }
 
-/// Adds the text of the failed command to its error. If no server answers, the exit code is 3,
-/// because the cluster may still be running.
+/// Adds the text of the failed command to its error.
 fn failed(error: Error, text: &str) -> CliError {
-    let silent = error.finds_no_server() && error.refused().is_none();
-    let CliError { exit, message, no_server } = CliError::from(error);
-    let exit = if silent { Exit::Unknown } else { exit };
-    CliError { exit, message: format!("at {text}: {message}"), no_server }
+    let error = CliError::from(error);
+    CliError { message: format!("at {text}: {}", error.message), ..error }
 }
 
 #[cfg(test)]

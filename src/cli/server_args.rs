@@ -11,7 +11,19 @@ use super::addresses::{self, Exposure};
 use super::allow::AllowFlags;
 use super::identity::{ADDRESSES, IDENTITY, IdentityFlags};
 use crate::config::{self, Config, ConfigError};
-use crate::server::args::{Role, ServerArgs};
+use crate::server::args;
+
+/// The former path of [`args::ServerArgs`].
+#[deprecated(since = "0.2.0", note = "use `quorate::server::args::ServerArgs`")]
+pub type ServerArgs = args::ServerArgs;
+
+/// The former path of [`args::InitArgs`].
+#[deprecated(since = "0.2.0", note = "use `quorate::server::args::InitArgs`")]
+pub type InitArgs = args::InitArgs;
+
+/// The former path of [`args::Role`].
+#[deprecated(since = "0.2.0", note = "use `quorate::server::args::Role`")]
+pub type Role = args::Role;
 
 const DEFAULT_LOG_LEVEL: &str = "info";
 // Headings in the help.
@@ -39,7 +51,7 @@ pub(crate) struct ServerFlags {
     /// Role of the server: `data`, or `witness`, which replicates all data and can vote, but serves
     /// no clients [default: data]
     #[arg(long, value_name = "ROLE", value_parser = role, help_heading = IDENTITY)]
-    role: Option<Role>,
+    role: Option<args::Role>,
     /// Reject writes while the disk has less free space than this, such as 1GB [default: 256MiB]
     #[arg(long, value_name = "BYTES", value_parser = config::bytes, help_heading = DISK)]
     disk_reserve: Option<u64>,
@@ -94,16 +106,16 @@ pub(crate) struct ServerFlags {
     incarnation: Option<u64>,
 }
 
-fn role(text: &str) -> Result<Role, String> {
+fn role(text: &str) -> Result<args::Role, String> {
     match text {
-        "data" => Ok(Role::Data),
-        "witness" => Ok(Role::Witness),
+        "data" => Ok(args::Role::Data),
+        "witness" => Ok(args::Role::Witness),
         _ => Err(format!("`{text}` is not valid; expected data or witness")),
     }
 }
 
 impl ServerFlags {
-    pub(crate) fn resolve(self, config: &Config) -> Result<ServerArgs, ConfigError> {
+    pub(crate) fn resolve(self, config: &Config) -> Result<args::ServerArgs, ConfigError> {
         let insecure = self.identity.insecure(config)?;
         let identity = self.identity.resolve(config, false)?;
         let join = config.pick_list("join", self.join)?;
@@ -111,19 +123,19 @@ impl ServerFlags {
         let heartbeat = config.pick("heartbeat", self.heartbeat, config::duration)?;
         let election_timeout = config.pick("election-timeout", self.election_timeout, config::duration)?;
         check_timing(heartbeat, election_timeout)?;
-        let http_cert = config.pick("http-cert", self.http_cert, config::parsed)?;
-        let http_key = config.pick("http-key", self.http_key, config::parsed)?;
+        let http_cert = config.pick("http-cert", self.http_cert, config::path)?;
+        let http_key = config.pick("http-key", self.http_key, config::path)?;
         if http_cert.is_some() != http_key.is_some() {
             return addresses::wrong("--http-cert and --http-key", "give both files, or neither".to_owned());
         }
-        let args = ServerArgs {
+        let args = args::ServerArgs {
             name: identity.name,
             data: identity.data,
             listen: identity.listen,
             peer_listen: identity.peer_listen,
             role: config.pick("role", self.role, role)?.unwrap_or_default(),
             join,
-            token_file: config.pick_own("token-file", self.token_file, config::parsed)?,
+            token_file: config.pick_own("token-file", self.token_file, config::path)?,
             insecure,
             http_certificate: http_cert.zip(http_key),
             metrics_open: config
@@ -150,7 +162,7 @@ impl ServerFlags {
             incarnation: self.incarnation.unwrap_or_default(),
             transcript: config.transcript(self.transcript)?,
             text_listen: config.pick("text-listen", self.text_listen, addresses::socket)?,
-            text_token_file: config.pick("text-token-file", self.text_token_file, config::parsed)?,
+            text_token_file: config.pick("text-token-file", self.text_token_file, config::path)?,
             redis_listen: config.pick("redis-listen", self.redis_listen, addresses::socket)?,
             allowed: self.allow.resolve(config)?,
         };
@@ -161,7 +173,7 @@ impl ServerFlags {
 
 /// Checks that other machines can connect only if the cluster is secured, or if the operator accepts
 /// the risk.
-fn check_exposed(args: &ServerArgs) -> Result<(), ConfigError> {
+fn check_exposed(args: &args::ServerArgs) -> Result<(), ConfigError> {
     if let Some(address) = args.text_listen.filter(|address| !address.ip().is_loopback()) {
         return addresses::wrong(
             "--text-listen",

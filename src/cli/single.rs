@@ -274,5 +274,5 @@ impl ListArgs {
 }
 
 fn more_after(next: Option<&str>) -> Option<String> {
-    next.map(|next| format!("to continue the list, add --after {next}"))
+    next.map(|next| format!("to continue the list, add {}", quorate_text::shell::flag("--after", next)))
 }

@@ -24,6 +24,12 @@ fn parses_documented_commands() {
         "quorate server --advertise http://h:1 --peer-advertise h:2",
         "quorate client --servers http://a:1,http://b:2 --timeout 5s --json add 5",
         "quorate client add -5",
+        "quorate client add +5",
+        "quorate client loop --count 0",
+        "quorate chat --session-ttl 100ms",
+        "quorate chat --session-ttl 48h",
+        "quorate exchange add SoldOut 1 0",
+        "quorate exchange trade --seconds 0",
         "quorate client minus -9223372036854775808",
         "quorate client set -1 --counter hits",
         "quorate client cas -1 -2",
@@ -136,20 +142,11 @@ fn the_help_lists_only_flags_that_the_command_accepts() {
 }
 
 #[test]
-fn rejects_a_flag_that_is_given_twice() {
+fn a_flag_may_be_given_once_before_and_once_after_the_command() {
+    let error = parse("quorate client add 5 --counter a --counter b".split(' ')).unwrap_err().to_string();
+    assert!(error.contains("multiple times"), "{error}");
     for line in [
         "quorate client --timeout 1s add 5 --timeout 2s",
-        "quorate client --timeout=1s add 5 --timeout=1s",
-        "quorate client add 5 --counter a --counter b",
-        "quorate client --counter a add 5 --counter b",
-        "quorate --config a client add 5 --config b",
-        "quorate client --json get --json",
-        "quorate client register --name a get --name b",
-    ] {
-        let error = parse(line.split_whitespace()).expect_err(line).to_string();
-        assert!(error.contains("multiple times"), "{line}: {error}");
-    }
-    for line in [
         "quorate client --timeout 1s add 5 --servers a:1",
         "quorate client --servers a:1 add 5 --servers b:1",
         "quorate jobs --timeout 1s work --name W1 -- run --timeout 1s --timeout 2s",
@@ -242,7 +239,7 @@ async fn a_loop_counts_replies_and_ends_when_no_server_answers() {
         server.seen("/register/set").into_iter().map(|seen| seen.body["text"].clone()).collect();
     assert_eq!(texts, [json!("a1"), json!("a2"), json!("a3")]);
     let error = run("client loop --timeout 100ms", &nobody()).await.unwrap_err();
-    assert_eq!(error.exit, Exit::Unknown);
+    assert_eq!(error.exit, Exit::Failed);
     assert!(error.message.contains("at hello_world1: not applied"), "{}", error.message);
     let hanging =
         Stub::start(|seen| if seen.path.contains("register") { Act::Hang } else { usual(seen) }).await;

@@ -65,6 +65,7 @@ pub(super) fn safe_to_stop(connection: &Connection, name: &str) -> Result<Exit, 
 /// Says why the server `name` may stop, or why not.
 fn judge(status: &ClusterStatus, name: &str) -> Result<String, String> {
     if status.servers.iter().all(|member| member.server.name != name) {
+        let name = quorate_machine::secrets::redact(name);
         return Err(format!("no member is called {name}; `quorate cluster members` lists them"));
     }
     if status.primary.is_none() {

@@ -21,6 +21,8 @@ pub(crate) fn split(line: &str) -> Result<Vec<String>, String> {
             }
             (None, '#') if word.is_none() => break,
             (None, _) if character.is_whitespace() => words.extend(word.take()),
+            // Pasted text can begin with a byte order mark.
+            (None, _) if words.is_empty() && word.is_none() && quorate_text::is_hidden(character) => {}
             (None, _) => word.get_or_insert_default().push(character),
         }
     }

@@ -501,12 +501,12 @@ fn changes(
             () = watcher.ended() => return None,
         }
         let now = view.borrow_and_update().clone();
-        let event = Event::default().id(now.revision.to_string()).json_data(views::view(now));
-        let event = event.map(|event| match events {
+        let event = Event::default().id(now.revision.to_string());
+        let event = match events {
             Events::Topic => event.event("view"),
             Events::Message => event,
-        });
-        Some((event, (view, watcher)))
+        };
+        Some((event.json_data(views::view(now)), (view, watcher)))
     })
 }
 

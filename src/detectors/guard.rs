@@ -122,7 +122,8 @@ impl Guard {
             return Ok(client.clone());
         }
         let config = client_config(&authority).map_err(|error| error.to_string())?;
-        let builder = reqwest::Client::builder().no_proxy().timeout(ASK);
+        let builder =
+            reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).timeout(ASK);
         let builder = builder.tls_backend_preconfigured(quorate_tls::rustls::ClientConfig::clone(&config));
         let client = builder.build().map_err(|error| error.to_string())?;
         *known = Some((authority, client.clone()));

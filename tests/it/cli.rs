@@ -322,7 +322,7 @@ async fn a_watch_prints_events_at_once_and_ends_with_its_reader() {
 }
 
 #[tokio::test]
-async fn a_loop_without_any_server_stops_with_an_unknown_outcome() {
+async fn a_loop_without_any_server_stops_with_the_exit_code_of_its_outcome() {
     let cluster = Cluster::start(1).await;
     let words = ["loop", "--every", "10ms", "--timeout", BRIEF_TIMEOUT];
     let (ended, ()) = tokio::join!(client(&cluster, &words), async {
@@ -338,7 +338,9 @@ async fn a_loop_without_any_server_stops_with_an_unknown_outcome() {
             .await;
         cluster.kill9("S1");
     });
-    let ended = ended.expect(3);
+    // The last command may have been on its way.
+    let code = if ended.stderr.contains("outcome unknown") { 3 } else { 1 };
+    let ended = ended.expect(code);
     assert!(ended.stdout.starts_with("hello_world1\nhello_world2\n"), "{ended:?}");
     assert!(ended.stderr.contains("at hello_world"), "{ended:?}");
 }

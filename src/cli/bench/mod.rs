@@ -175,6 +175,7 @@ pub(crate) fn run(arguments: BenchArgs, config: &Config) -> Result<Exit, CliErro
         return Err(CliError::usage("--secs must be more than 0"));
     }
     let target = arguments.target.clone().resolve(config)?;
+    target.warn_if_mixed();
     let shared = Arc::new(Shared::new(target, arguments.connections)?);
     let measured = runtime()?.block_on(measure(&arguments, &shared, PATIENCE));
     if let Some(cause) = shared.replaced() {

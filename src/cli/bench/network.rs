@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::io::{self, Error, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,7 +60,7 @@ impl Network {
 
     /// Configures a Rust client of these servers.
     pub(super) fn client(&self, servers: Vec<String>) -> ClientBuilder {
-        Target { servers, access: self.access.clone() }.builder()
+        Target { servers, access: self.access.clone(), is_saved: false }.builder()
     }
 
     pub(super) async fn connect(&self, address: &str, version: Version) -> io::Result<Box<dyn Stream>> {
@@ -75,9 +74,9 @@ impl Network {
             Version::Http1 => vec![quorate_tls::ALPN_HTTP1.to_vec()],
             Version::Http2 => vec![quorate_tls::ALPN_HTTP2.to_vec()],
         };
-        // The certificates of a cluster are valid at any address.
-        let any = ServerName::from(IpAddr::from(Ipv4Addr::UNSPECIFIED));
-        let secured = TlsConnector::from(Arc::new(config)).connect(any, stream);
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        let host = ServerName::try_from(host.to_owned()).map_err(Error::other)?;
+        let secured = TlsConnector::from(Arc::new(config)).connect(host, stream);
         match timeout(HANDSHAKE_TIMEOUT, secured).await.map_err(|_| late("TLS handshake"))? {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) => Err(cause(&error).map_or(error, Error::other)),

@@ -37,14 +37,20 @@ impl Cursor {
                 "another chat on this machine uses it; for a second chat, add --device",
             )
         })?;
-        let text = io::read_to_string(&file)?;
+        let text = quorate_text::read_tidy(path)?;
         let lines: Vec<&str> = text.lines().collect();
         let (showing, shown) = match lines[..] {
             [] => (0, 0),
-            [showing, shown, known] if known == whose => match (showing.parse(), shown.parse()) {
-                (Ok(showing), Ok(shown)) => (showing, shown),
-                _ => return Err(invalid("it is damaged; delete it (some messages may then be shown again)")),
-            },
+            [showing, shown, known] if known == quorate_text::trim(whose) => {
+                match (showing.parse(), shown.parse()) {
+                    (Ok(showing), Ok(shown)) => (showing, shown),
+                    _ => {
+                        return Err(invalid(
+                            "it is damaged; delete it (some messages may then be shown again)",
+                        ));
+                    }
+                }
+            }
             [_, _, known] => {
                 return Err(invalid(&format!(
                     "it belongs to {known}, not to {whose}; name another file with --cursor"
@@ -52,7 +58,11 @@ impl Cursor {
             }
             _ => return Err(invalid("it is not a cursor file; name another file with --cursor")),
         };
-        Ok(Self { file, whose: whose.to_owned(), showing, shown })
+        let cursor = Self { file, whose: whose.to_owned(), showing, shown };
+        // An editor may have saved a longer form, whose end a write would leave behind.
+        cursor.write()?;
+        cursor.file.set_len(cursor.text().len() as u64)?;
+        Ok(cursor)
     }
 
     /// Returns the last message that was shown, and the one after it that may have been shown.
@@ -74,9 +84,12 @@ impl Cursor {
         self.write()
     }
 
+    fn text(&self) -> String {
+        format!("{:0WIDTH$}\n{:0WIDTH$}\n{}\n", self.showing, self.shown, self.whose)
+    }
+
     fn write(&self) -> io::Result<()> {
-        let text = format!("{:0WIDTH$}\n{:0WIDTH$}\n{}\n", self.showing, self.shown, self.whose);
-        self.file.write_all_at(text.as_bytes(), 0)
+        self.file.write_all_at(self.text().as_bytes(), 0)
     }
 }
 

@@ -60,7 +60,7 @@ impl Input {
                         let Ok(line) = line else { return };
                         let _ = editor.add_history_entry(&line);
                         // A terminal with bracketed paste sends several pasted lines as one.
-                        for line in line.split('\n') {
+                        for line in line.split(['\n', '\r']) {
                             if !runtime.block_on(pass_on(line, &typed)) {
                                 return;
                             }

@@ -14,7 +14,6 @@ use std::time::Duration;
 use clap::Args;
 use quorate_client::{Chat, ChatLine, Client, Error, Failure};
 use quorate_machine::TTL_BOUNDS;
-use quorate_machine::span;
 use quorate_storage::task;
 use regex::RegexBuilder;
 use serde_json::json;
@@ -69,7 +68,7 @@ pub(crate) struct ChatArgs {
     /// Device of the account. Each device shows every message once [default: default]
     #[arg(long)]
     device: Option<String>,
-    /// Time after which a killed client is logged out, 1s to 24h [default: 10s]
+    /// Time after which a killed client is logged out, clamped to 1s to 24h [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = session_ttl)]
     session_ttl: Option<Duration>,
     /// Allow /delete to delete any account
@@ -81,10 +80,10 @@ pub(crate) struct ChatArgs {
     cursor: Option<PathBuf>,
 }
 
-/// Parses a TTL in the range that servers accept.
+/// Parses a TTL, and clamps it as servers do.
 fn session_ttl(text: &str) -> Result<Duration, String> {
     let (least, most) = TTL_BOUNDS;
-    span::parse_in(text, &(Duration::from_millis(least)..=Duration::from_millis(most)))
+    Ok(config::timeout(text)?.clamp(Duration::from_millis(least), Duration::from_millis(most)))
 }
 
 pub(crate) fn run(arguments: ChatArgs, config: &Config) -> Result<Exit, CliError> {

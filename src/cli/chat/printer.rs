@@ -191,7 +191,9 @@ impl Thread {
 
     fn note(&mut self, text: &str) {
         match &mut self.above {
-            Some(above) => drop(above.print(&format!("quorate: {}", line(text)))),
+            Some(above) => {
+                drop(above.print(&format!("quorate: {}", line(&quorate_machine::secrets::redact(text)))))
+            }
             None => Output::note(text),
         }
     }

@@ -1,5 +1,7 @@
 //! Parses a line of the chat: a message or a command.
 
+use quorate_text::{is_hidden, trim};
+
 pub(super) const HELP: &str = "\
 text                     send the text to everyone
 >> NAME: text            send the text only to NAME
@@ -35,12 +37,14 @@ pub(super) enum Command<'a> {
 impl<'a> Command<'a> {
     /// Parses a line. The error is a text for the user.
     pub(super) fn parse(line: &'a str) -> Result<Self, String> {
-        let line = line.trim_end_matches(['\n', '\r']);
-        if line.trim().is_empty() {
+        let line = trim(line);
+        if line.is_empty() {
             return Ok(Self::Nothing);
         }
-        if let Some(private) = line.strip_prefix(">>") {
-            let parts = private.split_once(':').map(|(to, text)| (to.trim(), text.trim_start()));
+        let visible = line.trim_start_matches(is_unseen);
+        if looks_private(line) {
+            let parts = visible.strip_prefix(">>").and_then(|private| private.split_once(':'));
+            let parts = parts.map(|(to, text)| (trim(to), trim(text)));
             return match parts {
                 Some((to, text)) if !to.is_empty() && !text.is_empty() => {
                     Ok(Self::Say { to: Some(to), text })
@@ -48,7 +52,7 @@ impl<'a> Command<'a> {
                 _ => Err("not sent: a private message has the form >> NAME: text".to_owned()),
             };
         }
-        let Some(command) = line.strip_prefix('/') else {
+        let Some(command) = visible.strip_prefix('/') else {
             return Ok(Self::Say { to: None, text: line });
         };
         if command.starts_with('/') {
@@ -84,6 +88,16 @@ impl<'a> Command<'a> {
     }
 }
 
+fn is_unseen(character: char) -> bool {
+    character.is_whitespace() || is_hidden(character)
+}
+
+/// Whether the user may have meant `>>`. Such a line must never go to everyone.
+fn looks_private(line: &str) -> bool {
+    let mut seen = line.chars().filter(|character| !is_unseen(*character));
+    [seen.next(), seen.next()].iter().all(|character| matches!(character, Some('>' | '＞')))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -115,5 +129,18 @@ mod tests {
         ] {
             assert!(Command::parse(mistake).is_err(), "{mistake}");
         }
+    }
+
+    #[test]
+    fn a_line_that_looks_private_never_goes_to_everyone() {
+        for before in [" ", "\t", "\u{feff}", "\u{a0}", "\u{3000}", "\u{200b} \u{202a}", "\0"] {
+            let line = format!("{before}>> ada: secret \r");
+            assert_eq!(Command::parse(&line), Ok(Command::Say { to: Some("ada"), text: "secret" }));
+            assert_eq!(Command::parse(&format!("{before}/logout")), Ok(Command::Logout));
+        }
+        for line in ["> > ada: secret", "＞＞ ada： secret", ">\u{200b}> ada: secret", " >> ada secret"] {
+            assert!(Command::parse(line).unwrap_err().starts_with("not sent"), "{line}");
+        }
+        assert_eq!(Command::parse(" > a quote "), Ok(Command::Say { to: None, text: "> a quote" }));
     }
 }

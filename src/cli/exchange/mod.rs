@@ -4,14 +4,14 @@
 mod cents;
 mod front;
 mod ledger;
+mod stocks;
 mod trade;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use quorate_client::{Client, Error, Exchange, OrdersQuery};
-use serde::Deserialize;
 use serde_json::json;
 
 use super::allow::AllowFlags;
@@ -151,8 +151,8 @@ enum Request {
         /// Price, from 0.01, with up to two decimals, such as 12.50
         #[arg(value_parser = cents::parse)]
         price: u64,
-        /// Quantity on offer, 1 or more
-        #[arg(value_parser = config::whole(1..=u64::MAX))]
+        /// Quantity on offer
+        #[arg(value_parser = config::whole(0..=u64::MAX))]
         quantity: u64,
     },
     /// Change the price of a stock
@@ -169,6 +169,9 @@ enum Request {
     Load {
         /// TOML file with up to 256 stocks
         file: PathBuf,
+        /// Read the prices as whole cents: `price = 1250` is 12.50
+        #[arg(long)]
+        cents: bool,
     },
 }
 
@@ -300,43 +303,13 @@ async fn perform(exchange: &Exchange, request: &Request) -> Result<Printed, Requ
             let reply = exchange.reprice(stock, *price).await?;
             Ok(Printed::new(stock_table(std::slice::from_ref(&reply.row)), reply.body))
         }
-        Request::Load { file } => {
-            let stocks = read_stocks(file).map_err(RequestError::Usage)?;
+        Request::Load { file, cents } => {
+            let stocks = stocks::read(file, *cents).map_err(RequestError::Usage)?;
             exchange.load(&stocks).await?;
             let text = format!("{} stocks", stocks.len());
             Ok(Printed::new(text, json!({ "stocks": stocks.len() }).to_string()))
         }
     }
-}
-
-fn read_stocks(file: &Path) -> Result<Vec<NewStock>, CliError> {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Stocks {
-        stocks: Vec<Listed>,
-    }
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Listed {
-        name: String,
-        price: toml::Value,
-        quantity: u64,
-    }
-    let text = std::fs::read_to_string(file)
-        .map_err(|error| CliError::usage(format!("cannot read {}: {error}", file.display())))?;
-    let stocks: Stocks =
-        toml::from_str(&text).map_err(|error| CliError::usage(format!("{}: {error}", file.display())))?;
-    let new = |Listed { name, price, quantity }: Listed| {
-        // Accepts the same prices as `add` and `reprice`: 12.50, 13 or "12.50".
-        let text = match price {
-            toml::Value::String(text) => text,
-            other => other.to_string(),
-        };
-        let price = cents::parse(&text)
-            .map_err(|error| CliError::usage(format!("{}: {name}: {error}", file.display())))?;
-        Ok(NewStock { name, price, quantity })
-    };
-    stocks.stocks.into_iter().map(new).collect()
 }
 
 fn stock_table(stocks: &[StockRow]) -> String {

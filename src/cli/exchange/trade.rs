@@ -24,8 +24,8 @@ const MOST: u64 = 5;
 
 #[derive(Debug, Args)]
 pub(super) struct TradeArgs {
-    /// Duration in seconds, 1 to 31536000
-    #[arg(long, value_name = "N", default_value_t = 30, value_parser = config::whole(1..=31_536_000_u64))]
+    /// Duration in seconds, up to 31536000
+    #[arg(long, value_name = "N", default_value_t = 30, value_parser = config::whole(0..=31_536_000_u64))]
     seconds: u64,
     /// Probability that an order follows a look-up, 0 to 1
     #[arg(long, value_name = "0..1", default_value_t = 0.7, value_parser = probability)]

@@ -211,7 +211,7 @@ async fn follow(file: &Path, task: &Task) {
     loop {
         looks.tick().await;
         if let Ok(text) = end_of(file)
-            && let Some(line) = text.lines().last()
+            && let Some(line) = quorate_text::tidy(&text).lines().last()
         {
             task.progress(line);
         }

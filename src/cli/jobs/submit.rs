@@ -1,6 +1,6 @@
 //! `quorate jobs submit`: submits one job, or each line of stdin as a job.
 
-use std::io::{IsTerminal as _, Read as _};
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::Args;
@@ -8,6 +8,7 @@ use quorate_api::batch;
 use quorate_api::problem::{self, Problem, code};
 use quorate_client::{BatchResult, Client, NewJob, Submitted, WINDOW};
 use quorate_machine::span;
+use quorate_text::{Reader, trim};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -31,8 +32,8 @@ before you submit it again.";
 /// Maximum size of a batch of lines, in bytes. The margin to the 8 MiB body limit covers JSON
 /// escapes in the last line.
 const BATCH_BYTES: usize = 6 << 20;
-/// Maximum length of a line, in bytes. It is several times the payload limit, so that the cluster
-/// itself rejects a payload slightly above that limit.
+/// Maximum length of a line, or of a payload from stdin. It is several times the payload limit, so that
+/// the cluster itself rejects a payload slightly above that limit.
 const MAX_LINE_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Args)]
@@ -61,7 +62,7 @@ pub(super) struct SubmitArgs {
     /// [default: 1s]
     #[arg(long, value_name = "TIME", value_parser = backoff)]
     backoff: Option<Duration>,
-    /// Submit each line of stdin as a job
+    /// Submit each line of stdin as a job, without surrounding blanks. Skips blank lines
     #[arg(long, conflicts_with_all = ["payload", "wait"])]
     lines: bool,
     /// Wait up to this time for the job to end, and print its result [default: do not wait]
@@ -125,11 +126,11 @@ fn announce_stdin(what: &str) {
 
 fn stdin() -> Result<String, CliError> {
     announce_stdin("the payload");
-    let mut text = String::new();
-    std::io::stdin()
-        .read_to_string(&mut text)
-        .map_err(|error| CliError::usage(format!("cannot read the payload from stdin: {error}")))?;
-    Ok(text)
+    Reader::new(std::io::stdin().lock()).rest(MAX_LINE_BYTES).map_err(|error| {
+        CliError::usage(format!(
+            "cannot read the payload, of up to {MAX_PAYLOAD_BYTES} bytes, from stdin: {error}"
+        ))
+    })
 }
 
 /// Submits each line of stdin as a job, as soon as it arrives. Lines that are already waiting share
@@ -142,37 +143,39 @@ async fn submit_lines(
 ) -> Result<Exit, CliError> {
     announce_stdin("jobs, one in each line,");
     let mut stdin = lines::from_stdin(MAX_LINE_BYTES);
-    let (mut first, mut exit) = (1, Exit::Done);
+    // The number of the last line that was read.
+    let (mut number, mut exit) = (0, Exit::Done);
     let unseen = |error: std::io::Error| CliError::unseen(&error);
     while let Some(line) = stdin.recv().await {
-        let (mut jobs, mut bytes, mut next) = (Vec::new(), 0, Some(line));
+        let (mut jobs, mut numbers, mut bytes, mut next) = (Vec::new(), Vec::new(), 0, Some(line));
         // Collects lines until none is waiting, the batch is full, or a line is invalid.
         let odd = loop {
-            match next.take() {
-                None => break None,
-                Some(Typed::Line(line)) => {
+            let Some(typed) = next.take() else { break None };
+            number += 1;
+            match typed {
+                Typed::Line(line) if trim(&line).is_empty() => {}
+                Typed::Line(line) => {
                     bytes += json!(line).to_string().len();
-                    jobs.push(new_job(arguments, queue, line));
+                    jobs.push(new_job(arguments, queue, trim(&line).to_owned()));
+                    numbers.push(number);
                 }
-                Some(odd) => break Some(odd),
+                odd => break Some(odd),
             }
             if jobs.len() < WINDOW && bytes + MAX_LINE_BYTES <= BATCH_BYTES {
                 next = stdin.try_recv().ok();
             }
         };
-        if !jobs.is_empty() {
-            let last = first + jobs.len() - 1;
+        if let Some((first, last)) = numbers.first().zip(numbers.last()) {
             let results = client.jobs().submit_all(&jobs).await.map_err(|error| {
                 let error = CliError::from(error);
                 CliError { message: format!("lines {first} to {last}: {}", error.message), ..error }
             })?;
-            for (line, result) in (first..).zip(&results.data) {
-                show(line, result, output).map_err(unseen)?;
+            for (line, result) in numbers.iter().zip(&results.data) {
+                show(*line, result, output).map_err(unseen)?;
             }
             if results.data.iter().any(Result::is_err) {
                 exit = Exit::Failed;
             }
-            first = last + 1;
         }
         match odd {
             None | Some(Typed::Line(_)) => {}
@@ -185,12 +188,11 @@ async fn submit_lines(
                     outcome: Some(problem::Outcome::NotApplied),
                     ..Problem::default()
                 };
-                refuse(first, &detail, &json!(problem), output).map_err(unseen)?;
-                first += 1;
+                refuse(number, &detail, &json!(problem), output).map_err(unseen)?;
             }
             Some(Typed::Broken(error)) => {
                 return Err(CliError::failed(format!(
-                    "line {first}: {error}; the remaining lines were not submitted"
+                    "cannot read line {number}: {error}; the remaining lines were not submitted"
                 )));
             }
         }
@@ -209,7 +211,7 @@ fn show(line: usize, result: &BatchResult, output: Output) -> std::io::Result<()
 }
 
 /// Reports a line that was rejected. With `--json`, stdout also has one line for each line of
-/// stdin.
+/// stdin that is not blank.
 fn refuse(line: usize, text: &str, problem: &Value, output: Output) -> std::io::Result<()> {
     Output::error(&format!("line {line}: {text}"));
     output.body(&json!(batch::Outcome::Refused { refused: problem }).to_string())

@@ -9,25 +9,28 @@ use clap::Args;
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_machine::{Registry, Succession};
 use quorate_server::Server;
+use quorate_storage::identity;
 use quorate_storage::offline::{Exchange, Inspection, OldCluster};
 use quorate_storage::raft_types::NodeInfo;
+use quorate_text::shell;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::survivor::Survivor;
 use crate::cli::founding::login;
+use crate::cli::handover::write_for_owner;
 use crate::cli::output::{CliError, Output};
 use crate::cli::source::scratch;
 use crate::config::{self, Config};
-use crate::server::{keep_private, quoted};
+use crate::server::keep_private;
 
 const EXAMPLE: &str = "\
 Examples:
   quorate recover apply --data /var/lib/quorate --drill
   quorate recover apply --data /var/lib/quorate --destroyed S2,S3 --accept-loss
 
-Stop the server first, and run the command as the server's user. The old files are kept in
-DIR/set-aside. Tokens stay valid, but a secured cluster gets a new authority.";
+Stop the server first, and run the command as the server's user or as root. The old files are kept
+in DIR/set-aside. Tokens stay valid, but a secured cluster gets a new authority.";
 
 /// A server that accepts no connection within this time does not answer.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
@@ -52,19 +55,25 @@ pub(super) struct Flags {
 }
 
 pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> Result<(), CliError> {
-    let dir = &config.require("data", flags.data, config::parsed)?;
+    let dir = &config.require("data", flags.data, config::path)?;
     keep_private();
     if flags.drill {
         return drill(dir, registry).await;
     }
+    write_for_owner(dir, recover(dir, &flags.destroyed, registry)).await
+}
+
+async fn recover(dir: &Path, destroyed: &[String], registry: &Registry) -> Result<(), CliError> {
     let failed = |error| {
         CliError::failed(format!(
             "cannot recover {}: {error}. Fix that, and run the command again",
             dir.display()
         ))
     };
-    let owner = dir.metadata().map_err(failed)?.uid();
-    if owner != rustix::process::geteuid().as_raw() {
+    // On a volume that root owns, the files show who runs the server.
+    let owner = dir.join(identity::FILE).metadata().or_else(|_| dir.metadata()).map_err(failed)?.uid();
+    let user = rustix::process::geteuid();
+    if !user.is_root() && ![0, user.as_raw()].contains(&owner) {
         return Err(CliError::failed(format!(
             "{} belongs to user {owner}. Run the command as that user, so that the server can use the new files",
             dir.display()
@@ -94,7 +103,7 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
             own.name
         ))?);
     }
-    check_destroyed(&survivor, &others, &flags.destroyed).await?;
+    check_destroyed(&survivor, &others, destroyed).await?;
 
     let server = Server::builder(&own.name, exchange.prepare().map_err(failed)?)
         .services(registry.clone())
@@ -164,7 +173,8 @@ async fn check_destroyed(
 
 fn next_steps(dir: &Path, own: &NodeInfo, survivor: &Survivor) -> String {
     let NodeInfo { name, url, peer, witness } = own;
-    let (data, listen) = (quoted(&dir.to_string_lossy()), url.rsplit("://").next().unwrap_or(url));
+    let (data, listen) = (shell::path(dir), shell::quote(url.rsplit("://").next().unwrap_or(url)));
+    let (named, peer) = (shell::flag("--name", name), shell::quote(peer));
     let role = if *witness { ", but without --role witness" } else { "" };
     let again = if *witness {
         format!("\n5. When three other servers run, restart {name} with --role witness.")
@@ -178,11 +188,11 @@ fn next_steps(dir: &Path, own: &NodeInfo, survivor: &Survivor) -> String {
             " and a new token (`quorate token create --server`)",
             format!(" Clients need the new {data}/ca.pem."),
         ),
-        None => (format!("{verify} --servers {url}"), "", String::new()),
+        None => (format!("{verify} --servers {}", shell::quote(url)), "", String::new()),
     };
     [
         format!("1. Start {name} with its usual flags{role}. For example:"),
-        format!("  quorate server --name {name} --data {data} --listen {listen} --peer-listen {peer}"),
+        format!("  quorate server {named} --data {data} --listen {listen} --peer-listen {peer}"),
         format!("2. Check the new cluster:\n  {check}"),
         format!(
             "3. Start all other servers, a witness too, with empty directories, with --join {peer}{token}."

@@ -9,6 +9,7 @@ use quorate_client::Client;
 use quorate_machine::Registry;
 use quorate_storage::node_disk::DiskError;
 use quorate_storage::offline::Inspection;
+use quorate_text::shell;
 use serde::Serialize;
 
 use super::survivor::Survivor;
@@ -17,7 +18,6 @@ use crate::cli::output::{CliError, Output, Printed};
 use crate::cli::status::{table, trimmed};
 use crate::cli::terminal::{cell, whole};
 use crate::config::Config;
-use crate::server::quoted;
 
 const EXAMPLE: &str = "\
 Examples:
@@ -144,13 +144,13 @@ impl Plan<'_> {
             return lines;
         };
         let (name, destroyed) = (&best.name, self.destroyed.join(","));
-        let dir = best.dir.as_deref().map_or("DIR".to_owned(), quoted);
+        let dir = best.dir.as_deref().map_or("DIR".to_owned(), shell::path);
         let mut command = format!("  quorate recover apply --data {dir} --accept-loss");
         if !destroyed.is_empty() {
             lines.push(format!(
                 "No majority remains. Lost: {destroyed}. If you can bring them back, do that instead."
             ));
-            command += &format!(" --destroyed {destroyed}");
+            command += &format!(" {}", shell::flag("--destroyed", &destroyed));
         }
         for other in self.servers.iter().filter(|other| best.contradicts(other)) {
             lines.push(format!(

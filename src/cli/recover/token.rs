@@ -34,7 +34,7 @@ pub(super) struct Flags {
 }
 
 pub(super) fn run(Flags { data, servers }: Flags, file: Option<&Path>) -> Result<Exit, CliError> {
-    let data = Config::load(file, "server")?.require("data", data, config::parsed)?;
+    let data = Config::load(file, "server")?.require("data", data, config::path)?;
     let servers = servers_or_default(servers, &Config::load(file, "cluster")?)?;
     let keyring = open_keys(&data)?;
     let tls = keyring.administrator_config().map_err(CliError::failed)?;

@@ -6,3 +6,4 @@ mod init;
 mod log_disk;
 mod partitions;
 mod secured;
+mod volumes;

@@ -1,0 +1,67 @@
+//! Reads the file of `quorate exchange load`.
+
+use std::path::Path;
+
+use quorate_text::FILE_LIMIT;
+use serde::Deserialize;
+
+use super::cents;
+use crate::cli::output::{CliError, Output};
+use crate::services::exchange::NewStock;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Stocks {
+    stocks: Vec<Listed>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Listed {
+    name: String,
+    price: toml::Value,
+    quantity: u64,
+}
+
+/// Reads the stocks. Their prices are in cents if `in_cents`, and otherwise as for `add`: 12.50, 13 or
+/// "12.50".
+pub(super) fn read(file: &Path, in_cents: bool) -> Result<Vec<NewStock>, CliError> {
+    let wrong = |cause: String| CliError::usage(format!("{}: {cause}", file.display()));
+    let text = quorate_text::read(file, FILE_LIMIT)
+        .map_err(|error| CliError::usage(format!("cannot read {}: {error}", file.display())))?;
+    let listed: Stocks = toml::from_str(&text).map_err(|error| wrong(error.to_string()))?;
+    let (mut stocks, mut warning) = (Vec::new(), None);
+    for Listed { name, price, quantity } in listed.stocks {
+        let text = match price {
+            toml::Value::String(text) => quorate_text::trim(&text).to_owned(),
+            other => other.to_string(),
+        };
+        let price = match text.parse::<u64>() {
+            Ok(price) if in_cents => Ok(price),
+            Err(_) if in_cents => {
+                Err(format!("with --cents, a price is a whole number such as 1250, not `{text}`"))
+            }
+            Ok(whole) => {
+                warning.get_or_insert_with(|| {
+                    format!(
+                        "{name}: the whole number `price = {whole}` means {whole}.00. Earlier versions of \
+                         Quorate read it as cents, {}. If the file has cents, load it with --cents; \
+                         otherwise write {whole}.00",
+                        cents::show(whole)
+                    )
+                });
+                cents::parse(&text)
+            }
+            Err(_) => cents::parse(&text),
+        };
+        stocks.push(NewStock {
+            price: price.map_err(|error| wrong(format!("{name}: {error}")))?,
+            name,
+            quantity,
+        });
+    }
+    if let Some(warning) = warning {
+        Output::note(&format!("quorate: warning: {}: {warning}", file.display()));
+    }
+    Ok(stocks)
+}
