@@ -4,7 +4,7 @@
 //! 64 sessions in turn, or one session as in a batch, add to 1,000 counters. Each request
 //! acknowledges the replies to all requests before its own log entry. No flush runs, so the rows
 //! stay in the overlay, and the result is the work of one core per command. Entries are encoded
-//! outside the measured time.
+//! outside the measured time. A "repeated batch" is the retry of the entry before it.
 
 mod support;
 
@@ -45,6 +45,11 @@ fn main() {
             });
         }
     }
+    group.throughput(Throughput::Elements(1_000));
+    group.bench_function(BenchmarkId::new("repeated batch", 1_000), |bench| {
+        let mut load = Load::new(1);
+        bench.iter_custom(|entries| (0..entries).map(|_| load.repeat(1_000)).sum());
+    });
     group.finish();
     criterion.final_summary();
 }
@@ -94,6 +99,15 @@ impl Load {
             spent += begun.elapsed();
         }
         spent
+    }
+
+    /// Applies an entry of `commands` commands twice. Returns the time of the second attempt.
+    fn repeat(&mut self, commands: u64) -> Duration {
+        let entry = self.entry(commands);
+        self.apply_entry(&entry);
+        let begun = Instant::now();
+        self.apply_entry(&entry);
+        begun.elapsed()
     }
 
     fn apply_entry(&mut self, entry: &[u8]) {

@@ -5,18 +5,16 @@ use quorate_service::tables::{Damage, Rows, Tables};
 use quorate_service::{Context, Moment, Refusal};
 
 use super::access::{self, AccessCommand};
+use super::limits::Call;
 use super::replies::{self, Admission};
-use super::sessions::{self, SessionCommand};
-use super::system::{self, SystemCommand};
-use super::versions::FIRST_RELEASE;
-use super::{ApplyError, ErasedService, Machine, Registry, events};
+use super::sessions::{self, SessionCommand, SessionReply};
+use super::system::{self, SystemCommand, SystemReply};
+use super::versions::{FIRST_RELEASE, VERSION_3};
+use super::{ApplyError, ErasedService, Machine, Registry, checkpoints, events, state_size};
 use crate::delta::{
     ACCESS_SERVICE, Delta, DeltaResult, EntryReader, MAX_DELTAS_PER_ENTRY, Outcome, SESSION_SERVICE,
     SYSTEM_SERVICE,
 };
-
-/// Maximum number of sessions whose principals are in memory.
-const MAX_OWNERS: usize = 100_000;
 
 /// The service of a run of deltas. Looked up once per run.
 #[derive(Debug, Clone, Copy)]
@@ -69,6 +67,7 @@ impl Machine {
             });
         }
         self.close_session(rows)?;
+        self.continue_upkeep(rows)?;
         self.store_events(rows)?;
         Ok(outcomes)
     }
@@ -106,7 +105,8 @@ impl Machine {
             self.settle_sessions(rows)?;
         }
         let uses_session = delta.session != 0 && !built_in;
-        if principal != 0 && uses_session && self.owner(rows, delta.session)? != principal {
+        // To other principals, a session does not exist.
+        if principal != 0 && uses_session && self.owners.of(delta.session) != principal {
             return Ok(Outcome { revision: self.revision, result: DeltaResult::SessionExpired });
         }
         if !uses_session || delta.sequence == 0 {
@@ -121,7 +121,10 @@ impl Machine {
                 if let (DeltaResult::Refused(refusal), Target::Service { place, .. }) =
                     (&mut outcome.result, target)
                 {
-                    **refusal = refusal.clone().rendered(|key| self.registry.at(place).refusal_text(key));
+                    let service = self.registry.at(place);
+                    let text =
+                        |key: &str| state_size::refusal_text(key).or_else(|| service.refusal_text(key));
+                    **refusal = refusal.clone().rendered(text);
                 }
                 Ok(outcome)
             }
@@ -131,24 +134,6 @@ impl Machine {
                 Ok(outcome)
             }
         }
-    }
-
-    /// The principal that opened a session; 0 for nobody. To others, the session does not exist.
-    fn owner(&mut self, rows: &mut dyn Rows, session: u64) -> Result<u64, Damage> {
-        if let Some(owner) = self.owners.get(&session) {
-            return Ok(*owner);
-        }
-        let tables = Tables::new(rows, &self.scratch, sessions::NAMESPACE);
-        let owner = sessions::owner(&tables, session);
-        intact(tables)?;
-        if self.owners.len() >= MAX_OWNERS {
-            self.owners.clear();
-        }
-        // The next session may get the number of one that does not exist yet.
-        if owner != 0 {
-            self.owners.insert(session, owner);
-        }
-        Ok(owner)
     }
 
     /// Writes changed sessions to their rows.
@@ -161,7 +146,7 @@ impl Machine {
 
     fn close_session(&mut self, rows: &mut dyn Rows) -> Result<(), ApplyError> {
         let mut tables = Tables::new(rows, &self.scratch, sessions::NAMESPACE);
-        let closed = self.sessions.close(&mut tables);
+        let closed = self.sessions.end_entry(&mut tables);
         intact(tables)?;
         closed.map_err(ApplyError::Replies)
     }
@@ -182,10 +167,13 @@ impl Machine {
                     SessionCommand::Close { session } => Some(session),
                     SessionCommand::Open { .. } | SessionCommand::KeepAlive { .. } => None,
                 };
+                let sender = self.sender(rows, delta.author.principal)?;
                 let mut tables = Tables::new(rows, &self.scratch, sessions::NAMESPACE);
-                let result =
-                    sessions::apply(&mut tables, command, delta.author.principal, self.time, self.id_base);
+                let result = sessions::apply(&mut tables, command, sender, self.time, self.id_base);
                 intact(tables)?;
+                if let Ok(SessionReply { session, created: true, .. }) = result {
+                    self.owners.opened(session, sender.principal);
+                }
                 if let Some(session) = closed.filter(|_| result.is_ok()) {
                     self.session_ended(rows, session)?;
                 }
@@ -201,15 +189,24 @@ impl Machine {
                 let checkpoint = command == SystemCommand::Checkpoint;
                 let changes_copies = matches!(
                     command,
-                    SystemCommand::SetIdBase { .. } | SystemCommand::Init { .. } | SystemCommand::Finalize(_)
+                    SystemCommand::Set { .. }
+                        | SystemCommand::SetIdBase { .. }
+                        | SystemCommand::Init { .. }
+                        | SystemCommand::Finalize(_)
                 );
                 let at = system::At { revision: self.revision, time: self.time, hash: rows.hash() };
                 let result =
                     self.change(rows, system::NAMESPACE, |tables| system::apply(tables, command, at))?;
                 self.at_checkpoint |= checkpoint;
+                if let Ok(SystemReply::Checkpoint(number)) = result {
+                    let stores_texts = self.versions.cluster < FIRST_RELEASE;
+                    let hash = stores_texts.then(|| checkpoints::data_hash(rows)).transpose()?;
+                    self.data_hash = hash.map(|hash| (number, hash));
+                }
                 if changes_copies {
                     self.read_system(rows)?;
                     self.check_build()?;
+                    self.follow_size_limit(rows)?;
                 }
                 Ok(encoded(result))
             }
@@ -217,8 +214,7 @@ impl Machine {
                 let Ok(command) = codec::decode::<AccessCommand>(delta.body) else {
                     return Err(unsupported(delta));
                 };
-                let (revision, time) = (self.revision, self.time);
-                let at = access::At { revision, time, principal: delta.author.principal };
+                let at = self.access_at(delta.author.principal);
                 let result = self.change_access(rows, |tables| access::apply(tables, command, &at))?;
                 Ok(encoded(result))
             }
@@ -249,8 +245,15 @@ impl Machine {
         let result = change(&mut tables);
         let permissions = access::permissions(&tables);
         intact(tables)?;
-        self.permissions = permissions;
+        if std::mem::replace(&mut self.permissions, permissions) != permissions {
+            self.find_former_owners(rows)?;
+        }
         Ok(result)
+    }
+
+    pub(super) fn access_at(&self, principal: u64) -> access::At {
+        let is_version_3 = self.versions.cluster >= VERSION_3;
+        access::At { revision: self.revision, time: self.time, principal, is_version_3 }
     }
 
     fn run_service(
@@ -260,13 +263,11 @@ impl Machine {
         place: usize,
         version: u32,
     ) -> Result<DeltaResult, ApplyError> {
-        let at = self.moment(version);
-        let service = self.registry.at(place);
-        let name = service.name();
-        let mut context = Context::new(name, at, delta.session, &mut self.emitted);
-        let mut tables = Tables::new(rows, &self.scratch, name);
-        let result = service.apply(&mut tables, &mut context, delta.body);
-        intact(tables)?;
+        let apply = |service: &dyn ErasedService, tables: &mut Tables<'_>, context: &mut Context<'_>| {
+            service.apply(tables, context, delta.body)
+        };
+        let call = Call { place, version, session: delta.session, command: Some(delta.body) };
+        let result = self.call(rows, call, apply)?.unwrap_or_else(|full| Ok(Err(full)));
         if self.emitted.is_much() {
             self.store_events(rows)?;
         }
@@ -278,7 +279,7 @@ impl Machine {
     }
 
     /// The revision, time and id base of the current delta.
-    fn moment(&self, service_version: u32) -> Moment {
+    pub(super) fn moment(&self, service_version: u32) -> Moment {
         let Self { revision, time, id_base, .. } = *self;
         Moment { revision, time, id_base, cluster_version: self.versions.cluster, service_version }
     }
@@ -295,12 +296,10 @@ impl Machine {
         session: u64,
         call: impl Fn(&dyn ErasedService, &mut Tables<'_>, &mut Context<'_>),
     ) -> Result<(), ApplyError> {
-        for service in self.registry.iter() {
-            let Some(version) = self.version_of(&**service) else { continue };
-            let mut context = Context::new(service.name(), self.moment(version), session, &mut self.emitted);
-            let mut tables = Tables::new(rows, &self.scratch, service.name());
-            call(&**service, &mut tables, &mut context);
-            intact(tables)?;
+        for place in 0..self.registry.iter().count() {
+            let Some(version) = self.version_of(self.registry.at(place)) else { continue };
+            let called = self.call(rows, Call { place, version, session, command: None }, &call)?;
+            debug_assert!(called.is_ok(), "only commands are refused");
         }
         Ok(())
     }
@@ -311,8 +310,8 @@ impl Machine {
             self.session_ended(rows, session)?;
         }
         if self.permissions != 0 {
-            let (revision, time) = (self.revision, self.time);
-            self.change_access(rows, |tables| access::tick(tables, revision, time))?;
+            let at = self.access_at(0);
+            self.change_access(rows, |tables| access::tick(tables, &at))?;
         }
         self.each_service(rows, 0, |service, tables, context| service.tick(tables, context))
     }
@@ -320,7 +319,7 @@ impl Machine {
     /// Notifies all services of the end of a session.
     pub(super) fn session_ended(&mut self, rows: &mut dyn Rows, session: u64) -> Result<(), ApplyError> {
         self.sessions.ended(session);
-        self.owners.remove(&session);
+        self.owners.ended(session);
         self.each_service(rows, session, |service, tables, context| service.session_ended(tables, context))
     }
 

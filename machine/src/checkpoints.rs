@@ -8,9 +8,10 @@ use std::ops::{Bound, ControlFlow};
 use std::time::Duration;
 
 use quorate_service::Millis;
-use quorate_service::tables::{Table, Tables, View};
+use quorate_service::tables::{Damage, Rows, Table, Tables, View, end_of, row_hash};
 use serde::{Deserialize, Serialize};
 
+use crate::delta::{SESSION_SERVICE, SYSTEM_SERVICE};
 use crate::{number, span};
 
 const MARKS: Table<u64, Mark> = Table::new("checkpoints");
@@ -57,6 +58,21 @@ pub(super) fn set(tables: &mut Tables<'_>, revision: u64, time: Millis, hash: u1
         tables.remove(&MARKS, &old);
     }
     number
+}
+
+/// The hash of all rows but those of sessions and checkpoints. Builds that word a refusal differently
+/// have different rows of these two kinds in cluster version 1.
+pub(super) fn data_hash(rows: &dyn Rows) -> Result<u128, Damage> {
+    let mut hash = rows.hash();
+    for prefix in [format!("{SESSION_SERVICE}\0").into_bytes(), MARKS.prefix(SYSTEM_SERVICE)] {
+        let end = end_of(&prefix);
+        let scanned = rows.scan(Bound::Included(&prefix), Bound::Excluded(&end), &mut |key, value| {
+            hash = hash.wrapping_sub(row_hash(key, value));
+            ControlFlow::Continue(())
+        });
+        scanned.map_err(|e| Damage::Row { row: prefix.escape_ascii().to_string(), cause: e.to_string() })?;
+    }
+    Ok(hash)
 }
 
 /// The stored checkpoints, oldest first.

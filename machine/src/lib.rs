@@ -32,16 +32,20 @@ mod checkpoints;
 pub mod delta;
 mod events;
 mod last_events;
+mod limits;
 pub mod number;
+mod owners;
 mod reader;
 pub mod registry;
 mod replies;
+mod reply_index;
 mod reply_rows;
 pub mod secrets;
 mod session_row;
 mod sessions;
 mod settings;
 pub mod span;
+mod state_size;
 mod succession;
 mod system;
 pub mod versions;
@@ -56,12 +60,14 @@ pub use self::apply::supports;
 pub use self::checkpoints::{Checkpoint, Interval};
 pub use self::events::{Compacted, MAX_EVENTS};
 pub use self::last_events::EventFilter;
+use self::owners::Owners;
 pub use self::reader::{QueryError, Reader};
 pub use self::registry::{BadRequest, ErasedService, Registry};
 use self::replies::Live;
 pub use self::replies::{MAX_REPLIES, MAX_REPLY_BYTES};
-use self::reply_rows::ByNumber;
-pub use self::sessions::{DEFAULT_TTL, MAX_SESSIONS, SessionCommand, SessionReply, TTL_BOUNDS};
+pub use self::sessions::{
+    DEFAULT_TTL, MAX_SESSIONS, RESERVED_SESSIONS, SessionCommand, SessionInfo, SessionReply, TTL_BOUNDS,
+};
 pub use self::settings::{BACKUP_SCHEDULE, Settings, Share};
 pub use self::succession::{GAP, Succession};
 pub use self::system::{FIRST_NODE_ID, Predecessor, SystemCommand, SystemReply, id_base};
@@ -114,8 +120,15 @@ pub struct Machine {
     lacks: Vec<String>,
     /// The revision of the permissions; 0 without an authority. A copy of its row.
     permissions: u64,
-    /// The principals of sessions. A cache of their rows.
-    owners: ByNumber<u64>,
+    owners: Owners,
+    /// A copy of the setting `principal-share`.
+    share: Share,
+    /// A copy of the setting `max-state-size`.
+    max_state_size: Option<u64>,
+    /// The size of the state, if it has a limit. A copy of its row.
+    state_size: Option<state_size::Count>,
+    /// See [`Reader::data_hash`].
+    data_hash: Option<(u64, u128)>,
     events: events::Kept,
     /// The events of the current entry; empty between entries.
     emitted: Emitted,
@@ -134,6 +147,7 @@ impl Machine {
         let scratch = Scratch::default();
         let events = reader::view(rows, &scratch, events::NAMESPACE, events::Kept::find)?;
         let permissions = reader::view(rows, &scratch, access::NAMESPACE, |view| access::permissions(view))?;
+        let owners = reader::view(rows, &scratch, sessions::NAMESPACE, Owners::read)?;
         let mut machine = Self {
             registry,
             revision,
@@ -142,7 +156,11 @@ impl Machine {
             versions: Versions::default(),
             lacks: Vec::new(),
             permissions,
-            owners: ByNumber::default(),
+            owners,
+            share: Share::default(),
+            max_state_size: None,
+            state_size: None,
+            data_hash: None,
             events,
             emitted: Emitted::default(),
             sessions: Live::default(),
@@ -151,13 +169,17 @@ impl Machine {
             unusable: false,
         };
         machine.read_system(rows)?;
+        machine.find_former_owners(rows)?;
         Ok(machine)
     }
 
     /// Updates the copies of the system's rows.
     fn read_system(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
-        (self.id_base, self.versions) = reader::view(rows, &self.scratch, system::NAMESPACE, |view| {
-            (system::read_id_base(view), Versions::read(view))
+        reader::view(rows, &self.scratch, system::NAMESPACE, |view| {
+            (self.id_base, self.versions) = (system::read_id_base(view), Versions::read(view));
+            let settings = Settings::read(view);
+            (self.share, self.max_state_size) = (settings.principal_share(), settings.max_state_size());
+            self.state_size = state_size::Count::read(view);
         })?;
         self.lacks = self.versions.beyond(self.registry.versions());
         Ok(())

@@ -1,14 +1,19 @@
 //! Reads the state of a replica at one revision.
 
-use quorate_service::tables::{Damage, Rows, Scratch, View};
-use quorate_service::{Event, Millis, Position, QueryContext, Refusal};
+use std::collections::BTreeMap;
+use std::ops::Bound;
 
-use super::access::{self, Act, Authority, Principal};
+use quorate_service::events::Emitted;
+use quorate_service::tables::{Damage, Rows, Scratch, View};
+use quorate_service::{Context, Event, Lookup, Millis, Position, QueryContext, Refusal};
+
+use super::access::{self, Act, Authority, JoinToken, Principal};
 use super::registry::BadRequest;
+use super::session_row::SESSIONS;
 use super::versions::Versions;
 use super::{
-    ApplyError, Checkpoint, Compacted, EventFilter, Machine, Predecessor, Settings, backups, checkpoints,
-    events, sessions, system,
+    ApplyError, Checkpoint, Compacted, ErasedService, EventFilter, Machine, Predecessor, SessionInfo,
+    Settings, backups, checkpoints, events, sessions, system,
 };
 
 /// A view of one replica's state at one revision.
@@ -37,6 +42,9 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`Damage`] if a row cannot be read.
     pub fn next_deadline(&self) -> Result<Option<Millis>, Damage> {
+        if self.machine.has_upkeep() {
+            return Ok(Some(self.time()));
+        }
         let mut next = self.view(sessions::NAMESPACE, sessions::next_deadline)?;
         if self.permissions() != 0 {
             let deadline = self.view(access::NAMESPACE, access::next_deadline)?;
@@ -126,6 +134,14 @@ impl<'a> Reader<'a> {
         self.view(access::NAMESPACE, |view| access::has_server_token(view, hash))
     }
 
+    /// All tokens with which servers can join.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn join_tokens(&self) -> Result<Vec<JoinToken>, Damage> {
+        self.view(access::NAMESPACE, |view| access::join_tokens(view))
+    }
+
     /// The node id that [`AdmitServer`](access::AccessCommand::AdmitServer) gave to this request, if the
     /// request may still be repeated.
     ///
@@ -174,6 +190,82 @@ impl<'a> Reader<'a> {
     /// [`Damage`] if a row cannot be read.
     pub fn session_name(&self, session: u64) -> Result<Option<String>, Damage> {
         self.view(sessions::NAMESPACE, |view| sessions::name(view, session))
+    }
+
+    /// The number of open sessions.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn session_count(&self) -> Result<u64, Damage> {
+        self.view(sessions::NAMESPACE, sessions::count)
+    }
+
+    /// The number of sessions by the id of their principal.
+    pub fn session_owners(&self) -> BTreeMap<u64, usize> {
+        self.machine.owners.held().iter().map(|(principal, sessions)| (*principal, sessions.len())).collect()
+    }
+
+    /// The numbers of up to `limit` sessions after `after`, in order: those of these principals, or
+    /// all.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn session_ids(&self, owners: Option<&[u64]>, after: u64, limit: usize) -> Result<Vec<u64>, Damage> {
+        let Some(owners) = owners else {
+            return self.view(sessions::NAMESPACE, |view| sessions::ids(view, after, limit));
+        };
+        let held = owners.iter().filter_map(|owner| self.machine.owners.held().get(owner));
+        let later = (Bound::Excluded(after), Bound::Unbounded);
+        let mut ids: Vec<u64> = held.flat_map(|ids| ids.range(later).take(limit)).copied().collect();
+        ids.sort_unstable();
+        ids.truncate(limit);
+        Ok(ids)
+    }
+
+    /// The session with this number, if it is open.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn session(&self, session: u64) -> Result<Option<SessionInfo>, Damage> {
+        let row = match self.machine.sessions.unsettled(session) {
+            Some(newer) => Some(newer.clone()),
+            None => self.view(sessions::NAMESPACE, |view| view.get(&SESSIONS, &session))?,
+        };
+        let owner = self.machine.owners.of(session);
+        Ok(row.map(|row| SessionInfo {
+            session,
+            name: row.name,
+            owner,
+            ttl_ms: row.ttl_ms,
+            last_used: row.last_used,
+        }))
+    }
+
+    /// The size of the services' rows, in bytes. `None` while the setting `max-state-size` is off. In
+    /// the first seconds after it was set, this may be only a part of the size.
+    pub fn state_size(&self) -> Option<u64> {
+        self.machine.state_size.as_ref().map(|count| count.bytes)
+    }
+
+    /// The number of the last checkpoint, and the hash at it of all rows but those of sessions and
+    /// checkpoints. Only in cluster version 1, and only if this process has applied that checkpoint.
+    pub fn data_hash(&self) -> Option<(u64, u128)> {
+        self.machine.data_hash
+    }
+
+    /// Passes the tables of a service to `look`, which finds the name behind an id.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn look_up(
+        &self,
+        service: &dyn ErasedService,
+        look: impl FnOnce(&View<'_>, &Context<'_>) -> Option<Lookup>,
+    ) -> Result<Option<Lookup>, Damage> {
+        let Some(version) = self.machine.version_of(service) else { return Ok(None) };
+        let mut nothing = Emitted::default();
+        let context = Context::new(service.name(), self.machine.moment(version), 0, &mut nothing);
+        self.view(service.name(), |view| look(view, &context))
     }
 
     /// The last checkpoints, oldest first.

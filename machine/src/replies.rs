@@ -16,6 +16,7 @@ use quorate_service::tables::Tables;
 use quorate_service::{Millis, Refusal};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::reply_index::ReplyIndex;
 use super::reply_rows::{ByNumber, Kept, ReplyRows, retain, size};
 use super::session_row::{SESSIONS, Session};
 use crate::delta::{Delta, DeltaResult, Outcome};
@@ -41,6 +42,7 @@ pub(super) struct Live {
     /// The replies to the open session's deltas in the current entry, as a list of [`Kept`].
     fresh: Vec<u8>,
     fresh_count: u32,
+    fresh_index: ReplyIndex,
     rows: ReplyRows,
     buffer: Vec<u8>,
 }
@@ -83,13 +85,24 @@ impl Live {
         }
         let body_hash = xxh3_64_with_seed(delta.body, service_hash);
         // A sequence above the highest one so far cannot be a retry. This is the common case.
-        if delta.sequence <= session.max_sequence
-            && let Some((hash, outcome)) = find(tables, delta, session, &self.fresh, &mut self.rows)?
-        {
-            return match hash == body_hash {
-                true => Ok(Admission::Answer(outcome)),
-                false => answer(DeltaResult::SequenceReused),
-            };
+        if delta.sequence <= session.max_sequence {
+            let mut kept = self.fresh_index.find(&self.fresh, delta.sequence)?;
+            if kept.is_none() {
+                let mut inline = codec::items::<Kept<'_>>(&session.inline);
+                kept = inline
+                    .find(|kept| !matches!(kept, Ok((other, ..)) if *other != delta.sequence))
+                    .transpose()?;
+            }
+            if kept.is_none() {
+                kept = self.rows.find(tables, delta.session, session, delta.sequence)?;
+            }
+            match kept {
+                Some((_, hash, outcome)) if hash == body_hash => {
+                    return decode_outcome(outcome).map(Admission::Answer);
+                }
+                Some(_) => return answer(DeltaResult::SequenceReused),
+                None => {}
+            }
         }
         session.last_used = time;
         session.max_sequence = session.max_sequence.max(delta.sequence);
@@ -125,6 +138,7 @@ impl Live {
             return Ok(());
         }
         session.acked = acked;
+        self.fresh_index.clear();
         if acked + 1 == session.max_sequence {
             // The common case: the client has all earlier replies, so all of them can be removed
             // without being read.
@@ -166,10 +180,22 @@ impl Live {
         self.unsettled.insert(id, session);
         self.fresh.clear();
         self.fresh_count = 0;
+        self.fresh_index.clear();
         if self.unsettled.len() >= UNSETTLED {
             self.settle(tables)?;
         }
         Ok(())
+    }
+
+    /// Closes the open session, and frees what only the entry needed.
+    pub(super) fn end_entry(&mut self, tables: &mut Tables<'_>) -> Result<(), CodecError> {
+        self.rows.drop_recalled();
+        self.close(tables)
+    }
+
+    /// A session that is newer than its row. Only valid between entries.
+    pub(super) fn unsettled(&self, id: u64) -> Option<&Session> {
+        self.unsettled.get(&id)
     }
 
     /// Forgets what is in memory about a session that has ended.
@@ -205,32 +231,4 @@ fn decode_outcome(record: &[u8]) -> Result<Outcome, CodecError> {
         refusal.reason = reason;
     }
     Ok(outcome)
-}
-
-/// Finds the kept reply to the delta's sequence, and its hash.
-fn find(
-    tables: &Tables<'_>,
-    delta: &Delta<'_>,
-    session: &Session,
-    fresh: &[u8],
-    rows: &mut ReplyRows,
-) -> Result<Option<(u64, Outcome)>, CodecError> {
-    let within = |list: &[u8]| {
-        for kept in codec::items::<Kept<'_>>(list) {
-            let (sequence, hash, outcome) = kept?;
-            if sequence == delta.sequence {
-                return Ok(Some((hash, decode_outcome(outcome)?)));
-            }
-        }
-        Ok(None)
-    };
-    for list in [fresh, &session.inline] {
-        if let Some(found) = within(list)? {
-            return Ok(Some(found));
-        }
-    }
-    match rows.find(tables, delta.session, session, delta.sequence)? {
-        Some(list) => within(&list),
-        None => Ok(None),
-    }
 }

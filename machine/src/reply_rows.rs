@@ -10,18 +10,23 @@
 //!   they take too much memory. Then they are read from the rows again, which stay the same.
 //! - A directory that is in memory is complete.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use quorate_service::codec::{self, CodecError, Raw};
 use quorate_service::tables::{Table, Tables};
 
+use super::reply_index::ReplyIndex;
 use super::session_row::Session;
 
 /// Replies by session and lowest sequence. Each row is a list of [`Kept`].
 const REPLIES: Table<(u64, u64), Bytes> = Table::new("replies");
 /// Maximum number of ranges in all directories. They take up to about 16 MiB.
 const MAX_RANGES: usize = 1 << 16;
+/// Size of the recalled rows above which they are dropped, in bytes.
+const MAX_RECALLED_BYTES: usize = 16 << 20;
 
 /// A kept reply: the sequence, the hash of the service and body, and the encoded outcome.
 pub(super) type Kept<'a> = (u64, u64, &'a [u8]);
@@ -37,6 +42,9 @@ pub(super) struct ReplyRows {
     directories: ByNumber<Directory>,
     /// The number of ranges in all directories.
     ranges: usize,
+    /// The rows that retries in the current entry have read. The replies at a key never change.
+    recalled: BTreeMap<(u64, u64), (Bytes, ReplyIndex)>,
+    recalled_bytes: usize,
 }
 
 /// The rows of one session, by lowest sequence.
@@ -79,8 +87,8 @@ impl Row {
     }
 
     fn contains(&self, sequence: u64) -> bool {
-        self.highest() >= sequence
-            && self.ranges.iter().any(|(first, last)| (*first..=*last).contains(&sequence))
+        let begun = self.ranges.partition_point(|(first, _)| *first <= sequence);
+        self.ranges[..begun].last().is_some_and(|(_, last)| sequence <= *last)
     }
 }
 
@@ -113,21 +121,39 @@ impl ReplyRows {
         Ok(())
     }
 
-    /// Returns the row that contains the reply to `sequence`, if it is in a row.
+    /// Returns the reply to `sequence`, if it is in a row.
     pub(super) fn find(
         &mut self,
         tables: &Tables<'_>,
         id: u64,
         session: &Session,
         sequence: u64,
-    ) -> Result<Option<Bytes>, CodecError> {
+    ) -> Result<Option<Kept<'_>>, CodecError> {
         if session.rows == 0 {
             return Ok(None);
         }
         let directory = self.directory(tables, id)?;
         let begun = directory.partition_point(|row| row.lowest() <= sequence);
         let row = directory[..begun].iter().rev().find(|row| row.contains(sequence));
-        Ok(row.and_then(|row| tables.get(&REPLIES, &(id, row.lowest()))))
+        let Some(key) = row.map(|row| (id, row.lowest())) else { return Ok(None) };
+        if self.recalled_bytes > MAX_RECALLED_BYTES {
+            self.drop_recalled();
+        }
+        let (list, index) = match self.recalled.entry(key) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => {
+                let list = tables.get(&REPLIES, &key).unwrap_or_default();
+                self.recalled_bytes += list.len();
+                unknown.insert((list, ReplyIndex::default()))
+            }
+        };
+        index.find(list, sequence)
+    }
+
+    /// Drops the copies of rows that [`Self::find`] has made.
+    pub(super) fn drop_recalled(&mut self) {
+        self.recalled.clear();
+        self.recalled_bytes = 0;
     }
 
     /// Removes the acknowledged replies. A row that also contains others is written again without

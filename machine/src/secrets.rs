@@ -21,6 +21,20 @@ pub fn contains(text: impl AsRef<[u8]>) -> bool {
     find(text.as_ref()).is_some()
 }
 
+/// Checks a text that is about to enter the log. `what` names it, such as "a session's name".
+///
+/// # Errors
+/// A message without the text, if it contains a token.
+pub fn refuse(what: &str, text: &str) -> Result<(), String> {
+    if !contains(text) {
+        return Ok(());
+    }
+    Err(format!(
+        "{what} contains what looks like the secret of a token, and the log would show it: nothing was \
+         done. Check the order of the arguments"
+    ))
+}
+
 /// Replaces each token in the text by [`REDACTED`]. JSON stays valid.
 ///
 /// ```

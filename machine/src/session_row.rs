@@ -6,6 +6,8 @@ use quorate_service::tables::Table;
 use serde::{Deserialize, Serialize};
 
 pub(super) const SESSIONS: Table<u64, Session> = Table::new("sessions");
+/// The principal that opened a session, if any.
+pub(super) const OWNERS: Table<u64, u64> = Table::new("owners");
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Session {

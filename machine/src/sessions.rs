@@ -9,13 +9,15 @@ use quorate_service::{Millis, Refusal};
 use serde::{Deserialize, Serialize};
 
 use super::reply_rows;
-use super::session_row::{SESSIONS, Session};
+use super::session_row::{OWNERS, SESSIONS, Session};
 
 /// The namespace of the sessions' tables.
 pub(super) const NAMESPACE: &str = crate::delta::SESSION_SERVICE;
 
 /// Maximum number of open sessions.
 pub const MAX_SESSIONS: u64 = 100_000;
+/// Number of sessions that administrators can open beyond [`MAX_SESSIONS`].
+pub const RESERVED_SESSIONS: u64 = 1_000;
 /// The default time to live of a session without requests, in milliseconds.
 pub const DEFAULT_TTL: Millis = 60_000;
 /// The shortest and longest time to live, in milliseconds. Other values are clamped to this range.
@@ -25,8 +27,6 @@ const EXPIRIES_PER_TICK: usize = 128;
 const NAMES: Table<String, u64> = Table::new("names");
 /// The sessions of principals by name. Each principal has names of its own.
 const OWNED_NAMES: Table<(u64, String), u64> = Table::new("owned_names");
-/// The principal that opened a session, if any.
-const OWNERS: Table<u64, u64> = Table::new("owners");
 /// The next time to check each session. Requests do not change it: if a tick finds that the session
 /// was used meanwhile, it sets a new deadline. Each open session has exactly one row here.
 const DEADLINES: Table<(u64, u64), ()> = Table::new("deadlines");
@@ -68,11 +68,55 @@ pub struct SessionReply {
     pub created: bool,
 }
 
+/// An open session, for administrators.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SessionInfo {
+    /// The number of the session.
+    pub session: u64,
+    /// The name that its client gave it.
+    pub name: Option<String>,
+    /// The id of the principal that opened it; 0 for nobody.
+    pub owner: u64,
+    /// The time to live without requests, in milliseconds.
+    pub ttl_ms: Millis,
+    /// The logged time of its last request.
+    pub last_used: Millis,
+}
+
+/// Who sends a session command, and how many sessions it may have.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sender {
+    /// 0 stands for nobody in particular: a cluster without an authority, or a server.
+    pub(super) principal: u64,
+    /// Whether it may use the reserve.
+    pub(super) is_admin: bool,
+    /// Its share of the sessions, if it holds that many already.
+    pub(super) exhausted_share: Option<usize>,
+}
+
 #[derive(Debug, Default, Clone, Copy, PartialEq, Serialize, Deserialize)]
 struct Counts {
     /// The number of the last session, without the base of the cluster's ids.
     last_id: u64,
     live: u64,
+}
+
+/// The number of open sessions.
+pub(super) fn count(tables: &View<'_>) -> u64 {
+    tables.get(&COUNTS, &()).unwrap_or_default().live
+}
+
+/// The numbers of up to `limit` sessions after `after`.
+pub(super) fn ids(tables: &View<'_>, after: u64, limit: usize) -> Vec<u64> {
+    let mut ids = Vec::new();
+    tables.range(&SESSIONS, (Bound::Excluded(&after), Bound::Unbounded), |id, _| {
+        if ids.len() == limit {
+            return ControlFlow::Break(());
+        }
+        ids.push(id);
+        ControlFlow::Continue(())
+    });
+    ids
 }
 
 /// The name of a session.
@@ -81,7 +125,7 @@ pub(super) fn name(tables: &View<'_>, session: u64) -> Option<String> {
 }
 
 /// The principal that opened a session; 0 for nobody.
-pub(super) fn owner(tables: &Tables<'_>, session: u64) -> u64 {
+fn owner(tables: &Tables<'_>, session: u64) -> u64 {
     tables.get(&OWNERS, &session).unwrap_or(0)
 }
 
@@ -92,16 +136,17 @@ fn find(tables: &Tables<'_>, id: u64, principal: u64) -> Result<Session, Refusal
     session.ok_or_else(|| expired(id))
 }
 
-/// Applies a session command of `principal`.
+/// Applies a session command.
 pub(super) fn apply(
     tables: &mut Tables<'_>,
     command: SessionCommand,
-    principal: u64,
+    sender: Sender,
     time: Millis,
     id_base: u64,
 ) -> Result<SessionReply, Refusal> {
+    let principal = sender.principal;
     match command {
-        SessionCommand::Open { name, ttl_ms } => open(tables, name, ttl_ms, principal, time, id_base),
+        SessionCommand::Open { name, ttl_ms } => open(tables, name, ttl_ms, sender, time, id_base),
         SessionCommand::KeepAlive { session: id } => {
             let mut session = find(tables, id, principal)?;
             session.last_used = time;
@@ -121,7 +166,7 @@ fn open(
     tables: &mut Tables<'_>,
     name: Option<String>,
     ttl_ms: Option<Millis>,
-    principal: u64,
+    Sender { principal, is_admin, exhausted_share }: Sender,
     time: Millis,
     id_base: u64,
 ) -> Result<SessionReply, Refusal> {
@@ -137,10 +182,15 @@ fn open(
         tables.check(false, "every name has a session");
     }
     let mut counts = tables.get(&COUNTS, &()).unwrap_or_default();
-    if counts.live >= MAX_SESSIONS {
-        let detail =
-            format!("{MAX_SESSIONS} sessions are open; close some, or wait until unused ones expire");
-        return Err(Refusal::new("too_many_sessions", detail).with_status(429));
+    let too_many = |cause: String| {
+        let detail = format!("{cause}; close some, or wait until unused ones expire");
+        Err(Refusal::new("too_many_sessions", detail).with_status(429))
+    };
+    if counts.live >= MAX_SESSIONS + if is_admin { RESERVED_SESSIONS } else { 0 } {
+        return too_many(format!("{} sessions are open", counts.live));
+    }
+    if let Some(share) = exhausted_share {
+        return too_many(format!("this token has its share of {share} sessions (setting principal-share)"));
     }
     counts.last_id += 1;
     counts.live += 1;
@@ -205,6 +255,14 @@ fn end(tables: &mut Tables<'_>, id: u64, session: Session) {
     let mut counts = tables.get(&COUNTS, &()).unwrap_or_default();
     tables.count_down("the number of sessions", &mut counts.live, 1);
     tables.put(&COUNTS, &(), &counts);
+}
+
+/// Ends a session whose token has ended.
+pub(super) fn end_orphan(tables: &mut Tables<'_>, id: u64) {
+    match tables.get(&SESSIONS, &id) {
+        Some(session) => end(tables, id, session),
+        None => tables.check(false, "every owner has a session"),
+    }
 }
 
 /// Ends all sessions, and returns their numbers.

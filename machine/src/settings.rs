@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::checkpoints::Interval;
 use crate::backups::Schedule;
 use crate::versions::{FIRST_RELEASE, VERSION_3, Versions};
-use crate::{number, span};
+use crate::{number, secrets, span};
 
 const VALUES: Table<String, String> = Table::new("settings");
 /// The revision of the last change.
@@ -23,6 +23,7 @@ const CHANGED: Table<(), u64> = Table::new("settings_changed");
 /// The accepted target sizes: the number of data servers that vote.
 const TARGET_SIZES: RangeInclusive<usize> = 1..=9;
 const STABILIZATIONS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3_600);
+
 /// A setting that this build knows.
 struct Known {
     name: &'static str,
@@ -154,6 +155,7 @@ impl Settings {
     /// # Errors
     /// A message, if there is no such setting or the value is invalid.
     pub fn check(name: &str, value: &str) -> Result<(), String> {
+        secrets::refuse("a setting", &format!("{name} {value}"))?;
         known(name, value)?;
         if name == BACKUP_SCHEDULE || is_canonical(value) {
             return Ok(());

@@ -51,7 +51,8 @@ impl Machine {
             system::skip_ids(tables, GAP)
         })?;
         self.read_system(rows)?;
-        self.change_access(rows, |tables| access::end_tokens(tables, keep_tokens, revision))?;
+        let at = self.access_at(0);
+        self.change_access(rows, |tables| access::end_tokens(tables, keep_tokens, &at))?;
         for session in self.change(rows, sessions::NAMESPACE, sessions::end_all)? {
             self.session_ended(rows, session)?;
         }

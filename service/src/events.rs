@@ -65,6 +65,16 @@ pub struct Emitted {
     topics: Vec<(Position, TopicHash)>,
 }
 
+/// The end of an [`Emitted`] at some moment.
+#[derive(Clone, Copy)]
+pub struct Mark {
+    full: usize,
+    encoded: usize,
+    topics: usize,
+    extent: Option<Extent>,
+    last: Position,
+}
+
 impl Emitted {
     pub fn push(&mut self, revision: u64, service: &str, topic: &str, event: &impl Serialize) {
         let position = match self.last {
@@ -85,6 +95,22 @@ impl Emitted {
             self.full.push((*extent, std::mem::take(&mut self.encoded)));
             self.extent = None;
         }
+    }
+
+    /// Remembers the current end, for [`Self::rewind`].
+    pub fn mark(&self) -> Mark {
+        let (full, encoded, topics) = (self.full.len(), self.encoded.len(), self.topics.len());
+        Mark { full, encoded, topics, extent: self.extent, last: self.last }
+    }
+
+    /// Removes the events after `mark`. There must have been no [`Self::finish`] since.
+    pub fn rewind(&mut self, mark: Mark) {
+        if let Some((_, encoded)) = self.full.drain(mark.full..).next() {
+            self.encoded = encoded;
+        }
+        self.encoded.truncate(mark.encoded);
+        self.topics.truncate(mark.topics);
+        (self.extent, self.last) = (mark.extent, mark.last);
     }
 
     /// Whether a block is complete, so that it should be written before the end of the log entry.

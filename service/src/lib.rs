@@ -62,5 +62,5 @@ pub use self::events::{Event, MAX_EVENT_BYTES, Position};
 pub use self::refusal::{Reason, Refusal};
 #[doc(hidden)]
 pub use self::service::Moment;
-pub use self::service::{Context, Millis, Names, QueryContext, Service};
+pub use self::service::{Context, Lookup, Millis, Names, QueryContext, Service};
 pub use self::tables::{Key, Readable, Table, Tables, View};

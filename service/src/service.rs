@@ -32,12 +32,12 @@ pub trait Service: Send + Sync + 'static {
     const VERSION: u32 = 1;
     /// The commands that `apply` executes.
     type Command: Serialize + DeserializeOwned + Send;
-    /// The reply of `apply`. Its JSON must be an object. For an enum, the object contains the
-    /// fields of the variant, so each command can have its own variant.
+    /// The reply of `apply`. For an enum, the JSON object contains the fields of the variant, so each
+    /// command can have its own variant. If the JSON is no object, HTTP sends it in the field `value`.
     type Reply: Serialize + DeserializeOwned + Send;
     /// The queries that `query` answers.
     type Query: Serialize + DeserializeOwned + Send;
-    /// The answer of `query`. Its JSON must be an object.
+    /// The answer of `query`. If its JSON is no object, HTTP sends it in the field `value`.
     type Answer: Serialize + Send;
 
     /// Applies one command. It should take far less than 50 µs, even with a large state. Up to
@@ -82,8 +82,8 @@ pub trait Service: Send + Sync + 'static {
     /// call, and let the next tick do the rest.
     fn tick(&self, _tables: &mut Tables<'_>, _context: &mut Context<'_>) {}
 
-    /// Called when the context's session has ended, because the client closed it or it expired.
-    /// Must be as fast as `apply`, because up to 128 sessions can end at once.
+    /// Called when the context's session has ended, because the client closed it, it expired, or its
+    /// token ended. Must be as fast as `apply`, because about 1,000 sessions can end at once.
     fn session_ended(&self, _tables: &mut Tables<'_>, _context: &mut Context<'_>) {}
 
     /// Called once when a restore or a recovery creates a new cluster from these tables. All sessions
@@ -105,6 +105,50 @@ pub trait Service: Send + Sync + 'static {
     fn topic_names<'a>(&self, _topic: &'a str) -> Names<'a> {
         Names::All
     }
+
+    /// For a command that identifies its object by an id: finds the object's name, such as the queue
+    /// of a job. A permission for that name then permits the command, so the name of an object must
+    /// never change. Called only if the caller lacks the permission for [`Self::command_names`].
+    /// `context` belongs to the last applied command.
+    fn command_lookup(
+        &self,
+        _tables: &View<'_>,
+        _context: &Context<'_>,
+        _command: &Self::Command,
+    ) -> Option<Lookup> {
+        None
+    }
+
+    /// Finds the name of the object that a query reads, like [`Self::command_lookup`].
+    fn query_lookup(
+        &self,
+        _tables: &View<'_>,
+        _context: &Context<'_>,
+        _query: &Self::Query,
+    ) -> Option<Lookup> {
+        None
+    }
+
+    /// Whether a command may take the state beyond the setting `max-state-size`. Commands that do not
+    /// grow the state always run. Return true for those that grow it a little, and that clients need
+    /// to delete data. Like `apply`, the answer may only change with the service's version.
+    fn runs_when_full(&self, _command: &Self::Command) -> bool {
+        false
+    }
+}
+
+/// What an id stands for. See [`Service::command_lookup`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Lookup {
+    /// The object exists, and has this name.
+    Name(String),
+    /// There is no such object, and none will ever get this id. A permission for any name of the
+    /// service is enough to learn that.
+    Gone,
+    /// There is no such object, but a later one may get this id. A command then needs the permission
+    /// for the whole service.
+    Unissued,
 }
 
 /// The names within a service for which a caller needs a permission.

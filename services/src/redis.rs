@@ -246,6 +246,11 @@ impl Service for Redis {
         refusal_text(key)
     }
 
+    fn runs_when_full(&self, command: &Command) -> bool {
+        // It comes before the first command, which may be a delete.
+        matches!(command, Command::Enable {})
+    }
+
     fn command_names<'a>(&self, command: &'a Command) -> Names<'a> {
         match command {
             Command::Enable {} => Names::All,

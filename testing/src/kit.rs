@@ -24,7 +24,7 @@ pub struct Session(u64);
 /// A service on two replicas. Their time only advances when the test calls [`Kit::advance`].
 ///
 /// For each call, the kit checks that both replicas agree, that the encoded command can be decoded
-/// again, and that a refusal changes no rows.
+/// again, that the reply can be written as JSON, and that a refusal changes no rows.
 pub struct Kit<S> {
     service: Arc<S>,
     replicas: Replicas,
@@ -99,6 +99,10 @@ impl<S: Service> Kit<S> {
                 refusal.code
             );
         }
+        if let DeltaResult::Reply(reply) = &outcome.result {
+            let json = quorate_machine::ErasedService::reply_to_json(&*self.service, reply, &mut Vec::new());
+            json.unwrap_or_else(|error| panic!("a server could not send the reply: {error}"));
+        }
         self.calls.push((delta, outcome.clone()));
         reply(outcome)
     }
@@ -126,6 +130,9 @@ impl<S: Service> Kit<S> {
         let context = QueryContext { revision: self.replicas.reader().revision(), time: self.time };
         let answer = self.service.query(&view, &context, query);
         assert_eq!(view.damage(), None, "a row cannot be read");
+        if let Ok(Err(error)) = answer.as_ref().map(serde_json::to_vec) {
+            panic!("a server could not send the answer: not representable as JSON: {error}");
+        }
         answer.map_err(|refusal| refusal.rendered(|key| self.service.refusal_text(key)))
     }
 

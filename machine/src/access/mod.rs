@@ -13,6 +13,7 @@
 //!   increases whenever a token stops working.
 
 mod grant;
+mod join_tokens;
 
 use std::ops::{Bound, ControlFlow};
 
@@ -22,6 +23,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 pub use self::grant::{CLUSTER, Grant, Level, Principal};
+use self::join_tokens::CREATORS;
+pub(super) use self::join_tokens::join_tokens;
+pub use self::join_tokens::{JoinToken, join_token_name};
 
 /// The namespace of the tables.
 pub(super) const NAMESPACE: &str = crate::delta::ACCESS_SERVICE;
@@ -127,6 +131,11 @@ pub enum AccessCommand {
         request: [u8; 32],
         /// An unused node id. A repeated request ignores it.
         node_id: u64,
+    },
+    /// Ends a token with which servers can join. Needs cluster version 3.
+    RevokeServerToken {
+        /// The hash of its secret.
+        hash: [u8; 32],
     },
 }
 
@@ -239,6 +248,7 @@ impl AccessCommand {
             Self::RevokeToken { name } => ("revoke_token", name.clone()),
             Self::CreateServerToken { uses, .. } => ("create_server_token", format!("for {uses}")),
             Self::UseServerToken { .. } | Self::AdmitServer { .. } => ("use_server_token", String::new()),
+            Self::RevokeServerToken { hash } => ("revoke_server_token", join_token_name(hash)),
             Self::Note { act, subject } => (act, subject.clone()),
             Self::Joined { node_id, name } => ("join", format!("{name} (node {node_id})")),
         }
@@ -257,6 +267,8 @@ pub(super) struct At {
     pub(super) revision: u64,
     pub(super) time: Millis,
     pub(super) principal: u64,
+    /// Whether the cluster has finalized version 3.
+    pub(super) is_version_3: bool,
 }
 
 /// Applies a command.
@@ -277,6 +289,12 @@ pub(super) fn apply(
             if tables.get(&CHANGED, &()).is_none() {
                 tables.put(&CHANGED, &(), &at.revision);
             }
+            let mut earlier = tables.get(&AUTHORITY, &()).into_iter().flat_map(|old| old.certificates);
+            if at.is_version_3 && earlier.any(|old| !authority.certificates.contains(&old)) {
+                // A join token names an authority, but its holder can put in the new one.
+                join_tokens::end_of(tables, None, at);
+                forget_admissions(tables, Millis::MAX);
+            }
             tables.put(&AUTHORITY, &(), &authority);
             true
         }
@@ -284,11 +302,18 @@ pub(super) fn apply(
             let expires = ttl_ms.map(|ttl| at.time.saturating_add(ttl));
             create(tables, Row { name, hash, allow, created: at.time, expires }, at.revision)?
         }
-        AccessCommand::RotateToken { name, hash } => rotate(tables, &name, hash, at.revision)?,
+        AccessCommand::RotateToken { name, hash } => rotate(tables, &name, hash, at)?,
         AccessCommand::RevokeToken { name } => {
             let (id, row) = find(tables, &name)?;
             check_other_admin(tables, id, &row)?;
-            end(tables, Hash(row.hash), at.revision);
+            end(tables, Hash(row.hash), at);
+            true
+        }
+        AccessCommand::RevokeServerToken { hash } => {
+            let Some(Token::Server { expires, .. }) = tables.get(&TOKENS, &Hash(hash)) else {
+                return Err(unknown_token(&subject));
+            };
+            forget(tables, Hash(hash), Some(expires));
             true
         }
         AccessCommand::CreateServerToken { hash, uses, ttl_ms } => {
@@ -296,7 +321,11 @@ pub(super) fn apply(
                 return Err(Refusal::new("bad_token", "`uses` must be at least 1").with_status(400));
             }
             let expires = at.time.saturating_add(ttl_ms);
-            add(tables, Hash(hash), &Token::Server { uses, expires }, Some(expires))?
+            let is_new = add(tables, Hash(hash), &Token::Server { uses, expires }, Some(expires))?;
+            if is_new && at.is_version_3 && at.principal != 0 {
+                tables.put(&CREATORS, &Hash(hash), &at.principal);
+            }
+            is_new
         }
         AccessCommand::UseServerToken { hash } => {
             join(tables, Hash(hash), at)?;
@@ -362,24 +391,30 @@ fn create(tables: &mut Tables<'_>, row: Row, revision: u64) -> Result<bool, Refu
     Ok(true)
 }
 
-fn rotate(tables: &mut Tables<'_>, name: &String, hash: [u8; 32], revision: u64) -> Result<bool, Refusal> {
+fn rotate(tables: &mut Tables<'_>, name: &String, hash: [u8; 32], at: &At) -> Result<bool, Refusal> {
     let (id, row) = find(tables, name)?;
     if row.hash == hash {
         return Ok(false);
     }
     add(tables, Hash(hash), &Token::Caller(id), row.expires)?;
     forget(tables, Hash(row.hash), row.expires);
+    if row.is_admin() {
+        join_tokens::end_of(tables, Some(id), at);
+    }
     tables.put(&PRINCIPALS, &id, &Row { hash, ..row });
-    tables.put(&CHANGED, &(), &revision);
+    tables.put(&CHANGED, &(), &at.revision);
     Ok(true)
 }
 
 fn find(tables: &Tables<'_>, name: &String) -> Result<(u64, Row), Refusal> {
     let found = tables.get(&NAMES, name).and_then(|id| Some((id, tables.get(&PRINCIPALS, &id)?)));
-    found.ok_or_else(|| {
-        let text = format!("there is no token {name}; `quorate token list` shows all");
-        Refusal::new("token_unknown", text).with_status(404)
-    })
+    found.ok_or_else(|| unknown_token(name))
+}
+
+/// The refusal of a change to a token that does not exist.
+pub fn unknown_token(name: &str) -> Refusal {
+    let text = format!("there is no token {}; `quorate token list` shows all", crate::secrets::redact(name));
+    Refusal::new("token_unknown", text).with_status(404)
 }
 
 /// Refuses to end the last token that can create others. A token that expires does not replace one
@@ -428,6 +463,7 @@ fn add(tables: &mut Tables<'_>, hash: Hash, token: &Token, expires: Option<Milli
 /// Removes the hash of a token.
 fn forget(tables: &mut Tables<'_>, hash: Hash, expires: Option<Millis>) {
     tables.remove(&TOKENS, &hash);
+    tables.remove(&CREATORS, &hash);
     if let Some(expires) = expires {
         tables.remove(&DEADLINES, &(expires, hash));
     }
@@ -437,16 +473,19 @@ fn forget(tables: &mut Tables<'_>, hash: Hash, expires: Option<Millis>) {
 }
 
 /// Ends a token, and its principal if it has one. Returns the principal's name.
-fn end(tables: &mut Tables<'_>, hash: Hash, revision: u64) -> Option<String> {
+fn end(tables: &mut Tables<'_>, hash: Hash, at: &At) -> Option<String> {
     match tables.get(&TOKENS, &hash) {
         Some(Token::Caller(id)) => {
             let row = tables.get(&PRINCIPALS, &id);
             tables.check(row.is_some(), "every token has a principal");
             let row = row?;
             forget(tables, hash, row.expires);
+            if row.is_admin() {
+                join_tokens::end_of(tables, Some(id), at);
+            }
             tables.remove(&PRINCIPALS, &id);
             tables.remove(&NAMES, &row.name);
-            tables.put(&CHANGED, &(), &revision);
+            tables.put(&CHANGED, &(), &at.revision);
             keep_name(tables, id, &row.name);
             Some(row.name)
         }
@@ -525,16 +564,20 @@ fn record(tables: &mut Tables<'_>, act: Act) {
     tables.put(&COUNTS, &(), &counts);
 }
 
-/// Ends the tokens that have expired at `time`.
-pub(super) fn tick(tables: &mut Tables<'_>, revision: u64, time: Millis) {
+/// Ends the tokens that have expired.
+pub(super) fn tick(tables: &mut Tables<'_>, at: &At) {
+    let (revision, time) = (at.revision, at.time);
     let mut due = Vec::new();
     let last = (time, Hash([u8::MAX; 32]));
-    tables.range(&DEADLINES, (Bound::Unbounded, Bound::Included(&last)), |(_, hash), ()| {
-        due.push(hash);
+    tables.range(&DEADLINES, (Bound::Unbounded, Bound::Included(&last)), |key, ()| {
+        due.push(key);
         if due.len() < EXPIRIES_PER_TICK { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
-    for hash in due {
-        if let Some(subject) = end(tables, hash, revision) {
+    for key in due {
+        // A join token may have ended with its creator in this tick.
+        if tables.get(&DEADLINES, &key).is_some()
+            && let Some(subject) = end(tables, key.1, at)
+        {
             record(
                 tables,
                 Act { revision, time, by: String::new(), act: "expire_token".to_owned(), subject },
@@ -544,8 +587,9 @@ pub(super) fn tick(tables: &mut Tables<'_>, revision: u64, time: Millis) {
 }
 
 /// Ends the tokens of joining servers, and those of callers unless `keep_callers` is set.
-pub(super) fn end_tokens(tables: &mut Tables<'_>, keep_callers: bool, revision: u64) {
+pub(super) fn end_tokens(tables: &mut Tables<'_>, keep_callers: bool, at: &At) {
     forget_admissions(tables, Millis::MAX);
+    join_tokens::end_of(tables, None, at);
     let mut ending = Vec::new();
     tables.range(&TOKENS, (Bound::Unbounded, Bound::Unbounded), |hash, token| {
         if !(keep_callers && matches!(token, Token::Caller(_))) {
@@ -554,7 +598,7 @@ pub(super) fn end_tokens(tables: &mut Tables<'_>, keep_callers: bool, revision: 
         ControlFlow::Continue(())
     });
     for hash in ending {
-        end(tables, hash, revision);
+        end(tables, hash, at);
     }
 }
 
@@ -589,9 +633,14 @@ pub(super) fn authority(view: &View<'_>) -> Option<Authority> {
 /// servers.
 pub(super) fn principal(view: &View<'_>, hash: &[u8; 32]) -> Option<Principal> {
     match view.get(&TOKENS, &Hash(*hash))? {
-        Token::Caller(id) => Some(view.get(&PRINCIPALS, &id)?.into_principal(id)),
+        Token::Caller(id) => principal_by_id(view, id),
         Token::Server { .. } => None,
     }
+}
+
+/// The principal with this id, unless its token has ended.
+pub(super) fn principal_by_id(tables: &impl Readable, id: u64) -> Option<Principal> {
+    Some(tables.get(&PRINCIPALS, &id)?.into_principal(id))
 }
 
 /// All principals, in the order of their creation.
@@ -634,7 +683,7 @@ mod tests {
         let allow = vec!["counter:a*=write".parse().unwrap()];
         let authority = Authority { certificates: vec![vec![1, 2]], sealed_key: vec![3] };
         let note = AccessCommand::Note { act: "x".to_owned(), subject: "y".to_owned() };
-        let commands: [(AccessCommand, &[&[u8]]); 9] = [
+        let commands: [(AccessCommand, &[&[u8]]); 10] = [
             (AccessCommand::SetAuthority(authority), &[b"\x00\x01\x02\x01\x02\x01\x03"]),
             (
                 AccessCommand::CreateToken { name: name.clone(), hash, allow, ttl_ms: Some(5) },
@@ -650,6 +699,7 @@ mod tests {
                 AccessCommand::AdmitServer { hash, request: [8; 32], node_id: 2 },
                 &[b"\x08", &hash, &[8; 32], b"\x02"],
             ),
+            (AccessCommand::RevokeServerToken { hash }, &[b"\x09", &hash]),
         ];
         for (command, bytes) in commands {
             let wanted = [&[1][..], &bytes.concat()].concat();

@@ -2,7 +2,7 @@
 
 use quorate_service::codec::{self, CodecError};
 use quorate_service::tables::{Tables, View};
-use quorate_service::{Context, Millis, Names, QueryContext, Refusal, Service};
+use quorate_service::{Context, Lookup, Millis, Names, QueryContext, Refusal, Service};
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::error::Category;
@@ -91,7 +91,7 @@ pub trait ErasedService: Send + Sync {
     /// [`CodecError`] if the body is not a command of this service.
     fn command_to_json(&self, body: &[u8]) -> Result<serde_json::Value, CodecError>;
 
-    /// Converts an encoded reply to a JSON object, and appends its text to `out`.
+    /// Converts an encoded reply to JSON, and appends its text to `out`.
     ///
     /// # Errors
     /// [`CodecError`] if the bytes are not a reply of this service. `out` may then contain a
@@ -99,7 +99,7 @@ pub trait ErasedService: Send + Sync {
     fn reply_to_json(&self, reply: &[u8], out: &mut Vec<u8>) -> Result<(), CodecError>;
 
     /// Answers the query `name` with URL parameters, such as `name=hits&limit=10`. The answer is
-    /// the text of a JSON object.
+    /// JSON text.
     ///
     /// # Errors
     /// [`BadRequest`] if there is no such query, or a parameter is invalid.
@@ -117,6 +117,21 @@ pub trait ErasedService: Send + Sync {
     /// Passes [`Service::query_names`] to `check`. A query that [`Self::query`] rejects as invalid
     /// concerns no names.
     fn check_query(&self, name: &str, params: &str, check: &mut dyn FnMut(Names<'_>));
+
+    /// [`Service::command_lookup`] of an encoded command.
+    fn command_lookup(&self, tables: &View<'_>, context: &Context<'_>, body: &[u8]) -> Option<Lookup>;
+
+    /// [`Service::query_lookup`] of the query `name` with URL parameters.
+    fn query_lookup(
+        &self,
+        tables: &View<'_>,
+        context: &Context<'_>,
+        name: &str,
+        params: &str,
+    ) -> Option<Lookup>;
+
+    /// [`Service::runs_when_full`] of an encoded command.
+    fn runs_when_full(&self, body: &[u8]) -> bool;
 
     /// [`Service::topic_names`].
     fn topic_names<'a>(&self, topic: &'a str) -> Names<'a>;
@@ -248,6 +263,24 @@ impl<S: Service> ErasedService for S {
             Ok(query) => check(Service::query_names(self, &query)),
             Err(_) => check(Names::Each(&[])),
         }
+    }
+
+    fn command_lookup(&self, tables: &View<'_>, context: &Context<'_>, body: &[u8]) -> Option<Lookup> {
+        Service::command_lookup(self, tables, context, &codec::decode(body).ok()?)
+    }
+
+    fn query_lookup(
+        &self,
+        tables: &View<'_>,
+        context: &Context<'_>,
+        name: &str,
+        params: &str,
+    ) -> Option<Lookup> {
+        Service::query_lookup(self, tables, context, &decode_query(name, params).ok()?)
+    }
+
+    fn runs_when_full(&self, body: &[u8]) -> bool {
+        codec::decode(body).is_ok_and(|command| Service::runs_when_full(self, &command))
     }
 
     fn topic_names<'a>(&self, topic: &'a str) -> Names<'a> {

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde::de::value::{Error, MapDeserializer, StrDeserializer};
 use serde::de::{DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, VariantAccess, Visitor};
 
-use super::strict::Strict;
+use super::strict::{Strict, naming_field};
 use crate::number::{self, Whole as _};
 
 /// Decodes URL parameters, such as `name=hits&limit=10`.
@@ -18,7 +18,9 @@ use crate::number::{self, Whole as _};
 /// # Errors
 /// If a parameter is invalid, unknown, repeated, or not UTF-8.
 pub fn from_params<'de, T: Deserialize<'de>>(params: &'de str) -> Result<T, Error> {
-    T::deserialize(Strict(fields(params)?))
+    let [first, second] = [fields(params)?, fields(params)?].map(Strict);
+    T::deserialize(first)
+        .map_err(|error| naming_field::<T, _>(error, || serde_path_to_error::deserialize(second)))
 }
 
 /// Deserializes an enum from the name of a variant and URL-encoded fields.
@@ -280,5 +282,6 @@ mod tests {
         for bad in ["", "x=1&x=1", "x=1&z=2", "x=", "x=%ff"] {
             assert!(from_params::<Place>(bad).is_err(), "{bad}");
         }
+        assert!(from_params::<Place>("x=1&hue=2").unwrap_err().to_string().contains("unknown field `hue`"));
     }
 }

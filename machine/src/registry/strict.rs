@@ -25,9 +25,25 @@ use crate::number;
 /// list instead of an object, or continues after the value.
 pub fn from_json<'de, T: Deserialize<'de>>(text: &'de [u8]) -> Result<T, serde_json::Error> {
     let mut json = serde_json::Deserializer::from_slice(text);
-    let value = T::deserialize(Strict(&mut json))?;
+    let again = || serde_path_to_error::deserialize(Strict(&mut serde_json::Deserializer::from_slice(text)));
+    let value = T::deserialize(Strict(&mut json)).map_err(|error| naming_field::<T, _>(error, again))?;
     json.end()?;
     Ok(value)
+}
+
+/// How the error for an unknown field begins, if the field has no name yet.
+const UNKNOWN_FIELD: &str = "unknown field in the request";
+
+/// Adds the name to the error for an unknown field. Keeping track of the names would slow down all
+/// requests, so `again` decodes the invalid one a second time.
+pub(super) fn naming_field<T, E: serde::de::Error>(
+    error: E,
+    again: impl FnOnce() -> Result<T, serde_path_to_error::Error<E>>,
+) -> E {
+    let text = error.to_string();
+    let Some(rest) = text.strip_prefix(UNKNOWN_FIELD) else { return error };
+    let field = again().err().and_then(|found| found.path().iter().next_back().map(ToString::to_string));
+    field.map_or(error, |field| E::custom(format!("unknown field `{field}` in the request{rest}")))
 }
 
 /// A deserializer that rejects unknown fields, and lists instead of structs.
@@ -147,7 +163,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Strict<D> {
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, D::Error> {
-        Err(D::Error::custom("unknown field in the request; nothing was done"))
+        Err(D::Error::custom(format_args!("{UNKNOWN_FIELD}; nothing was done")))
     }
 
     fn is_human_readable(&self) -> bool {
@@ -384,6 +400,14 @@ mod tests {
             r#"{"count":"7"}"#,
         ] {
             assert!(read(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_error_names_an_unknown_field() {
+        for text in [r#"{"mark":{"x":1,"hue":3}}"#, r#"{"move":{"to":{"hue":[{}],"x":1},"tags":[]}}"#] {
+            let error = read(text).unwrap_err();
+            assert!(error.starts_with("unknown field `hue` in the request; nothing was done"), "{error}");
         }
     }
 

@@ -118,6 +118,11 @@ impl Service for Chat {
         refusals::text(key)
     }
 
+    fn runs_when_full(&self, command: &Command) -> bool {
+        // People log in to read, and to delete their accounts.
+        !matches!(command, Command::Say { .. })
+    }
+
     fn command_names<'a>(&self, command: &'a Command) -> Names<'a> {
         match command {
             Command::Login { name, .. } => Names::Prefix(name),

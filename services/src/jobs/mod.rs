@@ -31,7 +31,9 @@ mod stored;
 
 use std::ops::{Bound, ControlFlow};
 
-use quorate_service::{Context, Names, QueryContext, Readable, Refusal, Service, Table, Tables, View};
+use quorate_service::{
+    Context, Lookup, Names, QueryContext, Readable, Refusal, Service, Table, Tables, View,
+};
 
 pub use self::answer::*;
 pub use self::command::*;
@@ -39,8 +41,8 @@ use self::desk::{Desk, Global, JOBS, PURGES, STATE};
 use self::members::EXPIRIES;
 use self::places::DELAYED;
 pub use self::ring::{SLOTS, slot_of};
-use self::stored::Job;
 pub use self::stored::{Counts, Phase, State};
+use self::stored::{Job, MEMBERS};
 use super::names::{self, Listing};
 
 /// Maximum number of jobs that one tick makes ready, and of leases that it checks. The next tick
@@ -132,7 +134,7 @@ impl Service for Jobs {
             Command::Submit { queue, .. } | Command::Join { queue, .. } | Command::Purge { queue } => {
                 Names::Prefix(queue)
             }
-            // These name a job or a member by its id, which may belong to any queue.
+            // These name a job or a member by its id, whose queue `command_lookup` finds.
             Command::Leave { .. }
             | Command::Claim { .. }
             | Command::Heartbeat { .. }
@@ -157,6 +159,34 @@ impl Service for Jobs {
     fn topic_names<'a>(&self, topic: &'a str) -> Names<'a> {
         // `QUEUE` or `KIND:QUEUE`
         Names::Prefix(topic.split_once(':').map_or(topic, |(_, queue)| queue))
+    }
+
+    fn command_lookup(&self, view: &View<'_>, context: &Context<'_>, command: &Command) -> Option<Lookup> {
+        match command {
+            Command::Submit { .. } | Command::Join { .. } | Command::Purge { .. } => None,
+            Command::Leave { member }
+            | Command::Claim { member }
+            | Command::Heartbeat { member, .. }
+            | Command::Acknowledge { member, .. } => {
+                Some(lookup(view.get(&MEMBERS, member).map(|member| member.queue), *member, context.new_id()))
+            }
+            Command::Complete { id, .. }
+            | Command::Fail { id, .. }
+            | Command::Cancel { id }
+            | Command::Retry { id } => Some(queue_of_job(view, context, *id)),
+        }
+    }
+
+    fn query_lookup(&self, view: &View<'_>, context: &Context<'_>, query: &Query) -> Option<Lookup> {
+        match query {
+            Query::Status { id } | Query::Result { id } => Some(queue_of_job(view, context, *id)),
+            Query::List { .. } | Query::Queues(_) | Query::Ring { .. } | Query::Owner { .. } => None,
+        }
+    }
+
+    fn runs_when_full(&self, command: &Command) -> bool {
+        // Only jobs that have ended can be purged, so workers must be able to continue.
+        !matches!(command, Command::Submit { .. })
     }
 
     fn restored(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
@@ -203,6 +233,16 @@ impl Service for Jobs {
             tables.put(&STATE, &(), &Global { delayed: at_delayed, expiries: at_expiries, ..now });
         }
     }
+}
+
+fn queue_of_job(view: &View<'_>, context: &Context<'_>, id: u64) -> Lookup {
+    let last = context.id(view.get(&STATE, &()).unwrap_or_default().jobs);
+    lookup(view.get(&JOBS, &id).map(|job| job.queue), id, last)
+}
+
+/// `last` is the highest id so far. Ids only grow.
+fn lookup(queue: Option<String>, id: u64, last: u64) -> Lookup {
+    queue.map_or(if id <= last { Lookup::Gone } else { Lookup::Unissued }, Lookup::Name)
 }
 
 /// Returns the due rows after `from`, at most [`PER_TICK`] of them, and the row after which the

@@ -1,0 +1,121 @@
+//! Enforces the limits of cluster version 3: on the size of the state, and on what a principal holds.
+//!
+//! Some work is too large for one log entry: the first count of the state, and the end of a token's
+//! sessions. It takes one step after each entry, and a tick is due until it is done.
+
+use quorate_service::tables::{Damage, Rows, Tables};
+use quorate_service::{Context, Refusal};
+
+use crate::sessions::{self, MAX_SESSIONS, Sender};
+use crate::state_size::{self, Changes, Count, Draft};
+use crate::versions::VERSION_3;
+use crate::{ApplyError, ErasedService, Machine, access, reader, system};
+
+/// Maximum number of sessions that end after one entry, because their tokens have ended.
+const ORPHANS_PER_ENTRY: usize = 1_024;
+
+/// A call of a service.
+#[derive(Clone, Copy)]
+pub(super) struct Call<'a> {
+    /// The place of the service in the registry.
+    pub(super) place: usize,
+    /// The version as which it has to behave.
+    pub(super) version: u32,
+    pub(super) session: u64,
+    /// The encoded command. Calls without one, such as ticks, cannot be refused.
+    pub(super) command: Option<&'a [u8]>,
+}
+
+impl Machine {
+    /// Runs `work` on the tables of a service. A command that would take the state beyond its limit
+    /// is refused, and leaves neither rows nor events.
+    pub(super) fn call<R>(
+        &mut self,
+        rows: &mut dyn Rows,
+        call: Call<'_>,
+        work: impl FnOnce(&dyn ErasedService, &mut Tables<'_>, &mut Context<'_>) -> R,
+    ) -> Result<Result<R, Refusal>, Damage> {
+        let (service, at) = (self.registry.at(call.place), self.moment(call.version));
+        let run = |rows: &mut dyn Rows, emitted: &mut _| {
+            let mut tables = Tables::new(rows, &self.scratch, service.name());
+            let result =
+                work(service, &mut tables, &mut Context::new(service.name(), at, call.session, emitted));
+            tables.damage().map_or(Ok(result), Err)
+        };
+        let (Some(count), Some(limit)) = (&mut self.state_size, self.max_state_size) else {
+            return run(rows, &mut self.emitted).map(Ok);
+        };
+        let (mut draft, mark) = (Draft { rows, changes: Changes::new() }, self.emitted.mark());
+        let result = run(&mut draft, &mut self.emitted)?;
+        let changes = draft.changes;
+        let (growth, bytes) = count.after(rows, &changes)?;
+        let is_beyond = growth > 0 && count.bytes.saturating_add_signed(growth) > limit;
+        if is_beyond && call.command.is_some_and(|body| !service.runs_when_full(body)) {
+            self.emitted.rewind(mark);
+            return Ok(Err(state_size::refusal(count.bytes, limit)));
+        }
+        state_size::commit(rows, &changes)?;
+        if std::mem::replace(&mut count.bytes, bytes) != bytes {
+            self.store_state_size(rows)?;
+        }
+        Ok(Ok(result))
+    }
+
+    /// Begins or ends the count of the state, after the setting `max-state-size` may have changed.
+    pub(super) fn follow_size_limit(&mut self, rows: &mut dyn Rows) -> Result<(), Damage> {
+        if self.state_size.is_some() == self.max_state_size.is_some() {
+            return Ok(());
+        }
+        self.state_size = self.max_state_size.map(|_| Count::begin());
+        self.store_state_size(rows)
+    }
+
+    fn store_state_size(&self, rows: &mut dyn Rows) -> Result<(), Damage> {
+        self.change(rows, system::NAMESPACE, |tables| Count::write(self.state_size.as_ref(), tables))
+    }
+
+    /// How many sessions a principal may have.
+    pub(super) fn sender(&self, rows: &dyn Rows, principal: u64) -> Result<Sender, Damage> {
+        if self.versions.cluster < VERSION_3 || self.permissions == 0 {
+            return Ok(Sender { principal, is_admin: false, exhausted_share: None });
+        }
+        let found = reader::view(rows, &self.scratch, access::NAMESPACE, |view| {
+            access::principal_by_id(view, principal)
+        })?;
+        // In a secured cluster, only servers act without a principal.
+        let is_admin = principal == 0 || found.is_some_and(|found| found.is_admin());
+        let held = self.owners.held().get(&principal).map_or(0, |sessions| sessions.len());
+        let share = self.share.of(MAX_SESSIONS as usize);
+        Ok(Sender { principal, is_admin, exhausted_share: (!is_admin && held >= share).then_some(share) })
+    }
+
+    pub(super) fn find_former_owners(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
+        reader::view(rows, &self.scratch, access::NAMESPACE, |view| {
+            self.owners.find_former(|id| access::principal_by_id(view, id).is_some());
+        })
+    }
+
+    /// Whether [`Self::continue_upkeep`] has work.
+    pub(super) fn has_upkeep(&self) -> bool {
+        self.has_orphans() || self.state_size.as_ref().is_some_and(|count| !count.is_complete())
+    }
+
+    fn has_orphans(&self) -> bool {
+        self.versions.cluster >= VERSION_3 && self.owners.orphans().next().is_some()
+    }
+
+    pub(super) fn continue_upkeep(&mut self, rows: &mut dyn Rows) -> Result<(), ApplyError> {
+        if let Some(count) = self.state_size.as_mut().filter(|count| !count.is_complete()) {
+            count.step(rows)?;
+            self.store_state_size(rows)?;
+        }
+        if self.has_orphans() {
+            self.settle_sessions(rows)?;
+            for session in Vec::from_iter(self.owners.orphans().take(ORPHANS_PER_ENTRY)) {
+                self.change(rows, sessions::NAMESPACE, |tables| sessions::end_orphan(tables, session))?;
+                self.session_ended(rows, session)?;
+            }
+        }
+        Ok(())
+    }
+}
