@@ -99,7 +99,9 @@ for n in 1 2 3; do switch "$n" "$new"; done
 
 step "5. Finalize"
 soon quorate cluster upgrade finalize
-soon prints "the cluster version is $((version + 1))" quorate cluster upgrade status
+next=$("$new" --version | sed -n 's/^cluster version //p')
+((next > version)) || die "the test build has no higher cluster version"
+soon prints "the cluster version is $next" quorate cluster upgrade status
 soon request 1 v1/novelty/touch --fail -d '{}'
 load_continues
 check_load
