@@ -1,5 +1,5 @@
-//! The tokens of callers and of joining servers: `GET` and `POST /v1/cluster/tokens`; and the
-//! administrative acts: `GET /v1/cluster/audit`.
+//! The tokens of callers and of joining servers: `GET` and `POST /v1/cluster/tokens`, and
+//! `GET /v1/cluster/join-tokens`; and the administrative acts: `GET /v1/cluster/audit`.
 
 use std::fmt;
 
@@ -63,7 +63,7 @@ pub enum TokenChange {
     },
     /// Ends a token.
     Revoke {
-        /// The name of the token.
+        /// The name of a caller's token or of a join token, or the token itself.
         name: String,
     },
     /// Creates a token with which servers can join the cluster.
@@ -108,6 +108,31 @@ pub struct Token {
     /// When it expires, in milliseconds since 1970; absent if it does not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
+}
+
+/// The answer to `GET /v1/cluster/join-tokens`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JoinTokens {
+    /// The tokens with which servers can still join. The one that expires first comes first.
+    pub join_tokens: Vec<JoinToken>,
+}
+
+/// A token with which servers can join.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JoinToken {
+    /// `join:` and the first 12 hexadecimal digits of the secret's hash.
+    pub name: String,
+    /// How many more servers can join with it.
+    pub uses: u32,
+    /// When it expires, in milliseconds since 1970.
+    pub expires_ms: u64,
+    /// The name of the token that created it; absent before cluster version 3, or if a server did.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub created_by: Option<String>,
 }
 
 /// The answer to `GET /v1/cluster/audit`.

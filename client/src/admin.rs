@@ -1,0 +1,30 @@
+//! Requests of administrators about what others hold: sessions and join tokens.
+
+use quorate_api::session::{CloseSessions, SessionPage, SessionsClosed};
+use quorate_api::tokens::JoinTokens;
+
+use super::request::{Repeat, Request, body};
+use super::{Client, Reply, Result, decode};
+
+impl Client {
+    /// The tokens with which servers can join, without their secrets. To revoke one, pass its name to
+    /// [`Client::change_token`].
+    pub async fn join_tokens(&self) -> Result<Reply<JoinTokens>> {
+        self.get(vec!["v1", "cluster", "join-tokens"], Vec::new()).await
+    }
+
+    /// A page of the open sessions with ids above `after`: all of them, or those of the token `owner`.
+    /// A page has at most 1,000 sessions.
+    pub async fn sessions(&self, owner: Option<&str>, after: u64, limit: u32) -> Result<Reply<SessionPage>> {
+        let mut query = vec![("after", after.to_string()), ("limit", limit.to_string())];
+        query.extend(owner.map(|owner| ("owner", owner.to_owned())));
+        self.get(vec!["v1", "cluster", "sessions"], query).await
+    }
+
+    /// Closes sessions of any token. Their clients cannot learn the outcome of commands in flight.
+    pub async fn close_sessions(&self, close: &CloseSessions) -> Result<Reply<SessionsClosed>> {
+        // A session that was closed is unknown the second time.
+        let request = Request::post(vec!["v1", "cluster", "sessions"], body(close), Repeat::Harmful);
+        decode(self.inner.transport.call(&request, self.deadline()).await?, true)
+    }
+}

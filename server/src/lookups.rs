@@ -1,0 +1,88 @@
+//! Permissions for requests that identify their object by an id, such as a job. The service finds
+//! the object's name in this server's state, and a permission for that name is enough.
+
+use quorate_cluster::node::ReadLevel;
+use quorate_machine::access::Level;
+use quorate_machine::delta::Command;
+use quorate_machine::{ErasedService, Reader};
+use quorate_service::tables::Damage;
+use quorate_service::{Lookup, Names};
+
+use crate::access::User;
+use crate::pipeline::{Pipeline, deadline};
+use crate::ports::ErrorResponse;
+
+/// Checks the permissions for the commands of one request.
+pub(crate) struct Permits<'a> {
+    pipeline: &'a Pipeline,
+    user: &'a User,
+    /// Whether this server has applied everything from before the request.
+    has_caught_up: bool,
+}
+
+impl<'a> Permits<'a> {
+    pub(crate) fn new(pipeline: &'a Pipeline, user: &'a User) -> Self {
+        Self { pipeline, user, has_caught_up: false }
+    }
+
+    /// Checks the permission for a command.
+    ///
+    /// # Errors
+    /// If the user lacks it. The error does not show the name behind an id.
+    pub(crate) async fn check(&mut self, command: &Command) -> Result<(), ErrorResponse> {
+        let registry = self.pipeline.node().state().registry();
+        let Err(missing) = self.user.check_command(registry, command) else { return Ok(()) };
+        let may = |names: Names<'_>| self.user.check(&command.service, names, Level::Write).is_ok();
+        let Some(service) = registry.get(&command.service).filter(|_| may(Names::Any)) else {
+            return Err(missing.into());
+        };
+        let mut found = self.look_up(&**service, command)?;
+        if found == Some(Lookup::Unissued) && !self.has_caught_up {
+            // Another server may have handed out the id a moment ago. Boxed, because it is rare.
+            Box::pin(catch_up(self.pipeline)).await?;
+            self.has_caught_up = true;
+            found = self.look_up(&**service, command)?;
+        }
+        match found {
+            Some(Lookup::Name(name)) if may(Names::Prefix(&name)) => Ok(()),
+            Some(Lookup::Gone) => Ok(()),
+            _ => Err(missing.into()),
+        }
+    }
+
+    fn look_up(
+        &self,
+        service: &dyn ErasedService,
+        command: &Command,
+    ) -> Result<Option<Lookup>, ErrorResponse> {
+        self.pipeline.look(|reader| {
+            reader.look_up(service, |view, context| service.command_lookup(view, context, &command.body))
+        })
+    }
+}
+
+/// Whether the user may read the object that a query identifies by its id. `reader` must also answer
+/// the query.
+pub(crate) fn may_query(
+    reader: &Reader<'_>,
+    user: &User,
+    service: &dyn ErasedService,
+    name: &str,
+    params: &str,
+) -> Result<bool, Damage> {
+    let found = reader.look_up(service, |view, context| service.query_lookup(view, context, name, params))?;
+    let names = match &found {
+        Some(Lookup::Name(name)) => Names::Prefix(name),
+        Some(_) => Names::Any,
+        None => return Ok(false),
+    };
+    Ok(user.check(service.name(), names, Level::Read).is_ok())
+}
+
+/// Waits until this server has applied everything that is committed. Unlike a query, this also works
+/// on a backup in passive mode.
+pub(crate) async fn catch_up(pipeline: &Pipeline) -> Result<(), ErrorResponse> {
+    pipeline.primary().await?;
+    let reached = pipeline.node().read_point(ReadLevel::Linearizable, deadline()).await;
+    reached.map(drop).map_err(|error| ErrorResponse::from(error).not_applied())
+}
