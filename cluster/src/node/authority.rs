@@ -96,12 +96,14 @@ impl AuthorityChange {
         self.adopt(new.clone()).await?;
         self.send_to_members(&new).await?;
         let keys = if finish { new.without_earlier() } else { new };
+        // The record of the second step ends the join tokens. It comes first, because that step cannot
+        // be repeated once this server has taken it.
+        self.record(&keys).await?;
         if finish {
-            // This server comes last, for the same reason.
+            // This server comes last, for the same reason as above.
             self.send_to_members(&keys).await?;
             self.adopt(keys.clone()).await?;
         }
-        self.record(&keys).await?;
         tracing::info!(finished = finish, "authority replaced");
         Ok(())
     }
