@@ -1,11 +1,19 @@
 //! Finds, reads and deletes backups.
 
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt as _, stream};
 use quorate_api::backup::{Backup, Manifest};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
 use crate::error::BackupError;
-use crate::format::{BLOCK_BYTES, Block, Contents, FORMAT, MANIFEST, parse_name};
+use crate::format::{
+    BLOCK_BYTES, Block, Contents, FORMAT, MANIFEST, MAX_MANIFEST_BYTES, MAX_STORED_BLOCK_BYTES, parse_name,
+};
 use crate::location::Location;
+
+/// How many manifests are read at once.
+const READS: usize = 8;
 
 /// A backup whose manifest is intact.
 pub struct Stored {
@@ -19,43 +27,94 @@ pub struct Entry {
     name: String,
 }
 
+/// All backups in a destination.
+pub struct Survey {
+    destination: String,
+    /// The backups with an intact manifest, the newest last. Within a cluster, the revision decides,
+    /// because clocks can be wrong. Clusters are in the order of their last backups.
+    pub complete: Vec<(Entry, Stored)>,
+    /// The backups without a manifest.
+    pub incomplete: Vec<Entry>,
+    /// The backups whose manifest is damaged or cannot be read.
+    pub unreadable: Vec<(Entry, BackupError)>,
+}
+
 impl Location {
-    /// Lists the backups in this destination, oldest first.
+    /// Lists the backups in this destination, by name.
     ///
     /// # Errors
-    /// If the destination cannot be listed.
+    /// If the destination does not exist, or cannot be listed.
     pub async fn list(&self) -> Result<Vec<Entry>, BackupError> {
-        let mut prefixes = self.children().await?.common_prefixes;
-        prefixes.sort();
-        let names =
-            prefixes.iter().filter_map(|prefix| prefix.filename()).filter(|name| parse_name(name).is_some());
-        Ok(names.map(|name| Entry { location: self.child(name), name: name.to_owned() }).collect())
+        let mut names = self.folders().await?;
+        names.retain(|name| parse_name(name).is_some());
+        names.sort();
+        Ok(names.into_iter().map(|name| Entry { location: self.child(&name), name }).collect())
+    }
+
+    /// Reads the manifests of all backups in this destination.
+    ///
+    /// # Errors
+    /// As [`Self::list`].
+    pub async fn survey(&self) -> Result<Survey, BackupError> {
+        let (mut complete, mut incomplete, mut unreadable) = (Vec::new(), Vec::new(), Vec::new());
+        let reads = stream::iter(self.list().await?).map(|entry| async move { (entry.read().await, entry) });
+        let mut reads = reads.buffered(READS);
+        while let Some((read, entry)) = reads.next().await {
+            match read {
+                Ok(Some(stored)) => complete.push((entry, stored)),
+                Ok(None) => incomplete.push(entry),
+                Err(error) => unreadable.push((entry, error)),
+            }
+        }
+        let last: BTreeMap<_, _> =
+            complete.iter().enumerate().map(|(at, (entry, _))| (entry.cluster().to_owned(), at)).collect();
+        complete.sort_by_key(|(entry, stored)| (last.get(entry.cluster()), stored.manifest().revision));
+        Ok(Survey { destination: self.to_string(), complete, incomplete, unreadable })
     }
 
     /// Returns the backup at this location, or the newest complete one if this is a destination.
     ///
     /// # Errors
-    /// If there is none, or its manifest is damaged. Only a person may choose an older one then.
+    /// As [`Survey::newest`].
     pub async fn newest(&self) -> Result<Stored, BackupError> {
-        if let Some(stored) = self.read().await? {
-            return Ok(stored);
+        match self.read().await? {
+            Some(stored) => Ok(stored),
+            None => Ok(self.survey().await?.newest()?.0),
         }
-        for entry in self.list().await?.iter().rev() {
-            if let Some(stored) = entry.read().await? {
-                return Ok(stored);
-            }
-        }
-        Err(BackupError::Missing(self.to_string()))
     }
 
-    async fn read(&self) -> Result<Option<Stored>, BackupError> {
-        let Some(bytes) = self.get(MANIFEST).await? else { return Ok(None) };
+    /// Reads the manifest of the backup at this location; `None` if there is none.
+    ///
+    /// # Errors
+    /// If the manifest is damaged or cannot be read.
+    pub async fn read(&self) -> Result<Option<Stored>, BackupError> {
+        let Some(bytes) = self.get(MANIFEST, MAX_MANIFEST_BYTES).await? else { return Ok(None) };
         let contents =
             Contents::decode(&bytes).ok_or_else(|| self.damaged("its manifest fails its checksum"))?;
         match contents.manifest.format {
             ..=FORMAT => Ok(Some(Stored { location: self.clone(), contents })),
             later => Err(BackupError::Format(later)),
         }
+    }
+}
+
+impl Survey {
+    /// Returns the backup with the highest revision, and the errors of older ones.
+    ///
+    /// # Errors
+    /// If there is none, or an unreadable one may be newer. Only a person may choose an older one.
+    pub fn newest(mut self) -> Result<(Stored, Vec<BackupError>), BackupError> {
+        let newest = self.complete.pop();
+        let is_older = |entry: &Entry| {
+            newest.as_ref().is_some_and(|(other, stored)| {
+                let runs = entry.run_of(&stored.manifest().cluster_id).zip(stored.manifest().run);
+                runs.map_or(entry.name < other.name, |(run, newest)| run < newest)
+            })
+        };
+        let errors = self.unreadable.into_iter().rev();
+        let older = errors.map(|(entry, error)| if is_older(&entry) { Ok(error) } else { Err(error) });
+        let older = older.collect::<Result<_, _>>()?;
+        newest.map(|(_, stored)| (stored, older)).ok_or(BackupError::Missing(self.destination))
     }
 }
 
@@ -119,7 +178,8 @@ impl Stored {
     pub(crate) async fn read_block(&self, number: usize, block: &Block) -> Result<Vec<u8>, BackupError> {
         let name = Block::name(number);
         let damaged = |how: &str| self.location.damaged(format!("its block {name} {how}"));
-        let compressed = self.location.get(&name).await?.ok_or_else(|| damaged("is missing"))?;
+        let compressed = self.location.get(&name, MAX_STORED_BLOCK_BYTES).await?;
+        let compressed = compressed.ok_or_else(|| damaged("is missing"))?;
         if Block::of(&compressed) != *block {
             return Err(damaged("fails its checksum"));
         }

@@ -19,6 +19,16 @@ pub enum BackupError {
         /// The reported error.
         cause: String,
     },
+    /// A setting for S3 cannot be used. No request was sent.
+    #[error(
+        "cannot use S3: {name} {problem}. Correct the variables of the process that uses S3, and restart it"
+    )]
+    Setting {
+        /// The name of the variable.
+        name: String,
+        /// What is wrong with it.
+        problem: String,
+    },
     /// There is no manifest at this location, or directly below it.
     #[error(
         "there is no complete backup in {0}. If a server wrote it to a path, it is on that server's machine"
@@ -41,7 +51,7 @@ pub enum BackupError {
 }
 
 fn remedy(location: &str) -> &'static str {
-    match location.starts_with("s3://") {
+    match location.to_ascii_lowercase().starts_with("s3://") {
         true => "Check that the bucket exists, and the AWS_* variables of the process that uses it",
         false => "Check the path, its permissions and the free space",
     }

@@ -10,6 +10,10 @@ pub const FORMAT: u32 = 1;
 pub(crate) const MANIFEST: &str = "manifest.json";
 /// The size of a block before compression. It bounds the memory that a backup needs.
 pub(crate) const BLOCK_BYTES: usize = 8 << 20;
+/// The largest compressed block: data that cannot be compressed grows a little.
+pub(crate) const MAX_STORED_BLOCK_BYTES: u64 = 9 << 20;
+/// The largest manifest. It can list the blocks of more than 1 TiB.
+pub(crate) const MAX_MANIFEST_BYTES: u64 = 16 << 20;
 const TIME: &str = "%Y%m%dT%H%M%S%.3fZ";
 
 /// The content of the manifest's file.
@@ -28,12 +32,14 @@ pub(crate) struct Block {
 }
 
 impl Block {
+    pub(crate) const EXTENSION: &str = "zst";
+
     pub(crate) fn of(compressed: &[u8]) -> Self {
         Self { bytes: compressed.len() as u64, checksum: checksum(compressed) }
     }
 
     pub(crate) fn name(number: usize) -> String {
-        format!("{number:06}.zst")
+        format!("{number:06}.{}", Self::EXTENSION)
     }
 }
 
@@ -60,7 +66,8 @@ fn checksum(bytes: &[u8]) -> String {
     format!("{:032x}", xxh3_128(bytes))
 }
 
-/// The name of a backup: `TIME-CLUSTER`, and `-RUN` if it is scheduled. Names sort by time.
+/// The name of a backup: `TIME-CLUSTER`, and `-RUN` if it is scheduled. The time is that of
+/// the writer's clock, so the names do not say which backup is the newest.
 pub(crate) fn name(manifest: &Manifest) -> String {
     let time = DateTime::from_timestamp_millis(manifest.time_ms.cast_signed()).unwrap_or_default();
     let run = manifest.run.map(|run| format!("-{run}")).unwrap_or_default();

@@ -22,15 +22,19 @@
 //! ```
 
 mod catalog;
+mod directory;
 mod error;
 mod format;
 mod location;
+mod s3;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod upload;
 
-pub use self::catalog::{Entry, Stored};
+pub use self::catalog::{Entry, Stored, Survey};
 pub use self::error::BackupError;
 pub use self::format::FORMAT;
-pub use self::location::{Credentials, Location};
+pub use self::location::Location;
+pub use self::settings::Credentials;
 pub use self::upload::Upload;

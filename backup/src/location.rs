@@ -1,40 +1,36 @@
 //! A directory, or a prefix in a bucket, and the objects in it.
 
 use std::fmt;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use object_store::aws::AmazonS3Builder;
-use object_store::local::LocalFileSystem;
 use object_store::path::Path as Key;
-use object_store::{ListResult, ObjectStore, ObjectStoreExt as _, PutMode, RetryConfig};
 use reqwest::Url;
 
+use crate::directory;
 use crate::error::BackupError;
+use crate::s3::Bucket;
+use crate::settings::{Credentials, is_label};
 
-/// Limits for the retries of a request to S3. The default would hide a wrong address for minutes.
-const RETRIES: (usize, Duration) = (5, Duration::from_secs(60));
-
-/// The settings for S3, as pairs such as `("AWS_ACCESS_KEY_ID", …)`. Unknown names are ignored.
-#[derive(Clone, Default)]
-pub struct Credentials(pub Vec<(String, String)>);
-
-/// Never prints the secrets.
-impl fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Credentials")
-    }
-}
+/// The longest location.
+const MAX_BYTES: usize = 4096;
+/// How often a write or a deletion is sent if its replies are lost.
+const ATTEMPTS: usize = 3;
 
 /// A destination of backups, or one backup in it.
 #[derive(Clone)]
 pub struct Location {
-    store: Arc<dyn ObjectStore>,
-    prefix: Key,
+    store: Store,
     text: String,
-    dir: Option<PathBuf>,
+}
+
+#[derive(Clone)]
+enum Store {
+    Directory(PathBuf),
+    S3(Arc<Bucket>, Key),
 }
 
 impl fmt::Display for Location {
@@ -44,36 +40,41 @@ impl fmt::Display for Location {
 }
 
 impl Location {
-    /// Parses an absolute path, a `file://` URL or an `s3://` URL. Sends no request yet.
+    /// Parses an absolute path, a `file://` URL or an `s3://` URL. For S3, it reads files with
+    /// certificates, but sends no request yet.
     ///
     /// # Errors
-    /// If the text is something else, or the credentials are incomplete.
+    /// If the text is something else, or a setting for S3 is wrong.
     pub fn open(text: &str, credentials: &Credentials) -> Result<Self, BackupError> {
         let url = match text.starts_with('/') {
+            _ if text.len() > MAX_BYTES || text.contains(char::is_control) => None,
             // Parsing resolves `..`.
             true => Url::from_file_path(text).ok().and_then(|url| url.as_str().parse().ok()),
-            false => Url::parse(text).ok(),
+            // The parser would read `file:backups` as `/backups`.
+            false => {
+                Url::parse(text).ok().filter(|_| text.split_once(':').is_some_and(|it| it.1.starts_with('/')))
+            }
         };
-        let is_plain = |url: &Url| !url.authority().contains('@') && url.query().or(url.fragment()).is_none();
+        let is_plain =
+            |url: &Url| !url.authority().contains(['@', ':']) && url.query().or(url.fragment()).is_none();
         let url = url.filter(is_plain).ok_or(BackupError::Invalid)?;
         let prefix = Key::from_url_path(url.path()).map_err(|_| BackupError::Invalid)?;
-        let text = text.trim_end_matches('/').to_owned();
-        match (url.scheme(), url.host_str()) {
-            ("file", None) => {
-                let store = Arc::new(LocalFileSystem::new().with_fsync(true));
-                Ok(Self { store, prefix, text, dir: url.to_file_path().ok() })
+        let store = match (url.scheme(), url.host_str()) {
+            ("file", None) => Store::Directory(url.to_file_path().map_err(|()| BackupError::Invalid)?),
+            ("s3", Some(bucket)) if is_label(bucket) => {
+                Store::S3(Arc::new(Bucket::open(bucket, credentials)?), prefix)
             }
-            ("s3", Some(bucket)) => match s3(bucket, credentials) {
-                Ok(store) => Ok(Self { store, prefix, text, dir: None }),
-                Err(error) => Err(BackupError::Store { location: text, cause: error.to_string() }),
-            },
-            _ => Err(BackupError::Invalid),
-        }
+            _ => return Err(BackupError::Invalid),
+        };
+        Ok(Self { store, text: text.trim_end_matches('/').to_owned() })
     }
 
     /// The directory, if the location is on this machine.
     pub fn dir(&self) -> Option<&Path> {
-        self.dir.as_deref()
+        match &self.store {
+            Store::Directory(dir) => Some(dir),
+            Store::S3(..) => None,
+        }
     }
 
     /// Checks that this process can write, read, list and delete objects here. `id` must be unique.
@@ -81,76 +82,136 @@ impl Location {
     /// # Errors
     /// The first error.
     pub async fn probe(&self, id: u64) -> Result<(), BackupError> {
+        const CONTENT: Bytes = Bytes::from_static(b"probe");
         let name = format!("probe-{id}");
-        self.create(&name, Bytes::from_static(b"probe")).await?;
-        let read = self.get(&name).await.and(self.children().await);
+        self.create(&name, CONTENT).await?;
+        let read = match self.get(&name, CONTENT.len() as u64).await {
+            Ok(found) if found == Some(CONTENT) => self.folders().await.map(drop),
+            Ok(_) => Err(self.failed("it does not return what was written")),
+            Err(error) => Err(error),
+        };
         read.and(self.delete(&name).await)
     }
 
+    /// The error for a step that took longer than `limit`.
+    pub fn timed_out(&self, limit: Duration) -> BackupError {
+        self.failed(format!("it did not answer within {limit:?}"))
+    }
+
     pub(crate) fn child(&self, name: &str) -> Self {
-        let (text, dir) = (format!("{self}/{name}"), self.dir().map(|dir| dir.join(name)));
-        Self { store: Arc::clone(&self.store), prefix: self.key(name), text, dir }
+        let store = match &self.store {
+            Store::Directory(dir) => Store::Directory(dir.join(name)),
+            Store::S3(bucket, prefix) => Store::S3(Arc::clone(bucket), prefix.clone().join(name)),
+        };
+        Self { store, text: format!("{self}/{name}") }
     }
 
-    /// Writes an object durably, unless it exists.
+    /// Writes an object durably, unless it exists with other bytes.
     pub(crate) async fn create(&self, name: &str, bytes: Bytes) -> Result<(), BackupError> {
-        let put = self.store.put_opts(&self.key(name), bytes.into(), PutMode::Create.into()).await;
-        put.map(drop).map_err(|error| self.failed(error))
+        let mut attempt = 1;
+        loop {
+            let (own_name, own_bytes) = (name.to_owned(), bytes.clone());
+            let created = match &self.store {
+                Store::Directory(dir) => {
+                    blocking(dir.clone(), move |dir| directory::create(&dir, &own_name, &own_bytes)).await
+                }
+                Store::S3(bucket, prefix) => bucket.create(&prefix.clone().join(name), own_bytes).await,
+            };
+            let Err(error) = created else { return Ok(()) };
+            if !matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::Interrupted) {
+                return Err(self.failed(error));
+            }
+            // If only a reply was lost, the object is there, and a repeated request finds it in its way.
+            match self.get(name, bytes.len() as u64).await {
+                Ok(Some(found)) if found == bytes => return Ok(()),
+                Ok(None) if attempt < ATTEMPTS => attempt += 1,
+                _ => return Err(self.failed(error)),
+            }
+        }
     }
 
-    pub(crate) async fn get(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
-        match async { self.store.get(&self.key(name)).await?.bytes().await }.await {
+    /// Reads an object. One with more than `limit` bytes is damaged, and is not read.
+    pub(crate) async fn get(&self, name: &str, limit: u64) -> Result<Option<Bytes>, BackupError> {
+        let read = match &self.child(name).store {
+            Store::Directory(path) => {
+                blocking(path.clone(), move |path| directory::read(&path, limit)).await.map(Bytes::from)
+            }
+            Store::S3(bucket, key) => bucket.read(key, limit).await,
+        };
+        match read {
             Ok(bytes) => Ok(Some(bytes)),
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) if error.kind() == ErrorKind::FileTooLarge => {
+                Err(self.damaged(format!("{name} is too large: its limit is {limit} bytes")))
+            }
             Err(error) => Err(self.failed(error)),
         }
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<(), BackupError> {
-        match self.store.delete(&self.key(name)).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed(error)),
+        let mut attempt = 1;
+        loop {
+            let deleted = match &self.child(name).store {
+                Store::Directory(path) => tokio::fs::remove_file(path).await,
+                Store::S3(bucket, key) => bucket.delete(key).await,
+            };
+            match deleted {
+                Err(error) if error.kind() == ErrorKind::Interrupted && attempt < ATTEMPTS => attempt += 1,
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(self.failed(error)),
+                _ => return Ok(()),
+            }
         }
     }
 
     /// Deletes all objects here.
     pub(crate) async fn clear(&self) -> Result<(), BackupError> {
-        if let Some(dir) = self.dir() {
-            // Listings omit the temporary files of interrupted writes.
-            return tokio::fs::remove_dir_all(dir).await.map_err(|error| self.failed(error));
+        match &self.store {
+            Store::Directory(dir) => tokio::fs::remove_dir_all(dir).await.map_err(|error| self.failed(error)),
+            Store::S3(bucket, prefix) => {
+                for object in bucket.list(prefix).await.map_err(|error| self.failed(error))?.objects {
+                    self.delete(object.location.filename().unwrap_or_default()).await?;
+                }
+                Ok(())
+            }
         }
-        for object in self.children().await?.objects {
-            self.delete(object.location.filename().unwrap_or_default()).await?;
-        }
-        Ok(())
     }
 
-    pub(crate) async fn children(&self) -> Result<ListResult, BackupError> {
-        self.store.list_with_delimiter(Some(&self.prefix)).await.map_err(|error| self.failed(error))
+    /// Returns the names of the folders here. In S3, a path exists if an object is below it.
+    pub(crate) async fn folders(&self) -> Result<Vec<String>, BackupError> {
+        let missing = || BackupError::Missing(self.to_string());
+        match &self.store {
+            Store::Directory(dir) => match blocking(dir.clone(), |dir| directory::folders(&dir)).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => Err(missing()),
+                listed => listed.map_err(|error| self.failed(error)),
+            },
+            Store::S3(bucket, prefix) => {
+                let found = bucket.list(prefix).await.map_err(|error| self.failed(error))?;
+                if found.objects.is_empty() && found.common_prefixes.is_empty() && *prefix != Key::default() {
+                    return Err(missing());
+                }
+                Ok(found.common_prefixes.iter().filter_map(Key::filename).map(str::to_owned).collect())
+            }
+        }
     }
 
     pub(crate) fn damaged(&self, cause: impl ToString) -> BackupError {
         BackupError::Damaged { location: self.to_string(), cause: cause.to_string() }
     }
 
-    fn failed(&self, cause: impl ToString) -> BackupError {
-        BackupError::Store { location: self.to_string(), cause: cause.to_string() }
-    }
-
-    fn key(&self, name: &str) -> Key {
-        self.prefix.clone().join(name)
+    fn failed(&self, cause: impl fmt::Display) -> BackupError {
+        let cause = match &self.store {
+            Store::S3(bucket, _) if bucket.uses_role => format!(
+                "{cause}. AWS_ACCESS_KEY_ID is not set, so the credentials must come from the machine's IAM role"
+            ),
+            _ => cause.to_string(),
+        };
+        BackupError::Store { location: self.to_string(), cause }
     }
 }
 
-fn s3(bucket: &str, credentials: &Credentials) -> object_store::Result<Arc<dyn ObjectStore>> {
-    // reqwest needs a default provider. This fails if the program has chosen one, which is as good.
-    let _ = Arc::unwrap_or_clone(quorate_tls::provider()).install_default();
-    let retry = RetryConfig { max_retries: RETRIES.0, retry_timeout: RETRIES.1, ..RetryConfig::default() };
-    let mut builder = AmazonS3Builder::new().with_retry(retry);
-    for (name, value) in &credentials.0 {
-        if let Ok(key) = name.to_ascii_lowercase().parse() {
-            builder = builder.with_config(key, value);
-        }
-    }
-    Ok(Arc::new(builder.with_bucket_name(bucket).build()?))
+async fn blocking<T: Send + 'static>(
+    path: PathBuf,
+    work: impl FnOnce(PathBuf) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(move || work(path)).await.map_err(io::Error::other)?
 }

@@ -1,5 +1,8 @@
 //! Tests of backups in a directory.
 
+mod mock;
+mod s3;
+
 use std::fs;
 
 use quorate_api::backup::Manifest;
@@ -69,11 +72,62 @@ async fn an_incomplete_backup_is_skipped_and_no_backup_is_overwritten() {
     assert!(matches!(fetch(&to).await, Err(BackupError::Missing(_))));
 }
 
+#[tokio::test]
+async fn the_newest_backup_has_the_highest_revision_whatever_the_clocks_say() {
+    let (_dir, to) = destination();
+    let mut locations = Vec::new();
+    for (run, time_ms) in [(1, 9_000), (2, 1_000), (3, 2_000)] {
+        let (cluster_id, revision) = (CLUSTER.to_owned(), 10 * run);
+        let manifest = Manifest { cluster_id, revision, time_ms, run: Some(run), ..Manifest::default() };
+        locations.push(Upload::new(&to, manifest).finish().await.unwrap().location);
+    }
+    assert_eq!(to.newest().await.unwrap().manifest().revision, 30);
+    let listed = to.survey().await.unwrap().complete;
+    assert_eq!(Vec::from_iter(listed.iter().map(|(_, stored)| stored.manifest().revision)), [10, 20, 30]);
+
+    let damage = |location: &str| fs::write(format!("{location}/manifest.json"), "").unwrap();
+    damage(&locations[1]);
+    assert_eq!(to.newest().await.unwrap().manifest().revision, 30);
+    damage(&locations[2]);
+    assert!(matches!(to.newest().await, Err(BackupError::Damaged { .. })));
+}
+
+#[tokio::test]
+async fn a_huge_or_endless_file_is_refused_unread() {
+    for name in ["000000.zst", "manifest.json"] {
+        let (_dir, to) = destination();
+        let path = format!("{}/{name}", write(&to, 1, b"rows").await);
+        fs::File::create(&path).unwrap().set_len(8 << 30).unwrap();
+        assert!(fetch(&to).await.unwrap_err().to_string().contains("too large"));
+        fs::remove_file(&path).unwrap();
+        std::os::unix::fs::symlink("/dev/zero", &path).unwrap();
+        assert!(fetch(&to).await.unwrap_err().to_string().contains("not a regular file"));
+    }
+}
+
+#[tokio::test]
+async fn a_missing_directory_is_not_an_empty_one() {
+    let (_dir, to) = destination();
+    assert!(matches!(to.list().await, Err(BackupError::Missing(_))));
+    to.probe(1).await.unwrap();
+    assert!(to.list().await.unwrap().is_empty());
+    assert_eq!(fs::read_dir(to.dir().unwrap()).unwrap().count(), 0);
+}
+
 #[test]
 fn a_location_is_absolute_and_has_no_credentials() {
-    for text in
-        ["", "relative", "file://host/a", "http://a/b", "s3://key:secret@bucket", "s3://a/b?key=1", "s3:///a"]
-    {
+    let mistyped =
+        ["s3:/a/b", "s3:a", "file:a", "s3://host:9000/a", "s3://a{b/c", "s3://a/b\nc", &"/a".repeat(3_000)];
+    let others = [
+        "",
+        "relative",
+        "file://host/a",
+        "http://a/b",
+        "s3://key:secret@bucket",
+        "s3://a/b?key=1",
+        "s3:///a",
+    ];
+    for text in mistyped.into_iter().chain(others) {
         assert!(matches!(Location::open(text, &Credentials::default()), Err(BackupError::Invalid)), "{text}");
     }
 }

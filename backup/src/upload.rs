@@ -57,8 +57,8 @@ impl Upload {
 
     /// Frees the space of the blocks so far, if that is possible.
     pub async fn abandon(self) {
-        // Without a first block of its own, the name may belong to another writer.
-        if !self.0.contents.blocks.is_empty() {
+        // Without a first block of its own, or with a manifest, the name may belong to another writer.
+        if !self.0.contents.blocks.is_empty() && matches!(self.0.location.read().await, Ok(None)) {
             // The error that ended the backup is more useful than this one.
             let _ = self.0.location.clear().await;
         } else if let Some(dir) = self.0.location.dir() {

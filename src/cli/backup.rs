@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_api::backup::Created;
-use quorate_backup::BackupError;
+use quorate_backup::{BackupError, Survey};
 use quorate_client::{Client, DEFAULT_TIMEOUT};
 use quorate_machine::BACKUP_SCHEDULE;
 use quorate_machine::backups::{Retention, Schedule};
@@ -27,6 +27,8 @@ restore` read them directly.";
 
 /// The default of `--timeout` for `create`.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// The same for a new schedule, whose destination the server tests for up to 10 s.
+const SCHEDULE_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -86,21 +88,31 @@ struct ScheduleFlags {
 }
 
 pub(crate) fn run(arguments: BackupArgs, config: &Config) -> Result<Exit, CliError> {
-    let timeout =
-        if matches!(arguments.action, Action::Create { .. }) { CREATE_TIMEOUT } else { DEFAULT_TIMEOUT };
+    let timeout = match arguments.action {
+        Action::Create { .. } => CREATE_TIMEOUT,
+        Action::Schedule(ScheduleFlags { to: Some(_), .. }) => SCHEDULE_TIMEOUT,
+        _ => DEFAULT_TIMEOUT,
+    };
     let connection = arguments.connect.resolve_with(config, timeout)?;
     let client = connection.builder().build()?;
     super::log_to_stderr("warn")?;
+    let mut exit = Exit::Done;
     let printed = runtime()?.block_on(async {
         match arguments.action {
             Action::Create { to } => create(&client, &to).await,
             Action::Verify { source, quick } => verify(&source, quick).await,
-            Action::List { from } => list(&client, from).await,
+            Action::List { from } => {
+                let (from, survey) = survey(&client, from).await?;
+                if !survey.unreadable.is_empty() {
+                    exit = Exit::Failed;
+                }
+                Ok(list(from, &survey))
+            }
             Action::Schedule(flags) => schedule(&client, flags).await,
         }
     })?;
     connection.output().reply(&printed)?;
-    Ok(Exit::Done)
+    Ok(exit)
 }
 
 async fn create(client: &Client, to: &str) -> Result<Printed, CliError> {
@@ -125,7 +137,7 @@ async fn verify(source: &str, quick: bool) -> Result<Printed, CliError> {
     Ok(Printed::local(format!("verified {source}"), &source.backup))
 }
 
-async fn list(client: &Client, from: Option<String>) -> Result<Printed, CliError> {
+async fn survey(client: &Client, from: Option<String>) -> Result<(String, Survey), CliError> {
     let from = match from {
         Some(from) => from,
         None => client.backups().await?.data.to.ok_or_else(|| {
@@ -134,14 +146,19 @@ async fn list(client: &Client, from: Option<String>) -> Result<Printed, CliError
             )
         })?,
     };
-    let (mut rows, mut backups) = (table(&["time (UTC)", "revision", "bytes", "backup"]), Vec::new());
-    for entry in source::location(&from)?.list().await? {
-        match entry.read().await {
-            Ok(Some(stored)) => backups.push(stored.describe()),
-            Ok(None) => Output::note(&format!("{} is incomplete", entry.location())),
-            Err(error) => Output::note(&error.to_string()),
-        }
+    let survey = source::location(&from)?.survey().await?;
+    Ok((from, survey))
+}
+
+fn list(from: String, survey: &Survey) -> Printed {
+    for entry in &survey.incomplete {
+        Output::note(&format!("{} is incomplete", entry.location()));
     }
+    for (_, error) in &survey.unreadable {
+        Output::note(&error.to_string());
+    }
+    let backups: Vec<_> = survey.complete.iter().map(|(_, stored)| stored.describe()).collect();
+    let mut rows = table(&["time (UTC)", "revision", "bytes", "backup"]);
     for backup in &backups {
         rows.add_row([
             utc(backup.manifest.time_ms),
@@ -151,17 +168,24 @@ async fn list(client: &Client, from: Option<String>) -> Result<Printed, CliError
         ]);
     }
     let note = backups.is_empty().then(|| BackupError::Missing(from).to_string());
-    Ok(Printed { note, ..Printed::local(trimmed(&rows), &backups) })
+    Printed { note, ..Printed::local(trimmed(&rows), &backups) }
 }
 
 async fn schedule(client: &Client, flags: ScheduleFlags) -> Result<Printed, CliError> {
     const NEVER: &str = "never";
     let (value, note) = match flags.every.zip(flags.to) {
         Some((every, to)) => {
-            let value =
-                format!("every {} keep {} to {}", every.replace(' ', ""), flags.keep, source::absolute(&to)?);
+            let to = source::absolute(&to)?;
+            let value = format!("every {} keep {} to {to}", every.replace(' ', ""), flags.keep);
             value.parse::<Schedule>().map_err(CliError::usage)?;
-            (value, Some("to check that every server can write there, run `quorate doctor`".to_owned()))
+            let note = match to.starts_with("s3://") {
+                true => "to check that every server can write there, run `quorate doctor`",
+                false => {
+                    "each primary writes to this path on its own machine, so all servers must share the \
+                     directory. To check that, run `quorate doctor`"
+                }
+            };
+            (value, Some(note.to_owned()))
         }
         None if flags.off => (NEVER.to_owned(), None),
         None => {

@@ -8,11 +8,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use quorate_api::backup::{Backup, Manifest};
-use quorate_backup::{BackupError, Location};
+use quorate_backup::{BackupError, Location, Stored, Survey};
 use quorate_storage::{offline, snapshot};
+use quorate_text::shell;
 use tempfile::TempDir;
 
-use super::output::CliError;
+use super::output::{CliError, Output};
 use super::status::utc;
 use crate::config;
 
@@ -26,10 +27,29 @@ pub(super) struct Source {
 
 /// Makes a path absolute, because a server has another working directory. A URL stays unchanged.
 pub(super) fn absolute(text: &str) -> Result<String, CliError> {
+    let text = quorate_text::trim(text);
     if text.contains("://") {
         return Ok(text.to_owned());
     }
-    Ok(std::path::absolute(text).map_err(CliError::usage)?.display().to_string())
+    // The message omits the text, because it may contain a password.
+    if resembles_url(text) {
+        return Err(CliError::usage(
+            "the location looks like a mistyped URL. Write s3://BUCKET/PATH or file:///PATH, or begin a \
+             path with ./",
+        ));
+    }
+    let path = config::path(text).map_err(CliError::usage)?;
+    Ok(std::path::absolute(path).map_err(CliError::usage)?.display().to_string())
+}
+
+/// Whether a relative path was probably meant as a URL, or as a path on another machine.
+fn resembles_url(text: &str) -> bool {
+    let (first, rest) = text.split_once(['/', '\\']).unwrap_or((text, ""));
+    let scheme = first.split([':', ';']).next().unwrap_or(first).to_ascii_lowercase();
+    let is_scheme = ["s3", "s3a", "s3n", "gs", "file", "http", "https"].contains(&scheme.as_str());
+    first.ends_with(':')
+        || first.contains('@') && first.contains(':')
+        || is_scheme && (first.len() > scheme.len() || rest.starts_with('/'))
 }
 
 pub(super) fn location(text: &str) -> Result<Location, CliError> {
@@ -53,9 +73,14 @@ fn no_room(error: io::Error) -> CliError {
 
 /// Fails if a destination has backups of several clusters. The newest one may then be the wrong one.
 pub(super) async fn check_one_cluster(text: &str) -> Result<(), CliError> {
-    let entries = location(text)?.list().await?;
+    let location = location(text)?;
+    if location.dir().is_some_and(Path::is_file) {
+        return Ok(());
+    }
+    let Survey { complete, unreadable, .. } = location.survey().await?;
+    let entries = unreadable.iter().map(|(entry, _)| entry).chain(complete.iter().map(|(entry, _)| entry));
     let newest: BTreeMap<_, _> =
-        entries.iter().map(|entry| (entry.cluster(), entry.location().to_string())).collect();
+        entries.map(|entry| (entry.cluster(), shell::quote(entry.location().to_string()))).collect();
     if newest.len() <= 1 {
         return Ok(());
     }
@@ -71,7 +96,7 @@ impl Source {
         if let Some(file) = location.dir().filter(|path| path.is_file()) {
             return Ok(Self { backup: read_snapshot(file, text)?, snapshot: file.to_owned(), scratch });
         }
-        let (stored, snapshot) = (location.newest().await?, scratch.path().join("snapshot"));
+        let (stored, snapshot) = (newest(&location).await?, scratch.path().join("snapshot"));
         match stored.fetch(tokio::fs::File::create(&snapshot).await.map_err(no_room)?).await {
             Err(BackupError::Local(error)) => return Err(no_room(error)),
             fetched => fetched?,
@@ -96,6 +121,18 @@ impl Source {
     }
 }
 
+/// Like [`Location::newest`], but warns about the backups that it cannot compare.
+async fn newest(location: &Location) -> Result<Stored, BackupError> {
+    if let Some(stored) = location.read().await? {
+        return Ok(stored);
+    }
+    let (stored, skipped) = location.survey().await?.newest()?;
+    for error in skipped {
+        Output::note(&format!("warning: skipped a backup that seems to be older: {error}"));
+    }
+    Ok(stored)
+}
+
 /// Checks and describes a snapshot file that the user knows as `location`.
 fn read_snapshot(file: &Path, location: &str) -> Result<Backup, CliError> {
     let read = snapshot::verify(file).and_then(|meta| Ok((meta, file.metadata()?.len())));
@@ -115,5 +152,23 @@ impl fmt::Display for Source {
             self.backup.location,
             utc(*time_ms)
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mistyped_url_does_not_become_a_directory() {
+        let mistyped = ["s3:/b/x", "S3:b/x", "s3//b/x", "s3;//b", r"s3:\\b", " s3:/b", "gs:/b", "file:x"];
+        for text in mistyped.into_iter().chain(["nas:/backups", "me@nas:backups", ""]) {
+            assert!(absolute(text).is_err(), "{text}");
+        }
+        for text in ["backups", "s3", "s3/x", "./s3:/x", "backups-12:00", "/a/b:"] {
+            assert_eq!(absolute(text).unwrap(), std::path::absolute(text).unwrap().to_str().unwrap());
+        }
+        assert!(!absolute("~/backups").is_ok_and(|path| path.ends_with("/~/backups")));
+        assert_eq!(absolute("\u{feff} s3://b/x\r").unwrap(), "s3://b/x");
     }
 }

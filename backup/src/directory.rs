@@ -1,0 +1,61 @@
+//! Objects as files in a directory. All functions block.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+/// Writes a file durably and atomically, unless it exists. Creates missing directories.
+pub(crate) fn create(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let missing = dir.ancestors().take_while(|part| !part.exists()).count();
+    fs::create_dir_all(dir)?;
+    // The umask decides who may read a backup.
+    let mut file =
+        tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o666)).tempfile_in(dir)?;
+    file.write_all(bytes)?;
+    file.as_file().sync_all()?;
+    let (written, path) = (file.into_temp_path(), dir.join(name));
+    match fs::hard_link(&written, &path) {
+        Ok(()) => written.close()?,
+        Err(_) if path.try_exists()? => return Err(ErrorKind::AlreadyExists.into()),
+        // FAT, SMB and many FUSE file systems have no hard links. A rename could replace a file that
+        // appears right now, but each writer has a directory of its own.
+        Err(_) => written.persist(&path)?,
+    }
+    dir.ancestors().take(missing + 1).try_for_each(sync_dir)
+}
+
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    match File::open(dir)?.sync_all() {
+        // Some network file systems cannot sync a directory.
+        Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => Ok(()),
+        synced => synced,
+    }
+}
+
+/// Reads a file of at most `limit` bytes.
+pub(crate) fn read(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
+    let found = fs::metadata(path)?;
+    // Opening a pipe could block for ever.
+    if !found.is_file() {
+        return Err(io::Error::other(format!("{} is not a regular file", path.display())));
+    }
+    if found.len() > limit {
+        return Err(ErrorKind::FileTooLarge.into());
+    }
+    let mut bytes = Vec::with_capacity(found.len() as usize);
+    File::open(path)?.take(limit).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Returns the names of the directories in `dir`.
+pub(crate) fn folders(dir: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.path().is_dir() {
+            names.extend(entry.file_name().into_string());
+        }
+    }
+    Ok(names)
+}

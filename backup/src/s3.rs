@@ -1,0 +1,123 @@
+//! Objects in an S3 bucket.
+
+use std::error::Error;
+use std::io::{self, ErrorKind};
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::client::{HttpError, HttpErrorKind};
+use object_store::path::Path as Key;
+use object_store::{ClientOptions, ListResult, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig};
+
+use crate::error::BackupError;
+use crate::format::Block;
+use crate::settings::{self, Credentials};
+
+/// Limits for the retries of a request. The default would hide a wrong address for minutes.
+const RETRIES: (usize, Duration) = (5, Duration::from_secs(60));
+/// Time limit for a request that transfers a block, unless `AWS_TIMEOUT` is set.
+const BLOCK_LIMIT: Duration = Duration::from_mins(5);
+/// The same for all other requests.
+const REQUEST_LIMIT: Duration = Duration::from_secs(30);
+/// A longer message, such as the error page of a proxy, is cut.
+const MAX_MESSAGE_CHARS: usize = 2_000;
+
+/// A bucket. An error of the kind `Interrupted` means that the request may have had its effect.
+pub(crate) struct Bucket {
+    for_blocks: AmazonS3,
+    for_others: AmazonS3,
+    credentials: Credentials,
+    /// Whether the credentials come from the machine's metadata service.
+    pub(crate) uses_role: bool,
+}
+
+impl Bucket {
+    pub(crate) fn open(name: &str, credentials: &Credentials) -> Result<Self, BackupError> {
+        // reqwest needs a default provider. This fails if the program has chosen one, which is as good.
+        let _ = Arc::unwrap_or_clone(quorate_tls::provider()).install_default();
+        let builder = |limit| {
+            let (max_retries, retry_timeout) = RETRIES;
+            let builder = credentials.builder(ClientOptions::new().with_timeout(limit))?;
+            let builder =
+                builder.with_retry(RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() });
+            // Not all services have the request that deletes many objects.
+            Ok::<_, BackupError>(builder.with_bucket_name(name).with_disable_bulk_delete(true))
+        };
+        let build = |builder: AmazonS3Builder| {
+            builder.build().map_err(|error| {
+                let message = describe(&error, credentials);
+                settings::wrong(
+                    credentials.quoted_in(&message).unwrap_or("AWS_*"),
+                    format!("is wrong: {message}"),
+                )
+            })
+        };
+        let first = builder(REQUEST_LIMIT)?;
+        let (uses_role, for_others) = (settings::asks_metadata_service(&first), build(first)?);
+        let for_blocks = build(builder(BLOCK_LIMIT)?.with_credentials(Arc::clone(for_others.credentials())))?;
+        Ok(Self { for_blocks, for_others, credentials: credentials.clone(), uses_role })
+    }
+
+    /// Writes an object, unless it exists.
+    pub(crate) async fn create(&self, key: &Key, bytes: Bytes) -> io::Result<()> {
+        self.call(self.store(key).put_opts(key, bytes.into(), PutMode::Create.into())).await.map(drop)
+    }
+
+    /// Reads an object of at most `limit` bytes.
+    pub(crate) async fn read(&self, key: &Key, limit: u64) -> io::Result<Bytes> {
+        let found = self.call(self.store(key).get(key)).await?;
+        if found.meta.size > limit {
+            return Err(ErrorKind::FileTooLarge.into());
+        }
+        self.call(found.bytes()).await
+    }
+
+    pub(crate) async fn delete(&self, key: &Key) -> io::Result<()> {
+        self.call(self.for_others.delete(key)).await
+    }
+
+    pub(crate) async fn list(&self, prefix: &Key) -> io::Result<ListResult> {
+        self.call(self.for_others.list_with_delimiter(Some(prefix))).await
+    }
+
+    fn store(&self, key: &Key) -> &AmazonS3 {
+        if key.extension() == Some(Block::EXTENSION) { &self.for_blocks } else { &self.for_others }
+    }
+
+    /// Converts the library's errors, and its panics: it also trusts the credentials that it fetches.
+    async fn call<T>(&self, request: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
+        let Ok(answer) = AssertUnwindSafe(request).catch_unwind().await else {
+            return Err(io::Error::other("the S3 library cannot build a request with these credentials"));
+        };
+        answer.map_err(|error| {
+            let network = causes(&error).find_map(|cause| cause.downcast_ref::<HttpError>());
+            let kind = match error {
+                object_store::Error::NotFound { .. } => ErrorKind::NotFound,
+                object_store::Error::AlreadyExists { .. } => ErrorKind::AlreadyExists,
+                _ if network.is_some_and(|error| error.kind() != HttpErrorKind::Connect) => {
+                    ErrorKind::Interrupted
+                }
+                _ => ErrorKind::Other,
+            };
+            io::Error::new(kind, describe(&error, &self.credentials))
+        })
+    }
+}
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |error| Error::source(*error))
+}
+
+/// Joins an error and all its causes to one line. Only the last one may say `Connection refused`.
+fn describe(error: &object_store::Error, credentials: &Credentials) -> String {
+    let chain = causes(error).map(ToString::to_string).reduce(|text, cause| match text.contains(&cause) {
+        true => text,
+        false => format!("{text}: {cause}"),
+    });
+    let text = credentials.redact(chain.unwrap_or_default());
+    text.chars().map(|c| if quorate_text::is_hidden(c) { ' ' } else { c }).take(MAX_MESSAGE_CHARS).collect()
+}
