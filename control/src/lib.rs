@@ -4,6 +4,7 @@
 //!   servers, and decides when a server process is launched again.
 //! - [`policy`] derives the next membership change, and its reason, from the view and the state of
 //!   the cluster.
+//! - [`hashes`] describes how the state hashes of servers differ.
 //!
 //! This crate does no IO and uses no clock, randomness, processes or Raft. The detectors and the
 //! replication manager in the crate `quorate` observe the cluster, pass their observations and the
@@ -46,6 +47,7 @@
 //! ```
 
 pub mod detect;
+pub mod hashes;
 pub mod policy;
 
 /// A Raft node id. A server that returns with an empty disk gets a new one.

@@ -4,6 +4,7 @@ use quorate_api::status::{Checkpoint, OwnStatus, Predecessor, Role, ServerState,
 use quorate_cluster::error::{Code, NodeError};
 use quorate_cluster::message::NodeStatus;
 use quorate_cluster::node::{self, Node};
+use quorate_control::hashes::{DIFFER, first_difference};
 use quorate_storage::raft_types::term_of;
 
 /// Returns the status of this server. [`OwnStatus`] explains the other arguments.
@@ -78,6 +79,19 @@ pub(crate) fn describe(status: &NodeStatus, voter: bool, primary: bool) -> Serve
         disk_low: Some(status.disk_low),
         uptime_secs: Some(status.uptime_secs),
     }
+}
+
+/// Returns a sentence if members have different state hashes at one revision. Members that are
+/// already being repaired do not count.
+pub(crate) fn hash_difference(status: &node::ClusterStatus) -> Option<String> {
+    let members = status.members.iter().filter_map(|member| member.status.as_ref());
+    let states = members.filter(|member| member.differs_at.is_none()).flat_map(|member| {
+        // A checkpoint has the hash before its own revision.
+        let earlier = member.checkpoints.iter().map(|at| (at.revision - 1, at.hash));
+        let hashes = earlier.chain([(member.revision, member.state_hash)]);
+        hashes.map(|(revision, hash)| (revision, member.info.name.as_str(), hex(hash)))
+    });
+    first_difference(states).map(|difference| format!("{DIFFER} {difference}"))
 }
 
 /// Formats a state hash: 32 hexadecimal digits.

@@ -134,7 +134,7 @@ fn state(status: &ClusterStatus) -> String {
                 let unready = servers.filter(|server| server.ready == Some(false));
                 why.extend(unready.map(|server| format!("{} is not ready", cell(&server.name))));
             } else {
-                why.extend(status.missing.iter().map(|missing| cell(missing)));
+                why.extend(status.missing.iter().map(|missing| line(missing)));
             }
             format!("unsettled{}{}", if why.is_empty() { "" } else { ": " }, why.join("; "))
         }

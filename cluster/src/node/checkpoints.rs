@@ -5,11 +5,15 @@
 //! entries, and no majority is lost. But it serves no requests, and leads only while no other
 //! server can.
 //!
+//! If no hash has a majority, no server is judged wrong. All stay ready, so that the manager removes
+//! none of them, and a person must decide.
+//!
 //! The state does not come as a Raft snapshot, because openraft does not install snapshots that are
 //! older than the log. Instead, the server stops applying entries, replaces its tables with those
 //! of a later entry, and then applies the entries after that one from its log.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -22,6 +26,7 @@ use quorate_storage::raft_types::{NodeId, NodeInfo, Vote};
 use quorate_storage::state_machine::{Built, NotReplaced, State};
 use tokio::time::Instant;
 
+use super::Node;
 use super::core::Core;
 use super::incoming::{self, SENT_STATE};
 use super::lanes::Lanes;
@@ -48,7 +53,7 @@ enum Verdict {
     Agrees,
     /// A majority has another hash at this checkpoint.
     Differs(u64),
-    /// The hashes of the voters differ at this checkpoint, and none of them has a majority.
+    /// No hash can get a majority at this checkpoint, whatever the missing voters report.
     NoMajority(u64),
     /// Too few voters have reached the newest checkpoint yet.
     Open,
@@ -61,11 +66,15 @@ fn judge(own: &[Checkpoint], voters: &[Vec<Checkpoint>]) -> Verdict {
         let theirs = voters.iter().filter_map(|kept| kept.iter().find(|other| other.number == mine.number));
         let mut hashes: BTreeMap<u128, usize> = BTreeMap::new();
         theirs.for_each(|other| *hashes.entry(other.hash).or_default() += 1);
+        let missing = voters.len() - hashes.values().sum::<usize>();
+        let most = hashes.values().copied().max().unwrap_or(0);
         match hashes.iter().find(|(_, count)| **count > voters.len() / 2) {
             Some((hash, _)) if *hash != mine.hash => return Verdict::Differs(mine.number),
             Some(_) if Some(mine) == own.last() => return Verdict::Agrees,
             Some(_) => return Verdict::Open,
-            None if hashes.len() > 1 => return Verdict::NoMajority(mine.number),
+            None if hashes.len() > 1 && most + missing <= voters.len() / 2 => {
+                return Verdict::NoMajority(mine.number);
+            }
             None => {}
         }
     }
@@ -86,6 +95,8 @@ pub(super) struct Checkpoints {
     sending: tokio::sync::Mutex<()>,
     /// The state that this server has requested, ready to be installed.
     sent: Mutex<Option<Built>>,
+    /// The checkpoint at which no hash has a majority; 0 if there is none.
+    no_majority_at: AtomicU64,
 }
 
 impl Checkpoints {
@@ -97,8 +108,8 @@ impl Checkpoints {
         proposer: Arc<Proposer>,
         leadership: Arc<Leadership>,
     ) -> Self {
-        let (comparing, sending, sent) = Default::default();
-        Self { core, life, state, lanes, proposer, leadership, comparing, sending, sent }
+        let (comparing, sending, sent, no_majority_at) = Default::default();
+        Self { core, life, state, lanes, proposer, leadership, comparing, sending, sent, no_majority_at }
     }
 
     /// Compares this server's state with the others and records the result.
@@ -125,7 +136,23 @@ impl Checkpoints {
             }
             _ => {}
         }
+        self.note_majority(verdict);
         verdict
+    }
+
+    fn note_majority(&self, verdict: Verdict) {
+        let number = match verdict {
+            Verdict::NoMajority(number) => number,
+            Verdict::Agrees | Verdict::Differs(_) => 0,
+            Verdict::Open => return,
+        };
+        if self.no_majority_at.swap(number, Ordering::Relaxed) != number && number > 0 {
+            tracing::error!(
+                checkpoint = number,
+                hint = "compare the servers with `quorate cluster status` and wipe those that are wrong",
+                "state hashes differ and none has a majority"
+            );
+        }
     }
 
     /// Does the first comparison, before this server answers reads.
@@ -220,11 +247,17 @@ impl Checkpoints {
     }
 }
 
+impl Node {
+    /// Returns the checkpoint at which the voters' state hashes differ, if none can get a majority.
+    pub fn no_majority_at(&self) -> Option<u64> {
+        Some(self.parts.checkpoints.no_majority_at.load(Ordering::Relaxed)).filter(|number| *number > 0)
+    }
+}
+
 /// Compares this server's state with the others after each checkpoint, and repairs it if it
 /// differs.
 pub(super) async fn watch(checkpoints: Arc<Checkpoints>) {
     let mut kept = checkpoints.state.checkpoints();
-    let mut logged = 0;
     loop {
         let own = kept.borrow_and_update().clone();
         match checkpoints.compare(&own).await {
@@ -239,14 +272,6 @@ pub(super) async fn watch(checkpoints: Arc<Checkpoints>) {
                     tracing::warn!(%error, "fetching the state failed, retrying");
                     tokio::time::sleep(REPLACE_RETRY_INTERVAL).await;
                 }
-            }
-            Verdict::NoMajority(number) if number != logged => {
-                logged = number;
-                tracing::error!(
-                    checkpoint = number,
-                    hint = "compare the servers with `quorate cluster status` and wipe those that are wrong",
-                    "state hashes differ and none has a majority"
-                );
             }
             Verdict::NoMajority(_) | Verdict::Open => {}
         }
@@ -281,8 +306,17 @@ mod tests {
     fn without_a_majority_no_server_is_judged_wrong() {
         assert_eq!(verdict(&[(1, 7)], &[&[(1, 8)]]), Verdict::NoMajority(1));
         assert_eq!(verdict(&[(1, 7)], &[&[(1, 8)], &[(1, 9)]]), Verdict::NoMajority(1));
-        assert_eq!(verdict(&[(1, 7)], &[&[(1, 8)], &[]]), Verdict::NoMajority(1));
         assert_eq!(verdict(&[(1, 7)], &[&[], &[]]), Verdict::Open);
+    }
+
+    #[test]
+    fn there_is_no_verdict_while_the_missing_voters_could_make_a_majority() {
+        assert_eq!(verdict(&[(1, 7)], &[&[(1, 8)], &[]]), Verdict::Open);
+        assert_eq!(verdict(&[(1, 7)], &[&[(1, 7)], &[(1, 8)], &[(1, 9)], &[]]), Verdict::Open);
+        assert_eq!(verdict(&[(1, 6)], &[&[(1, 7)], &[(1, 8)], &[(1, 9)], &[]]), Verdict::NoMajority(1));
+        // An earlier checkpoint may already have a verdict.
+        assert_eq!(verdict(&[(1, 7), (2, 7)], &[&[(1, 8), (2, 8)], &[(1, 8)]]), Verdict::Differs(1));
+        assert_eq!(verdict(&[(1, 7), (2, 7)], &[&[(1, 8), (2, 8)], &[(1, 9)]]), Verdict::NoMajority(1));
     }
 
     #[test]
