@@ -2,6 +2,31 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The whole answer to `POST /v1/cluster/checkup`. A value is absent if it does not apply, or if the
+/// server is too old to measure it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Report {
+    /// The measurements that all versions report.
+    #[serde(flatten)]
+    pub checkup: Checkup,
+    /// Set if the server does not find the newest scheduled backup: the destination of the schedule.
+    pub backup_missing_in: Option<String>,
+    /// Seconds until its `--http-cert` expires; negative afterwards.
+    pub http_certificate_secs: Option<i64>,
+    /// The checkpoint at which the voters' state hashes differ, if none can get a majority.
+    pub no_majority_at: Option<u64>,
+    /// The resident memory of the process.
+    pub memory_bytes: Option<u64>,
+    /// The memory of the machine, or the limit of the process's cgroup if that is lower.
+    pub memory_limit_bytes: Option<u64>,
+    /// The bytes that `max-state-size` counts.
+    pub state_bytes: Option<u64>,
+    /// The value of `max-state-size`.
+    pub state_limit_bytes: Option<u64>,
+}
+
 /// One server's measurements. A value is absent if it does not apply, or cannot be measured.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

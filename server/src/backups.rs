@@ -30,8 +30,10 @@ use crate::status::hex;
 const POLL: Duration = Duration::from_secs(1);
 /// Time limit for a test of the destination.
 const PROBE_LIMIT: Duration = Duration::from_secs(10);
-/// Time limit for one step, such as a block. A destination that hangs must not block later backups.
+/// Time limit for the other steps. A destination that hangs must not block later backups.
 const STEP_LIMIT: Duration = Duration::from_secs(300);
+/// Time limit for writing a block and reading it back. It leaves room to repeat a request.
+const BLOCK_LIMIT: Duration = Duration::from_mins(20);
 
 /// The backups of one server.
 pub(crate) struct Backups {
@@ -70,15 +72,39 @@ impl Backups {
 
     /// Parses and checks a destination.
     pub(crate) async fn destination(&self, to: &str) -> Result<Location, ErrorResponse> {
-        let location = Location::open(to, &self.credentials)?;
+        let location = self.open(to).await?;
+        // The command line of 0.2.0 makes such a path of `s3:/bucket`.
+        if location.dir().is_some_and(|dir| dir.iter().any(|part| part.eq_ignore_ascii_case("s3:"))) {
+            return Err(ErrorResponse::bad_request(format!(
+                "{to} is a directory on the server's machine, but looks like a mistyped URL. Write s3://BUCKET/PATH"
+            )));
+        }
+        Ok(location)
+    }
+
+    /// Like [`Self::destination`], for a schedule that is already set: an odd name must not end its backups.
+    async fn open(&self, to: &str) -> Result<Location, ErrorResponse> {
+        let (text, credentials) = (to.to_owned(), self.credentials.clone());
+        let opened = self.node.state().blocking().run(move || Location::open(&text, &credentials)).await;
+        let location = opened.map_err(|error| refused(format!("cannot open the destination: {error}")))??;
         let data = fs::canonicalize(self.node.state().dir()).await.map_err(BackupError::Local)?;
-        if limited(PROBE_LIMIT, existing_part(&location)).await?.is_some_and(|(dir, _)| dir.starts_with(data))
-        {
+        let existing = limited(PROBE_LIMIT, &location, existing_part(&location)).await?;
+        if existing.is_some_and(|(dir, _)| dir.starts_with(data)) {
             return Err(ErrorResponse::bad_request(format!(
                 "{to} is in the server's data directory, and would be lost with it. Choose another destination"
             )));
         }
         Ok(location)
+    }
+
+    /// Checks that this server can write the backups of a new schedule.
+    pub(crate) async fn check_schedule(&self, to: &str) -> Result<(), ErrorResponse> {
+        if self.node.is_witness() {
+            // A witness writes no backups. This error sends the client to another server.
+            self.node.check_serves(Duration::ZERO).await?;
+        }
+        let destination = self.destination(to).await?;
+        Ok(limited(PROBE_LIMIT, &destination, destination.probe(rand::random())).await??)
     }
 
     /// Writes a backup now. This also works without a majority, when a backup is needed most.
@@ -102,16 +128,50 @@ impl Backups {
             self.pipeline.look(|reader| Ok((reader.settings()?.backup_schedule(), reader.last_backup()?)))?;
         Ok(BackupStatus {
             every_ms: schedule.as_ref().map(|schedule| schedule.every.as_millis() as u64),
-            age_ms: last.as_ref().map(|last| SystemClock.wall().saturating_sub(last.time)),
+            // A backup from a clock that was ahead must not count as new until that time.
+            age_ms: last.as_ref().map(|last| SystemClock.wall().abs_diff(last.time)),
             to: schedule.map(|schedule| schedule.to).or(last.map(|last| last.to)),
         })
     }
 
-    /// Checks that this server could write the scheduled backups, if it became the primary.
-    pub(crate) async fn probe(&self) -> Result<(), ErrorResponse> {
-        let Some(schedule) = self.schedule()?.filter(|_| !self.node.is_witness()) else { return Ok(()) };
-        let destination = self.destination(&schedule.to).await?;
-        Ok(limited(PROBE_LIMIT, destination.probe(rand::random())).await??)
+    /// Checks that this server could write the scheduled backups, if it became the primary. Returns
+    /// the destination if the newest backup is missing there, as with a local directory on each host.
+    pub(crate) async fn inspect(&self) -> Result<Option<String>, ErrorResponse> {
+        let Some(Schedule { to, .. }) = self.schedule()?.filter(|_| !self.node.is_witness()) else {
+            return Ok(None);
+        };
+        let destination = self.destination(&to).await?;
+        let inspecting = async {
+            destination.probe(rand::random()).await?;
+            // The primary may replace a backup between the listing and the reading.
+            Ok(self.finds_newest(&destination, &to).await? || self.finds_newest(&destination, &to).await?)
+        };
+        Ok((!limited(PROBE_LIMIT, &destination, inspecting).await.flatten()?).then_some(to))
+    }
+
+    /// Returns false if the cluster has recorded a backup to `to`, but neither that one nor a later
+    /// one is there.
+    async fn finds_newest(&self, destination: &Location, to: &str) -> Result<bool, ErrorResponse> {
+        let (last, run) = self.pipeline.look(|reader| Ok((reader.last_backup()?, reader.backup_run()?)))?;
+        let (revision, number) = match last {
+            Some(last) if last.to == to => (last.revision, last.run),
+            _ if run.is_done && run.to == to => (0, Some(run.number)),
+            _ => return Ok(true),
+        };
+        let entries = match destination.list().await {
+            Err(BackupError::Missing(_)) => Vec::new(),
+            listed => listed?,
+        };
+        for entry in entries.iter().rev() {
+            if self.node.cluster_id().starts_with(entry.cluster())
+                && entry.run_of(self.node.cluster_id()) >= number
+                && let Ok(Some(stored)) = entry.read().await
+                && stored.manifest().revision >= revision
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn schedule(&self) -> Result<Option<Schedule>, ErrorResponse> {
@@ -139,12 +199,13 @@ impl Backups {
         self.node.run_system(&SystemCommand::BeginBackup(run), deadline()).await?;
         tracing::info!(run = number, to = schedule.to, "backup started");
         self.check_holds(Some(number)).await?;
-        let destination = self.destination(&schedule.to).await?;
+        let destination = self.open(&schedule.to).await?;
         // Otherwise, each retry for a broken destination would cost a snapshot.
-        limited(STEP_LIMIT, destination.probe(rand::random())).await??;
+        limited(STEP_LIMIT, &destination, destination.probe(rand::random())).await??;
         let backup = self.write(&destination, Some(number)).await?;
         self.record(&backup, &schedule.to).await?;
-        if let Err(problem) = limited(STEP_LIMIT, self.prune(&destination, number, &schedule)).await.flatten()
+        if let Err(problem) =
+            limited(STEP_LIMIT, &destination, self.prune(&destination, number, &schedule)).await.flatten()
         {
             tracing::warn!(error = problem.detail(), "old backups not deleted");
         }
@@ -166,7 +227,7 @@ impl Backups {
         let time_ms = SystemClock.wall();
         let (mut file, meta) = self.spool().await?;
         let spooled = file.metadata().await.map_err(BackupError::Local)?;
-        if limited(STEP_LIMIT, existing_part(destination))
+        if limited(STEP_LIMIT, destination, existing_part(destination))
             .await?
             .is_some_and(|(_, device)| device == spooled.dev())
         {
@@ -175,17 +236,17 @@ impl Backups {
 
         let mut upload = Upload::new(destination, self.manifest(&meta, time_ms, run)?);
         let copying = async {
-            while limited(STEP_LIMIT, upload.copy_block(&mut file)).await?? {
+            while limited(BLOCK_LIMIT, destination, upload.copy_block(&mut file)).await?? {
                 self.check_holds(run).await?;
             }
             Ok(())
         };
         if let Err(problem) = copying.await {
             // The first error is the useful one.
-            let _ = limited(PROBE_LIMIT, upload.abandon()).await;
+            let _ = limited(PROBE_LIMIT, destination, upload.abandon()).await;
             return Err(problem);
         }
-        let backup = limited(STEP_LIMIT, upload.finish()).await??;
+        let backup = limited(STEP_LIMIT, destination, upload.finish()).await??;
         tracing::info!(
             location = backup.location,
             revision = meta.revision,
@@ -280,10 +341,12 @@ async fn existing_part(location: &Location) -> Option<(PathBuf, u64)> {
 }
 
 /// Limits the time of a step that uses the destination.
-async fn limited<T>(limit: Duration, step: impl Future<Output = T>) -> Result<T, ErrorResponse> {
-    tokio::time::timeout(limit, step).await.map_err(|_| {
-        refused(format!("the destination did not answer within {limit:?}; check it, or use another one"))
-    })
+async fn limited<T>(
+    limit: Duration,
+    destination: &Location,
+    step: impl Future<Output = T>,
+) -> Result<T, ErrorResponse> {
+    tokio::time::timeout(limit, step).await.map_err(|_| destination.timed_out(limit).into())
 }
 
 fn refused(detail: impl Into<String>) -> ErrorResponse {

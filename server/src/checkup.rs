@@ -5,10 +5,16 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate_api::checkup::{Checkup, Link};
+use quorate_api::checkup::{Checkup, Link, Report};
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::node::Node;
 use quorate_cluster::open_files::Budget;
+use quorate_storage::ram::Ram;
+use quorate_tls::HttpCertificate;
+
+use crate::backups::Backups;
+use crate::pipeline::Pipeline;
+use crate::ports::ErrorResponse;
 
 /// How long the disk is measured.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -17,8 +23,34 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// A disk that has not answered by then hangs.
 const LIMIT: Duration = Duration::from_secs(10);
 
+/// Measures everything except the fault detectors.
+pub(crate) async fn report(
+    pipeline: &Pipeline,
+    backups: &Backups,
+    certificate: Option<&HttpCertificate>,
+) -> Result<Report, ErrorResponse> {
+    let (node, mut report) = (pipeline.node(), Report::default());
+    let (checkup, inspected) = tokio::join!(measure(node), backups.inspect());
+    report.checkup = checkup;
+    match inspected {
+        Ok(missing_in) => report.backup_missing_in = missing_in,
+        Err(problem) => report.checkup.backup_error = Some(problem.detail()),
+    }
+    let now = (SystemClock.wall() / 1000).cast_signed();
+    report.http_certificate_secs = certificate.map(|it| it.expires().as_secs().cast_signed() - now);
+    report.no_majority_at = node.no_majority_at();
+    (report.memory_bytes, report.memory_limit_bytes) = Ram::read().map(|ram| (ram.used, ram.limit)).unzip();
+    (report.state_bytes, report.state_limit_bytes) = state_size(pipeline)?.unzip();
+    Ok(report)
+}
+
+/// Returns the size of the state and its limit, if `max-state-size` is set.
+pub(crate) fn state_size(pipeline: &Pipeline) -> Result<Option<(u64, u64)>, ErrorResponse> {
+    Ok(pipeline.look(|reader| Ok(reader.state_size().zip(reader.settings()?.max_state_size())))?)
+}
+
 /// Measures everything that needs only the node.
-pub(crate) async fn measure(node: &Node) -> Checkup {
+async fn measure(node: &Node) -> Checkup {
     let dir = node.state().dir().to_owned();
     let disk = tokio::time::timeout(LIMIT, node.state().blocking().run(move || disk(&dir)));
     let (disk, pings) = tokio::join!(disk, node.pings());

@@ -8,8 +8,10 @@ use axum::extract::State;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
 use quorate_cluster::clock::{Clock as _, SystemClock};
+use quorate_storage::ram::Ram;
 
 use super::{Answer, Shared};
+use crate::checkup::state_size;
 use crate::outlet;
 
 /// `GET /metrics`
@@ -37,8 +39,8 @@ pub(super) async fn metrics(State(app): Shared) -> Answer {
     metric(
         "state_differs",
         "gauge",
-        "1 while the server's data differs from the majority's, until it has fetched a new copy",
-        status.differs_at.is_some().into(),
+        "1 while the server's data differs from the majority's, until it has fetched a new copy; also 1 while the voters' data differs and none has a majority",
+        status.differs_at.or(app.node.no_majority_at()).is_some().into(),
     );
     metric(
         "dirty_bytes",
@@ -59,6 +61,29 @@ pub(super) async fn metrics(State(app): Shared) -> Answer {
         "Seconds by which the server's clock is ahead, if that is so much that the clock is ignored; else 0",
         status.clock_ahead_ms.unwrap_or(0) / 1000,
     );
+    metric(
+        "clock_ahead_ms",
+        "gauge",
+        "The same as quorate_clock_ahead_seconds, in milliseconds",
+        status.clock_ahead_ms.unwrap_or(0),
+    );
+    let (memory, memory_limit) = Ram::read().map_or((0, 0), |ram| (ram.used, ram.limit));
+    metric("memory_bytes", "gauge", "Resident memory of the process that the kernel cannot drop", memory);
+    metric(
+        "memory_limit_bytes",
+        "gauge",
+        "Memory of the machine, or the limit of the process's cgroup if that is lower",
+        memory_limit,
+    );
+    let (state, state_limit) = state_size(&app.pipeline)?.unwrap_or_default();
+    metric("state_size_bytes", "gauge", "Bytes of data that max-state-size counts; 0 while it is off", state);
+    metric("state_size_limit_bytes", "gauge", "The setting max-state-size; 0 while it is off", state_limit);
+    metric(
+        "http_certificate_expiry_timestamp_seconds",
+        "gauge",
+        "Time at which the certificate of --http-cert expires; 0 if there is none",
+        app.options.certificate.as_ref().map_or(0, |certificate| certificate.expires().as_secs()),
+    );
     let (version, backup) = app
         .pipeline
         .look(|reader| Ok((reader.versions().cluster, reader.last_backup()?.unwrap_or_default())))?;
@@ -73,7 +98,8 @@ pub(super) async fn metrics(State(app): Shared) -> Answer {
         "backup_age_seconds",
         "gauge",
         "Age of the newest verified backup; the time since 1970 if there is none",
-        SystemClock.wall().saturating_sub(backup.time) / 1000,
+        // A backup from a clock that was ahead must not count as new until that time.
+        SystemClock.wall().abs_diff(backup.time) / 1000,
     );
     metric("backup_size_bytes", "gauge", "Compressed size of the newest verified backup", backup.bytes);
     metric("http_requests_total", "counter", "HTTP requests", app.requests.load(Ordering::Relaxed));

@@ -11,7 +11,7 @@ use super::cluster::parse;
 use super::input::Nothing;
 use super::{Answer, Shared, to_json};
 use crate::access::Caller;
-use crate::checkup::measure;
+use crate::checkup::report;
 use crate::ports::ErrorResponse;
 use crate::upgrade;
 
@@ -57,13 +57,12 @@ pub(super) async fn create_backup(
 /// `POST /v1/cluster/checkup`
 pub(super) async fn checkup(State(app): Shared, body: Body) -> Answer {
     let Nothing {} = parse(&app, body).await?;
-    let (mut checkup, probed) = tokio::join!(measure(&app.node), app.backups.probe());
-    checkup.backup_error = probed.err().map(|problem| problem.detail());
+    let mut report = report(&app.pipeline, &app.backups, app.options.certificate.as_ref()).await?;
     if let Some(view) = &app.options.view {
         match view.managers().await {
-            Ok(managers) => checkup.managers = Some(managers),
-            Err(error) => checkup.detector_error = Some(error),
+            Ok(managers) => report.checkup.managers = Some(managers),
+            Err(error) => report.checkup.detector_error = Some(error),
         }
     }
-    to_json(&checkup)
+    to_json(&report)
 }

@@ -1,6 +1,5 @@
 //! Everything that the doctor can find, with causes and fixes.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::Serialize;
@@ -46,32 +45,6 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Takes the names of servers with a value for each. Describes them if the values are not all equal.
-pub(super) fn disagreement<'a>(values: impl IntoIterator<Item = (&'a str, String)>) -> Option<String> {
-    let mut groups: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
-    for (name, value) in values {
-        groups.entry(value).or_default().insert(name);
-    }
-    let groups: Vec<_> = groups
-        .into_iter()
-        .map(|(value, names)| format!("{}: {value}", Vec::from_iter(names).join(", ")))
-        .collect();
-    (groups.len() > 1).then(|| groups.join("; "))
-}
-
-/// Takes revisions, each with a server and its state hash. Describes the first disagreement.
-pub(super) fn first_difference<'a>(
-    states: impl IntoIterator<Item = (u64, &'a str, String)>,
-) -> Option<String> {
-    let mut revisions: BTreeMap<u64, Vec<_>> = BTreeMap::new();
-    for (revision, name, hash) in states {
-        revisions.entry(revision).or_default().push((name, hash));
-    }
-    revisions
-        .into_iter()
-        .find_map(|(revision, hashes)| Some(format!("at revision {revision}, {}", disagreement(hashes)?)))
-}
-
 pub(super) const UNREACHABLE: Finding = Finding {
     code: "unreachable",
     severity: Severity::Error,
@@ -80,6 +53,16 @@ pub(super) const UNREACHABLE: Finding = Finding {
     cause: "The server is down, it advertises a wrong address, or a firewall blocks its port.",
     fix: "Start the server, or correct its --advertise and --peer-advertise. If it is gone for \
             good: `quorate cluster remove NAME`",
+};
+
+/// The same, if all servers show signs of life.
+pub(super) const PARTLY_UNREACHABLE: Finding = Finding {
+    code: "unreachable",
+    severity: Severity::Error,
+    title: "a server runs, but does not answer everybody",
+    evidence: Vec::new(),
+    cause: "It advertises a wrong address, a firewall blocks its port, or its checkup has failed.",
+    fix: "Read the server's log. Check its --advertise and --peer-advertise, and the firewalls.",
 };
 
 pub(super) const NO_PRIMARY: Finding = Finding {
@@ -115,7 +98,7 @@ pub(super) const LOW_RESOURCES: Finding = Finding {
     title: "a server has little disk space, or few inodes or file descriptors",
     evidence: Vec::new(),
     cause: "The disk is filling up, or a limit is low. The server may soon reject writes or clients.",
-    fix: "Find what to delete with `du -sh DIR/*` and `df -i DIR`. For descriptors, restart the \
+    fix: "Find what to delete with `du -h DIR` and `df -i DIR`. For descriptors, restart the \
             server after `ulimit -n 65536`, or with LimitNOFILE=65536.",
 };
 
@@ -137,6 +120,17 @@ pub(super) const NOT_FINALIZED: Finding = Finding {
     fix: "`quorate cluster upgrade finalize`",
 };
 
+/// The same, for a cluster from before 0.2.0.
+pub(super) const NOT_FINALIZED_CONVERTED: Finding = Finding {
+    code: "not_finalized",
+    severity: Severity::Warning,
+    title: "an upgrade is not finalized",
+    evidence: Vec::new(),
+    cause: "The cluster still behaves like a build before 0.2.0. The first start has converted any \
+            data directory of disk format 5, so the old program may no longer open it.",
+    fix: "`quorate cluster upgrade finalize`",
+};
+
 pub(super) const NOT_SETTLED: Finding = Finding {
     code: "not_settled",
     severity: Severity::Warning,
@@ -154,9 +148,40 @@ pub(super) const HASHES_DIFFER: Finding = Finding {
     title: "servers have different data at the same revision",
     evidence: Vec::new(),
     cause: "A service is not deterministic, or a disk or the memory has damaged data.",
-    fix: "A server that differs from a majority repairs itself. Otherwise, make a correct server the \
-            primary with `quorate cluster transfer NAME`. Then restart the others with empty \
-            directories, one at a time, and keep the old ones.",
+    fix: "Keep all data directories, and start the voters that are down. At the next checkpoint, a \
+            server that differs from a majority repairs itself. Then run `quorate doctor` again.",
+};
+
+/// The same, if no hash can get a majority.
+pub(super) const NO_MAJORITY: Finding = Finding {
+    code: "hashes_differ",
+    severity: Severity::Error,
+    title: "servers have different data at the same revision, and none has a majority",
+    evidence: Vec::new(),
+    cause: "A service is not deterministic, or disks or the memory have damaged data. The servers \
+            cannot tell which data is correct.",
+    fix: "Make a correct server the primary with `quorate cluster transfer NAME`. Then restart the \
+            others with empty directories, one at a time, and keep the old ones.",
+};
+
+pub(super) const LOW_MEMORY: Finding = Finding {
+    code: "low_memory",
+    severity: Severity::Warning,
+    title: "a server uses much of its memory",
+    evidence: Vec::new(),
+    cause: "The memory grows with the data that was written since the start, on all servers alike. \
+            Installing a snapshot can need as much again.",
+    fix: "Add memory, delete data, or stop the growth with `quorate cluster set max-state-size SIZE`. \
+            A restart, one server at a time, frees some memory.",
+};
+
+pub(super) const STATE_SIZE: Finding = Finding {
+    code: "state_size",
+    severity: Severity::Warning,
+    title: "the data is near max-state-size",
+    evidence: Vec::new(),
+    cause: "At the limit, the cluster refuses writes that add data. Reads and deletions still work.",
+    fix: "Delete data. If the servers have enough memory: `quorate cluster set max-state-size SIZE`",
 };
 
 pub(super) const NO_DETECTOR: Finding = Finding {
@@ -217,6 +242,26 @@ pub(super) const BACKUP_DESTINATION: Finding = Finding {
     cause: "Its credentials or permissions are wrong, or the destination is full or unreachable.",
     fix: "Correct the destination, or, for S3, the AWS_* variables of the server. To test \
             it: `quorate backup create DEST --servers URL`",
+};
+
+pub(super) const BACKUP_MISSING: Finding = Finding {
+    code: "backup_missing",
+    severity: Severity::Error,
+    title: "a server does not find the newest backup",
+    evidence: Vec::new(),
+    cause: "The destination is a local directory on each machine, so the backups are scattered, and \
+            are lost with their machine. Or somebody has deleted the backup.",
+    fix: "Use S3, or a file system that all servers share: `quorate backup schedule --every 1h --to \
+            DEST`",
+};
+
+pub(super) const HTTP_CERTIFICATE: Finding = Finding {
+    code: "http_certificate",
+    severity: Severity::Error,
+    title: "the certificate of --http-cert has expired, or soon will",
+    evidence: Vec::new(),
+    cause: "Nobody has renewed it. Browsers and other HTTP clients refuse an expired certificate.",
+    fix: "Replace the files of --http-cert and --http-key. The server reads them within 5 s.",
 };
 
 pub(super) const CERTIFICATE: Finding = Finding {

@@ -72,13 +72,19 @@ async fn collect(client: &Client) -> Result<Facts, Error> {
         .filter_map(|member| Some((&member.server.name, member.server.url.as_ref()?)))
         .collect();
     let answers = join_all(urls.iter().map(|(_, url)| patient.checkup(url))).await;
-    let (mut checkups, mut silent) = (Vec::new(), Vec::new());
+    let (mut reports, mut silent) = (Vec::new(), Vec::new());
     for ((name, url), answer) in urls.into_iter().zip(answers) {
-        match answer {
-            Ok(checkup) => checkups.push(checkup.data),
+        let report = match answer {
+            Ok(checkup) => serde_json::from_str(&checkup.body).map_err(|error| error.to_string()),
             Err(error) if error.code() == Some(quorate_api::problem::code::FORBIDDEN) => return Err(error),
-            Err(_) => silent.push(format!("this machine gets no measurements from {name} at {url}")),
+            Err(error) => Err(error.to_string()),
+        };
+        match report {
+            Ok(report) => reports.push(report),
+            Err(cause) => {
+                silent.push(format!("this machine gets no measurements from {name} at {url}: {cause}"))
+            }
         }
     }
-    Ok(Facts { cluster: cluster.data, version: version.data, backups: backups.data, checkups, silent })
+    Ok(Facts { cluster: cluster.data, version: version.data, backups: backups.data, reports, silent })
 }
