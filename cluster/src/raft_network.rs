@@ -241,8 +241,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         // In a heartbeat, openraft sets `prev_log_id` to the last entry that the member
         // acknowledged.
         let (vote, acknowledged) = (request.vote, request.prev_log_id);
-        match self.call(Request::Heartbeat(request), RPCTypes::AppendEntries, limit).await? {
-            Reply::Heartbeat(reply) => match (reply, acknowledged) {
+        match self.call(Request::Heartbeat(request.into()), RPCTypes::AppendEntries, limit).await? {
+            Reply::Heartbeat(reply) => match (reply.into(), acknowledged) {
                 (AppendEntriesResponse::Conflict, Some(lacks)) => {
                     self.acknowledged.note(self.target, vote, lacks);
                     self.acknowledged.conflicts(self.target, vote, lacks);
@@ -285,7 +285,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
                     Err(e) => Err(e),
                 };
                 match reply {
-                    Ok(Reply::StreamAppend(result)) => match link.examine(vote, result) {
+                    Ok(Reply::StreamAppend(result)) => match link.examine(vote, result.into()) {
                         Ok(result) => Some((Ok(result), Some(pipeline))),
                         Err(e) => Some((Err(e), None)),
                     },
@@ -303,8 +303,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
         let vote = request.vote;
-        match self.call(Request::Vote(request), RPCTypes::Vote, option.hard_ttl()).await? {
-            Reply::Vote(reply) => self.check_vote(&vote, &reply.vote).map(|()| reply),
+        match self.call(Request::Vote(request.into()), RPCTypes::Vote, option.hard_ttl()).await? {
+            Reply::Vote(reply) => self.check_vote(&vote, &reply.vote).map(|()| reply.into()),
             _ => Err(self.unexpected()),
         }
     }
@@ -315,8 +315,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
         let vote = request.vote;
-        match self.call(Request::PreVote(request), RPCTypes::Vote, option.hard_ttl()).await? {
-            Reply::Vote(reply) => self.check_vote(&vote, &reply.vote).map(|()| reply),
+        match self.call(Request::PreVote(request.into()), RPCTypes::Vote, option.hard_ttl()).await? {
+            Reply::Vote(reply) => self.check_vote(&vote, &reply.vote).map(|()| reply.into()),
             _ => Err(self.unexpected()),
         }
     }
@@ -327,8 +327,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, Rpc> {
         let limit = option.hard_ttl();
-        match self.call(Request::TransferLeader(request), RPCTypes::TransferLeader, limit).await? {
-            Reply::TransferLeader(reply) => Ok(reply),
+        match self.call(Request::TransferLeader(request.into()), RPCTypes::TransferLeader, limit).await? {
+            Reply::TransferLeader(reply) => Ok(reply.into()),
             _ => Err(self.unexpected()),
         }
     }
@@ -401,7 +401,7 @@ where
             },
         };
         let vote = request.vote;
-        let pending = lane.send(Kind::Ordered, &Request::StreamAppend(request));
+        let pending = lane.send(Kind::Ordered, &Request::StreamAppend(request.into()));
         let failed = pending.is_err();
         if sent.send(Sent { vote, pending }).await.is_err() || failed {
             return;

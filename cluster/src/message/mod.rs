@@ -1,21 +1,20 @@
 //! The messages between nodes. Append variants and never reorder them: the encoding numbers them by
 //! position.
 
+pub mod raft;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
-};
 use quorate_machine::Checkpoint;
 use quorate_machine::delta::{Author, Command, Outcome};
 use quorate_machine::versions::Versions;
 use quorate_service::Millis;
-use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, TypeConfig, Vote};
+use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, Vote};
 use quorate_tls::{ClusterKeys, Issued, Secret};
 use serde::{Deserialize, Serialize};
 
+use self::raft::{Append, AppendReply, HeartbeatReply, Transfer, TransferReply, VoteReply, VoteRequest};
 use crate::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 
 /// A request from one node to another.
@@ -23,16 +22,16 @@ use crate::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 pub enum Request {
     /// Raft: a heartbeat, which is an append without entries. The receiver may answer it before its
     /// disk has synced earlier entries.
-    Heartbeat(AppendEntriesRequest<TypeConfig>),
+    Heartbeat(Append),
     /// Raft: entries. These requests are pipelined and answered in order.
-    StreamAppend(AppendEntriesRequest<TypeConfig>),
+    StreamAppend(Append),
     /// Raft: asks for a vote.
-    Vote(VoteRequest<TypeConfig>),
+    Vote(VoteRequest),
     /// Raft: asks whether the receiver would vote for the sender, before the sender raises its
     /// term.
-    PreVote(VoteRequest<TypeConfig>),
+    PreVote(VoteRequest),
     /// Raft: the primary asks the receiver to take over leadership.
-    TransferLeader(TransferLeaderRequest<TypeConfig>),
+    TransferLeader(Transfer),
     /// A piece of a Raft snapshot file.
     Snapshot(SnapshotChunk),
     /// Sends clients' commands to the primary.
@@ -126,13 +125,13 @@ pub enum Request {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Reply {
     /// The reply to `Heartbeat`.
-    Heartbeat(AppendEntriesResponse<TypeConfig>),
+    Heartbeat(HeartbeatReply),
     /// The reply to `StreamAppend`.
-    StreamAppend(StreamAppendResult<TypeConfig>),
+    StreamAppend(AppendReply),
     /// The reply to `Vote` and `PreVote`.
-    Vote(VoteResponse<TypeConfig>),
+    Vote(VoteReply),
     /// The reply to `TransferLeader`.
-    TransferLeader(TransferLeaderResponse<TypeConfig>),
+    TransferLeader(TransferReply),
     /// The reply to `Snapshot` and `State`: `None` until the last piece is installed, then the
     /// receiver's vote.
     Snapshot(Option<Vote>),

@@ -4,7 +4,6 @@
 //! To add a variant, run `UPDATE_GOLDENFILES=1 cargo test -p quorate-cluster messages` and review
 //! the new line in the golden file.
 
-use openraft::raft::StreamAppendError;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -14,6 +13,7 @@ use quorate_service::{Refusal, codec};
 use quorate_storage::raft_types::{Deltas, Entry, Payload, log_id};
 use serde::de::DeserializeOwned;
 
+use super::raft::{Rejection, TransferRefusal};
 use super::*;
 use crate::error::{Attempt, Code, NodeError};
 use crate::transport::frame::{Frame, Kind, Route};
@@ -40,15 +40,10 @@ fn evidence() -> Evidence {
     Evidence { vote: vote(), acknowledged: log_id(3, 9), lacks: log_id(3, 8) }
 }
 
-fn append() -> AppendEntriesRequest<TypeConfig> {
+fn append() -> Append {
     let payload = Payload::Normal(Deltas(Bytes::from_static(b"deltas")));
     let entries = vec![Entry { log_id: log_id(3, 8), payload }];
-    AppendEntriesRequest {
-        vote: vote(),
-        prev_log_id: Some(log_id(2, 7)),
-        entries,
-        leader_commit: Some(log_id(2, 6)),
-    }
+    Append { vote: vote(), prev_log_id: Some(log_id(2, 7)), entries, leader_commit: Some(log_id(2, 6)) }
 }
 
 fn chunk() -> SnapshotChunk {
@@ -65,7 +60,8 @@ fn cluster_keys() -> ClusterKeys {
 }
 
 fn requests() -> Vec<Request> {
-    let vote_request = || VoteRequest::new(vote(), Some(log_id(2, 7)));
+    let vote_request =
+        || VoteRequest { vote: vote(), last_log_id: Some(log_id(2, 7)), leadership_transfer: false };
     let members = MembersRequest {
         if_membership: Some("1-2".to_owned()),
         node: Some(2),
@@ -78,7 +74,7 @@ fn requests() -> Vec<Request> {
         Request::StreamAppend(append()),
         Request::Vote(vote_request()),
         Request::PreVote(vote_request()),
-        Request::TransferLeader(TransferLeaderRequest::new(vote(), 2, Some(log_id(2, 7)))),
+        Request::TransferLeader(Transfer { from: vote(), to: 2, last_log_id: Some(log_id(2, 7)) }),
         Request::Snapshot(chunk()),
         Request::Propose(vec![Command::sessionless("counter", vec![1, 2])]),
         Request::ReadIndex { lease: true },
@@ -151,10 +147,10 @@ fn replies() -> Vec<Reply> {
     };
     let outcome = Outcome { revision: 1, result: DeltaResult::SessionExpired };
     vec![
-        Reply::Heartbeat(AppendEntriesResponse::Success),
-        Reply::StreamAppend(Err(StreamAppendError::Conflict(log_id(3, 8)))),
-        Reply::Vote(VoteResponse::new(vote(), Some(log_id(2, 7)), true)),
-        Reply::TransferLeader(TransferLeaderResponse::Ok(())),
+        Reply::Heartbeat(HeartbeatReply::Success),
+        Reply::StreamAppend(AppendReply::Rejected(Rejection::Conflict(log_id(3, 8)))),
+        Reply::Vote(VoteReply { vote: vote(), granted: true, last_log_id: Some(log_id(2, 7)) }),
+        Reply::TransferLeader(TransferReply::Accepted),
         Reply::Snapshot(Some(vote())),
         Reply::Propose(vec![outcome]),
         Reply::ReadIndex(Some(log_id(2, 7))),
@@ -316,4 +312,49 @@ proptest! {
         }
         let _ = codec::decode::<Request>(&bytes);
     }
+}
+
+/// Release 0.2.0 sends openraft's types. The golden file has one value of each; this test has the
+/// other variants.
+#[test]
+fn raft_messages_have_the_bytes_of_the_first_release() {
+    use openraft::raft as lib;
+    use quorate_storage::raft_types::TypeConfig;
+
+    fn check<Ours, Theirs>(values: impl IntoIterator<Item = Ours>)
+    where
+        Ours: Serialize + From<Theirs> + Into<Theirs> + Copy + PartialEq + std::fmt::Debug,
+        Theirs: Serialize,
+    {
+        for ours in values {
+            let theirs: Theirs = ours.into();
+            assert_eq!(codec::encode(&ours), codec::encode(&theirs), "{ours:?}");
+            assert_eq!(Ours::from(theirs), ours);
+        }
+    }
+
+    let (entry, last_log_id, later) = (log_id(2, 7), Some(log_id(3, 8)), Vote::new(4, 2));
+    check::<_, lib::AppendEntriesResponse<TypeConfig>>([
+        HeartbeatReply::Success,
+        HeartbeatReply::PartialSuccess(last_log_id),
+        HeartbeatReply::Conflict,
+        HeartbeatReply::HigherVote(later),
+    ]);
+    check::<_, lib::StreamAppendResult<TypeConfig>>([
+        AppendReply::Matches(last_log_id),
+        AppendReply::Rejected(Rejection::Conflict(entry)),
+        AppendReply::Rejected(Rejection::HigherVote(later)),
+    ]);
+    check::<_, lib::VoteRequest<TypeConfig>>([VoteRequest {
+        vote: later,
+        last_log_id,
+        leadership_transfer: true,
+    }]);
+    check::<_, lib::VoteResponse<TypeConfig>>([VoteReply { vote: later, granted: false, last_log_id }]);
+    check::<_, lib::TransferLeaderRequest<TypeConfig>>([Transfer { from: vote(), to: 2, last_log_id }]);
+    check::<_, lib::TransferLeaderResponse<TypeConfig>>([
+        TransferReply::Accepted,
+        TransferReply::Refused(TransferRefusal::VoteChanged { expected: vote(), actual: later }),
+        TransferReply::Refused(TransferRefusal::LogNotSynced { expected: last_log_id, actual: Some(entry) }),
+    ]);
 }

@@ -235,7 +235,7 @@ impl Follower {
                     if !matches!(result, Ok(Err(StreamAppendError::HigherVote(_))) | Err(_)) {
                         core.hear(true);
                     }
-                    let _ = reply.send(result.map(Reply::StreamAppend));
+                    let _ = reply.send(result.map(|result| Reply::StreamAppend(result.into())));
                 }
             };
             tokio::select! {

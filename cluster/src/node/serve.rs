@@ -43,19 +43,23 @@ impl PeerHandler {
             }
             Request::Heartbeat(request) => {
                 parts.senders.check(from, &request.vote)?;
-                parts.follower.heartbeat(request).await.map(Reply::Heartbeat)
+                parts.follower.heartbeat(request.into()).await.map(|reply| Reply::Heartbeat(reply.into()))
             }
             Request::Vote(request) => {
                 parts.senders.check(from, &request.vote)?;
-                parts.follower.vote(request).await.map(Reply::Vote)
+                parts.follower.vote(request.into()).await.map(|reply| Reply::Vote(reply.into()))
             }
             Request::PreVote(request) => {
                 parts.senders.check(from, &request.vote)?;
-                parts.follower.pre_vote(request).await.map(Reply::Vote)
+                parts.follower.pre_vote(request.into()).await.map(|reply| Reply::Vote(reply.into()))
             }
             Request::TransferLeader(request) => {
-                parts.senders.check(from, request.from_leader())?;
-                parts.follower.take_over(request).await.map(Reply::TransferLeader)
+                parts.senders.check(from, &request.from)?;
+                parts
+                    .follower
+                    .take_over(request.into())
+                    .await
+                    .map(|reply| Reply::TransferLeader(reply.into()))
             }
             Request::Offer(bytes) => parts.follower.check_offer(bytes).map(|()| Reply::Offer),
             Request::Snapshot(chunk) => {
@@ -216,7 +220,7 @@ impl Handler for PeerHandler {
             let (reply, receiver) = oneshot::channel();
             match request {
                 Request::StreamAppend(request) => match self.node.parts.senders.check(from, &request.vote) {
-                    Ok(()) => self.node.parts.follower.append(request, reply, pipe).await,
+                    Ok(()) => self.node.parts.follower.append(request.into(), reply, pipe).await,
                     Err(refusal) => drop(reply.send(Err(refusal))),
                 },
                 other => drop(reply.send(self.answer(from, other).await)),

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use quorate_cluster::message::raft::{Append, Transfer, VoteRequest};
 use quorate_cluster::message::{MemberOp, MembersRequest, Reply, Request, SnapshotChunk};
 use quorate_cluster::node::parse_cluster_id;
 use quorate_cluster::transport::frame::{Frame, Kind, MAX_CONTENT, Route};
 use quorate_cluster::transport::lane::{CallError, Lane};
-use quorate_storage::raft_types::{Entry, NodeId, Payload, TypeConfig, Vote, log_id};
+use quorate_storage::raft_types::{Entry, NodeId, Payload, Vote, log_id};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 
@@ -31,13 +31,8 @@ async fn forge(cluster: &Cluster, name: &str, from: NodeId, request: Request) ->
 fn takeovers(node: NodeId, term: u64) -> Vec<Request> {
     let last = Some(log_id(term, 1 << 40));
     let (candidate, primary) = (Vote::new(term, node), Vote::new_committed(term, node));
-    let vote = || VoteRequest::<TypeConfig>::new(candidate, last);
-    let append = |entries| AppendEntriesRequest::<TypeConfig> {
-        vote: primary,
-        prev_log_id: None,
-        entries,
-        leader_commit: None,
-    };
+    let vote = || VoteRequest { vote: candidate, last_log_id: last, leadership_transfer: false };
+    let append = |entries| Append { vote: primary, prev_log_id: None, entries, leader_commit: None };
     let entry = Entry { log_id: log_id(term, 1), payload: Payload::Blank };
     let chunk = || SnapshotChunk { transfer: 1, vote: primary, offset: 0, bytes: "x".into(), last: false };
     vec![
@@ -48,7 +43,7 @@ fn takeovers(node: NodeId, term: u64) -> Vec<Request> {
         Request::Vote(VoteRequest { leadership_transfer: true, ..vote() }),
         Request::Heartbeat(append(Vec::new())),
         Request::StreamAppend(append(vec![entry])),
-        Request::TransferLeader(TransferLeaderRequest::new(primary, node, last)),
+        Request::TransferLeader(Transfer { from: primary, to: node, last_log_id: last }),
     ]
 }
 
