@@ -33,6 +33,7 @@ pub mod repeated;
 pub mod transport;
 
 mod acknowledged;
+mod confirmations;
 mod raft_network;
 mod terms;
 

@@ -1,15 +1,15 @@
 //! openraft's network, implemented with [`Lane`]s.
 
+mod addresses;
+mod snapshots;
+
 use std::collections::HashMap;
-use std::fs::File;
 use std::future::Future;
-use std::io::{self, Read as _};
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, Stream, StreamExt as _};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
@@ -20,17 +20,18 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, type_config::alias::SnapshotOf};
 use quorate_storage::raft_types::{NodeId, NodeInfo, TypeConfig, Vote};
-use quorate_storage::state_machine::{SnapshotHandle, State};
+use quorate_storage::state_machine::SnapshotHandle;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use self::addresses::{Addresses, DialMember};
 use crate::acknowledged::Acknowledged;
-use crate::error::Code;
-use crate::message::{Reply, Request, SnapshotChunk};
+use crate::confirmations::{Confirmations, SendStamp};
+use crate::message::{Reply, Request};
 use crate::terms;
+use crate::transport::Dial;
 use crate::transport::frame::{ClusterId, Kind, Route};
 use crate::transport::lane::{CallError, Lane, PendingReply};
-use crate::transport::{self, Dial};
 
 type Rpc = RPCError<TypeConfig>;
 
@@ -43,73 +44,6 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// messages for each entry and peer. It delays backups, which apply entries and answer reads, by at
 /// most this time.
 const COMMIT_PAUSE: Duration = Duration::from_millis(1);
-const SNAPSHOT_CHUNK: usize = 1 << 20;
-/// Time limit for one piece of a snapshot.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time limit for the last piece, which is answered when the snapshot is installed.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
-/// Pause before the next attempt when this server or the receiver has no room for a snapshot. It is
-/// long because each attempt reads all rows.
-const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
-
-/// The current addresses of the members.
-///
-/// A member that has moved is reached at the address where it was found, until the membership lists
-/// a new address for it. openraft keeps a link, with the address from its creation, for as long as
-/// this server leads, so links look the address up here each time they connect.
-#[derive(Clone, Default)]
-pub(crate) struct Addresses(Arc<Mutex<HashMap<NodeId, Place>>>);
-
-/// The address where a member was found.
-struct Place {
-    /// The address that the membership listed at that time.
-    listed: String,
-    found: String,
-}
-
-impl Addresses {
-    /// Records that a member was found at `peer`, while the membership lists it at `listed`.
-    /// Returns true if the address is new.
-    pub(crate) fn found(&self, id: NodeId, listed: &str, peer: &str) -> bool {
-        let is_new = self.of(id, listed) != peer;
-        if is_new {
-            self.known().insert(id, Place { listed: listed.to_owned(), found: peer.to_owned() });
-        }
-        is_new
-    }
-
-    /// Returns the address to use for a member that the membership lists at `listed`.
-    pub(crate) fn of(&self, id: NodeId, listed: &str) -> String {
-        let known = self.known();
-        known.get(&id).filter(|place| place.listed == listed).map_or(listed, |place| &place.found).to_owned()
-    }
-
-    fn known(&self) -> MutexGuard<'_, HashMap<NodeId, Place>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Connects to one member at its current address.
-struct DialMember {
-    dial: Arc<dyn Dial>,
-    addresses: Addresses,
-    id: NodeId,
-}
-
-impl Dial for DialMember {
-    fn dial<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, io::Result<Box<dyn transport::Stream>>> {
-        self.dial_node(peer, self.id)
-    }
-
-    fn dial_node<'a>(
-        &'a self,
-        peer: &'a str,
-        id: NodeId,
-    ) -> BoxFuture<'a, io::Result<Box<dyn transport::Stream>>> {
-        let now = self.addresses.of(self.id, peer);
-        Box::pin(async move { self.dial.dial_node(&now, id).await })
-    }
-}
 
 /// Creates the links that openraft uses.
 #[derive(Clone)]
@@ -117,6 +51,9 @@ pub(crate) struct PeerNetwork {
     pub(crate) dial: Arc<dyn Dial>,
     pub(crate) addresses: Addresses,
     pub(crate) acknowledged: Acknowledged,
+    pub(crate) confirmations: Confirmations,
+    /// The connections for heartbeats, votes and transfers. They outlive terms and links.
+    control: Arc<Mutex<HashMap<NodeId, Arc<Lane>>>>,
     /// Whether this server leads but gets no answer from a majority. Its heartbeats then say so.
     pub(crate) quorum_lost: Arc<AtomicBool>,
     pub(crate) cluster: ClusterId,
@@ -131,7 +68,6 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
         self.link(target, info, false)
     }
 
-    /// Heartbeats have a link of their own, so that bulk data never delays them.
     async fn new_heartbeat_client(&mut self, target: NodeId, info: &NodeInfo) -> Link {
         self.link(target, info, true)
     }
@@ -139,24 +75,59 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
 
 impl PeerNetwork {
     pub(crate) fn new(dial: Arc<dyn Dial>, cluster: ClusterId, node: NodeId) -> Self {
-        let (addresses, acknowledged, quorum_lost) = Default::default();
-        Self { dial, addresses, acknowledged, quorum_lost, cluster, node }
+        let (addresses, acknowledged, confirmations, control, quorum_lost) = Default::default();
+        Self { dial, addresses, acknowledged, confirmations, control, quorum_lost, cluster, node }
     }
 
     /// Creates a link to one member. With `heartbeats`, it carries nothing else.
     pub(crate) fn link(&self, target: NodeId, info: &NodeInfo, heartbeats: bool) -> Link {
+        Link {
+            lane: self.lane(target, info),
+            control: self.control(target, info),
+            acknowledged: self.acknowledged.clone(),
+            confirmations: self.confirmations.clone(),
+            quorum_lost: Arc::clone(&self.quorum_lost),
+            node: self.node,
+            target,
+            heartbeats,
+        }
+    }
+
+    /// Returns the lane to a member for heartbeats, votes and transfers. Bulk data never delays
+    /// them, and an election does not wait for a new connection.
+    pub(crate) fn control(&self, target: NodeId, info: &NodeInfo) -> Arc<Lane> {
+        let mut control = self.control_lanes();
+        if let Some(lane) = control.get(&target).filter(|lane| lane.peer() == info.peer) {
+            return Arc::clone(lane);
+        }
+        let lane = self.lane(target, info);
+        control.insert(target, Arc::clone(&lane));
+        lane
+    }
+
+    /// Drops the control lanes to nodes that are no longer members.
+    pub(crate) fn retain(&self, members: impl Fn(&NodeId) -> bool) {
+        self.control_lanes().retain(|id, _| members(id));
+    }
+
+    fn control_lanes(&self) -> MutexGuard<'_, HashMap<NodeId, Arc<Lane>>> {
+        self.control.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lane(&self, target: NodeId, info: &NodeInfo) -> Arc<Lane> {
         let route = Route { cluster: self.cluster, from: self.node, to: target };
         let (dial, addresses) = (Arc::clone(&self.dial), self.addresses.clone());
-        let lane = Lane::new(Arc::new(DialMember { dial, addresses, id: target }), info.peer.clone(), route);
-        let (acknowledged, quorum_lost) = (self.acknowledged.clone(), Arc::clone(&self.quorum_lost));
-        Link { lane: Arc::new(lane), acknowledged, quorum_lost, node: self.node, target, heartbeats }
+        Arc::new(Lane::new(Arc::new(DialMember { dial, addresses, id: target }), info.peer.clone(), route))
     }
 }
 
 /// A connection to one peer, as openraft sees it.
 pub(crate) struct Link {
+    /// For entries and snapshots. It connects only if the link sends some.
     lane: Arc<Lane>,
+    control: Arc<Lane>,
     acknowledged: Acknowledged,
+    confirmations: Confirmations,
     quorum_lost: Arc<AtomicBool>,
     node: NodeId,
     target: NodeId,
@@ -167,7 +138,7 @@ pub(crate) struct Link {
 impl Link {
     async fn call(&self, request: Request, action: RPCTypes, limit: Duration) -> Result<Reply, Rpc> {
         self.check_target()?;
-        self.lane.call(&request, limit).await.map_err(|e| self.error(action, e))
+        self.control.call(&request, limit).await.map_err(|e| self.error(action, e))
     }
 
     fn error(&self, action: RPCTypes, error: CallError) -> Rpc {
@@ -202,7 +173,7 @@ impl Link {
     }
 
     /// Checks the answer to an append before openraft gets it.
-    fn examine(&self, vote: Vote, answer: StreamAppendResult<TypeConfig>) -> Appended {
+    fn examine(&self, vote: Vote, sent: SendStamp, answer: StreamAppendResult<TypeConfig>) -> Appended {
         match answer {
             Err(StreamAppendError::HigherVote(higher)) => self.check_vote(&vote, &higher)?,
             Ok(Some(upto)) => self.acknowledged.note(self.target, vote, upto),
@@ -212,6 +183,9 @@ impl Link {
                 return Err(self.reverted());
             }
             _ => {}
+        }
+        if !matches!(answer, Err(StreamAppendError::HigherVote(_))) {
+            self.confirmations.note(self.target, vote.leader_id.term, sent);
         }
         Ok(answer)
     }
@@ -241,6 +215,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         // In a heartbeat, openraft sets `prev_log_id` to the last entry that the member
         // acknowledged.
         let (vote, acknowledged) = (request.vote, request.prev_log_id);
+        let sent = self.confirmations.stamp();
         match self.call(Request::Heartbeat(request.into()), RPCTypes::AppendEntries, limit).await? {
             Reply::Heartbeat(reply) => match (reply.into(), acknowledged) {
                 (AppendEntriesResponse::Conflict, Some(lacks)) => {
@@ -252,7 +227,10 @@ impl RaftNetworkV2<TypeConfig> for Link {
                     self.check_vote(&vote, &higher)?;
                     Ok(AppendEntriesResponse::HigherVote(higher))
                 }
-                (reply, _) => Ok(reply),
+                (reply, _) => {
+                    self.confirmations.note(self.target, vote.leader_id.term, sent);
+                    Ok(reply)
+                }
             },
             _ => Err(self.unexpected()),
         }
@@ -274,18 +252,19 @@ impl RaftNetworkV2<TypeConfig> for Link {
             let (sent, waiting) = mpsc::channel::<Sent>(PIPELINE);
             // This task sends the requests as openraft produces them, while the loop below waits
             // for the replies.
-            let sender = tokio::spawn(send_all(input, Arc::clone(&self.lane), sent));
+            let sender =
+                tokio::spawn(send_all(input, Arc::clone(&self.lane), self.confirmations.clone(), sent));
             let pipeline = Pipeline { waiting, _sender: AbortOnDrop(sender) };
             let link = &*self;
             let replies = futures_util::stream::unfold(Some(pipeline), move |pipeline| async move {
                 let mut pipeline = pipeline?;
-                let Sent { vote, pending } = pipeline.waiting.recv().await?;
+                let Sent { vote, stamp, pending } = pipeline.waiting.recv().await?;
                 let reply = match pending {
                     Ok(pending) => pending.within(APPEND_TIMEOUT).await,
                     Err(e) => Err(e),
                 };
                 match reply {
-                    Ok(Reply::StreamAppend(result)) => match link.examine(vote, result.into()) {
+                    Ok(Reply::StreamAppend(result)) => match link.examine(vote, stamp, result.into()) {
                         Ok(result) => Some((Ok(result), Some(pipeline))),
                         Err(e) => Some((Err(e), None)),
                     },
@@ -367,6 +346,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
 /// A request whose reply is awaited.
 struct Sent {
     vote: Vote,
+    stamp: SendStamp,
     pending: Result<PendingReply, CallError>,
 }
 
@@ -383,7 +363,7 @@ impl Drop for AbortOnDrop {
     }
 }
 
-async fn send_all<S>(input: S, lane: Arc<Lane>, sent: mpsc::Sender<Sent>)
+async fn send_all<S>(input: S, lane: Arc<Lane>, confirmations: Confirmations, sent: mpsc::Sender<Sent>)
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
@@ -400,95 +380,13 @@ where
                 Ok(None) | Err(_) => request,
             },
         };
-        let vote = request.vote;
+        let (vote, stamp) = (request.vote, confirmations.stamp());
         let pending = lane.send(Kind::Ordered, &Request::StreamAppend(request.into()));
         let failed = pending.is_err();
-        if sent.send(Sent { vote, pending }).await.is_err() || failed {
+        if sent.send(Sent { vote, stamp, pending }).await.is_err() || failed {
             return;
         }
         next = input.next().await;
-    }
-}
-
-impl Link {
-    /// Asks whether the peer has room for a snapshot of `bytes` bytes before the first piece is
-    /// sent.
-    async fn offer(&self, bytes: u64) -> Result<(), StreamingError<TypeConfig>> {
-        let reply = self.lane.call(&Request::Offer(bytes), CHUNK_TIMEOUT).await;
-        if let Err(CallError::Peer(e)) = &reply
-            && e.code == Code::DiskFull
-        {
-            tracing::warn!(to = self.target, error = %e, "snapshot rejected");
-            tokio::time::sleep(NO_ROOM_PAUSE).await;
-        }
-        match reply.map_err(|e| streaming(self.error(RPCTypes::InstallSnapshot, e)))? {
-            Reply::Offer => Ok(()),
-            _ => Err(streaming(self.unexpected())),
-        }
-    }
-
-    /// Sends the snapshot file of the last flush. It may be newer than the snapshot that openraft
-    /// asked for: the receiver reads its log id from the file.
-    pub(crate) async fn send_snapshot(
-        &self,
-        vote: Vote,
-        state: &State,
-        piece: fn(SnapshotChunk) -> Request,
-    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        static TRANSFERS: AtomicU64 = AtomicU64::new(1);
-        let unreadable =
-            |e: std::io::Error| Unreachable::from_string(format!("cannot provide a snapshot: {e}"));
-        let written = state.snapshot_file().await;
-        if let Err(e) = &written
-            && e.kind() == io::ErrorKind::StorageFull
-        {
-            tracing::warn!(to = self.target, error = %e, "no room to write a snapshot, retrying");
-            tokio::time::sleep(NO_ROOM_PAUSE).await;
-        }
-        let (path, meta) = written.map_err(unreadable)?;
-        let blocking = state.blocking();
-        let opened = path.clone();
-        let opening =
-            blocking.run(move || File::open(opened).and_then(|file| Ok((file.metadata()?.len(), file))));
-        let (size, file) = opening.await.flatten().map_err(unreadable)?;
-        let file = Arc::new(file);
-        self.offer(size).await?;
-        tracing::info!(to = self.target, revision = meta.revision, bytes = size, "sending snapshot");
-        // The node id keeps transfers from different primaries apart.
-        let transfer = self.node << 32 | TRANSFERS.fetch_add(1, Ordering::Relaxed) & u64::from(u32::MAX);
-        let mut offset = 0;
-        loop {
-            let piece_of = Arc::clone(&file);
-            let reading = blocking.run(move || {
-                let mut bytes = Vec::with_capacity(SNAPSHOT_CHUNK);
-                (&*piece_of).take(SNAPSHOT_CHUNK as u64).read_to_end(&mut bytes).map(|_| bytes)
-            });
-            let bytes = reading.await.flatten().map_err(unreadable)?;
-            let next = offset + bytes.len() as u64;
-            let last = next >= size;
-            let chunk = SnapshotChunk { transfer, vote, offset, bytes: Bytes::from(bytes), last };
-            let limit = if last { INSTALL_TIMEOUT } else { CHUNK_TIMEOUT };
-            let reply = self.lane.call(&piece(chunk), limit).await;
-            if let Err(CallError::Peer(e)) = &reply
-                && e.code == Code::Failed
-            {
-                // The receiver may be out of file descriptors, for example. Pause, because each
-                // attempt reads all rows, and log it, because openraft does not.
-                tracing::warn!(to = self.target, error = %e, "snapshot rejected");
-                tokio::time::sleep(NO_ROOM_PAUSE).await;
-            }
-            if last && matches!(&reply, Err(CallError::Peer(e)) if e.code != Code::DiskFull) {
-                // The receiver has checked the file. In case it is damaged here, remove it, so that
-                // the next attempt writes a new one.
-                let removed = path.clone();
-                let _ = blocking.run(move || std::fs::remove_file(removed)).await;
-            }
-            match reply.map_err(|e| streaming(self.error(RPCTypes::InstallSnapshot, e)))? {
-                Reply::Snapshot(Some(vote)) => return Ok(SnapshotResponse::new(vote)),
-                Reply::Snapshot(None) if !last => offset = next,
-                _ => return Err(streaming(self.unexpected())),
-            }
-        }
     }
 }
 
@@ -498,21 +396,5 @@ fn streaming(error: Rpc) -> StreamingError<TypeConfig> {
         RPCError::Unreachable(e) => e.into(),
         RPCError::Network(e) => e.into(),
         RPCError::RemoteError(e) => Unreachable::from_string(e).into(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_found_address_is_used_until_the_membership_lists_a_new_one() {
-        let addresses = Addresses::default();
-        assert_eq!(addresses.of(2, "old"), "old");
-        assert!(!addresses.found(2, "old", "old") && addresses.found(2, "old", "new"));
-        assert!(!addresses.found(2, "old", "new"), "the address is already known");
-        assert_eq!([addresses.of(2, "old"), addresses.of(3, "old")], ["new", "old"]);
-        assert_eq!(addresses.of(2, "newer"), "newer");
-        assert!(addresses.found(2, "newer", "newest") && addresses.of(2, "newer") == "newest");
     }
 }

@@ -24,9 +24,9 @@ const STALL: Duration = Duration::from_secs(3);
 /// A sync of the log that takes this long is logged as stalled. A sync on a disk that is only busy
 /// takes about a second.
 const HANG: Duration = Duration::from_secs(2);
-/// After this time a primary with a stalled sync accepts no more writes. Until then, it checks
-/// whether the others commit without its disk, and transfers leadership.
-const HANG_LIMIT: Duration = Duration::from_secs(5);
+/// After this time a primary with a stalled sync accepts no more writes. By then it has usually
+/// transferred leadership.
+pub(super) const HANG_LIMIT: Duration = Duration::from_secs(5);
 
 type Result<T> = std::result::Result<T, NodeError>;
 

@@ -122,7 +122,7 @@ impl Announcer {
     /// cluster may have one of the addresses by now. That is an error only if it is true of all of
     /// them.
     async fn ask_anybody(&mut self, request: &Request) -> Result<Reply, NodeError> {
-        let peers = self.seeker.candidates();
+        let peers = self.seeker.candidates().await;
         let mut last = NodeError::not_applied(Code::NotFound, "no peer address is known");
         let mut ours = peers.len();
         for peer in &peers {

@@ -12,12 +12,14 @@ use openraft::{Instant as _, RaftMetrics};
 use quorate_storage::identity::Identity;
 use quorate_storage::raft_types::{NodeId, NodeInfo, TypeConfig};
 use quorate_storage::state_machine::StateMachine;
+use quorate_text::shell;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::missing_members::Seeking;
 use super::options::Timing;
 use crate::acknowledged::Acknowledged;
+use crate::confirmations::Confirmations;
 use crate::error::{Code, NodeError};
 use crate::message::Removal;
 use crate::raft_network::PeerNetwork;
@@ -48,7 +50,10 @@ pub(super) struct Core {
     /// Set when the cluster has confirmed that this server was removed from the membership.
     removed: watch::Sender<Option<Removal>>,
     pub(super) seeking: Seeking,
+    /// Advice for the operator while the link to a voter is too slow for the timeouts.
+    slow_link: Mutex<Option<String>>,
     pub(super) acknowledged: Acknowledged,
+    pub(super) confirmations: Confirmations,
     /// Whether this server leads but gets no answer from a majority. Its heartbeats then say so.
     pub(super) quorum_lost: Arc<AtomicBool>,
     /// The last term in which a leader was observed, and since when. It may be this server.
@@ -75,7 +80,9 @@ impl Core {
             heard: watch::Sender::new(None),
             removed: watch::Sender::new(None),
             seeking: Seeking::default(),
+            slow_link: Mutex::default(),
             acknowledged: network.acknowledged.clone(),
+            confirmations: network.confirmations.clone(),
             quorum_lost: Arc::clone(&network.quorum_lost),
             reign: Mutex::new((0, started)),
         }
@@ -258,12 +265,23 @@ impl Core {
         let name = &self.info.name;
         let text = format!(
             "this server, {name}, was removed from the cluster (as of membership {membership}) and serves no \
-             requests. Use {}. To add it again with its data, run: quorate cluster promote {name}. To add it \
+             requests. Use {}. To add it again with its data, run: quorate cluster promote {}. To add it \
              as a new server, stop it, delete its data directory and start it with --join",
-            urls.join(" or ")
+            urls.join(" or "),
+            shell::last(name),
         );
         let error = NodeError::not_applied(Code::NotReady, text);
         Some(error.with_primary(urls.first().cloned()).retry_after(1000))
+    }
+
+    /// Records the advice for a link that is too slow, or that there is no such link.
+    pub(super) fn note_slow_link(&self, advice: Option<String>) {
+        *self.slow_link.lock().unwrap_or_else(PoisonError::into_inner) = advice;
+    }
+
+    /// Describes what prevents an election and what the operator can do, if this server knows.
+    pub(super) fn why_no_primary(&self) -> Option<String> {
+        self.sought().or_else(|| self.slow_link.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
     /// Describes the members that this server cannot find, where it looked, and what the operator
@@ -292,8 +310,8 @@ impl Core {
         if let Some(removed) = self.removed_error() {
             return removed;
         }
-        if let Some(sought) = self.sought() {
-            let text = format!("no primary is known: {sought}");
+        if let Some(cause) = self.why_no_primary() {
+            let text = format!("no primary is known: {cause}");
             return NodeError::not_applied(Code::NoPrimary, text).retry_after(100);
         }
         let text = "no primary is known: an election is in progress, or a majority of the voters is \

@@ -259,12 +259,24 @@ impl Follower {
         let meta = built.meta();
         tracing::info!(revision = meta.revision, "installing snapshot");
         self.check_primary(&vote, meta.applied.into_iter())?;
+        self.finish_writes(vote).await?;
         let meta = SnapshotMeta { last_log_id: meta.applied, last_membership: meta.membership.clone() };
         let snapshot: SnapshotOf<TypeConfig, SnapshotHandle> =
             openraft::storage::Snapshot { meta, snapshot: SnapshotHandle::Received(built) };
         let installed = self.core.raft.install_full_snapshot(vote, snapshot).await;
         let SnapshotResponse { vote } = installed.map_err(|e| self.life.fatal(e))?;
         Ok(Some(vote))
+    }
+
+    /// Waits until openraft has synced all earlier entries, with an append that has none.
+    ///
+    /// openraft 0.10.0-alpha.37 needs this before a snapshot. It acknowledges a snapshot of entries
+    /// that it already has even if they are not synced. And while a snapshot waits behind a sync, it
+    /// can apply the uncommitted entries that the snapshot replaces.
+    async fn finish_writes(&self, vote: Vote) -> Result<()> {
+        let request =
+            AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        self.core.raft.append_entries(request).await.map(drop).map_err(|e| self.life.fatal(e))
     }
 }
 

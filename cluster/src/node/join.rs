@@ -5,12 +5,14 @@
 //! same server still has the keys in `DIR/secrets`. With a token, the server first checks that the
 //! authority is the one that the token names.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_storage::FORMAT_VERSION;
 use quorate_storage::identity::{Identity, valid_name};
 use quorate_storage::node_disk::{self, DiskError};
+use quorate_text::shell;
 use quorate_tls::{JoinToken, Joining, KeyError, Keyring, Secrets, joining_config};
 use tokio::time::Instant;
 
@@ -41,8 +43,10 @@ pub enum JoinError {
     #[error(
         "the data directory {dir} is empty, so this server must join a cluster, but --join is missing. Add \
          --join HOST:PORT,… with peer addresses of the cluster. To create a new cluster instead, run: \
-         quorate cluster init --name {name} --data {dir} … (In a Rust program, call `Builder::join` or \
-         `Bound::init_cluster`.)"
+         quorate cluster init {} --data {} … (In a Rust program, call `Builder::join` or \
+         `Bound::init_cluster`.)",
+        shell::flag("--name", .name),
+        shell::path(.dir)
     )]
     NoPeers {
         /// The data directory.
@@ -54,7 +58,9 @@ pub enum JoinError {
     #[error(
         "the data directory {dir} is empty, so this server must join a cluster, but --join has only this \
          server's own address ({peer}). Add the peer address of another server. To create a new cluster \
-         instead, run: quorate cluster init --name {name} --data {dir} …"
+         instead, run: quorate cluster init {} --data {} …",
+        shell::flag("--name", .name),
+        shell::path(.dir)
     )]
     OnlyItself {
         /// The data directory.
@@ -183,30 +189,37 @@ pub(super) async fn admission<L>(options: &NodeOptions<L>) -> Result<Admission, 
         return Err(JoinError::Refused { name, cause: e.detail });
     }
     let proofs = Proof::all(options).await?;
-    let mut logged = String::new();
+    let mut logged = BTreeMap::new();
     let begun = Instant::now();
     let patience = REFUSED_PATIENCE + options.timing.recent();
     loop {
         for &peer in &peers {
             let (mut causes, mut is_refused) = (Vec::new(), false);
-            for proof in &proofs {
-                match ask(options, &proof.dial(options)?, proof, peer).await {
-                    Ok(admission) => return Ok(admission),
-                    Err(CallError::Peer(e)) if e.code == Code::Refused => {
-                        is_refused = true;
-                        causes.push(e.detail);
+            // One name may stand for all servers, those that are joining included.
+            for address in options.dial.resolve(peer).await.iter().filter(|at| **at != options.info.peer) {
+                let mut failures = Vec::new();
+                for proof in &proofs {
+                    match ask(options, &proof.dial(options)?, proof, address).await {
+                        Ok(admission) => return Ok(admission),
+                        Err(CallError::Peer(e)) if e.code == Code::Refused => {
+                            is_refused = true;
+                            failures.push(e.detail);
+                        }
+                        Err(e) => failures.push(e.to_string()),
                     }
-                    Err(e) => causes.push(e.to_string()),
                 }
+                failures.dedup();
+                causes.push(failures.join(". An attempt with the token failed, too: "));
             }
+            // A name server may rotate the addresses.
+            causes.sort();
             causes.dedup();
-            let cause = causes.join(". An attempt with the token failed, too: ");
+            let cause = causes.join("; ");
             if is_refused && begun.elapsed() >= patience {
                 return Err(JoinError::Refused { name, cause });
             }
-            if cause != logged {
-                logged = cause;
-                tracing::warn!(%peer, error = %logged, "join failed, retrying");
+            if logged.insert(peer, cause.clone()).as_ref() != Some(&cause) {
+                tracing::warn!(%peer, error = %cause, "join failed, retrying");
             }
         }
         tokio::time::sleep(PAUSE).await;
@@ -251,7 +264,10 @@ pub(super) async fn create<L>(options: &NodeOptions<L>, admission: Admission) ->
         true => ("witness", "it gets a vote while there are at most two data servers".to_owned()),
         false => (
             "learner",
-            format!("the replication manager promotes it; without one, run: quorate cluster promote {name}"),
+            format!(
+                "the replication manager promotes it; without one, run: quorate cluster promote {}",
+                shell::last(name)
+            ),
         ),
     };
     tracing::info!(%name, node_id, cluster = %cluster_id, role, hint, "joined the cluster");

@@ -44,9 +44,20 @@ impl Lanes {
         lane
     }
 
+    /// Returns the lane that carries heartbeats and votes to a member.
+    pub(super) fn control(&self, id: NodeId, info: &NodeInfo) -> Arc<Lane> {
+        self.network.control(id, info)
+    }
+
+    /// Returns the addresses that `peer` stands for: see [`Dial::resolve`](crate::transport::Dial::resolve).
+    pub(super) async fn resolve(&self, peer: &str) -> Vec<String> {
+        self.network.dial.resolve(peer).await
+    }
+
     /// Drops the lanes to nodes that are no longer members.
     pub(super) fn retain(&self, members: impl Fn(&NodeId) -> bool) {
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, _| members(id));
+        self.network.retain(members);
     }
 
     /// Creates a separate lane to an address, for node `id`. With id 0, any node may answer.

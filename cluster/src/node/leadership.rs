@@ -27,9 +27,9 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for finishing the entries in flight before a transfer.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for one attempt of a primary to transfer leadership because of its disk.
-const HAND_OVER_LIMIT: Duration = Duration::from_secs(2);
+pub(super) const HAND_OVER_LIMIT: Duration = Duration::from_secs(2);
 /// Interval between two checks of the disk.
-const DISK_POLL: Duration = Duration::from_millis(400);
+pub(super) const DISK_POLL: Duration = Duration::from_millis(400);
 /// Pause before a witness, or a server whose state differs, tries again to transfer leadership.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -259,35 +259,6 @@ pub(super) async fn leave_full_disk(leadership: Arc<Leadership>) {
         let low: HashMap<NodeId, bool> = join_all(low).await.into_iter().collect();
         admission.disk.note_peers(low);
         leadership.hand_over(HAND_OVER_LIMIT).await;
-    }
-}
-
-/// Watches the disk syncs of the log and logs those that stall. If this server leads and the others
-/// commit without its disk, it transfers leadership.
-pub(super) async fn leave_hung_disk(leadership: Arc<Leadership>) {
-    let Leadership { core, admission, .. } = &*leadership;
-    let committed = || core.metrics.borrow_watched().cluster_committed.as_ref().map_or(0, |id| id.index);
-    // The commit index when the stall was noticed.
-    let mut hung = None;
-    loop {
-        core.pace(DISK_POLL).await;
-        match (admission.hang(), hung) {
-            (None, None) => {}
-            (None, Some(_)) => {
-                hung = None;
-                tracing::info!("disk sync recovered");
-            }
-            (Some(time), None) => {
-                hung = Some(committed());
-                tracing::warn!(?time, "disk sync stalled");
-            }
-            // Transfer only if commits continue. If they do not, the other disks stall as well, for
-            // example because all servers share one disk.
-            (Some(_), Some(before)) if core.is_leader() && committed() > before => {
-                leadership.hand_over(HAND_OVER_LIMIT).await;
-            }
-            (Some(_), Some(_)) => {}
-        }
     }
 }
 

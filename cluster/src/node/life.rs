@@ -184,11 +184,11 @@ impl Life {
         if self.recovered.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let text = match (self.core.working_leader(), self.core.sought()) {
+        let text = match (self.core.working_leader(), self.core.why_no_primary()) {
             (Some(_), _) => {
                 "this server has not caught up with the cluster yet; use another server".to_owned()
             }
-            (None, Some(sought)) => format!("this server has started but hears no primary: {sought}"),
+            (None, Some(cause)) => format!("this server has started but hears no primary: {cause}"),
             (None, None) => {
                 "this server has started but hears no primary to catch up with yet; use another server"
                     .to_owned()

@@ -61,14 +61,16 @@ impl Seeker {
 
     /// Returns the addresses, other than its own, where this server looks for others: the members'
     /// addresses first.
-    pub(super) fn candidates(&self) -> Vec<String> {
+    pub(super) async fn candidates(&self) -> Vec<String> {
+        let hints = self.core.identity.seeds.iter().chain(&self.join);
+        let hints = join_all(hints.map(|peer| self.lanes.resolve(peer))).await;
         let others = self.core.members().into_iter().filter(|(id, _)| *id != self.core.id);
         let mut peers = Vec::new();
         for (id, info) in others {
             peers.push(self.lanes.address_of(id, &info));
             peers.push(info.peer);
         }
-        peers.extend(self.core.identity.seeds.iter().chain(&self.join).cloned());
+        peers.extend(hints.into_iter().flatten());
         peers.extend(self.core.seeking.round().named.iter().cloned());
         let mut seen = BTreeSet::from([self.core.info.peer.clone()]);
         peers.retain(|peer| seen.insert(peer.clone()));
@@ -78,7 +80,7 @@ impl Seeker {
     /// Does one round of the search: asks at all addresses concurrently and records which member
     /// was found where.
     async fn seek(&self) {
-        let asked = self.candidates();
+        let asked = self.candidates().await;
         let answers = asked.iter().map(|peer| async move {
             let (here, known) = self.meet(peer).await?;
             self.recognize(&here).await.map(|()| (here.node_id, known))

@@ -26,9 +26,9 @@
 //! | `authority` | replaces the authority of a secured cluster | – |
 //! | `log_view` | shows the log to people | – |
 //!
-//! `upkeep` (flushes, ticks), `announce`, `contacts` and `predecessor` only run tasks. `status` and
-//! `survey` read all parts.
-//! `serve` passes each request of a peer to its part. This file creates and connects the parts.
+//! `upkeep` (flushes, ticks), `announce`, `contacts`, `hung_disk`, `predecessor` and `round_trips`
+//! only run tasks. `status` and `survey` read all parts. `serve` passes each request of a peer to
+//! its part. This file creates and connects the parts.
 
 mod admission;
 mod announce;
@@ -42,6 +42,7 @@ mod disk_space;
 mod fencing;
 mod file_watch;
 mod follower;
+mod hung_disk;
 mod incoming;
 mod join;
 mod keys;
@@ -61,6 +62,7 @@ mod predecessor;
 mod proposer;
 mod queue;
 mod reader;
+mod round_trips;
 mod senders;
 mod serve;
 mod status;
@@ -99,6 +101,7 @@ use self::disk_space::DiskSpace;
 use self::fencing::Fencing;
 use self::file_watch::FileWatch;
 use self::follower::Follower;
+use self::hung_disk::HungDisk;
 pub use self::join::{JoinError, parse_cluster_id};
 pub use self::keys::{subject_of, write_authority};
 use self::lanes::Lanes;
@@ -346,7 +349,17 @@ impl Node {
         life.run("flushing", upkeep::flush(upkeep.clone()));
         life.run("ticking", upkeep::tick(upkeep));
         life.run("watching free disk space", leadership::leave_full_disk(leadership.clone()));
-        life.run("watching disk syncs", leadership::leave_hung_disk(leadership.clone()));
+        let hung_disk = HungDisk {
+            core: core.clone(),
+            state: state.clone(),
+            lanes: lanes.clone(),
+            admission: admission.clone(),
+            proposer: proposer.clone(),
+            leadership: leadership.clone(),
+        };
+        life.run("watching disk syncs", hung_disk.clone().watch_syncs());
+        life.run("watching flushes", hung_disk.watch_flushes());
+        life.run("measuring round trips", round_trips::watch(core.clone(), lanes.clone()));
         life.run("watching peers", contacts::watch(core.clone(), lanes.clone()));
         life.run("watching for lost entries", fencing::watch(fencing.clone()));
         life.run("watching commits", admission::watch_commits(admission.clone()));

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use quorate_storage::fence::{self, Fence};
 use quorate_storage::node_disk::{self, DiskError, NodeDisk};
+use quorate_text::shell;
 use quorate_tls::KeyError;
 
 use super::join::{self, JoinError};
@@ -34,8 +35,9 @@ pub enum StartError {
     NoSecrets(String),
     /// The data directory belongs to another server.
     #[error(
-        "{dir} belongs to server {found}, not to {wanted}. Start the server with --name {found}, or set \
-         --data to the right directory"
+        "{dir} belongs to server {found}, not to {wanted}. Start the server with {}, or set \
+         --data to the right directory",
+        shell::flag("--name", .found)
     )]
     WrongName {
         /// The data directory.

@@ -14,7 +14,11 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
 use quorate_machine as machine;
-use quorate_machine::delta::{self, Author, Command, DeltaResult, MAX_DELTAS_PER_ENTRY, Outcome};
+use quorate_machine::SystemCommand;
+use quorate_machine::delta::{
+    self, Author, Command, DeltaResult, MAX_DELTAS_PER_ENTRY, Outcome, SYSTEM_SERVICE,
+};
+use quorate_service::codec;
 use quorate_storage::raft_types::{Deltas, NodeId, term_of};
 use quorate_storage::state_machine::State;
 use tokio::sync::mpsc;
@@ -186,6 +190,14 @@ impl Proposer {
         self.write([&command]).await.map(drop)
     }
 
+    /// Logs a tick although this primary may reject writes. Its commit shows that a majority has working
+    /// disks.
+    pub(super) async fn probe(&self) -> Result<()> {
+        let _writing = self.admission.enter().await;
+        let tick = Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick));
+        self.append([&tick]).await.map(drop)
+    }
+
     /// Waits until this server has applied an entry of `term`, and with it all earlier entries. A
     /// new primary needs their logged time.
     pub(super) async fn caught_up_with(&self, term: u64) -> Result<()> {
@@ -250,6 +262,14 @@ impl Proposer {
         I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
     {
         self.admission.check_writes()?;
+        self.append(commands).await
+    }
+
+    /// Like [`Self::write`], without asking whether this server accepts writes.
+    async fn append<'a, I>(&self, commands: I) -> Result<Vec<Outcome>>
+    where
+        I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
+    {
         let term = self.core.metrics.borrow_watched().current_term;
         self.caught_up_with(term).await?;
         let last = self.state.read(|machine| machine.time()).map_err(|e| self.life.broken(&e))?;

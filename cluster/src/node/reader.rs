@@ -3,6 +3,7 @@
 //! ReadIndex (Ongaro, *Consensus: Bridging Theory and Practice*, 2014, §6.4): the primary notes its
 //! commit index and confirms with a round of heartbeats that it still leads. The reader then waits
 //! until that index is applied. One round serves all reads that were waiting when it began.
+//! openraft runs the round, and [`crate::confirmations`] must agree with its result.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -10,15 +11,17 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use openraft::ReadPolicy;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{LinearizableReadError, RaftError};
-use quorate_storage::raft_types::{LogId, NodeId};
+use quorate_storage::raft_types::{LogId, NodeId, term_of};
 use quorate_storage::state_machine::State;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::core::{Core, RETRY_PAUSE};
 use super::lanes::Lanes;
 use super::life::Life;
+use crate::confirmations::{Answered, SendStamp};
 use crate::error::{Attempt, Code, NodeError};
 use crate::message::{Reply, Request};
 use crate::transport::lane::CallError;
@@ -184,8 +187,16 @@ impl Reader {
     /// Does a round on the primary.
     async fn local_round(&self, lease: bool) -> Result<Option<LogId>> {
         let policy = if lease { ReadPolicy::LeaseRead } else { ReadPolicy::ReadIndex };
+        let round = self.core.confirmations.begin_round();
         match self.core.raft.get_read_linearizer(policy).await {
-            Ok(linearizer) => Ok(Some(*linearizer.read_log_id().log_id())),
+            Ok(linearizer) => {
+                // It is at least the primary's first entry, so it has the primary's term.
+                let index = *linearizer.read_log_id().log_id();
+                match self.is_confirmed(term_of(&index), lease, round).await {
+                    true => Ok(Some(index)),
+                    false => Err(self.core.no_primary()),
+                }
+            }
             Err(RaftError::Fatal(e)) => {
                 self.life.fail(&e);
                 Err(NodeError::not_applied(Code::Failed, e.to_string()))
@@ -198,6 +209,30 @@ impl Reader {
                 Err(NodeError { detail: format!("{e}"), attempt: Attempt::NotApplied, ..error })
             }
         }
+    }
+
+    /// Returns whether a quorum has accepted this server as the primary of `term`: within the lease,
+    /// or else in reply to a request that was sent in `round` or later.
+    async fn is_confirmed(&self, term: u64, lease: bool, round: u64) -> bool {
+        let core = &self.core;
+        let lease_time = core.timing.election.1;
+        let is_recent =
+            |sent: &SendStamp| if lease { sent.at.elapsed() < lease_time } else { sent.round >= round };
+        let has_quorum = |answered: &Answered| {
+            let metrics = core.metrics.borrow_watched();
+            answered.has_quorum(
+                term,
+                core.id,
+                metrics.membership_config.membership().get_joint_config(),
+                is_recent,
+            )
+        };
+        let mut answered = core.confirmations.answered();
+        if has_quorum(&answered.borrow()) {
+            return true;
+        }
+        // The heartbeats of this round may still be on their way.
+        !lease && matches!(timeout(lease_time, answered.wait_for(has_quorum)).await, Ok(Ok(_)))
     }
 
     /// Does a round through the primary, node `id`.

@@ -131,7 +131,7 @@ impl Senders {
 
     /// Asks all servers that this one knows who the members are and what the term is.
     async fn ask(&self) -> Vec<Answer> {
-        let peers = self.seeker.candidates();
+        let peers = self.seeker.candidates().await;
         let answers = join_all(peers.into_iter().map(|peer| self.ask_one(peer))).await;
         answers.into_iter().flatten().collect()
     }

@@ -1,8 +1,8 @@
 //! The peer transport: framed, pipelined requests over long-lived TCP connections.
 //!
-//! A [`lane::Lane`] is one connection to one peer. Each replication stream, each snapshot, the
-//! heartbeats, the control messages and the forwarded requests have a lane of their own, so that
-//! heartbeats and votes never wait behind bulk data. [`server`] answers on `--peer-listen`. Every
+//! A [`lane::Lane`] is one connection to one peer. Each replication stream, each snapshot and
+//! the forwarded requests have a lane of their own. Heartbeats and votes share another one, so that
+//! they never wait behind bulk data. [`server`] answers on `--peer-listen`. Every
 //! frame names the protocol version, the cluster, the sender and the target, and the receiver
 //! checks them. In a secured cluster, the connections use TLS ([`tls`]), and the sender must be the
 //! server that the certificate names ([`peer`]).
@@ -46,6 +46,12 @@ pub trait Dial: Send + Sync + 'static {
     fn dial_node<'a>(&'a self, peer: &'a str, _id: NodeId) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         self.dial(peer)
     }
+
+    /// Returns each address of `peer` if its name has several, and otherwise `peer` itself. A
+    /// connection to the name would reach only the first server that accepts it.
+    fn resolve<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async move { vec![peer.to_owned()] })
+    }
 }
 
 /// Accepts connections from peers. Tests replace TCP with a network that they control.
@@ -71,6 +77,16 @@ impl Listen for TcpListener {
 pub struct TcpDial;
 
 impl Dial for TcpDial {
+    fn resolve<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            match tokio::time::timeout(CONNECT_TIMEOUT, lookup::addresses(peer)).await {
+                Ok(Ok(found)) if found.len() > 1 => found.iter().map(SocketAddr::to_string).collect(),
+                // If the lookup failed, the connection attempt reports why.
+                _ => vec![peer.to_owned()],
+            }
+        })
+    }
+
     fn dial<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             let connect = async { TcpStream::connect(&*lookup::addresses(peer).await?).await };

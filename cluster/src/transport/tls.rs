@@ -136,6 +136,10 @@ impl TlsDial {
 }
 
 impl Dial for TlsDial {
+    fn resolve<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, Vec<String>> {
+        self.dial.resolve(peer)
+    }
+
     fn dial<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         self.dial_node(peer, 0)
     }

@@ -19,7 +19,12 @@ const LIMIT: Duration = Duration::from_secs(5);
 const NOBODY: NodeId = 99;
 
 /// Sends a request to `name` in the name of node `from`.
-async fn forge(cluster: &Cluster, name: &str, from: NodeId, request: Request) -> Result<Reply, CallError> {
+pub(crate) async fn forge(
+    cluster: &Cluster,
+    name: &str,
+    from: NodeId,
+    request: Request,
+) -> Result<Reply, CallError> {
     let id = parse_cluster_id(cluster.node(name).cluster_id()).unwrap();
     let route = Route { cluster: id, from, to: cluster.status(name).node_id };
     let lane = Lane::new(cluster.dial_as(name, from), cluster.address(name), route);

@@ -19,6 +19,7 @@ mod removals;
 mod reversions;
 mod scenarios;
 mod secured;
+mod slow_links;
 mod snapshots;
 mod syncs;
 mod time;

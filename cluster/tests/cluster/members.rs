@@ -351,3 +351,12 @@ async fn the_members_in_a_status_belong_to_its_log_id_even_if_they_change_meanwh
     cluster.kill("S2").await;
     cluster.finish().await;
 }
+
+/// A DNS name for all servers, as a container platform provides it, includes those that are joining.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_joins_through_a_name_whose_first_address_is_its_own() {
+    let mut cluster = Cluster::single(Options::default()).await;
+    cluster.join_by_shared_name("S2").await;
+    eventually("it is ready", async || cluster.node("S2").ready()).await;
+    cluster.finish().await;
+}

@@ -9,9 +9,12 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use quorate_cluster::error::{Attempt, Code};
+use quorate_cluster::message::{MemberOp, Reply, Request, SnapshotChunk};
 use quorate_cluster::node::ReadLevel;
+use quorate_storage::raft_types::Vote;
 use quorate_storage::state_machine::OVERLOADED_BYTES;
 
+use crate::forgeries::forge;
 use crate::support::client::Client;
 use crate::support::{Cluster, Options, PATIENCE, eventually, tally, throughout, within};
 
@@ -231,11 +234,74 @@ async fn a_primary_transfers_leadership_if_only_its_own_disk_stalls() {
     cluster.finish().await;
 }
 
-/// The others still commit, so the primary's log would grow without limit. Leadership is not
-/// transferred, because nothing is written that would show that the other disks work.
+/// No client writes after the stall is noticed, so no commit shows that the other disks work.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_whose_disk_stalls_rejects_writes_after_five_seconds() {
+async fn a_primary_whose_disk_stalls_on_a_quiet_cluster_transfers_leadership() {
     let cluster = Cluster::start_three().await;
+    let hung = cluster.primary().await;
+    let hang = Hang::of(&cluster, std::slice::from_ref(&hung), "log");
+    cluster.node(&hung).propose(tally::add("hits"), within(5000)).await.unwrap();
+    let new = cluster.primary_among(&cluster.others(&hung)).await;
+    assert_eq!(
+        tally::value(&cluster.node(&new).propose(tally::add("hits"), within(20_000)).await.unwrap()),
+        2
+    );
+    drop(hang);
+    cluster.finish().await;
+}
+
+/// The log may be on another disk than the tables.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_that_cannot_flush_transfers_leadership() {
+    let cluster = Cluster::start_with(Options::patient()).await;
+    let hung = cluster.primary().await;
+    let node = cluster.node(&hung);
+    let hang = Hang::of(&cluster, std::slice::from_ref(&hung), "state");
+    for number in 0.. {
+        match node.propose(tally::put(&format!("text{number}"), 4 << 20), within(20_000)).await {
+            Ok(_) => {}
+            Err(error) if error.code == Code::Overloaded => break,
+            // A slow machine may stall the commits of such large entries.
+            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+        }
+    }
+    let new = cluster.node(&cluster.primary_among(&cluster.others(&hung)).await);
+    eventually("it accepts writes", async || new.propose(tally::add("hits"), within(5000)).await.is_ok())
+        .await;
+    drop((hang, node, new));
+    cluster.finish().await;
+}
+
+/// The primary would count the entries as durable there, and fence the server after a power cut.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_of_entries_that_are_not_synced_is_acknowledged_after_their_sync() {
+    let cluster = Cluster::start_with(Options::patient()).await;
+    let primary = cluster.primary().await;
+    let (node, slow) = (cluster.node(&primary), cluster.others(&primary).remove(0));
+    let hang = Hang::of(&cluster, std::slice::from_ref(&slow), "log");
+    node.propose(tally::add("hits"), within(5000)).await.unwrap();
+    eventually("it knows the commit", async || tally::held(&cluster.node(&slow), "hits") == 1).await;
+    node.state().flush().await.unwrap();
+    let bytes = std::fs::read(node.state().snapshot_file().await.unwrap().0).unwrap().into();
+    let vote = Vote::new_committed(cluster.status(&primary).term, node.node_id());
+    let snapshot = Request::Snapshot(SnapshotChunk { transfer: 1, vote, offset: 0, bytes, last: true });
+    let mut reply = Box::pin(forge(&cluster, &slow, node.node_id(), snapshot));
+    let early = tokio::time::timeout(Duration::from_millis(500), &mut reply).await;
+    assert!(early.is_err(), "acknowledged before the sync: {early:?}");
+    drop(hang);
+    assert!(matches!(reply.await, Ok(Reply::Snapshot(Some(_)))));
+    drop(node);
+    cluster.finish().await;
+}
+
+/// The witnesses still commit, so the primary's log would grow without limit.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_whose_disk_stalls_rejects_writes_after_five_seconds_if_nobody_can_take_over() {
+    let mut cluster = Cluster::single(Options::default()).await;
+    for witness in ["W", "W2"] {
+        cluster.join(witness).await;
+        cluster.change(MemberOp::Promote, witness).await;
+    }
     let primary = cluster.primary().await;
     let node = cluster.node(&primary);
     let hang = Hang::of(&cluster, std::slice::from_ref(&primary), "log");

@@ -20,17 +20,27 @@ const ATTEMPT: Duration = Duration::from_millis(700);
 const PAUSE: Duration = Duration::from_millis(10);
 const KEY: &str = "writes";
 
-/// Makes all three servers voters, writes, and compares the final state of the servers.
-pub(crate) async fn write(seen: Seen) -> turmoil::Result {
+/// Connects to a server.
+pub(crate) async fn connect(name: &str) -> Lane {
+    // Without the server's node id, only status requests are answered.
+    lane(name, status(&lane(name, 0)).await.node_id)
+}
+
+/// Makes all three servers voters, and returns the connections to them.
+pub(crate) async fn promote_all() -> Vec<Lane> {
     let mut servers = Vec::new();
     for name in SERVERS {
-        // Without the server's node id, only status requests are answered.
-        let status = status(&lane(name, 0)).await;
-        servers.push(lane(name, status.node_id));
+        servers.push(connect(name).await);
     }
     for name in &SERVERS[1..] {
         ask(&servers, &Request::Members(MembersRequest::new(MemberOp::Promote, *name))).await;
     }
+    servers
+}
+
+/// Makes all three servers voters, writes, and compares the final state of the servers.
+pub(crate) async fn write(seen: Seen) -> turmoil::Result {
+    let servers = promote_all().await;
     let open = SessionCommand::Open { name: None, ttl_ms: Some(3_600_000) };
     let opened = propose(&servers, Command::sessionless(SESSION_SERVICE, codec::encode(&open))).await;
     let DeltaResult::Reply(reply) = opened.result else { panic!("no session: {opened:?}") };
@@ -48,7 +58,7 @@ pub(crate) async fn write(seen: Seen) -> turmoil::Result {
 }
 
 /// Waits until all servers have applied the same log, and checks that their states are equal.
-async fn converge(servers: &[Lane]) {
+pub(crate) async fn converge(servers: &[Lane]) {
     loop {
         let mut all = Vec::new();
         for server in servers {
@@ -66,14 +76,14 @@ fn lane(name: &str, node_id: u64) -> Lane {
     Lane::new(Arc::new(Network), address(name), Route { cluster: CLUSTER, from: 1, to: node_id })
 }
 
-async fn status(server: &Lane) -> NodeStatus {
+pub(crate) async fn status(server: &Lane) -> NodeStatus {
     match ask(std::slice::from_ref(server), &Request::Status).await {
         Reply::Status(status) => *status,
         other => panic!("{other:?}"),
     }
 }
 
-async fn propose(servers: &[Lane], command: Command) -> Outcome {
+pub(crate) async fn propose(servers: &[Lane], command: Command) -> Outcome {
     match ask(servers, &Request::Propose(vec![command])).await {
         Reply::Propose(mut outcomes) => outcomes.pop().expect("an outcome for each command"),
         other => panic!("{other:?}"),

@@ -3,12 +3,13 @@
 //! To run one seed and see its trace:
 //!
 //! ```text
-//! QUORATE_SEED=7 cargo test -p quorate-cluster --test simulation -- --nocapture
+//! QUORATE_SEED=7 cargo test -p quorate-cluster --test simulation same_seed -- --nocapture
 //! ```
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod client;
+mod late_replies;
 mod run;
 mod server;
 #[path = "../cluster/support/tally.rs"]
@@ -39,7 +40,11 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: c_uint) -
 /// its runtimes and derives their seeds from the count.
 fn trace(seed: u64) -> String {
     let test = std::env::current_exe().unwrap();
-    let run = Command::new(test).arg("--nocapture").env(SEED, seed.to_string()).output().unwrap();
+    let run = Command::new(test)
+        .args(["--nocapture", "--exact", "the_same_seed_gives_the_same_trace"])
+        .env(SEED, seed.to_string())
+        .output()
+        .unwrap();
     let (output, errors) = (String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
     assert!(run.status.success(), "{SEED}={seed} fails:\n{output}{errors}");
     output.lines().filter(|line| line.starts_with(run::LINE)).map(|line| format!("{line}\n")).collect()

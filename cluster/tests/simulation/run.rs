@@ -44,7 +44,7 @@ impl Seen {
         self.acknowledged.store(write, Ordering::Relaxed);
     }
 
-    fn primary(&self) -> String {
+    pub(crate) fn primary(&self) -> String {
         self.primary.lock().unwrap().clone().expect("a server leads by now")
     }
 }
@@ -74,11 +74,18 @@ impl Fault {
 
 /// Runs `seed` and prints its trace. Panics if an acknowledged write is lost or the servers differ.
 pub(crate) fn run(seed: u64) {
-    let running = std::thread::Builder::new().stack_size(STACK).spawn(move || simulate(seed)).unwrap();
-    running.join().unwrap();
+    with_cluster(seed, write_through_faults);
 }
 
-fn simulate(seed: u64) {
+/// Starts three servers in a simulation of `seed`, and passes it to `scenario`.
+pub(crate) fn with_cluster<T: Send>(seed: u64, scenario: impl FnOnce(&mut Sim<'_>, &Seen) -> T + Send) -> T {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().stack_size(STACK);
+        thread.spawn_scoped(scope, || simulate(seed, scenario)).unwrap().join().unwrap()
+    })
+}
+
+fn simulate<T>(seed: u64, scenario: impl FnOnce(&mut Sim<'_>, &Seen) -> T) -> T {
     runtime::seed_thread(seed);
     let dir = tempfile::tempdir().unwrap();
     let mut sim = Builder::new()
@@ -94,6 +101,10 @@ fn simulate(seed: u64) {
         let server = Server::new(name, dir.path().join(name), seen.clone());
         sim.host(name, move || server.clone().run());
     }
+    scenario(&mut sim, &seen)
+}
+
+fn write_through_faults(sim: &mut Sim<'_>, seen: &Seen) {
     sim.client("client", client::write(seen.clone()));
     let mut faults = FAULTS.into_iter().peekable();
     let mut victim = String::new();
@@ -104,7 +115,7 @@ fn simulate(seed: u64) {
                 victim = seen.primary();
             }
             println!("{LINE}{:?}: {fault:?} of {victim}", sim.elapsed());
-            fault.happen(&mut sim, &victim);
+            fault.happen(sim, &victim);
         }
     }
     assert_eq!(faults.next(), None, "the run ended before its last fault");

@@ -26,7 +26,7 @@ use crate::run::{SERVERS, Seen};
 use crate::tally::Tally;
 
 pub(crate) const CLUSTER: [u8; 16] = [7; 16];
-const PORT: u16 = 9000;
+pub(crate) const PORT: u16 = 9000;
 /// The duration of a sync, as on a fast disk.
 const SYNC: Duration = Duration::from_millis(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);

@@ -113,7 +113,7 @@ struct Server {
     token: Option<JoinToken>,
 }
 
-/// A cluster of servers S1, S2, …; a server called W is a witness.
+/// A cluster of servers S1, S2, …; a server whose name begins with W is a witness.
 pub(crate) struct Cluster {
     pub(crate) net: Net,
     pub(crate) nodes: Nodes,
@@ -252,6 +252,15 @@ impl Cluster {
         self.servers.get_mut(name).unwrap().join.push(stranger.to_owned());
         self.start(name).await;
         eventually("the new server is ready", async || self.node(name).ready()).await;
+    }
+
+    /// Starts a new server that joins through one name. Its own address is the name's first one.
+    pub(crate) async fn join_by_shared_name(&mut self, name: &str) {
+        let others = self.servers.keys().map(|other| self.address(other)).collect::<Vec<_>>();
+        self.place_new(name).await;
+        self.net.share_name("cluster:9000", [self.address(name)].into_iter().chain(others).collect());
+        self.servers.get_mut(name).unwrap().join = vec!["cluster:9000".to_owned()];
+        tokio::time::timeout(PATIENCE, self.start(name)).await.expect("the server does not join");
     }
 
     /// Sets the timing of servers that are started from now on.
@@ -420,7 +429,12 @@ impl Cluster {
 
     pub(crate) fn info(&self, name: &str) -> NodeInfo {
         let peer = self.address(name);
-        NodeInfo { name: name.to_owned(), url: format!("http://{name}"), peer, witness: name == "W" }
+        NodeInfo {
+            name: name.to_owned(),
+            url: format!("http://{name}"),
+            peer,
+            witness: name.starts_with('W'),
+        }
     }
 
     pub(crate) fn node(&self, name: &str) -> Node {

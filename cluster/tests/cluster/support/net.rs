@@ -40,13 +40,23 @@ pub(crate) struct Net {
     links: Arc<watch::Sender<Links>>,
     /// The name of the server at each address.
     names: Arc<Mutex<BTreeMap<String, String>>>,
+    /// The addresses of host names.
+    hosts: Arc<Mutex<BTreeMap<String, Vec<String>>>>,
 }
 
 impl Net {
     pub(crate) fn new() -> Self {
         let links = Arc::new(watch::Sender::new(Links::new()));
-        let names = Arc::default();
-        Self { links, names }
+        Self { links, names: Arc::default(), hosts: Arc::default() }
+    }
+
+    /// Gives a `host:port` several addresses. As with TCP, a connection goes to the first one.
+    pub(crate) fn share_name(&self, host: &str, addresses: Vec<String>) {
+        self.hosts.lock().unwrap().insert(host.to_owned(), addresses);
+    }
+
+    fn addresses(&self, peer: &str) -> Vec<String> {
+        self.hosts.lock().unwrap().get(peer).cloned().unwrap_or_else(|| vec![peer.to_owned()])
     }
 
     /// Records that `name` is now at `address`.
@@ -139,8 +149,13 @@ struct NetDial {
 }
 
 impl Dial for NetDial {
+    fn resolve<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async move { self.net.addresses(peer) })
+    }
+
     fn dial<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
+            let peer = &self.net.addresses(peer)[0];
             let to = self.net.names.lock().unwrap().get(peer).cloned();
             // No server has this address any more.
             let to = to.ok_or(io::ErrorKind::ConnectionRefused)?;

@@ -1,0 +1,110 @@
+//! Sends a snapshot file over a link, in pieces.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::errors::{StreamingError, Unreachable};
+use openraft::network::RPCTypes;
+use openraft::raft::SnapshotResponse;
+use quorate_storage::raft_types::{TypeConfig, Vote};
+use quorate_storage::state_machine::State;
+
+use super::{Link, streaming};
+use crate::error::Code;
+use crate::message::{Reply, Request, SnapshotChunk};
+use crate::transport::lane::CallError;
+
+const SNAPSHOT_CHUNK: usize = 1 << 20;
+/// Time limit for one piece of a snapshot.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for the last piece, which is answered when the snapshot is installed.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// Pause before the next attempt when this server or the receiver has no room for a snapshot. It is
+/// long because each attempt reads all rows.
+const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
+
+impl Link {
+    /// Asks whether the peer has room for a snapshot of `bytes` bytes before the first piece is
+    /// sent.
+    async fn offer(&self, bytes: u64) -> Result<(), StreamingError<TypeConfig>> {
+        let reply = self.lane.call(&Request::Offer(bytes), CHUNK_TIMEOUT).await;
+        if let Err(CallError::Peer(e)) = &reply
+            && e.code == Code::DiskFull
+        {
+            tracing::warn!(to = self.target, error = %e, "snapshot rejected");
+            tokio::time::sleep(NO_ROOM_PAUSE).await;
+        }
+        match reply.map_err(|e| streaming(self.error(RPCTypes::InstallSnapshot, e)))? {
+            Reply::Offer => Ok(()),
+            _ => Err(streaming(self.unexpected())),
+        }
+    }
+
+    /// Sends the snapshot file of the last flush. It may be newer than the snapshot that openraft
+    /// asked for: the receiver reads its log id from the file.
+    pub(crate) async fn send_snapshot(
+        &self,
+        vote: Vote,
+        state: &State,
+        piece: fn(SnapshotChunk) -> Request,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        static TRANSFERS: AtomicU64 = AtomicU64::new(1);
+        let unreadable =
+            |e: std::io::Error| Unreachable::from_string(format!("cannot provide a snapshot: {e}"));
+        let written = state.snapshot_file().await;
+        if let Err(e) = &written
+            && e.kind() == io::ErrorKind::StorageFull
+        {
+            tracing::warn!(to = self.target, error = %e, "no room to write a snapshot, retrying");
+            tokio::time::sleep(NO_ROOM_PAUSE).await;
+        }
+        let (path, meta) = written.map_err(unreadable)?;
+        let blocking = state.blocking();
+        let opened = path.clone();
+        let opening =
+            blocking.run(move || File::open(opened).and_then(|file| Ok((file.metadata()?.len(), file))));
+        let (size, file) = opening.await.flatten().map_err(unreadable)?;
+        let file = Arc::new(file);
+        self.offer(size).await?;
+        tracing::info!(to = self.target, revision = meta.revision, bytes = size, "sending snapshot");
+        // The node id keeps transfers from different primaries apart.
+        let transfer = self.node << 32 | TRANSFERS.fetch_add(1, Ordering::Relaxed) & u64::from(u32::MAX);
+        let mut offset = 0;
+        loop {
+            let piece_of = Arc::clone(&file);
+            let reading = blocking.run(move || {
+                let mut bytes = Vec::with_capacity(SNAPSHOT_CHUNK);
+                (&*piece_of).take(SNAPSHOT_CHUNK as u64).read_to_end(&mut bytes).map(|_| bytes)
+            });
+            let bytes = reading.await.flatten().map_err(unreadable)?;
+            let next = offset + bytes.len() as u64;
+            let last = next >= size;
+            let chunk = SnapshotChunk { transfer, vote, offset, bytes: Bytes::from(bytes), last };
+            let limit = if last { INSTALL_TIMEOUT } else { CHUNK_TIMEOUT };
+            let reply = self.lane.call(&piece(chunk), limit).await;
+            if let Err(CallError::Peer(e)) = &reply
+                && e.code == Code::Failed
+            {
+                // The receiver may be out of file descriptors, for example. Pause, because each
+                // attempt reads all rows, and log it, because openraft does not.
+                tracing::warn!(to = self.target, error = %e, "snapshot rejected");
+                tokio::time::sleep(NO_ROOM_PAUSE).await;
+            }
+            if last && matches!(&reply, Err(CallError::Peer(e)) if e.code != Code::DiskFull) {
+                // The receiver has checked the file. In case it is damaged here, remove it, so that
+                // the next attempt writes a new one.
+                let removed = path.clone();
+                let _ = blocking.run(move || std::fs::remove_file(removed)).await;
+            }
+            match reply.map_err(|e| streaming(self.error(RPCTypes::InstallSnapshot, e)))? {
+                Reply::Snapshot(Some(vote)) => return Ok(SnapshotResponse::new(vote)),
+                Reply::Snapshot(None) if !last => offset = next,
+                _ => return Err(streaming(self.unexpected())),
+            }
+        }
+    }
+}
