@@ -119,6 +119,9 @@ pub enum Request {
         /// The id of the new cluster.
         by: [u8; 16],
     },
+    /// Asks for the hashes at the last checkpoint. Only servers in cluster version 1 have them. An
+    /// older build rejects this as malformed.
+    DataHash,
 }
 
 /// The reply to a [`Request`].
@@ -181,6 +184,19 @@ pub enum Reply {
     KeysUsed,
     /// The reply to `Build`.
     Build(Build),
+    /// Answers [`Request::DataHash`]; `None` if the server has none.
+    DataHash(Option<DataHash>),
+}
+
+/// The hashes of a server at its last checkpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataHash {
+    /// The number of the checkpoint.
+    pub checkpoint: u64,
+    /// The hash of all rows.
+    pub all: u128,
+    /// The hash of all rows but those of sessions and checkpoints.
+    pub data: u128,
 }
 
 /// The program of a server.

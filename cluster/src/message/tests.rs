@@ -107,6 +107,7 @@ fn requests() -> Vec<Request> {
         Request::UseKeys(cluster_keys()),
         Request::Build,
         Request::Superseded { by: [7; 16] },
+        Request::DataHash,
     ]
 }
 
@@ -184,6 +185,7 @@ fn replies() -> Vec<Reply> {
                 services: [("a".to_owned(), ServiceVersion { version: 3, commands: 4 })].into(),
             },
         }),
+        Reply::DataHash(Some(DataHash { checkpoint: 1, all: 2, data: 3 })),
     ]
 }
 

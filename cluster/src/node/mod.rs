@@ -62,6 +62,7 @@ mod predecessor;
 mod proposer;
 mod queue;
 mod reader;
+mod reworded;
 mod round_trips;
 mod senders;
 mod serve;
@@ -364,6 +365,8 @@ impl Node {
         life.run("watching for lost entries", fencing::watch(fencing.clone()));
         life.run("watching commits", admission::watch_commits(admission.clone()));
         life.run("comparing checkpoints", checkpoints::watch(checkpoints.clone()));
+        let hasten = reworded::hasten(core.clone(), lanes.clone(), proposer.clone(), state.clone());
+        life.run("comparing states of cluster version 1", hasten);
         life.run("asking about unknown senders", senders::run(senders.clone()));
         life.run("finding members", member_search::run(seeker.clone()));
         life.run("watching the directory", file_watch::watch_presence(file_watch.clone()));

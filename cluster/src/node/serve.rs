@@ -129,6 +129,7 @@ impl PeerHandler {
 
             Request::Status => self.node.status().map(|status| Reply::Status(Box::new(status))),
             Request::WhyNotReady => Ok(Reply::WhyNotReady(self.node.check_ready().err().map(|e| e.detail))),
+            Request::DataHash => Ok(Reply::DataHash(super::reworded::own_hash(&parts.state))),
             Request::Build => Ok(Reply::Build(self.node.build())),
             Request::Superseded { by } => parts.fencing.superseded(from, by).await.map(|()| Reply::Fenced),
             Request::Clock => Ok(Reply::Clock(parts.clock.wall())),

@@ -17,6 +17,7 @@ mod proposer;
 mod reads;
 mod removals;
 mod reversions;
+mod reworded;
 mod scenarios;
 mod secured;
 mod slow_links;
