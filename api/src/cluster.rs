@@ -2,6 +2,7 @@
 //! (`POST /v1/cluster/snapshot`).
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
@@ -84,6 +85,15 @@ pub struct MemberStatus {
     /// The time since the primary's last contact with the member, in milliseconds; absent if there
     /// was none in the primary's term.
     pub silent_ms: Option<u64>,
+}
+
+/// `member.name` is short for `member.server.name`, as the JSON has both in one object.
+impl Deref for MemberStatus {
+    type Target = ServerStatus;
+
+    fn deref(&self) -> &ServerStatus {
+        &self.server
+    }
 }
 
 /// The answer to `POST /v1/cluster/snapshot`: the snapshot file that the server has written.
