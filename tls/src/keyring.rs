@@ -15,7 +15,7 @@ use crate::config::{
     ALPN_HTTP1, ALPN_HTTP2, ALPN_PEER, ClusterVerifier, Own, fingerprint, of_client, of_server,
 };
 use crate::secrets::{FILE, Joining, Secrets};
-use crate::subject::{Role, Subject, subject_of, validity};
+use crate::subject::{Role, Subject, certified, cluster_name, subject_of, validity};
 use crate::token::sha256;
 
 /// A server renews its certificate when a third of its lifetime is left.
@@ -31,6 +31,8 @@ struct Shared {
     keys: RwLock<Arc<Keys>>,
     /// Held while the file is replaced.
     renewing: Mutex<()>,
+    /// Further names for the certificate; `None` until they are set.
+    aliases: RwLock<Option<Vec<String>>>,
 }
 
 /// One state of the file, with the configurations that use it.
@@ -66,7 +68,7 @@ impl Keyring {
         let keys =
             keys.map_err(|error| KeyError::Damaged { path: path.clone(), cause: error.to_string() })?;
         let (keys, renewing) = (RwLock::new(Arc::new(keys)), Mutex::default());
-        Ok(Some(Self(Arc::new(Shared { path, time, keys, renewing }))))
+        Ok(Some(Self(Arc::new(Shared { path, time, keys, renewing, aliases: RwLock::default() }))))
     }
 
     /// The file with the keys.
@@ -184,8 +186,31 @@ impl Keyring {
         holder.secrets(self.admit(subject, holder.public_key())?)
     }
 
+    /// Sets further names under which clients reach this server, such as that of a load balancer. The
+    /// next call of [`Self::renew`] puts them into the certificate.
+    pub fn set_aliases(&self, aliases: Vec<String>) {
+        *self.0.aliases.write().unwrap_or_else(PoisonError::into_inner) = Some(aliases);
+    }
+
+    /// Returns `hosts`, followed by the aliases. Until those are set, the certificate of a server that
+    /// has not moved keeps its own. So a restart does not replace it.
+    fn with_aliases(&self, current: &Subject, hosts: &[String]) -> Vec<String> {
+        let mut all: Vec<String> = hosts.iter().filter_map(|host| certified(host)).collect();
+        let Some(aliases) = &*self.0.aliases.read().unwrap_or_else(PoisonError::into_inner) else {
+            return if current.hosts.starts_with(&all) { current.hosts.clone() } else { all };
+        };
+        for alias in aliases.iter().filter_map(|alias| certified(alias)) {
+            // Every certificate has the name of the cluster.
+            if !all.contains(&alias) && alias != cluster_name(&current.cluster) {
+                all.push(alias);
+            }
+        }
+        all
+    }
+
     /// Replaces the certificate if a third of its lifetime or less is left, or if it does not name
-    /// exactly `hosts`. This needs no other server. Returns whether there is a new certificate.
+    /// exactly `hosts` and the aliases. This needs no other server. Returns whether there is a new
+    /// certificate.
     ///
     /// # Errors
     /// When the new certificate cannot be signed or stored. The old one stays in use.
@@ -195,10 +220,10 @@ impl Keyring {
         let now = self.now()?.as_secs();
         let (begin, end) = keys.valid;
         let is_fresh = begin <= now && now + LIFETIME.as_secs() / RENEW_AT < end;
-        let subject = Subject { hosts: hosts.to_vec(), ..keys.subject.clone() };
+        let subject = Subject { hosts: self.with_aliases(&keys.subject, hosts), ..keys.subject.clone() };
         // If the clock was ahead when the certificate was signed, it is valid for too long.
         let is_plausible = end <= now + LIFETIME.as_secs() + BACKDATED.as_secs();
-        if is_fresh && is_plausible && keys.subject.names_same_hosts(hosts) {
+        if is_fresh && is_plausible && keys.subject == subject {
             return Ok(false);
         }
         self.replace(self.issue(&subject)?)?;

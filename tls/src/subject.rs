@@ -51,11 +51,6 @@ impl Subject {
         format!("quorate://{cluster}/{}/{node_id}/{name}", role.word())
     }
 
-    /// Returns whether a certificate for `hosts` would name the same hosts as this one.
-    pub(crate) fn names_same_hosts(&self, hosts: &[String]) -> bool {
-        hosts.iter().filter_map(|host| certified(host)).eq(self.hosts.iter().cloned())
-    }
-
     /// Parses the URI; returns `None` for any other text.
     pub(crate) fn parse(uri: &str) -> Option<Self> {
         let mut parts = uri.strip_prefix("quorate://")?.split('/');

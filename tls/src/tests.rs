@@ -170,6 +170,22 @@ fn a_server_of_another_cluster_is_refused() {
 }
 
 #[test]
+fn a_certificate_names_the_aliases_and_keeps_them_over_a_restart() {
+    let clock = TestClock::new();
+    let (keys, dir) = found(CLUSTER, &clock);
+    let hosts = keys.subject().hosts;
+    let aliases = ["lb.example", "[::1]", "no name", &cluster_name(CLUSTER), &hosts[0], "lb.example"];
+    keys.set_aliases(aliases.map(str::to_owned).into());
+    assert!(keys.renew(&hosts).unwrap() && !keys.renew(&hosts).unwrap());
+    assert_eq!(keys.subject().hosts[hosts.len()..], ["lb.example", "::1"]);
+    let restarted = Keyring::open_with_clock(dir.path(), clock).unwrap().unwrap();
+    assert!(!restarted.renew(&hosts).unwrap());
+    restarted.set_aliases(Vec::new());
+    assert!(restarted.renew(&hosts).unwrap());
+    assert_eq!(restarted.subject().hosts, hosts);
+}
+
+#[test]
 fn a_certificate_is_renewed_before_it_expires_and_afterwards() {
     let clock = TestClock::new();
     let (keys, dir) = found(CLUSTER, &clock);
