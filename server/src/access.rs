@@ -35,7 +35,7 @@ pub enum Caller {
 impl Caller {
     /// Reads the header `Authorization: Bearer TOKEN`.
     pub fn of_headers(headers: &HeaderMap) -> Self {
-        let value = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+        let value = headers.get(AUTHORIZATION).and_then(|value| str::from_utf8(value.as_bytes()).ok());
         let token = value.and_then(|value| {
             let (scheme, token) = value.split_once(' ')?;
             scheme.eq_ignore_ascii_case("bearer").then_some(token)
@@ -45,7 +45,17 @@ impl Caller {
 
     /// Reads a token. A caller with a malformed token is anonymous.
     pub fn of_token(token: &str) -> Self {
+        // A token that a script reads from a file may come with a byte order mark or blanks.
+        let token = quorate_text::trim(token);
         token.parse().map_or(Self::Anonymous, |secret: Secret| Self::Token(secret.hash()))
+    }
+
+    /// The hash of the caller's token, if it has sent one.
+    pub(crate) fn token(&self) -> Option<[u8; 32]> {
+        match self {
+            Self::Token(hash) => Some(*hash),
+            Self::Anonymous | Self::Member(_) => None,
+        }
     }
 }
 
@@ -197,8 +207,8 @@ mod tests {
             Caller::of_headers(&headers)
         };
         let token = secret.to_token();
-        for scheme in ["Bearer", "bearer"] {
-            let caller = caller(&format!("{scheme} {}", *token));
+        for scheme in ["Bearer ", "bearer ", "Bearer  ", "Bearer \u{feff}"] {
+            let caller = caller(&format!("{scheme}{}", *token));
             assert!(matches!(caller, Caller::Token(hash) if hash == secret.hash()), "{caller:?}");
         }
         for other in ["", "Bearer", "Bearer q1.x", &format!("Basic {}", *token), &*token] {

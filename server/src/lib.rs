@@ -35,6 +35,7 @@ mod pipeline;
 pub mod ports;
 mod redis;
 mod server;
+mod shares;
 mod status;
 mod strangers;
 #[cfg(test)]

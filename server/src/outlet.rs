@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use quorate_machine::secrets;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use tracing_subscriber::fmt::format::Writer;
@@ -157,8 +158,12 @@ impl Outlet {
         }))
     }
 
-    /// Queues a line, which must end with a newline. Drops it if the queue is full.
-    pub fn write(&self, text: Vec<u8>) {
+    /// Queues a line, which must end with a newline. Drops it if the queue is full. Tokens are
+    /// redacted, except on stdout, whose lines may be a user's data.
+    pub fn write(&self, mut text: Vec<u8>) {
+        if !matches!(self.0.target, Target::Stdout) && secrets::contains(&text) {
+            text = secrets::redact(&String::from_utf8_lossy(&text)).into_owned().into_bytes();
+        }
         let mut queue = self.0.queue();
         let has_room =
             queue.lines.is_empty() || queue.lines.len() < MAX_LINES && queue.bytes + text.len() <= MAX_BYTES;

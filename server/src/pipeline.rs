@@ -7,6 +7,8 @@
 //! reads. A command is checked here before it is proposed, and refused by the machine if a token was
 //! revoked since. Then it is checked and proposed again.
 
+use std::collections::HashSet;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -15,7 +17,7 @@ use quorate_api::problem::code;
 use quorate_cluster::node::{Node, ReadLevel, ReadPoint};
 use quorate_machine::access::{AccessCommand, CLUSTER, Level};
 use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult, Outcome, SESSION_SERVICE};
-use quorate_machine::{ErasedService, Reader, SessionCommand, SessionReply};
+use quorate_machine::{ErasedService, Reader, SessionCommand, SessionReply, secrets};
 use quorate_service::tables::Damage;
 use quorate_service::{Names, Service as _, codec};
 use quorate_services::redis::{self, Redis};
@@ -23,6 +25,7 @@ use quorate_services::redis::{self, Redis};
 use crate::access::{Caller, Known, User};
 use crate::hooks::Hooked;
 use crate::ports::ErrorResponse;
+use crate::shares::{Claimant, TokenHash};
 use crate::strangers::Strangers;
 
 /// Every request is answered within this time.
@@ -37,19 +40,32 @@ pub(crate) const MAX_SEQUENCE: u64 = (1 << 53) - 1;
 /// Maximum age of the state that a cluster with an authority reads without asking the primary. A
 /// server that is cut off does not learn that a token was revoked.
 const MAX_STALE: Duration = Duration::from_secs(60);
+/// How often a server of a secured cluster confirms with the primary that its state is current.
+const CONFIRM_PERIOD: Duration = Duration::from_secs(5);
 /// When a client may retry if this server cannot check its token yet.
 const RETRY_MS: u64 = 100;
+/// How often a port looks for tokens that have ended.
+const REVOCATIONS_PERIOD: Duration = Duration::from_secs(1);
+/// How long the connections of a token that has ended stay open, so that requests in progress get
+/// their answers. No new request succeeds in this time.
+const LAST_ANSWERS: Duration = Duration::from_secs(2);
 /// How many times a command is proposed, if tokens are revoked while it waits.
 const MAX_PROPOSALS: usize = 8;
 
 /// Maximum length of a session's name, in bytes.
 const MAX_SESSION_NAME: usize = 256;
 
-/// Checks a session's name. It must not contain control characters, because logs and terminals show
-/// it.
+/// Checks a session's name. It must not contain control characters or a token, because logs and
+/// terminals show it.
 pub(crate) fn check_session_name(name: &str) -> Result<(), String> {
     if name.is_empty() || name.len() > MAX_SESSION_NAME {
         return Err(format!("a session's name has {} bytes; give it 1 to {MAX_SESSION_NAME}", name.len()));
+    }
+    if secrets::contains(name) {
+        return Err(
+            "a session's name must not contain a token, because others can read it; choose another name"
+                .to_owned(),
+        );
     }
     match name.chars().find(|char| char.is_control()) {
         Some(char) => Err(format!(
@@ -329,8 +345,8 @@ impl Pipeline {
         Ok(results.collect())
     }
 
-    /// Enables the service `redis` before its first command. Members that run an older build would
-    /// stop at that command.
+    /// Enables the service `redis` before its first command. If the cluster has not finalized the
+    /// service, this asks all members, because one that runs an older build would stop at that command.
     async fn check_redis(&self, commands: impl IntoIterator<Item = &Command>) -> Result<(), ErrorResponse> {
         if self.redis_enabled.load(Ordering::Relaxed)
             || commands.into_iter().all(|command| command.service != Redis::NAME)
@@ -338,8 +354,10 @@ impl Pipeline {
             return Ok(());
         }
         if !self.look(|reader| reader.view(Redis::NAME, redis::is_enabled))? {
-            self.node.check_all_have(Redis::NAME).await?;
             let enable = Command::sessionless(Redis::NAME, codec::encode(&redis::Command::Enable {}));
+            if !self.look(|reader| Ok(reader.versions().has_command(Redis::NAME, &enable.body)))? {
+                self.node.check_all_have(Redis::NAME).await?;
+            }
             // If this fails, the client's command was not proposed, so it was certainly not applied.
             let enabled = self.node.propose(enable, deadline()).await;
             let enabled = enabled.map_err(|error| ErrorResponse::from(error).not_applied())?;
@@ -482,6 +500,53 @@ impl Pipeline {
             self.node.read_point(ReadLevel::Stale { max_age: Some(MAX_STALE) }, deadline()).await?;
         }
         Ok(())
+    }
+
+    /// Renews the confirmation of this server's state. So stale reads continue for nearly
+    /// [`MAX_STALE`] after the loss of the majority, even if clients have only written until then.
+    pub(crate) async fn keep_recent(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(CONFIRM_PERIOD).await;
+            if self.is_secured()
+                && let Err(error) = self.node.read_point(ReadLevel::Linearizable, deadline()).await
+            {
+                tracing::debug!(%error, "state not confirmed by the primary, retrying");
+            }
+        }
+    }
+
+    /// Returns who a request counts against in the shared limits; `None` if this server does not know
+    /// the caller. Unlike [`Self::identify`], this never waits for the primary.
+    pub(crate) fn claimant(&self, caller: &Caller) -> Option<Claimant> {
+        match caller {
+            Caller::Token(_) => self.look_as(caller, |reader, user| Claimant::of(reader, caller, user)).ok(),
+            // The others include the heartbeats of detectors, which must not wait for the state.
+            Caller::Member(member) => self.node.may_be_member(member.node_id).then_some(Claimant::SERVER),
+            Caller::Anonymous => (!self.is_secured()).then(Claimant::default),
+        }
+    }
+
+    /// Calls `end` whenever tokens have been revoked, rotated or have expired, with those of the
+    /// `held` ones that are no longer valid. The call comes [`LAST_ANSWERS`] later.
+    pub(crate) async fn follow_revocations(
+        &self,
+        held: impl Fn() -> HashSet<TokenHash>,
+        end: impl Fn(&HashSet<TokenHash>),
+    ) -> Infallible {
+        let mut seen = self.node.state().permissions();
+        loop {
+            tokio::time::sleep(REVOCATIONS_PERIOD).await;
+            let permissions = self.node.state().permissions();
+            if std::mem::replace(&mut seen, permissions) == permissions {
+                continue;
+            }
+            let mut ended = held();
+            ended.retain(|token| self.look_as(&Caller::Token(*token), |_, _| Ok(())).is_err());
+            if !ended.is_empty() {
+                tokio::time::sleep(LAST_ANSWERS).await;
+                end(&ended);
+            }
+        }
     }
 
     /// Waits for a primary. If there is none after [`NO_PRIMARY_PATIENCE`], the client gets an

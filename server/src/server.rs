@@ -14,7 +14,7 @@ use quorate_backup::Credentials;
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::failure::Failure;
 use quorate_cluster::founding::{remove_keys, secure};
-use quorate_cluster::node::{LOG_KEEP, Node, NodeOptions, StartError, Timing};
+use quorate_cluster::node::{LOG_KEEP, Node, NodeOptions, StartError, Timing, subject_of};
 use quorate_cluster::open_files::Budget;
 use quorate_cluster::transport::TcpDial;
 use quorate_cluster::transport::tls::Handshakes;
@@ -385,7 +385,8 @@ impl Builder {
         self
     }
 
-    /// The web origins and the host names that the HTTP port accepts.
+    /// The web origins and the host names that the HTTP port accepts. In a secured cluster, the
+    /// server's certificate contains these host names.
     #[doc(hidden)]
     pub fn allowed(mut self, allowed: Allowed) -> Self {
         self.allowed = allowed;
@@ -618,7 +619,7 @@ impl Bound {
             false => "is joining its cluster",
         };
         let is_secured = keyring(&options.data)?.is_some();
-        let keys = Keys::default();
+        let (keys, aliases) = (Keys::default(), options.allowed.hosts());
         let view = options.detector.as_deref().map(|url| view_source(url, &keys)).transpose()?;
         let http_options = HttpOptions {
             name: info.name.clone(),
@@ -632,7 +633,7 @@ impl Bound {
             metrics_open: options.metrics_open,
             insecure,
         };
-        let (url, peer) = (info.url.clone(), info.peer.clone());
+        let (url, peer, own) = (info.url.clone(), info.peer.clone(), info.clone());
         let starting = Node::start(NodeOptions {
             dir: options.data.clone(),
             info,
@@ -659,6 +660,7 @@ impl Bound {
         };
         let keyring = node.keyring().cloned();
         if let Some(keyring) = keyring.clone() {
+            certify(&node, &own, keyring.clone(), aliases).await;
             // Nobody else sets them.
             let _ = keys.set(keyring);
         }
@@ -670,6 +672,8 @@ impl Bound {
         let pipeline = Pipeline::new(node.clone(), Hooked(options.hooks));
         let (followed, transcript) = (node.clone(), options.transcript);
         task::spawn_restarting("transcript", move || transcript.follow(followed.clone()));
+        let (confirming, stopped) = (pipeline.clone(), stop.subscribe());
+        task::spawn_restarting("confirmation", move || confirm(confirming.clone(), stopped.clone()));
         if let Some((listener, address)) = text_listener {
             tracing::info!(listen = address, "text port started");
             let serving = TextPort::new(pipeline.clone(), options.text_caller, transcript)
@@ -679,7 +683,7 @@ impl Bound {
         }
         let redis_port = redis_listener.map(|(listener, address)| {
             tracing::info!(listen = address, "redis port started");
-            let port = RedisPort::new(pipeline.clone());
+            let port = RedisPort::new(pipeline.clone(), redis::limits());
             let serving = port.serve(listener, keyring.clone(), options.second_runtime, stop.subscribe());
             let served = node.clone();
             task::spawn_vital("redis port", serving, move |cause| served.fail(cause))
@@ -697,6 +701,22 @@ impl Bound {
         let ports = redis_port.into_iter().chain([http_port]).collect();
         let incarnation = options.incarnation;
         Ok(Handle { running: Some(Running { node, incarnation, insecure, stop, ports }), url, peer })
+    }
+}
+
+/// Puts `aliases` into the server's certificate before the ports present it.
+async fn certify(node: &Node, info: &NodeInfo, keyring: Keyring, aliases: Vec<String>) {
+    keyring.set_aliases(aliases);
+    let hosts = subject_of(node.cluster_id().to_owned(), node.node_id(), info).hosts;
+    // If this fails, the node's own renewal tries again in a second, and logs the error.
+    let _ = node.state().blocking().run(move || keyring.renew(&hosts)).await;
+}
+
+/// Keeps the confirmation of the server's state recent until `stop` becomes true.
+async fn confirm(pipeline: Pipeline, mut stop: watch::Receiver<bool>) {
+    tokio::select! {
+        _ = stop.wait_for(|stop| *stop) => {}
+        never = pipeline.keep_recent() => match never {},
     }
 }
 

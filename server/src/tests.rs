@@ -1,5 +1,9 @@
 //! A server whose cluster has an authority, but no TLS: what each caller may do on each port.
 
+mod inputs;
+mod limits;
+mod outages;
+
 use std::time::Duration;
 
 use axum::routing::MethodFilter;
@@ -49,10 +53,14 @@ fn hash(name: &str) -> [u8; 32] {
     secret(name).hash()
 }
 
+fn builder(name: &str, dir: &TempDir) -> crate::Builder {
+    Server::builder(name, dir.path().join(name)).service(Counter).service(Register).service(Redis)
+}
+
 struct Secured {
     server: Handle,
     http: reqwest::Client,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 /// A response: the status, and the body as JSON or text.
@@ -61,10 +69,17 @@ type Answer = (u16, Value);
 impl Secured {
     /// Starts a server with the token `admin`, which may do everything.
     async fn start(configure: impl FnOnce(crate::Builder) -> crate::Builder) -> Self {
+        let secured = Self::plain(configure).await;
+        let authority = Authority { certificates: vec![vec![1]], sealed_key: vec![2] };
+        secured.propose(AccessCommand::SetAuthority(authority)).await;
+        secured.create("admin", &["*=admin"], None).await;
+        secured
+    }
+
+    /// Starts a server, and adds no authority.
+    async fn plain(configure: impl FnOnce(crate::Builder) -> crate::Builder) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let builder = Server::builder("S1", dir.path().join("S1"));
-        let builder = configure(builder.service(Counter).service(Register).service(Redis));
-        let bound = builder.bind().await.unwrap();
+        let bound = configure(builder("S1", &dir)).bind().await.unwrap();
         bound.init_cluster().await.unwrap();
         let server = bound.start().await.unwrap();
         while !server.is_ready() {
@@ -72,11 +87,7 @@ impl Secured {
         }
         let tls = ClientConfig::clone(&distrusting_config());
         let http = reqwest::Client::builder().no_proxy().tls_backend_preconfigured(tls).build().unwrap();
-        let secured = Self { server, http, _dir: dir };
-        let authority = Authority { certificates: vec![vec![1]], sealed_key: vec![2] };
-        secured.propose(AccessCommand::SetAuthority(authority)).await;
-        secured.create("admin", &["*=admin"], None).await;
-        secured
+        Self { server, http, dir }
     }
 
     async fn propose(&self, command: AccessCommand) {

@@ -3,13 +3,12 @@
 //!
 //! ```text
 //! <C1, S1, 8, add 5, request>      ->  <C1, S1, 8, 12, reply>       counter "default"
-//! <C1, S1, 9, set hello, request>  ->  <C1, S1, 9, hello, reply>    register "default"
+//! <C1, S1, 9, hello, request>      ->  <C1, S1, 9, hello, reply>    register "default"
 //! <LFD1, S1, 3, heartbeat>         ->  <LFD1, S1, 3, heartbeat>
 //! ```
 //!
-//! [`command`] parses the body of a request. A body that is not a command is refused. A line that
-//! is neither a request nor a heartbeat ends the connection, because the client may speak another
-//! protocol.
+//! [`command`] parses the body of a request. A line that is neither a request nor a heartbeat ends
+//! the connection, because the client may speak another protocol.
 //!
 //! The client's name identifies its session, and the number is the sequence in it. So a client can
 //! repeat a line at any server: the command is applied once, and the answer is the same. The
@@ -23,24 +22,25 @@ mod command;
 use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use quorate_api::problem as api;
 use quorate_cluster::node::Node;
 use quorate_machine::delta::{Command, DeltaResult};
 use quorate_machine::number::whole;
-use quorate_machine::{SessionCommand, TTL_BOUNDS};
+use quorate_machine::{SessionCommand, TTL_BOUNDS, secrets};
 use quorate_storage::identity::valid_name;
-use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 use self::command::TextCommand;
 use crate::access::Caller;
 use crate::pipeline::{MAX_SEQUENCE, Pipeline, check_session_name, find_service, push_reply};
+use crate::ports::pipelined::{BLOCKS_OF_PORT, OVERFLOW, Pipelined};
 use crate::ports::places::{Acceptor, Limits, Places, Seat, UnderWay};
-use crate::ports::{ErrorResponse, hang_up};
+use crate::ports::stream::Stream;
+use crate::ports::{ErrorResponse, MARK, hang_up, hang_up_stream, is_utf16};
+use crate::shares::{Claimant, Quota};
 use crate::transcript::Transcript;
 
 /// Maximum number of bytes in a line, line end included.
@@ -52,11 +52,11 @@ const KEPT: u64 = 1024;
 const LIMITS: Limits = Limits { port: "text", places: 256, spare: 0, silence: 600, stall: 20 };
 /// How many quarters of the clients' connections this port gets.
 const QUARTERS: usize = 1;
-/// How long a client may take to read an answer. After that, the server closes the connection.
-const STALL: Duration = Duration::from_secs(20);
 const FULL: &str =
     "all text connections of this server are in use, and each has a request in progress: retry later";
 const IDLE: &str = "this connection was idle for too long, or another client needs its place: connect again";
+const UTF16: &str =
+    "this is not a request: the line is in UTF-16. Send it as UTF-8. The connection is closed";
 /// Maximum number of names in the cache of sessions. If it is full, it is cleared.
 const MAX_NAMES: usize = 4096;
 
@@ -66,6 +66,8 @@ pub(crate) struct TextPort {
     /// Who all clients are: the protocol has no tokens.
     caller: Caller,
     transcript: Transcript,
+    /// The memory for lines that wait behind unread answers.
+    backlogs: Arc<Quota>,
     /// A cache of the sessions' ids by the clients' names.
     sessions: Mutex<HashMap<String, u64>>,
 }
@@ -92,7 +94,7 @@ enum Line<'a> {
 impl<'a> Line<'a> {
     fn parse(line: &'a str) -> Self {
         let parsed = || {
-            let inner = line.trim().strip_prefix('<')?;
+            let inner = quorate_text::trim(line).strip_prefix('<')?;
             if let Some(fields) = inner.strip_suffix(", heartbeat>") {
                 let mut fields = fields.splitn(3, ',');
                 let (from, server, number) = (fields.next()?, fields.next()?, fields.next()?);
@@ -135,7 +137,13 @@ impl From<ErrorResponse> for Failed {
 
 impl TextPort {
     pub(crate) fn new(pipeline: Pipeline, caller: Caller, transcript: Transcript) -> Self {
-        Self { pipeline, caller, transcript, sessions: Mutex::default() }
+        Self {
+            pipeline,
+            caller,
+            transcript,
+            backlogs: Quota::new(BLOCKS_OF_PORT),
+            sessions: Mutex::default(),
+        }
     }
 
     fn node(&self) -> &Node {
@@ -170,43 +178,75 @@ impl TextPort {
         tokio::select! {
             _ = ended.wait_for(|stop| *stop) => {}
             () = accepting => {}
+            never = port.pipeline.follow_revocations(|| places.tokens(), |ended| places.end_held_by(ended)) => {
+                match never {}
+            }
         }
     }
 
-    async fn talk(&self, mut stream: TcpStream, seat: Seat) -> io::Result<()> {
-        let seat = Arc::new(seat);
-        let (reader, mut writer) = stream.split();
-        let mut reader = BufReader::with_capacity(MAX_LINE, reader);
-        let mut line = Vec::with_capacity(256);
-        let last_word = loop {
-            let next = tokio::select! {
-                next = read_line(&mut reader, &mut line) => next?,
-                () = seat.asked_to_end() => break self.anonymous_refusal(IDLE),
-            };
-            // While this exists, the connection cannot be closed to make room for another one.
-            let Some(_under_way) = UnderWay::begin(&seat) else { break self.anonymous_refusal(IDLE) };
-            let answer = match (next, std::str::from_utf8(&line)) {
-                (Next::End, _) => return Ok(()),
-                (Next::Foreign, _) => break self.anonymous_refusal(&self.wrong_protocol()),
-                (Next::TooLong, _) => {
-                    let why = format!("a line has at most {MAX_LINE} bytes. The connection is closed");
-                    break self.anonymous_refusal(&why);
-                }
-                (Next::Line, Err(_)) => {
-                    break self.anonymous_refusal("the line is not UTF-8. The connection is closed");
-                }
-                (Next::Line, Ok(text)) if text.trim().is_empty() => continue,
-                (Next::Line, Ok(text)) => match self.answer(text).await {
-                    Some(answer) => answer,
-                    None => break self.anonymous_refusal(&self.wrong_protocol()),
-                },
-            };
-            timeout(STALL, writer.write_all((answer + "\n").as_bytes())).await??;
+    async fn talk(&self, stream: TcpStream, seat: Seat) -> io::Result<()> {
+        let (stall, seat) = (Arc::clone(&seat.activity.stall), Arc::new(seat));
+        let stream = Stream::plain(stream, Arc::clone(&stall));
+        // All clients are one principal, so it needs neither a share nor a reserve.
+        let claimant = Claimant { token: self.caller.token(), ..Claimant::default() };
+        seat.hold(claimant).map_err(|exhausted| io::Error::other(exhausted.describe("connections")))?;
+        let stream = Pipelined::new(stream, stall, Arc::clone(&self.backlogs), Some(claimant));
+        let mut reader = BufReader::with_capacity(MAX_LINE, stream);
+        let last_word = tokio::select! {
+            biased;
+            () = seat.asked_to_end() => Some(self.reason_to_end()),
+            ended = self.answer_lines(&mut reader, &seat) => ended?,
         };
         // Free the place first: the last message may take a while.
         drop(seat);
-        hang_up(stream, (last_word + "\n").as_bytes());
+        let last_word = last_word.map(|why| self.anonymous_refusal(&why) + "\n");
+        hang_up_stream(reader.into_inner().into_stream(), last_word.unwrap_or_default().into_bytes());
         Ok(())
+    }
+
+    /// Answers lines until the connection ends. Returns the reason, if the client has yet to learn it.
+    async fn answer_lines(
+        &self,
+        reader: &mut BufReader<Pipelined>,
+        seat: &Arc<Seat>,
+    ) -> io::Result<Option<String>> {
+        let mut line = Vec::with_capacity(256);
+        let why = loop {
+            let next = match read_line(reader, &mut line).await {
+                Err(error) if error.kind() == OVERFLOW => {
+                    // The socket may still be full of answers, so this one has to wait for room.
+                    let answer = self.anonymous_refusal(&error.to_string()) + "\n";
+                    return reader.get_mut().send(answer.as_bytes()).await.map(|()| None);
+                }
+                next => next?,
+            };
+            // While this exists, the connection cannot be closed to make room for another one.
+            let Some(_under_way) = UnderWay::begin(seat) else { break IDLE.to_owned() };
+            let answer = match (next, std::str::from_utf8(&line)) {
+                (Next::End, _) => return Ok(None),
+                (Next::Foreign, _) => break self.wrong_protocol(),
+                (Next::Utf16, _) => break UTF16.to_owned(),
+                (Next::TooLong, _) => {
+                    break format!("a line has at most {MAX_LINE} bytes. The connection is closed");
+                }
+                (Next::Line, Err(_)) => break "the line is not UTF-8. The connection is closed".to_owned(),
+                (Next::Line, Ok(text)) if quorate_text::trim(text).is_empty() => continue,
+                (Next::Line, Ok(text)) => match self.answer(text).await {
+                    Some(answer) => answer,
+                    None => break self.wrong_protocol(),
+                },
+            };
+            reader.get_mut().send((answer + "\n").as_bytes()).await?;
+        };
+        Ok(Some(why))
+    }
+
+    /// Why the port has asked a connection to end.
+    fn reason_to_end(&self) -> String {
+        match self.pipeline.claimant(&self.caller) {
+            Some(_) => IDLE.to_owned(),
+            None => ErrorResponse::unauthenticated().detail(),
+        }
     }
 
     /// The reason for a client that speaks another protocol, such as HTTP. The server then closes
@@ -221,14 +261,14 @@ impl TextPort {
 
     /// A refusal without the client's name and number, for a line that does not contain them.
     fn anonymous_refusal(&self, why: &str) -> String {
-        format!("<-, {}, 0, {why}, refused>", self.node().name())
+        format!("<-, {}, 0, {}, refused>", self.node().name(), secrets::redact(why))
     }
 
     /// Returns the answer to a line, or `None` if it is neither a request nor a heartbeat.
     async fn answer(&self, line: &str) -> Option<String> {
         let own = self.node().name();
         let request = match Line::parse(line) {
-            Line::Heartbeat(server) if server == own => return Some(line.trim().to_owned()),
+            Line::Heartbeat(server) if server == own => return Some(quorate_text::trim(line).to_owned()),
             Line::Heartbeat(server) => {
                 return Some(self.anonymous_refusal(&format!("this server is {own}, not {server}")));
             }
@@ -242,7 +282,7 @@ impl TextPort {
                 // An answer is one line.
                 let why = why.replace(['\r', '\n'], " ");
                 let outcome = if maybe_applied { "unknown" } else { "refused" };
-                format!("<{client}, {own}, {number}, {why}, {outcome}>")
+                secrets::redact(&format!("<{client}, {own}, {number}, {why}, {outcome}>")).into_owned()
             }
         })
     }
@@ -319,6 +359,8 @@ enum Next {
     Line,
     /// Input of another protocol: it does not begin with `<`.
     Foreign,
+    /// Text in UTF-16.
+    Utf16,
     /// A line with more than [`MAX_LINE`] bytes.
     TooLong,
     /// The client has closed the connection.
@@ -337,7 +379,12 @@ async fn read_line(reader: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>)
         }
         let end = bytes.iter().position(|byte| *byte == b'\n');
         let taken = end.map_or(bytes.len(), |end| end + 1);
-        if !begun && let Some(first) = bytes[..taken].iter().find(|byte| !byte.is_ascii_whitespace()) {
+        if line.is_empty() && is_utf16(bytes) {
+            return Ok(Next::Utf16);
+        }
+        // The bytes of a byte order mark can arrive one by one.
+        let is_content = |byte: &&u8| !byte.is_ascii_whitespace() && !MARK.contains(byte);
+        if !begun && let Some(first) = bytes[..taken].iter().find(is_content) {
             if *first != b'<' {
                 return Ok(Next::Foreign);
             }
@@ -356,6 +403,11 @@ async fn read_line(reader: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>)
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use tokio::io::AsyncWriteExt as _;
+    use tokio::time::timeout;
+
     use super::*;
 
     fn request<'a>(client: &'a str, server: &'a str, number: &'a str, body: &'a str) -> Line<'a> {
@@ -406,7 +458,7 @@ mod tests {
 
     #[tokio::test]
     async fn another_protocol_is_detected_at_its_first_byte() {
-        for foreign in ["GET / HTTP/1.1\r\n", "\x16\x03\x01", " \r\n\tx", "\0", "\u{feff}<", "hello"] {
+        for foreign in ["GET / HTTP/1.1\r\n", "\x16\x03\x01", " \r\n\tx", "\0", "\u{feff}x", "hello"] {
             // The client sends no more, and waits for an answer.
             let (near, mut far) = tokio::io::duplex(64);
             far.write_all(foreign.as_bytes()).await.unwrap();

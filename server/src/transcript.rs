@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::node::Node;
-use quorate_machine::Checkpoint;
+use quorate_machine::{Checkpoint, secrets};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -151,13 +151,29 @@ fn print(line: Arguments<'_>) {
     outlet::stdout().write(format!("{}\n", one_line(line)).into_bytes());
 }
 
-/// Replaces control characters, because the line may contain text from clients.
+/// Replaces tokens and control characters, because the line may contain text from clients.
 fn one_line(line: Arguments<'_>) -> String {
-    line.to_string().chars().take(LINE_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
+    secrets::redact(&line.to_string())
+        .chars()
+        .take(LINE_MAX)
+        .map(|c| if c.is_control() { ' ' } else { c })
+        .collect()
 }
 
 /// The current time in UTC, as `HH:MM:SS`.
 fn time_of_day() -> String {
     let seconds = SystemClock.wall() / 1000 % 86_400;
     format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_has_no_token_even_where_it_is_cut() {
+        let token = quorate_tls::Secret::new().unwrap().to_token();
+        let line = one_line(format_args!("{}{}\n", " ".repeat(LINE_MAX - 20), *token));
+        assert_eq!(line.trim(), secrets::REDACTED);
+    }
 }

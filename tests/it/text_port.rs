@@ -91,7 +91,7 @@ async fn the_text_port_refuses_invalid_requests() {
         ("<C1, S2, one, add 1, request>".to_owned(), "a number is from 1"),
         ("<, S2, 1, add 1, request>".to_owned(), "name"),
         (format!("<C1, S2, 5002, add {max}, request>"), "leaves the range"),
-        ("<C1, S2, 5003, hello, request>".to_owned(), "not a command"),
+        ("<C1, S2, 5003, add five, request>".to_owned(), "one whole number"),
     ] {
         let answer = nc.say(&line).await;
         assert!(answer.ends_with(", refused>") && answer.contains(reason), "{line:.40}: {answer}");

@@ -1,6 +1,7 @@
 //! Reads the bodies of requests, with limits on their size, their time and the memory of all bodies
 //! together.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use quorate_api::problem::code;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
+use super::input;
 use crate::ports::ErrorResponse;
 
 /// Maximum number of bytes in a body. This is enough for a register's text (at most 256 KiB), and
@@ -37,6 +39,7 @@ impl Bodies {
         Self { room: Arc::new(Semaphore::new(MAX_BODIES)) }
     }
 
+    /// Returns the body in UTF-8, without a byte order mark.
     pub(super) async fn read(&self, body: Body) -> Result<Bytes, ErrorResponse> {
         let size = body.size_hint();
         let mut stream = body.into_data_stream();
@@ -50,7 +53,7 @@ impl Bodies {
             return Err(ErrorResponse::new(429, code::OVERLOADED, text).retry_after(200));
         };
         match timeout(BODY_TIMEOUT, collect(&mut stream)).await {
-            Ok(Ok(Some(bytes))) => Ok(bytes),
+            Ok(Ok(Some(bytes))) => in_utf8(bytes).await,
             Ok(Ok(None)) => {
                 discard(stream);
                 Err(too_large())
@@ -79,6 +82,15 @@ impl Bodies {
             _ => Arc::clone(&self.room).try_acquire_many_owned(bytes.min(MAX_BODY as u64) as u32).map(Some),
         }
     }
+}
+
+/// [`input::in_utf8`]. A long conversion on the node's own thread would delay its heartbeats.
+async fn in_utf8(body: Bytes) -> Result<Bytes, ErrorResponse> {
+    if input::is_plain(&body) {
+        return Ok(body);
+    }
+    let converted = tokio::task::spawn_blocking(move || input::in_utf8(&body).map(Cow::into_owned)).await;
+    converted.map_err(|error| ErrorResponse::new(500, code::FAILED, error.to_string()))?.map(Bytes::from)
 }
 
 /// Reads the whole body. Returns `None` if it is too large.

@@ -6,7 +6,7 @@ use std::time::Instant;
 use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::Uri;
-use axum::response::IntoResponse as _;
+use axum::response::{IntoResponse as _, Response};
 use quorate_api::cluster::{ClusterStatus, MemberStatus, Membership, Snapshot};
 use quorate_api::log::{LogPage, LogQuery, LoggedDelta};
 use quorate_api::membership::{self, Members, MembersChange, Transfer};
@@ -42,14 +42,7 @@ const MAX_LOG_LIMIT: u64 = 1000;
 /// `GET /v1/log`
 pub(super) async fn log(State(app): Shared, Extension(caller): Extension<Caller>, uri: Uri) -> Answer {
     let params: LogQuery = input::params(&uri)?;
-    let limit = params.limit.unwrap_or(LOG_LIMIT);
-    if !(1..=MAX_LOG_LIMIT).contains(&limit) {
-        let text = format!(
-            "the limit is {limit}, but must be from 1 to {MAX_LOG_LIMIT}; use `from` to read the next page"
-        );
-        return Err(ErrorResponse::bad_request(text));
-    }
-    let limit = limit as usize;
+    let limit = params.limit.unwrap_or(LOG_LIMIT).clamp(1, MAX_LOG_LIMIT) as usize;
     app.pipeline.check_recent().await?;
     let (user, registry) = (app.pipeline.identify(&caller).await?, app.node.state().registry().clone());
     let shows = move |delta: &Delta<'_>| user.may_see(&registry, delta);
@@ -316,7 +309,7 @@ pub(super) async fn snapshot(State(app): Shared, body: Body) -> Answer {
 
 /// `GET /healthz`: the process is alive. A restart would not help if only the primary is missing,
 /// so this does not depend on it. Fault detectors use this request as their heartbeat.
-pub(super) async fn healthz(State(app): Shared, uri: Uri) -> Answer {
+pub(super) async fn healthz(State(app): Shared, uri: Uri) -> Response {
     let standing = if app.node.is_removed() { Standing::Removed } else { Standing::Member };
     let (node_id, cluster_id) = (app.node.node_id(), app.node.cluster_id().to_owned());
     app.options.alive(&uri, Some(Replica { node_id, cluster_id, standing }))

@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering;
 
 use axum::Router;
 use axum::body::Body;
-use axum::http::header::{CONNECTION, HeaderValue};
 use axum::http::{Method, Request, StatusCode, Uri, Version};
 use axum::response::{IntoResponse as _, Response};
+use quorate_api::problem::code;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tower::ServiceExt as _;
@@ -18,9 +18,9 @@ use tower::ServiceExt as _;
 use super::options::{self, StringInts};
 use super::{App, gateway, input, query};
 use crate::access::Caller;
-use crate::ports::places::{Acceptor, Limits};
+use crate::ports::places::{Acceptor, Kind, Limits, Seat};
 use crate::ports::threads::{Load, Threads};
-use crate::ports::{Port, unify};
+use crate::ports::{ErrorResponse, Full, Port, RETRY_MS, closing, unify};
 use crate::strangers::Afterwards;
 
 /// The maximum. It is lower if the system allows few open files
@@ -54,10 +54,12 @@ pub(super) async fn serve(
         };
         let (app, router, port) = (Arc::clone(&app), router.clone(), Arc::clone(&port));
         places.open(place, |seat| {
+            let seat = Arc::new(seat);
             threads.spawn(stream, async move |stream, load| {
                 // Only needed for requests without a valid token.
                 let address = app.pipeline.is_secured().then(|| stream.peer_addr().ok()).flatten();
-                port.serve(stream, seat, |request| handle(&app, &router, &load, address, request)).await;
+                let connection = Connection { app, router, load, address, seat: Arc::clone(&seat) };
+                port.serve_all(stream, seat, |request, full| connection.handle(request, full)).await;
             })
         });
     }
@@ -66,72 +68,107 @@ pub(super) async fn serve(
     Ok(())
 }
 
-/// Answers one request, and counts it. A `tower` layer would need one more allocation for each
-/// request.
-async fn handle(
-    app: &App,
-    router: &Router,
-    load: &Load,
+/// What the requests of one connection share.
+struct Connection {
+    app: Arc<App>,
+    router: Router,
+    load: Load,
+    /// The client's address, if it needs a token.
     address: Option<SocketAddr>,
-    request: Request<Body>,
-) -> Response {
-    app.requests.fetch_add(1, Ordering::Relaxed);
-    let mut response = answer(app, router, load, request).await;
-    if response.status().is_server_error() {
-        app.errors.fetch_add(1, Ordering::Relaxed);
-    }
-    let is_unwelcome = response.status() == StatusCode::UNAUTHORIZED
-        && app.pipeline.strangers().refuse(address).await == Afterwards::Close;
-    if is_unwelcome || app.node.draining() {
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-    }
-    response
+    seat: Arc<Seat>,
 }
 
-/// Answers one request, with integers as strings if its URL says `ints=string`.
-async fn answer(app: &App, router: &Router, load: &Load, mut request: Request<Body>) -> Response {
-    let strings = match options::take_ints(&mut request) {
-        Ok(strings) => strings,
-        Err(problem) => return problem.into_response(),
-    };
-    if strings {
-        request.extensions_mut().insert(StringInts);
-    }
-    let response = route(app, router, load, request).await;
-    if strings { options::with_string_ints(response).await } else { response }
-}
-
-/// Passes commands and queries directly to their handlers, and all other requests to the router.
-async fn route(app: &App, router: &Router, load: &Load, mut request: Request<Body>) -> Response {
-    let uri = request.uri().clone();
-    if let Err(problem) =
-        input::check_headers(request.headers()).and_then(|()| input::check_bodiless(&request))
-    {
-        return problem.into_response();
-    }
-    let caller = caller(app, &mut request);
-    let answered = match (request.method(), gateway::named(app, &uri)) {
-        (&Method::POST, Some((service, name))) => gateway::run(app, &caller, service, name, request).await,
-        (&Method::GET, Some((service, name))) => match input::check_no_session(request.headers()) {
-            Ok(()) => query::ask(app, &caller, service.name(), name, uri.query()).await,
-            Err(problem) => Err(problem),
-        },
-        _ => {
-            // An HTTP/2 connection stays counted, because it can have other requests besides a
-            // watch.
-            if request.version() < Version::HTTP_2 {
-                request.extensions_mut().insert(load.clone());
-            }
-            request.extensions_mut().insert(caller);
-            // Boxed, so that the future of each command and query stays small.
-            return Box::pin(async {
-                let Ok(response) = router.clone().oneshot(request).await;
-                unify(response).await
-            })
-            .await;
+impl Connection {
+    /// Answers one request, and counts it. A `tower` layer would need one more allocation for each
+    /// request.
+    async fn handle(&self, mut request: Request<Body>, full: Option<Full>) -> Response {
+        let app = &*self.app;
+        let caller = caller(app, &mut request);
+        let may_stay = match self.admit(&caller, full) {
+            Ok(may_stay) => may_stay,
+            Err(refusal) => return *refusal,
+        };
+        app.requests.fetch_add(1, Ordering::Relaxed);
+        let response = self.answer(caller, request).await;
+        if response.status().is_server_error() {
+            app.errors.fetch_add(1, Ordering::Relaxed);
         }
-    };
-    answered.into_response()
+        let is_unwelcome = response.status() == StatusCode::UNAUTHORIZED
+            && app.pipeline.strangers().refuse(self.address).await == Afterwards::Close;
+        if is_unwelcome || !may_stay || app.node.draining() { closing(response) } else { response }
+    }
+
+    /// Counts the connection against the caller. Returns whether it may stay open after the response.
+    ///
+    /// # Errors
+    /// The response, if there is no room for the request.
+    fn admit(&self, caller: &Caller, full: Option<Full>) -> Result<bool, Box<Response>> {
+        let pipeline = &self.app.pipeline;
+        if !pipeline.is_secured() {
+            return full.map_or(Ok(true), |full| Err(full.into_response().into()));
+        }
+        let claimant = self.seat.held_by(caller.token()).or_else(|| pipeline.claimant(caller));
+        let is_administrator = claimant.is_some_and(|claimant| claimant.is_administrator);
+        if let Some(full) = full.filter(|_| !is_administrator) {
+            return Err(full.into_response().into());
+        }
+        match claimant.filter(|claimant| claimant.token.is_some()) {
+            None => self.seat.release(),
+            Some(claimant) => self.seat.hold(claimant).map_err(|exhausted| {
+                let problem =
+                    ErrorResponse::new(429, code::OVERLOADED, exhausted.describe("busy connections"));
+                closing(problem.retry_after(RETRY_MS).into_response())
+            })?,
+        }
+        // Nobody else may keep one of the few additional places.
+        Ok(is_administrator || self.seat.kind == Kind::Normal)
+    }
+
+    /// Answers one request, with integers as strings if its URL says `ints=string`.
+    async fn answer(&self, caller: Caller, mut request: Request<Body>) -> Response {
+        let strings = match options::take_ints(&mut request) {
+            Ok(strings) => strings,
+            Err(problem) => return problem.into_response(),
+        };
+        if strings {
+            request.extensions_mut().insert(StringInts);
+        }
+        let response = self.route(caller, request).await;
+        if strings { options::with_string_ints(response).await } else { response }
+    }
+
+    /// Passes commands and queries directly to their handlers, and all other requests to the router.
+    async fn route(&self, caller: Caller, mut request: Request<Body>) -> Response {
+        let (app, uri) = (&*self.app, request.uri().clone());
+        if let Err(problem) =
+            input::check_headers(request.headers()).and_then(|()| input::check_bodiless(&request))
+        {
+            return problem.into_response();
+        }
+        let answered = match (request.method(), gateway::named(app, &uri)) {
+            (&Method::POST, Some((service, name))) => {
+                gateway::run(app, &caller, service, name, request).await
+            }
+            (&Method::GET, Some((service, name))) => {
+                query::ask(app, &caller, service.name(), name, uri.query()).await
+            }
+            _ => {
+                // An HTTP/2 connection stays counted, because it can have other requests besides a
+                // watch.
+                if request.version() < Version::HTTP_2 {
+                    request.extensions_mut().insert(self.load.clone());
+                }
+                request.extensions_mut().insert(caller);
+                // Boxed, so that the future of each command and query stays small.
+                return Box::pin(async {
+                    let Ok(response) = self.router.clone().oneshot(request).await;
+                    unify(response).await
+                })
+                .await;
+            }
+        };
+        answered.into_response()
+    }
 }
 
 /// Returns who sent a request. The port may have found out from a certificate.
@@ -151,6 +188,7 @@ async fn stopped(stop: &mut watch::Receiver<bool>) {
 
 #[cfg(test)]
 mod tests {
+    use axum::http::HeaderValue;
     use proptest::collection::vec;
     use proptest::prelude::*;
     use proptest::sample::select;

@@ -41,13 +41,7 @@ pub(super) struct SessionHeaders {
 impl SessionHeaders {
     fn read(headers: &HeaderMap) -> Result<Self, ErrorResponse> {
         let (session, sequence) = (number(headers, headers::SESSION)?, number(headers, headers::SEQUENCE)?);
-        let acked = number(headers, headers::ACKED)?;
-        if acked.is_some() && session.is_none() {
-            return Err(ErrorResponse::bad_request(
-                "Quorate-Acked has no effect without Quorate-Session; send both, or neither",
-            ));
-        }
-        let acked = acked.unwrap_or(0);
+        let acked = number(headers, headers::ACKED)?.unwrap_or(0);
         match (session, sequence) {
             (None, None) => Ok(Self::default()),
             (Some(_), Some(sequence)) if sequence > MAX_SEQUENCE => Err(ErrorResponse::bad_request(format!(
@@ -463,7 +457,7 @@ mod tests {
         assert!(
             read(&[("quorate-session", "4"), ("quorate-sequence", "2"), ("quorate-acked", "2")]).is_err()
         );
-        assert!(read(&[("quorate-acked", "2")]).is_err(), "it would have no effect");
+        assert_eq!(read(&[("quorate-acked", "2")]).unwrap(), SessionHeaders::default());
         assert!(read(&[("quorate-session", "+4"), ("quorate-sequence", "2")]).is_err());
     }
 }

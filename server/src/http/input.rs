@@ -1,5 +1,10 @@
 //! Strict checks of requests. An unknown or repeated part may be a mistake that changes the meaning
 //! of the request, so the request is refused before anything is done.
+//!
+//! Parts that cannot change the meaning are ignored. Monitors add parameters to defeat caches, and
+//! some clients send their session headers with every request.
+
+use std::borrow::Cow;
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
@@ -9,6 +14,7 @@ use axum::response::{IntoResponse as _, Response};
 use quorate_api::headers;
 use quorate_machine::registry::strict;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use crate::ports::ErrorResponse;
 
@@ -16,15 +22,33 @@ use crate::ports::ErrorResponse;
 /// request would do something else without it.
 const HEADERS: [&str; 5] =
     [headers::SESSION, headers::SEQUENCE, headers::ACKED, headers::CLUSTER, headers::PROCESS];
-/// The headers of a command in a session. Other requests must not have them.
+/// The headers of a command in a session.
 const SESSION_HEADERS: [&str; 3] = ["Quorate-Session", "Quorate-Sequence", "Quorate-Acked"];
 /// The prefix of our headers.
 const OURS: &str = "quorate-";
 
 /// Parses a JSON body. An empty body stands for `{}`.
-pub fn json<'de, T: Deserialize<'de>>(body: &'de [u8]) -> Result<T, ErrorResponse> {
-    let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
+pub fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ErrorResponse> {
+    let body = in_utf8(body)?;
+    let body = if body.trim_ascii().is_empty() { b"{}" } else { &*body };
     strict::from_json(body).map_err(|error| ErrorResponse::bad_request(format!("invalid body: {error}")))
+}
+
+/// Whether a JSON body needs no conversion: JSON begins with ASCII, and has no zero bytes.
+pub(super) fn is_plain(body: &[u8]) -> bool {
+    matches!(body, [] | [1..0x80] | [1..0x80, 1..=0xff, ..])
+}
+
+/// Converts a JSON body that begins with a byte order mark, or is in UTF-16, to plain UTF-8. Editors
+/// and shells on Windows write such files.
+pub(super) fn in_utf8(body: &[u8]) -> Result<Cow<'_, [u8]>, ErrorResponse> {
+    if is_plain(body) {
+        return Ok(Cow::Borrowed(body));
+    }
+    // Two bytes of UTF-16 become at most three of UTF-8.
+    let text = quorate_text::Reader::new(body).rest(body.len() * 2);
+    let text = text.map_err(|error| ErrorResponse::bad_request(format!("invalid body: {error}")))?;
+    Ok(Cow::Owned(text.into_bytes()))
 }
 
 /// The fields of a request that has none.
@@ -39,27 +63,30 @@ pub fn params<'de, T: Deserialize<'de>>(uri: &'de Uri) -> Result<T, ErrorRespons
         .map_err(|error| ErrorResponse::bad_request(format!("invalid parameters in the URL: {error}")))
 }
 
-/// A middleware that refuses parameters in the URL.
+/// Whether a request only reads.
+fn reads(method: &Method) -> bool {
+    matches!(*method, Method::GET | Method::HEAD)
+}
+
+/// A middleware that refuses parameters in the URL, unless the request only reads.
 pub async fn no_params(request: Request, next: Next) -> Response {
     match params::<Nothing>(request.uri()) {
-        Ok(Nothing {}) => next.run(request).await,
-        Err(problem) => problem.into_response(),
+        Err(problem) if !reads(request.method()) => problem.into_response(),
+        _ => next.run(request).await,
     }
 }
 
-/// A middleware that refuses session headers.
+/// A middleware that refuses session headers, unless the request only reads.
 pub async fn no_session(request: Request, next: Next) -> Response {
     match check_no_session(request.headers()) {
-        Ok(()) => next.run(request).await,
-        Err(problem) => problem.into_response(),
+        Err(problem) if !reads(request.method()) => problem.into_response(),
+        _ => next.run(request).await,
     }
 }
 
-/// Refuses session headers, for requests on which they have no effect.
+/// Refuses session headers, for requests that they do not make safe to repeat.
 pub fn check_no_session(headers: &HeaderMap) -> Result<(), ErrorResponse> {
-    // This runs on every query. A lookup by text would parse and hash each name.
-    let has = |name: &&str| headers.keys().any(|key| key.as_str().eq_ignore_ascii_case(name));
-    match SESSION_HEADERS.into_iter().find(has) {
+    match SESSION_HEADERS.into_iter().find(|name| headers.contains_key(*name)) {
         None => Ok(()),
         Some(name) => Err(ErrorResponse::bad_request(format!(
             "the header {name} has no effect on this request; leave it out. Only commands (POST \
@@ -88,10 +115,9 @@ pub fn check_headers(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     Ok(())
 }
 
-/// Refuses a body on a request that does not use one: the client may expect it to have an effect.
+/// Refuses a body on a request that only reads: the client may expect it to have an effect.
 pub fn check_bodiless(request: &axum::http::Request<Body>) -> Result<(), ErrorResponse> {
-    let bodiless = matches!(*request.method(), Method::GET | Method::HEAD | Method::DELETE);
-    if bodiless && !request.body().is_end_stream() {
+    if reads(request.method()) && !request.body().is_end_stream() {
         let text = format!(
             "a {} request must not have a body; put a query's fields into the URL, and send a command with \
              POST",

@@ -51,6 +51,7 @@ use crate::ports::places::Places;
 use crate::ports::tls::{self, Tls};
 use crate::ports::who::ServerSays;
 use crate::ports::{ClusterHeader, ErrorResponse, Port};
+use crate::shares::Quota;
 use crate::transcript::Transcript;
 
 /// Maximum number of watches. It is lower if the system allows few connections.
@@ -96,19 +97,16 @@ impl HttpOptions {
 
     /// Answers `GET /healthz`. The response identifies the process, and its replica once that is
     /// known. Detectors add their name and the heartbeat's number to the URL, for the transcript.
-    fn alive(&self, uri: &Uri, replica: Option<Replica>) -> Answer {
-        if uri.query().is_some_and(|query| !query.is_empty()) {
-            let beat: Heartbeat = input::params(uri)?;
-            if !valid_name(&beat.from) {
-                return Err(ErrorResponse::bad_request(format!(
-                    "{:?} is not a valid detector name",
-                    beat.from
-                )));
-            }
-            self.transcript.heartbeat_received(beat.number, &self.name, &beat.from);
+    /// Other parameters are ignored: a probe must not take a running server for dead.
+    fn alive(&self, uri: &Uri, replica: Option<Replica>) -> Response {
+        if self.transcript.on
+            && let Ok(Heartbeat { from, number }) = input::params(uri)
+            && valid_name(&from)
+        {
+            self.transcript.heartbeat_received(number, &self.name, &from);
         }
         let (name, pid, incarnation) = (self.name.clone(), std::process::id(), self.incarnation);
-        Ok(ServerSays { name, pid, incarnation, replica }.alive())
+        ServerSays { name, pid, incarnation, replica }.alive()
     }
 }
 
@@ -121,6 +119,7 @@ struct App {
     options: HttpOptions,
     bodies: Bodies,
     hub: Arc<Hub>,
+    watches: Arc<Quota>,
     places: Arc<Places>,
     requests: AtomicU64,
     errors: AtomicU64,
@@ -147,7 +146,7 @@ pub(crate) async fn serve(
     let limits = connections::LIMITS.within(options.quarters);
     // A watch occupies its place for a long time.
     let max_watches = MAX_WATCHES.min(limits.places - WITHOUT_WATCHES.min(limits.places / 2));
-    let hub = Hub::new(max_watches);
+    let hub = Hub::new();
     let sink: Arc<dyn EventSink> = hub.clone();
     node.state().publish_to(sink).await;
     let cluster = ClusterHeader::new(node.cluster_id());
@@ -157,6 +156,7 @@ pub(crate) async fn serve(
     let port =
         Port::new(options.allowed.clone(), connections::urgent, move || Some(own.clone())).secured(tls);
     let port = Arc::new(port);
+    let places = Places::with_reserve(limits, pipeline.is_secured());
     let app = Arc::new(App {
         cluster,
         node,
@@ -165,7 +165,8 @@ pub(crate) async fn serve(
         options,
         bodies: Bodies::new(),
         hub: Arc::clone(&hub),
-        places: Places::new(limits),
+        watches: Quota::new(max_watches),
+        places: Arc::clone(&places),
         requests: AtomicU64::new(0),
         errors: AtomicU64::new(0),
         started: Instant::now(),
@@ -173,6 +174,9 @@ pub(crate) async fn serve(
     tokio::select! {
         served = connections::serve(listener, Arc::clone(&app), router(Arc::clone(&app)), port, stop) => served,
         never = tls::follow(app.options.certificate.clone()) => match never {},
+        never = app.pipeline.follow_revocations(|| places.tokens(), |ended| places.end_held_by(ended)) => {
+            match never {}
+        }
         never = watch::keep(&app.hub, &app.node) => match never {},
     }
 }

@@ -37,6 +37,10 @@ pub(super) struct StringInts;
 /// strings.
 pub(super) fn take_ints(request: &mut Request<Body>) -> Result<bool, ErrorResponse> {
     let Some(query) = request.uri().query().filter(|query| query.contains("ints=")) else { return Ok(false) };
+    // Probes and metrics are not JSON, and ignore all parameters.
+    if !request.uri().path().starts_with("/v1/") {
+        return Ok(false);
+    }
     let (mine, rest): (Vec<&str>, Vec<&str>) = query.split('&').partition(|pair| pair.starts_with("ints="));
     let strings = match mine[..] {
         [] => return Ok(false),
@@ -192,7 +196,7 @@ mod tests {
         assert_eq!(take("/v1/status?ints=number"), ok(false, "/v1/status"));
         assert_eq!(take("/v1/counter/get?name=ints="), ok(false, "/v1/counter/get?name=ints="));
         assert_eq!(take("/v1/counter/get?points=string"), ok(false, "/v1/counter/get?points=string"));
-        for bad in ["/?ints=text", "/?ints=", "/?ints=string&ints=string"] {
+        for bad in ["/v1/log?ints=text", "/v1/log?ints=", "/v1/log?ints=string&ints=string"] {
             assert!(take(bad).is_err(), "{bad}");
         }
     }

@@ -32,15 +32,14 @@ pub(crate) enum Needs {
     Cluster(Level),
 }
 
-/// Which parts of a request the handler does not use. A request that has them is probably a
-/// mistake, so it is refused.
+/// Which parts of a request are refused, because the handler does not use them and they are probably
+/// a mistake. A route never refuses more than it did in an earlier release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Refuses {
     Nothing,
     /// Parameters in the URL.
     Params,
-    /// Session headers.
-    Session,
+    /// Parameters and session headers.
     Both,
 }
 
@@ -63,33 +62,33 @@ pub(crate) fn all() -> Vec<Route> {
     const DELETE: MethodFilter = MethodFilter::DELETE;
     let admin = Cluster(Level::Admin);
     vec![
-        route(GET, "/healthz", Nothing, Refuses::Session, cluster::healthz),
-        route(GET, "/readyz", Nothing, Refuses::Both, cluster::readyz),
-        route(GET, "/metrics", Cluster(Level::Read), Refuses::Both, metrics::metrics),
+        route(GET, "/healthz", Nothing, Refuses::Nothing, cluster::healthz),
+        route(GET, "/readyz", Nothing, Refuses::Nothing, cluster::readyz),
+        route(GET, "/metrics", Cluster(Level::Read), Refuses::Nothing, metrics::metrics),
         // Clients find the other servers with these.
-        route(GET, "/v1/status", Token, Refuses::Both, cluster::status),
-        route(GET, "/v1/cluster", Token, Refuses::Both, cluster::cluster),
-        route(POST, "/v1/cluster/members", admin, Refuses::Both, cluster::members),
-        route(POST, "/v1/cluster/transfer", admin, Refuses::Both, cluster::transfer),
-        route(POST, "/v1/cluster/settings", admin, Refuses::Both, cluster::settings),
-        route(POST, "/v1/cluster/snapshot", admin, Refuses::Both, cluster::snapshot),
-        route(GET, "/v1/cluster/version", Cluster(Level::Read), Refuses::Both, operations::version),
+        route(GET, "/v1/status", Token, Refuses::Nothing, cluster::status),
+        route(GET, "/v1/cluster", Token, Refuses::Nothing, cluster::cluster),
+        route(POST, "/v1/cluster/members", admin, Refuses::Params, cluster::members),
+        route(POST, "/v1/cluster/transfer", admin, Refuses::Params, cluster::transfer),
+        route(POST, "/v1/cluster/settings", admin, Refuses::Params, cluster::settings),
+        route(POST, "/v1/cluster/snapshot", admin, Refuses::Params, cluster::snapshot),
+        route(GET, "/v1/cluster/version", Cluster(Level::Read), Refuses::Nothing, operations::version),
         route(POST, "/v1/cluster/finalize", admin, Refuses::Both, operations::finalize),
-        route(GET, "/v1/cluster/backups", Cluster(Level::Read), Refuses::Both, operations::backups),
+        route(GET, "/v1/cluster/backups", Cluster(Level::Read), Refuses::Nothing, operations::backups),
         route(POST, "/v1/cluster/backups", admin, Refuses::Both, operations::create_backup),
         route(POST, "/v1/cluster/checkup", admin, Refuses::Both, operations::checkup),
-        route(GET, "/v1/cluster/tokens", admin, Refuses::Both, tokens::list),
+        route(GET, "/v1/cluster/tokens", admin, Refuses::Nothing, tokens::list),
         route(POST, "/v1/cluster/tokens", admin, Refuses::Both, tokens::change),
         route(POST, "/v1/cluster/authority", admin, Refuses::Both, tokens::replace_authority),
-        route(GET, "/v1/cluster/audit", admin, Refuses::Both, tokens::audit),
-        route(POST, "/v1/sessions", Write, Refuses::Both, sessions::open),
-        route(POST, "/v1/sessions/{id}/keepalive", Token, Refuses::Both, sessions::keep_alive),
-        route(DELETE, "/v1/sessions/{id}", Token, Refuses::Both, sessions::close),
+        route(GET, "/v1/cluster/audit", admin, Refuses::Nothing, tokens::audit),
+        route(POST, "/v1/sessions", Write, Refuses::Params, sessions::open),
+        route(POST, "/v1/sessions/{id}/keepalive", Token, Refuses::Params, sessions::keep_alive),
+        route(DELETE, "/v1/sessions/{id}", Token, Refuses::Params, sessions::close),
         // These show only the events and the commands that the caller may read.
-        route(GET, "/v1/watch", Token, Refuses::Session, watch::watch),
-        route(GET, "/v1/log", Token, Refuses::Session, cluster::log),
+        route(GET, "/v1/watch", Token, Refuses::Nothing, watch::watch),
+        route(GET, "/v1/log", Token, Refuses::Nothing, cluster::log),
         route(POST, "/v1/batch", Checked, Refuses::Params, independent::batch),
-        route(GET, "/v1/{service}/{name}", Checked, Refuses::Session, query::get),
+        route(GET, "/v1/{service}/{name}", Checked, Refuses::Nothing, query::get),
         route(POST, "/v1/{service}/{name}", Checked, Refuses::Nothing, gateway::command),
     ]
 }
@@ -118,7 +117,7 @@ impl Route {
         if matches!(self.refuses, Refuses::Params | Refuses::Both) {
             handler = handler.route_layer(from_fn(input::no_params));
         }
-        if matches!(self.refuses, Refuses::Session | Refuses::Both) {
+        if self.refuses == Refuses::Both {
             handler = handler.route_layer(from_fn(input::no_session));
         }
         match self.needs {

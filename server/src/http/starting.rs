@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::http::Uri;
-use axum::http::header::{CONNECTION, HeaderValue};
 use axum::response::{IntoResponse as _, Response};
 use quorate_api::problem::code;
 use quorate_storage::task::Blocking;
@@ -17,10 +16,8 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::HttpOptions;
-use crate::ports::ClusterHeader;
-use crate::ports::ErrorResponse;
-use crate::ports::Port;
 use crate::ports::places::{Acceptor, Limits, Places};
+use crate::ports::{ClusterHeader, ErrorResponse, Port, closing};
 
 /// Each connection gets one response, which is available at once.
 const LIMITS: Limits = Limits { port: "http, starting", places: 64, spare: 0, silence: 2, stall: 2 };
@@ -67,10 +64,8 @@ pub async fn answer(
         places.open(place, |seat| {
             let serving = async move {
                 let serving = port.serve(stream, seat, async |request| {
-                    let mut response = respond(request.uri(), doing, &options);
                     // The client's next connection may already reach the node.
-                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-                    response
+                    closing(respond(request.uri(), doing, &options))
                 });
                 let _ = timeout(LIMIT, serving).await;
             };
@@ -81,7 +76,7 @@ pub async fn answer(
 
 fn respond(uri: &Uri, doing: &str, options: &HttpOptions) -> Response {
     if uri.path() == "/healthz" {
-        return options.alive(uri, None).into_response();
+        return options.alive(uri, None);
     }
     let text = format!(
         "this server is starting: it {doing}. Use another server, or wait; its log shows the progress"

@@ -35,6 +35,15 @@ fn stuck() -> (Outlet, PipeReader) {
 }
 
 #[test]
+fn no_token_reaches_the_log() {
+    let (mut reader, writer) = pipe().unwrap();
+    let token = quorate_tls::Secret::new().unwrap().to_token();
+    Outlet::new(Target::File(writer.into()))
+        .write(format!("backup to=/tmp/{} failed\n", *token).into_bytes());
+    assert_eq!(read_to(&mut reader, "\n"), "backup to=/tmp/q1.[redacted] failed\n");
+}
+
+#[test]
 fn a_stuck_stream_blocks_no_writer_and_lost_lines_are_reported_where_they_are_missing() {
     let (outlet, mut reader) = stuck();
     let deadline = Instant::now() + PATIENCE;

@@ -12,6 +12,7 @@ mod http2;
 mod identity;
 pub mod origin;
 mod parse_errors;
+pub(crate) mod pipelined;
 pub mod places;
 mod problem;
 pub mod stalls;
@@ -30,7 +31,7 @@ use std::time::Duration;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::header::{CONNECTION, HeaderValue};
 use axum::http::{Method, Request, Uri};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse, Response};
 use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -45,7 +46,7 @@ use tokio::time::timeout;
 pub use self::identity::ClusterHeader;
 use self::origin::{Allowed, Verdict};
 use self::parse_errors::ErrorExplainer;
-use self::places::{Seat, UnderWay};
+use self::places::{Kind, Seat, UnderWay};
 pub use self::problem::{ErrorResponse, unify};
 use self::stream::Stream;
 use self::tls::{Secured, Tls};
@@ -60,7 +61,18 @@ const LEAVING_SHARE: usize = 8;
 /// How long a rejected client may take to read the last message.
 const REFUSAL: Duration = Duration::from_secs(1);
 /// After how many milliseconds a rejected client may retry.
-const RETRY_MS: u64 = 1000;
+pub(crate) const RETRY_MS: u64 = 1000;
+
+/// The byte order mark in UTF-8. Some editors begin a file with it, and `nc` passes it on.
+pub(crate) const MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// Whether a line begins like text in UTF-16: with its byte order mark, or with two characters of ASCII.
+pub(crate) fn is_utf16(line: &[u8]) -> bool {
+    matches!(
+        line,
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..0x80, 0, 1..0x80, 0, ..] | [0, 1..0x80, 0, 1..0x80, ..]
+    )
+}
 
 /// Says what to do if a process cannot listen on an address because of `error`.
 pub fn bind_hint(error: &io::Error) -> &'static str {
@@ -91,13 +103,29 @@ pub struct Port {
 /// Every response names this cluster, and a request for another one is refused.
 type OwnCluster = dyn Fn() -> Option<ClusterHeader> + Send + Sync;
 
-/// Why a port serves only urgent requests.
+/// Why a port has no room for a request.
 #[derive(Debug, Clone, Copy)]
-enum Full {
-    /// All places are taken, and this connection has a spare one.
+pub(crate) enum Full {
+    /// All places are taken, and this connection has a spare or a reserved one.
     Connections,
     /// The HTTP/2 connections have too many requests in progress.
     Requests,
+}
+
+impl IntoResponse for Full {
+    fn into_response(self) -> Response {
+        let response = overloaded(self).into_response();
+        match self {
+            Self::Connections => closing(response),
+            Self::Requests => response,
+        }
+    }
+}
+
+/// Closes the connection after this response.
+pub(crate) fn closing(mut response: Response) -> Response {
+    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    response
 }
 
 /// A request came after its connection had been closed.
@@ -135,6 +163,25 @@ impl Port {
     ) where
         F: Future<Output = Response> + Send,
     {
+        let answer = &answer;
+        let unless_full = |request, full: Option<Full>| async move {
+            match full {
+                Some(full) => full.into_response(),
+                None => answer(request).await,
+            }
+        };
+        self.serve_all(stream, Arc::new(seat), unless_full).await;
+    }
+
+    /// Like [`Self::serve`], but `answer` also gets the requests for which there is no room.
+    pub(crate) async fn serve_all<F>(
+        &self,
+        stream: TcpStream,
+        seat: Arc<Seat>,
+        answer: impl Fn(Request<Body>, Option<Full>) -> F + Sync,
+    ) where
+        F: Future<Output = Response> + Send,
+    {
         let _ = stream.set_nodelay(true);
         let stall = Arc::clone(&seat.activity.stall);
         // Created first, so that a replacement during the handshake also ends the connection.
@@ -164,26 +211,28 @@ impl Port {
     async fn serve_requests<F>(
         &self,
         connection: Secured,
-        seat: Seat,
-        answer: impl Fn(Request<Body>) -> F + Sync,
+        seat: Arc<Seat>,
+        answer: impl Fn(Request<Body>, Option<Full>) -> F + Sync,
     ) where
         F: Future<Output = Response> + Send,
     {
         let Secured { stream, is_http2, member } = connection;
         let member = member.map(Caller::Member);
-        let seat = Arc::new(seat);
         let (port, answer) = (self, &answer);
         let service = service_fn(|mut request: Request<Incoming>| {
             if let Some(member) = &member {
                 request.extensions_mut().insert(member.clone());
             }
             let under_way = UnderWay::begin(&seat);
-            let spare = seat.spare;
+            let kind = seat.kind;
             async move {
                 let under_way = under_way.ok_or(Ended)?;
-                let full = match under_way.is_excess {
-                    true => Some(Full::Requests),
-                    false => spare.then_some(Full::Connections),
+                let full = match (kind, under_way.is_excess) {
+                    (Kind::Normal, false) => None,
+                    (Kind::Reserved, _) => Some(Full::Connections),
+                    _ if (port.urgent)(request.method(), request.uri()) => None,
+                    (_, true) => Some(Full::Requests),
+                    (Kind::Spare, false) => Some(Full::Connections),
                 };
                 let response = port.answer(request.map(Body::new), full, answer).await;
                 Ok::<_, Ended>(response.map(|body| Answering { body, under_way }))
@@ -209,13 +258,13 @@ impl Port {
         &self,
         request: Request<Body>,
         full: Option<Full>,
-        answer: impl Fn(Request<Body>) -> F,
+        answer: impl Fn(Request<Body>, Option<Full>) -> F,
     ) -> Response {
         let cluster = (self.cluster)();
         let (mut response, page) = match self.allowed.check(&request) {
-            Verdict::Accepted => (self.carry_out(request, cluster.as_ref(), full, answer).await, None),
+            Verdict::Accepted => (Self::carry_out(request, cluster.as_ref(), full, answer).await, None),
             Verdict::AcceptedFrom(page) => {
-                (self.carry_out(request, cluster.as_ref(), full, answer).await, Some(page))
+                (Self::carry_out(request, cluster.as_ref(), full, answer).await, Some(page))
             }
             Verdict::Answered(response) => (response, None),
         };
@@ -230,25 +279,15 @@ impl Port {
     }
 
     async fn carry_out<F: Future<Output = Response>>(
-        &self,
         request: Request<Body>,
         cluster: Option<&ClusterHeader>,
         full: Option<Full>,
-        answer: impl Fn(Request<Body>) -> F,
+        answer: impl Fn(Request<Body>, Option<Full>) -> F,
     ) -> Response {
         if let Some(Err(problem)) = cluster.map(|cluster| cluster.check(request.headers())) {
             return problem.into_response();
         }
-        if let Some(full) = full
-            && !(self.urgent)(request.method(), request.uri())
-        {
-            let mut response = overloaded(full).into_response();
-            if matches!(full, Full::Connections) {
-                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-            }
-            return response;
-        }
-        answer(request).await
+        answer(request, full).await
     }
 
     /// Closes a connection for which there is no place, after an error response.

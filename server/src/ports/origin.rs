@@ -18,6 +18,7 @@ use axum::http::header::{self, HeaderName, HeaderValue};
 use axum::http::{HeaderMap, Method, Request, StatusCode, Version};
 use axum::response::{IntoResponse as _, Response};
 use quorate_api::problem::code;
+use quorate_text::shell;
 
 use super::ErrorResponse;
 
@@ -200,6 +201,15 @@ impl Allowed {
         self
     }
 
+    /// The accepted host names and addresses, apart from those that are always accepted.
+    pub(crate) fn hosts(&self) -> Vec<String> {
+        let text = |host: &Host| match host {
+            Host::Ip(ip) => ip.to_string(),
+            Host::Name(name) => name.clone(),
+        };
+        self.hosts.iter().map(text).collect()
+    }
+
     /// The same for a port with TLS.
     #[must_use]
     pub fn over_tls(self) -> Self {
@@ -284,7 +294,8 @@ impl Allowed {
                 let text = format!(
                     "this process accepts no requests for the host name {name:?}, because a web page could \
                      misuse it (DNS rebinding). Use the IP address or an advertised name, or start this \
-                     process with --allow-host {name}"
+                     process with {}",
+                    shell::flag("--allow-host", name)
                 );
                 return Err(ErrorResponse::new(421, code::WRONG_HOST, text));
             }
@@ -348,7 +359,8 @@ fn foreign(what: &str, origin: Option<&str>) -> ErrorResponse {
     let origin = origin.filter(|origin| Origin::parse(origin).is_some()).unwrap_or("ORIGIN");
     let text = format!(
         "the request is {what}, but this port accepts no requests from pages of other origins. If you trust \
-         the page, start this process with --allow-origin {origin}"
+         the page, start this process with {}",
+        shell::flag("--allow-origin", origin)
     );
     ErrorResponse::new(403, code::FOREIGN_ORIGIN, text)
 }

@@ -11,10 +11,14 @@
 //! progress, a new connection gets a spare place, which serves only urgent requests: those of
 //! detectors and managers. So idle, half-open or busy clients cannot lock out others.
 //!
-//! The accepting task does all of this. The code of a connection runs on every request, so it reads
+//! In a secured cluster, a few reserved places come after the spare ones. They serve only
+//! administrators. A connection also counts against the share of the token that has used it last
+//! ([`Seat::hold`]), and ends with that token.
+//!
+//! The accepting task assigns the places. The code of a connection runs on every request, so it reads
 //! no clock and sets no timers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -28,6 +32,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Interval, timeout};
 
 use super::stalls::{Stall, Unsent};
+use crate::shares::{self, Claimant, Exhausted, Permit, Quota, TokenHash};
 
 /// How often the accepting task looks for silent connections.
 pub const TICK: Duration = Duration::from_secs(1);
@@ -75,9 +80,24 @@ impl Limits {
     }
 }
 
+/// Whom a place serves. Administrators can use all kinds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// All requests.
+    Normal,
+    /// Urgent requests.
+    Spare,
+    /// Nobody else.
+    Reserved,
+}
+
 /// The connections of a port.
 pub struct Places {
     limits: Limits,
+    /// The number of reserved places.
+    reserved: usize,
+    /// The connections of each token.
+    holders: Arc<Quota>,
     slots: Arc<Semaphore>,
     /// The open connections by number, so the oldest comes first.
     open: Mutex<BTreeMap<u64, Open>>,
@@ -92,7 +112,7 @@ pub struct Places {
 
 struct Open {
     activity: Arc<Activity>,
-    spare: bool,
+    kind: Kind,
     /// Aborts the connection's task. Without it, the task is asked to end through
     /// [`Activity::end`].
     task: Option<AbortHandle>,
@@ -110,6 +130,18 @@ pub struct Activity {
     pub stall: Arc<Stall>,
     unsent: Unsent,
     end: Notify,
+    /// Counts the connection for its token.
+    holder: Mutex<Option<Permit>>,
+}
+
+impl Activity {
+    fn holder(&self) -> MutexGuard<'_, Option<Permit>> {
+        self.holder.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn token(&self) -> Option<TokenHash> {
+        self.holder().as_ref()?.claimant.token
+    }
 }
 
 const ENDED: usize = 1 << 32;
@@ -120,12 +152,18 @@ impl Open {
         let requests = &self.activity.requests;
         let idle = requests.compare_exchange(0, ENDED, Ordering::SeqCst, Ordering::SeqCst).is_ok();
         if idle {
-            match &self.task {
-                Some(task) => task.abort(),
-                None => self.activity.end.notify_one(),
-            }
+            self.end();
         }
         idle
+    }
+
+    /// Closes the connection, even if a request is in progress.
+    fn end(&self) {
+        *self.activity.holder() = None;
+        match &self.task {
+            Some(task) => task.abort(),
+            None => self.activity.end.notify_one(),
+        }
     }
 
     fn has_ended(&self) -> bool {
@@ -135,9 +173,17 @@ impl Open {
 
 impl Places {
     pub fn new(limits: Limits) -> Arc<Self> {
+        Self::with_reserve(limits, false)
+    }
+
+    /// Like [`Self::new`], with reserved places if the cluster has administrators.
+    pub(crate) fn with_reserve(limits: Limits, is_secured: bool) -> Arc<Self> {
+        let reserved = if is_secured { shares::reserve(limits.places) } else { 0 };
         Arc::new(Self {
             limits,
-            slots: Arc::new(Semaphore::new(limits.places + limits.spare)),
+            reserved,
+            holders: Quota::new(limits.places),
+            slots: Arc::new(Semaphore::new(limits.places + limits.spare + reserved)),
             open: Mutex::default(),
             additional: AtomicUsize::new(0),
             opened: AtomicU64::new(0),
@@ -154,23 +200,26 @@ impl Places {
     }
 
     /// Returns a place for one more connection, and closes an idle connection if necessary. `None`
-    /// if every place, spare ones included, has a request in progress.
+    /// if every place, of all kinds, has a request in progress.
     async fn place(&self) -> Option<Place> {
-        // This runs for every connection, so the second, slower count runs only if it can matter.
-        let full = self.all().len() >= self.limits.places && self.live(false) >= self.limits.places;
-        let spare = full && !self.end_idlest(|open| !open.spare);
-        let refused = spare && self.live(true) >= self.limits.spare && !self.end_idlest(|open| open.spare);
-        let slot = match refused {
-            true => None,
+        let Limits { places, spare, .. } = self.limits;
+        let has_room = |&(kind, most): &(Kind, usize)| {
+            // This runs for every connection, so the second, slower count runs only if it can matter.
+            let open = self.all().len();
+            open < most || self.live(kind) < most || self.end_idlest(|open| open.kind == kind)
+        };
+        let kinds = [(Kind::Normal, places), (Kind::Spare, spare), (Kind::Reserved, self.reserved)];
+        let kind = kinds.into_iter().find(has_room).map(|(kind, _)| kind);
+        let slot = match kind {
+            None => None,
             // The connection that was just closed frees its slot soon.
-            false => timeout(ROOM, Arc::clone(&self.slots).acquire_owned()).await.ok().and_then(Result::ok),
+            Some(_) => timeout(ROOM, Arc::clone(&self.slots).acquire_owned()).await.ok().and_then(Result::ok),
         };
         if slot.is_none() {
             self.refused.fetch_add(1, Ordering::Relaxed);
             if let Some(refused) = self.refusals.note() {
-                let (port, places) = (self.limits.port, self.limits.places);
                 tracing::warn!(
-                    port,
+                    port = self.limits.port,
                     refused,
                     places,
                     open_files_limit = Budget::of_process().limit,
@@ -178,7 +227,7 @@ impl Places {
                 );
             }
         }
-        slot.map(|slot| Place { spare, slot })
+        kind.zip(slot).map(|(kind, slot)| Place { kind, slot })
     }
 
     /// Gives `place` to a connection, whose task `spawn` starts. The task is aborted when the
@@ -197,7 +246,7 @@ impl Places {
     }
 
     fn take(self: &Arc<Self>, place: Place, spawn: impl FnOnce(Seat) -> Option<AbortHandle>) {
-        let Place { spare, slot } = place;
+        let Place { kind, slot } = place;
         let activity = Arc::new(Activity::default());
         activity.idle_since.store(self.ticks.load(Ordering::Relaxed), Ordering::Relaxed);
         let number = self.opened.fetch_add(1, Ordering::Relaxed);
@@ -205,13 +254,24 @@ impl Places {
         // it.
         let mut all = self.all();
         let seat =
-            Seat { number, spare, activity: Arc::clone(&activity), places: Arc::clone(self), _slot: slot };
+            Seat { number, kind, activity: Arc::clone(&activity), places: Arc::clone(self), _slot: slot };
         let task = spawn(seat);
-        all.insert(number, Open { activity, spare, task });
+        all.insert(number, Open { activity, kind, task });
     }
 
-    fn live(&self, spare: bool) -> usize {
-        self.all().values().filter(|open| open.spare == spare && !open.has_ended()).count()
+    fn live(&self, kind: Kind) -> usize {
+        self.all().values().filter(|open| open.kind == kind && !open.has_ended()).count()
+    }
+
+    /// The tokens that hold connections.
+    pub(crate) fn tokens(&self) -> HashSet<TokenHash> {
+        self.holders.tokens()
+    }
+
+    /// Closes the connections that these tokens hold.
+    pub(crate) fn end_held_by(&self, tokens: &HashSet<TokenHash>) {
+        let is_held = |open: &&Open| open.activity.token().is_some_and(|token| tokens.contains(&token));
+        self.all().values().filter(is_held).for_each(Open::end);
     }
 
     /// Closes the least useful connection that `among` accepts. Returns whether it closed one.
@@ -276,7 +336,7 @@ impl Places {
         for open in self.all().values() {
             let Activity { stall, unsent, .. } = &*open.activity;
             if stall.tick(self.limits.stall) || unsent.tick(self.limits.stall) {
-                open.task.iter().for_each(AbortHandle::abort);
+                open.end();
             } else if open.activity.idle_since.load(Ordering::Relaxed) + self.limits.silence < now {
                 open.end_idle();
             }
@@ -293,7 +353,8 @@ impl Places {
     /// Returns when the last connection has ended.
     async fn empty(&self) {
         // All slots are free then. There can be no error, because nothing closes the semaphore.
-        let _ = self.slots.acquire_many((self.limits.places + self.limits.spare) as u32).await;
+        let all = self.limits.places + self.limits.spare + self.reserved;
+        let _ = self.slots.acquire_many(all as u32).await;
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<u64, Open>> {
@@ -360,24 +421,57 @@ impl<'a> Acceptor<'a> {
 
 /// A free place, reserved for a new connection.
 pub struct Place {
-    spare: bool,
+    kind: Kind,
     slot: OwnedSemaphorePermit,
 }
 
 /// The place of an open connection. Dropping it frees the place.
 pub struct Seat {
     number: u64,
-    /// Whether this is a spare place, which serves only urgent requests.
-    pub spare: bool,
+    pub(crate) kind: Kind,
     pub activity: Arc<Activity>,
     places: Arc<Places>,
     _slot: OwnedSemaphorePermit,
 }
 
 impl Seat {
-    /// Returns when the connection has to end because it is idle.
+    /// Returns when the connection has to end: it is idle or stalled, or its token has ended.
     pub async fn asked_to_end(&self) {
         self.activity.end.notified().await;
+    }
+
+    /// The claimant that the connection counts against, if it has this token.
+    pub(crate) fn held_by(&self, token: Option<TokenHash>) -> Option<Claimant> {
+        let claimant = self.activity.holder().as_ref()?.claimant;
+        (token.is_some() && claimant.token == token).then_some(claimant)
+    }
+
+    /// From now on, the connection counts against `claimant`. If that has its share already, one of
+    /// its idle connections is closed.
+    ///
+    /// # Errors
+    /// If all connections of the claimant's share have a request in progress.
+    pub(crate) fn hold(&self, claimant: Claimant) -> Result<(), Exhausted> {
+        if self.held_by(claimant.token).is_some() {
+            return Ok(());
+        }
+        let Places { holders, .. } = &*self.places;
+        let permit = holders.take_share(claimant).or_else(|exhausted| {
+            if !self.places.end_idlest(|open| open.activity.token() == claimant.token) {
+                return Err(exhausted);
+            }
+            // One connection replaces another, even if the share was lowered in the meantime.
+            holders.take_share(Claimant { share: None, ..claimant })
+        })?;
+        *self.activity.holder() = Some(permit);
+        Ok(())
+    }
+
+    /// From now on, the connection counts against nobody, unless it has other requests in progress.
+    pub(crate) fn release(&self) {
+        if self.activity.requests.load(Ordering::SeqCst) <= 1 {
+            *self.activity.holder() = None;
+        }
     }
 }
 
@@ -454,7 +548,7 @@ mod tests {
     /// Opens a connection, and waits until the one that it replaced is gone. Returns its number,
     /// and whether its place is a spare one.
     async fn number(places: &Arc<Places>) -> Option<(u64, bool)> {
-        let opened = open(places).await.map(|seat| (seat.number, seat.spare));
+        let opened = open(places).await.map(|seat| (seat.number, seat.kind == Kind::Spare));
         while places.all().values().any(Open::has_ended) {
             tokio::task::yield_now().await;
         }
@@ -493,7 +587,7 @@ mod tests {
             busy.push(UnderWay::begin(&seat).expect("it is open"));
         }
         let spare = open(&places).await.expect("a spare place");
-        assert!(spare.spare);
+        assert_eq!(spare.kind, Kind::Spare);
         busy.push(UnderWay::begin(&spare).expect("it is open"));
         assert!(open(&places).await.is_none() && places.counts() == (3, 1));
         assert!(busy.iter().all(|busy| is_open(&places, &busy.seat)));
@@ -502,10 +596,10 @@ mod tests {
         let number = spare.number;
         drop(spare);
         let next = open(&places).await.expect("a spare place");
-        assert!(next.spare && next.number != number);
+        assert!(next.kind == Kind::Spare && next.number != number);
         // Now a normal place is idle, so the next connection gets a normal one.
         busy.pop();
-        assert!(!open(&places).await.expect("a place").spare);
+        assert_eq!(open(&places).await.expect("a place").kind, Kind::Normal);
     }
 
     #[tokio::test]

@@ -8,8 +8,8 @@ use quorate_api::headers::PROBLEM_JSON;
 use quorate_api::problem::{self as api, Outcome, code};
 use quorate_api::watch::Position;
 use quorate_cluster::error::{Attempt, Code, NodeError};
-use quorate_machine::Registry;
 use quorate_machine::delta::DeltaResult;
+use quorate_machine::{Registry, secrets};
 use quorate_service::Refusal;
 
 use crate::access::Missing;
@@ -57,11 +57,12 @@ pub struct ErrorResponse {
 }
 
 impl ErrorResponse {
-    /// An error whose request had no effect. `code` is one of [`code`].
+    /// An error whose request had no effect. `code` is one of [`code`]. Tokens in `detail` are
+    /// redacted: it may quote any part of the request, and clients log it.
     pub fn new(status: u16, code: &'static str, detail: impl Into<String>) -> Self {
         let body = api::Problem {
             code: code.into(),
-            detail: detail.into(),
+            detail: secrets::redact(&detail.into()).into_owned(),
             outcome: Some(Outcome::NotApplied),
             ..api::Problem::default()
         };

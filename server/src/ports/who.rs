@@ -355,6 +355,8 @@ fn with_config(config: &ClientConfig) -> reqwest::Result<reqwest::Client> {
     config.alpn_protocols = vec![ALPN_HTTP1.to_vec()];
     reqwest::Client::builder()
         .no_proxy()
+        // The client would present this server's certificate at the other address.
+        .redirect(reqwest::redirect::Policy::none())
         .pool_idle_timeout(IDLE_MAX)
         .tcp_nodelay(true)
         .tls_backend_preconfigured(config)

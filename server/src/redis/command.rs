@@ -1,5 +1,6 @@
 //! The commands that read and change keys: what they are called, and how their words are parsed.
 
+use quorate_machine::secrets;
 use quorate_service::Names;
 use quorate_services::redis::{Command, Condition, MAX_KEYS, whole_number};
 
@@ -302,6 +303,7 @@ fn unsupported(name: &[u8]) -> Value {
             return Value::error(format!("{name} is not supported: {reason}"));
         }
     }
-    let name: String = String::from_utf8_lossy(name).chars().take(MAX_NAME).collect();
+    // Before the name is cut, which would disguise a token.
+    let name: String = secrets::redact(&String::from_utf8_lossy(name)).chars().take(MAX_NAME).collect();
     Value::error(format!("unknown command '{name}'"))
 }

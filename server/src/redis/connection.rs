@@ -16,18 +16,19 @@ use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_machine::number::whole;
 use quorate_service::{Service as _, codec};
 use quorate_services::redis::{Redis, Reply};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncReadExt as _;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::command::{self, Parsed, Read};
 use super::request::{ProtocolError, RequestReader, Words};
 use super::value::{Protocol, Value};
-use super::{RedisPort, about};
+use super::{FULL, RedisPort, about};
 use crate::access::{Caller, User};
 use crate::pipeline::{MAX_SEQUENCE, Pipeline};
 use crate::ports::ErrorResponse;
-use crate::ports::places::{Seat, UnderWay};
+use crate::ports::pipelined::{OVERFLOW, Pipelined};
+use crate::ports::places::{Kind, Seat, UnderWay};
 use crate::ports::stream::Stream;
 use crate::strangers::Afterwards;
 
@@ -83,7 +84,8 @@ pub(super) struct Connection<'a> {
     id: u64,
     /// The client's address, if it needs a token.
     address: Option<SocketAddr>,
-    stream: Stream,
+    seat: Arc<Seat>,
+    stream: Pipelined,
     requests: RequestReader,
     /// The encoded replies.
     out: Vec<u8>,
@@ -99,19 +101,29 @@ pub(super) struct Connection<'a> {
     stamp: Option<Stamp>,
     /// Whether a `MULTI` was refused, so that nothing is carried out until `EXEC`.
     refuses: bool,
-    /// Whether the connection ends, because its address has sent too many wrong passwords.
+    /// Whether the connection ends, because its address has sent too many wrong passwords, or because
+    /// there is no room for its user.
     is_unwelcome: bool,
     /// The permission for a large request, and until when the request must have arrived.
     large: Option<(SemaphorePermit<'a>, Instant)>,
 }
 
 impl<'a> Connection<'a> {
-    pub(super) fn new(port: &'a RedisPort, id: u64, address: Option<SocketAddr>, stream: Stream) -> Self {
+    pub(super) fn new(
+        port: &'a RedisPort,
+        id: u64,
+        address: Option<SocketAddr>,
+        stream: Stream,
+        seat: Arc<Seat>,
+    ) -> Self {
+        let (stall, claimant) =
+            (Arc::clone(&seat.activity.stall), port.pipeline.claimant(&Caller::Anonymous));
         Self {
             port,
             id,
             address,
-            stream,
+            seat,
+            stream: Pipelined::new(stream, stall, Arc::clone(&port.backlogs), claimant),
             requests: RequestReader::default(),
             out: Vec::new(),
             protocol: Protocol::default(),
@@ -131,7 +143,7 @@ impl<'a> Connection<'a> {
 
     /// Serves the connection until the client closes it, or sends something that is no request. Then
     /// this returns the stream, and the last reply.
-    pub(super) async fn serve(mut self, seat: Arc<Seat>) -> io::Result<Option<(Stream, Vec<u8>)>> {
+    pub(super) async fn serve(mut self) -> io::Result<Option<(Stream, Vec<u8>)>> {
         loop {
             let (steps, error) = self.next_steps();
             if steps.is_empty() && error.is_none() {
@@ -139,31 +151,40 @@ impl<'a> Connection<'a> {
                 if self.requests.expected() > SMALL
                     && let Err(problem) = self.pipeline().identify(&self.caller).await
                 {
-                    self.reply(&problem.into());
-                    return Ok(Some((self.stream, self.out)));
+                    return Ok(self.last_reply(&problem.into()));
                 }
                 match self.read_more().await {
                     Ok(true) => continue,
                     Ok(false) => return Ok(None),
                     Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                        self.reply(&Value::error("the rest of a large request did not arrive in time"));
-                        return Ok(Some((self.stream, self.out)));
+                        let late = Value::error("the rest of a large request did not arrive in time");
+                        return Ok(self.last_reply(&late));
+                    }
+                    Err(error) if error.kind() == OVERFLOW => {
+                        // The socket may still be full of replies, so this one has to wait for room.
+                        self.reply(&Value::error(error));
+                        self.send().await?;
+                        return Ok(Some((self.stream.into_stream(), Vec::new())));
                     }
                     Err(error) => return Err(error),
                 }
             }
             // While this exists, the connection is not closed to make room for another one.
-            let Some(_under_way) = UnderWay::begin(&seat) else { return Ok(None) };
+            let Some(_under_way) = UnderWay::begin(&self.seat) else { return Ok(None) };
             let quits = self.carry_out(steps).await?;
             self.send().await?;
             if quits {
                 return Ok(None);
             }
             if let Some(error) = error {
-                self.reply(&Value::error(format!("Protocol error: {error}")));
-                return Ok(Some((self.stream, self.out)));
+                return Ok(self.last_reply(&Value::error(format!("Protocol error: {error}"))));
             }
         }
+    }
+
+    fn last_reply(mut self, value: &Value) -> Option<(Stream, Vec<u8>)> {
+        self.reply(value);
+        Some((self.stream.into_stream(), self.out))
     }
 
     /// Parses the requests that have arrived.
@@ -224,9 +245,7 @@ impl<'a> Connection<'a> {
 
     /// Writes the collected replies.
     async fn send(&mut self) -> io::Result<()> {
-        self.stream.write_all(&self.out).await?;
-        // TLS buffers data until the flush.
-        self.stream.flush().await?;
+        self.stream.send(&self.out).await?;
         self.out.clear();
         self.out.shrink_to(SMALL);
         Ok(())
@@ -443,6 +462,8 @@ impl<'a> Connection<'a> {
                 Step::Reset => {
                     self.protocol = Protocol::default();
                     self.caller = Caller::Anonymous;
+                    self.seat.release();
+                    self.stream.count_against(self.pipeline().claimant(&self.caller));
                     self.reply(&Value::Simple("RESET"));
                 }
                 Step::Quit => {
@@ -451,13 +472,15 @@ impl<'a> Connection<'a> {
                 }
             }
         }
-        Ok(self.is_unwelcome)
+        // A client on a reserved place must log in with its first requests.
+        Ok(self.is_unwelcome || self.seat.kind == Kind::Reserved && self.caller.token().is_none())
     }
 
     /// From now on, the client acts for the holder of a token.
     async fn log_in(&mut self, name: &str, caller: Caller) -> Result<(), Value> {
         match self.pipeline().identify(&caller).await {
             Ok(User::Holder { principal, .. }) if [DEFAULT_USER, &principal.name].contains(&name) => {
+                self.admit(&caller).inspect_err(|_| self.is_unwelcome = true)?;
                 self.caller = caller;
                 Ok(())
             }
@@ -469,6 +492,17 @@ impl<'a> Connection<'a> {
                 Err(Value::Error("WRONGPASS the password must be a valid token of that user".to_owned()))
             }
         }
+    }
+
+    /// Counts the connection against the caller, if there is room for it.
+    fn admit(&mut self, caller: &Caller) -> Result<(), Value> {
+        let claimant = self.pipeline().claimant(caller).ok_or_else(ErrorResponse::unauthenticated)?;
+        if self.seat.kind == Kind::Reserved && !claimant.is_administrator {
+            return Err(Value::error(FULL));
+        }
+        self.seat.hold(claimant).map_err(|exhausted| Value::error(exhausted.describe("busy connections")))?;
+        self.stream.count_against(Some(claimant));
+        Ok(())
     }
 
     /// Answers reads from a state that contains all writes that were acknowledged before them.
@@ -485,7 +519,7 @@ impl<'a> Connection<'a> {
                 while out.len() < MAX_ANSWERS
                     && let Some(read) = reads.next()
                 {
-                    port.value_of(reader, user, read)?.write(protocol, out);
+                    port.value_of(reader, &self.caller, user, read)?.write(protocol, out);
                 }
                 Ok(())
             });

@@ -20,6 +20,7 @@ mod request;
 mod value;
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -41,11 +42,13 @@ use self::cursors::Cursors;
 use self::value::Value;
 use crate::access::{Caller, User};
 use crate::pipeline::{Pipeline, failed};
+use crate::ports::pipelined::BLOCKS_OF_PORT;
 use crate::ports::places::{Acceptor, Limits, Places};
 use crate::ports::stream::Stream;
 use crate::ports::threads::Threads;
 use crate::ports::tls::Tls;
 use crate::ports::{ErrorResponse, hang_up, hang_up_stream};
+use crate::shares::{Claimant, Quota};
 
 /// The maximum. It is lower if the system allows few open files. Clients keep idle connections in a
 /// pool, so these last for a day, or until another client needs the place.
@@ -56,24 +59,31 @@ pub(crate) const QUARTERS: usize = 1;
 const MAX_LARGE: usize = 64;
 /// Maximum total size of the texts that `MGET` returns, in bytes.
 const MAX_TEXTS: usize = 4 << 20;
-const FULL: &[u8] =
-    b"-ERR max number of clients reached, and each has a request in progress: retry later\r\n";
+const FULL: &str = "max number of clients reached, and each has a request in progress: retry later";
 const NEEDS_TLS: &[u8] = b"-ERR this port requires TLS: connect with TLS and the CA of the cluster\r\n";
 const STARTING: &[u8] = b"-LOADING this server is starting: use another server, or wait\r\n";
 
 /// The state that all connections share.
 pub(crate) struct RedisPort {
     pipeline: Pipeline,
+    places: Arc<Places>,
+    /// The memory for requests that wait behind unread replies.
+    backlogs: Arc<Quota>,
     cursors: Cursors,
     large: Semaphore,
     connections: AtomicU64,
+}
+
+/// The limits of the port's connections in this process.
+pub(crate) fn limits() -> Limits {
+    LIMITS.within(QUARTERS)
 }
 
 /// Answers connections while the server is starting. A client that uses TLS could not read an
 /// answer, so its connection is only closed.
 pub(crate) async fn refuse(listener: Option<&TcpListener>, over_tls: bool) -> Infallible {
     let Some(listener) = listener else { return std::future::pending().await };
-    let places = Places::new(LIMITS.within(QUARTERS));
+    let places = Places::new(limits());
     let turn_away = |stream| {
         if !over_tls {
             hang_up(stream, STARTING);
@@ -86,9 +96,11 @@ pub(crate) async fn refuse(listener: Option<&TcpListener>, over_tls: bool) -> In
 }
 
 impl RedisPort {
-    pub(crate) fn new(pipeline: Pipeline) -> Self {
+    pub(crate) fn new(pipeline: Pipeline, limits: Limits) -> Self {
+        let (places, backlogs) =
+            (Places::with_reserve(limits, pipeline.is_secured()), Quota::new(BLOCKS_OF_PORT));
         let (large, connections) = (Semaphore::new(MAX_LARGE), AtomicU64::new(1));
-        Self { pipeline, cursors: Cursors::new(), large, connections }
+        Self { pipeline, places, backlogs, cursors: Cursors::new(), large, connections }
     }
 
     /// Serves connections until `stop` becomes true, and then finishes the requests in progress.
@@ -100,20 +112,22 @@ impl RedisPort {
         second_runtime: Option<Handle>,
         mut stop: watch::Receiver<bool>,
     ) {
-        let (port, places) = (Arc::new(self), Places::new(LIMITS.within(QUARTERS)));
+        let (places, port) = (Arc::clone(&self.places), Arc::new(self));
         let tls = keyring.map(|keyring| Tls::new(keyring, LIMITS.port, second_runtime.clone(), NEEDS_TLS));
         let (tls, threads) = (Arc::new(tls), Threads::new(second_runtime));
         let turn_away = |stream| {
             if tls.is_none() {
-                hang_up(stream, FULL);
+                hang_up(stream, format!("-ERR {FULL}\r\n").as_bytes());
             }
         };
         let mut acceptor = Acceptor::new(&places, &listener, &turn_away);
+        let mut revocations = pin!(port.follow_revocations());
         loop {
             let (stream, place) = tokio::select! {
                 // An error means that the sender was dropped. Then the server has to stop, too.
                 _ = stop.wait_for(|stop| *stop) => break,
                 accepted = acceptor.next() => accepted,
+                never = &mut revocations => match never {},
             };
             // If this fails, replies may be a little later.
             let _ = stream.set_nodelay(true);
@@ -131,7 +145,7 @@ impl RedisPort {
                         },
                     };
                     let id = port.connections.fetch_add(1, Ordering::Relaxed);
-                    match Connection::new(&port, id, address, stream).serve(Arc::new(seat)).await {
+                    match Connection::new(&port, id, address, stream, Arc::new(seat)).serve().await {
                         Ok(None) => {}
                         Ok(Some((stream, last_reply))) => hang_up_stream(stream, last_reply),
                         Err(error) => tracing::debug!(%error, "redis connection failed"),
@@ -143,20 +157,41 @@ impl RedisPort {
         places.close().await;
     }
 
-    /// Answers a read of `user`.
+    /// Ends the connections and the cursors of tokens that have ended.
+    async fn follow_revocations(&self) -> Infallible {
+        let held = || &self.places.tokens() | &self.cursors.tokens();
+        let end = |tokens: &_| {
+            self.places.end_held_by(tokens);
+            self.cursors.end_held_by(tokens);
+        };
+        self.pipeline.follow_revocations(held, end).await
+    }
+
+    /// Answers a read of `caller`, who is `user` in the state of `reader`.
     ///
     /// # Errors
     /// [`Damage`] if a row cannot be read.
-    fn value_of(&self, reader: &Reader<'_>, user: &User, read: Read) -> Result<Value, Damage> {
+    fn value_of(
+        &self,
+        reader: &Reader<'_>,
+        caller: &Caller,
+        user: &User,
+        read: Read,
+    ) -> Result<Value, Damage> {
         if let Err(missing) = user.check(Redis::NAME, read.names(), Level::Read) {
             return Ok(ErrorResponse::from(missing).into());
         }
-        let answer = reader.view(Redis::NAME, |view| self.answer(view, read))?;
+        let claimant = match read {
+            Read::Scan(_) => Claimant::of(reader, caller, user)?,
+            _ => Claimant::default(),
+        };
+        let answer = reader.view(Redis::NAME, |view| self.answer(view, read, claimant))?;
         Ok(answer
             .unwrap_or_else(|refusal| Value::error(refusal.rendered(|key| Redis.refusal_text(key)).detail)))
     }
 
-    fn answer(&self, view: &View<'_>, read: Read) -> Result<Value, Refusal> {
+    /// A new cursor counts against `claimant`.
+    fn answer(&self, view: &View<'_>, read: Read, claimant: Claimant) -> Result<Value, Refusal> {
         match read {
             Read::Get(key) => redis::get(view, &key).map(Value::text_or_null),
             Read::GetAll(keys) => {
@@ -193,17 +228,17 @@ impl RedisPort {
                     },
                 };
                 let listing = Listing { prefix: String::new(), after, limit: scan.count };
-                redis::keys(view, &listing).map(|page| self.page(&scan, page))
+                redis::keys(view, &listing).map(|page| self.page(&scan, page, claimant))
             }
         }
     }
 
     /// The reply to `SCAN`: the next cursor, and the keys that match.
-    fn page(&self, scan: &Scan, redis::Keys { mut keys, next }: redis::Keys) -> Value {
+    fn page(&self, scan: &Scan, redis::Keys { mut keys, next }: redis::Keys, claimant: Claimant) -> Value {
         keys.retain(|key| {
             scan.strings && scan.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key))
         });
-        let cursor = next.map_or(0, |last| self.cursors.after(last));
+        let cursor = next.map_or(0, |last| self.cursors.after(last, claimant));
         let keys = keys.into_iter().map(Value::text).collect();
         Value::List(vec![Value::text(cursor.to_string()), Value::List(keys)])
     }

@@ -5,6 +5,8 @@
 
 use std::ops::Range;
 
+use crate::ports::{MARK, is_utf16};
+
 /// Maximum size of a request, in bytes. A value has at most 256 KiB.
 pub(super) const MAX_REQUEST: usize = 1 << 20;
 /// Maximum number of words in a request.
@@ -28,6 +30,8 @@ pub(super) enum ProtocolError {
     BadLength,
     #[error("unbalanced quotes")]
     Quotes,
+    #[error("the input is in UTF-16; send it as UTF-8")]
+    Utf16,
     /// A web page can make a browser send such a request, with commands in its body.
     #[error("this is the Redis port, and the request is HTTP")]
     Http,
@@ -113,7 +117,11 @@ impl RequestReader {
                 }
                 Some(_) => {
                     let Some(line) = self.take_line(MAX_LINE)? else { return Ok(None) };
-                    split(&self.input[line], &mut self.line, &mut self.words)?;
+                    let line = &self.input[line];
+                    if is_utf16(line) {
+                        return Err(ProtocolError::Utf16);
+                    }
+                    split(line.strip_prefix(MARK).unwrap_or(line), &mut self.line, &mut self.words)?;
                     if !self.words.is_empty() {
                         let words = Words { bytes: &self.line, ranges: &self.words };
                         let first = words.at(0);
@@ -283,7 +291,8 @@ mod tests {
 
     #[test]
     fn arrays_and_lines_are_requests() {
-        let input = b"*2\r\n$3\r\nGET\r\n$1\r\na\r\nPING\r\n\r\n*0\r\n*-1\r\n  get  b \n*1\r\n$0\r\n\r\n";
+        let input =
+            b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n\xef\xbb\xbfPING\r\n\r\n*0\r\n*-1\r\n  get  b \n*1\r\n$0\r\n\r\n";
         let expected = vec![words("GET a"), words("PING"), words("get b"), vec![Vec::new()]];
         assert_eq!(read([&input[..]]), (expected, None));
         let (quoted, _) = read([&b"set 'a b' \"c\\x41\\n\\\"\" 'it\\'s' \"\"\r\n"[..]]);
@@ -296,7 +305,7 @@ mod tests {
         use ProtocolError::*;
         let long = [b'x'; MAX_LINE + 1];
         let nested = b"*1\r\n".repeat(100_000);
-        let cases: [(&[u8], ProtocolError); 15] = [
+        let cases: [(&[u8], ProtocolError); 16] = [
             (b"*1\r\n*1\r\n", Unexpected { wanted: b'$', found: b'*' }),
             (&nested, Unexpected { wanted: b'$', found: b'*' }),
             (b"*1\r\n$3\r\nabcd\r\n", Unexpected { wanted: b'\r', found: b'd' }),
@@ -310,6 +319,7 @@ mod tests {
             (b"set \"a\r\n", Quotes),
             (b"set 'a'b\r\n", Quotes),
             (&long, LongLine),
+            (b"\xff\xfeG\0E\0T\0\n\0", Utf16),
             (b"POST / HTTP/1.1\r\n", Http),
             (b"Host: 127.0.0.1\r\n", Http),
         ];

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use quorate_api::problem::{Outcome, code};
+use quorate_machine::secrets;
 
 use crate::ports::ErrorResponse;
 
@@ -50,8 +51,8 @@ impl Value {
         match self {
             Self::Simple(text) => push_line(out, b'+', text.as_bytes()),
             Self::Error(text) => {
-                // An error is one line.
-                push_line(out, b'-', text.replace(['\r', '\n'], " ").as_bytes());
+                // An error is one line, and may quote any part of the request.
+                push_line(out, b'-', secrets::redact(text).replace(['\r', '\n'], " ").as_bytes());
             }
             Self::Integer(number) => push_number(out, b':', *number),
             Self::Text(text) => {

@@ -1,21 +1,19 @@
 //! Parses the body of a request on the text port.
 //!
 //! ```text
-//! body    = "add" SP number       counter "default": adds
-//!         | "minus" SP number     counter "default": subtracts
-//!         | "set" SP text         register "default": sets it to any text
-//! number  = [ "-" ] digits        from -9223372036854775808 to 9223372036854775807
+//! body    = "add" blank number    counter "default": adds
+//!         | "minus" blank number  counter "default": subtracts
+//!         | "set" blank text      register "default": sets it to any text
+//!         | text                  the same, if the first word is none of these three
+//! number  = [ sign ] digits       from -9223372036854775808 to 9223372036854775807
 //! ```
 //!
-//! Any other body is refused, so that a misspelt command has no effect.
+//! The three words may be in any case, and may follow blanks. A body that begins with one of them
+//! but is malformed is refused, so that `add five` does not overwrite the register.
 
-use quorate_machine::number::{self, Whole as _};
 use quorate_service::Service as _;
 use quorate_services::{DEFAULT_NAME, counter, register};
 use serde::Serialize;
-
-/// Maximum number of characters of the body that a refusal quotes.
-const MAX_SHOWN: usize = 40;
 
 /// A parsed body. Its JSON is that of the service's command.
 #[derive(Debug, PartialEq, Serialize)]
@@ -27,19 +25,27 @@ pub(super) enum TextCommand {
 
 impl TextCommand {
     /// # Errors
-    /// If the body is not a command: a message that says what to send instead.
+    /// If the body is a malformed command: a message that says what to send instead.
     pub(super) fn parse(body: &str) -> Result<Self, String> {
         let name = DEFAULT_NAME.to_owned();
-        match body.split_once(' ') {
-            Some(("add", number)) => {
-                Ok(Self::Counter(counter::Command::Add { name, amount: amount_of("add", number)? }))
+        let start = body.trim_start_matches(|char: char| char.is_whitespace() || char == '\u{feff}');
+        let split = start.split_once(char::is_whitespace);
+        let (word, rest) = split.unwrap_or((start, ""));
+        let text = match &*word.to_ascii_lowercase() {
+            "add" => {
+                return Ok(Self::Counter(counter::Command::Add { name, amount: amount_of("add", rest)? }));
             }
-            Some(("minus", number)) => {
-                Ok(Self::Counter(counter::Command::Minus { name, amount: amount_of("minus", number)? }))
+            "minus" => {
+                return Ok(Self::Counter(counter::Command::Minus {
+                    name,
+                    amount: amount_of("minus", rest)?,
+                }));
             }
-            Some(("set", text)) => Ok(Self::Register(register::Command::Set { name, text: text.to_owned() })),
-            _ => Err(no_command(body)),
-        }
+            "set" if split.is_none() => return Err("set takes a text, such as: set hello".to_owned()),
+            "set" => rest,
+            _ => body,
+        };
+        Ok(Self::Register(register::Command::Set { name, text: text.to_owned() }))
     }
 
     /// The name of the service that executes the command.
@@ -60,20 +66,9 @@ impl TextCommand {
     }
 }
 
-/// The refusal of a body that is not a command.
-fn no_command(body: &str) -> String {
-    // Escaped, because the mistake may be an invisible character.
-    let shown: String = body.chars().take(MAX_SHOWN).collect();
-    let more = if shown.len() < body.len() { "…" } else { "" };
-    format!(
-        "{shown:?}{more} is not a command: nothing was done. The commands are: add NUMBER, minus NUMBER, \
-         set TEXT"
-    )
-}
-
-/// Parses the number of `command`. Spaces around it are allowed.
+/// Parses the number of `command`. Blanks around it are allowed.
 fn amount_of(command: &str, text: &str) -> Result<i64, String> {
-    number::parse(text.trim_matches(' '), &i64::ALL).map_err(|_| {
+    text.trim().parse().map_err(|_| {
         format!("{command} takes one whole number from {} to {}, such as: {command} 5", i64::MIN, i64::MAX)
     })
 }
@@ -96,76 +91,42 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_is_no_command_is_refused() {
+    fn a_command_may_have_any_case_and_blanks() {
+        for body in ["ADD 5", "Add +5", " add 5 ", "add\t5", "add  5", "\u{feff}add 5", "add\u{a0}5"] {
+            assert_eq!(TextCommand::parse(body), TextCommand::parse("add 5"), "{body:?}");
+        }
+        assert_eq!(TextCommand::parse("MINUS 3"), TextCommand::parse("minus 3"));
+        assert_eq!(TextCommand::parse(" Set x"), TextCommand::parse("set x"));
+    }
+
+    #[test]
+    fn a_body_with_another_first_word_sets_the_register() {
+        for body in ["hello_world", "", " ", " 7 ", "add5", "added 5", "settle", "get", "a, b, request>, <c>"]
+        {
+            let set = json!({"set": {"name": "default", "text": body}});
+            assert_eq!(json!(TextCommand::parse(body).unwrap()), set);
+        }
+    }
+
+    #[test]
+    fn a_malformed_command_is_refused() {
         for body in [
             "add",
             "add ",
+            "aDD",
             "add five",
             "add 5 6",
             "add 5;",
-            "add +5",
             "add 5.0",
             "add 0x5",
             "add 1_000",
-            "add5",
-            "add-5",
-            "add+5",
-            "add,5",
-            "add_5",
-            "add\t5",
-            "ADD 1",
-            "Add 1",
-            "aDD",
-            " add 5",
             "add 9223372036854775808",
-            "add 99999999999999999999",
             "add -9223372036854775809",
             "minus",
-            "minus 99999999999999999999",
-            "MINUS 3",
+            "MINUS 99999999999999999999",
             "set",
-            "SET x",
-            "Set x",
-            "get",
-            "GET hits",
-            "delete",
-            "cas 1 2",
-            "append x",
-            "list",
-            "sub 5",
-            "inc",
-            "",
-            " ",
-            "\t",
-            "5",
-            "-5",
-            "+5",
-            " 7 ",
-            "5.5",
-            "1,000",
-            "ad 5",
-            "addd 5",
-            "dad 5",
-            "minsu 5",
-            "mins 3",
-            "ad -5",
-            "addd 5;",
-            "increment 5",
-            "\"add 5\"",
-            "\u{200b}add 5",
-            "add\u{a0}5",
-            "add 5\u{200b}",
-            "set\tx",
-            "hello",
-            "hello_world1",
-            "a, b, request>, <c>",
-            "12 monkeys",
-            "-",
         ] {
             assert!(TextCommand::parse(body).is_err(), "{body:?}");
         }
-        let why = TextCommand::parse("\u{200b}add 5").unwrap_err();
-        assert!(why.starts_with(r#""\u{200b}add 5" is not a command"#), "{why}");
-        assert!(TextCommand::parse(&"x".repeat(4_000)).unwrap_err().len() < 200);
     }
 }

@@ -161,18 +161,6 @@ async fn malformed_queries_sessions_and_watches_are_refused() {
                 "bad_request",
             ),
             bad("a negative time to live", post("/v1/sessions", "", r#"{"ttl_ms":-1}"#), 400, "bad_request"),
-            bad(
-                "a time to live below 1 s",
-                post("/v1/sessions", "", r#"{"ttl_ms":999}"#),
-                400,
-                "bad_request",
-            ),
-            bad(
-                "a time to live above 24 h",
-                post("/v1/sessions", "", r#"{"ttl_ms":86400001}"#),
-                400,
-                "bad_request",
-            ),
             bad("an unknown field", post("/v1/sessions", "", r#"{"colour":1}"#), 400, "bad_request"),
             bad(
                 "a keepalive of an unknown session",

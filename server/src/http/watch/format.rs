@@ -24,12 +24,13 @@ impl Format {
     pub(super) fn push(self, (revision, number): Position, event: &Event, out: &mut Vec<u8>) {
         let Event { service, topic, data } = event;
         out.extend_from_slice(format!("id: {revision}.{number}\n").as_bytes());
+        // Before the data: simple clients handle an event as soon as they have read that.
+        if self.events == Events::Topic {
+            out.extend([b"event: ", topic.as_bytes(), b"\n"].concat());
+        }
         // JSON may contain line breaks between its tokens.
         for line in event_data(self.events, self.string_ints, service, topic, data).split(['\n', '\r']) {
             out.extend([b"data: ", line.as_bytes(), b"\n"].concat());
-        }
-        if self.events == Events::Topic {
-            out.extend([b"event: ", topic.as_bytes(), b"\n"].concat());
         }
         out.push(b'\n');
     }
@@ -50,11 +51,11 @@ mod tests {
         };
         let (topic, message) = (Events::Topic, Events::Message);
         let encoded = |number, text: &str| (number, text.to_owned());
-        assert_eq!(encode(topic, false, "5"), encoded(0, "id: 7.1\ndata: 5\nevent: t\n\n"));
-        assert_eq!(encode(topic, true, "5"), encoded(1, "id: 7.1\ndata: \"5\"\nevent: t\n\n"));
+        assert_eq!(encode(topic, false, "5"), encoded(0, "id: 7.1\nevent: t\ndata: 5\n\n"));
+        assert_eq!(encode(topic, true, "5"), encoded(1, "id: 7.1\nevent: t\ndata: \"5\"\n\n"));
         let data = r#"{"service":"a","topic":"t","data":5}"#;
         assert_eq!(encode(message, false, "5"), encoded(2, &format!("id: 7.1\ndata: {data}\n\n")));
         assert_eq!(encode(message, true, "[]").0, 3);
-        assert_eq!(encode(topic, false, "[\n]").1, "id: 7.1\ndata: [\ndata: ]\nevent: t\n\n");
+        assert_eq!(encode(topic, false, "[\n]").1, "id: 7.1\nevent: t\ndata: [\ndata: ]\n\n");
     }
 }

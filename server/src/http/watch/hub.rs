@@ -249,7 +249,6 @@ impl Feeds {
 /// The feeds and the open watches of a server.
 pub(in crate::http) struct Hub {
     feeds: Mutex<Feeds>,
-    max_watches: usize,
     /// Whether a watch is open.
     wanted: AtomicBool,
     /// Notified when a watch is opened.
@@ -259,10 +258,9 @@ pub(in crate::http) struct Hub {
 }
 
 impl Hub {
-    pub(in crate::http) fn new(max_watches: usize) -> Arc<Self> {
+    pub(in crate::http) fn new() -> Arc<Self> {
         Arc::new(Self {
             feeds: Mutex::default(),
-            max_watches,
             wanted: AtomicBool::new(false),
             opened: Notify::new(),
             earlier: Notify::new(),
@@ -283,12 +281,9 @@ impl Hub {
         self.feeds().revision
     }
 
-    /// Opens a watch; `None` if there are too many.
-    pub(super) fn open(self: &Arc<Self>, filter: &EventFilter) -> Option<Subscription> {
+    /// Opens a watch.
+    pub(super) fn open(self: &Arc<Self>, filter: &EventFilter) -> Subscription {
         let mut feeds = self.feeds();
-        if feeds.open >= self.max_watches {
-            return None;
-        }
         feeds.open += 1;
         self.wanted.store(true, Ordering::Release);
         let bell = Arc::new(Bell { news: AtomicU8::new(0), rung: Notify::new(), opened: Instant::now() });
@@ -303,7 +298,7 @@ impl Hub {
         feeds.groups[number as usize % GROUPS].insert(number, Arc::clone(&bell));
         drop(feeds);
         self.opened.notify_one();
-        Some(Subscription { hub: Arc::clone(self), number, keys: keys.into(), bell })
+        Subscription { hub: Arc::clone(self), number, keys: keys.into(), bell }
     }
 
     fn close(&self, subscription: &Subscription) {
@@ -532,14 +527,15 @@ mod tests {
     fn every_watch_gets_each_of_its_events_once_and_in_order() {
         for seed in 0..50 {
             let mut rng = StdRng::seed_from_u64(seed);
-            let (hub, mut state, mut clients) = (Hub::new(8), State::default(), Vec::<Client>::new());
+            let (hub, mut state, mut clients) = (Hub::new(), State::default(), Vec::<Client>::new());
             let act = |clients: &mut Vec<Client>, state: &State, rng: &mut StdRng| {
                 if rng.random_ratio(1, 20) {
                     let service = ["", "a", "b"][rng.random_range(0..3)];
                     let topics = [&[][..], &["x"], &["y", "x", "y"], &["z"]][rng.random_range(0..4)];
                     let (filter, begin) = (filter(service, topics), rng.random_range(0..=state.revision));
                     let after = (begin, if rng.random() { 0 } else { u32::MAX });
-                    if let Some(subscription) = hub.open(&filter) {
+                    if clients.len() < 8 {
+                        let subscription = hub.open(&filter);
                         clients.push(Client { subscription, filter, begin: after, after, seen: Vec::new() });
                     }
                 }
@@ -571,10 +567,8 @@ mod tests {
 
     #[test]
     fn a_slow_watch_returns_to_the_table_and_the_feeds_stay_small() {
-        let hub = Hub::new(2);
-        let (slow, _quiet) =
-            (hub.open(&filter("a", &["x"])).unwrap(), hub.open(&filter("", &["z"])).unwrap());
-        assert!(hub.open(&filter("", &[])).is_none(), "there are only two places");
+        let hub = Hub::new();
+        let (slow, _quiet) = (hub.open(&filter("a", &["x"])), hub.open(&filter("", &["z"])));
         let publish = |revision: u64, topic: &str| {
             let mut block = Vec::new();
             codec::push_item(&((revision, 0u32), "a", topic, "x".repeat(1_000)), &mut block);
@@ -591,8 +585,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_watch_is_woken_for_its_own_events_for_reminders_and_at_its_end() {
         use futures_util::FutureExt as _;
-        let hub = Hub::new(9);
-        let (x, y) = (hub.open(&filter("a", &["x"])).unwrap(), hub.open(&filter("a", &["y"])).unwrap());
+        let hub = Hub::new();
+        let (x, y) = (hub.open(&filter("a", &["x"])), hub.open(&filter("a", &["y"])));
         let mut block = Vec::new();
         codec::push_item(&((1u64, 0u32), "a", "x", "1"), &mut block);
         hub.publish(1, Some(&[block]));

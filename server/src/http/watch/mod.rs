@@ -34,6 +34,7 @@ use crate::access::{Caller, Missing, User};
 use crate::pipeline::{NO_PRIMARY_PATIENCE, find_service};
 use crate::ports::ErrorResponse;
 use crate::ports::threads::{Load, Uncounted};
+use crate::shares::Permit;
 
 /// Maximum number of topics in one watch.
 const MAX_TOPICS: usize = 16;
@@ -133,13 +134,11 @@ pub(super) async fn watch(
         }
         None => (revision(&app.node), u32::MAX),
     };
-    let subscription = app.hub.open(&params.filter).ok_or_else(|| {
-        ErrorResponse::new(
-            429,
-            code::OVERLOADED,
-            "this server has reached its maximum number of watches; use another server",
-        )
-    })?;
+    let claimant = app.pipeline.claimant(&caller).ok_or_else(ErrorResponse::unauthenticated)?;
+    let permit = app.watches.take(claimant);
+    let permit =
+        permit.map_err(|full| ErrorResponse::new(429, code::OVERLOADED, full.describe("watches")))?;
+    let subscription = app.hub.open(&params.filter);
     let format = Format { events: params.events.unwrap_or_default(), string_ints: string_ints.is_some() };
     let mut watch = Watch {
         app: Arc::clone(&app),
@@ -151,6 +150,7 @@ pub(super) async fn watch(
         after,
         acknowledged: None,
         was_ahead: false,
+        _permit: permit,
         _idle: load.map(|load| load.without_one()),
     };
     // An error here still sets the status of the response.
@@ -249,6 +249,7 @@ struct Watch {
     acknowledged: Option<Position>,
     /// Whether this server had not reached the watch's position at the last sign of life.
     was_ahead: bool,
+    _permit: Permit,
     _idle: Option<Uncounted>,
 }
 

@@ -1,0 +1,72 @@
+//! What a server still does when other members are down.
+
+use quorate_tls::{JoinToken, client_config};
+
+use super::*;
+
+/// Starts the learner S2.
+async fn join(first: &Secured) -> Handle {
+    let mut second = builder("S2", &first.dir).join([first.server.peer()]);
+    if let Some(keyring) = first.server.node().keyring() {
+        first
+            .propose(AccessCommand::CreateServerToken { hash: hash("join"), uses: 1, ttl_ms: 600_000 })
+            .await;
+        second = second.join_token(JoinToken { authority: keyring.fingerprint(), secret: secret("join") });
+    }
+    let second = second.bind().await.unwrap().start().await.unwrap();
+    while !second.is_ready() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    second
+}
+
+#[tokio::test]
+async fn the_confirmation_is_renewed_without_linearizable_reads() {
+    let secured = Secured::start(|builder| builder).await;
+    let renewed = async {
+        let mut before = 0;
+        loop {
+            let (_, answer) = secured.ask("admin", "GET", "/v1/counter/get?read=stale", Value::Null).await;
+            let age = answer["age_ms"].as_u64().expect("an age");
+            if age < std::mem::replace(&mut before, age) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    // A read itself renews the confirmation only after a minute.
+    timeout(2 * PATIENCE, renewed).await.expect("the state gets younger");
+}
+
+#[tokio::test]
+async fn an_administrator_backs_up_a_survivor_that_has_no_confirmation() {
+    let mut secured = Secured::plain(|builder| builder.secured(true)).await;
+    let authority = secured.server.node().keyring().unwrap().authority_pem();
+    let mut tls = ClientConfig::clone(&client_config(&authority).unwrap());
+    tls.alpn_protocols.clear();
+    secured.http = reqwest::Client::builder().no_proxy().tls_backend_preconfigured(tls).build().unwrap();
+    secured.create("root", &["*=admin"], None).await;
+    let second = join(&secured).await;
+    let promote = json!({ "op": "promote", "name": "S2" });
+    assert_eq!(secured.ask("root", "POST", "/v1/cluster/members", promote).await.0, 200);
+    secured.create("ada", &["*=write"], None).await;
+    let revision = secured.add("root", "hits").await.1["revision"].as_u64().unwrap();
+    second.shutdown(PATIENCE).await.unwrap();
+    secured.server.shutdown(PATIENCE).await.unwrap();
+    secured.server = builder("S1", &secured.dir).bind().await.unwrap().start().await.unwrap();
+
+    let to = json!({ "to": secured.dir.path().join("backups") });
+    assert_eq!(secured.ask("ada", "POST", "/v1/cluster/backups", to.clone()).await.0, 403);
+    let (status, created) = secured.ask("root", "POST", "/v1/cluster/backups", to).await;
+    assert_eq!(status, 200, "{created}");
+    let created: quorate_api::backup::Created = serde_json::from_value(created).unwrap();
+    assert!(!created.current && created.backup.manifest.revision >= revision, "{created:?}");
+}
+
+#[tokio::test]
+async fn the_first_redis_write_does_not_need_every_member() {
+    let address = free_address();
+    let first = Secured::plain(|builder| builder.redis_listen(&address)).await;
+    join(&first).await.shutdown(PATIENCE).await.unwrap();
+    assert_eq!(lines(&address, "INCR n\r\n", 1).await, [":1"]);
+}
