@@ -7,7 +7,7 @@ use std::path::Path;
 use quorate_api::authority::{AuthorityChange, AuthorityChanged};
 use quorate_api::backup::{BackupStatus, CreateBackup, Created};
 use quorate_api::batch::Outcome;
-use quorate_api::checkup::Checkup;
+use quorate_api::checkup;
 use quorate_api::cluster::{ClusterStatus, Snapshot};
 use quorate_api::headers::PROBLEM_JSON;
 use quorate_api::lfd::{Done, Launch, LfdStatus};
@@ -16,10 +16,10 @@ use quorate_api::manager::{Hello, ManagerStatus};
 use quorate_api::membership::{Members, MembersChange, Transfer};
 use quorate_api::problem::{Problem, code};
 use quorate_api::service::Stamped;
-use quorate_api::session::{Open, Session};
+use quorate_api::session::{CloseSessions, Open, Session, SessionPage, SessionsClosed};
 use quorate_api::settings::{Settings, SettingsChange};
 use quorate_api::status::OwnStatus;
-use quorate_api::tokens::{Audit, TokenChange, TokenChanged, Tokens};
+use quorate_api::tokens::{Audit, JoinTokens, TokenChange, TokenChanged, Tokens};
 use quorate_api::version::ClusterVersion;
 use quorate_api::view::{Managers, Report, View};
 use quorate_api::watch::Position;
@@ -145,6 +145,11 @@ fn check_response(exchange: &Exchange<'_>) {
         (JSON, _, ["cluster", "members" | "transfer"]) => unchanged::<Members>(body),
         (JSON, _, ["cluster", "tokens"]) if exchange.request.starts_with("GET") => unchanged::<Tokens>(body),
         (JSON, _, ["cluster", "tokens"]) => unchanged::<TokenChanged>(body),
+        (JSON, _, ["cluster", "join-tokens"]) => unchanged::<JoinTokens>(body),
+        (JSON, _, ["cluster", "sessions"]) if exchange.request.starts_with("GET") => {
+            unchanged::<SessionPage>(body)
+        }
+        (JSON, _, ["cluster", "sessions"]) => unchanged::<SessionsClosed>(body),
         (JSON, _, ["cluster", "authority"]) => unchanged::<AuthorityChanged>(body),
         (JSON, _, ["cluster", "audit"]) => unchanged::<Audit>(body),
         (JSON, _, ["cluster", "version" | "finalize"]) => unchanged::<ClusterVersion>(body),
@@ -152,7 +157,7 @@ fn check_response(exchange: &Exchange<'_>) {
             unchanged::<BackupStatus>(body)
         }
         (JSON, _, ["cluster", "backups"]) => unchanged::<Created>(body),
-        (JSON, _, ["cluster", "checkup"]) => unchanged::<Checkup>(body),
+        (JSON, _, ["cluster", "checkup"]) => unchanged::<checkup::Report>(body),
         (JSON, _, ["cluster", ..]) => {
             panic!("this test lacks the type of the response to {}", exchange.request)
         }
@@ -176,6 +181,7 @@ fn check_request(exchange: &Exchange<'_>) {
         ["cluster", "members"] => unchanged::<MembersChange>(body),
         ["cluster", "transfer"] => unchanged::<Transfer>(body),
         ["cluster", "tokens"] => unchanged::<TokenChange>(body),
+        ["cluster", "sessions"] => unchanged::<CloseSessions>(body),
         ["cluster", "authority"] => unchanged::<AuthorityChange>(body),
         ["cluster", "backups"] => unchanged::<CreateBackup>(body),
         ["launch"] => unchanged::<Launch>(body),

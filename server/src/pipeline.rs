@@ -24,6 +24,7 @@ use quorate_services::redis::{self, Redis};
 
 use crate::access::{Caller, Known, User};
 use crate::hooks::Hooked;
+use crate::lookups::Permits;
 use crate::ports::ErrorResponse;
 use crate::shares::{Claimant, TokenHash};
 use crate::strangers::Strangers;
@@ -266,7 +267,7 @@ impl Pipeline {
         let user = self.identify(caller).await?;
         self.admit().await?;
         let registry = self.node.state().registry();
-        user.check_command(registry, &command)?;
+        Permits::new(self, &user).check(&command).await?;
         self.check_redis([&command]).await?;
         let call = self.hooked.before(registry, &command).map_err(ErrorResponse::of_hook)?;
         let outcome = self.propose(caller, user, vec![command]).await?.pop().ok_or_else(no_outcome)?;
@@ -286,9 +287,9 @@ impl Pipeline {
         let user = self.identify(caller).await?;
         self.admit().await?;
         let registry = self.node.state().registry();
+        let mut permits = Permits::new(self, &user);
         for (n, command) in commands.iter().enumerate() {
-            user.check_command(registry, command)
-                .map_err(|missing| ErrorResponse::from(missing).in_item(n))?;
+            permits.check(command).await.map_err(|problem| problem.in_item(n))?;
         }
         self.check_redis(&commands).await?;
         let calls = self.hooked.before_all(registry, &commands);
@@ -317,9 +318,13 @@ impl Pipeline {
         let registry = self.node.state().registry();
         let (mut admitted, mut calls) = (Vec::with_capacity(commands.len()), Vec::new());
         let mut errors = Vec::with_capacity(commands.len());
+        let mut permits = Permits::new(self, &user);
         for command in commands {
-            let hooked = command.and_then(|command| {
-                user.check_command(registry, &command)?;
+            let permitted = match command {
+                Ok(command) => permits.check(&command).await.map(|()| command),
+                invalid => invalid,
+            };
+            let hooked = permitted.and_then(|command| {
                 let call = self.hooked.before(registry, &command).map_err(ErrorResponse::of_hook)?;
                 Ok((command, call))
             });
@@ -459,6 +464,7 @@ impl Pipeline {
     /// # Errors
     /// As for [`Self::run_access`]. Then the act must not be carried out.
     pub(crate) async fn note(&self, caller: &Caller, act: &str, subject: &str) -> Result<(), ErrorResponse> {
+        quorate_machine::secrets::refuse("the request", subject).map_err(ErrorResponse::bad_request)?;
         if !self.is_secured() {
             return Ok(());
         }

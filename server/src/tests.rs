@@ -1,5 +1,6 @@
 //! A server whose cluster has an authority, but no TLS: what each caller may do on each port.
 
+mod holdings;
 mod inputs;
 mod limits;
 mod outages;

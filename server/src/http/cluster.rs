@@ -32,7 +32,7 @@ use crate::access::Caller;
 use crate::backups::snapshot_file;
 use crate::pipeline::deadline;
 use crate::ports::ErrorResponse;
-use crate::status::{describe, hex, own_status, role, seeking};
+use crate::status::{describe, hash_difference, hex, own_status, role, seeking};
 use crate::views::read_view;
 
 /// The number of deltas on a page of the log, unless the request sets a limit.
@@ -57,7 +57,11 @@ pub(super) async fn log(State(app): Shared, Extension(caller): Extension<Caller>
         principal: delta.principal,
         hidden: delta.hidden,
     });
-    to_json(&LogPage { deltas: deltas.collect(), oldest: Some(page.oldest), next: Some(page.next) })
+    let page = LogPage { deltas: deltas.collect(), oldest: Some(page.oldest), next: Some(page.next) };
+    let page =
+        serde_json::to_string(&page).map_err(|e| ErrorResponse::new(500, code::FAILED, e.to_string()))?;
+    // The data of a service may contain a token, and so may any delta of release 0.2.0.
+    Ok(super::json(quorate_machine::secrets::redact(&page).into_owned().into_bytes()))
 }
 
 /// `GET /v1/status`
@@ -83,7 +87,8 @@ pub(super) async fn cluster(State(app): Shared) -> Answer {
     let primary = status.members.iter().find(|member| Some(member.node_id) == leader);
     let primary = primary.and_then(|member| member.status.as_ref());
     let strays = primary.map(|primary| primary.strays.clone());
-    let missing = missing_redundancy(&status, strays.as_deref().unwrap_or_default(), view.as_ref());
+    let mut missing = missing_redundancy(&status, strays.as_deref().unwrap_or_default(), view.as_ref());
+    missing.extend(hash_difference(&status));
     let servers = status.members.iter().map(|member| MemberStatus {
         server: server(member, leader),
         lag: member.status.as_ref().map(|status| head.saturating_sub(status.applied)),
@@ -275,7 +280,7 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
         if name == BACKUP_SCHEDULE
             && let Ok(Schedule { to, .. }) = value.parse()
         {
-            app.backups.destination(&to).await?;
+            app.backups.check_schedule(&to).await?;
         }
     }
     app.pipeline.primary().await?;

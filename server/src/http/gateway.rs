@@ -398,15 +398,20 @@ pub(super) fn push_outcome(
     let DeltaResult::Reply(reply) = &outcome.result else {
         return Err(ErrorResponse::new(500, code::FAILED, "a refusal is not a reply").unknown());
     };
+    let start = out.len();
     push_reply(service, reply, out)?;
-    push_fields(out, outcome.revision, None);
+    push_fields(out, start, outcome.revision, None);
     Ok(())
 }
 
-/// Adds `revision`, and `age_ms` if there is an age, to the JSON object at the end of `out`.
-pub(super) fn push_fields(out: &mut Vec<u8>, revision: u64, age: Option<Duration>) {
-    debug_assert_eq!(out.last(), Some(&b'}'), "replies and answers are JSON objects");
-    out.pop();
+/// Adds `revision`, and `age_ms` if there is an age, to the JSON from `start` to the end of `out`. If
+/// that is no object, it becomes the field `value`.
+pub(super) fn push_fields(out: &mut Vec<u8>, start: usize, revision: u64, age: Option<Duration>) {
+    if out.get(start) == Some(&b'{') {
+        out.pop();
+    } else {
+        out.splice(start..start, *b"{\"value\":");
+    }
     let push = |out: &mut Vec<u8>, key: &[u8], number: u64| {
         if out.last() != Some(&b'{') {
             out.push(b',');
@@ -430,7 +435,7 @@ mod tests {
     fn fields_are_added_to_objects() {
         let text = |object: &str, age| {
             let mut out = object.as_bytes().to_vec();
-            push_fields(&mut out, 7, age);
+            push_fields(&mut out, 0, 7, age);
             String::from_utf8(out).unwrap()
         };
         assert_eq!(text("{}", None), r#"{"revision":7}"#);

@@ -14,6 +14,7 @@ mod operations;
 mod options;
 mod query;
 pub(crate) mod routes;
+mod session_admin;
 mod sessions;
 pub mod starting;
 mod tokens;

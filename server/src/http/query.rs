@@ -12,6 +12,7 @@ use serde::Deserialize;
 use super::gateway::{bad, push_fields};
 use super::{Answer, App, Shared, json};
 use crate::access::Caller;
+use crate::lookups::may_query;
 use crate::pipeline::{failed, find_service};
 use crate::ports::ErrorResponse;
 
@@ -45,14 +46,20 @@ pub(super) async fn ask(
     let point = app.pipeline.read_point(caller, level).await?;
     let registry = app.node.state().registry();
     let answered = app.pipeline.look_as(caller, |machine, user| {
-        let permitted = user.check_query(registry, service, name, &own);
+        let mut permitted = user.check_query(registry, service, name, &own);
+        if permitted.is_err()
+            && let Some(service) = registry.get(service)
+            && may_query(machine, user, &**service, name, &own)?
+        {
+            permitted = Ok(());
+        }
         Ok(permitted.map(|()| (machine.revision(), machine.query(service, name, &own))))
     });
     let (revision, answer) = answered??;
     match answer {
         Ok(mut answer) => {
             let age = matches!(level, ReadLevel::Stale { .. }).then_some(point.age).flatten();
-            push_fields(&mut answer, revision, age);
+            push_fields(&mut answer, 0, revision, age);
             Ok(json(answer))
         }
         Err(QueryError::Refused(refusal)) => Err(refusal.into()),

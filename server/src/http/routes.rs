@@ -14,7 +14,10 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodFilter, MethodRouter, on};
 use quorate_machine::access::Level;
 
-use super::{App, cluster, gateway, independent, input, metrics, operations, query, sessions, tokens, watch};
+use super::{
+    App, cluster, gateway, independent, input, metrics, operations, query, session_admin, sessions, tokens,
+    watch,
+};
 use crate::access::Caller;
 
 /// What a route needs from its caller.
@@ -79,6 +82,9 @@ pub(crate) fn all() -> Vec<Route> {
         route(POST, "/v1/cluster/checkup", admin, Refuses::Both, operations::checkup),
         route(GET, "/v1/cluster/tokens", admin, Refuses::Nothing, tokens::list),
         route(POST, "/v1/cluster/tokens", admin, Refuses::Both, tokens::change),
+        route(GET, "/v1/cluster/join-tokens", admin, Refuses::Nothing, tokens::list_join_tokens),
+        route(GET, "/v1/cluster/sessions", admin, Refuses::Nothing, session_admin::list),
+        route(POST, "/v1/cluster/sessions", admin, Refuses::Both, session_admin::close),
         route(POST, "/v1/cluster/authority", admin, Refuses::Both, tokens::replace_authority),
         route(GET, "/v1/cluster/audit", admin, Refuses::Nothing, tokens::audit),
         route(POST, "/v1/sessions", Write, Refuses::Params, sessions::open),

@@ -3,13 +3,19 @@
 use axum::body::Body;
 use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
+use quorate_api::problem::code;
 use quorate_api::session::{Open, Session};
+use quorate_machine::access::Level;
+use quorate_machine::delta::DeltaResult;
 use quorate_machine::number::whole;
-use quorate_machine::{SessionCommand, SessionReply, TTL_BOUNDS};
+use quorate_machine::{SessionCommand, SessionReply};
+use quorate_service::codec;
 
 use super::input::{self, Nothing};
-use super::{Answer, Shared, to_json};
+use super::session_admin::close_foreign;
+use super::{Answer, App, Shared, to_json};
 use crate::access::Caller;
+use crate::lookups::catch_up;
 use crate::pipeline::check_session_name;
 use crate::ports::ErrorResponse;
 
@@ -19,12 +25,6 @@ pub(super) async fn open(State(app): Shared, Extension(caller): Extension<Caller
     let Open { name, ttl_ms } = input::json(&body)?;
     if let Some(name) = &name {
         check_session_name(name).map_err(ErrorResponse::bad_request)?;
-    }
-    let (least, most) = TTL_BOUNDS;
-    if let Some(ttl) = ttl_ms.filter(|ttl| !(least..=most).contains(ttl)) {
-        return Err(ErrorResponse::bad_request(format!(
-            "ttl_ms is {ttl}, but must be from {least} to {most}"
-        )));
     }
     let reply = app.pipeline.run_session(&caller, SessionCommand::Open { name, ttl_ms }).await?;
     respond(if reply.created { StatusCode::CREATED } else { StatusCode::OK }, reply)
@@ -49,9 +49,34 @@ pub(super) async fn close(
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
 ) -> Answer {
-    let command = SessionCommand::Close { session: session_id(&id)? };
-    let reply = app.pipeline.run_session(&caller, command).await?;
+    let session = session_id(&id)?;
+    let reply = match app.pipeline.run_session(&caller, SessionCommand::Close { session }).await {
+        Err(unknown) if unknown.body().code == code::SESSION_EXPIRED => {
+            close_as_admin(&app, &caller, session).await?.ok_or(unknown)?
+        }
+        closed => closed?,
+    };
     respond(StatusCode::OK, reply)
+}
+
+/// Closes the session of another token. `None` if there is none, or the caller is no administrator.
+async fn close_as_admin(
+    app: &App,
+    caller: &Caller,
+    session: u64,
+) -> Result<Option<SessionReply>, ErrorResponse> {
+    if !app.pipeline.is_secured() || app.pipeline.check_cluster(caller, Level::Admin).await.is_err() {
+        return Ok(None);
+    }
+    catch_up(&app.pipeline).await?;
+    if app.pipeline.look(|reader| reader.session(session))?.is_none() {
+        return Ok(None);
+    }
+    let outcome = close_foreign(app, caller, &[session], &session.to_string()).await?.pop();
+    Ok(outcome.and_then(|outcome| match outcome.result {
+        DeltaResult::Reply(reply) => codec::decode(&reply).ok(),
+        _ => None,
+    }))
 }
 
 fn session_id(text: &str) -> Result<u64, ErrorResponse> {

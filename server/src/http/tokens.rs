@@ -3,38 +3,75 @@
 use axum::body::Body;
 use axum::extract::{Extension, State};
 use quorate_api::authority::{AuthorityChange, AuthorityChanged, Step};
-use quorate_api::tokens::{Act, Audit, Hash, Token, TokenChange, TokenChanged, Tokens};
+use quorate_api::problem::code;
+use quorate_api::tokens::{
+    Act, Audit, Hash, JoinToken, JoinTokens, Token, TokenChange, TokenChanged, Tokens,
+};
 use quorate_cluster::node::ReadLevel;
-use quorate_machine::access::{AccessCommand, CLUSTER, Grant};
-use quorate_tls::{Keyring, fingerprint};
+use quorate_machine::access::{AccessCommand, CLUSTER, Grant, join_token_name, unknown_token};
+use quorate_machine::secrets;
+use quorate_machine::versions::VERSION_3;
+use quorate_tls::{Keyring, Secret, fingerprint};
 
 use super::cluster::parse;
 use super::{Answer, App, Shared, to_json};
 use crate::access::Caller;
+use crate::lookups::catch_up;
 use crate::ports::ErrorResponse;
+
+/// From this length on, an unknown name may be a secret that lacks its prefix, or a part of one.
+const LONG_NAME: usize = 20;
 
 /// `GET /v1/cluster/tokens`
 pub(super) async fn list(State(app): Shared, Extension(caller): Extension<Caller>) -> Answer {
     app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
     let principals = app.pipeline.look_as(&caller, |reader, _| reader.principals())?;
     let tokens = principals.into_iter().map(|principal| Token {
-        name: principal.name,
-        allow: principal.allow.iter().map(ToString::to_string).collect(),
+        name: redacted(&principal.name),
+        allow: principal.allow.iter().map(|grant| redacted(&grant.to_string())).collect(),
         created_ms: principal.created,
         expires_ms: principal.expires,
     });
     to_json(&Tokens { tokens: tokens.collect() })
 }
 
+/// `GET /v1/cluster/join-tokens`
+pub(super) async fn list_join_tokens(State(app): Shared, Extension(caller): Extension<Caller>) -> Answer {
+    app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
+    let mut answer = JoinTokens::default();
+    for token in app.pipeline.look_as(&caller, |reader, _| reader.join_tokens())? {
+        let mut shown = JoinToken::default();
+        (shown.name, shown.uses, shown.expires_ms) =
+            (join_token_name(&token.hash), token.uses, token.expires);
+        shown.created_by = token.creator.as_deref().map(redacted);
+        answer.join_tokens.push(shown);
+    }
+    answer.join_tokens.sort_by_key(|token| token.expires_ms);
+    to_json(&answer)
+}
+
 /// `POST /v1/cluster/tokens`
 pub(super) async fn change(State(app): Shared, Extension(caller): Extension<Caller>, body: Body) -> Answer {
     let command = match parse(&app, body).await? {
         TokenChange::Create { name, hash, allow, ttl_ms } => {
+            secrets::refuse("the token's name", &name).map_err(ErrorResponse::bad_request)?;
             let allow = allow.iter().map(|text| grant(&app, text)).collect::<Result<_, _>>()?;
             AccessCommand::CreateToken { name, hash: hash.0, allow, ttl_ms }
         }
-        TokenChange::Rotate { name, hash } => AccessCommand::RotateToken { name, hash: hash.0 },
-        TokenChange::Revoke { name } => AccessCommand::RevokeToken { name },
+        TokenChange::Rotate { name, hash } => match find(&app, name).await? {
+            Found::Caller(name) => AccessCommand::RotateToken { name, hash: hash.0 },
+            Found::Join(_) => {
+                let text = "a join token cannot be rotated: revoke it, and create a new one";
+                return Err(ErrorResponse::bad_request(text));
+            }
+        },
+        TokenChange::Revoke { name } => match find(&app, name).await? {
+            Found::Caller(name) => AccessCommand::RevokeToken { name },
+            Found::Join(hash) => {
+                check_revocable(&app)?;
+                AccessCommand::RevokeServerToken { hash }
+            }
+        },
         TokenChange::CreateServer { hash, uses, ttl_ms } => {
             AccessCommand::CreateServerToken { hash: hash.0, uses, ttl_ms }
         }
@@ -47,6 +84,51 @@ pub(super) async fn change(State(app): Shared, Extension(caller): Extension<Call
     let certificate = authority.and_then(|authority| authority.certificates.into_iter().next());
     let authority = certificate.and_then(|certificate| fingerprint(&certificate.into()));
     to_json(&TokenChanged { revision, authority: authority.map(Hash) })
+}
+
+/// A token that a request names.
+enum Found {
+    Caller(String),
+    Join([u8; 32]),
+}
+
+/// Finds a token by its name or its secret. A text that may be a secret reaches neither the log nor
+/// the error.
+async fn find(app: &App, text: String) -> Result<Found, ErrorResponse> {
+    let is_short = text.len() < LONG_NAME;
+    if (is_short && !text.contains(':')) || !app.pipeline.is_secured() {
+        return Ok(Found::Caller(text));
+    }
+    catch_up(&app.pipeline).await?;
+    // The secret is the last part of both kinds of tokens.
+    let secret = format!("q1.{}", text.trim().rsplit('.').next().unwrap_or_default());
+    let hash = secret.parse().ok().map(|secret: Secret| secret.hash());
+    let found = app.pipeline.look(|reader| {
+        let mut joins = reader.join_tokens()?.into_iter().map(|token| token.hash);
+        if let Some(join) = joins.find(|join| Some(*join) == hash || join_token_name(join) == text) {
+            return Ok(Some(Found::Join(join)));
+        }
+        let mut caller = hash.map(|hash| reader.principal(&hash)).transpose()?.flatten();
+        if caller.is_none() {
+            caller = reader.principals()?.into_iter().find(|principal| principal.name == text);
+        }
+        Ok(caller.map(|principal| Found::Caller(principal.name)))
+    })?;
+    found.ok_or_else(|| unknown_token(if is_short { &text } else { "with this name or secret" }).into())
+}
+
+fn check_revocable(app: &App) -> Result<(), ErrorResponse> {
+    if app.pipeline.look(|reader| Ok(reader.versions().cluster))? >= VERSION_3 {
+        return Ok(());
+    }
+    let text = "revoking a join token needs cluster version 3: nothing was done. Upgrade all servers, and then \
+                run `quorate cluster upgrade finalize`";
+    Err(ErrorResponse::new(409, code::REFUSED, text))
+}
+
+/// Rows from release 0.2.0 may contain a secret that somebody gave as a name.
+fn redacted(text: &str) -> String {
+    secrets::redact(text).into_owned()
 }
 
 /// `POST /v1/cluster/authority`
@@ -73,15 +155,16 @@ pub(super) async fn audit(State(app): Shared, Extension(caller): Extension<Calle
     let acts = app.pipeline.look_as(&caller, |reader, _| reader.acts())?.into_iter().map(|act| Act {
         revision: act.revision,
         time_ms: act.time,
-        by: Some(act.by).filter(|by| !by.is_empty()),
+        by: Some(redacted(&act.by)).filter(|by| !by.is_empty()),
         act: act.act,
-        subject: act.subject,
+        subject: redacted(&act.subject),
     });
     to_json(&Audit { acts: acts.collect() })
 }
 
 /// Parses a permission, and checks that its service exists.
 fn grant(app: &App, text: &str) -> Result<Grant, ErrorResponse> {
+    secrets::refuse("a permission", text).map_err(ErrorResponse::bad_request)?;
     let grant: Grant = text.parse().map_err(ErrorResponse::bad_request)?;
     let registry = app.node.state().registry();
     match &grant.service {

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_api::problem::code;
+use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::repeated::Repeated;
 use quorate_storage::task::Blocking;
 use quorate_tls::{HttpCertificate, Keyring, Subject, subject_of};
@@ -71,7 +72,7 @@ impl Tls {
     pub fn http(keyring: Keyring, port: &'static str, runtime: Option<Handle>) -> Self {
         let text = "this port requires TLS: nothing was done. Run `quorate login`, or use https:// in \
                     the URL and give the certificate of the cluster's authority (--ca). Commands with \
-                    --servers, --ca or --token-file do not use the login";
+                    --ca, or with http:// in --servers, do not use the login";
         // It does not name the cluster, because the client is unknown.
         let answer = last_answer("400 Bad Request", &ErrorResponse::new(400, code::TLS_REQUIRED, text), None);
         Self::new(keyring, port, runtime, answer)
@@ -192,7 +193,18 @@ impl Tls {
 pub(crate) async fn follow(certificate: Option<HttpCertificate>) -> Infallible {
     let Some(certificate) = certificate else { return std::future::pending().await };
     let failures = Repeated::every(Duration::from_mins(10));
+    let warnings = Repeated::every(Duration::from_hours(1));
     loop {
+        let left = certificate.expires().saturating_sub(Duration::from_millis(SystemClock.wall()));
+        if left < HttpCertificate::WARNING && warnings.note().is_some() {
+            let hint = "replace the files of --http-cert and --http-key";
+            match left.is_zero() {
+                true => tracing::warn!(hint, "HTTP certificate has expired"),
+                false => {
+                    tracing::warn!(hours = left.as_secs() / 3_600, hint, "HTTP certificate expires soon")
+                }
+            }
+        }
         sleep(RELOAD_PERIOD).await;
         let certificate = certificate.clone();
         match Blocking::Pool.run(move || certificate.reload().map_err(io::Error::other)).await.flatten() {

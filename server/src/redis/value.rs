@@ -116,6 +116,7 @@ impl From<ErrorResponse> for Value {
             (_, code::NOT_READY | code::SHUTTING_DOWN) => "LOADING",
             (_, code::NOT_PRIMARY) => "READONLY",
             (_, code::NO_PRIMARY) => "MASTERDOWN",
+            _ if body.refusal.as_deref() == Some("state_full") => "OOM",
             _ => "ERR",
         };
         let primary =
