@@ -38,6 +38,8 @@ pub(crate) enum Trust {
 pub(crate) struct Access {
     /// The header `Authorization`.
     token: Option<HeaderValue>,
+    /// Whether the caller has named a CA, and so expects TLS at every address.
+    requires_tls: bool,
     #[cfg(feature = "tls")]
     tls: std::sync::Arc<quorate_tls::rustls::ClientConfig>,
 }
@@ -46,6 +48,7 @@ pub(crate) struct Access {
 impl Access {
     /// Uses `token`. Without `trust`, no TLS connection succeeds.
     pub(crate) fn new(token: Option<HeaderValue>, trust: Option<Trust>) -> Result<Self, String> {
+        let requires_tls = matches!(trust, Some(Trust::Authority(_)));
         let tls = match trust {
             Some(Trust::Configured(config)) => config,
             Some(Trust::Authority(pem)) => {
@@ -53,7 +56,7 @@ impl Access {
             }
             None => quorate_tls::distrusting_config(),
         };
-        Ok(Self { token, tls })
+        Ok(Self { token, requires_tls, tls })
     }
 
     /// Configures how connections are secured. `protocol` is the version of HTTP that they use.
@@ -67,7 +70,7 @@ impl Access {
 #[cfg(not(feature = "tls"))]
 impl Access {
     pub(crate) fn new(token: Option<HeaderValue>, _: Option<Trust>) -> Result<Self, String> {
-        Ok(Self { token })
+        Ok(Self { token, requires_tls: false })
     }
 
     pub(crate) fn secure(&self, builder: ClientBuilder, _: &[u8]) -> ClientBuilder {
@@ -76,6 +79,12 @@ impl Access {
 }
 
 impl Access {
+    /// Returns why the client must not use an address. The members behind a TLS proxy may advertise
+    /// addresses without TLS.
+    pub(crate) fn objection(&self, server: &Url) -> Option<String> {
+        (self.requires_tls && server.scheme() != "https").then(|| "this address does not use TLS".to_owned())
+    }
+
     /// Adds the token to a request, unless others could read it on its way.
     pub(crate) fn authorize(&self, builder: RequestBuilder, server: &Url) -> RequestBuilder {
         match &self.token {

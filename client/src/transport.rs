@@ -283,6 +283,9 @@ impl Transport {
     }
 
     pub(super) async fn attempt(&self, request: &Request<'_>, server: &Url, until: Instant) -> Attempt {
+        if let Some(cause) = self.access.objection(server) {
+            return Attempt::Distrusted(cause);
+        }
         let http2 = self.http2.client(self, server);
         let http = http2.as_deref().unwrap_or(&self.http);
         let attempt = timeout_at(until, self.exchange(http, request, server)).await;
@@ -322,6 +325,9 @@ impl Transport {
         server: &Url,
         last_event_id: Option<String>,
     ) -> Result<reqwest::Response, Attempt> {
+        if let Some(cause) = self.access.objection(server) {
+            return Err(Attempt::Distrusted(cause));
+        }
         let mut builder = self.http.get(request.url(server)).header("accept", "text/event-stream");
         if let Some(id) = last_event_id {
             builder = builder.header("last-event-id", id);

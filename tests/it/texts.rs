@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
+use axum::response::Redirect;
 use quorate_testkit::{Act, Stub, usual};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -243,4 +244,16 @@ async fn a_repeated_flag_and_a_misplaced_setting_get_a_warning() {
     let said = user.run("client --counter a add +5 --counter b --config ~/q.toml").await.expect(0).stderr;
     assert!(said.contains("--counter is given twice") && said.contains("`client.data`"), "{said}");
     assert_eq!(server.seen("/counter/add")[0].body, json!({"name": "b", "amount": 5}));
+}
+
+#[tokio::test]
+async fn no_command_follows_a_redirect() {
+    let (elsewhere, user) = (Stub::start(usual).await, User::new());
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let (address, to) = (listener.local_addr().expect("its address"), elsewhere.url());
+    let router = axum::Router::new().fallback(move || std::future::ready(Redirect::temporary(&to)));
+    tokio::spawn(async move { axum::serve(listener, router).await });
+    user.run(&format!("rm explain --rm {address}")).await.expect(1);
+    user.run(&format!("client get --timeout 1s --servers {address}")).await.expect(1);
+    assert!(elsewhere.seen("").is_empty(), "{:?}", elsewhere.seen(""));
 }

@@ -120,3 +120,20 @@ async fn a_client_with_one_address_survives_the_failure_of_that_server() {
     assert_eq!(client.counter("hits").add(5).await.unwrap().server, second.url());
     assert_eq!(plain.counter("hits").get(ReadLevel::Linearizable).await.unwrap().server, second.url());
 }
+
+/// A proxy with TLS can stand before members that advertise addresses without it.
+#[tokio::test]
+async fn a_client_with_a_ca_sends_nothing_without_tls() {
+    const ANY_CA: &str = "\
+-----BEGIN CERTIFICATE-----
+MIHsMIGfoAMCAQICFGGFYpddHfNHMRaSoIQTZltuu38EMAUGAytlcDAMMQowCAYD
+VQQDDAFUMB4XDTI2MTIyNjAxMjA1N1oXDTI2MTIyNzAxMjA1N1owDDEKMAgGA1UE
+AwwBVDAqMAUGAytlcAMhAC+8uPn0Fxv4k4SgOOT3Uf5yWjus1Cre365x2kohkWNh
+oxMwETAPBgNVHRMBAf8EBTADAQH/MAUGAytlcANBAAnwAW6HJRrPyMmnlCQKhZG1
+8+0w0P/v9GI7iZ1gnSyElSymT7D0qgWhdKyskk9P7TTtzU5JSOFL0deMXMmkVAo=
+-----END CERTIFICATE-----";
+    let member = server_of(OURS).await;
+    let client = client(&[nobody()]).ca_pem(ANY_CA).build().unwrap();
+    let error = client.status_of(&member.url()).await.unwrap_err();
+    assert!(error.to_string().contains("does not use TLS") && member.seen("").is_empty(), "{error}");
+}

@@ -57,7 +57,8 @@ impl Machine {
     /// Starts the server as its user, and waits until it answers.
     async fn serve(&self, data: &Path) -> Started {
         let mut command = self.command(SERVICE, &["server", "--disk-reserve", "0"], data);
-        let started = Started(command.stdin(Stdio::null()).spawn().expect("quorate can be run"));
+        let started =
+            Started(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().expect("quorate can be run"));
         until("the server answers", async || {
             let run = self.ask(&["client", "get"], data).await;
             if run.code == 0 { Ok(()) } else { Err(run.stderr) }
