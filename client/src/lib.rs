@@ -37,7 +37,9 @@
 //!   sequences.
 
 mod access;
+mod admin;
 mod background;
+mod bare;
 mod builder;
 mod chat;
 mod cluster;
@@ -432,7 +434,7 @@ fn unreadable_reply(server: &str, cause: String, changes: bool) -> Error {
 }
 
 fn decode<T: DeserializeOwned>(answer: Answer, changes: bool) -> Result<Reply<T>> {
-    let data = serde_json::from_slice(&answer.body)
+    let data = bare::from_body(&answer.body)
         .map_err(|error| unreadable_reply(&answer.server, format!("unexpected reply: {error}"), changes))?;
     let body = String::from_utf8_lossy(&answer.body).into_owned();
     Ok(Reply { data, body, server: answer.server, attempts: answer.attempts })

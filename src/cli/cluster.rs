@@ -18,6 +18,7 @@ use serde_json::Value;
 use super::connect::{ConnectFlags, Connection, runtime};
 use super::founding::{self, InitFlags, RestoreFlags};
 use super::output::{CliError, Exit, Output, Printed};
+use super::sessions::SessionsAction;
 use super::status;
 use super::terminal::cell;
 use super::upgrade::{self, UpgradeAction};
@@ -98,6 +99,9 @@ enum ClusterAction {
     #[command(after_help = "Example:\n  quorate cluster audit\n\n\
                       Only secured clusters record them.")]
     Audit,
+    /// List or close the sessions of clients
+    #[command(subcommand, after_help = "Example:\n  quorate cluster sessions list")]
+    Sessions(SessionsAction),
     /// Make a learner a voter
     #[command(after_help = "Example:\n  quorate cluster promote S4")]
     Promote(Change),
@@ -142,8 +146,12 @@ Settings:
   backup-schedule      see `quorate backup schedule` [default: never]
   checkpoint-interval  how often the servers compare their states: a time from 100ms to 168h, a
                        number of revisions, or never [default: 60s]
+  max-state-size       size of the data from which on the cluster refuses to add more, such as
+                       2GiB, or off [default: off]
   mode                 active: all servers serve clients; passive: only the primary does
                        [default: active]
+  principal-share      part of the sessions, watches, connections and cursors that one token may
+                       hold, 1% to 100%, or off [default: off]
   restart              whether managers restart dead servers: always or never [default: always]
   stabilization        how long a server must be dead or ready before a manager changes its
                        membership, 100ms to 1h [default: 5s]
@@ -298,6 +306,7 @@ fn request(arguments: ClusterArgs, file: Option<&Path>) -> Result<Exit, CliError
         || matches!(
             arguments.action,
             ClusterAction::Set { .. }
+                | ClusterAction::Sessions(SessionsAction::Close { .. })
                 | ClusterAction::Snapshot
                 | ClusterAction::Upgrade(UpgradeAction::Finalize)
         );
@@ -341,6 +350,7 @@ async fn perform(client: &Client, action: &ClusterAction) -> Result<Printed, Err
             Ok(Printed::new(reply.version.to_string(), reply.body))
         }
         ClusterAction::Upgrade(action) => action.perform(client).await,
+        ClusterAction::Sessions(action) => action.perform(client).await,
         ClusterAction::Members => {
             let reply = client.cluster().await?;
             Ok(Printed::new(status::render_members(&reply), reply.body))

@@ -31,6 +31,7 @@ mod recover;
 mod repeat;
 #[doc(hidden)]
 pub mod server_args;
+mod sessions;
 mod single;
 mod source;
 mod status;

@@ -6,9 +6,10 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_api::tokens::{Hash, TokenChange, Tokens};
+use quorate_api::problem::code;
+use quorate_api::tokens::{Hash, JoinToken as Listed, TokenChange, Tokens};
 use quorate_client::{Client, Reply};
-use quorate_machine::access::Grant;
+use quorate_machine::access::{Grant, join_token_name};
 use quorate_tls::{JoinToken, Secret};
 use serde_json::{Value, json};
 
@@ -52,7 +53,7 @@ enum Action {
     /// Create a token and print it
     #[command(after_help = CREATE_EXAMPLE)]
     Create(Create),
-    /// List the tokens of callers
+    /// List the tokens of callers, and those with which servers can join
     #[command(after_help = "Example:\n  quorate token list")]
     List,
     /// Replace a token by a new one with the same name and permissions, and print it
@@ -62,10 +63,10 @@ enum Action {
         /// Name of the token
         name: String,
     },
-    /// End a token
-    #[command(after_help = "Example:\n  quorate token revoke ada")]
+    /// End a token, its sessions, and the join tokens that it created
+    #[command(after_help = "Examples:\n  quorate token revoke ada\n  quorate token revoke join:5f1c09a2b7e4")]
     Revoke {
-        /// Name of the token
+        /// Name of the token, as `quorate token list` shows it, or the token itself
         name: String,
     },
 }
@@ -131,7 +132,9 @@ async fn perform(client: &Client, action: Action) -> Result<Printed, Failure> {
                 let text = "the server sent no hash of the cluster's authority, so the token is useless";
                 return Err(Failure::Other(CliError::failed(text)));
             };
-            Ok(with_token(&JoinToken { authority, secret }.to_token(), &reply.body))
+            let mut body: Value = serde_json::from_str(&reply.body).unwrap_or_else(|_| json!({}));
+            body["name"] = join_token_name(&hash.0).into();
+            Ok(with_token(&JoinToken { authority, secret }.to_token(), &body.to_string()))
         }
         Action::Create(create) => {
             let (secret, hash) = new_secret()?;
@@ -150,13 +153,27 @@ async fn perform(client: &Client, action: Action) -> Result<Printed, Failure> {
             Ok(with_token(&secret.to_token(), &reply.body))
         }
         Action::Revoke { name } => {
-            let done = format!("{} is revoked", cell(&name));
+            // The last part of a token is its secret, even without the prefix.
+            let last = name.trim().rsplit('.').next().unwrap_or_default();
+            let is_secret = format!("q1.{last}").parse::<Secret>().is_ok();
+            let done = format!("{} is revoked", cell(if is_secret { "the token" } else { &name }));
             let reply = client.change_token(&TokenChange::Revoke { name }).await?;
             Ok(Printed::new(done, reply.body))
         }
         Action::List => {
             let reply = client.tokens().await?;
-            Ok(Printed::new(render(&reply), reply.body))
+            let joins = match client.join_tokens().await {
+                Ok(joins) => joins.data.join_tokens,
+                // Release 0.2.0 cannot list them.
+                Err(error) if error.code() == Some(code::UNKNOWN_SERVICE) => {
+                    let note = Some("this server is too old to list join tokens".to_owned());
+                    return Ok(Printed { note, ..Printed::new(render(&reply, &[]), reply.body) });
+                }
+                Err(error) => return Err(error.into()),
+            };
+            let mut body: Value = serde_json::from_str(&reply.body).unwrap_or_else(|_| json!({}));
+            body["join_tokens"] = json!(joins);
+            Ok(Printed::new(render(&reply, &joins), body.to_string()))
         }
     }
 }
@@ -175,11 +192,16 @@ fn with_token(token: &str, body: &str) -> Printed {
     Printed::new(token.to_owned(), body.to_string())
 }
 
-fn render(tokens: &Reply<Tokens>) -> String {
+fn render(tokens: &Reply<Tokens>, joins: &[Listed]) -> String {
     let mut rows = table(&["name", "created", "expires", "permissions"]);
     for token in &tokens.tokens {
         let expires = token.expires_ms.map_or_else(|| "never".to_owned(), utc);
         rows.add_row([cell(&token.name), utc(token.created_ms), expires, cell(&token.allow.join(" "))]);
+    }
+    for join in joins {
+        let by = join.created_by.as_ref().map(|name| format!(", created by {name}")).unwrap_or_default();
+        let permits = format!("join the cluster (uses left: {}{by})", join.uses);
+        rows.add_row([cell(&join.name), "-".to_owned(), utc(join.expires_ms), cell(&permits)]);
     }
     trimmed(&rows)
 }

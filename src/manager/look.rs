@@ -13,6 +13,7 @@ use quorate_client::internals::events;
 use quorate_cluster::node::CAUGHT_UP;
 use quorate_control::detect::accrual::Health;
 use quorate_control::detect::view::View;
+use quorate_control::hashes::DIFFER;
 use quorate_control::policy::{
     self, Change, Down, Lasting, Look, Member, Observer, Other, Part, Seen, Watch, missing,
 };
@@ -52,6 +53,8 @@ pub(super) struct Cluster {
     joint: bool,
     pub(super) servers: Vec<Server>,
     strays: Vec<String>,
+    /// How the state hashes differ. The manager only reports this: it cannot know who is right.
+    difference: Option<String>,
     pub(super) settings: Settings,
 }
 
@@ -104,6 +107,7 @@ impl Cluster {
             joint: status.membership.joint,
             servers: status.servers.into_iter().map(Server::read).collect::<Option<_>>()?,
             strays: status.strays.unwrap_or_default(),
+            difference: status.missing.into_iter().find(|missing| missing.starts_with(DIFFER)),
             settings: Settings { revision: status.settings_revision?, values: status.settings },
         })
     }
@@ -122,7 +126,10 @@ impl Cluster {
             ready: server.ready,
         });
         let watch = view.map_or(Watch::Away("the global fault detector does not answer"), Watch::View);
-        missing(self.settings.target_size(), &parts.collect::<Vec<_>>(), &self.strays, watch)
+        let mut missing =
+            missing(self.settings.target_size(), &parts.collect::<Vec<_>>(), &self.strays, watch);
+        missing.extend(self.difference.clone());
+        missing
     }
 
     fn leads_as_witness(&self, server: &Server) -> bool {
