@@ -120,6 +120,7 @@ add_test() {
     if "${@:3}" >/dev/null 2>&1; then ignored+=("$1"); else echo "SKIPPED: the test $1 needs $2."; fi
 }
 add_test openssl_gets openssl openssl version
+add_test an_expiring_http_certificate openssl openssl version
 add_test the_expected_replies_are_those_of_redis redis-server redis-server --version
 add_test scheduled_backups_to_s3 "moto for python3" python3 -c 'import moto.server'
 add_test redis_cli_works redis-cli redis-cli --version

@@ -59,6 +59,7 @@ async fn a_job_is_found_in_the_users_path_and_inherits_it() {
     let url = cluster.url("S1");
     let work = ["jobs", "work", "--queue", "q", "--servers", &url, "--", "own-shell", "-c", "echo \"$PATH\""];
     let _worker = Background::start(&work.map(String::from), dir.path());
-    let run = quorate(["jobs", "submit", "--queue", "q", "--wait", "--servers", &url, "x"]).await.expect(0);
+    let run =
+        quorate(["jobs", "submit", "--queue", "q", "--wait", "30s", "--servers", &url, "x"]).await.expect(0);
     assert!(run.stdout.contains(&*dir.path().to_string_lossy()), "{run:?}");
 }
