@@ -1,10 +1,11 @@
-/* Faults for LD_PRELOAD in scripts/scenarios/doctor.sh. These variables turn them on:
+/* Faults for LD_PRELOAD in scripts/scenarios/. These variables turn them on:
  *
  *   AHEAD_SECS     the wall clock is this far ahead
  *   SYNC_MS        fdatasync takes this much longer
  *   SEND_MS        sending takes this much longer
  *   LOOKUP_SECS    lookups of host names, which always fail, take this long
  *   BLOCKED_PORT   connections to this port fail, as behind a firewall
+ *   NO_LINKS       hard links cannot be created, as on FAT
  */
 #include <errno.h>
 #include <netdb.h>
@@ -41,6 +42,14 @@ int connect(int socket, const struct sockaddr *to, socklen_t length) {
         return -1;
     }
     return syscall(SYS_connect, socket, to, length);
+}
+
+int linkat(int from_dir, const char *from, int to_dir, const char *to, int flags) {
+    if (setting("NO_LINKS")) {
+        errno = EPERM;
+        return -1;
+    }
+    return syscall(SYS_linkat, from_dir, from, to_dir, to, flags);
 }
 
 int getaddrinfo(const char *host, const char *port, const struct addrinfo *hints, struct addrinfo **found) {

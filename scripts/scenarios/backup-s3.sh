@@ -10,7 +10,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib/by_hand.sh"
 
 python3 -c 'import moto' || die "this scenario needs moto: pip install 'moto[server]'"
 export AWS_ENDPOINT=http://$HOST:5000 AWS_ALLOW_HTTP=true AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=not-for-the-state
-export AWS_ENDPOINT_URL=$AWS_ENDPOINT AWS_ENDPOINT_URL_S3=$AWS_ENDPOINT
+export AWS_ENDPOINT_URL=$AWS_ENDPOINT AWS_ENDPOINT_URL_S3=$AWS_ENDPOINT AWS_EC2_METADATA_DISABLED=true
 
 # Prints the numbers of the scheduled runs that have a complete backup.
 runs() { quorate backup list --json 2>/dev/null | grep -oP '"run":\K[0-9]+'; }
@@ -19,9 +19,12 @@ is_writing() { grep 'backup ' "S$1.log" | tail -n 1 | grep 'backup started'; }
 
 step "1. Schedule backups"
 new_cluster 3
+refused 'Connection refused' quorate backup schedule --every 1s --to s3://bucket/quorate
 launch s3.pid s3.log python3 -m moto.server --host "$HOST" --port 5000
 soon curl -f -X PUT "$AWS_ENDPOINT/bucket"
 refused 'Check that the bucket exists' quorate backup create s3://missing/quorate
+refused 'Check that the bucket exists' quorate backup schedule --every 1s --to s3://missing/quorate
+refused 'no complete backup' quorate backup list s3://bucket/quorate
 manual=$(quorate backup create s3://bucket/quorate)
 start_load
 quorate backup schedule --every 1s --to s3://bucket/quorate --keep 2

@@ -2,7 +2,7 @@
 # Takes backups under load while it kills the primary. It verifies and restores each one. Then it
 # shows what the clients of the old cluster get from a restored one, and what happens to tokens.
 #
-# QUORATE_ROUNDS is the number of backups, 50 by default.
+# Needs a C compiler. QUORATE_ROUNDS is the number of backups, 50 by default.
 # Exit codes: 0 passed, 1 failed.
 set -euo pipefail
 
@@ -63,11 +63,21 @@ refused 'after a restore or a recovery' restored client get --cluster "$old_clus
 step "4. Mistakes"
 refused 'is not empty' as_server 9 quorate cluster restore backups
 refused 'no complete backup' quorate backup verify nothing
+refused 'no complete backup' quorate backup list nothing
+refused 'mistyped URL' quorate backup create s3:/bucket/x
+refused 'mistyped URL' quorate backup create "$PWD/s3:/bucket/x"
+refused 'cannot use' quorate backup schedule --every 1h --to session.json/backups
+prints never quorate backup schedule
+truncate --size 8G huge
+refused 'not a snapshot' quorate backup verify huge
 printf x >>"$backup/000000.zst"
 refused 'fails its checksum' quorate backup verify --quick "$backup"
+printf x >>"$backup/manifest.json"
+refused 'fails its checksum' quorate backup list backups
 
-step "5. A secured cluster"
-new_cluster 1 --tls
+step "5. A secured cluster, on a file system without hard links"
+cc -shared -fPIC -o faults.so "$ROOT/scripts/lib/faults.c"
+LD_PRELOAD=$PWD/faults.so NO_LINKS=1 new_cluster 1 --tls
 backup=$(quorate backup create backups)
 refused 'several clusters' as_server 8 quorate cluster restore backups
 restore "$backup"

@@ -46,6 +46,12 @@ fn the_doctor_finds_each_fault() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
+fn an_expiring_http_certificate_gets_a_warning_a_finding_and_a_metric() {
+    run_scenario("certificate");
+}
+
+#[test]
 fn a_rolling_upgrade_loses_nothing() {
     run_scenario("upgrade");
 }
