@@ -85,13 +85,13 @@ pub(crate) fn describe(status: &NodeStatus, voter: bool, primary: bool) -> Serve
 /// already being repaired do not count.
 pub(crate) fn hash_difference(status: &node::ClusterStatus) -> Option<String> {
     let members = status.members.iter().filter_map(|member| member.status.as_ref());
-    let states = members.filter(|member| member.differs_at.is_none()).flat_map(|member| {
-        // A checkpoint has the hash before its own revision.
-        let earlier = member.checkpoints.iter().map(|at| (at.revision - 1, at.hash));
-        let hashes = earlier.chain([(member.revision, member.state_hash)]);
-        hashes.map(|(revision, hash)| (revision, member.info.name.as_str(), hex(hash)))
+    let members = members.filter(|member| member.differs_at.is_none());
+    let now = members.clone().map(|member| (member.revision, &*member.info.name, hex(member.state_hash)));
+    // Under load, the members rarely have the same revision, but they share checkpoints.
+    let checkpoints = members.flat_map(|member| {
+        member.checkpoints.iter().map(|at| (at.revision, &*member.info.name, hex(at.hash)))
     });
-    first_difference(states).map(|difference| format!("{DIFFER} {difference}"))
+    first_difference(checkpoints).or(first_difference(now)).map(|difference| format!("{DIFFER} {difference}"))
 }
 
 /// Formats a state hash: 32 hexadecimal digits.
