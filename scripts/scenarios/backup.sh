@@ -79,6 +79,7 @@ step "5. A secured cluster, on a file system without hard links"
 cc -shared -fPIC -o faults.so "$ROOT/scripts/lib/faults.c"
 LD_PRELOAD=$PWD/faults.so NO_LINKS=1 new_cluster 1 --tls
 backup=$(quorate backup create backups)
+refused 'secret of a token' quorate backup create "backups/$(<admin.token)"
 refused 'several clusters' as_server 8 quorate cluster restore backups
 restore "$backup"
 soon restored client get --ca d9/ca.pem --token-file d9/admin.token

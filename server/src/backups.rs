@@ -14,9 +14,9 @@ use quorate_api::problem::code;
 use quorate_backup::{BackupError, Credentials, FORMAT, Location, Upload};
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::node::{Node, ReadLevel};
-use quorate_machine::SystemCommand;
 use quorate_machine::backups::{Record, Run, Schedule};
 use quorate_machine::versions::FIRST_RELEASE;
+use quorate_machine::{SystemCommand, secrets};
 use quorate_storage::store::FlushMeta;
 use quorate_storage::{snapshot, task};
 use tokio::fs::{self, File};
@@ -72,6 +72,7 @@ impl Backups {
 
     /// Parses and checks a destination.
     pub(crate) async fn destination(&self, to: &str) -> Result<Location, ErrorResponse> {
+        secrets::refuse("the destination", to).map_err(ErrorResponse::bad_request)?;
         let location = self.open(to).await?;
         // The command line of 0.2.0 makes such a path of `s3:/bucket`.
         if location.dir().is_some_and(|dir| dir.iter().any(|part| part.eq_ignore_ascii_case("s3:"))) {

@@ -20,6 +20,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_machine::delta::{Command, SYSTEM_SERVICE};
+use quorate_machine::versions::FIRST_RELEASE;
 use quorate_machine::{Checkpoint, SystemCommand};
 use quorate_service::codec;
 use quorate_storage::raft_types::{NodeId, NodeInfo, Vote};
@@ -33,6 +34,7 @@ use super::lanes::Lanes;
 use super::leadership::Leadership;
 use super::life::Life;
 use super::proposer::Proposer;
+use super::reworded;
 use crate::error::{Code, NodeError};
 use crate::message::{Reply, Request, SnapshotChunk};
 
@@ -55,6 +57,8 @@ enum Verdict {
     Differs(u64),
     /// No hash can get a majority at this checkpoint, whatever the missing voters report.
     NoMajority(u64),
+    /// The hashes differ at this checkpoint, and the missing voters may still make a majority.
+    Undecided(u64),
     /// Too few voters have reached the newest checkpoint yet.
     Open,
 }
@@ -62,6 +66,7 @@ enum Verdict {
 /// Compares `own` with the checkpoints of the voters. `voters` includes this server if it is a
 /// voter, and has an empty list for each voter that does not answer.
 fn judge(own: &[Checkpoint], voters: &[Vec<Checkpoint>]) -> Verdict {
+    let mut undecided = None;
     for mine in own.iter().rev() {
         let theirs = voters.iter().filter_map(|kept| kept.iter().find(|other| other.number == mine.number));
         let mut hashes: BTreeMap<u128, usize> = BTreeMap::new();
@@ -71,14 +76,15 @@ fn judge(own: &[Checkpoint], voters: &[Vec<Checkpoint>]) -> Verdict {
         match hashes.iter().find(|(_, count)| **count > voters.len() / 2) {
             Some((hash, _)) if *hash != mine.hash => return Verdict::Differs(mine.number),
             Some(_) if Some(mine) == own.last() => return Verdict::Agrees,
-            Some(_) => return Verdict::Open,
+            Some(_) => break,
             None if hashes.len() > 1 && most + missing <= voters.len() / 2 => {
                 return Verdict::NoMajority(mine.number);
             }
+            None if hashes.len() > 1 => undecided = undecided.or(Some(mine.number)),
             None => {}
         }
     }
-    if own.is_empty() { Verdict::Agrees } else { Verdict::Open }
+    if own.is_empty() { Verdict::Agrees } else { undecided.map_or(Verdict::Open, Verdict::Undecided) }
 }
 
 /// The part that compares this server's state with the others and repairs it.
@@ -124,7 +130,15 @@ impl Checkpoints {
             }
             None => Vec::new(),
         });
-        let verdict = judge(own, &join_all(asked).await);
+        let mut verdict = judge(own, &join_all(asked).await);
+        if let Verdict::NoMajority(number) | Verdict::Undecided(number) = verdict {
+            if reworded::differs_in_texts(&self.core, &self.lanes, &self.state).await {
+                verdict = Verdict::Differs(number);
+            } else if self.core.is_leader() && reworded::own_hash(&self.state).is_some() {
+                // It was elected while it waited for the earlier primary's state. Now its own counts.
+                self.life.note_difference(None);
+            }
+        }
         match verdict {
             Verdict::Differs(number) if self.life.note_difference(Some(number)).is_none() => {
                 tracing::error!(checkpoint = number, "state hash differs from the majority");
@@ -144,14 +158,15 @@ impl Checkpoints {
         let number = match verdict {
             Verdict::NoMajority(number) => number,
             Verdict::Agrees | Verdict::Differs(_) => 0,
-            Verdict::Open => return,
+            Verdict::Undecided(_) | Verdict::Open => return,
         };
         if self.no_majority_at.swap(number, Ordering::Relaxed) != number && number > 0 {
-            tracing::error!(
-                checkpoint = number,
-                hint = "compare the servers with `quorate cluster status` and wipe those that are wrong",
-                "state hashes differ and none has a majority"
-            );
+            let may_converge = self.state.read(|reader| reader.versions().cluster < FIRST_RELEASE);
+            let hint = match may_converge.unwrap_or(true) {
+                true => "keep all directories: if only the texts of refusals differ, the servers converge",
+                false => "compare the servers with `quorate cluster status` and wipe those that are wrong",
+            };
+            tracing::error!(checkpoint = number, hint, "state hashes differ and none has a majority");
         }
     }
 
@@ -273,7 +288,7 @@ pub(super) async fn watch(checkpoints: Arc<Checkpoints>) {
                     tokio::time::sleep(REPLACE_RETRY_INTERVAL).await;
                 }
             }
-            Verdict::NoMajority(_) | Verdict::Open => {}
+            Verdict::NoMajority(_) | Verdict::Undecided(_) | Verdict::Open => {}
         }
         let _ = tokio::time::timeout(RETRY_INTERVAL, kept.changed()).await;
     }
@@ -311,8 +326,8 @@ mod tests {
 
     #[test]
     fn there_is_no_verdict_while_the_missing_voters_could_make_a_majority() {
-        assert_eq!(verdict(&[(1, 7)], &[&[(1, 8)], &[]]), Verdict::Open);
-        assert_eq!(verdict(&[(1, 7)], &[&[(1, 7)], &[(1, 8)], &[(1, 9)], &[]]), Verdict::Open);
+        assert_eq!(verdict(&[(1, 7)], &[&[(1, 8)], &[]]), Verdict::Undecided(1));
+        assert_eq!(verdict(&[(1, 7)], &[&[(1, 7)], &[(1, 8)], &[(1, 9)], &[]]), Verdict::Undecided(1));
         assert_eq!(verdict(&[(1, 6)], &[&[(1, 7)], &[(1, 8)], &[(1, 9)], &[]]), Verdict::NoMajority(1));
         // An earlier checkpoint may already have a verdict.
         assert_eq!(verdict(&[(1, 7), (2, 7)], &[&[(1, 8), (2, 8)], &[(1, 8)]]), Verdict::Differs(1));

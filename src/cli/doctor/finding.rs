@@ -149,7 +149,8 @@ pub(super) const HASHES_DIFFER: Finding = Finding {
     evidence: Vec::new(),
     cause: "A service is not deterministic, or a disk or the memory has damaged data.",
     fix: "Keep all data directories, and start the voters that are down. At the next checkpoint, a \
-            server that differs from a majority repairs itself. Then run `quorate doctor` again.",
+            server that differs from a majority repairs itself. If the finding stays, see \
+            \"Different data\" in the book's page on troubleshooting.",
 };
 
 /// The same, if no hash can get a majority.

@@ -45,7 +45,9 @@ impl Facts {
     pub(super) fn findings(&self) -> Vec<Finding> {
         // Advice that can cost data, or that may be impossible, needs more evidence.
         let unreachable = if self.all_live() { finding::PARTLY_UNREACHABLE } else { finding::UNREACHABLE };
-        let hashes_differ = if self.no_majority() { finding::NO_MAJORITY } else { finding::HASHES_DIFFER };
+        // In cluster version 1, servers that differ only in the texts of refusals converge by themselves.
+        let is_final = self.no_majority() && self.version.version >= FIRST_RELEASE;
+        let hashes_differ = if is_final { finding::NO_MAJORITY } else { finding::HASHES_DIFFER };
         let not_finalized = match self.version.version < FIRST_RELEASE {
             true => finding::NOT_FINALIZED_CONVERTED,
             false => finding::NOT_FINALIZED,
@@ -311,6 +313,7 @@ mod tests {
     fn findings(change: impl FnOnce(&mut Facts)) -> Vec<Finding> {
         let mut facts = Facts::default();
         (facts.cluster.primary, facts.cluster.settled) = (Some("S1".to_owned()), Some(true));
+        facts.version.version = FIRST_RELEASE;
         facts.backups.age_ms = Some(3 * 3_600_000);
         for name in ["S1", "S2", "S3"].map(str::to_owned) {
             facts.cluster.membership.voters.push(name.clone());
@@ -381,6 +384,9 @@ mod tests {
         assert!(!advises([Some("a"), Some("b"), None], None));
         assert!(advises([Some("a"), Some("b"), Some("c")], None));
         assert!(advises([Some("a"), None, None], Some(3)));
+        let converging =
+            text(|facts| (facts.version.version, facts.reports[0].no_majority_at) = (1, Some(3)));
+        assert!(!converging.contains("empty directories"));
     }
 
     #[test]
