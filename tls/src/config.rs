@@ -6,10 +6,9 @@ use std::sync::{Arc, LazyLock};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
+use rustls::time_provider::TimeProvider;
 use rustls::version::TLS13;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
@@ -17,7 +16,6 @@ use rustls::{
 };
 
 use crate::KeyError;
-use crate::proxy::ProxyVerifier;
 use crate::subject::{cluster_name, cluster_of, subject_of};
 use crate::token::sha256;
 
@@ -101,40 +99,6 @@ pub(crate) fn of_client(
     config.enable_sni = false;
     config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
     Ok(Arc::new(config))
-}
-
-/// Returns a client configuration for programs that only have the authority's certificate
-/// ([`Keyring::authority_pem`](crate::Keyring::authority_pem)). It accepts the servers of that
-/// cluster at any address.
-///
-/// The text may also hold other CAs, such as a proxy's. Their certificates must be valid for the host
-/// in the URL.
-///
-/// # Errors
-/// When `authority_pem` has no usable certificate.
-pub fn client_config(authority_pem: &str) -> Result<Arc<ClientConfig>, KeyError> {
-    let (cluster, others): (Vec<_>, Vec<_>) =
-        certificates(authority_pem)?.into_iter().partition(|authority| cluster_of(authority).is_some());
-    let (time, protocols): (Arc<dyn TimeProvider>, _) =
-        (Arc::new(DefaultTimeProvider), [ALPN_HTTP2, ALPN_HTTP1]);
-    if others.is_empty() {
-        return of_client(ClusterVerifier::new(&cluster)?, None, &time, &protocols);
-    }
-    let mut config = of_client(ProxyVerifier::new(&cluster, others)?, None, &time, &protocols)?;
-    // A proxy chooses its certificate by the host name.
-    Arc::make_mut(&mut config).enable_sni = true;
-    Ok(config)
-}
-
-/// Returns whether [`client_config`] with this text accepts only the servers of one cluster. A token
-/// is then safe at any address.
-pub fn is_cluster_authority(authority_pem: &str) -> bool {
-    certificates(authority_pem).is_ok_and(|all| all.iter().all(|authority| cluster_of(authority).is_some()))
-}
-
-fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, KeyError> {
-    let all: Result<_, _> = CertificateDer::pem_slice_iter(quorate_text::tidy(pem).as_bytes()).collect();
-    all.map_err(|error| KeyError::invalid("it is not in PEM format", error))
 }
 
 /// Returns a client configuration that accepts no server. It is for programs that do not use TLS,

@@ -37,10 +37,10 @@ mod config;
 mod http_certificate;
 mod introduction;
 mod keyring;
-mod proxy;
 mod secrets;
 mod subject;
 mod token;
+mod trusted;
 
 #[cfg(test)]
 mod tests;
@@ -51,8 +51,7 @@ use std::path::PathBuf;
 pub use authority::{Authority, ClusterKeys, Issued, SealingKey};
 pub use causes::{cause, error_of};
 pub use config::{
-    ALPN_HTTP1, ALPN_HTTP2, ALPN_PEER, client_config, distrusting_config, fingerprint, is_cluster_authority,
-    joining_config, provider,
+    ALPN_HTTP1, ALPN_HTTP2, ALPN_PEER, distrusting_config, fingerprint, joining_config, provider,
 };
 pub use http_certificate::HttpCertificate;
 pub use introduction::Introduction;
@@ -61,6 +60,7 @@ pub use rustls;
 pub use secrets::{FILE, Joining, Secrets, write_private};
 pub use subject::{Role, Subject, cluster_name, subject_of};
 pub use token::{JoinToken, Secret, TokenError, show_fingerprint};
+pub use trusted::{client_config, is_cluster_authority};
 
 /// Why keys or certificates cannot be used.
 #[derive(Debug, thiserror::Error)]

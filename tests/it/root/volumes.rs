@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::support::cli::{Run, quorate, run};
 use crate::support::process::Port;
-use crate::support::until;
+use crate::support::{Cluster, until};
 
 /// The user and the group of the server.
 const SERVICE: u32 = 4242;
@@ -109,4 +109,20 @@ async fn the_service_user_opens_what_root_has_created_or_restored() {
     }
     assert_eq!(shared.metadata().expect("the volume").mode() & 0o7777, 0o2770);
     assert_eq!(first.join("lost+found").metadata().expect("it stays").uid(), 0);
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_recovery_by_root_keeps_the_owner_of_the_files() {
+    let cluster = Cluster::start(2).await;
+    cluster.kill9_all();
+    let data = cluster.server("S1").data.display().to_string();
+    let tool = |words: &[&str]| {
+        let mut command = Command::new(words[0]);
+        command.args(&words[1..]);
+        run(command)
+    };
+    tool(&["chown", "-hR", &SERVICE.to_string(), &data]).await.expect(0);
+    quorate(["recover", "apply", "--data", &data, "--destroyed", "S2", "--accept-loss"]).await.expect(0);
+    assert_eq!(tool(&["find", &data, "-uid", "0"]).await.expect(0).stdout, "");
 }

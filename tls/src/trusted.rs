@@ -1,30 +1,64 @@
-//! Trust in certificates that the cluster has not issued: those of a proxy, or of `--http-cert`.
+//! Which servers a caller trusts, given its CA file: the cluster's, a proxy, or both.
 
 use std::sync::Arc;
 
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, Error};
+use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
+use rustls::{CertificateError, ClientConfig, Error};
 
 use crate::KeyError;
-use crate::config::{ClusterVerifier, Trust, provider, roots, unusable};
+use crate::config::{ALPN_HTTP1, ALPN_HTTP2, ClusterVerifier, Trust, of_client, provider, roots, unusable};
+use crate::subject::cluster_of;
+
+/// Returns a client configuration for programs that only have the authority's certificate
+/// ([`Keyring::authority_pem`](crate::Keyring::authority_pem)). It accepts the servers of that
+/// cluster at any address.
+///
+/// The text may also hold other CAs, such as a proxy's. Their certificates must be valid for the host
+/// in the URL.
+///
+/// # Errors
+/// When `authority_pem` has no usable certificate.
+pub fn client_config(authority_pem: &str) -> Result<Arc<ClientConfig>, KeyError> {
+    let (cluster, others): (Vec<_>, Vec<_>) =
+        certificates(authority_pem)?.into_iter().partition(|authority| cluster_of(authority).is_some());
+    let (time, protocols): (Arc<dyn TimeProvider>, _) =
+        (Arc::new(DefaultTimeProvider), [ALPN_HTTP2, ALPN_HTTP1]);
+    if others.is_empty() {
+        return of_client(ClusterVerifier::new(&cluster)?, None, &time, &protocols);
+    }
+    let mut config = of_client(ProxyVerifier::new(&cluster, others)?, None, &time, &protocols)?;
+    // A proxy chooses its certificate by the host name.
+    Arc::make_mut(&mut config).enable_sni = true;
+    Ok(config)
+}
+
+/// Returns whether [`client_config`] with this text accepts only the servers of one cluster. A token
+/// is then safe at any address.
+pub fn is_cluster_authority(authority_pem: &str) -> bool {
+    certificates(authority_pem).is_ok_and(|all| all.iter().all(|authority| cluster_of(authority).is_some()))
+}
+
+fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, KeyError> {
+    let all: Result<_, _> = CertificateDer::pem_slice_iter(quorate_text::tidy(pem).as_bytes()).collect();
+    all.map_err(|error| KeyError::invalid("it is not in PEM format", error))
+}
 
 /// Accepts a certificate of other authorities for the host in the URL, as a browser does. If the
 /// cluster's authority is trusted too, it also accepts the cluster's servers at any address.
 #[derive(Debug)]
-pub(crate) struct ProxyVerifier {
+struct ProxyVerifier {
     cluster: Option<ClusterVerifier>,
     others: Vec<CertificateDer<'static>>,
     chain: Arc<WebPkiServerVerifier>,
 }
 
 impl ProxyVerifier {
-    pub(crate) fn new(
-        cluster: &[CertificateDer<'_>],
-        others: Vec<CertificateDer<'static>>,
-    ) -> Result<Self, KeyError> {
+    fn new(cluster: &[CertificateDer<'_>], others: Vec<CertificateDer<'static>>) -> Result<Self, KeyError> {
         let chain = WebPkiServerVerifier::builder_with_provider(roots(&others)?, provider()).build();
         let cluster = (!cluster.is_empty()).then(|| ClusterVerifier::new(cluster)).transpose()?;
         Ok(Self { cluster, others, chain: chain.map_err(unusable)? })
@@ -86,7 +120,7 @@ mod tests {
 
     use super::*;
     use crate::keyring::pem;
-    use crate::{Authority, Joining, Keyring, Role, SealingKey, Subject, cause, client_config};
+    use crate::{Authority, Joining, Keyring, Role, SealingKey, Subject, cause};
 
     const HOST: &str = "proxy.test";
 
