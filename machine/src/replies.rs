@@ -16,8 +16,8 @@ use quorate_service::tables::Tables;
 use quorate_service::{Millis, Refusal};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::reply_index::ReplyIndex;
-use super::reply_rows::{ByNumber, Kept, ReplyRows, retain, size};
+use super::reply_index::{Kept, ReplyIndex};
+use super::reply_rows::{ByNumber, ReplyRows, retain, size};
 use super::session_row::{SESSIONS, Session};
 use crate::delta::{Delta, DeltaResult, Outcome};
 

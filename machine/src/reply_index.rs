@@ -3,7 +3,8 @@
 
 use quorate_service::codec::{self, CodecError};
 
-use crate::reply_rows::Kept;
+/// A kept reply: the sequence, the hash of the service and body, and the encoded outcome.
+pub(super) type Kept<'a> = (u64, u64, &'a [u8]);
 
 /// Where the replies of one list of [`Kept`] begin. The list may grow at its end. After any other
 /// change, the index must be cleared.

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use quorate_service::codec::{self, CodecError, Raw};
 use quorate_service::tables::{Table, Tables};
 
-use super::reply_index::ReplyIndex;
+use super::reply_index::{Kept, ReplyIndex};
 use super::session_row::Session;
 
 /// Replies by session and lowest sequence. Each row is a list of [`Kept`].
@@ -27,9 +27,6 @@ const REPLIES: Table<(u64, u64), Bytes> = Table::new("replies");
 const MAX_RANGES: usize = 1 << 16;
 /// Size of the recalled rows above which they are dropped, in bytes.
 const MAX_RECALLED_BYTES: usize = 16 << 20;
-
-/// A kept reply: the sequence, the hash of the service and body, and the encoded outcome.
-pub(super) type Kept<'a> = (u64, u64, &'a [u8]);
 
 /// A map for lookups by number. The machine assigns the numbers, so clients cannot choose keys that
 /// collide.

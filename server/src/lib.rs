@@ -28,7 +28,6 @@ mod checkup;
 mod hooks;
 #[doc(hidden)]
 pub mod http;
-mod lookups;
 #[doc(hidden)]
 pub mod outlet;
 mod pipeline;

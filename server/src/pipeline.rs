@@ -7,6 +7,8 @@
 //! reads. A command is checked here before it is proposed, and refused by the machine if a token was
 //! revoked since. Then it is checked and proposed again.
 
+pub(crate) mod lookups;
+
 use std::collections::HashSet;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,9 +24,9 @@ use quorate_service::tables::Damage;
 use quorate_service::{Names, Service as _, codec};
 use quorate_services::redis::{self, Redis};
 
+use self::lookups::Permits;
 use crate::access::{Caller, Known, User};
 use crate::hooks::Hooked;
-use crate::lookups::Permits;
 use crate::ports::ErrorResponse;
 use crate::shares::{Claimant, TokenHash};
 use crate::strangers::Strangers;

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use super::gateway::{bad, push_fields};
 use super::{Answer, App, Shared, json};
 use crate::access::Caller;
-use crate::lookups::may_query;
+use crate::pipeline::lookups::may_query;
 use crate::pipeline::{failed, find_service};
 use crate::ports::ErrorResponse;
 

@@ -19,8 +19,8 @@ use quorate_service::tables::Damage;
 use super::cluster::parse;
 use super::{Answer, App, Shared, input, to_json};
 use crate::access::Caller;
-use crate::lookups::catch_up;
 use crate::pipeline::deadline;
+use crate::pipeline::lookups::catch_up;
 use crate::ports::ErrorResponse;
 
 /// The number of sessions on a page, unless the request sets a limit.

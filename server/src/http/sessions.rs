@@ -15,8 +15,8 @@ use super::input::{self, Nothing};
 use super::session_admin::close_foreign;
 use super::{Answer, App, Shared, to_json};
 use crate::access::Caller;
-use crate::lookups::catch_up;
 use crate::pipeline::check_session_name;
+use crate::pipeline::lookups::catch_up;
 use crate::ports::ErrorResponse;
 
 /// `POST /v1/sessions`

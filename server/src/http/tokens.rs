@@ -16,7 +16,7 @@ use quorate_tls::{Keyring, Secret, fingerprint};
 use super::cluster::parse;
 use super::{Answer, App, Shared, to_json};
 use crate::access::Caller;
-use crate::lookups::catch_up;
+use crate::pipeline::lookups::catch_up;
 use crate::ports::ErrorResponse;
 
 /// From this length on, an unknown name may be a secret that lacks its prefix, or a part of one.

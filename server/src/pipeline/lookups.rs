@@ -8,8 +8,8 @@ use quorate_machine::{ErasedService, Reader};
 use quorate_service::tables::Damage;
 use quorate_service::{Lookup, Names};
 
+use super::{Pipeline, deadline};
 use crate::access::User;
-use crate::pipeline::{Pipeline, deadline};
 use crate::ports::ErrorResponse;
 
 /// Checks the permissions for the commands of one request.
