@@ -122,6 +122,51 @@ async fn commands_work(cluster: &Cluster) {
 }
 
 #[tokio::test]
+async fn a_token_for_one_queue_does_its_work_until_an_administrator_ends_what_it_holds() {
+    let cluster = Cluster::with(Setup { servers: 1, secured: true, ..Setup::default() }).await;
+    let keys = cluster.keys.as_ref().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let (url, ca) = (cluster.url("S1"), dir.path().join("ca.pem").display().to_string());
+    std::fs::write(&ca, &keys.ca).unwrap();
+    let save = |name: &str, token: &str| {
+        let path = dir.path().join(name);
+        std::fs::write(&path, token).unwrap();
+        path.display().to_string()
+    };
+    let run = async |token_file: &str, line: &str| {
+        let user = [("QUORATE_SERVERS", &*url), ("QUORATE_CA", &ca), ("QUORATE_TOKEN_FILE", token_file)];
+        with_environment(line.split(' '), &user).await.expect(0).stdout
+    };
+    let admin = save("admin", &keys.token);
+    let secret = run(&admin, "token create mail --allow jobs:mail*=write").await;
+    let mail = save("mail", &secret);
+
+    let working = async {
+        loop {
+            run(&mail, "jobs work --queue mail --name W1 --until-empty -- cat").await;
+        }
+    };
+    run(&mail, "jobs submit --queue mail first").await;
+    tokio::select! {
+        result = run(&mail, "jobs submit --queue mail --wait 60s hello") => assert!(result.contains("hello"), "{result}"),
+        () = working => {}
+    }
+
+    let client = Client::builder().servers([url.clone()]).ca_pem(&keys.ca).token(&secret).build().unwrap();
+    client.jobs().purge("mail").await.unwrap();
+    assert!(run(&admin, "cluster sessions list --owner mail").await.contains(" mail "));
+    assert_ne!(run(&admin, "cluster sessions close --owner mail").await, "0\n");
+
+    let join = run(&admin, "token create --server --uses 7").await;
+    assert!(run(&admin, "token list").await.contains("uses left: 7, created by admin"));
+    for token in [join, secret] {
+        assert_eq!(run(&admin, &format!("token revoke {}", token.trim())).await, "the token is revoked\n");
+    }
+    let list = run(&admin, "token list").await;
+    assert!(!list.contains("uses left: 7") && !list.contains("mail"), "{list}");
+}
+
+#[tokio::test]
 async fn a_server_without_a_majority_writes_snapshots_but_does_not_show_its_log() {
     let cluster = Cluster::with(Setup { servers: 2, secured: true, ..Setup::default() }).await;
     cluster.kill9("S1");

@@ -200,9 +200,40 @@ async fn the_bytes_of_an_eviction_never_change() {
 
 #[test]
 fn the_bytes_of_built_in_services_never_change() {
+    check("built-in", &applied_and_restored(built_in_commands()));
+}
+
+#[test]
+fn the_bytes_of_cluster_version_3_never_change() {
+    let access = |command: AccessCommand| Command::sessionless(ACCESS_SERVICE, codec::encode(&command));
+    let join = |hash| {
+        let create = AccessCommand::CreateServerToken { hash: [hash; 32], uses: 3, ttl_ms: 600_000 };
+        Command { author: Author { principal: 2, checked: 1 }, ..access(create) }
+    };
+    let set = |name: &str, value: &str| {
+        system(SystemCommand::Set { name: name.to_owned(), value: value.to_owned() })
+    };
+    let services = [(ACCESS_SERVICE, 10), ("counter", 5), (SYSTEM_SERVICE, 9)];
+    let services =
+        services.map(|(name, commands)| (name.to_owned(), ServiceVersion { version: 1, commands }));
+    let mut all = built_in_commands()[..2].to_vec();
+    all.extend([
+        system(SystemCommand::Finalize(Versions { cluster: 3, services: services.into() })),
+        join(b'e'),
+        join(b'f'),
+        access(AccessCommand::RevokeServerToken { hash: [b'f'; 32] }),
+        set("max-state-size", "1GiB"),
+        set("principal-share", "25%"),
+        Command { session: 0, sequence: 0, ..commands()[1].clone() },
+    ]);
+    check("version-3", &applied_and_restored(all));
+}
+
+/// The entries and replies of these commands, the rows after them, and the rows after a restore.
+fn applied_and_restored(commands: Vec<Command>) -> String {
     let (mut rows, mut text) = (MemRows::default(), String::new());
     let mut machine = Machine::new(registry(), &rows, 0, 0).expect("a new machine");
-    for (second, command) in (1..).zip(built_in_commands()) {
+    for (second, command) in (1..).zip(commands) {
         let entry = encode_entry(second * 1_000, &[command]);
         let outcome = machine.apply(&mut rows, &entry).expect("an intact state").remove(0);
         let DeltaResult::Reply(reply) = outcome.result else { panic!("command {second}: {outcome:?}") };
@@ -213,7 +244,7 @@ fn the_bytes_of_built_in_services_never_change() {
     let succession = Succession { predecessor: Some(identity().cluster_id), ..Succession::default() };
     machine.succeed(&mut rows, succession, 100_000).expect("an intact state");
     text.extend(rows.iter().map(|(key, value)| row(key, value)).filter(|row| !before.contains(row)));
-    check("built-in", &text);
+    text
 }
 
 #[test]
