@@ -28,7 +28,6 @@ use quorate_cluster::node::Node;
 use quorate_machine::delta::{Command, DeltaResult};
 use quorate_machine::number::whole;
 use quorate_machine::{SessionCommand, TTL_BOUNDS, secrets};
-use quorate_storage::identity::valid_name;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -98,7 +97,7 @@ impl<'a> Line<'a> {
             if let Some(fields) = inner.strip_suffix(", heartbeat>") {
                 let mut fields = fields.splitn(3, ',');
                 let (from, server, number) = (fields.next()?, fields.next()?, fields.next()?);
-                let good = valid_name(from.trim()) && whole(number.trim()).is_some();
+                let good = check_session_name(from.trim()).is_ok() && whole(number.trim()).is_some();
                 return good.then(|| Self::Heartbeat(server.trim()));
             }
             let mut fields = inner.strip_suffix(", request>")?.splitn(4, ',');
@@ -425,6 +424,7 @@ mod tests {
         assert_eq!(Line::parse("<C1, S1, 8, , request>"), request("C1", "S1", "8", ""));
         assert_eq!(Line::parse("<C1, S1, eight, x, request>"), request("C1", "S1", "eight", "x"));
         assert_eq!(Line::parse("<LFD1, S1, 8, heartbeat>"), Line::Heartbeat("S1"));
+        assert_eq!(Line::parse("<my monitor, S1, 8, heartbeat>"), Line::Heartbeat("S1"));
         for other in [
             "",
             "hello",
