@@ -57,8 +57,9 @@ async fn a_job_is_found_in_the_users_path_and_inherits_it() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     symlink("/bin/sh", dir.path().join("own-shell")).expect("a link");
     let url = cluster.url("S1");
-    let work = ["jobs", "work", "--queue", "q", "--servers", &url, "--", "own-shell", "-c", "echo \"$PATH\""];
-    let _worker = Background::start(&work.map(String::from), dir.path());
+    let work = ["jobs", "work", "--queue", "q", "--name", "W1", "--servers", &url, "--"];
+    let words = work.into_iter().chain(["own-shell", "-c", "echo \"$PATH\""]).map(String::from);
+    let _worker = Background::start(&words.collect::<Vec<_>>(), dir.path());
     let run =
         quorate(["jobs", "submit", "--queue", "q", "--wait", "30s", "--servers", &url, "x"]).await.expect(0);
     assert!(run.stdout.contains(&*dir.path().to_string_lossy()), "{run:?}");
