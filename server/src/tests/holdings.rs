@@ -67,6 +67,7 @@ async fn no_secret_reaches_the_log_the_audit_or_an_error() {
         ),
         ("/v1/cluster/members", json!({ "op": "remove", "name": ada }), 400),
         ("/v1/cluster/transfer", json!({ "to": ada }), 400),
+        ("/v1/cluster/backups", json!({ "to": format!("/{ada}") }), 400),
         ("/v1/cluster/settings", json!({ "backup-schedule": format!("every 1h keep 3 to /{ada}") }), 400),
         ("/v1/cluster/sessions", json!({ "close_all": { "owner": ada } }), 404),
         (tokens, json!({ "revoke": { "name": ada } }), 200),
