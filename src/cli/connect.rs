@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use quorate_client::internals::mixed_clusters;
+use quorate_client::internals::{mixed_clusters, parse_server};
 use quorate_client::{Client, ClientBuilder, DEFAULT_SERVERS, DEFAULT_TIMEOUT};
 
 use super::output::{CliError, Output};
@@ -66,10 +66,9 @@ impl std::fmt::Debug for Access {
 }
 
 impl Access {
-    /// Returns the saved login, unless the user has chosen another CA, or addresses without TLS.
-    pub(crate) fn login_for(&self, servers: &[String]) -> Result<Option<Profile>, ConfigError> {
-        let is_plain = |server: &String| server.to_lowercase().contains("http://");
-        if self.ca.is_some() || servers.iter().any(is_plain) { Ok(None) } else { Profile::load() }
+    /// Returns the saved login, unless the user has chosen another CA, or an address is plain HTTP.
+    pub(crate) fn login(&self, is_plain: bool) -> Result<Option<Profile>, ConfigError> {
+        if self.ca.is_some() || is_plain { Ok(None) } else { Profile::load() }
     }
 
     /// Adds the login's CA, and its token unless there is another one.
@@ -112,7 +111,8 @@ impl TargetFlags {
     pub(crate) fn resolve(self, config: &Config) -> Result<Target, ConfigError> {
         let servers = config.pick_list("servers", self.servers)?;
         let access = self.access.resolve(config)?;
-        Ok(match access.login_for(&servers)? {
+        let is_tls = |server: &String| parse_server(server).is_ok_and(|url| url.scheme() == "https");
+        Ok(match access.login(!servers.iter().all(is_tls))? {
             Some(login) if servers.is_empty() => {
                 Target { access: access.with_login(&login), servers: login.servers, is_saved: true }
             }

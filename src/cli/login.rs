@@ -27,7 +27,7 @@ Examples:
 Without --ca, the command shows the hash of the authority's key. Compare it with the output of
 `quorate cluster ca show` on a server. Without --token-file, it asks for the token.
 
-The other commands use the saved login, unless --ca is set or --servers names other servers.
+The other commands use the saved login, unless --ca is set or --servers lacks https://.
 For a proxy with its own certificate, --ca names the proxy's CA.";
 /// Maximum time for the first contact.
 const CONTACT: Duration = Duration::from_secs(5);

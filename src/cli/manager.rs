@@ -75,8 +75,7 @@ pub(super) fn run(flags: RmFlags, config: &Config) -> Result<Exit, CliError> {
     if let Some(RmAction::Explain { rm, access, json }) = flags.action {
         let rm: String = config.pick("rm", rm, config::parsed)?.unwrap_or_else(|| DEFAULT_RM.to_owned());
         let access = access.resolve(config)?;
-        let login =
-            access.login_for(std::slice::from_ref(&rm))?.filter(|login| is_cluster_authority(&login.ca));
+        let login = access.login(rm.starts_with("http://"))?.filter(|login| is_cluster_authority(&login.ca));
         let logged_in = login.map(|login| access.clone().with_login(&login));
         return explain(&addresses::url_of("--rm", &rm)?, logged_in, &access, json);
     }

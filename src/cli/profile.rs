@@ -52,16 +52,11 @@ impl Profile {
         })
     }
 
-    /// Returns whether the login is meant for this address: it is one of the saved ones, or asks for
-    /// TLS. In the second case, only a server of the cluster can get the token.
+    /// Returns whether the token is safe at this `https://` address. The cluster's own CA vouches only
+    /// for its servers, but a proxy's CA may also vouch for strangers.
     pub(crate) fn covers(&self, server: &str) -> bool {
-        let place = |text: &str| {
-            let url = parse_server(text).ok()?;
-            Some((url.host_str()?.to_owned(), url.port_or_known_default()))
-        };
-        self.servers.iter().any(|saved| place(saved) == place(server))
-            || (parse_server(server).is_ok_and(|url| url.scheme() == "https")
-                && quorate_tls::is_cluster_authority(&self.ca))
+        quorate_tls::is_cluster_authority(&self.ca)
+            || self.servers.iter().any(|saved| parse_server(saved) == parse_server(server))
     }
 
     /// Saves the profile, so that only this user can read it. Returns the file.

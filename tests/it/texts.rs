@@ -131,8 +131,7 @@ async fn keys_and_the_saved_login_work_however_they_are_saved() {
     let [_, utf16, _] = as_saved(&fs::read_to_string(user.home().join(profile)).expect("the login"));
     user.save(profile, utf16);
     let address = cluster.server("S1").listen.address();
-    for flags in ["", &format!(" --servers {url}"), &format!(" --servers {address}"), " --token-file ~/token"]
-    {
+    for flags in ["", &format!(" --servers {url}"), " --token-file ~/token"] {
         user.run(&format!("{get}{flags}")).await.expect(0);
     }
     // The server is no manager. Its answer shows whether the caller used TLS and a token.
