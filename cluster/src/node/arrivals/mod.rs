@@ -21,6 +21,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_machine::Reader;
 use quorate_machine::access::{AccessCommand, AccessReply};
 use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult, SYSTEM_SERVICE};
+use quorate_machine::secrets;
 use quorate_machine::{SystemCommand, SystemReply};
 use quorate_service::codec;
 use quorate_service::tables::Damage;
@@ -85,6 +86,9 @@ impl Arrivals {
     }
 
     fn check_newcomer(&self, request: &JoinRequest) -> Result<()> {
+        // A token is a valid name, and the name goes into the log.
+        secrets::refuse("the server's name", &request.info.name)
+            .map_err(|text| NodeError::not_applied(Code::BadRequest, text))?;
         check_name(&request.info.name)?;
         self.check_services(&request.services)?;
         self.check_name_free(&request.info, 0)
