@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quorate_client::internals::parse_server;
+use quorate_machine::secrets;
 use quorate_storage::identity::valid_name;
 
 use super::addresses::{self, host_and_port, usable, wrong};
@@ -77,6 +78,9 @@ fn absolute(path: PathBuf) -> PathBuf {
 
 /// Checks the name and the addresses. For `written`, see [`IdentityFlags::resolve`].
 pub(crate) fn check(args: &InitArgs, written: bool) -> Result<(), ConfigError> {
+    if written && let Err(cause) = secrets::refuse("the server's name", &args.name) {
+        return wrong("--name", cause);
+    }
     if !valid_name(&args.name) {
         return wrong(
             "--name",
@@ -189,6 +193,7 @@ mod tests {
     fn rejects_invalid_names() {
         let named = |name: &str| InitArgs { name: name.to_owned(), ..args("127.0.0.1:1", "127.0.0.1:2") };
         check(&named("S-1_a.b"), true).unwrap();
+        refused(&named(&format!("q1.{}", "x".repeat(43))), true, "secret of a token");
         for bad in ["", "no/name", "a b", "\u{1b}[2J", &"x".repeat(65)] {
             refused(&named(bad), false, "not a server's name");
         }
