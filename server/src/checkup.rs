@@ -46,7 +46,7 @@ pub(crate) async fn report(
 
 /// Returns the size of the state and its limit, if `max-state-size` is set.
 pub(crate) fn state_size(pipeline: &Pipeline) -> Result<Option<(u64, u64)>, ErrorResponse> {
-    Ok(pipeline.look(|reader| Ok(reader.state_size().zip(reader.settings()?.max_state_size())))?)
+    pipeline.look(|reader| Ok(reader.state_size().zip(reader.settings()?.max_state_size())))
 }
 
 /// Measures everything that needs only the node.
