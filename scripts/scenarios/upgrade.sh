@@ -111,4 +111,5 @@ soon same_state 1 2 3 4
 ! grep 'state hash.* differ' ./*.log || die "the states have differed at a checkpoint"
 ok "all servers had the same state at every checkpoint"
 stop_all 30 S3.pid
-refused 'too old' as_server 3 timeout 60 "$old" server
+# A program that does not know the disk format stops before it reads the cluster version.
+refused 'too old\|this build reads versions' as_server 3 timeout 60 "$old" server
