@@ -112,4 +112,6 @@ soon same_state 1 2 3 4
 ok "all servers had the same state at every checkpoint"
 stop_all 30 S3.pid
 # A program that does not know the disk format stops before it reads the cluster version.
-refused 'too old\|this build reads versions' as_server 3 timeout 60 "$old" server
+disk_format() { "$1" --version | grep 'disk format'; }
+if [[ $(disk_format "$old") == "$(disk_format "$new")" ]]; then reason='too old'; else reason='this build reads versions'; fi
+refused "$reason" as_server 3 timeout 60 "$old" server
