@@ -69,29 +69,47 @@ impl HungDisk {
         }
     }
 
-    /// Transfers leadership if this server rejects writes because its flush does not end, while
-    /// another voter has room. The log may be on another disk, so its syncs need not stall.
+    /// Transfers leadership if a flush that does not end keeps this server from applying writes, while
+    /// another voter can flush. The log may be on another disk, so its syncs need not stall.
     pub(super) async fn watch_flushes(self) {
         let mut progress = (None, Instant::now());
         loop {
             self.core.pace(DISK_POLL).await;
-            let is_overloaded = self.core.is_leader()
-                && self.state.dirty_bytes().is_ok_and(|dirty| dirty >= OVERLOADED_BYTES);
-            let flushed = is_overloaded.then(|| self.state.last_flush().applied);
-            if !is_overloaded || flushed != progress.0 {
+            let needed = self.needed_flush();
+            let flushed = needed.map(|_| self.state.last_flush().applied);
+            if flushed.is_none() || flushed != progress.0 {
                 progress = (flushed, Instant::now());
-            } else if progress.1.elapsed() >= HANG_LIMIT && self.another_has_room().await {
+            } else if let Some(revision) = needed
+                && progress.1.elapsed() >= HANG_LIMIT
+                && self.another_has_flushed(revision).await
+            {
                 tracing::warn!(time = ?progress.1.elapsed(), "flush stalled");
                 self.leadership.hand_over(HAND_OVER_LIMIT).await;
             }
         }
     }
 
-    async fn another_has_room(&self) -> bool {
+    /// If this server leads and writes wait for its flush: a revision that it has not flushed.
+    fn needed_flush(&self) -> Option<u64> {
+        if !self.core.is_leader() {
+            return None;
+        }
+        if self.state.waits_for_flush().ok()? {
+            // All servers flush at a checkpoint.
+            return Some(self.state.applied().borrow().revision);
+        }
+        (self.state.dirty_bytes().ok()? >= OVERLOADED_BYTES).then(|| self.state.last_flush().revision + 1)
+    }
+
+    /// Whether another voter that could lead has flushed `revision`, and has room for writes.
+    async fn another_has_flushed(&self, revision: u64) -> bool {
         let (voters, members) = (self.core.voters(), self.core.members());
         let others =
             members.iter().filter(|(id, info)| **id != self.core.id && voters.contains(id) && !info.witness);
         let statuses = join_all(others.map(|(id, info)| self.lanes.status(*id, info))).await;
-        statuses.into_iter().flatten().any(|status| status.dirty_bytes < OVERLOADED_BYTES as u64 / 2)
+        statuses
+            .into_iter()
+            .flatten()
+            .any(|status| status.flushed >= revision && status.dirty_bytes < OVERLOADED_BYTES as u64 / 2)
     }
 }

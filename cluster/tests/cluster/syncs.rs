@@ -11,6 +11,7 @@ use std::time::Duration;
 use quorate_cluster::error::{Attempt, Code};
 use quorate_cluster::message::{MemberOp, Reply, Request, SnapshotChunk};
 use quorate_cluster::node::ReadLevel;
+use quorate_machine::SystemCommand;
 use quorate_storage::raft_types::Vote;
 use quorate_storage::state_machine::OVERLOADED_BYTES;
 
@@ -256,8 +257,9 @@ async fn a_primary_that_cannot_flush_transfers_leadership() {
     let cluster = Cluster::start_with(Options::patient()).await;
     let hung = cluster.primary().await;
     let node = cluster.node(&hung);
+    node.set("checkpoint-interval", "never", within(10_000)).await.unwrap();
     let hang = Hang::of(&cluster, std::slice::from_ref(&hung), "state");
-    for number in 0.. {
+    for number in 0..200 {
         match node.propose(tally::put(&format!("text{number}"), 4 << 20), within(20_000)).await {
             Ok(_) => {}
             Err(error) if error.code == Code::Overloaded => break,
@@ -265,6 +267,26 @@ async fn a_primary_that_cannot_flush_transfers_leadership() {
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     }
+    let new = cluster.node(&cluster.primary_among(&cluster.others(&hung)).await);
+    eventually("it accepts writes", async || new.propose(tally::add("hits"), within(5000)).await.is_ok())
+        .await;
+    drop((hang, node, new));
+    cluster.finish().await;
+}
+
+/// Apply waits for the running flush at a checkpoint, long before many rows are dirty.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_that_waits_for_its_flush_at_a_checkpoint_transfers_leadership() {
+    let cluster = Cluster::start_with(Options::patient()).await;
+    let hung = cluster.primary().await;
+    let node = cluster.node(&hung);
+    let hang = Hang::of(&cluster, std::slice::from_ref(&hung), "state");
+    // The first checkpoint starts the flush that hangs.
+    eventually("apply waits for the flush", async || {
+        let _ = node.run_system(&SystemCommand::Checkpoint, within(5000)).await;
+        node.state().waits_for_flush().unwrap()
+    })
+    .await;
     let new = cluster.node(&cluster.primary_among(&cluster.others(&hung)).await);
     eventually("it accepts writes", async || new.propose(tally::add("hits"), within(5000)).await.is_ok())
         .await;

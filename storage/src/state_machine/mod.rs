@@ -358,6 +358,14 @@ impl State {
         Ok(self.replica()?.rows().dirty_bytes())
     }
 
+    /// Whether apply waits for a flush: the last entry set a checkpoint while one was running.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn waits_for_flush(&self) -> io::Result<bool> {
+        Ok(self.replica()?.at_checkpoint())
+    }
+
     /// Waits until a flush should run.
     pub async fn flush_wanted(&self) {
         self.shared.flush_wanted.notified().await;
