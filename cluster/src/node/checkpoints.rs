@@ -13,7 +13,7 @@
 //! of a later entry, and then applies the entries after that one from its log.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -103,6 +103,8 @@ pub(super) struct Checkpoints {
     sent: Mutex<Option<Built>>,
     /// The checkpoint at which no hash has a majority; 0 if there is none.
     no_majority_at: AtomicU64,
+    /// Whether the last difference was only in the texts of refusals ([`reworded`]).
+    only_in_texts: AtomicBool,
 }
 
 impl Checkpoints {
@@ -114,8 +116,20 @@ impl Checkpoints {
         proposer: Arc<Proposer>,
         leadership: Arc<Leadership>,
     ) -> Self {
-        let (comparing, sending, sent, no_majority_at) = Default::default();
-        Self { core, life, state, lanes, proposer, leadership, comparing, sending, sent, no_majority_at }
+        let (comparing, sending, sent, no_majority_at, only_in_texts) = Default::default();
+        Self {
+            core,
+            life,
+            state,
+            lanes,
+            proposer,
+            leadership,
+            comparing,
+            sending,
+            sent,
+            no_majority_at,
+            only_in_texts,
+        }
     }
 
     /// Compares this server's state with the others and records the result.
@@ -131,10 +145,14 @@ impl Checkpoints {
             None => Vec::new(),
         });
         let mut verdict = judge(own, &join_all(asked).await);
+        if let Verdict::Differs(_) = verdict {
+            self.only_in_texts.store(false, Ordering::Relaxed);
+        }
         if let Verdict::NoMajority(number) | Verdict::Undecided(number) = verdict {
             if reworded::differs_in_texts(&self.core, &self.lanes, &self.state).await {
                 verdict = Verdict::Differs(number);
-            } else if self.core.is_leader() && reworded::own_hash(&self.state).is_some() {
+                self.only_in_texts.store(true, Ordering::Relaxed);
+            } else if self.core.is_leader() && self.only_in_texts.load(Ordering::Relaxed) {
                 // It was elected while it waited for the earlier primary's state. Now its own counts.
                 self.life.note_difference(None);
             }
