@@ -83,6 +83,8 @@ pub(super) async fn call(
         let request = Request { ticket: Some(ticket), ..Request::post(path, body, Repeat::Harmless) };
         return inner.transport.call(&request, deadline).await;
     }
+    // While all known members reply, nothing else shows that new ones have joined.
+    inner.transport.moved.notify_one();
     let mut attempts = JoinSet::new();
     let (mut asked, mut replies, mut failure) = (Vec::new(), Vec::new(), None);
     loop {

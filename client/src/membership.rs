@@ -23,7 +23,8 @@ use super::transport::{Attempt, Transport};
 /// The interval at which the client fetches the membership. It varies a little, so that many
 /// clients do not send their requests at the same time.
 const REFRESH: Duration = Duration::from_secs(20);
-/// The pause before the client fetches the membership because a request had to leave its server.
+/// The pause before the client fetches the membership because a request had to leave its server, or
+/// went to all servers.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The time limit for fetching the membership. The server itself waits half a second for members
 /// that are down.

@@ -155,9 +155,9 @@ async fn a_command_reaches_members_that_joined_after_it_was_sent() {
 
 /// Otherwise the client would know only dead servers when the last old member goes.
 #[tokio::test]
-async fn a_member_that_fails_makes_the_client_look_for_new_ones() {
+async fn a_command_to_all_members_makes_the_client_look_for_new_ones() {
     let alive = Stub::start(usual).await;
-    let client = client(&[alive.url(), nobody()]).build().unwrap().group(Group::First);
+    let client = client(&[alive.url()]).build().unwrap().group(Group::First);
     // The periodic look alone would need a minute for this.
     for looks in 2..=4 {
         client.counter("hits").add(5).await.unwrap();
