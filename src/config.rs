@@ -537,6 +537,11 @@ where
     text.parse().map_err(|error| format!("`{text}` is not valid: {error}"))
 }
 
+/// Parses a name that will enter the log, where a misplaced token must not end up.
+pub(crate) fn name(text: &str) -> Result<String, String> {
+    quorate_machine::secrets::refuse("the name", text).map(|()| text.to_owned())
+}
+
 /// Parses a path. A leading `~` stands for the home directory, as in a shell.
 pub(crate) fn path(text: &str) -> Result<PathBuf, String> {
     expand_home(text.into())

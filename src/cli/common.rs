@@ -15,7 +15,7 @@ const READS: &str = "Counters and reads";
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct CommonFlags {
     /// Name of the counter, 1 to 256 bytes [default: default; for `watch`, all counters]
-    #[arg(long, global = true, value_name = "NAME", help_heading = READS)]
+    #[arg(long, global = true, value_name = "NAME", help_heading = READS, value_parser = config::name)]
     pub(crate) counter: Option<String>,
     /// Consistency of reads [default: linearizable]
     #[arg(long, global = true, value_name = "LEVEL", help_heading = READS)]

@@ -109,8 +109,17 @@ fn read_file(key: &str, path: &Path, what: &str) -> Result<String, ConfigError> 
 impl TargetFlags {
     /// Completes the flags with the settings, and then with the saved login or the default servers.
     pub(crate) fn resolve(self, config: &Config) -> Result<Target, ConfigError> {
-        let servers = config.pick_list("servers", self.servers)?;
+        let mut servers = config.pick_list("servers", self.servers)?;
         let access = self.access.resolve(config)?;
+        // An address without a scheme is plain HTTP, unless the login lists it.
+        if let Ok(Some(login)) = access.login(servers.iter().all(|server| server.contains("://"))) {
+            for server in servers.iter_mut().filter(|server| !server.contains("://")) {
+                let secured = format!("https://{server}");
+                if login.lists(&secured) {
+                    *server = secured;
+                }
+            }
+        }
         let is_tls = |server: &String| parse_server(server).is_ok_and(|url| url.scheme() == "https");
         Ok(match access.login(!servers.iter().all(is_tls))? {
             Some(login) if servers.is_empty() => {

@@ -107,8 +107,9 @@ fn explain(rm: &Url, logged_in: Option<Access>, access: &Access, json: bool) -> 
     };
     let body = runtime()?.block_on(asked).map_err(|error| {
         CliError::failed(format!(
-            "no replication manager answers at {rm}: {error}. Start one with `quorate rm`, or give its \
-             address with --rm"
+            "cannot query the replication manager at {}: {error}. If none runs there, start one with \
+             `quorate rm`, or give its address with --rm",
+            rm.authority()
         ))
     })?;
     if json {

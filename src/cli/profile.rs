@@ -55,8 +55,12 @@ impl Profile {
     /// Returns whether the token is safe at this `https://` address. The cluster's own CA vouches only
     /// for its servers, but a proxy's CA may also vouch for strangers.
     pub(crate) fn covers(&self, server: &str) -> bool {
-        quorate_tls::is_cluster_authority(&self.ca)
-            || self.servers.iter().any(|saved| parse_server(saved) == parse_server(server))
+        quorate_tls::is_cluster_authority(&self.ca) || self.lists(server)
+    }
+
+    /// Returns whether `server` is one of the saved servers.
+    pub(crate) fn lists(&self, server: &str) -> bool {
+        self.servers.iter().any(|saved| parse_server(saved) == parse_server(server))
     }
 
     /// Saves the profile, so that only this user can read it. Returns the file.

@@ -22,7 +22,7 @@ pub(crate) struct LoopArgs {
     #[arg(long, default_value = "hello_world")]
     text: String,
     /// Name of the register, 1 to 256 bytes [default: default]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = config::name)]
     name: Option<String>,
     /// Exit after this number of commands [default: never]
     #[arg(long, value_name = "N", value_parser = config::whole(0..=u64::MAX))]

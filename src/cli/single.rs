@@ -77,7 +77,7 @@ impl Single {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub(crate) struct RegisterArgs {
     /// Name of the register, 1 to 256 bytes [default: default]
-    #[arg(long, global = true, value_name = "NAME")]
+    #[arg(long, global = true, value_name = "NAME", value_parser = config::name)]
     name: Option<String>,
     #[command(subcommand)]
     action: RegisterAction,

@@ -131,7 +131,8 @@ async fn keys_and_the_saved_login_work_however_they_are_saved() {
     let [_, utf16, _] = as_saved(&fs::read_to_string(user.home().join(profile)).expect("the login"));
     user.save(profile, utf16);
     let address = cluster.server("S1").listen.address();
-    for flags in ["", &format!(" --servers {url}"), " --token-file ~/token"] {
+    for flags in ["", &format!(" --servers {url}"), &format!(" --servers {address}"), " --token-file ~/token"]
+    {
         user.run(&format!("{get}{flags}")).await.expect(0);
     }
     // The server is no manager. Its answer shows whether the caller used TLS and a token.
@@ -211,6 +212,13 @@ async fn no_error_repeats_a_token() {
         "client get --servers TOKEN",
         "client get --config ~/admin.token",
         "login TOKEN",
+        "client add 1 --counter TOKEN",
+        "client register set x --name TOKEN",
+        "jobs submit --queue TOKEN x",
+        "jobs submit --key TOKEN x",
+        "jobs work --name TOKEN -- true",
+        "exchange add TOKEN 1.00 1",
+        "chat --name TOKEN",
         "client console --servers http://127.0.0.1:1",
     ] {
         let run = user.pipe(token.as_bytes(), &line.replace("TOKEN", &token)).await.expect(2);

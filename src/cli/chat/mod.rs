@@ -63,10 +63,10 @@ pub(crate) struct ChatArgs {
     #[command(flatten)]
     connect: ConnectFlags,
     /// Account to log in to; a new name creates an account (required)
-    #[arg(long)]
+    #[arg(long, value_parser = config::name)]
     name: Option<String>,
     /// Device of the account. Each device shows every message once [default: default]
-    #[arg(long)]
+    #[arg(long, value_parser = config::name)]
     device: Option<String>,
     /// Time after which a killed client is logged out, clamped to 1s to 24h [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = session_ttl)]

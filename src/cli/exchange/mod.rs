@@ -131,12 +131,13 @@ enum Request {
         /// Whether to buy or sell
         way: Way,
         /// Name of the stock
+        #[arg(value_parser = config::name)]
         stock: String,
         /// Quantity, 1 or more
         #[arg(value_parser = config::whole(1..=u64::MAX))]
         quantity: u64,
         /// Account of the order [default: the id of the session]
-        #[arg(long, value_name = "NAME")]
+        #[arg(long, value_name = "NAME", value_parser = config::name)]
         account: Option<String>,
     },
     /// List the orders that match all given filters
@@ -147,6 +148,7 @@ enum Request {
     #[command(after_help = "Example:\n  quorate exchange add TurtleCo 12.50 40")]
     Add {
         /// Name of the stock
+        #[arg(value_parser = config::name)]
         stock: String,
         /// Price, from 0.01, with up to two decimals, such as 12.50
         #[arg(value_parser = cents::parse)]
@@ -159,6 +161,7 @@ enum Request {
     #[command(after_help = "Example:\n  quorate exchange reprice TurtleCo 13")]
     Reprice {
         /// Name of the stock
+        #[arg(value_parser = config::name)]
         stock: String,
         /// New price, from 0.01, with up to two decimals, such as 13 or 12.50
         #[arg(value_parser = cents::parse)]

@@ -43,11 +43,11 @@ pub(super) struct SubmitArgs {
     #[arg(allow_negative_numbers = true)]
     payload: Option<String>,
     /// Name of the queue [default: default]
-    #[arg(long)]
+    #[arg(long, value_parser = config::name)]
     queue: Option<String>,
     /// Key of the job. Jobs with the same key run one after the other, in the order of submission
     /// [default: none]
-    #[arg(long)]
+    #[arg(long, value_parser = config::name)]
     key: Option<String>,
     /// Priority, 0 to 9. Jobs with a higher one run first [default: 5]
     #[arg(long, value_name = "N", value_parser = config::whole(0_u8..=9))]

@@ -23,10 +23,10 @@ use crate::signals::{Received, Signals};
 #[command(after_help = super::WORK_EXAMPLE)]
 pub(super) struct WorkArgs {
     /// Name of the queue [default: default]
-    #[arg(long)]
+    #[arg(long, value_parser = config::name)]
     queue: Option<String>,
     /// Name of the worker, unique in its queue (required)
-    #[arg(long)]
+    #[arg(long, value_parser = config::name)]
     pub(super) name: Option<String>,
     /// If the cluster does not hear from the worker for this time, it gives the job to another one.
     /// 500ms to 1h [default: 5s]
