@@ -13,7 +13,7 @@
 //!
 //! In a secured cluster, a few reserved places come after the spare ones. They serve only
 //! administrators. A connection also counts against the share of the token that has used it last
-//! ([`Seat::hold`]), and ends with that token.
+//! (`Seat::hold`), and ends with that token.
 //!
 //! The accepting task assigns the places. The code of a connection runs on every request, so it reads
 //! no clock and sets no timers.
