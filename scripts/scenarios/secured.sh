@@ -88,7 +88,7 @@ client=$!
 adds_continue "the client adds to its counter"
 refused 'lacks the permission' as_client add 1 --counter other
 refused 'needs a token' quorate client --servers 10.0.0.1:8001 --ca ca.pem get
-refused 'requires TLS' quorate client --servers 10.0.0.1:8001 get
+refused 'requires TLS' quorate client --servers http://10.0.0.1:8001 get
 
 step "4. Kill the primary, cut off the next one, and then kill all servers"
 n=$(wait_until 30 primary_machine)
