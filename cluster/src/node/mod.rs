@@ -1,74 +1,35 @@
 //! A node: the Raft member that runs in each server.
 //!
-//! A [`Node`] consists of parts. A part gets the parts that it uses when it is created, and only
-//! parts that are above it in this table. So there are no cycles.
+//! A [`Node`] consists of parts, which are grouped by subject. A folder uses only folders that are
+//! above it in this table, and its `mod.rs` lists its parts.
 //!
-//! | part | job | owns |
-//! |---|---|---|
-//! | `core` | identity, leader and members | the Raft handle, the times of last contact |
-//! | `lanes` | requests to peers | the connections |
-//! | `life` | runs the tasks; decides whether this server may serve | the stop, drain and failure flags |
-//! | `clock` | the time that a primary logs | the wall clock |
-//! | `admission` | decides whether a primary accepts writes | free disk space, the gate that a transfer closes |
-//! | `proposer` | has commands applied through the primary | the queue of commands |
-//! | `reader` | decides when the state may be read | the queue of ReadIndex rounds |
-//! | `seeker` | finds members that have moved, while there is no primary | the addresses of `--join` |
-//! | `senders` | decides which Raft requests are believed | what other servers say about unknown ones |
-//! | `fencing` | servers that lost entries that they had acknowledged | the fence file in the directory |
-//! | `follower` | checks votes, heartbeats, entries and snapshots before openraft gets them | – |
-//! | `mode` | decides which servers serve clients | the mode |
-//! | `leadership` | transfers leadership | – |
-//! | `changes` | makes one membership change at a time | the lock for it |
-//! | `arrivals` | servers that join, move or come back | the lists of removed and of rejected servers |
-//! | `membership` | promote, demote, remove, replace | – |
-//! | `checkpoints` | compares the state with the other servers and repairs it | the state that was sent here |
-//! | `file_watch` | checks that the files of the data directory exist | – |
-//! | `authority` | replaces the authority of a secured cluster | – |
-//! | `log_view` | shows the log to people | – |
+//! | folder | subject |
+//! |---|---|
+//! | `shared` | the Raft handle, connections to peers, the node's tasks |
+//! | `peers` | the addresses, identity and reachability of the other servers |
+//! | `requests` | commands and reads of clients |
+//! | `consensus` | replication, snapshots, fencing, leadership transfer |
+//! | `security` | certificates and the certificate authority (CA) |
+//! | `directory` | opening, creating and watching the data directory |
+//! | `membership` | joins and membership changes |
+//! | `maintenance` | flushes, ticks, checkpoints |
+//! | `reports` | status, surveys, pages of the log |
 //!
-//! `upkeep` (flushes, ticks), `announce`, `contacts`, `hung_disk`, `predecessor` and `round_trips`
-//! only run tasks. `status` and `survey` read all parts. `serve` passes each request of a peer to
-//! its part. This file creates and connects the parts.
+//! `start` creates and connects the parts, as `options` describes. `serve` passes each request of a
+//! peer to its part. This file passes each call of the server to its part.
 
-mod admission;
-mod announce;
-mod arrivals;
-mod authority;
-mod changes;
-mod checkpoints;
-mod contacts;
-mod core;
-mod disk_space;
-mod fencing;
-mod file_watch;
-mod follower;
-mod hung_disk;
-mod incoming;
-mod join;
-mod keys;
-mod lanes;
-mod leader_clock;
-mod leadership;
-mod life;
-mod log_ids;
-mod log_view;
-mod member_search;
+mod consensus;
+mod directory;
+mod maintenance;
 mod membership;
-mod missing_members;
-mod mode;
-mod open;
 mod options;
-mod predecessor;
-mod proposer;
-mod queue;
-mod reader;
-mod reworded;
-mod round_trips;
-mod senders;
+mod peers;
+mod reports;
+mod requests;
+mod security;
 mod serve;
-mod status;
-mod survey;
-mod upkeep;
+mod shared;
+mod start;
 
 #[cfg(test)]
 mod tests;
@@ -81,58 +42,44 @@ use quorate_machine::delta::{Command, Delta, DeltaResult, Outcome, SYSTEM_SERVIC
 use quorate_machine::{Checkpoint, SystemCommand};
 use quorate_service::codec;
 use quorate_storage::fence::Fence;
-use quorate_storage::identity::IdentityError;
-use quorate_storage::node_disk::DiskError;
-use quorate_storage::presence::Presence;
 use quorate_storage::raft_types::NodeId;
-use quorate_storage::state_machine::{State, StateMachine};
+use quorate_storage::state_machine::State;
 use quorate_tls::Keyring;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::admission::Admission;
-use self::announce::Announcer;
-use self::arrivals::Arrivals;
-use self::authority::AuthorityChange;
-use self::changes::Changes;
-use self::checkpoints::Checkpoints;
-pub use self::core::CAUGHT_UP;
-use self::core::{Core, Raft};
-use self::disk_space::DiskSpace;
-use self::fencing::Fencing;
-use self::file_watch::FileWatch;
-use self::follower::Follower;
-use self::hung_disk::HungDisk;
-pub use self::join::{JoinError, parse_cluster_id};
-pub use self::keys::{subject_of, write_authority};
-use self::lanes::Lanes;
-use self::leader_clock::LeaderClock;
-use self::leadership::Leadership;
-use self::life::Life;
-use self::log_view::LogView;
-pub use self::log_view::{LogPage, LoggedDelta};
-use self::member_search::Seeker;
-use self::membership::Membership;
-pub use self::missing_members::Sought;
-use self::mode::Mode;
-pub use self::open::StartError;
+use self::consensus::fencing::Fencing;
+use self::consensus::follower::Follower;
+use self::consensus::leadership::Leadership;
+use self::directory::file_watch::FileWatch;
+pub use self::directory::join::{JoinError, parse_cluster_id};
+pub use self::directory::open::StartError;
+use self::maintenance::checkpoints::Checkpoints;
+use self::membership::joins::Arrivals;
+use self::membership::operations::Membership;
 pub use self::options::{LOG_KEEP, NodeOptions, Timing};
-use self::predecessor::Predecessor;
-use self::proposer::Proposer;
-use self::reader::Reader;
-pub use self::reader::{ReadLevel, ReadPoint};
-use self::senders::Senders;
-use self::serve::PeerHandler;
-pub use self::status::{ClusterStatus, MemberStatus};
-pub use self::survey::Ping;
-use self::upkeep::Upkeep;
+use self::peers::member_search::Seeker;
+use self::peers::senders::Senders;
+use self::reports::log_view::LogView;
+pub use self::reports::log_view::{LogPage, LoggedDelta};
+pub use self::reports::status::{ClusterStatus, MemberStatus};
+pub use self::reports::survey::Ping;
+use self::requests::admission::Admission;
+use self::requests::leader_clock::LeaderClock;
+use self::requests::mode::Mode;
+use self::requests::proposer::{self, Proposer};
+use self::requests::reader::Reader;
+pub use self::requests::reader::{ReadLevel, ReadPoint};
+use self::security::ca_rotation::AuthorityChange;
+pub use self::security::keys::{subject_of, write_authority};
+pub use self::shared::core::CAUGHT_UP;
+use self::shared::core::Core;
+use self::shared::lanes::Lanes;
+use self::shared::lifecycle::Life;
+pub use self::shared::missing_members::Sought;
 use crate::error::{Code, NodeError};
 use crate::failure::{Failure, FailureKind};
 use crate::message::{MembersReply, MembersRequest};
-use crate::raft_network::PeerNetwork;
-use crate::transport::Listen;
-use crate::transport::server::{self, Local};
-use crate::transport::tls::{Door, Handshakes, TlsDial};
 
 /// Time limit for the check, after a failure, whether the node's files are missing.
 const PRESENCE_LIMIT: Duration = Duration::from_secs(2);
@@ -170,215 +117,6 @@ struct Parts {
 }
 
 impl Node {
-    /// Opens the data directory, or joins a cluster if the directory is empty, and starts the node.
-    pub async fn start<L: Listen>(mut options: NodeOptions<L>) -> std::result::Result<Self, StartError> {
-        let disk = open::open(&mut options).await?;
-        if disk.identity.name != options.info.name {
-            return Err(StartError::WrongName {
-                dir: options.dir.display().to_string(),
-                found: disk.identity.name,
-                wanted: options.info.name,
-            });
-        }
-        let cluster = parse_cluster_id(&disk.identity.cluster_id).ok_or_else(|| DiskError::Identity {
-            path: options.dir.clone(),
-            error: IdentityError::Damaged("its cluster id is invalid".to_owned()),
-        })?;
-        let id = disk.identity.node_id;
-        let predecessor = Predecessor::find(&options);
-        let blocking = options.medium.blocking;
-        let keyring = keys::open(&options.dir, &options.info, &options.clock, blocking).await?;
-        let mut dial = options.dial.clone();
-        if let Some(keyring) = &keyring {
-            keys::check(keyring, &disk.identity)?;
-            dial = Arc::new(TlsDial::new(dial, keyring.clone(), options.handshakes.clone()));
-            keys::publish_authority(keyring.clone(), blocking).await;
-        }
-        let network = PeerNetwork::new(dial, cluster, id);
-        let config = options.raft_config(&disk.identity.cluster_id);
-        let config = config.map_err(|e| StartError::Raft(e.to_string()))?;
-        let state = disk.state;
-        let presence = Presence::new(&options.dir, state.clone())
-            .map_err(|error| DiskError::Io { path: options.dir.clone(), error })?;
-        state.keep_free(options.disk_reserve);
-        state.replay().await.map_err(StartError::Replay)?;
-        let is_secured = state.read(|machine| machine.permissions() != 0).map_err(StartError::Replay)?;
-        if is_secured && keyring.is_none() {
-            return Err(StartError::NoSecrets(options.dir.display().to_string()));
-        }
-        let raft = Raft::new(id, config, network.clone(), disk.log, StateMachine::new(state.clone()))
-            .await
-            .map_err(|e| StartError::Raft(e.to_string()))?;
-        // Wait until the Raft core runs. Until then its metrics have no members, and a removed
-        // server would consider itself new and join.
-        raft.with_raft_state(|_| ()).await.map_err(|e| StartError::Raft(e.to_string()))?;
-
-        let core = Arc::new(Core::new(disk.identity, options.info, options.timing, raft, &network));
-        let wall_clock = Arc::clone(&options.clock);
-        let lanes = Arc::new(Lanes::new(network));
-        let life = Arc::new(Life::new(core.clone()));
-        if let Some(predecessor) = predecessor {
-            life.run("stopping the old cluster", predecessor.stop_servers(core.clone(), cluster));
-        }
-        let clock = Arc::new(LeaderClock::new(core.clone(), lanes.clone(), options.clock));
-        let space = DiskSpace::new(options.dir.clone(), options.disk_reserve);
-        let admission = Arc::new(Admission::new(core.clone(), life.clone(), state.clone(), space));
-        let (proposer, commands) = Proposer::new(
-            core.clone(),
-            life.clone(),
-            state.clone(),
-            lanes.clone(),
-            clock.clone(),
-            admission.clone(),
-        );
-        let (reader, reads) = Reader::new(core.clone(), life.clone(), state.clone(), lanes.clone());
-        let seeker = Arc::new(Seeker::new(core.clone(), lanes.clone(), options.join));
-        let senders = Arc::new(Senders::new(core.clone(), lanes.clone(), seeker.clone()));
-        let fencing =
-            Arc::new(Fencing::new(core.clone(), life.clone(), state.clone(), lanes.clone(), options.dir));
-        let follower =
-            Follower::new(core.clone(), life.clone(), state.clone(), admission.clone(), fencing.clone());
-        // The mode must be known before the node serves clients.
-        let mode = Mode::new(core.clone(), life.clone(), state.clone());
-        let mode = Arc::new(mode.map_err(StartError::Settings)?);
-        let leadership = Arc::new(Leadership::new(
-            core.clone(),
-            life.clone(),
-            lanes.clone(),
-            admission.clone(),
-            fencing.clone(),
-        ));
-        let changes = Arc::new(Changes::new(core.clone(), life.clone(), proposer.clone()));
-        let arrivals = Arc::new(Arrivals::new(
-            core.clone(),
-            lanes.clone(),
-            state.clone(),
-            proposer.clone(),
-            changes.clone(),
-            keyring.clone(),
-        ));
-        let membership = Membership::new(
-            core.clone(),
-            lanes.clone(),
-            state.clone(),
-            leadership.clone(),
-            changes,
-            arrivals.clone(),
-        );
-        let checkpoints = Arc::new(Checkpoints::new(
-            core.clone(),
-            life.clone(),
-            state.clone(),
-            lanes.clone(),
-            proposer.clone(),
-            leadership.clone(),
-        ));
-        let file_watch = Arc::new(FileWatch::new(core.clone(), life.clone(), state.clone(), presence));
-        let log_view = LogView::new(state.clone());
-        let authority = AuthorityChange::new(
-            core.clone(),
-            lanes.clone(),
-            proposer.clone(),
-            wall_clock,
-            blocking,
-            keyring.clone(),
-        );
-        let node = Self {
-            parts: Arc::new(Parts {
-                core,
-                lanes,
-                life,
-                state,
-                clock,
-                admission,
-                proposer,
-                reader,
-                seeker,
-                senders,
-                fencing,
-                follower,
-                mode,
-                leadership,
-                arrivals,
-                membership,
-                checkpoints,
-                file_watch,
-                log_view,
-                authority,
-                keyring,
-            }),
-        };
-        node.run(options.peer_listener, options.handshakes, commands, reads);
-        Ok(node)
-    }
-
-    /// Starts the node's tasks. They end when the node stops.
-    fn run(
-        &self,
-        listener: impl Listen,
-        handshakes: Handshakes,
-        commands: proposer::Inbox,
-        reads: reader::Inbox,
-    ) {
-        let parts = &*self.parts;
-        let Parts { core, lanes, life, state, clock, admission, proposer, reader, .. } = parts;
-        let Parts { seeker, senders, fencing, mode, leadership, arrivals, .. } = parts;
-        let Parts { checkpoints, file_watch, .. } = parts;
-        let upkeep = Arc::new(Upkeep::new(
-            core.clone(),
-            life.clone(),
-            state.clone(),
-            clock.clone(),
-            admission.clone(),
-            proposer.clone(),
-        ));
-        let announcer =
-            Announcer::new(core.clone(), life.clone(), lanes.clone(), seeker.clone(), arrivals.clone());
-        let local = Local { cluster: lanes.cluster(), node: core.id };
-        let handler = Arc::new(PeerHandler::new(self.clone()));
-        let distrusted = parts.authority.distrusted();
-        let door = parts.keyring.clone().map(|keyring| Door { keyring, handshakes, distrusted });
-        life.run("serving peers", server::serve(listener, door, local, handler, life.stopping()));
-        life.run("proposing", proposer::run(proposer.clone(), commands));
-        life.run("confirming reads", reader::run(reader.clone(), reads));
-        life.run(
-            "recovery",
-            upkeep::recover(core.clone(), life.clone(), reader.clone(), checkpoints.clone()),
-        );
-        life.run("watching the Raft core", life::watch_core(life.clone()));
-        life.run("watching the log", file_watch::watch_log(file_watch.clone()));
-        life.run("flushing", upkeep::flush(upkeep.clone()));
-        life.run("ticking", upkeep::tick(upkeep));
-        life.run("watching free disk space", leadership::leave_full_disk(leadership.clone()));
-        let hung_disk = HungDisk {
-            core: core.clone(),
-            state: state.clone(),
-            lanes: lanes.clone(),
-            admission: admission.clone(),
-            proposer: proposer.clone(),
-            leadership: leadership.clone(),
-        };
-        life.run("watching disk syncs", hung_disk.clone().watch_syncs());
-        life.run("watching flushes", hung_disk.watch_flushes());
-        life.run("measuring round trips", round_trips::watch(core.clone(), lanes.clone()));
-        life.run("watching peers", contacts::watch(core.clone(), lanes.clone()));
-        life.run("watching for lost entries", fencing::watch(fencing.clone()));
-        life.run("watching commits", admission::watch_commits(admission.clone()));
-        life.run("comparing checkpoints", checkpoints::watch(checkpoints.clone()));
-        let hasten = reworded::hasten(core.clone(), lanes.clone(), proposer.clone(), state.clone());
-        life.run("comparing states of cluster version 1", hasten);
-        life.run("asking about unknown senders", senders::run(senders.clone()));
-        life.run("finding members", member_search::run(seeker.clone()));
-        life.run("watching the directory", file_watch::watch_presence(file_watch.clone()));
-        life.run("following the mode", mode::follow(mode.clone()));
-        life.run("avoiding leadership", leadership::avoid_leading(leadership.clone()));
-        life.run("reporting this server", announcer.run());
-        if let Some(keyring) = &parts.keyring {
-            let renewing = keys::watch(keyring.clone(), core.clone(), state.blocking());
-            life.run("renewing the certificate", renewing);
-        }
-    }
-
     /// Waits until the node has failed and must stop. Returns the cause.
     pub async fn failed(&self) -> Failure {
         let failure = self.parts.life.failed().await;

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Node;
-use super::follower::AppendPipe;
+use super::consensus::follower::AppendPipe;
 use crate::error::{Code, NodeError};
 use crate::message::{Hello, Reply, Request};
 use crate::transport::lane::CallError;
@@ -129,7 +129,9 @@ impl PeerHandler {
 
             Request::Status => self.node.status().map(|status| Reply::Status(Box::new(status))),
             Request::WhyNotReady => Ok(Reply::WhyNotReady(self.node.check_ready().err().map(|e| e.detail))),
-            Request::DataHash => Ok(Reply::DataHash(super::reworded::own_hash(&parts.state))),
+            Request::DataHash => {
+                Ok(Reply::DataHash(super::maintenance::refusal_texts::own_hash(&parts.state)))
+            }
             Request::Build => Ok(Reply::Build(self.node.build())),
             Request::Superseded { by } => parts.fencing.superseded(from, by).await.map(|()| Reply::Fenced),
             Request::Clock => Ok(Reply::Clock(parts.clock.wall())),

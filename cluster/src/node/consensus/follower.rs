@@ -1,0 +1,293 @@
+//! Handles the Raft requests of peers: votes, heartbeats, entries and snapshots.
+//!
+//! Each request is checked before openraft gets it, because openraft assumes that no server has
+//! lost data.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use futures_util::stream::StreamExt as _;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::SnapshotOf;
+use quorate_storage::raft_types::{Entry, LogId, Payload, SnapshotMeta, TypeConfig, Vote, term_of};
+use quorate_storage::state_machine::{INCOMING, SnapshotHandle, State};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::fencing::Fencing;
+use super::snapshot_receiver;
+use crate::error::{Code, NodeError};
+use crate::message::{Reply, SnapshotChunk};
+use crate::node::requests::admission::Admission;
+use crate::node::shared::core::Core;
+use crate::node::shared::lifecycle::Life;
+
+/// Maximum number of append requests of one connection that wait for the disk.
+const PIPELINE: usize = 128;
+
+type Result<T> = std::result::Result<T, NodeError>;
+pub(crate) type ReplyTo = oneshot::Sender<Result<Reply>>;
+
+/// The part that checks Raft requests and passes them to openraft.
+pub(crate) struct Follower {
+    core: Arc<Core>,
+    life: Arc<Life>,
+    state: State,
+    admission: Arc<Admission>,
+    fencing: Arc<Fencing>,
+}
+
+/// Passes the append requests of one connection to openraft, in order.
+pub(crate) struct AppendPipe {
+    requests: mpsc::Sender<(AppendEntriesRequest<TypeConfig>, ReplyTo)>,
+}
+
+impl Follower {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        life: Arc<Life>,
+        state: State,
+        admission: Arc<Admission>,
+        fencing: Arc<Fencing>,
+    ) -> Self {
+        Self { core, life, state, admission, fencing }
+    }
+
+    pub(crate) async fn vote(&self, request: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {
+        self.life.check_fence()?;
+        // In a transfer the primary itself asks for the vote, so its lease does not matter.
+        if !request.leadership_transfer {
+            self.check_may_vote()?;
+        }
+        self.core.raft.vote(request).await.map_err(|e| self.life.fatal(e))
+    }
+
+    pub(crate) async fn pre_vote(
+        &self,
+        request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>> {
+        self.life.check_fence()?;
+        self.check_may_vote()?;
+        self.core.raft.pre_vote(request).await.map_err(|e| self.life.fatal(e))
+    }
+
+    /// Refuses to vote for one election timeout after the start. Before a restart this server may
+    /// have granted the primary a lease, which it no longer knows.
+    fn check_may_vote(&self) -> Result<()> {
+        if self.core.started.elapsed() >= self.core.timing.election.1 {
+            return Ok(());
+        }
+        Err(NodeError::not_applied(Code::NotReady, "this server has just started and does not vote yet"))
+    }
+
+    /// Takes over leadership at the request of the primary.
+    pub(crate) async fn take_over(
+        &self,
+        request: TransferLeaderRequest<TypeConfig>,
+    ) -> Result<TransferLeaderResponse<TypeConfig>> {
+        self.life.check_fence()?;
+        self.core.raft.handle_transfer_leader(request).await.map_err(|e| self.life.fatal(e))
+    }
+
+    pub(crate) async fn heartbeat(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesResponse<TypeConfig>> {
+        let (vote, acknowledged) = (request.vote, request.prev_log_id);
+        // A primary without a majority sends heartbeats without a commit index, and no longer
+        // counts as a primary. A new primary also sends none before its first commit. The term of
+        // the last commit on this server, and the time since the election, distinguish the two.
+        let has_committed = self.core.metrics.borrow_watched().local_committed.as_ref().map(term_of);
+        let before_first = has_committed != Some(vote.leader_id.term);
+        let commits = request.leader_commit.is_some();
+        let reply = self.answer_heartbeat(request).await?;
+        if let (AppendEntriesResponse::Conflict, Some(lacks)) = (&reply, acknowledged) {
+            self.fencing.fence_on_heartbeat(vote, lacks).await;
+        }
+        if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+            let is_new = self.core.led_for(vote.leader_id.term) < self.admission.stall_limit();
+            self.core.hear(commits || (before_first && is_new));
+        }
+        Ok(reply)
+    }
+
+    /// Answers a heartbeat as soon as the Raft core has received it. openraft's own answer waits
+    /// until all earlier entries are on disk, and a disk may stall for a second. Then no backup
+    /// would answer, the primary would presume its majority lost and stop its heartbeats
+    /// (`quorum_loss_probe_interval`), and the others would elect a server whose disk stalls as
+    /// well.
+    async fn answer_heartbeat(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesResponse<TypeConfig>> {
+        if !request.entries.is_empty() {
+            return Err(NodeError::not_applied(Code::BadRequest, "a heartbeat must not have entries"));
+        }
+        self.check_primary(&request.vote, request.prev_log_id.into_iter())?;
+        let (vote, raft) = (request.vote, &self.core.raft);
+        let mut answer = pin!(async { raft.append_entries(request).await.map_err(|e| self.life.fatal(e)) });
+        if let Ok(answer) = timeout(self.core.timing.heartbeat / 5, &mut answer).await {
+            return answer;
+        }
+        // The core handles this query after the heartbeat. If it refused the heartbeat, its answer
+        // is available by then.
+        let follows = raft.with_raft_state(move |state| *state.vote_ref() == vote);
+        let follows = tokio::select! {
+            biased;
+            answer = &mut answer => return answer,
+            follows = follows => follows.map_err(|e| self.life.fatal(e))?,
+        };
+        match follows {
+            true => answer.as_mut().now_or_never().unwrap_or(Ok(AppendEntriesResponse::Success)),
+            false => answer.await,
+        }
+    }
+
+    /// Checks that openraft may get a request of a primary. `theirs` are the log ids that the
+    /// request names, in order. openraft itself does not compare them with the entries that are
+    /// committed here: see [`DeltaLog::check_agrees`].
+    ///
+    /// # Errors
+    /// When this server is fenced, when an entry is from a later term than the primary, or when the
+    /// primary lacks an entry that is committed here. In the last case, this server stops serving.
+    ///
+    /// [`DeltaLog::check_agrees`]: quorate_storage::log::DeltaLog::check_agrees
+    fn check_primary(&self, vote: &Vote, theirs: impl Iterator<Item = LogId> + Clone) -> Result<()> {
+        self.life.check_fence()?;
+        // The log's last term decides elections, so a term that does not exist would end them.
+        if theirs.clone().any(|entry| term_of(&entry) > vote.leader_id.term) {
+            let text = "an entry is from a later term than the primary that sends it";
+            return Err(NodeError::not_applied(Code::BadRequest, text));
+        }
+        self.state.log().check_agrees(vote, theirs).map_err(|evidence| self.life.fatal(evidence))
+    }
+
+    /// Checks that these entries may be passed to openraft.
+    ///
+    /// A backup with little disk space rejects commands long before it has to stop. It still
+    /// accepts heartbeats and the few bytes that an election writes, because reads need a primary.
+    /// It also accepts entries that it already has, because a new primary sends them again.
+    fn check_entries(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<()> {
+        let theirs = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
+        self.check_primary(&request.vote, theirs)?;
+        if !self.admission.disk.is_nearly_full() {
+            return Ok(());
+        }
+        let last = self.core.metrics.borrow_watched().last_log_index;
+        let adds =
+            |entry: &Entry| matches!(entry.payload, Payload::Normal(_)) && Some(entry.log_id.index) > last;
+        match request.entries.iter().any(adds) {
+            true => Err(self.admission.disk.error()),
+            false => Ok(()),
+        }
+    }
+
+    /// Passes entries to openraft, in the order of their connection. `pipe` belongs to that
+    /// connection.
+    pub(crate) async fn append(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+        reply: ReplyTo,
+        pipe: &mut Option<AppendPipe>,
+    ) {
+        if let Err(refusal) = self.check_entries(&request) {
+            drop(reply.send(Err(refusal)));
+            return;
+        }
+        // A pipe ends after the first conflict or higher vote. Later requests need a new one.
+        if pipe.as_ref().is_none_or(|pipe| pipe.requests.is_closed()) {
+            *pipe = Some(self.append_pipe());
+        }
+        if let Some(pipe) = pipe {
+            // If the pipe has just ended, it drops the sender of the reply, and the peer gets an
+            // error.
+            let _ = pipe.requests.send((request, reply)).await;
+        }
+    }
+
+    fn append_pipe(&self) -> AppendPipe {
+        let (requests, mut inbox) = mpsc::channel::<(AppendEntriesRequest<TypeConfig>, ReplyTo)>(PIPELINE);
+        let (feed, fed) = mpsc::channel(1);
+        let (waiting, mut replies) = mpsc::channel::<ReplyTo>(PIPELINE);
+        let results = self.core.raft.stream_append(receiver_stream(fed));
+        let (core, life) = (Arc::clone(&self.core), Arc::clone(&self.life));
+        tokio::spawn(async move {
+            // openraft's stream panics when it is polled after its end.
+            let mut results = Box::pin(results.fuse());
+            let feeding = async {
+                while let Some((request, reply)) = inbox.recv().await {
+                    if waiting.send(reply).await.is_err() || feed.send(request).await.is_err() {
+                        break;
+                    }
+                }
+                drop(feed);
+                std::future::pending::<()>().await;
+            };
+            let answering = async {
+                while let Some(result) = results.next().await {
+                    let Some(reply) = replies.recv().await else { break };
+                    let result: Result<StreamAppendResult<TypeConfig>> = result.map_err(|e| life.fatal(e));
+                    if !matches!(result, Ok(Err(StreamAppendError::HigherVote(_))) | Err(_)) {
+                        core.hear(true);
+                    }
+                    let _ = reply.send(result.map(|result| Reply::StreamAppend(result.into())));
+                }
+            };
+            tokio::select! {
+                biased;
+                () = feeding => {}
+                () = answering => {}
+            }
+        });
+        AppendPipe { requests }
+    }
+
+    /// Checks that there is room for a snapshot of `bytes` bytes.
+    pub(crate) fn check_offer(&self, bytes: u64) -> Result<()> {
+        snapshot_receiver::check_offer(&self.state, bytes)
+    }
+
+    /// Receives a piece of a snapshot. After the last piece, it passes the snapshot to openraft.
+    pub(crate) async fn take_snapshot(&self, chunk: SnapshotChunk) -> Result<Option<Vote>> {
+        let vote = chunk.vote;
+        let Some(built) = snapshot_receiver::take_piece(&self.state, INCOMING, chunk).await? else {
+            return Ok(None);
+        };
+        let meta = built.meta();
+        tracing::info!(revision = meta.revision, "installing snapshot");
+        self.check_primary(&vote, meta.applied.into_iter())?;
+        self.finish_writes(vote).await?;
+        let meta = SnapshotMeta { last_log_id: meta.applied, last_membership: meta.membership.clone() };
+        let snapshot: SnapshotOf<TypeConfig, SnapshotHandle> =
+            openraft::storage::Snapshot { meta, snapshot: SnapshotHandle::Received(built) };
+        let installed = self.core.raft.install_full_snapshot(vote, snapshot).await;
+        let SnapshotResponse { vote } = installed.map_err(|e| self.life.fatal(e))?;
+        Ok(Some(vote))
+    }
+
+    /// Waits until openraft has synced all earlier entries, with an append that has none.
+    ///
+    /// openraft 0.10.0-alpha.37 needs this before a snapshot. It acknowledges a snapshot of entries
+    /// that it already has even if they are not synced. And while a snapshot waits behind a sync, it
+    /// can apply the uncommitted entries that the snapshot replaces.
+    async fn finish_writes(&self, vote: Vote) -> Result<()> {
+        let request =
+            AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        self.core.raft.append_entries(request).await.map(drop).map_err(|e| self.life.fatal(e))
+    }
+}
+
+/// Turns a channel into a stream.
+fn receiver_stream<T: Send + 'static>(
+    receiver: mpsc::Receiver<T>,
+) -> impl futures_util::Stream<Item = T> + Send {
+    futures_util::stream::unfold(receiver, |mut receiver| async move {
+        let item = receiver.recv().await?;
+        Some((item, receiver))
+    })
+}

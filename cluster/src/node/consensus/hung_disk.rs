@@ -1,0 +1,115 @@
+//! Moves leadership away from a primary whose disk hangs while the other disks work.
+//!
+//! All servers may share one disk, and an election would not make it faster. So the primary first
+//! needs evidence that the others can write: a commit without its own log, or another voter that has
+//! flushed what it cannot.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use quorate_storage::state_machine::{OVERLOADED_BYTES, State};
+use tokio::time::{Instant, timeout};
+
+use super::leadership::{DISK_POLL, HAND_OVER_LIMIT, Leadership};
+use crate::node::requests::admission::{Admission, HANG_LIMIT};
+use crate::node::requests::proposer::Proposer;
+use crate::node::shared::core::Core;
+use crate::node::shared::lanes::Lanes;
+
+/// The part that watches this server's log syncs and flushes.
+#[derive(Clone)]
+pub(crate) struct HungDisk {
+    pub(crate) core: Arc<Core>,
+    pub(crate) state: State,
+    pub(crate) lanes: Arc<Lanes>,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) leadership: Arc<Leadership>,
+}
+
+impl HungDisk {
+    /// Logs the syncs of the log that stall. If this server leads and the others commit without its
+    /// disk, it transfers leadership.
+    pub(crate) async fn watch_syncs(self) {
+        // The commit index when the stall was noticed.
+        let mut hung = None;
+        loop {
+            self.core.pace(DISK_POLL).await;
+            match (self.admission.hang(), hung) {
+                (None, None) => {}
+                (None, Some(_)) => {
+                    hung = None;
+                    tracing::info!("disk sync recovered");
+                }
+                (Some(time), None) => {
+                    hung = Some(self.committed());
+                    tracing::warn!(?time, "disk sync stalled");
+                }
+                (Some(_), Some(_)) if !self.core.is_leader() => {}
+                (Some(_), Some(before)) if self.committed() > before => {
+                    self.leadership.hand_over(HAND_OVER_LIMIT).await;
+                }
+                (Some(_), Some(_)) => self.probe().await,
+            }
+        }
+    }
+
+    fn committed(&self) -> u64 {
+        self.core.metrics.borrow_watched().cluster_committed.as_ref().map_or(0, |id| id.index)
+    }
+
+    /// Gives the others an entry to commit, unless one is waiting already.
+    async fn probe(&self) {
+        let last = self.core.metrics.borrow_watched().last_log_index.unwrap_or(0);
+        if self.committed() >= last
+            && let Ok(Err(error)) = timeout(DISK_POLL, self.proposer.probe()).await
+        {
+            tracing::debug!(%error, "probe of the other disks not logged");
+        }
+    }
+
+    /// Transfers leadership if a flush that does not end keeps this server from applying writes, while
+    /// another voter can flush. The log may be on another disk, so its syncs need not stall.
+    pub(crate) async fn watch_flushes(self) {
+        let mut progress = (None, Instant::now());
+        loop {
+            self.core.pace(DISK_POLL).await;
+            let needed = self.needed_flush();
+            let flushed = needed.map(|_| self.state.last_flush().applied);
+            if flushed.is_none() || flushed != progress.0 {
+                progress = (flushed, Instant::now());
+            } else if let Some(revision) = needed
+                && progress.1.elapsed() >= HANG_LIMIT
+                && self.another_has_flushed(revision).await
+            {
+                tracing::warn!(time = ?progress.1.elapsed(), "flush stalled");
+                self.leadership.hand_over(HAND_OVER_LIMIT).await;
+            }
+        }
+    }
+
+    /// If this server leads and writes wait for its flush: a revision that it has not flushed.
+    fn needed_flush(&self) -> Option<u64> {
+        if !self.core.is_leader() {
+            return None;
+        }
+        if self.state.waits_for_flush().ok()? {
+            // All servers flush at a checkpoint.
+            return Some(self.state.applied().borrow().revision);
+        }
+        (self.state.dirty_bytes().ok()? >= OVERLOADED_BYTES).then(|| self.state.last_flush().revision + 1)
+    }
+
+    /// Whether another voter that could lead has flushed `revision`, and has room for writes.
+    async fn another_has_flushed(&self, revision: u64) -> bool {
+        let (voters, members) = (self.core.voters(), self.core.members());
+        let others =
+            members.iter().filter(|(id, info)| **id != self.core.id && voters.contains(id) && !info.witness);
+        let statuses = join_all(others.map(|(id, info)| self.lanes.status(*id, info))).await;
+        statuses
+            .into_iter()
+            .flatten()
+            .any(|status| status.flushed >= revision && status.dirty_bytes < OVERLOADED_BYTES as u64 / 2)
+    }
+}

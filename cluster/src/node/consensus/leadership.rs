@@ -1,0 +1,301 @@
+//! Transfers leadership: on request, before some membership changes, before a shutdown, and when
+//! this server should not lead.
+//!
+//! A witness replicates and votes, so that two data servers can lose one of them. It leads only
+//! when it alone has all committed entries. It then brings the other servers up to date and
+//! transfers leadership to one of them.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::raft::VoteRequest;
+use quorate_storage::raft_types::{NodeId, Vote, log_id};
+use tokio::time::{Instant, timeout};
+
+use super::fencing::Fencing;
+use crate::error::{Code, NodeError};
+use crate::node::requests::admission::Admission;
+use crate::node::shared::core::{CAUGHT_UP, Core, POLL, RETRY_PAUSE, Raft};
+use crate::node::shared::lanes::Lanes;
+use crate::node::shared::lifecycle::Life;
+
+/// Time limit for a transfer of leadership.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for finishing the entries in flight before a transfer.
+const QUIET_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time limit for one attempt of a primary to transfer leadership because of its disk.
+pub(crate) const HAND_OVER_LIMIT: Duration = Duration::from_secs(2);
+/// Interval between two checks of the disk.
+pub(crate) const DISK_POLL: Duration = Duration::from_millis(400);
+/// Pause before a witness, or a server whose state differs, tries again to transfer leadership.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+type Result<T> = std::result::Result<T, NodeError>;
+
+/// The part that transfers leadership.
+pub(crate) struct Leadership {
+    core: Arc<Core>,
+    life: Arc<Life>,
+    lanes: Arc<Lanes>,
+    admission: Arc<Admission>,
+    fencing: Arc<Fencing>,
+}
+
+impl Leadership {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        life: Arc<Life>,
+        lanes: Arc<Lanes>,
+        admission: Arc<Admission>,
+        fencing: Arc<Fencing>,
+    ) -> Self {
+        Self { core, life, lanes, admission, fencing }
+    }
+
+    /// Transfers leadership to `name`, or to the best voter if the name is empty, and waits until
+    /// it has arrived. A witness cannot be named: it leads only when it alone has all committed
+    /// entries.
+    pub(crate) async fn transfer(&self, name: &str) -> Result<()> {
+        let core = &self.core;
+        let named = core.named(name);
+        if !name.is_empty() && named.is_empty() {
+            return Err(core.not_found(name));
+        }
+        if named.contains(&core.id) {
+            return Ok(());
+        }
+        if !named.is_empty() && named.iter().all(|id| self.is_witness(*id)) {
+            let text = format!(
+                "{name} is a witness, which serves no clients, so leadership was not transferred. Name a \
+                 data server, or omit the name to choose the best one"
+            );
+            return Err(NodeError::not_applied(Code::Refused, text));
+        }
+        let target = self.target(name, &named).await?;
+        // Without a majority, the entries in flight never finish, so the wait for them is limited.
+        let _quiet = timeout(QUIET_TIMEOUT, self.admission.close()).await;
+        let term = core.metrics.borrow_watched().current_term;
+        if let Err(e) = core.raft.trigger().transfer_leader(target).await {
+            self.life.fail(&e);
+            return Err(NodeError::not_applied(Code::Failed, e.to_string()));
+        }
+        // This runs in the background, because it must finish even if the caller stops waiting.
+        // Otherwise the primary would stay in the transfer and do nothing more.
+        tokio::spawn(end_transfer(core.raft.clone(), core.id, target, term));
+        let deadline = Instant::now() + TRANSFER_TIMEOUT;
+        while core.leader() != Some(target) {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                let text = "leadership was not taken over within the time limit, so an election decides now. \
+                            `quorate cluster status` shows which server leads";
+                return Err(NodeError::unknown(Code::Timeout, text));
+            }
+            core.leader_may_change(left.min(RETRY_PAUSE)).await;
+        }
+        Ok(())
+    }
+
+    fn is_witness(&self, id: NodeId) -> bool {
+        self.core.member(id).is_some_and(|info| info.witness)
+    }
+
+    /// Chooses the server that will lead: the best of `named`, or of all voters if `named` is
+    /// empty.
+    async fn target(&self, name: &str, named: &BTreeSet<NodeId>) -> Result<NodeId> {
+        // A new primary has not heard from any member yet.
+        let patience = Instant::now() + self.core.timing.election.0;
+        let mut unfit = BTreeMap::new();
+        loop {
+            if let Some(target) = self.best_target(named, &unfit) {
+                let Some(why) = self.unfit(target).await else { return Ok(target) };
+                unfit.insert(target, why);
+                continue;
+            }
+            if Instant::now() >= patience {
+                return Err(self.no_target(name, named, &unfit));
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+            // Their status may have been outdated, so ask them again.
+            unfit.clear();
+        }
+    }
+
+    /// Asks a server for its status, and returns the reason if it could not serve as the primary.
+    async fn unfit(&self, id: NodeId) -> Option<String> {
+        // openraft's metrics may lag by some entries, so use what the server has acknowledged.
+        let term = self.core.metrics.borrow_watched().current_term;
+        let acknowledged = self.core.acknowledged.upto(id, term);
+        let info = self.core.member(id)?;
+        let Ok(status) = self.lanes.status(id, &info).await else {
+            return Some("does not answer".to_owned());
+        };
+        if let Some(checkpoint) = status.differs_at {
+            return Some(format!("has a state that differs from the majority's at checkpoint {checkpoint}"));
+        }
+        (status.last_log < acknowledged).then(|| {
+            format!(
+                "has a log that ends at entry {}, although it acknowledged entry {acknowledged}",
+                status.last_log
+            )
+        })
+    }
+
+    /// Returns the last log index that each member is known to have.
+    fn matched(&self) -> BTreeMap<NodeId, u64> {
+        let metrics = self.core.metrics.borrow_watched();
+        let replication = metrics.replication.iter().flatten();
+        replication.filter_map(|(id, matched)| Some((*id, matched.as_ref()?.index))).collect()
+    }
+
+    /// Returns the live voter with the smallest lag that is not `unfit`: one of `named`, or any
+    /// data server if `named` is empty.
+    fn best_target(&self, named: &BTreeSet<NodeId>, unfit: &BTreeMap<NodeId, String>) -> Option<NodeId> {
+        let matched = self.matched();
+        let last = self.core.metrics.borrow_watched().last_log_index.unwrap_or(0);
+        let eligible = |id: &NodeId| {
+            *id != self.core.id
+                && !unfit.contains_key(id)
+                && if named.is_empty() { !self.is_witness(*id) } else { named.contains(id) }
+                && self.core.alive(*id)
+                && !self.admission.disk.is_low_on(*id)
+                && matched.get(id).is_some_and(|at| last.saturating_sub(*at) <= CAUGHT_UP)
+        };
+        self.core.voters().into_iter().filter(eligible).max_by_key(|id| matched.get(id).copied())
+    }
+
+    /// The error when no server can take over leadership. It names the reasons.
+    fn no_target(&self, name: &str, named: &BTreeSet<NodeId>, unfit: &BTreeMap<NodeId, String>) -> NodeError {
+        let text = if name.is_empty() {
+            let others: String =
+                unfit.iter().map(|(id, why)| format!(" {} {why}.", self.core.name_of(*id))).collect();
+            format!("no other voter is alive and caught up.{others}")
+        } else if let Some(loss) = named.iter().find_map(|id| self.fencing.reverted(*id)) {
+            loss
+        } else {
+            let why = named.iter().find_map(|id| unfit.get(id));
+            let why = why.map_or_else(String::new, |why| format!(": it {why}"));
+            format!("{name} is not a voter that is alive and caught up{why}")
+        };
+        let text = format!("leadership was not transferred: {}", text.trim_end_matches('.'));
+        NodeError::not_applied(Code::Refused, text)
+    }
+
+    /// Transfers leadership if this server leads, so that nobody has to wait for an election. It
+    /// logs errors and returns none.
+    pub(crate) async fn hand_over(&self, limit: Duration) {
+        if !self.core.is_leader() || self.core.voters().len() < 2 {
+            return;
+        }
+        match timeout(limit, self.transfer("")).await {
+            Ok(Ok(())) => {
+                let leader = self.core.leader();
+                let to = leader.map_or_else(|| "unknown".to_owned(), |id| self.core.name_of(id));
+                tracing::info!(to, "leadership transferred");
+            }
+            Ok(Err(e)) => tracing::warn!(error = %e, "leadership transfer failed"),
+            Err(_) => tracing::warn!(error = "timed out", "leadership transfer failed"),
+        }
+    }
+
+    /// Transfers leadership if this server is among `leaving`, the servers that a change removes.
+    /// It then returns an error, and the caller repeats the change on the new primary.
+    pub(crate) async fn leave(&self, leaving: &BTreeSet<NodeId>) -> Result<()> {
+        if !leaving.contains(&self.core.id) {
+            return Ok(());
+        }
+        self.transfer("").await?;
+        Err(self.core.not_primary())
+    }
+}
+
+/// Waits for the end of a transfer from `own` to `target`. If the target does not take over in
+/// time, this server steps down, and an election decides. Without that it would be stuck:
+/// openraft's leader writes nothing, sends no heartbeats and takes part in no election once it has
+/// started a transfer.
+async fn end_transfer(raft: Raft, own: NodeId, target: NodeId, term: u64) {
+    let over = raft
+        .wait(Some(TRANSFER_TIMEOUT))
+        .metrics(
+            |metrics| metrics.current_term > term || metrics.current_leader != Some(own),
+            "the transfer has ended",
+        )
+        .await;
+    if over.is_ok() {
+        return;
+    }
+    // To step down, vote for the target in the next term. Only the term matters here, so the
+    // request claims that the target has all entries.
+    let request = VoteRequest {
+        vote: Vote::new(term + 1, target),
+        last_log_id: Some(log_id(term, u64::MAX)),
+        leadership_transfer: true,
+    };
+    let stepped_down = raft.vote(request).await;
+    tracing::warn!(to = target, reason = "leadership was not taken over in time", "stepping down");
+    if let Err(error) = stepped_down {
+        tracing::debug!(%error, "Raft core has ended during the transfer");
+    }
+}
+
+/// Watches the free disk space. If this server leads while its disk is low, it transfers leadership
+/// to a server with free space.
+pub(crate) async fn leave_full_disk(leadership: Arc<Leadership>) {
+    let Leadership { core, lanes, admission, .. } = &*leadership;
+    loop {
+        core.pace(DISK_POLL).await;
+        admission.disk.look();
+        if !admission.disk.is_low() || !core.is_leader() {
+            continue;
+        }
+        let members = core.members();
+        let others = members.iter().filter(|(id, _)| **id != core.id);
+        let low = others.map(async |(id, info)| {
+            let status = lanes.status(*id, info).await;
+            (*id, status.map_or(true, |status| status.disk_low))
+        });
+        let low: HashMap<NodeId, bool> = join_all(low).await.into_iter().collect();
+        admission.disk.note_peers(low);
+        leadership.hand_over(HAND_OVER_LIMIT).await;
+    }
+}
+
+/// Keeps a witness, and a server whose state differs, from leading as long as another server can
+/// lead.
+pub(crate) async fn avoid_leading(leadership: Arc<Leadership>) {
+    let Leadership { core, life, .. } = &*leadership;
+    let mut leaderless: Option<Instant> = None;
+    let mut restricted = false;
+    let mut logged = false;
+    loop {
+        if !core.info.witness && life.differs().is_none() {
+            if std::mem::take(&mut restricted) {
+                core.raft.runtime_config().elect(true);
+            }
+            core.pace(POLL).await;
+            continue;
+        }
+        restricted = true;
+        let stands = match core.working_leader() {
+            Some(_) => {
+                leaderless = None;
+                false
+            }
+            // The other servers try first. This one stands for election only if none of them wins.
+            None => leaderless.get_or_insert_with(Instant::now).elapsed() >= core.timing.election.1 * 3,
+        };
+        core.raft.runtime_config().elect(stands);
+        if !core.is_leader() {
+            logged = false;
+        } else if let Err(error) = leadership.transfer("").await {
+            if !std::mem::replace(&mut logged, true) {
+                tracing::warn!(%error, "no other server can lead yet, keeping leadership");
+            }
+            // Pause, because each attempt delays the writes.
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        core.leader_may_change(POLL).await;
+    }
+}

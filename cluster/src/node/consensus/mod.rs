@@ -1,0 +1,15 @@
+//! What Quorate adds to openraft's replication and elections.
+//!
+//! | module | job | owns |
+//! |---|---|---|
+//! | `follower` | checks votes, heartbeats, entries and snapshots before openraft gets them | – |
+//! | `snapshot_receiver` | receives a snapshot in chunks | – |
+//! | `fencing` | stops servers that lost entries which they had acknowledged | the fence file |
+//! | `leadership` | transfers leadership | – |
+//! | `hung_disk` | moves leadership away from a primary whose disk hangs | – |
+
+pub(super) mod fencing;
+pub(super) mod follower;
+pub(super) mod hung_disk;
+pub(super) mod leadership;
+pub(super) mod snapshot_receiver;

@@ -1,0 +1,289 @@
+//! How a server with an empty directory joins a cluster: it asks for a node id and then creates its
+//! directory.
+//!
+//! A secured cluster wants a token, or a certificate: a replica that replaces an earlier one of the
+//! same server still has the keys in `DIR/secrets`. With a token, the server first checks that the
+//! authority is the one that the token names.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_storage::FORMAT_VERSION;
+use quorate_storage::identity::{Identity, valid_name};
+use quorate_storage::node_disk::{self, DiskError};
+use quorate_text::shell;
+use quorate_tls::{JoinToken, Joining, KeyError, Keyring, Secrets, joining_config};
+use tokio::time::Instant;
+
+use crate::error::{Code, NodeError};
+use crate::message::{JoinReply, JoinRequest, JoinWithToken, Reply, Request};
+use crate::node::options::NodeOptions;
+use crate::node::security::keys;
+use crate::transport::Dial;
+use crate::transport::frame::{ClusterId, Route};
+use crate::transport::lane::{CallError, Lane};
+use crate::transport::server::hex;
+use crate::transport::tls::TlsDial;
+
+/// Time limit for one request to one peer. It is short, because a peer that is still joining itself
+/// accepts connections but does not answer.
+const ATTEMPT: Duration = Duration::from_secs(1);
+/// Pause after each round of attempts.
+const PAUSE: Duration = Duration::from_millis(250);
+/// A refusal is final after this time plus the time for which the primary considers a dead server
+/// alive ([`Timing::recent`](crate::node::options::Timing::recent)). A server that was wiped and
+/// restarted immediately is refused until its old replica counts as dead.
+const REFUSED_PATIENCE: Duration = Duration::from_secs(3);
+
+/// Why a server cannot join a cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// No address was given to join through.
+    #[error(
+        "the data directory {dir} is empty, so this server must join a cluster, but --join is missing. Add \
+         --join HOST:PORT,… with peer addresses of the cluster. To create a new cluster instead, run: \
+         quorate cluster init {} --data {} … (In a Rust program, call `Builder::join` or \
+         `Bound::init_cluster`.)",
+        shell::flag("--name", .name),
+        shell::path(.dir)
+    )]
+    NoPeers {
+        /// The data directory.
+        dir: String,
+        /// The server's name.
+        name: String,
+    },
+    /// The only address that was given is the server's own.
+    #[error(
+        "the data directory {dir} is empty, so this server must join a cluster, but --join has only this \
+         server's own address ({peer}). Add the peer address of another server. To create a new cluster \
+         instead, run: quorate cluster init {} --data {} …",
+        shell::flag("--name", .name),
+        shell::path(.dir)
+    )]
+    OnlyItself {
+        /// The data directory.
+        dir: String,
+        /// The server's name.
+        name: String,
+        /// Its peer address.
+        peer: String,
+    },
+    /// The replica lost entries that it had acknowledged, and no address is known to rejoin
+    /// through.
+    #[error(
+        "the data directory {dir} cannot be used: {cause}. This server cannot rejoin, because neither --join \
+         nor the directory has the address of another server of the cluster. If there are other servers, add \
+         --join HOST:PORT,…. If there are none, keep a copy of the directory and follow \"Lost log entries\" \
+         in the Troubleshooting chapter of the Quorate book to start the server with what is left"
+    )]
+    Alone {
+        /// The data directory.
+        dir: String,
+        /// What the replica lost, and how that is known.
+        cause: String,
+    },
+    /// The cluster refused this server.
+    #[error("the cluster refuses to let {name} join: {cause}")]
+    Refused {
+        /// The server's name.
+        name: String,
+        /// The reason that the cluster gave.
+        cause: String,
+    },
+    /// The data directory cannot be created.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The keys of this server cannot be created or read.
+    #[error(transparent)]
+    Keys(#[from] KeyError),
+}
+
+/// What a server has when the cluster has admitted it.
+pub(crate) struct Admission {
+    reply: JoinReply,
+    /// The keys under the new node id; `None` if the cluster is not secured.
+    secrets: Option<Secrets>,
+}
+
+/// How a server proves that it may join.
+enum Proof {
+    /// It does not: the cluster is not secured.
+    Nothing,
+    /// The server was a member before, and still has its keys.
+    Keys(Keyring),
+    Token(JoinToken, Box<Joining>),
+}
+
+impl Proof {
+    /// Returns the proofs to try. A server with keys and a token tries both: either may be of an earlier
+    /// authority, and the keys are refused if their replica was removed.
+    async fn all<L>(options: &NodeOptions<L>) -> Result<Vec<Self>, KeyError> {
+        let NodeOptions { dir, info, clock, medium, token, .. } = options;
+        let mut proofs = Vec::from_iter(keys::open(dir, info, clock, medium.blocking).await?.map(Self::Keys));
+        if let Some(token) = token {
+            proofs.push(Self::Token(token.clone(), Box::new(Joining::new()?)));
+        }
+        Ok(if proofs.is_empty() { vec![Self::Nothing] } else { proofs })
+    }
+
+    fn dial<L>(&self, options: &NodeOptions<L>) -> Result<Arc<dyn Dial>, KeyError> {
+        let (dial, handshakes) = (Arc::clone(&options.dial), options.handshakes.clone());
+        Ok(match self {
+            Self::Nothing => dial,
+            Self::Keys(keyring) => Arc::new(TlsDial::new(dial, keyring.clone(), handshakes)),
+            Self::Token(token, _) => {
+                let config = joining_config(token.authority, &keys::time_of(&options.clock))?;
+                Arc::new(TlsDial::to_join(dial, config, handshakes))
+            }
+        })
+    }
+
+    fn request(&self, join: JoinRequest) -> Request {
+        match self {
+            Self::Nothing | Self::Keys(_) => Request::Join(join),
+            Self::Token(token, joining) => {
+                let public_key = joining.public_key().to_vec().into();
+                Request::JoinWithToken(JoinWithToken { join, secret: token.secret.clone(), public_key })
+            }
+        }
+    }
+
+    fn accept(&self, reply: Reply) -> Result<Admission, NodeError> {
+        let failed = |error: KeyError| NodeError::not_applied(Code::Failed, error.to_string());
+        match (self, reply) {
+            (Self::Nothing, Reply::Join(reply)) => Ok(Admission { reply, secrets: None }),
+            (Self::Keys(keyring), Reply::Join(reply)) => {
+                let secrets = keyring.under(reply.node_id).map(Some).map_err(failed)?;
+                Ok(Admission { reply, secrets })
+            }
+            (Self::Token(_, joining), Reply::JoinedWithToken(reply, issued)) => {
+                let secrets = joining.secrets(issued).map(Some).map_err(failed)?;
+                Ok(Admission { reply, secrets })
+            }
+            _ => Err(NodeError::not_applied(Code::Failed, "the peer sent a reply of the wrong type")),
+        }
+    }
+}
+
+/// Joins the cluster and creates the data directory. The identity is written last.
+pub(crate) async fn join<L>(options: &NodeOptions<L>) -> Result<(), JoinError> {
+    let admitted = admission(options).await?;
+    create(options, admitted).await
+}
+
+/// Asks the peers one after the other until the cluster assigns a node id to this server. A
+/// majority has then committed the assignment.
+pub(crate) async fn admission<L>(options: &NodeOptions<L>) -> Result<Admission, JoinError> {
+    let name = options.info.name.clone();
+    if options.join.is_empty() {
+        return Err(JoinError::NoPeers { dir: options.dir.display().to_string(), name });
+    }
+    let peers: Vec<&String> = options.join.iter().filter(|peer| **peer != options.info.peer).collect();
+    if peers.is_empty() {
+        let (dir, peer) = (options.dir.display().to_string(), options.info.peer.clone());
+        return Err(JoinError::OnlyItself { dir, name, peer });
+    }
+    if let Err(e) = check_name(&name) {
+        return Err(JoinError::Refused { name, cause: e.detail });
+    }
+    let proofs = Proof::all(options).await?;
+    let mut logged = BTreeMap::new();
+    let begun = Instant::now();
+    let patience = REFUSED_PATIENCE + options.timing.recent();
+    loop {
+        for &peer in &peers {
+            let (mut causes, mut is_refused) = (Vec::new(), false);
+            // One name may stand for all servers, those that are joining included.
+            for address in options.dial.resolve(peer).await.iter().filter(|at| **at != options.info.peer) {
+                let mut failures = Vec::new();
+                for proof in &proofs {
+                    match ask(options, &proof.dial(options)?, proof, address).await {
+                        Ok(admission) => return Ok(admission),
+                        Err(CallError::Peer(e)) if e.code == Code::Refused => {
+                            is_refused = true;
+                            failures.push(e.detail);
+                        }
+                        Err(e) => failures.push(e.to_string()),
+                    }
+                }
+                failures.dedup();
+                causes.push(failures.join(". An attempt with the token failed, too: "));
+            }
+            // A name server may rotate the addresses.
+            causes.sort();
+            causes.dedup();
+            let cause = causes.join("; ");
+            if is_refused && begun.elapsed() >= patience {
+                return Err(JoinError::Refused { name, cause });
+            }
+            if logged.insert(peer, cause.clone()).as_ref() != Some(&cause) {
+                tracing::warn!(%peer, error = %cause, "join failed, retrying");
+            }
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+async fn ask<L>(
+    options: &NodeOptions<L>,
+    dial: &Arc<dyn Dial>,
+    proof: &Proof,
+    peer: &str,
+) -> Result<Admission, CallError> {
+    let route = Route { cluster: [0; 16], from: 0, to: 0 };
+    let lane = Lane::new(Arc::clone(dial), peer.to_owned(), route);
+    let join = JoinRequest { info: options.info.clone(), services: options.registry.names() };
+    let reply = lane.call(&proof.request(join), ATTEMPT).await?;
+    Ok(proof.accept(reply)?)
+}
+
+/// Creates the data directory with the identity that the cluster assigned.
+pub(crate) async fn create<L>(options: &NodeOptions<L>, admission: Admission) -> Result<(), JoinError> {
+    let Admission { reply, secrets } = admission;
+    if let Some(secrets) = secrets {
+        // The keys come first. If the server stops now, it can join again without another token.
+        secrets.store(&options.dir)?;
+    }
+    let mut seeds = reply.peers;
+    seeds.extend(options.join.iter().cloned());
+    seeds.sort();
+    seeds.dedup();
+    let identity = Identity {
+        cluster_id: hex(&reply.cluster),
+        node_id: reply.node_id,
+        name: options.info.name.clone(),
+        format_version: FORMAT_VERSION,
+        seeds,
+        services: options.registry.names(),
+    };
+    node_disk::create_on(&options.medium, &options.dir, &identity, None).await?;
+    let Identity { name, node_id, cluster_id, .. } = &identity;
+    let (role, hint) = match options.info.witness {
+        true => ("witness", "it gets a vote while there are at most two data servers".to_owned()),
+        false => (
+            "learner",
+            format!(
+                "the replication manager promotes it; without one, run: quorate cluster promote {}",
+                shell::last(name)
+            ),
+        ),
+    };
+    tracing::info!(%name, node_id, cluster = %cluster_id, role, hint, "joined the cluster");
+    Ok(())
+}
+
+/// Parses a cluster id of 32 hexadecimal digits; returns `None` for any other text.
+pub fn parse_cluster_id(text: &str) -> Option<ClusterId> {
+    u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32).map(u128::to_be_bytes)
+}
+
+/// Checks that `name` is valid as a server's name.
+pub(crate) fn check_name(name: &str) -> Result<(), NodeError> {
+    if valid_name(name) {
+        return Ok(());
+    }
+    let text = format!("invalid server name {name:?}: use letters, digits, '-', '_' and '.'");
+    Err(NodeError::not_applied(Code::BadRequest, text))
+}

@@ -1,0 +1,101 @@
+//! After a recovery, the survivor stops the servers of its old cluster if they come back.
+//!
+//! They cannot disturb the new cluster, which has another id. But they may still be a majority of the
+//! old one. The survivor contacts them with its old identity and keys, because they believe no other.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_storage::offline::OldCluster;
+use quorate_storage::task::Blocking;
+use quorate_tls::KeyError;
+
+use super::join::parse_cluster_id;
+use crate::clock::Clock;
+use crate::error::Code;
+use crate::message::Request;
+use crate::node::options::NodeOptions;
+use crate::node::security::keys;
+use crate::node::shared::core::Core;
+use crate::node::shared::lanes::ASK;
+use crate::repeated::Repeated;
+use crate::transport::Dial;
+use crate::transport::frame::{ClusterId, Route};
+use crate::transport::lane::{CallError, Lane};
+use crate::transport::tls::{Handshakes, TlsDial};
+
+/// Interval of the attempts. By default, servers need longer to elect a primary.
+const PAUSE: Duration = Duration::from_millis(200);
+const LOG_PERIOD: Duration = Duration::from_secs(30);
+/// How long after the recovery the survivor looks for old servers. Its old certificate lasts as long.
+const WATCH: Duration = Duration::from_secs(10 * 24 * 3_600);
+
+/// The old cluster, and the means to reach it.
+pub(crate) struct Predecessor {
+    old: OldCluster,
+    kept: PathBuf,
+    dial: Arc<dyn Dial>,
+    handshakes: Handshakes,
+    clock: Arc<dyn Clock>,
+    blocking: Blocking,
+}
+
+impl Predecessor {
+    /// Returns `None` unless this server is the survivor of a recent recovery.
+    pub(crate) fn find<L>(options: &NodeOptions<L>) -> Option<Self> {
+        let NodeOptions { dir, dial, handshakes, clock, medium, .. } = options;
+        let old = OldCluster::read(dir).inspect_err(|error| warn(dir, error)).ok()??;
+        let (dial, handshakes, clock) = (dial.clone(), handshakes.clone(), clock.clone());
+        Some(Self { kept: old.kept_in(dir), old, dial, handshakes, clock, blocking: medium.blocking })
+            .filter(Self::is_recent)
+    }
+
+    fn is_recent(&self) -> bool {
+        Duration::from_millis(self.clock.wall().saturating_sub(self.old.recovered_ms)) < WATCH
+    }
+
+    async fn lanes(&self, core: &Core) -> Result<Vec<Lane>, KeyError> {
+        let mut dial = self.dial.clone();
+        if let Some(keyring) = keys::open(&self.kept, &core.info, &self.clock, self.blocking).await? {
+            dial = Arc::new(TlsDial::new(dial, keyring, self.handshakes.clone()));
+        }
+        let (cluster, from) = (parse_cluster_id(&self.old.cluster_id).unwrap_or_default(), self.old.node_id);
+        let lanes = self
+            .old
+            .peers
+            .iter()
+            .map(|(&to, peer)| Lane::new(dial.clone(), peer.clone(), Route { cluster, from, to }));
+        Ok(lanes.collect())
+    }
+
+    /// Asks the old servers to stop. Skips addresses that members of the new cluster `by` use.
+    pub(crate) async fn stop_servers(self, core: Arc<Core>, by: ClusterId) {
+        let mut lanes =
+            self.lanes(&core).await.inspect_err(|error| warn(&self.kept, error)).unwrap_or_default();
+        let refusals = Repeated::every(LOG_PERIOD);
+        while self.is_recent() && !lanes.is_empty() {
+            let members = core.members();
+            lanes.retain(|lane| members.values().all(|member| member.peer != lane.peer()));
+            let request = Request::Superseded { by };
+            let answers = join_all(lanes.iter().map(|lane| lane.call(&request, ASK))).await;
+            for (peer, answer) in lanes.iter().map(Lane::peer).zip(answers) {
+                match answer {
+                    Ok(_) => tracing::warn!(peer, "stopped a server of the old cluster"),
+                    Err(CallError::Peer(error))
+                        if error.code != Code::Misdirected && refusals.note().is_some() =>
+                    {
+                        tracing::error!(peer, %error, "a server of the old cluster refuses to stop; stop it yourself");
+                    }
+                    Err(_) => {}
+                }
+            }
+            core.pace(PAUSE).await;
+        }
+    }
+}
+
+fn warn(dir: &Path, error: &dyn std::error::Error) {
+    tracing::warn!(dir = %dir.display(), %error, "cannot stop the servers of the old cluster");
+}

@@ -1,0 +1,201 @@
+//! The periodic work of a node: it flushes the tables, purges the log, logs ticks and checkpoints,
+//! and catches up after a start.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use quorate_machine::SystemCommand;
+use quorate_machine::delta::{Command, SYSTEM_SERVICE};
+use quorate_service::codec;
+use quorate_service::tables::Damage;
+use quorate_storage::state_machine::State;
+use tokio::time::Instant;
+
+use super::checkpoints::Checkpoints;
+use crate::node::requests::admission::Admission;
+use crate::node::requests::leader_clock::LeaderClock;
+use crate::node::requests::proposer::Proposer;
+use crate::node::requests::reader::Reader;
+use crate::node::shared::core::{Core, POLL};
+use crate::node::shared::lifecycle::Life;
+
+/// Time before dirty rows are flushed, if flushes are short.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum time before dirty rows are flushed.
+const MAX_FLUSH_INTERVAL: Duration = Duration::from_secs(20);
+/// The interval is at least this many times as long as a flush takes. A flush of a large table
+/// writes nearly all of its pages, even if only one row in a thousand has changed.
+const FLUSH_PAUSES: u32 = 20;
+/// Maximum number of log entries between flushes. It bounds the replay after a crash, and the size
+/// of the log.
+const FLUSH_ENTRIES: u64 = 20_000;
+/// Maximum size of the log, in bytes, whatever the number of its entries.
+const LOG_BYTES: u64 = 256 << 20;
+/// The same limit while the free disk space is low.
+const LOG_BYTES_LOW: u64 = 64 << 20;
+/// Interval at which a primary checks whether a tick is due.
+const TICK: Duration = Duration::from_millis(100);
+/// Maximum time between two logged times, in milliseconds. A wall clock that is far ahead of the
+/// logged time would not be trusted.
+const LOG_TIME: u64 = 600_000;
+/// Interval at which a primary whose wall clock is ignored compares it with the others.
+const CLOCKS: Duration = Duration::from_secs(1);
+/// Time limit for one attempt to catch up. The next attempt asks the primary for its new commit
+/// index.
+const CATCH_UP: Duration = Duration::from_secs(30);
+
+/// The part that maintains the tables, the log and the logged time.
+pub(crate) struct Upkeep {
+    core: Arc<Core>,
+    life: Arc<Life>,
+    state: State,
+    clock: Arc<LeaderClock>,
+    admission: Arc<Admission>,
+    proposer: Arc<Proposer>,
+}
+
+impl Upkeep {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        life: Arc<Life>,
+        state: State,
+        clock: Arc<LeaderClock>,
+        admission: Arc<Admission>,
+        proposer: Arc<Proposer>,
+    ) -> Self {
+        Self { core, life, state, clock, admission, proposer }
+    }
+
+    /// Returns the index up to which the log should be purged if it exceeds its maximum size. The
+    /// number of entries has a limit of its own.
+    fn excess(&self, flushed: u64) -> Option<u64> {
+        let log = self.state.log();
+        let most = if self.admission.disk.is_low() { LOG_BYTES_LOW } else { LOG_BYTES };
+        let bytes = log.disk_bytes();
+        let (first, last) = log.range().filter(|_| bytes > most)?;
+        // Keep about half of the maximum, so that this is rare. Entries differ in size, so it is an
+        // estimate.
+        let kept = (last + 1 - first) * (most / 2) / bytes;
+        let upto = flushed.min(last.saturating_sub(kept));
+        (upto >= first).then_some(upto)
+    }
+}
+
+/// Flushes the tables and purges the log when necessary.
+pub(crate) async fn flush(upkeep: Arc<Upkeep>) {
+    let Upkeep { core, life, state, .. } = &*upkeep;
+    let mut last = Instant::now();
+    loop {
+        let forced = tokio::select! {
+            biased;
+            () = state.flush_wanted() => true,
+            () = core.pace(POLL) => false,
+        };
+        let flushed = state.last_flush().applied.map_or(0, |id| id.index);
+        if let Some(upto) = upkeep.excess(flushed)
+            && let Err(e) = core.raft.trigger().purge_log(upto).await
+        {
+            return life.fail(&e);
+        }
+        let applied = state.applied().borrow().log_id.as_ref().map_or(0, |id| id.index);
+        let interval = (state.flush_time() * FLUSH_PAUSES).clamp(FLUSH_INTERVAL, MAX_FLUSH_INTERVAL);
+        let due = applied >= flushed + FLUSH_ENTRIES || (applied > flushed && last.elapsed() >= interval);
+        if !forced && !due {
+            continue;
+        }
+        if forced {
+            // Do not flush through openraft, whose state machine may be waiting for this flush.
+            if let Err(e) = state.flush_for_snapshot().await {
+                return life.fail(format!("cannot flush the tables: {e}"));
+            }
+        }
+        // To openraft, a flush is a snapshot, after which it purges the log.
+        if let Err(e) = core.raft.trigger().snapshot().await {
+            return life.fail(&e);
+        }
+        last = Instant::now();
+    }
+}
+
+/// On the primary: logs ticks and checkpoints when they are due.
+pub(crate) async fn tick(upkeep: Arc<Upkeep>) {
+    let Upkeep { core, life, state, clock, admission, proposer } = &*upkeep;
+    let system = |command: SystemCommand| Command::sessionless(SYSTEM_SERVICE, codec::encode(&command));
+    let mut compared = Instant::now();
+    let mut leads = Instant::now();
+    loop {
+        core.pace(if core.is_leader() { TICK } else { POLL }).await;
+        if !core.is_leader() || admission.disk.is_low() {
+            leads = Instant::now();
+            continue;
+        }
+        let looked = state.read(|machine| {
+            Ok((machine.next_deadline()?, machine.settings()?, machine.time(), machine.revision()))
+        });
+        let (deadline, settings, last, revision) = match looked {
+            Ok(Ok(looked)) => looked,
+            Ok(Err::<_, Damage>(damage)) => return life.fail(damage),
+            Err(e) => return life.fail(e),
+        };
+        let term = core.metrics.borrow_watched().current_term;
+        let mut now = clock.now(term, last);
+        if clock.ahead().is_some() && compared.elapsed() >= CLOCKS {
+            clock.compare(term).await;
+            compared = Instant::now();
+            now = clock.now(term, last);
+        }
+        let due = deadline.is_some_and(|deadline| deadline <= now) || (last > 0 && now >= last + LOG_TIME);
+        if due {
+            let limit = Instant::now() + Duration::from_secs(5);
+            if let Err(e) = proposer.propose_here(system(SystemCommand::Tick), limit).await {
+                tracing::debug!(error = %e, "tick not logged");
+            }
+        }
+        let checkpoint = state.checkpoints().borrow().last().copied();
+        let since =
+            checkpoint.map_or(leads.elapsed(), |at| Duration::from_millis(now.saturating_sub(at.time)));
+        if settings.checkpoint_interval().is_due(checkpoint.as_ref(), revision, since)
+            && let Err(e) = proposer.log_alone(system(SystemCommand::Checkpoint)).await
+        {
+            tracing::debug!(error = %e, "checkpoint not logged");
+        }
+    }
+}
+
+/// Catches up after a start. First it waits until all entries that were in the log at the start are
+/// committed and applied, or truncated. Then it waits until everything that the primary has
+/// committed is applied here.
+pub(crate) async fn recover(
+    core: Arc<Core>,
+    life: Arc<Life>,
+    reader: Arc<Reader>,
+    checkpoints: Arc<Checkpoints>,
+) {
+    let mut metrics = core.raft.metrics();
+    let at_start = metrics.borrow_watched().last_log_index.unwrap_or(0);
+    loop {
+        let recovered = {
+            let metrics = metrics.borrow_watched();
+            let committed = metrics.cluster_committed.as_ref().map(|id| id.index);
+            let applied = metrics.last_applied.as_ref().map(|id| id.index);
+            let wanted = at_start.min(metrics.last_log_index.unwrap_or(0));
+            committed.is_some_and(|index| index >= wanted) && applied.is_some_and(|index| index >= wanted)
+        };
+        if recovered {
+            break;
+        }
+        if metrics.changed().await.is_err() {
+            return;
+        }
+    }
+    // A server that was down lacks entries that are not in its own log. It is not ready until it
+    // has them. Otherwise an operator might already stop the next server for an upgrade.
+    while let Err(error) = reader.catch_up(false, Instant::now() + CATCH_UP).await {
+        tracing::debug!(%error, "not caught up yet, retrying");
+        core.pace(POLL).await;
+    }
+    checkpoints.compare_at_start().await;
+    life.recover();
+    tracing::info!("caught up with the cluster, ready to serve");
+}

@@ -1,0 +1,161 @@
+//! Keeps this server's addresses in the membership up to date. While this server hears no primary,
+//! it also asks whether it is still a member.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+
+use super::joins::Arrivals;
+use crate::error::{Code, NodeError};
+use crate::message::{Reply, Request};
+use crate::node::peers::member_search::Seeker;
+use crate::node::shared::core::Core;
+use crate::node::shared::lanes::Lanes;
+use crate::node::shared::lifecycle::Life;
+use crate::transport::lane::CallError;
+
+/// Time limit for one request to one peer.
+const ATTEMPT: Duration = Duration::from_secs(5);
+/// Pause after each round.
+const PAUSE: Duration = Duration::from_millis(300);
+
+/// How this server appears in the latest membership that it has.
+enum Standing {
+    /// It has no membership yet, so it is a new server.
+    New,
+    /// It is a member, but with other addresses.
+    Moved,
+    /// It is a member with its current addresses. Or it is missing: the membership may come from a
+    /// snapshot that is older than this server's membership.
+    Settled,
+}
+
+/// The part that reports this server to the cluster.
+pub(crate) struct Announcer {
+    core: Arc<Core>,
+    life: Arc<Life>,
+    lanes: Arc<Lanes>,
+    seeker: Arc<Seeker>,
+    /// Handles the report if this server itself is the primary.
+    arrivals: Arc<Arrivals>,
+    /// The last error that was logged for each address.
+    logged: BTreeMap<String, String>,
+}
+
+impl Announcer {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        life: Arc<Life>,
+        lanes: Arc<Lanes>,
+        seeker: Arc<Seeker>,
+        arrivals: Arc<Arrivals>,
+    ) -> Self {
+        Self { core, life, lanes, seeker, arrivals, logged: BTreeMap::new() }
+    }
+
+    /// Runs until the node stops or the cluster refuses this server.
+    pub(crate) async fn run(mut self) {
+        loop {
+            let standing = self.standing();
+            let result = match standing {
+                Standing::New => self.announce().await,
+                Standing::Settled if self.core.working_leader().is_some() => {
+                    self.core.note_removal(None);
+                    // The previous primary may have failed right after it added a member.
+                    self.arrivals.record_members().await
+                }
+                Standing::Moved | Standing::Settled => self.ask_standing().await,
+            };
+            if let Err(e) = result {
+                // A refusal that may be retried is not final. Nor is any refusal while this server
+                // appears as a settled member: then it waits for the other members.
+                let is_final = e.code == Code::Refused && e.retry_after_ms.is_none();
+                if is_final && !matches!(standing, Standing::Settled) {
+                    let cause = format!("this server cannot take part in its cluster: {}", e.detail);
+                    return self.life.fail(cause);
+                }
+                tracing::debug!(error = %e, "reporting this server to the cluster failed, retrying");
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    fn standing(&self) -> Standing {
+        let metrics = self.core.metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        match membership.get_node(&self.core.id) {
+            Some(info) if *info != self.core.info => Standing::Moved,
+            None if membership.nodes().next().is_none() => Standing::New,
+            _ => Standing::Settled,
+        }
+    }
+
+    async fn announce(&mut self) -> Result<(), NodeError> {
+        if self.core.is_leader() {
+            return self.arrivals.announced(self.core.id, self.core.info.clone()).await;
+        }
+        let request = Request::Announce { node_id: self.core.id, info: self.core.info.clone() };
+        match self.ask_anybody(&request).await? {
+            Reply::Announced => Ok(()),
+            _ => Err(another_question()),
+        }
+    }
+
+    /// Asks whether this server is still a member, and reports its addresses.
+    async fn ask_standing(&mut self) -> Result<(), NodeError> {
+        if self.core.working_leader() == Some(self.core.id) {
+            return self.arrivals.announced(self.core.id, self.core.info.clone()).await;
+        }
+        let membership = *self.core.metrics.borrow_watched().membership_config.log_id();
+        let request =
+            Request::StillMember { node_id: self.core.id, info: self.core.info.clone(), membership };
+        match self.ask_anybody(&request).await? {
+            Reply::StillMember(removal) => self.core.note_removal(removal),
+            _ => return Err(another_question()),
+        }
+        Ok(())
+    }
+
+    /// Sends the request to one address after the other until a server answers. A server of another
+    /// cluster may have one of the addresses by now. That is an error only if it is true of all of
+    /// them.
+    async fn ask_anybody(&mut self, request: &Request) -> Result<Reply, NodeError> {
+        let peers = self.seeker.candidates().await;
+        let mut last = NodeError::not_applied(Code::NotFound, "no peer address is known");
+        let mut ours = peers.len();
+        for peer in &peers {
+            let error = match self.lanes.dial_anew(0, peer.clone()).call(request, ATTEMPT).await {
+                Ok(reply) => return Ok(reply),
+                Err(CallError::Peer(e)) => e,
+                Err(e) => NodeError::not_applied(Code::NoPrimary, e.to_string()),
+            };
+            match error.code {
+                Code::Refused => return Err(error),
+                Code::Misdirected => ours -= 1,
+                _ => {}
+            }
+            let foreign = matches!(error.code, Code::Misdirected | Code::BadRequest | Code::Failed);
+            if foreign
+                && self.logged.insert(peer.clone(), error.detail.clone()).as_ref() != Some(&error.detail)
+            {
+                tracing::warn!(%peer, %error, "peer address is not usable for this cluster");
+            }
+            last = error;
+        }
+        if ours == 0 && !peers.is_empty() {
+            let text = format!(
+                "none of the servers at {} belongs to this server's cluster: {}",
+                peers.join(", "),
+                last.detail
+            );
+            return Err(NodeError::not_applied(Code::Refused, text));
+        }
+        Err(last)
+    }
+}
+
+fn another_question() -> NodeError {
+    NodeError::not_applied(Code::Failed, "the peer sent a reply of the wrong type")
+}

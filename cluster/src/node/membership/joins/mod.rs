@@ -1,0 +1,358 @@
+//! How the primary handles servers that report to it: new servers, members that have moved, and
+//! removed servers that are still running.
+//!
+//! If two servers have the same name, address or node id, the second one is refused, and the
+//! primary logs it. The cause is usually a configuration or a data directory that was copied to a
+//! second host.
+//!
+//! A removed server gets no more entries, so it may never see the entry that removed it. The
+//! primary notifies it once. In addition, the server asks as soon as it no longer hears a primary.
+//! When it knows that it was removed, it stops serving but keeps running, because it may be added
+//! again with its data.
+
+mod conflicts;
+mod removed_servers;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use quorate_machine::Reader;
+use quorate_machine::access::{AccessCommand, AccessReply};
+use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult, SYSTEM_SERVICE};
+use quorate_machine::secrets;
+use quorate_machine::{SystemCommand, SystemReply};
+use quorate_service::codec;
+use quorate_service::tables::Damage;
+use quorate_storage::raft_types::{LogId, NodeId, NodeInfo};
+use quorate_storage::state_machine::State;
+use quorate_tls::{Issued, Keyring};
+use tokio::time::Instant;
+
+use self::conflicts::Namesakes;
+use self::removed_servers::Strays;
+use super::changes::{CHANGE_TIMEOUT, Change, Changes};
+use crate::error::{Code, NodeError};
+use crate::message::{JoinReply, JoinRequest, JoinWithToken, Removal};
+use crate::node::directory::join::check_name;
+use crate::node::requests::proposer::Proposer;
+use crate::node::security::keys::subject_of;
+use crate::node::shared::core::{Core, RETRY_PAUSE};
+use crate::node::shared::lanes::Lanes;
+use crate::node::shared::log_ids::show_log_id;
+use crate::transport::server::note_refused;
+
+/// A server that was just removed asks about its membership within this time.
+const STRAY_SOON: Duration = Duration::from_secs(2);
+
+type Result<T> = std::result::Result<T, NodeError>;
+
+/// The part that adds servers to the membership. Only the primary adds them.
+pub(crate) struct Arrivals {
+    core: Arc<Core>,
+    lanes: Arc<Lanes>,
+    state: State,
+    proposer: Arc<Proposer>,
+    changes: Arc<Changes>,
+    strays: Strays,
+    namesakes: Namesakes,
+    /// `None` if the cluster is not secured.
+    keyring: Option<Keyring>,
+}
+
+impl Arrivals {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        lanes: Arc<Lanes>,
+        state: State,
+        proposer: Arc<Proposer>,
+        changes: Arc<Changes>,
+        keyring: Option<Keyring>,
+    ) -> Self {
+        let (strays, namesakes) = (Strays::default(), Namesakes::default());
+        Self { core, lanes, state, proposer, changes, strays, namesakes, keyring }
+    }
+
+    /// Returns the names of removed servers that are still running.
+    pub(crate) fn strays(&self) -> Vec<String> {
+        self.strays.names()
+    }
+
+    /// Assigns a node id to a joining server.
+    pub(crate) async fn admit(&self, request: JoinRequest) -> Result<JoinReply> {
+        self.check_newcomer(&request)?;
+        Ok(self.join_reply(self.allocate_node_id(&request.info.name).await?))
+    }
+
+    fn check_newcomer(&self, request: &JoinRequest) -> Result<()> {
+        // A token is a valid name, and the name goes into the log.
+        secrets::refuse("the server's name", &request.info.name)
+            .map_err(|text| NodeError::not_applied(Code::BadRequest, text))?;
+        check_name(&request.info.name)?;
+        self.check_services(&request.services)?;
+        self.check_name_free(&request.info, 0)
+    }
+
+    fn join_reply(&self, node_id: NodeId) -> JoinReply {
+        let peers = self.core.members().into_values().map(|info| info.peer).collect();
+        JoinReply { cluster: self.lanes.cluster(), node_id, peers }
+    }
+
+    /// Assigns a node id to a server that joins with a token, and signs its certificate.
+    pub(crate) async fn admit_with_token(&self, request: JoinWithToken) -> Result<(JoinReply, Issued)> {
+        let Some(keyring) = &self.keyring else {
+            let text = "this cluster is not secured: start the server without --token-file";
+            return Err(NodeError::not_applied(Code::Refused, text));
+        };
+        let JoinWithToken { join, secret, public_key } = &request;
+        let (hash, request) = (secret.hash(), secret.hash_with(&codec::encode(&(join, public_key))));
+        let earlier = self.read(|reader| reader.admitted(&request))?;
+        // The state records a new member a moment later than the membership does.
+        if earlier.is_none_or(|id| self.core.member(id).is_some()) {
+            // A stranger must neither write to the log, nor learn anything from an error.
+            self.check_token(&hash)?;
+        }
+        // A wrong configuration must not use up the token.
+        self.check_newcomer(join)?;
+        let node_id = match earlier {
+            Some(id) => id,
+            None => self.allocate_node_id(&join.info.name).await?,
+        };
+        // A repeated request goes through the log, too: only a new entry shows whether it has expired.
+        let node_id = self.use_token(hash, request, node_id).await?;
+        let subject = subject_of(self.core.identity.cluster_id.clone(), node_id, &join.info);
+        let issued = keyring.admit(&subject, public_key);
+        let issued = issued.map_err(|error| NodeError::not_applied(Code::Refused, error.to_string()))?;
+        tracing::info!(name = subject.name, node_id = subject.node_id, "certificate signed for a new server");
+        Ok((self.join_reply(node_id), issued))
+    }
+
+    /// Returns `node_id`, or the node id that an earlier attempt of the same request got.
+    async fn use_token(&self, hash: [u8; 32], request: [u8; 32], node_id: NodeId) -> Result<NodeId> {
+        let admit = AccessCommand::AdmitServer { hash, request, node_id };
+        let body = codec::encode(&admit);
+        let is_known = self.read(|reader| Ok(reader.versions().has_command(ACCESS_SERVICE, &body)))?;
+        let command = if is_known { admit } else { AccessCommand::UseServerToken { hash } };
+        Ok(match self.run(&command).await? {
+            AccessReply::Admitted(first) => first,
+            AccessReply::Done => node_id,
+        })
+    }
+
+    fn check_token(&self, hash: &[u8; 32]) -> Result<()> {
+        if self.read(|reader| reader.has_server_token(hash))? {
+            return Ok(());
+        }
+        let text = "the token is unknown, was used up or has expired: create one with `quorate token create \
+                    --server`";
+        Err(NodeError::not_applied(Code::Refused, text)).inspect_err(note_refused)
+    }
+
+    /// Fails if the cluster is secured, and the node `id` was removed from it.
+    pub(crate) fn check_not_removed(&self, id: NodeId) -> Result<()> {
+        let is_outside = self.keyring.is_some() && !self.core.may_be_member(id);
+        if !is_outside || !self.read(|reader| reader.has_joined(id))? {
+            return Ok(());
+        }
+        let text = format!(
+            "node {id} was removed from the cluster. To join as a new replica, run `quorate token create \
+             --server`, and pass the token with --token-file"
+        );
+        Err(NodeError::not_applied(Code::Refused, text)).inspect_err(note_refused)
+    }
+
+    /// Records the new members of a secured cluster. Without the record, a removed server would look
+    /// like one that has just got its certificate.
+    pub(crate) async fn record_members(&self) -> Result<()> {
+        if self.keyring.is_none() || !self.core.is_leader() {
+            return Ok(());
+        }
+        for (node_id, info) in self.core.members() {
+            if !self.read(|reader| reader.has_joined(node_id))? {
+                self.run(&AccessCommand::Joined { node_id, name: info.name }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn read<R>(&self, read: impl FnOnce(&Reader<'_>) -> std::result::Result<R, Damage>) -> Result<R> {
+        let found = self.state.read(read).and_then(|found| found.map_err(std::io::Error::other));
+        found.map_err(|error| NodeError::not_applied(Code::Failed, error.to_string()))
+    }
+
+    async fn run(&self, command: &AccessCommand) -> Result<AccessReply> {
+        let command = Command::sessionless(ACCESS_SERVICE, codec::encode(command));
+        let outcome = self.proposer.propose_here(command, Instant::now() + CHANGE_TIMEOUT).await?;
+        match outcome.result {
+            DeltaResult::Reply(reply) => codec::decode(&reply).map_err(unexpected),
+            DeltaResult::Refused(refusal) => Err(NodeError::not_applied(Code::Refused, refusal.detail)),
+            other => Err(unexpected(other)),
+        }
+    }
+
+    /// Refuses a server whose program lacks a service. Its state would silently differ from the
+    /// others.
+    fn check_services(&self, has: &[String]) -> Result<()> {
+        let mut lacks = self.state.registry().names();
+        let versions = self.read(|reader| Ok(reader.versions().clone()))?;
+        lacks.retain(|name| !has.contains(name) && versions.of(name).is_some());
+        if lacks.is_empty() {
+            return Ok(());
+        }
+        let text = format!(
+            "its program lacks services that this cluster runs: {}. Start it with the same program as the \
+             other servers",
+            lacks.join(", ")
+        );
+        Err(NodeError::not_applied(Code::Refused, text))
+    }
+
+    async fn allocate_node_id(&self, name: &str) -> Result<NodeId> {
+        let command = SystemCommand::AllocateNodeId { name: name.to_owned() };
+        let command = Command::sessionless(SYSTEM_SERVICE, codec::encode(&command));
+        let outcome = self.proposer.propose_here(command, Instant::now() + CHANGE_TIMEOUT).await?;
+        match outcome.result {
+            DeltaResult::Reply(reply) => match codec::decode(&reply) {
+                Ok(SystemReply::NodeId(id)) => Ok(id),
+                other => Err(unexpected(other)),
+            },
+            other => Err(unexpected(other)),
+        }
+    }
+
+    /// Adds the server to the membership, or updates its addresses there.
+    pub(crate) async fn announced(&self, id: NodeId, info: NodeInfo) -> Result<()> {
+        match self.core.member(id) {
+            Some(known) if known == info => Ok(()),
+            Some(known) => {
+                self.check_has_left(id, &known, &info).await?;
+                // Use the new address immediately. Without this server there may be no majority to
+                // change the membership.
+                self.lanes.found(id, &known, &info.peer);
+                let moved = Change::SetNodes(BTreeMap::from([(id, info.clone())]));
+                self.changes.submit(moved, true, None).await?;
+                tracing::info!(
+                    node_id = id, name = %info.name, peer = %info.peer, url = %info.url,
+                    "peer address changed"
+                );
+                Ok(())
+            }
+            None => {
+                self.check_not_removed(id)?;
+                self.check_name_free(&info, id)?;
+                let added = Change::AddNodes(BTreeMap::from([(id, info.clone())]));
+                self.changes.submit(added, true, None).await?;
+                tracing::info!(node_id = id, name = %info.name, peer = %info.peer, "learner added");
+                self.record_members().await
+            }
+        }
+    }
+
+    /// Checks that no other live member has the name or the address.
+    fn check_name_free(&self, info: &NodeInfo, id: NodeId) -> Result<()> {
+        for (other, known) in self.core.members() {
+            let clash = known.name == info.name || known.peer == info.peer;
+            if other != id && clash && self.core.alive(other) {
+                let text = format!(
+                    "{} at {} (node {other}) is already a live member. Give the new server another name and \
+                     address, or stop the other one first",
+                    known.name, known.peer
+                );
+                // A joining server may be that member itself, wiped and restarted. Its old replica
+                // counts as alive for a while.
+                let patience = if id == 0 { self.core.recent() } else { Duration::ZERO };
+                return Err(self.refuse_namesake(info, text, patience));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a member that reports a new address no longer answers at the old one. Otherwise
+    /// its directory was copied, and both copies would vote.
+    async fn check_has_left(&self, id: NodeId, known: &NodeInfo, info: &NodeInfo) -> Result<()> {
+        if known.peer == info.peer || id == self.core.id || !self.lanes.answers_at(id, &known.peer).await {
+            return Ok(());
+        }
+        let text = format!(
+            "{} (node {id}) still answers at {}, so the server at {} has a copy of its data directory. Two \
+             servers must not have the same node id: stop one of them, and delete the directory of the copy",
+            known.name, known.peer, info.peer
+        );
+        Err(self.refuse_namesake(info, text, Duration::ZERO))
+    }
+
+    /// Creates the error, and logs the refusal if it has lasted for `patience`.
+    fn refuse_namesake(&self, info: &NodeInfo, text: String, patience: Duration) -> NodeError {
+        if self.namesakes.should_log(info, patience, Instant::now()) {
+            let (name, peer, url) = (&info.name, &info.peer, &info.url);
+            tracing::warn!(
+                %name, %peer, %url, why = %text,
+                "refused a second server with the same name or address"
+            );
+        }
+        NodeError::not_applied(Code::Refused, text)
+    }
+
+    /// Answers a server that asks whether it is still a member, and records its new address if it
+    /// is.
+    ///
+    /// The proof of a removal is a committed membership without the server. It is valid if this
+    /// primary has committed at least as much as the server knows, because then no later membership
+    /// that the server knows can be committed any more (Ongaro 2014, §3.6.3). The answer does no
+    /// harm if this primary has been deposed in the meantime: if the server is added again, it
+    /// hears that from the new primary.
+    pub(crate) async fn still_member(
+        &self,
+        id: NodeId,
+        info: NodeInfo,
+        known: Option<LogId>,
+    ) -> Result<Option<Removal>> {
+        if self.core.member(id).is_some() {
+            self.announced(id, info).await?;
+            return Ok(None);
+        }
+        let removal = {
+            let metrics = self.core.metrics.borrow_watched();
+            let committed = &metrics.committed_membership_config;
+            if metrics.local_committed < known || committed.membership().get_node(&id).is_some() {
+                let text = "the primary does not know yet which membership is committed; ask again";
+                return Err(NodeError::not_applied(Code::NoPrimary, text).retry_after(100));
+            }
+            let others = committed.membership().nodes().filter(|(other, _)| **other != self.core.id);
+            let mut urls = vec![self.core.info.url.clone()];
+            urls.extend(others.map(|(_, info)| info.url.clone()));
+            Removal { membership: show_log_id(committed.log_id().as_ref()), urls }
+        };
+        self.strays.note(id, info);
+        Ok(Some(removal))
+    }
+
+    /// Adds a removed server that is still running as a learner again, with its data, if the
+    /// membership's log id is still `seen`. Returns the new log id of the membership.
+    pub(crate) async fn take_back(&self, name: &str, seen: LogId) -> Result<LogId> {
+        let patience = Instant::now() + STRAY_SOON;
+        let (id, info) = loop {
+            match self.strays.named(name) {
+                Some(stray) => break stray,
+                None if Instant::now() >= patience => return Err(self.core.not_found(name)),
+                None => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        };
+        if self.core.member(id).is_some() {
+            // The server is a member again already.
+            self.strays.forget(id);
+            return Ok(seen);
+        }
+        self.check_name_free(&info, id)?;
+        let back = Change::AddNodes(BTreeMap::from([(id, info.clone())]));
+        let taken = self.changes.submit(back, true, Some(seen)).await?;
+        tracing::info!(node_id = id, %name, peer = %info.peer, "learner added");
+        self.strays.forget(id);
+        Ok(taken)
+    }
+}
+
+fn unexpected(reply: impl std::fmt::Debug) -> NodeError {
+    NodeError::unknown(Code::Failed, format!("unexpected reply: {reply:?}"))
+}

@@ -1,0 +1,13 @@
+//! Who is a member of the cluster, and how that changes.
+//!
+//! | module | job | owns |
+//! |---|---|---|
+//! | `changes` | makes one membership change at a time | the lock for it |
+//! | `joins` | on the primary: handles servers that join, move or come back | the lists of removed and of rejected servers |
+//! | `announce` | on every server: reports its own addresses to the primary | – |
+//! | `operations` | promote, demote, remove, replace | – |
+
+pub(super) mod announce;
+pub(super) mod changes;
+pub(super) mod joins;
+pub(super) mod operations;

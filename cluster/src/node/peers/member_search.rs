@@ -1,0 +1,213 @@
+//! How members find each other while there is no primary, even if all of them have new addresses.
+//!
+//! While a server hears no primary, it looks for the other members at their addresses in the
+//! membership, at the addresses that it got when it joined, at those of `--join`, and at those that
+//! other members report. It asks each server that answers for its identity and for the addresses of
+//! the others. Only servers of this cluster answer, because each frame names the cluster. A found
+//! member must have the node id and the name that the membership lists. Raft then uses the new
+//! address ([`Addresses`]) until a primary records it in the membership.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_storage::raft_types::{NodeId, NodeInfo};
+use tokio::time::Instant;
+
+use crate::error::{Code, NodeError};
+use crate::message::{Found, Reply, Request};
+use crate::node::shared::core::Core;
+use crate::node::shared::lanes::Lanes;
+use crate::node::shared::missing_members::Sought;
+use crate::transport::lane::CallError;
+
+/// Interval between two rounds of the search.
+const PAUSE: Duration = Duration::from_millis(500);
+/// Time limit for one answer.
+const ATTEMPT: Duration = Duration::from_secs(1);
+/// Interval at which the missing members are logged.
+const REPORT: Duration = Duration::from_secs(10);
+/// Maximum number of addresses from other members that a server tries.
+const MAX_NAMED: usize = 64;
+
+/// The part that looks for members that have moved.
+pub(crate) struct Seeker {
+    core: Arc<Core>,
+    lanes: Arc<Lanes>,
+    /// The addresses of `--join`.
+    join: Vec<String>,
+}
+
+/// Looks for the other members whenever this server hears no primary.
+pub(crate) async fn run(seeker: Arc<Seeker>) {
+    let core = &seeker.core;
+    loop {
+        core.pace(PAUSE).await;
+        let alone = core.voters().iter().all(|id| *id == core.id);
+        if core.working_leader().is_some() || core.is_removed() || alone {
+            core.seeking.end();
+            continue;
+        }
+        seeker.seek().await;
+        seeker.report();
+    }
+}
+
+impl Seeker {
+    pub(crate) fn new(core: Arc<Core>, lanes: Arc<Lanes>, join: Vec<String>) -> Self {
+        Self { core, lanes, join }
+    }
+
+    /// Returns the addresses, other than its own, where this server looks for others: the members'
+    /// addresses first.
+    pub(crate) async fn candidates(&self) -> Vec<String> {
+        let hints = self.core.identity.seeds.iter().chain(&self.join);
+        let hints = join_all(hints.map(|peer| self.lanes.resolve(peer))).await;
+        let others = self.core.members().into_iter().filter(|(id, _)| *id != self.core.id);
+        let mut peers = Vec::new();
+        for (id, info) in others {
+            peers.push(self.lanes.address_of(id, &info));
+            peers.push(info.peer);
+        }
+        peers.extend(hints.into_iter().flatten());
+        peers.extend(self.core.seeking.round().named.iter().cloned());
+        let mut seen = BTreeSet::from([self.core.info.peer.clone()]);
+        peers.retain(|peer| seen.insert(peer.clone()));
+        peers
+    }
+
+    /// Does one round of the search: asks at all addresses concurrently and records which member
+    /// was found where.
+    async fn seek(&self) {
+        let asked = self.candidates().await;
+        let answers = asked.iter().map(|peer| async move {
+            let (here, known) = self.meet(peer).await?;
+            self.recognize(&here).await.map(|()| (here.node_id, known))
+        });
+        let answers = join_all(answers).await;
+        let mut causes: BTreeMap<String, String> = BTreeMap::new();
+        let mut met = BTreeSet::new();
+        let mut named = BTreeSet::new();
+        for (peer, answer) in asked.into_iter().zip(answers) {
+            match answer {
+                Ok((id, known)) => {
+                    met.insert(id);
+                    causes.insert(peer, "another member has this address".to_owned());
+                    named.extend(known.into_iter().map(|found| found.info.peer));
+                }
+                Err(cause) => {
+                    causes.insert(peer, cause);
+                }
+            }
+        }
+        let sought =
+            self.core.members().into_iter().filter(|(id, _)| *id != self.core.id && !met.contains(id));
+        let missing: Vec<Sought> = sought
+            .map(|(node_id, info)| {
+                let peer = self.lanes.address_of(node_id, &info);
+                let cause = match peer == self.core.info.peer {
+                    true => "this server itself has that address now".to_owned(),
+                    false => causes.remove(&peer).unwrap_or_else(|| "it was not tried yet".to_owned()),
+                };
+                Sought { name: info.name, node_id, peer, cause }
+            })
+            .collect();
+        causes.retain(|_, cause| cause != "another member has this address");
+        let mut round = self.core.seeking.round();
+        (round.missing, round.others) = (missing, causes);
+        for peer in named {
+            if round.named.len() < MAX_NAMED {
+                round.named.insert(peer);
+            }
+        }
+    }
+
+    /// Asks the server at an address for its identity and for the addresses of the other members.
+    /// The error says why no other member was found there.
+    async fn meet(&self, peer: &str) -> Result<(Found, Vec<Found>), String> {
+        let here = Found { node_id: self.core.id, info: self.core.info.clone() };
+        match self.lanes.dial_anew(0, peer.to_owned()).call(&Request::Meet(here), ATTEMPT).await {
+            Ok(Reply::Met { here, known }) => Ok((here, known)),
+            Ok(_) => Err("it sent a reply of the wrong type".to_owned()),
+            Err(CallError::Unreachable { cause, .. } | CallError::Lost { cause, .. }) => Err(cause),
+            Err(CallError::TimedOut { after, .. }) => Err(format!("no answer within {after:?}")),
+            Err(CallError::Peer(error)) => Err(error.detail),
+        }
+    }
+
+    /// Answers a member that looks for the others, and records its address.
+    pub(crate) async fn met(&self, from: NodeId, seeker: &Found) -> Result<Reply, NodeError> {
+        if from != seeker.node_id {
+            return Err(NodeError::not_applied(Code::BadRequest, "a server may report only its own address"));
+        }
+        // An unknown server may have a newer membership than this one, so it gets an answer as
+        // well.
+        if let Err(cause) = self.recognize(seeker).await {
+            tracing::debug!(
+                node_id = from, peer = %seeker.info.peer, %cause,
+                "an unrecognized server is looking for members"
+            );
+        }
+        let known = self.core.members().into_iter().map(|(node_id, mut info)| {
+            info.peer = self.lanes.address_of(node_id, &info);
+            Found { node_id, info }
+        });
+        let known = known.filter(|found| found.node_id != self.core.id).collect();
+        Ok(Reply::Met { here: Found { node_id: self.core.id, info: self.core.info.clone() }, known })
+    }
+
+    /// Records the address of a member. Its node id and name must be those of the membership, and
+    /// it must no longer answer at its old address. Otherwise its directory was copied, and the
+    /// copy must not get its messages.
+    async fn recognize(&self, found: &Found) -> Result<(), String> {
+        let Found { node_id, info: NodeInfo { name, peer, .. } } = found;
+        if *node_id == self.core.id {
+            return Err(match *peer == self.core.info.peer {
+                true => "this server itself answers there".to_owned(),
+                false => format!(
+                    "another process with the identity of this server (node {node_id}, {name}) answers \
+                     there: its data directory is a copy of this one. Stop one of the two, and let it rejoin \
+                     with an empty directory"
+                ),
+            });
+        }
+        match self.core.member(*node_id) {
+            None => Err(format!(
+                "{name} (node {node_id}) of this cluster answers there, but this server's membership does \
+                 not include it"
+            )),
+            Some(known) if known.name != *name => Err(format!(
+                "node {node_id} answers there with the name {name}, but the membership lists it as {}",
+                known.name
+            )),
+            Some(known) => {
+                let before = self.lanes.address_of(*node_id, &known);
+                if before != *peer && self.lanes.answers_at(*node_id, &before).await {
+                    return Err(format!(
+                        "{name} (node {node_id}) answers both there and at {before}: one of the two has a \
+                         copy of the other's data directory. Stop the copy, and let it rejoin with an empty \
+                         directory"
+                    ));
+                }
+                if self.lanes.found(*node_id, &known, peer) {
+                    tracing::info!(%name, node_id, %peer, was = %known.peer, "peer address changed");
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Logs which members this server cannot find, at most once in [`REPORT`].
+    fn report(&self) {
+        let Some(text) = self.core.sought() else { return };
+        let mut round = self.core.seeking.round();
+        let due = round.reported.is_none_or(|at| at.elapsed() >= REPORT);
+        // When all servers start together, the first rounds find nobody.
+        if due && self.core.started.elapsed() >= self.core.recent() {
+            round.reported = Some(Instant::now());
+            drop(round);
+            tracing::warn!(cause = text, "no leader: members not found, searching");
+        }
+    }
+}

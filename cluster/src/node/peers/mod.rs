@@ -1,0 +1,13 @@
+//! What this server knows about its peers: their addresses, their identity and their links.
+//!
+//! | module | job | owns |
+//! |---|---|---|
+//! | `member_search` | finds members that have moved, while there is no primary | the addresses of `--join` |
+//! | `senders` | decides which Raft requests this server accepts | what peers report about unknown senders |
+//! | `reachability` | logs leader changes and unreachable peers | – |
+//! | `round_trips` | measures the links for votes and heartbeats | – |
+
+pub(super) mod member_search;
+pub(super) mod reachability;
+pub(super) mod round_trips;
+pub(super) mod senders;

@@ -1,0 +1,77 @@
+//! Keeps the connections for votes and heartbeats open, and reports links that are too slow for them.
+//!
+//! A vote must be answered within the election timeout, and a heartbeat within the heartbeat
+//! interval. A new connection with TLS takes three more round trips, so it must exist beforehand.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_storage::raft_types::{NodeId, NodeInfo};
+use tokio::time::Instant;
+
+use crate::message::{Hello, Request};
+use crate::node::shared::core::Core;
+use crate::node::shared::lanes::Lanes;
+use crate::repeated::Repeated;
+
+/// Interval at which a server pings the other voters.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Time limit for one ping, with the opening of the connection.
+const PING_LIMIT: Duration = Duration::from_secs(2);
+/// A link is too slow if this many pings in a row are.
+const PINGS: usize = 4;
+/// Interval at which a slow link is logged.
+const REPORT: Duration = Duration::from_secs(30);
+
+/// Pings the other voters for as long as the node runs.
+pub(crate) async fn watch(core: Arc<Core>, lanes: Arc<Lanes>) {
+    let reports = Repeated::every(REPORT);
+    // The peer needs some of the time, too.
+    let limit = core.timing.heartbeat.min(core.timing.election.0) * 9 / 10;
+    loop {
+        let (voters, members) = (core.voters(), core.members());
+        lanes.retain(|id| members.contains_key(id));
+        let others =
+            members.iter().filter(|(id, _)| **id != core.id && voters.contains(id) && !core.is_removed());
+        let measured =
+            others.map(async |(id, info)| Some((slow_round_trip(&lanes, *id, info, limit).await?, *id)));
+        let slowest = join_all(measured).await.into_iter().flatten().max();
+        core.note_slow_link(slowest.map(|(time, id)| advice(&core, id, time)));
+        if let Some((time, id)) = slowest
+            && (core.working_leader().is_none() || core.is_leader() && !core.alive(id))
+            && reports.note().is_some()
+        {
+            tracing::warn!(cause = advice(&core, id, time), "peer link too slow for the timeouts");
+        }
+        core.pace(INTERVAL).await;
+    }
+}
+
+/// Returns the shortest round trip to a member if it answers, but never within `limit`.
+async fn slow_round_trip(lanes: &Lanes, id: NodeId, info: &NodeInfo, limit: Duration) -> Option<Duration> {
+    let (lane, ping) = (lanes.control(id, info), Request::Hello(Hello::of(lanes.cluster())));
+    let mut shortest = Duration::MAX;
+    for _ in 0..PINGS {
+        let sent = Instant::now();
+        lane.call(&ping, PING_LIMIT).await.ok()?;
+        shortest = shortest.min(sent.elapsed());
+        if shortest < limit {
+            return None;
+        }
+    }
+    Some(shortest)
+}
+
+/// The values also satisfy the doctor, which wants an election timeout of five round trips.
+fn advice(core: &Core, id: NodeId, round_trip: Duration) -> String {
+    let ms = round_trip.as_millis();
+    let heartbeat = (ms * 2).next_multiple_of(50);
+    format!(
+        "the round trip to {} takes {ms} ms, which is too long for a heartbeat interval of {:?}. Start all \
+         servers with --heartbeat {heartbeat}ms --election-timeout {}ms, or more",
+        core.name_of(id),
+        core.timing.heartbeat,
+        heartbeat * 3,
+    )
+}

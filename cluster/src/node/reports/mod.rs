@@ -1,0 +1,11 @@
+//! What a node reports to operators. Nothing here changes the node.
+//!
+//! | module | job |
+//! |---|---|
+//! | `status` | the status of this server and of the cluster |
+//! | `survey` | the programs and clocks of all members |
+//! | `log_view` | pages of the log |
+
+pub(super) mod log_view;
+pub(super) mod status;
+pub(super) mod survey;

@@ -1,0 +1,233 @@
+//! The status of this server and of the cluster.
+
+use futures_util::future::join_all;
+use openraft::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use quorate_machine::Settings;
+use quorate_storage::raft_types::{NodeId, NodeInfo};
+use quorate_storage::state_machine::Standing;
+
+use crate::error::{Code, NodeError};
+use crate::message::{NodeStatus, Reply, Request};
+use crate::node::requests::mode::settings;
+use crate::node::shared::lanes::ASK;
+use crate::node::shared::log_ids::show_log_id;
+use crate::node::{Node, Parts};
+
+/// The status of the cluster as one server sees it.
+#[derive(Debug, Clone)]
+pub struct ClusterStatus {
+    /// The cluster id, 32 hexadecimal digits.
+    pub cluster_id: String,
+    /// The current Raft term.
+    pub term: u64,
+    /// The name of the primary, if there is one.
+    pub primary: Option<String>,
+    /// Whether the cluster is fully repaired: there is a primary, no membership change is in
+    /// progress, and all members are ready. Witnesses that do not vote are ignored. Servers that
+    /// were removed do not count.
+    pub repaired: bool,
+    /// The log id of the membership, `term-index`.
+    pub membership: String,
+    /// Whether a change of the voters is half done.
+    pub joint: bool,
+    /// The members.
+    pub members: Vec<MemberStatus>,
+    /// The settings of the cluster.
+    pub settings: Settings,
+}
+
+/// The status of one member.
+#[derive(Debug, Clone)]
+pub struct MemberStatus {
+    /// Its node id.
+    pub node_id: NodeId,
+    /// Its name and addresses.
+    pub info: NodeInfo,
+    /// Whether it is a voter.
+    pub voter: bool,
+    /// The status that it reported; `None` if it does not answer.
+    pub status: Option<NodeStatus>,
+    /// Whether the primary knows that it lost acknowledged entries. It is fenced, or will be soon.
+    pub fenced: bool,
+    /// The reason why it is not ready, if known.
+    pub reason: Option<String>,
+}
+
+impl MemberStatus {
+    /// Returns whether it answers, has caught up and has a primary.
+    pub fn ready(&self) -> bool {
+        !self.fenced && self.status.as_ref().is_some_and(|status| status.ready)
+    }
+}
+
+/// Returns false if the leader itself reports that it is not the primary. One that has lost its
+/// majority still sends heartbeats to the remaining members.
+fn serves(members: &[MemberStatus], leader: NodeId) -> bool {
+    let reported =
+        members.iter().find(|member| member.node_id == leader).and_then(|leader| leader.status.as_ref());
+    reported.is_none_or(|status| status.leader == Some(leader))
+}
+
+impl ClusterStatus {
+    /// Returns the node id of the primary, according to the first member that knows one.
+    pub fn leader(&self) -> Option<NodeId> {
+        let leader = self.members.iter().find_map(|member| member.status.as_ref()?.leader);
+        leader.filter(|leader| serves(&self.members, *leader))
+    }
+}
+
+impl Node {
+    /// Returns whether this server has caught up and has a primary.
+    pub fn ready(&self) -> bool {
+        self.check_ready().is_ok()
+    }
+
+    /// Checks that this server is ready.
+    ///
+    /// # Errors
+    /// When it is not ready. The error has the reason.
+    pub fn check_ready(&self) -> Result<(), NodeError> {
+        let Parts { core, life, admission, mode, .. } = &*self.parts;
+        life.check_readable()?;
+        if life.draining() {
+            return Err(NodeError::not_applied(Code::ShuttingDown, "this server is shutting down"));
+        }
+        if let Some(time) = admission.hang() {
+            let text = format!("this server's disk hangs: a sync of its log has not ended for {time:.0?}");
+            return Err(NodeError::not_applied(Code::NotReady, text));
+        }
+        mode.check_data_servers()?;
+        match core.working_leader() {
+            Some(id) if id == core.id => admission.check_commits(),
+            Some(_) => Ok(()),
+            None => Err(core.no_primary()),
+        }
+    }
+
+    /// Returns the status of this server.
+    ///
+    /// # Errors
+    /// When the state cannot be read.
+    pub fn status(&self) -> Result<NodeStatus, NodeError> {
+        let Parts { core, life, state, clock, admission, arrivals, .. } = &*self.parts;
+        let Standing { applied, revision, time, hash, dirty_bytes } =
+            state.standing().map_err(|e| life.broken(&e))?;
+        // Read these before taking the guard below: taking a second one while a writer waits would
+        // deadlock.
+        let (ready, leader) = (self.ready(), core.working_leader());
+        let (strays, heard_of) = match core.is_leader() {
+            true => {
+                let heard = core.members().into_keys().filter(|id| core.alive(*id));
+                (arrivals.strays(), heard.collect())
+            }
+            false => Default::default(),
+        };
+        let metrics = core.metrics.borrow_watched();
+        let heard = metrics.heartbeat.clone().unwrap_or_default();
+        Ok(NodeStatus {
+            node_id: core.id,
+            info: core.info.clone(),
+            term: metrics.current_term,
+            // The leader was read before the term, so it may belong to an earlier term.
+            leader: leader.filter(|leader| metrics.current_leader == Some(*leader)),
+            ready,
+            last_log: metrics.last_log_index.unwrap_or(0),
+            committed: metrics.cluster_committed.as_ref().map_or(0, |id| id.index),
+            applied: applied.map_or(0, |id| id.index),
+            revision,
+            state_hash: hash,
+            time,
+            flushed: state.last_flush().revision,
+            dirty_bytes: dirty_bytes as u64,
+            log_bytes: state.log().disk_bytes(),
+            disk_free: admission.disk.free(),
+            disk_low: admission.disk.is_low(),
+            clock_ahead_ms: clock.ahead(),
+            uptime_secs: core.started.elapsed().as_secs(),
+            silent_ms: heard
+                .into_iter()
+                .map(|(id, at)| (id, at.map(|at| at.elapsed().as_millis() as u64)))
+                .collect(),
+            heard: heard_of,
+            strays,
+            checkpoints: state.checkpoints().borrow().clone(),
+            differs_at: life.differs(),
+        })
+    }
+
+    /// Asks all members for their status.
+    ///
+    /// # Errors
+    /// When the state cannot be read, or when this server was removed and no longer knows the
+    /// members.
+    pub async fn cluster_status(&self) -> Result<ClusterStatus, NodeError> {
+        let Parts { core, state, fencing, .. } = &*self.parts;
+        if let Some(removed) = core.removed_error() {
+            return Err(removed);
+        }
+        // Read once, because it may change while the members answer.
+        let config = core.metrics.borrow_watched().membership_config.clone();
+        let voters: Vec<NodeId> = config.membership().voter_ids().collect();
+        let members: Vec<_> = config.membership().nodes().map(|(id, info)| (*id, info.clone())).collect();
+        let asked = join_all(members.iter().map(|(id, info)| self.ask_with_reason(*id, info)));
+        let (answers, reversions) = tokio::join!(asked, fencing.reversions());
+        let member = |((node_id, info), (status, reason)): ((NodeId, NodeInfo), (_, _))| {
+            let reversion = reversions.iter().find(|reversion| reversion.node_id == node_id);
+            MemberStatus {
+                node_id,
+                info,
+                voter: voters.contains(&node_id),
+                status,
+                fenced: reversion.is_some(),
+                reason: reversion.map(|reversion| fencing.describe_reversion(reversion)).or(reason),
+            }
+        };
+        let members: Vec<MemberStatus> = members.into_iter().zip(answers).map(member).collect();
+        let settings = settings(state)?;
+        let leader = core.working_leader().filter(|leader| serves(&members, *leader));
+        let metrics = core.metrics.borrow_watched();
+        let joint = config.membership().get_joint_config().len() > 1;
+        let committed = [&metrics.committed_membership_config, &metrics.membership_config]
+            .iter()
+            .all(|now| now.log_id() == config.log_id());
+        let primary = leader.and_then(|id| config.membership().get_node(&id));
+        let all_ready =
+            members.iter().filter(|member| member.voter || !member.info.witness).all(MemberStatus::ready);
+        Ok(ClusterStatus {
+            cluster_id: core.identity.cluster_id.clone(),
+            term: metrics.current_term,
+            primary: primary.map(|info| info.name.clone()),
+            repaired: primary.is_some() && committed && !joint && all_ready,
+            membership: show_log_id(config.log_id().as_ref()),
+            joint,
+            members,
+            settings,
+        })
+    }
+
+    /// Returns a member's status and, if it is not ready, the reason.
+    async fn ask_with_reason(&self, id: NodeId, info: &NodeInfo) -> (Option<NodeStatus>, Option<String>) {
+        let Parts { core, lanes, .. } = &*self.parts;
+        if id == core.id {
+            return match self.status() {
+                Ok(status) if status.ready => (Some(status), None),
+                Ok(status) => (Some(status), self.check_ready().err().map(|e| e.detail)),
+                Err(error) => (None, Some(error.detail)),
+            };
+        }
+        let status = match lanes.status(id, info).await {
+            Ok(status) => status,
+            Err(reason) => return (None, Some(reason)),
+        };
+        if status.ready {
+            return (Some(status), None);
+        }
+        let reason = match lanes.to(id, info).call(&Request::WhyNotReady, ASK).await {
+            Ok(Reply::WhyNotReady(reason)) => reason,
+            // The member runs an older build, or has just stopped.
+            _ => None,
+        };
+        (Some(status), reason)
+    }
+}

@@ -1,0 +1,86 @@
+//! Asks all members about their programs and their clocks, for upgrades and for `quorate doctor`.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_machine::versions::Versions;
+use quorate_storage::raft_types::{NodeId, NodeInfo};
+use tokio::time::Instant;
+
+use crate::error::{Code, NodeError};
+use crate::message::{Build, Reply, Request};
+use crate::node::Node;
+use crate::node::shared::lanes::ASK;
+use crate::transport::lane::CallError;
+
+/// Time limit for one ping. It is long enough to measure a slow network.
+const LIMIT: Duration = Duration::from_secs(2);
+const PINGS: usize = 5;
+const WRONG_REPLY: &str = "it sent a reply of the wrong type";
+
+/// A measurement of the connection to a member.
+#[derive(Debug, Clone, Copy)]
+pub struct Ping {
+    /// The time from the request to the reply.
+    pub round_trip: Duration,
+    /// How far the member's wall clock is ahead, in milliseconds, if both directions take equally
+    /// long (Cristian, *Probabilistic clock synchronization*, 1989).
+    pub clock_offset_ms: i64,
+}
+
+impl Node {
+    /// Describes this server's program.
+    pub fn build(&self) -> Build {
+        Build {
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            supports: self.state().registry().versions().clone(),
+        }
+    }
+
+    /// Asks all members, this one included, for their programs. An error says why one did not answer.
+    pub async fn builds(&self) -> Vec<(NodeInfo, Result<Build, String>)> {
+        let members = self.parts.core.members();
+        let builds = join_all(members.iter().map(|(id, info)| self.build_of(*id, info))).await;
+        members.into_values().zip(builds).collect()
+    }
+
+    async fn build_of(&self, id: NodeId, info: &NodeInfo) -> Result<Build, String> {
+        if id == self.node_id() {
+            return Ok(self.build());
+        }
+        match self.parts.lanes.to(id, info).call(&Request::Build, ASK).await {
+            Ok(Reply::Build(build)) => Ok(build),
+            Ok(_) => Err(WRONG_REPLY.to_owned()),
+            Err(CallError::Peer(NodeError { code: Code::BadRequest, .. })) => {
+                Ok(Build { release: "0.1.0".to_owned(), supports: Versions::default() })
+            }
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Measures a new connection to each other member. Returns the fastest of several pings.
+    pub async fn pings(&self) -> Vec<(NodeInfo, Result<Ping, String>)> {
+        let mut others = self.parts.core.members();
+        others.remove(&self.node_id());
+        let pings = join_all(others.iter().map(|(id, info)| self.ping(*id, info))).await;
+        others.into_values().zip(pings).collect()
+    }
+
+    async fn ping(&self, id: NodeId, info: &NodeInfo) -> Result<Ping, String> {
+        let lane = self.parts.lanes.dial_anew(id, info.peer.clone());
+        let mut best = Ping { round_trip: Duration::MAX, clock_offset_ms: 0 };
+        for _ in 0..PINGS {
+            let (begun, sent) = (Instant::now(), self.parts.clock.wall());
+            let Reply::Clock(theirs) = lane.call(&Request::Clock, LIMIT).await.map_err(|e| e.to_string())?
+            else {
+                return Err(WRONG_REPLY.to_owned());
+            };
+            let round_trip = begun.elapsed();
+            if round_trip < best.round_trip {
+                let ours = sent + round_trip.as_millis() as u64 / 2;
+                best = Ping { round_trip, clock_offset_ms: theirs.wrapping_sub(ours).cast_signed() };
+            }
+        }
+        Ok(best)
+    }
+}

@@ -1,0 +1,150 @@
+//! Decides whether this server, as the primary, accepts writes.
+//!
+//! A primary that gets no answers from a majority is not ready and accepts no writes. The same
+//! applies when the members answer but entries stay uncommitted, because disks or connections are
+//! stuck. Each write would otherwise end with an unknown outcome, and the log would grow.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use quorate_storage::state_machine::{OVERLOADED_BYTES, State};
+use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use tokio::time::Instant;
+
+use super::disk_space::DiskSpace;
+use crate::error::{Code, NodeError};
+use crate::node::shared::core::{Core, POLL};
+use crate::node::shared::lifecycle::Life;
+
+/// Maximum time for which entries may wait for the disks of a majority. A sync on a busy disk takes
+/// about a second.
+const STALL: Duration = Duration::from_secs(3);
+/// A sync of the log that takes this long is logged as stalled. A sync on a disk that is only busy
+/// takes about a second.
+const HANG: Duration = Duration::from_secs(2);
+/// After this time a primary with a stalled sync accepts no more writes. By then it has usually
+/// transferred leadership.
+pub(crate) const HANG_LIMIT: Duration = Duration::from_secs(5);
+
+type Result<T> = std::result::Result<T, NodeError>;
+
+/// The part that decides whether entries may be written.
+pub(crate) struct Admission {
+    core: Arc<Core>,
+    life: Arc<Life>,
+    state: State,
+    /// The free disk space here and on the other servers.
+    pub(crate) disk: DiskSpace,
+    /// Whether commits have stopped although there are uncommitted entries.
+    stalled: AtomicBool,
+    /// Held shared while an entry is written here, and exclusively during a transfer of leadership.
+    writing: RwLock<()>,
+}
+
+impl Admission {
+    pub(crate) fn new(core: Arc<Core>, life: Arc<Life>, state: State, disk: DiskSpace) -> Self {
+        Self { core, life, state, disk, stalled: AtomicBool::new(false), writing: RwLock::default() }
+    }
+
+    /// Enters the gate. The guard is held while an entry is written here.
+    pub(crate) async fn enter(&self) -> RwLockReadGuard<'_, ()> {
+        self.writing.read().await
+    }
+
+    /// Closes the gate for a transfer of leadership, so that no entry is in flight whose outcome
+    /// would become unknown.
+    pub(crate) async fn close(&self) -> RwLockWriteGuard<'_, ()> {
+        self.writing.write().await
+    }
+
+    /// Checks that this server, as the primary, accepts writes now.
+    pub(crate) fn check_writes(&self) -> Result<()> {
+        // Replies come from this server's state, so the state must be valid.
+        self.life.check_readable()?;
+        if self.disk.is_low() {
+            return Err(self.disk.error());
+        }
+        self.check_commits()?;
+        self.check_hang()?;
+        match self.state.dirty_bytes() {
+            Ok(dirty) if dirty < OVERLOADED_BYTES => Ok(()),
+            Ok(_) => {
+                let text = "the disk is too slow for the current writes; retry later";
+                Err(NodeError::not_applied(Code::Overloaded, text).retry_after(200))
+            }
+            Err(e) => Err(NodeError::not_applied(Code::Failed, e.to_string())),
+        }
+    }
+
+    /// The maximum time without a commit, while entries wait, for a primary that works.
+    pub(crate) fn stall_limit(&self) -> Duration {
+        STALL.max(self.core.recent())
+    }
+
+    /// Checks that this server, as the primary, can commit.
+    pub(crate) fn check_commits(&self) -> Result<()> {
+        if self.core.quorum_age() >= self.core.recent() {
+            return Err(self.core.no_primary());
+        }
+        if self.stalled.load(Ordering::Relaxed) {
+            let text = format!(
+                "the primary cannot commit: no majority has had its entries on disk for more than {STALL:?}. \
+                 It rejects writes until then. To find the cause, run `quorate cluster status` and read the \
+                 servers' logs"
+            );
+            return Err(NodeError::not_applied(Code::NoPrimary, text).retry_after(500));
+        }
+        Ok(())
+    }
+
+    /// Checks that no sync of the log has been stalled for too long. If only the primary's disk is
+    /// stalled, the others still commit, and the primary's log would grow without limit until
+    /// another server takes over.
+    fn check_hang(&self) -> Result<()> {
+        let Some(time) = self.hang().filter(|time| *time >= HANG_LIMIT) else { return Ok(()) };
+        let text = format!(
+            "the primary's disk hangs: a sync of its log has not ended for {time:.0?}. It rejects writes \
+             until the sync ends"
+        );
+        Err(NodeError::not_applied(Code::NotReady, text).retry_after(1000))
+    }
+
+    /// Returns how long the current sync of the log has taken, if it is stalled.
+    pub(crate) fn hang(&self) -> Option<Duration> {
+        self.state.log().sync_time().filter(|time| *time >= HANG)
+    }
+}
+
+/// On the primary: watches whether a majority answers and whether entries are committed.
+pub(crate) async fn watch_commits(admission: Arc<Admission>) {
+    let core = &admission.core;
+    let mut seen = (0, 0, Instant::now());
+    loop {
+        core.pace(POLL).await;
+        let (leads, term, committed, last) = {
+            let metrics = core.metrics.borrow_watched();
+            let committed = metrics.cluster_committed.as_ref().map_or(0, |id| id.index);
+            let leads = metrics.current_leader == Some(core.id);
+            (leads, metrics.current_term, committed, metrics.last_log_index.unwrap_or(0))
+        };
+        let quorum_lost = leads && core.quorum_age() >= core.recent();
+        core.quorum_lost.store(quorum_lost, Ordering::Relaxed);
+        if !leads || committed >= last || (seen.0, seen.1) != (term, committed) {
+            seen = (term, committed, Instant::now());
+        }
+        let stalled = leads && seen.2.elapsed() >= admission.stall_limit();
+        if admission.stalled.swap(stalled, Ordering::Relaxed) == stalled {
+            continue;
+        }
+        match stalled {
+            true => tracing::warn!(
+                committed,
+                last,
+                "commits stalled, rejecting writes: no majority has the last entries on its disks"
+            ),
+            false => tracing::info!(committed, "commits recovered, or another server leads"),
+        }
+    }
+}

@@ -1,0 +1,17 @@
+//! The path of a client's request through the node: commands into the log, and reads beside it.
+//!
+//! | module | job | owns |
+//! |---|---|---|
+//! | `mode` | decides which servers serve clients | the mode |
+//! | `admission`, `disk_space` | decide whether a primary accepts writes | free disk space, the gate that a transfer closes |
+//! | `leader_clock` | the time that a primary logs | the wall clock |
+//! | `proposer`, `queue` | combine commands into entries, or forward them to the primary | the queue of commands |
+//! | `reader` | decides when the state may be read | the queue of ReadIndex rounds |
+
+pub(super) mod admission;
+pub(super) mod disk_space;
+pub(super) mod leader_clock;
+pub(super) mod mode;
+pub(super) mod proposer;
+mod queue;
+pub(super) mod reader;

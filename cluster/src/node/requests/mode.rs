@@ -1,0 +1,116 @@
+//! Which servers serve clients: all data servers in active mode, and only the primary in passive
+//! mode. A witness never serves clients.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use quorate_machine::Settings;
+use quorate_storage::raft_types::{NodeId, NodeInfo};
+use quorate_storage::state_machine::State;
+
+use crate::error::{Code, NodeError};
+use crate::node::shared::core::Core;
+use crate::node::shared::lifecycle::Life;
+
+/// Minimum time between two reads of the mode.
+const LOOK: Duration = Duration::from_millis(50);
+
+type Result<T> = std::result::Result<T, NodeError>;
+
+/// The part that follows the cluster's mode.
+pub(crate) struct Mode {
+    core: Arc<Core>,
+    life: Arc<Life>,
+    state: State,
+    /// Whether only the primary serves clients.
+    passive: AtomicBool,
+}
+
+impl Mode {
+    /// Reads the mode before the node starts, so that no client is served in the wrong mode.
+    pub(crate) fn new(core: Arc<Core>, life: Arc<Life>, state: State) -> Result<Self> {
+        let mode = Self { core, life, state, passive: AtomicBool::new(false) };
+        mode.read()?;
+        Ok(mode)
+    }
+
+    pub(crate) fn is_passive(&self) -> bool {
+        self.passive.load(Ordering::Relaxed)
+    }
+
+    /// Reads the mode from the settings.
+    fn read(&self) -> Result<()> {
+        let passive = settings(&self.state)?.passive();
+        if self.passive.swap(passive, Ordering::Relaxed) != passive {
+            tracing::info!(mode = if passive { "passive" } else { "active" }, "cluster mode changed");
+        }
+        Ok(())
+    }
+
+    /// Checks that this server serves clients. In passive mode it waits for an election, for at
+    /// most `limit`.
+    pub(crate) async fn check_serves(&self, limit: Duration) -> Result<()> {
+        // A server that is not ready may have an old mode, and other servers are ready now.
+        self.life.check_readable()?;
+        if self.core.info.witness {
+            self.check_data_servers()?;
+            return Err(
+                self.not_serving("this server is a witness, which serves no clients: ask another server")
+            );
+        }
+        if !self.is_passive() {
+            return Ok(());
+        }
+        self.life.await_primary(limit).await?;
+        match self.core.is_leader() {
+            true => Ok(()),
+            false => Err(self
+                .not_serving("the cluster is in passive mode, and this server is a backup: ask the primary")),
+        }
+    }
+
+    /// Like [`Self::check_serves`], without waiting.
+    pub(crate) fn serves(&self) -> bool {
+        !self.core.info.witness && (!self.is_passive() || self.core.is_leader())
+    }
+
+    /// Fails on a witness that leads while no data server is reachable: nothing serves clients
+    /// until an operator starts a data server.
+    pub(crate) fn check_data_servers(&self) -> Result<()> {
+        let data = |(id, info): (NodeId, NodeInfo)| !info.witness && self.core.alive(id);
+        if !self.core.info.witness || !self.core.is_leader() || self.core.members().into_iter().any(data) {
+            return Ok(());
+        }
+        let text = "witnesses are alone in this cluster: no data server is running, so no server serves \
+                    clients. Start a data server of the cluster, or a new one with --join";
+        Err(NodeError::not_applied(Code::NotReady, text).retry_after(1000))
+    }
+
+    fn not_serving(&self, text: &str) -> NodeError {
+        NodeError::not_applied(Code::NotServing, text).with_primary(self.core.leader_url())
+    }
+}
+
+/// Returns the cluster's settings as of the last entry that was applied here.
+pub(crate) fn settings(state: &State) -> Result<Settings> {
+    let settings = state.read(|machine| machine.settings());
+    settings
+        .map_err(|e| e.to_string())
+        .and_then(|settings| settings.map_err(|e| e.to_string()))
+        .map_err(|e| NodeError::not_applied(Code::Failed, e))
+}
+
+/// Follows the mode. Requests that are in progress during a change finish in the old mode. That
+/// does not affect exactly-once, which depends on sessions and not on the mode.
+pub(crate) async fn follow(mode: Arc<Mode>) {
+    let mut applied = mode.state.applied();
+    loop {
+        // If the state cannot be read, another task stops the node.
+        if mode.read().is_err() || applied.changed().await.is_err() {
+            return;
+        }
+        // The state changes with each entry, but the mode rarely does.
+        tokio::time::sleep(LOOK).await;
+    }
+}

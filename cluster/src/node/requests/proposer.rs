@@ -1,0 +1,388 @@
+//! The proposer: combines waiting commands into log entries. While an entry is in flight, the next
+//! one collects commands. It is sent when the previous entry is done, or earlier if it is large.
+//!
+//! On a backup, the proposer sends its batches to the primary, which combines them with its own
+//! commands.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
+use quorate_machine as machine;
+use quorate_machine::SystemCommand;
+use quorate_machine::delta::{
+    self, Author, Command, DeltaResult, MAX_DELTAS_PER_ENTRY, Outcome, SYSTEM_SERVICE,
+};
+use quorate_service::codec;
+use quorate_storage::raft_types::{Deltas, NodeId, term_of};
+use quorate_storage::state_machine::State;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
+
+use super::admission::Admission;
+use super::leader_clock::LeaderClock;
+use super::queue::{Batcher, LARGE, Queue, Waiting};
+use crate::error::{Attempt, Code, NodeError};
+use crate::message::{Reply, Request};
+use crate::node::shared::core::{Core, RETRY_PAUSE};
+use crate::node::shared::lanes::Lanes;
+use crate::node::shared::lifecycle::Life;
+use crate::transport::lane::CallError;
+
+/// Maximum number of entries, or of messages to the primary, in flight.
+const IN_FLIGHT: usize = 4;
+/// Time limit for the primary's reply to forwarded commands.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Result<T> = std::result::Result<T, NodeError>;
+
+/// The part that has commands applied. On a backup it forwards them to the primary.
+pub(crate) struct Proposer {
+    core: Arc<Core>,
+    life: Arc<Life>,
+    state: State,
+    lanes: Arc<Lanes>,
+    clock: Arc<LeaderClock>,
+    admission: Arc<Admission>,
+    batcher: Batcher,
+}
+
+/// The commands that wait for [`run`].
+pub(crate) struct Inbox(mpsc::Receiver<Waiting>);
+
+impl Proposer {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        life: Arc<Life>,
+        state: State,
+        lanes: Arc<Lanes>,
+        clock: Arc<LeaderClock>,
+        admission: Arc<Admission>,
+    ) -> (Arc<Self>, Inbox) {
+        let (batcher, inbox) = Batcher::new();
+        (Arc::new(Self { core, life, state, lanes, clock, admission, batcher }), Inbox(inbox))
+    }
+
+    /// Applies `commands` (at most [`MAX_DELTAS_PER_ENTRY`]) in order and in one log entry. Returns
+    /// an outcome for each.
+    pub(crate) async fn propose_all(
+        &self,
+        commands: Vec<Command>,
+        deadline: Instant,
+    ) -> Result<Vec<Outcome>> {
+        if commands.len() > MAX_DELTAS_PER_ENTRY {
+            let text = format!("a batch may have at most {MAX_DELTAS_PER_ENTRY} commands");
+            return Err(NodeError::not_applied(Code::BadRequest, text));
+        }
+        if commands.is_empty() {
+            // The limits of the queue count commands, so an empty request would not count.
+            return Ok(Vec::new());
+        }
+        let commands = Arc::new(commands);
+        loop {
+            if self.life.draining() {
+                let error = NodeError::not_applied(
+                    Code::ShuttingDown,
+                    "this server is shutting down; use another server",
+                );
+                return Err(error.with_primary(self.core.leader_url()).retry_after(50));
+            }
+            let result = self.attempt(Arc::clone(&commands), deadline, false).await;
+            // Retry only errors after which certainly nothing was applied.
+            let retry = matches!(&result, Err(e) if e.attempt == Attempt::NotApplied && match e.code {
+                Code::NotPrimary | Code::NoPrimary => true,
+                // The primary may have just started. If this server itself is not ready, the client
+                // should use another one.
+                Code::NotReady => self.life.check_readable().is_ok(),
+                _ => false,
+            });
+            if !retry || Instant::now() + RETRY_PAUSE >= deadline {
+                return result;
+            }
+            self.core.leader_may_change(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Applies commands that a backup has forwarded. On the primary.
+    ///
+    /// Commands that this build does not support get an error in their place, and the others are
+    /// applied. During a rolling upgrade, a backup may support more commands than the primary.
+    pub(crate) async fn propose_forwarded(
+        &self,
+        commands: Vec<Command>,
+        deadline: Instant,
+    ) -> Result<Vec<Outcome>> {
+        let registry = self.state.registry();
+        let unknown: BTreeMap<usize, String> = (commands.iter().enumerate())
+            .filter(|(_, command)| !machine::supports(registry, &command.service, &command.body))
+            .map(|(place, command)| (place, self.unsupported(&command.service)))
+            .collect();
+        if unknown.is_empty() {
+            return self.attempt(Arc::new(commands), deadline, true).await;
+        }
+        let known = commands.into_iter().enumerate().filter(|(place, _)| !unknown.contains_key(place));
+        let known: Vec<Command> = known.map(|(_, command)| command).collect();
+        let mut outcomes = match known.is_empty() {
+            true => Vec::new(),
+            false => self.attempt(Arc::new(known), deadline, true).await?,
+        };
+        for (place, detail) in unknown {
+            let result = DeltaResult::Unsupported(detail);
+            // If outcomes are missing, the caller notices that their number is wrong.
+            outcomes.insert(place.min(outcomes.len()), Outcome { revision: 0, result });
+        }
+        Ok(outcomes)
+    }
+
+    fn unsupported(&self, service: &str) -> String {
+        format!(
+            "the primary, {}, does not support this command of the service {service:?}, because it runs an \
+             older version. Upgrade all servers first",
+            self.core.info.name
+        )
+    }
+
+    /// Applies one command that this server itself created. On the primary. It makes one attempt.
+    pub(crate) async fn propose_here(&self, command: Command, deadline: Instant) -> Result<Outcome> {
+        let outcomes = self.attempt(Arc::new(vec![command]), deadline, true).await?;
+        outcomes.into_iter().next().ok_or_else(no_outcome)
+    }
+
+    /// Makes one attempt: queues the commands and waits for their outcomes.
+    async fn attempt(
+        &self,
+        commands: Arc<Vec<Command>>,
+        deadline: Instant,
+        forwarded: bool,
+    ) -> Result<Vec<Outcome>> {
+        self.life.check_fence()?;
+        // If the entry in flight is not committed, all commands that wait for it end with an
+        // unknown outcome.
+        if self.core.is_leader() {
+            self.admission.check_commits()?;
+        }
+        let receiver = self.batcher.submit(commands, forwarded)?;
+        match timeout_at(deadline, receiver).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_)) => Err(NodeError::unknown(
+                Code::ShuttingDown,
+                "this server stopped before the command was finished",
+            )),
+            Err(_) => Err(NodeError::unknown(
+                Code::Timeout,
+                "no majority of the servers stored the command in time. To learn whether it was applied, \
+                 retry with the same session and sequence number",
+            )),
+        }
+    }
+
+    /// Writes one command as a separate log entry. On the primary.
+    pub(crate) async fn log_alone(&self, command: Command) -> Result<()> {
+        let _writing = self.admission.enter().await;
+        if !self.core.is_leader() {
+            return Err(self.core.not_primary());
+        }
+        self.write([&command]).await.map(drop)
+    }
+
+    /// Logs a tick although this primary may reject writes. Its commit shows that a majority has working
+    /// disks.
+    pub(crate) async fn probe(&self) -> Result<()> {
+        let _writing = self.admission.enter().await;
+        let tick = Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick));
+        self.append([&tick]).await.map(drop)
+    }
+
+    /// Waits until this server has applied an entry of `term`, and with it all earlier entries. A
+    /// new primary needs their logged time.
+    pub(crate) async fn caught_up_with(&self, term: u64) -> Result<()> {
+        let mut applied = self.state.applied();
+        let reached =
+            applied.wait_for(|applied| applied.log_id.as_ref().is_some_and(|id| term_of(id) >= term));
+        match timeout_at(Instant::now() + self.core.recent(), reached).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(self.core.no_primary()),
+        }
+    }
+
+    /// Sends a batch to the log here or to the primary, and passes the outcomes to the waiting
+    /// callers.
+    async fn dispatch(&self, batch: Vec<Waiting>) {
+        let expected: usize = batch.iter().map(|waiting| waiting.commands.len()).sum();
+        let outcomes = self.send(&batch).await.and_then(|outcomes| match outcomes.len() == expected {
+            true => Ok(outcomes),
+            false => Err(NodeError::unknown(
+                Code::Failed,
+                "the number of outcomes differs from the number of commands",
+            )),
+        });
+        match outcomes {
+            Ok(outcomes) => {
+                let mut outcomes = outcomes.into_iter();
+                for waiting in batch {
+                    let own = outcomes.by_ref().take(waiting.commands.len()).collect();
+                    let _ = waiting.reply.send(Ok(own));
+                }
+            }
+            Err(e) => {
+                for waiting in batch {
+                    let _ = waiting.reply.send(Err(e.clone()));
+                }
+            }
+        }
+    }
+
+    /// Writes a batch to the log if this server leads; otherwise forwards it to the primary.
+    async fn send(&self, batch: &[Waiting]) -> Result<Vec<Outcome>> {
+        let forwarded = batch.first().is_some_and(|waiting| waiting.forwarded);
+        // Enter the gate before checking who leads. After a transfer of leadership, waiting
+        // commands then go to the new primary.
+        let writing = self.admission.enter().await;
+        match self.core.leader() {
+            Some(id) if id == self.core.id => {
+                self.write(batch.iter().flat_map(|waiting| waiting.commands.iter())).await
+            }
+            Some(id) if !forwarded && self.core.working_leader() == Some(id) => {
+                drop(writing);
+                self.forward(id, batch).await
+            }
+            Some(_) if forwarded => Err(self.core.not_primary()),
+            _ => Err(self.core.no_primary()),
+        }
+    }
+
+    /// Writes one log entry and waits until it is applied here.
+    async fn write<'a, I>(&self, commands: I) -> Result<Vec<Outcome>>
+    where
+        I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
+    {
+        self.admission.check_writes()?;
+        self.append(commands).await
+    }
+
+    /// Like [`Self::write`], without asking whether this server accepts writes.
+    async fn append<'a, I>(&self, commands: I) -> Result<Vec<Outcome>>
+    where
+        I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
+    {
+        let term = self.core.metrics.borrow_watched().current_term;
+        self.caught_up_with(term).await?;
+        let last = self.state.read(|machine| machine.time()).map_err(|e| self.life.broken(&e))?;
+        let time = self.clock.now(term, last);
+        let entry = delta::encode_entry(time, commands);
+        match self.core.raft.client_write(Deltas(entry)).await {
+            Ok(written) => Ok(written.data.0),
+            Err(RaftError::Fatal(e)) => {
+                self.life.fail(&e);
+                Err(NodeError::unknown(
+                    Code::Failed,
+                    format!("this server failed before the command was finished: {e}"),
+                ))
+            }
+            // openraft checks these conditions before it appends, so nothing was applied.
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(ForwardToLeader {
+                reason: ForwardReason::LeaseExpired | ForwardReason::LeadershipTransfer,
+                ..
+            }))) => Err(self.core.no_primary()),
+            // `ForwardToLeader` with another reason does not prove that the entry was not appended
+            // before.
+            Err(RaftError::APIError(
+                ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_),
+            )) => {
+                let text = "this server lost leadership before the command was committed. To find out its \
+                            outcome, retry with the same session and sequence";
+                let error = NodeError::unknown(Code::NoPrimary, text).with_primary(self.core.leader_url());
+                Err(error.retry_after(50))
+            }
+            Err(e) => Err(NodeError::unknown(Code::Failed, e.to_string())),
+        }
+    }
+
+    /// Forwards the commands to the primary, node `id`.
+    async fn forward(&self, id: NodeId, batch: &[Waiting]) -> Result<Vec<Outcome>> {
+        let Some(info) = self.core.member(id) else {
+            return Err(self.core.no_primary());
+        };
+        let commands = || batch.iter().flat_map(|waiting| waiting.commands.iter());
+        let request = match commands().all(|command| command.author == Author::default()) {
+            true => Request::Propose(commands().cloned().collect()),
+            false => Request::ProposeFor(commands().map(|c| (c.author, c.clone())).collect()),
+        };
+        let lane = self.lanes.to(id, &info);
+        let answer = tokio::select! {
+            biased;
+            answer = lane.call(&request, FORWARD_TIMEOUT) => answer,
+            // Stop waiting when another server has become the primary. A hanging primary would
+            // otherwise block the few places in flight, and commands for its successor could not be
+            // sent.
+            () = self.core.succeeded(id) => {
+                let text = format!("the primary {} was replaced before it answered. To find out the outcome \
+                                    of the command, retry with the same session and sequence", info.name);
+                let error = NodeError::unknown(Code::NoPrimary, text).with_primary(self.core.leader_url());
+                return Err(error.retry_after(20));
+            }
+        };
+        match answer {
+            Ok(Reply::Propose(outcomes)) => Ok(outcomes),
+            Ok(_) => Err(NodeError::unknown(Code::Failed, "the primary sent a reply of the wrong type")),
+            Err(e) if e.not_sent() => {
+                let text = format!("the primary {} is unreachable: {e}", info.name);
+                Err(NodeError::not_applied(Code::NoPrimary, text).retry_after(100))
+            }
+            Err(CallError::Peer(e)) => Err(e),
+            Err(e) => {
+                let text = format!(
+                    "the primary {} did not answer: {e}. To find out the outcome of the command, retry with \
+                     the same session and sequence",
+                    info.name
+                );
+                Err(NodeError::unknown(Code::Timeout, text))
+            }
+        }
+    }
+}
+
+/// The error for a command that was applied but has no outcome.
+pub(crate) fn no_outcome() -> NodeError {
+    NodeError::unknown(Code::Failed, "the command has no outcome")
+}
+
+/// Runs the proposer's loop.
+pub(crate) async fn run(proposer: Arc<Proposer>, Inbox(mut inbox): Inbox) {
+    let core = &proposer.core;
+    let mut in_flight: FuturesUnordered<BoxFuture<'static, usize>> = FuturesUnordered::new();
+    let mut queue = Queue::default();
+    loop {
+        // A backup sends its batch immediately, because the primary combines it with others anyway.
+        let hurry = queue.commands >= LARGE || !core.is_leader();
+        let room = in_flight.is_empty() || hurry && in_flight.len() < IN_FLIGHT;
+        if room && !queue.waiting.is_empty() {
+            queue.gather(&mut inbox, core.is_leader()).await;
+            let batch = queue.take_batch();
+            let requests = batch.len();
+            let proposer = Arc::clone(&proposer);
+            in_flight.push(Box::pin(async move {
+                proposer.dispatch(batch).await;
+                requests
+            }));
+            // Poll the new future once, so that the batch is sent before the loop waits.
+            if let Some(Some(requests)) = in_flight.next().now_or_never() {
+                queue.done(requests);
+            }
+            continue;
+        }
+        tokio::select! {
+            biased;
+            Some(requests) = in_flight.next(), if !in_flight.is_empty() => queue.done(requests),
+            waiting = inbox.recv(), if queue.has_room() => match waiting {
+                Some(waiting) => queue.push(waiting),
+                None => return,
+            },
+        }
+    }
+}

@@ -1,0 +1,299 @@
+//! Reads: waits until this server's state is recent enough for a query.
+//!
+//! ReadIndex (Ongaro, *Consensus: Bridging Theory and Practice*, 2014, §6.4): the primary notes its
+//! commit index and confirms with a round of heartbeats that it still leads. The reader then waits
+//! until that index is applied. One round serves all reads that were waiting when it began.
+//! openraft runs the round, and [`crate::confirmations`] must agree with its result.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use openraft::ReadPolicy;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::{LinearizableReadError, RaftError};
+use quorate_storage::raft_types::{LogId, NodeId, term_of};
+use quorate_storage::state_machine::State;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::confirmations::{Answered, SendStamp};
+use crate::error::{Attempt, Code, NodeError};
+use crate::message::{Reply, Request};
+use crate::node::shared::core::{Core, RETRY_PAUSE};
+use crate::node::shared::lanes::Lanes;
+use crate::node::shared::lifecycle::Life;
+use crate::transport::lane::CallError;
+
+/// Maximum number of reads that wait for a round.
+const MAX_WAITING: usize = 16_384;
+/// Maximum number of rounds in flight. A second round can start while the first is still waiting
+/// for replies.
+const ROUNDS: usize = 2;
+/// Time limit for a round.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Result<T> = std::result::Result<T, NodeError>;
+
+/// How recent the state must be that a query reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReadLevel {
+    /// The state at some moment between the request and the answer. It includes every write that
+    /// was acknowledged before the request.
+    Linearizable,
+    /// Like `Linearizable`, but the primary uses its lease instead of contacting the voters.
+    /// That is correct only while the servers' clocks run at the same speed.
+    Lease,
+    /// This server's state, if it is no older than `max_age`. Otherwise the read asks the primary.
+    Stale {
+        /// The maximum age; `None` accepts any age.
+        max_age: Option<Duration>,
+    },
+}
+
+/// The permission to read this server's state now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReadPoint {
+    /// The maximum age of the state. It is `None` if the age is unknown, and for all reads that are
+    /// not stale.
+    pub age: Option<Duration>,
+}
+
+/// A read that waits for a round.
+struct Waiting {
+    lease: bool,
+    reply: oneshot::Sender<Result<Option<LogId>>>,
+}
+
+/// The part that decides when this server's state may be read.
+pub(crate) struct Reader {
+    core: Arc<Core>,
+    life: Arc<Life>,
+    state: State,
+    lanes: Arc<Lanes>,
+    waiting: mpsc::Sender<Waiting>,
+    /// The start of the last confirmed round whose index has been applied here.
+    confirmed: Mutex<Option<Instant>>,
+}
+
+/// The reads that wait for [`run`].
+pub(crate) struct Inbox(mpsc::Receiver<Waiting>);
+
+impl Reader {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        life: Arc<Life>,
+        state: State,
+        lanes: Arc<Lanes>,
+    ) -> (Arc<Self>, Inbox) {
+        let (waiting, inbox) = mpsc::channel(MAX_WAITING);
+        (Arc::new(Self { core, life, state, lanes, waiting, confirmed: Mutex::new(None) }), Inbox(inbox))
+    }
+
+    /// Waits until this server may answer a query at `level`.
+    pub(crate) async fn read_point(&self, level: ReadLevel, deadline: Instant) -> Result<ReadPoint> {
+        self.life.check_readable()?;
+        let lease = match level {
+            ReadLevel::Linearizable => false,
+            ReadLevel::Lease => true,
+            ReadLevel::Stale { max_age } => {
+                let age = self.confirmed().map(|at| at.elapsed());
+                if let Some(age) = age
+                    && max_age.is_none_or(|max| age <= max)
+                {
+                    return Ok(ReadPoint { age: Some(age) });
+                }
+                if max_age.is_none() {
+                    return Ok(ReadPoint { age: None });
+                }
+                false
+            }
+        };
+        let sent = Instant::now();
+        loop {
+            match self.catch_up(lease, deadline).await {
+                Ok(()) => {
+                    let stale = matches!(level, ReadLevel::Stale { .. });
+                    return Ok(ReadPoint { age: stale.then(|| sent.elapsed()) });
+                }
+                Err(e) if Instant::now() + RETRY_PAUSE >= deadline => return Err(e),
+                Err(e) if matches!(e.code, Code::NoPrimary | Code::NotPrimary) => {
+                    self.core.leader_may_change(RETRY_PAUSE).await;
+                }
+                Err(e) => return Err(e),
+            }
+        }
+    }
+
+    /// Does one round and waits until its index is applied here.
+    pub(crate) async fn catch_up(&self, lease: bool, deadline: Instant) -> Result<()> {
+        let sent = Instant::now();
+        let index = self.read_index(lease, deadline).await?;
+        let mut applied = self.state.applied();
+        let reached = applied.wait_for(|applied| applied.log_id >= index);
+        match timeout_at(deadline, reached).await {
+            Ok(Ok(_)) => {
+                // A lease read is not confirmed by the voters, so it must not make the state count
+                // as recent.
+                if !lease {
+                    self.confirm(sent);
+                }
+                Ok(())
+            }
+            Ok(Err(_)) => Err(NodeError::not_applied(Code::ShuttingDown, "this server is shutting down")),
+            Err(_) => {
+                let text = "this server did not catch up with the primary within the time limit; use another \
+                            server";
+                Err(NodeError::not_applied(Code::Timeout, text).with_primary(self.core.leader_url()))
+            }
+        }
+    }
+
+    /// Returns the log id that a read has to wait for.
+    pub(crate) async fn read_index(&self, lease: bool, deadline: Instant) -> Result<Option<LogId>> {
+        let (reply, receiver) = oneshot::channel();
+        if self.waiting.try_send(Waiting { lease, reply }).is_err() {
+            let text = "too many reads are waiting on this server; retry later";
+            return Err(NodeError::not_applied(Code::Overloaded, text).retry_after(50));
+        }
+        match timeout_at(deadline, receiver).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_)) => Err(NodeError::not_applied(Code::ShuttingDown, "this server is shutting down")),
+            Err(_) => {
+                let text = "the primary did not confirm within the time limit that it still leads";
+                Err(NodeError::not_applied(Code::Timeout, text))
+            }
+        }
+    }
+
+    fn confirmed(&self) -> Option<Instant> {
+        *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn confirm(&self, sent: Instant) {
+        let mut confirmed = self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
+        *confirmed = (*confirmed).max(Some(sent));
+    }
+
+    async fn round(&self, lease: bool) -> Result<Option<LogId>> {
+        match self.core.working_leader() {
+            None => Err(self.core.no_primary()),
+            Some(id) if id == self.core.id => self.local_round(lease).await,
+            Some(id) => self.ask_primary(id, lease).await,
+        }
+    }
+
+    /// Does a round on the primary.
+    async fn local_round(&self, lease: bool) -> Result<Option<LogId>> {
+        let policy = if lease { ReadPolicy::LeaseRead } else { ReadPolicy::ReadIndex };
+        let round = self.core.confirmations.begin_round();
+        match self.core.raft.get_read_linearizer(policy).await {
+            Ok(linearizer) => {
+                // It is at least the primary's first entry, so it has the primary's term.
+                let index = *linearizer.read_log_id().log_id();
+                match self.is_confirmed(term_of(&index), lease, round).await {
+                    true => Ok(Some(index)),
+                    false => Err(self.core.no_primary()),
+                }
+            }
+            Err(RaftError::Fatal(e)) => {
+                self.life.fail(&e);
+                Err(NodeError::not_applied(Code::Failed, e.to_string()))
+            }
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
+                Err(self.core.not_primary())
+            }
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(e))) => {
+                let error = self.core.no_primary();
+                Err(NodeError { detail: format!("{e}"), attempt: Attempt::NotApplied, ..error })
+            }
+        }
+    }
+
+    /// Returns whether a quorum has accepted this server as the primary of `term`: within the lease,
+    /// or else in reply to a request that was sent in `round` or later.
+    async fn is_confirmed(&self, term: u64, lease: bool, round: u64) -> bool {
+        let core = &self.core;
+        let lease_time = core.timing.election.1;
+        let is_recent =
+            |sent: &SendStamp| if lease { sent.at.elapsed() < lease_time } else { sent.round >= round };
+        let has_quorum = |answered: &Answered| {
+            let metrics = core.metrics.borrow_watched();
+            answered.has_quorum(
+                term,
+                core.id,
+                metrics.membership_config.membership().get_joint_config(),
+                is_recent,
+            )
+        };
+        let mut answered = core.confirmations.answered();
+        if has_quorum(&answered.borrow()) {
+            return true;
+        }
+        // The heartbeats of this round may still be on their way.
+        !lease && matches!(timeout(lease_time, answered.wait_for(has_quorum)).await, Ok(Ok(_)))
+    }
+
+    /// Does a round through the primary, node `id`.
+    async fn ask_primary(&self, id: NodeId, lease: bool) -> Result<Option<LogId>> {
+        let Some(info) = self.core.member(id) else {
+            return Err(self.core.no_primary());
+        };
+        let (lane, request) = (self.lanes.to(id, &info), Request::ReadIndex { lease });
+        let answer = tokio::select! {
+            biased;
+            answer = lane.call(&request, ROUND_TIMEOUT) => answer,
+            // Stop waiting when another server has become the primary. A hanging primary would
+            // otherwise block the few rounds.
+            () = self.core.succeeded(id) => {
+                let text = "the primary was replaced before it confirmed the read";
+                return Err(NodeError::not_applied(Code::NoPrimary, text).retry_after(20));
+            }
+        };
+        match answer {
+            Ok(Reply::ReadIndex(index)) => Ok(index),
+            Ok(_) => Err(NodeError::not_applied(Code::Failed, "the primary sent a reply of the wrong type")),
+            Err(CallError::Peer(e)) => Err(e),
+            Err(e) => {
+                let text = format!("the primary {} is unreachable: {e}", info.name);
+                Err(NodeError::not_applied(Code::NoPrimary, text).retry_after(100))
+            }
+        }
+    }
+}
+
+/// Runs the loop that starts the rounds.
+pub(crate) async fn run(reader: Arc<Reader>, Inbox(mut inbox): Inbox) {
+    let mut rounds: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
+    loop {
+        let room = rounds.len() < ROUNDS;
+        let first = tokio::select! {
+            biased;
+            Some(()) = rounds.next(), if !rounds.is_empty() => continue,
+            waiting = inbox.recv(), if room => match waiting {
+                Some(waiting) => waiting,
+                None => return,
+            },
+        };
+        // Requests that have already arrived on other connections can then share this round.
+        tokio::task::yield_now().await;
+        let mut waiting = vec![first];
+        while let Ok(next) = inbox.try_recv() {
+            waiting.push(next);
+        }
+        let (leases, confirmed): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|waiting| waiting.lease);
+        for (lease, waiting) in [(true, leases), (false, confirmed)] {
+            if waiting.is_empty() {
+                continue;
+            }
+            let reader = Arc::clone(&reader);
+            rounds.push(Box::pin(async move {
+                let result = reader.round(lease).await;
+                for waiting in waiting {
+                    let _ = waiting.reply.send(result.clone());
+                }
+            }));
+        }
+    }
+}

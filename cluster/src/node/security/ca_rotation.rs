@@ -1,0 +1,175 @@
+//! Replaces the authority of a secured cluster, for example because somebody has a copy of a
+//! server's disk.
+//!
+//! This takes two steps, so that nobody is locked out in between. After the first one, all servers
+//! have certificates of the new authority, and still trust the earlier one. Meanwhile callers get the
+//! new certificate, and detectors read the new keys. After the second step, nobody trusts the earlier
+//! authority any more, and all connections begin anew. The primary does both steps, and all members
+//! must answer. Each step can be repeated.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_machine::access::{AccessCommand, Authority};
+use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult};
+use quorate_service::codec;
+use quorate_storage::raft_types::NodeId;
+use quorate_storage::task::Blocking;
+use quorate_tls::{ClusterKeys, Keyring};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::keys::{publish_authority, time_of};
+use crate::clock::Clock;
+use crate::error::{Code, NodeError};
+use crate::message::{Reply, Request};
+use crate::node::requests::proposer::Proposer;
+use crate::node::shared::core::Core;
+use crate::node::shared::lanes::Lanes;
+
+/// Time limit for one member to store its new keys.
+const STORE: Duration = Duration::from_secs(5);
+/// The connections end this long after the new keys are in use.
+const ANSWER: Duration = Duration::from_secs(1);
+/// Minimum time between the two steps. Detectors and clients need the new certificate first.
+const BETWEEN: Duration = Duration::from_secs(120);
+/// Time limit for the entry in the log.
+const COMMIT: Duration = Duration::from_secs(10);
+
+type Result<T> = std::result::Result<T, NodeError>;
+
+/// The part that replaces the authority.
+pub(crate) struct AuthorityChange {
+    core: Arc<Core>,
+    lanes: Arc<Lanes>,
+    proposer: Arc<Proposer>,
+    clock: Arc<dyn Clock>,
+    blocking: Blocking,
+    /// `None` if the cluster is not secured.
+    keyring: Option<Keyring>,
+    /// Changes when this server stops trusting an authority.
+    distrusted: Arc<watch::Sender<()>>,
+}
+
+impl AuthorityChange {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        lanes: Arc<Lanes>,
+        proposer: Arc<Proposer>,
+        clock: Arc<dyn Clock>,
+        blocking: Blocking,
+        keyring: Option<Keyring>,
+    ) -> Self {
+        let distrusted = Arc::new(watch::Sender::new(()));
+        Self { core, lanes, proposer, clock, blocking, keyring, distrusted }
+    }
+
+    /// Follows when this server stops trusting an authority. Existing connections may have begun with
+    /// its certificates.
+    pub(crate) fn distrusted(&self) -> watch::Receiver<()> {
+        self.distrusted.subscribe()
+    }
+
+    /// Does the first step, or with `finish` the second one.
+    pub(crate) async fn replace(&self, finish: bool) -> Result<()> {
+        if !self.core.is_leader() {
+            return Err(self.core.not_primary());
+        }
+        let keyring = self.keyring()?;
+        let now = time_of(&self.clock).current_time().ok_or_else(|| refused("this server has no clock"))?;
+        let current = keyring.cluster_keys();
+        if finish && !current.is_replacing() {
+            return Err(refused(
+                "the authority is not being replaced: begin with `quorate cluster ca rotate`",
+            ));
+        }
+        let age = Duration::from_secs(now.as_secs().saturating_sub(current.created().as_secs()));
+        if finish && age < BETWEEN {
+            return Err(refused(&format!(
+                "the new authority is too new: detectors and clients may not know it yet. Wait {} s",
+                (BETWEEN - age).as_secs()
+            )));
+        }
+        let new = current.replaced(now).map_err(|error| failed(&error))?;
+        // This server comes first, so that it continues with the same authority if another one does not
+        // answer.
+        self.adopt(new.clone()).await?;
+        self.send_to_members(&new).await?;
+        let keys = if finish { new.without_earlier() } else { new };
+        // The record of the second step ends the join tokens. It comes first, because that step cannot
+        // be repeated once this server has taken it.
+        self.record(&keys).await?;
+        if finish {
+            // This server comes last, for the same reason as above.
+            self.send_to_members(&keys).await?;
+            self.adopt(keys.clone()).await?;
+        }
+        tracing::info!(finished = finish, "authority replaced");
+        Ok(())
+    }
+
+    /// Uses the keys that the primary sent.
+    pub(crate) async fn take(&self, from: NodeId, keys: ClusterKeys) -> Result<()> {
+        match self.core.leader() == Some(from) {
+            true => self.adopt(keys).await,
+            false => Err(refused("only the primary may replace the authority")),
+        }
+    }
+
+    async fn adopt(&self, keys: ClusterKeys) -> Result<()> {
+        let (keyring, is_last) = (self.keyring()?.clone(), !keys.is_replacing());
+        let adopted = keyring.clone();
+        let adopted = self.blocking.run(move || adopted.adopt(keys)).await;
+        let is_new = adopted.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
+        if is_new {
+            publish_authority(keyring, self.blocking).await;
+        }
+        if is_new && is_last {
+            let distrusted = Arc::clone(&self.distrusted);
+            tokio::spawn(async move {
+                // The primary waits for an answer on one of the connections.
+                tokio::time::sleep(ANSWER).await;
+                distrusted.send_replace(());
+            });
+        }
+        Ok(())
+    }
+
+    /// Sends the keys to all other members, one after the other.
+    async fn send_to_members(&self, keys: &ClusterKeys) -> Result<()> {
+        for (id, info) in self.core.members().into_iter().filter(|(id, _)| *id != self.core.id) {
+            let answer = self.lanes.to(id, &info).call(&Request::UseKeys(keys.clone()), STORE).await;
+            if !matches!(answer, Ok(Reply::KeysUsed)) {
+                let cause = answer.map_or_else(|error| error.to_string(), |_| "wrong reply".to_owned());
+                return Err(refused(&format!(
+                    "{} does not have the new keys yet: {cause}. Start this server or remove it, and then \
+                     repeat the command. Until then, all servers can still connect",
+                    info.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    async fn record(&self, keys: &ClusterKeys) -> Result<()> {
+        let (certificates, sealed_key) = (keys.authorities.clone(), keys.sealed_key.clone());
+        let command = AccessCommand::SetAuthority(Authority { certificates, sealed_key });
+        let command = Command::sessionless(ACCESS_SERVICE, codec::encode(&command));
+        match self.proposer.propose_here(command, Instant::now() + COMMIT).await?.result {
+            DeltaResult::Reply(_) => Ok(()),
+            other => Err(NodeError::unknown(Code::Failed, format!("unexpected reply: {other:?}"))),
+        }
+    }
+
+    fn keyring(&self) -> Result<&Keyring> {
+        self.keyring.as_ref().ok_or_else(|| refused("this cluster is not secured, so it has no authority"))
+    }
+}
+
+fn refused(text: &str) -> NodeError {
+    NodeError::not_applied(Code::Refused, text)
+}
+
+fn failed(error: &dyn std::fmt::Display) -> NodeError {
+    NodeError::not_applied(Code::Failed, format!("cannot store the new keys: {error}"))
+}

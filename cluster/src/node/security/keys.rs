@@ -1,0 +1,152 @@
+//! The keys of a server in a secured cluster, `DIR/secrets`: opening and renewing them.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_storage::fence::AUTHORITY;
+use quorate_storage::identity::Identity;
+use quorate_storage::raft_types::NodeInfo;
+use quorate_storage::task::Blocking;
+use quorate_tls::rustls::pki_types::UnixTime;
+use quorate_tls::rustls::time_provider::TimeProvider;
+use quorate_tls::{KeyError, Keyring, Role, Subject, write_private};
+
+use crate::clock::Clock;
+use crate::node::shared::core::Core;
+
+/// Interval at which a server checks whether its certificate is due for renewal. It is short,
+/// because the certificate may have expired while the machine was suspended.
+const PERIOD: Duration = Duration::from_secs(1);
+/// Pause after a failed renewal.
+const RETRY: Duration = Duration::from_secs(60);
+
+/// The node's wall clock, for the validity of certificates.
+struct WallTime(Arc<dyn Clock>);
+
+impl fmt::Debug for WallTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("WallTime")
+    }
+}
+
+impl TimeProvider for WallTime {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(Duration::from_millis(self.0.wall())))
+    }
+}
+
+/// Returns the node's wall clock for TLS.
+pub(crate) fn time_of(clock: &Arc<dyn Clock>) -> Arc<dyn TimeProvider> {
+    Arc::new(WallTime(Arc::clone(clock)))
+}
+
+/// Opens the keys in `dir`, and renews the certificate if it is due. After a long outage, the
+/// certificates of all servers may have expired, so this needs no other server. Returns `None` if
+/// the cluster is not secured.
+pub(crate) async fn open(
+    dir: &Path,
+    info: &NodeInfo,
+    clock: &Arc<dyn Clock>,
+    blocking: Blocking,
+) -> Result<Option<Keyring>, KeyError> {
+    let Some(keyring) = Keyring::open_with_clock(dir, time_of(clock))? else { return Ok(None) };
+    renew(&keyring, info, blocking).await;
+    Ok(Some(keyring))
+}
+
+/// Writes the certificate of the cluster's authority to `ca.pem` in the data directory. Callers need
+/// a copy of that file.
+///
+/// # Errors
+/// When the file cannot be written.
+pub fn write_authority(keyring: &Keyring) -> Result<(), KeyError> {
+    let (path, pem) = (keyring.path().with_file_name(AUTHORITY), keyring.authority_pem());
+    match std::fs::read(&path) {
+        Ok(current) if current == pem.as_bytes() => Ok(()),
+        _ => write_private(&path, pem.as_bytes()),
+    }
+}
+
+/// [`write_authority`] on another thread. Only logs an error, because the server itself does not need
+/// the file.
+pub(crate) async fn publish_authority(keyring: Keyring, blocking: Blocking) {
+    let written = blocking.run(move || write_authority(&keyring)).await;
+    if let Err(error) = written.map_err(|error| KeyError::Invalid(error.to_string())).flatten() {
+        tracing::warn!(%error, "cannot write the certificate of the cluster's authority for callers");
+    }
+}
+
+/// Checks that the keys belong to the replica in the same directory.
+pub(crate) fn check(keyring: &Keyring, identity: &Identity) -> Result<(), KeyError> {
+    let Subject { cluster, node_id, name, .. } = keyring.subject();
+    if (&cluster, node_id) == (&identity.cluster_id, identity.node_id) {
+        return Ok(());
+    }
+    Err(KeyError::Invalid(format!(
+        "the files `secrets` and `identity.json` in the data directory belong to different servers: {name} \
+         (node {node_id} of cluster {cluster}), and {} (node {} of cluster {}). Put back the right file",
+        identity.name, identity.node_id, identity.cluster_id
+    )))
+}
+
+/// Renews the certificate if it is due. Returns false if that fails.
+async fn renew(keyring: &Keyring, info: &NodeInfo, blocking: Blocking) -> bool {
+    let (keys, hosts) = (keyring.clone(), hosts_of(info));
+    let renewed = blocking.run(move || keys.renew(&hosts)).await;
+    let renewed = renewed.map_err(|error| KeyError::Invalid(error.to_string())).flatten();
+    match &renewed {
+        Ok(true) => tracing::info!("certificate renewed"),
+        Ok(false) => {}
+        // The old certificate may be valid for another ten days.
+        Err(error) => tracing::error!(%error, "cannot renew the certificate of this server, retrying"),
+    }
+    renewed.is_ok()
+}
+
+/// Renews the certificate whenever it is due.
+pub(crate) async fn watch(keyring: Keyring, core: Arc<Core>, blocking: Blocking) {
+    loop {
+        core.pace(PERIOD).await;
+        if !renew(&keyring, &core.info, blocking).await {
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}
+
+/// Returns what the certificate of a server says.
+pub fn subject_of(cluster: String, node_id: u64, info: &NodeInfo) -> Subject {
+    let role = if info.witness { Role::Witness } else { Role::Server };
+    Subject { cluster, role, node_id, name: info.name.clone(), hosts: hosts_of(info) }
+}
+
+/// Returns the hosts at which a server is reached: those of its URL and of its peer address.
+fn hosts_of(info: &NodeInfo) -> Vec<String> {
+    let authority = info.url.split_once("://").map_or(&*info.url, |(_, rest)| rest);
+    let authority = authority.split('/').next().unwrap_or_default();
+    let host = |address: &str| match address.rsplit_once(':') {
+        // The rest of an IPv6 address without a port.
+        Some((_, port)) if port.ends_with(']') => address.to_owned(),
+        Some((host, _)) => host.to_owned(),
+        None => address.to_owned(),
+    };
+    let mut hosts = vec![host(authority), host(&info.peer)];
+    hosts.dedup();
+    hosts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_names_the_advertised_hosts() {
+        let hosts = |url: &str, peer: &str| {
+            hosts_of(&NodeInfo { url: url.to_owned(), peer: peer.to_owned(), ..NodeInfo::default() })
+        };
+        assert_eq!(hosts("http://10.0.0.1:8001", "10.0.0.1:9001"), ["10.0.0.1"]);
+        assert_eq!(hosts("https://db.example/path", "[fe80::1]:9001"), ["db.example", "[fe80::1]"]);
+        assert_eq!(hosts("https://[::1]/", "a:1"), ["[::1]", "a"]);
+    }
+}

@@ -1,0 +1,332 @@
+//! What all parts of the node share: the identity of this server, its Raft node, the membership,
+//! and when peers were last heard.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::type_config::alias::WatchReceiverOf;
+use openraft::{Instant as _, RaftMetrics};
+use quorate_storage::identity::Identity;
+use quorate_storage::raft_types::{NodeId, NodeInfo, TypeConfig};
+use quorate_storage::state_machine::StateMachine;
+use quorate_text::shell;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::missing_members::Seeking;
+use crate::acknowledged::Acknowledged;
+use crate::confirmations::Confirmations;
+use crate::error::{Code, NodeError};
+use crate::message::Removal;
+use crate::node::options::Timing;
+use crate::raft_network::PeerNetwork;
+
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+
+/// A learner that lacks at most this many log entries counts as caught up.
+pub const CAUGHT_UP: u64 = 256;
+/// How often tasks check conditions that nothing notifies them of. Each check wakes an idle
+/// process.
+pub(crate) const POLL: Duration = Duration::from_millis(200);
+/// A request that waits for a change checks or tries again after this time.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// The part that all other parts use.
+pub(crate) struct Core {
+    pub(crate) id: NodeId,
+    pub(crate) identity: Identity,
+    pub(crate) info: NodeInfo,
+    pub(crate) timing: Timing,
+    pub(crate) raft: Raft,
+    /// A receiver that is kept, because each request reads the metrics and creating a receiver is
+    /// slower than reading.
+    pub(crate) metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
+    pub(crate) started: Instant,
+    /// When this server last heard the primary.
+    heard: watch::Sender<Option<Instant>>,
+    /// Set when the cluster has confirmed that this server was removed from the membership.
+    removed: watch::Sender<Option<Removal>>,
+    pub(crate) seeking: Seeking,
+    /// Advice for the operator while the link to a voter is too slow for the timeouts.
+    slow_link: Mutex<Option<String>>,
+    pub(crate) acknowledged: Acknowledged,
+    pub(crate) confirmations: Confirmations,
+    /// Whether this server leads but gets no answer from a majority. Its heartbeats then say so.
+    pub(crate) quorum_lost: Arc<AtomicBool>,
+    /// The last term in which a leader was observed, and since when. It may be this server.
+    reign: Mutex<(u64, Instant)>,
+}
+
+impl Core {
+    pub(crate) fn new(
+        identity: Identity,
+        info: NodeInfo,
+        timing: Timing,
+        raft: Raft,
+        network: &PeerNetwork,
+    ) -> Self {
+        let started = Instant::now();
+        Self {
+            id: identity.node_id,
+            identity,
+            info,
+            timing,
+            metrics: raft.metrics(),
+            raft,
+            started,
+            heard: watch::Sender::new(None),
+            removed: watch::Sender::new(None),
+            seeking: Seeking::default(),
+            slow_link: Mutex::default(),
+            acknowledged: network.acknowledged.clone(),
+            confirmations: network.confirmations.clone(),
+            quorum_lost: Arc::clone(&network.quorum_lost),
+            reign: Mutex::new((0, started)),
+        }
+    }
+
+    /// The leader according to openraft. openraft keeps a primary that died or lost its majority as
+    /// the leader until there is a new one.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.metrics.borrow_watched().current_leader
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.leader() == Some(self.id)
+    }
+
+    /// The primary, if there was recent contact with it. A primary without recent answers from a
+    /// majority does not count.
+    pub(crate) fn working_leader(&self) -> Option<NodeId> {
+        let leader = self.leader()?;
+        let in_contact = match leader == self.id {
+            true => self.quorum_age() < self.recent(),
+            false => self.heard.borrow().is_some_and(|at| at.elapsed() < self.recent()),
+        };
+        in_contact.then_some(leader)
+    }
+
+    /// Returns whether a primary other than `id` works: there was contact with it within the longest
+    /// election timeout.
+    pub(crate) fn hears_other_primary(&self, id: NodeId) -> bool {
+        let silence = match self.leader().filter(|leader| *leader != id) {
+            None => None,
+            Some(leader) if leader == self.id => Some(self.quorum_age()),
+            Some(_) => self.heard.borrow().map(|at| at.elapsed()),
+        };
+        silence.is_some_and(|silence| silence < self.timing.election.1)
+    }
+
+    /// Returns whether `id` may be a member: it is in the membership, it is the primary, or this
+    /// server has no membership yet.
+    pub(crate) fn may_be_member(&self, id: NodeId) -> bool {
+        let metrics = self.metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        membership.get_node(&id).is_some()
+            || metrics.current_leader == Some(id)
+            || membership.nodes().next().is_none()
+    }
+
+    /// Records that the primary was heard just now. With `false`, clears the record, so that no
+    /// primary counts as heard.
+    pub(crate) fn hear(&self, primary: bool) {
+        self.heard.send_replace(primary.then(Instant::now));
+    }
+
+    /// A server that has been silent for this long counts as unreachable.
+    pub(crate) fn recent(&self) -> Duration {
+        self.timing.recent()
+    }
+
+    /// On the primary: the time since a majority last answered, or since this server became the
+    /// leader if none has answered yet.
+    pub(crate) fn quorum_age(&self) -> Duration {
+        let (term, acked) = {
+            let metrics = self.metrics.borrow_watched();
+            // This runs for each request, and `voter_ids` would allocate a set.
+            let voters = metrics.membership_config.membership().get_joint_config();
+            if voters.iter().flatten().all(|id| *id == self.id) {
+                return Duration::ZERO;
+            }
+            (metrics.current_term, metrics.last_quorum_acked.as_ref().map(|at| at.elapsed()))
+        };
+        acked.unwrap_or_else(|| self.led_for(term))
+    }
+
+    /// Returns for how long the leader of `term` has been observed. The first call counts as the
+    /// beginning.
+    pub(crate) fn led_for(&self, term: u64) -> Duration {
+        let mut reign = self.reign.lock().unwrap_or_else(PoisonError::into_inner);
+        if reign.0 != term {
+            *reign = (term, Instant::now());
+        }
+        reign.1.elapsed()
+    }
+
+    /// Returns the membership's entry for `id`.
+    pub(crate) fn member(&self, id: NodeId) -> Option<NodeInfo> {
+        let metrics = self.metrics.borrow_watched();
+        metrics.membership_config.membership().get_node(&id).cloned()
+    }
+
+    /// Returns all members, voters and learners.
+    pub(crate) fn members(&self) -> BTreeMap<NodeId, NodeInfo> {
+        let metrics = self.metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        membership.nodes().map(|(id, info)| (*id, info.clone())).collect()
+    }
+
+    pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
+        self.metrics.borrow_watched().membership_config.membership().voter_ids().collect()
+    }
+
+    /// Returns the members called `name`. After a wipe there may be two, the old and the new one.
+    pub(crate) fn named(&self, name: &str) -> BTreeSet<NodeId> {
+        self.members().into_iter().filter(|(_, info)| info.name == name).map(|(id, _)| id).collect()
+    }
+
+    /// Returns a member's name for use in texts.
+    pub(crate) fn name_of(&self, id: NodeId) -> String {
+        self.member(id).map_or_else(|| format!("node {id}"), |info| info.name)
+    }
+
+    /// Returns whether `id` has answered this primary recently.
+    pub(crate) fn alive(&self, id: NodeId) -> bool {
+        if self.acknowledged.is_reverted(id) {
+            return false;
+        }
+        let recent = self.recent();
+        let metrics = self.metrics.borrow_watched();
+        let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&id).copied().flatten());
+        id == self.id || heard.is_some_and(|at| at.elapsed() < recent)
+    }
+
+    /// Waits until the leader changes, for at most `limit`.
+    pub(crate) async fn leader_may_change(&self, limit: Duration) {
+        let mut metrics = self.raft.server_metrics();
+        let before = metrics.borrow_watched().clone();
+        let changes = async {
+            // A new receiver reports the current value as a change, so compare the values.
+            while *metrics.borrow_watched() == before {
+                if metrics.changed().await.is_err() {
+                    // The Raft core has ended. All callers have a time limit.
+                    return std::future::pending().await;
+                }
+            }
+        };
+        let _ = tokio::time::timeout(limit, changes).await;
+    }
+
+    /// Returns as soon as a node other than `id` is known to be the leader.
+    pub(crate) async fn succeeded(&self, id: NodeId) {
+        let mut metrics = self.raft.server_metrics();
+        loop {
+            let leader = metrics.borrow_watched().current_leader;
+            if leader.is_some_and(|leader| leader != id) {
+                return;
+            }
+            if metrics.changed().await.is_err() {
+                // The Raft core has ended. All callers have a time limit.
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Sleeps until the next multiple of `period` since the start. So periodic tasks run together,
+    /// and an idle process wakes up once for all of them.
+    pub(crate) async fn pace(&self, period: Duration) {
+        let periods = self.started.elapsed().as_nanos() / period.as_nanos() + 1;
+        let next = period.saturating_mul(u32::try_from(periods).unwrap_or(u32::MAX));
+        tokio::time::sleep_until(self.started + next).await;
+    }
+
+    /// Records whether this server was removed from the cluster.
+    pub(crate) fn note_removal(&self, removal: Option<Removal>) {
+        let before = self.removed.send_replace(removal);
+        match (before, self.removed_error()) {
+            (None, Some(error)) => tracing::warn!(cause = %error, "server removed from the cluster"),
+            (Some(_), None) => tracing::info!("server is a member of the cluster again"),
+            _ => {}
+        }
+    }
+
+    /// Returns whether the cluster has confirmed that this server was removed.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.removed.borrow().is_some()
+    }
+
+    /// The error that a removed server returns to all requests.
+    pub(crate) fn removed_error(&self) -> Option<NodeError> {
+        let removed = self.removed.borrow();
+        let Removal { membership, urls } = removed.as_ref()?;
+        let name = &self.info.name;
+        let text = format!(
+            "this server, {name}, was removed from the cluster (as of membership {membership}) and serves no \
+             requests. Use {}. To add it again with its data, run: quorate cluster promote {}. To add it \
+             as a new server, stop it, delete its data directory and start it with --join",
+            urls.join(" or "),
+            shell::last(name),
+        );
+        let error = NodeError::not_applied(Code::NotReady, text);
+        Some(error.with_primary(urls.first().cloned()).retry_after(1000))
+    }
+
+    /// Records the advice for a link that is too slow, or that there is no such link.
+    pub(crate) fn note_slow_link(&self, advice: Option<String>) {
+        *self.slow_link.lock().unwrap_or_else(PoisonError::into_inner) = advice;
+    }
+
+    /// Describes what prevents an election and what the operator can do, if this server knows.
+    pub(crate) fn why_no_primary(&self) -> Option<String> {
+        self.sought().or_else(|| self.slow_link.lock().unwrap_or_else(PoisonError::into_inner).clone())
+    }
+
+    /// Describes the members that this server cannot find, where it looked, and what the operator
+    /// can do. Returns `None` if it has found enough members for an election.
+    pub(crate) fn sought(&self) -> Option<String> {
+        let found = self.seeking.describe(&self.voters())?;
+        let NodeInfo { name, peer, .. } = &self.info;
+        Some(format!(
+            "this server, {name} (node {}, peer address {peer}), cannot find {found} Start the servers that \
+             are down. If servers have new addresses, restart this one with --join and their new peer \
+             addresses. If most servers are lost for good, run `quorate recover plan`. If the cluster was \
+             already recovered or restored, let this server join it with an empty directory. `quorate \
+             cluster status` shows which servers answer",
+            self.id,
+        ))
+    }
+
+    /// The URL of the primary, if there is a working one. Clients that are sent to a dead primary
+    /// lose time.
+    pub(crate) fn leader_url(&self) -> Option<String> {
+        self.working_leader().and_then(|id| self.member(id)).map(|info| info.url)
+    }
+
+    /// The error for requests that need a primary while none is known.
+    pub(crate) fn no_primary(&self) -> NodeError {
+        if let Some(removed) = self.removed_error() {
+            return removed;
+        }
+        if let Some(cause) = self.why_no_primary() {
+            let text = format!("no primary is known: {cause}");
+            return NodeError::not_applied(Code::NoPrimary, text).retry_after(100);
+        }
+        let text = "no primary is known: an election is in progress, or a majority of the voters is \
+                    unreachable. `quorate cluster status` shows which servers answer";
+        NodeError::not_applied(Code::NoPrimary, text).retry_after(100)
+    }
+
+    pub(crate) fn not_primary(&self) -> NodeError {
+        let text = "this server is no longer the primary";
+        NodeError::not_applied(Code::NotPrimary, text).with_primary(self.leader_url()).retry_after(20)
+    }
+
+    pub(crate) fn not_found(&self, name: &str) -> NodeError {
+        let names: Vec<String> = self.members().into_values().map(|info| info.name).collect();
+        let text = format!("no member is called {name:?}; there are: {}", names.join(", "));
+        NodeError::not_applied(Code::NotFound, text)
+    }
+}

@@ -1,0 +1,121 @@
+//! Connections to peers by node id, for forwarded requests and status requests.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use quorate_storage::raft_types::{NodeId, NodeInfo};
+
+use crate::error::{Code, NodeError};
+use crate::message::{NodeStatus, Reply, Request};
+use crate::raft_network::{Link, PeerNetwork};
+use crate::transport::frame::{ClusterId, Route};
+use crate::transport::lane::{CallError, Lane};
+
+/// Time limit for short requests. A peer that does not answer within it counts as unreachable.
+pub(crate) const ASK: Duration = Duration::from_millis(500);
+
+/// The lanes to all members. A lane is created when it is first needed, and replaced when the
+/// address of the peer changes.
+pub(crate) struct Lanes {
+    network: PeerNetwork,
+    lanes: Mutex<HashMap<NodeId, Arc<Lane>>>,
+}
+
+impl Lanes {
+    pub(crate) fn new(network: PeerNetwork) -> Self {
+        Self { network, lanes: Mutex::default() }
+    }
+
+    /// The id of this cluster.
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.network.cluster
+    }
+
+    /// Returns the lane to a member.
+    pub(crate) fn to(&self, id: NodeId, info: &NodeInfo) -> Arc<Lane> {
+        let peer = self.address_of(id, info);
+        let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(lane) = lanes.get(&id).filter(|lane| lane.peer() == peer) {
+            return Arc::clone(lane);
+        }
+        let lane = Arc::new(self.dial_anew(id, peer));
+        lanes.insert(id, Arc::clone(&lane));
+        lane
+    }
+
+    /// Returns the lane that carries heartbeats and votes to a member.
+    pub(crate) fn control(&self, id: NodeId, info: &NodeInfo) -> Arc<Lane> {
+        self.network.control(id, info)
+    }
+
+    /// Returns the addresses that `peer` stands for: see [`Dial::resolve`](crate::transport::Dial::resolve).
+    pub(crate) async fn resolve(&self, peer: &str) -> Vec<String> {
+        self.network.dial.resolve(peer).await
+    }
+
+    /// Drops the lanes to nodes that are no longer members.
+    pub(crate) fn retain(&self, members: impl Fn(&NodeId) -> bool) {
+        self.lanes.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, _| members(id));
+        self.network.retain(members);
+    }
+
+    /// Creates a separate lane to an address, for node `id`. With id 0, any node may answer.
+    pub(crate) fn dial_anew(&self, id: NodeId, peer: String) -> Lane {
+        let route = Route { cluster: self.network.cluster, from: self.network.node, to: id };
+        Lane::new(Arc::clone(&self.network.dial), peer, route)
+    }
+
+    /// Creates a separate link to a member, for a snapshot.
+    pub(crate) fn for_snapshot(&self, id: NodeId, info: &NodeInfo) -> Link {
+        self.network.link(id, info, false)
+    }
+
+    /// Returns a member's current address: the one in its membership entry `info`, unless it was
+    /// found elsewhere since.
+    pub(crate) fn address_of(&self, id: NodeId, info: &NodeInfo) -> String {
+        self.network.addresses.of(id, &info.peer)
+    }
+
+    /// Records that a member was found at `peer`. `info` is its membership entry. Returns true if
+    /// the address is new.
+    pub(crate) fn found(&self, id: NodeId, info: &NodeInfo, peer: &str) -> bool {
+        self.network.addresses.found(id, &info.peer, peer)
+    }
+
+    /// Asks another member for its status. The error says why there is none.
+    pub(crate) async fn status(&self, id: NodeId, info: &NodeInfo) -> Result<NodeStatus, String> {
+        match self.to(id, info).call(&Request::Status, ASK).await {
+            Ok(Reply::Status(status)) => Ok(*status),
+            Ok(_) => Err(format!("{} sent a reply of the wrong type", info.peer)),
+            Err(CallError::Peer(error)) => Err(format!("at {}: {error}", info.peer)),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Checks that the program of another member has the service `name`. The error says why not.
+    pub(crate) async fn has_service(&self, id: NodeId, info: &NodeInfo, name: &str) -> Result<(), String> {
+        let server = &info.name;
+        match self.to(id, info).call(&Request::Services, ASK).await {
+            Ok(Reply::Services(names)) if names.iter().any(|has| has == name) => Ok(()),
+            // An older build does not know the request.
+            Ok(_) | Err(CallError::Peer(NodeError { code: Code::BadRequest, .. })) => {
+                Err(format!("{server} runs a program that lacks this service: upgrade it"))
+            }
+            Err(error) => Err(format!("{server} does not say whether its program has this service: {error}")),
+        }
+    }
+
+    /// Returns whether a member answers now. For this server itself, that is always true.
+    pub(crate) async fn answers(&self, id: NodeId, info: &NodeInfo) -> bool {
+        id == self.network.node || self.status(id, info).await.is_ok()
+    }
+
+    /// Returns whether the node `id` answers at `peer` and reports `peer` as its own address.
+    pub(crate) async fn answers_at(&self, id: NodeId, peer: &str) -> bool {
+        match self.dial_anew(id, peer.to_owned()).call(&Request::Status, ASK).await {
+            Ok(Reply::Status(status)) => status.node_id == id && status.info.peer == peer,
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! Runs and stops the node's tasks, and records whether this server may serve requests.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use quorate_storage::task;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::core::{Core, POLL, RETRY_PAUSE};
+use crate::error::{Code, NodeError};
+use crate::failure::{Failure, FailureKind};
+
+type Result<T> = std::result::Result<T, NodeError>;
+
+/// The part that runs the node's tasks and knows whether this server works.
+pub(crate) struct Life {
+    core: Arc<Core>,
+    /// Turns true when the node must stop. All tasks then end.
+    stop: watch::Sender<bool>,
+    /// Why the node has failed; `None` while it works.
+    failed: watch::Sender<Option<Failure>>,
+    /// Whether the node rejects new requests. Requests in progress may finish.
+    draining: AtomicBool,
+    /// Whether this server has caught up with the cluster since its start.
+    recovered: AtomicBool,
+    /// Whether this server is fenced: it lost entries that it had acknowledged, so it no longer
+    /// votes or serves.
+    fenced: AtomicBool,
+    /// The checkpoint at which this server's state hash differed from the majority's; 0 if there is
+    /// none.
+    differs_at: AtomicU64,
+}
+
+impl Life {
+    pub(crate) fn new(core: Arc<Core>) -> Self {
+        Self {
+            core,
+            stop: watch::Sender::new(false),
+            failed: watch::Sender::new(None),
+            draining: AtomicBool::new(false),
+            recovered: AtomicBool::new(false),
+            fenced: AtomicBool::new(false),
+            differs_at: AtomicU64::new(0),
+        }
+    }
+
+    /// Runs an essential task until the node stops. If the task panics, the node fails.
+    pub(crate) fn run(self: &Arc<Self>, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        let (task, mut stop) = (Box::pin(task), self.stopping());
+        let until_stop = async move {
+            tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => {}
+                () = task => {}
+            }
+        };
+        let life = Arc::clone(self);
+        task::spawn_vital(name, until_stop, move |cause| life.fail(cause));
+    }
+
+    /// Ends all tasks.
+    pub(crate) fn stop(&self) {
+        self.stop.send_replace(true);
+    }
+
+    /// The returned value turns true when the node must stop.
+    pub(crate) fn stopping(&self) -> watch::Receiver<bool> {
+        self.stop.subscribe()
+    }
+
+    pub(crate) fn drain(&self) {
+        self.draining.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn draining(&self) -> bool {
+        self.draining.load(Ordering::Relaxed)
+    }
+
+    /// Records that the node has failed and must stop.
+    pub(crate) fn fail(&self, cause: impl ToString) {
+        self.fail_as(Failure::of(cause));
+    }
+
+    /// Like [`Self::fail`], with a kind that cannot be found in the text.
+    pub(crate) fn fail_as(&self, failure: Failure) {
+        if *self.stop.borrow() {
+            // During a shutdown, requests in progress fail because the Raft core has ended. That is
+            // not a failure.
+            return;
+        }
+        let first = self.failed.send_if_modified(|failed| {
+            let first = failed.is_none();
+            if first {
+                *failed = Some(failure.clone());
+            }
+            first
+        });
+        // Log after recording the failure, so that logging can never delay the end of the server.
+        if first {
+            tracing::error!(cause = %failure, "server failed, stopping");
+        }
+    }
+
+    /// Records that the Raft core has ended, and returns the error for the current request.
+    pub(crate) fn fatal(&self, error: impl std::fmt::Display) -> NodeError {
+        self.fail(&error);
+        NodeError::unknown(Code::Failed, error.to_string())
+    }
+
+    /// Records that the state cannot be read, and returns the error for the current request.
+    pub(crate) fn broken(&self, error: &std::io::Error) -> NodeError {
+        self.fail(error);
+        NodeError::not_applied(Code::Failed, error.to_string())
+    }
+
+    /// Waits until the node has failed, and returns the cause.
+    pub(crate) async fn failed(&self) -> Failure {
+        let mut failed = self.failed.subscribe();
+        let failure = failed.wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone());
+        failure.unwrap_or_else(|| Failure::new(FailureKind::Other, "the node was dropped"))
+    }
+
+    /// Records that this server has caught up with the cluster.
+    pub(crate) fn recover(&self) {
+        self.recovered.store(true, Ordering::Relaxed);
+    }
+
+    /// Fences this server: from now on it neither votes nor serves.
+    pub(crate) fn fence(&self) {
+        self.fenced.store(true, Ordering::Relaxed);
+        self.core.raft.runtime_config().elect(false);
+    }
+
+    /// Fails if this server is fenced.
+    pub(crate) fn check_fence(&self) -> Result<()> {
+        if !self.fenced.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let text = "this server is fenced, because it lost log entries that it had acknowledged. It stops \
+                    and must rejoin as a new replica; use another server";
+        Err(NodeError::not_applied(Code::Failed, text).with_primary(self.core.leader_url()))
+    }
+
+    /// Returns the checkpoint at which this server's state hash differs from the majority's.
+    pub(crate) fn differs(&self) -> Option<u64> {
+        match self.differs_at.load(Ordering::Relaxed) {
+            0 => None,
+            number => Some(number),
+        }
+    }
+
+    /// Records the checkpoint at which this server's state hash differs, or `None` if it agrees.
+    /// Returns the previous value.
+    pub(crate) fn note_difference(&self, checkpoint: Option<u64>) -> Option<u64> {
+        Some(self.differs_at.swap(checkpoint.unwrap_or(0), Ordering::Relaxed)).filter(|before| *before != 0)
+    }
+
+    /// Fails if this server's state differs from the majority's.
+    pub(crate) fn check_agrees(&self) -> Result<()> {
+        let Some(number) = self.differs() else { return Ok(()) };
+        let text = format!(
+            "this server's state differs from the majority's at checkpoint {number}. It serves no requests \
+             until it has fetched the state from the primary, which it does by itself; use another server"
+        );
+        Err(NodeError::not_applied(Code::NotReady, text)
+            .with_primary(self.core.leader_url())
+            .retry_after(500))
+    }
+
+    /// Fails if this server must not answer reads. Until it has caught up after its start, it could
+    /// return a state that is older than one that it has returned before.
+    pub(crate) fn check_readable(&self) -> Result<()> {
+        if let Some(failure) = &*self.failed.borrow() {
+            return Err(NodeError::not_applied(Code::Failed, failure.cause.clone()));
+        }
+        self.check_fence()?;
+        if let Some(removed) = self.core.removed_error() {
+            return Err(removed);
+        }
+        self.check_agrees()?;
+        if self.recovered.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let text = match (self.core.working_leader(), self.core.why_no_primary()) {
+            (Some(_), _) => {
+                "this server has not caught up with the cluster yet; use another server".to_owned()
+            }
+            (None, Some(cause)) => format!("this server has started but hears no primary: {cause}"),
+            (None, None) => {
+                "this server has started but hears no primary to catch up with yet; use another server"
+                    .to_owned()
+            }
+        };
+        let error = NodeError::not_applied(Code::NotReady, text);
+        Err(error.with_primary(self.core.leader_url()).retry_after(100))
+    }
+
+    /// Waits until there is a primary, for at most `limit`. Fails earlier if this server cannot
+    /// answer reads.
+    pub(crate) async fn await_primary(&self, limit: Duration) -> Result<()> {
+        let end = Instant::now() + limit;
+        while self.core.working_leader().is_none() {
+            self.check_readable()?;
+            if Instant::now() >= end {
+                return Err(self.core.no_primary());
+            }
+            self.core.leader_may_change(RETRY_PAUSE).await;
+        }
+        Ok(())
+    }
+}
+
+/// Makes the node fail when the Raft core stops by itself, because of a storage error or a panic.
+pub(crate) async fn watch_core(life: Arc<Life>) {
+    let core = &life.core;
+    let mut metrics = core.raft.server_metrics();
+    loop {
+        let state = core.metrics.borrow_watched().running_state.clone();
+        if let Err(e) = state {
+            return life.fail(&e);
+        }
+        let gone = tokio::select! {
+            biased;
+            changed = metrics.changed() => changed.is_err(),
+            () = core.pace(POLL) => false,
+        };
+        // After a panic the metrics do not show that the core has ended.
+        if gone && let Err(e) = core.raft.with_raft_state(|_| ()).await {
+            return life.fail(&e);
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! Starts a node: creates its parts, connects them, and spawns their tasks.
+//!
+//! A part gets the parts that it uses when it is created, so the parts form no cycles.
+
+use std::sync::Arc;
+
+use quorate_storage::identity::IdentityError;
+use quorate_storage::node_disk::DiskError;
+use quorate_storage::presence::Presence;
+use quorate_storage::state_machine::StateMachine;
+
+use super::consensus::fencing::{self, Fencing};
+use super::consensus::follower::Follower;
+use super::consensus::hung_disk::HungDisk;
+use super::consensus::leadership::{self, Leadership};
+use super::directory::file_watch::{self, FileWatch};
+use super::directory::join::parse_cluster_id;
+use super::directory::open::{self, StartError};
+use super::directory::predecessor::Predecessor;
+use super::maintenance::checkpoints::{self, Checkpoints};
+use super::maintenance::periodic::{self, Upkeep};
+use super::maintenance::refusal_texts;
+use super::membership::announce::Announcer;
+use super::membership::changes::Changes;
+use super::membership::joins::Arrivals;
+use super::membership::operations::Membership;
+use super::options::NodeOptions;
+use super::peers::member_search::{self, Seeker};
+use super::peers::senders::{self, Senders};
+use super::peers::{reachability, round_trips};
+use super::reports::log_view::LogView;
+use super::requests::admission::{self, Admission};
+use super::requests::disk_space::DiskSpace;
+use super::requests::leader_clock::LeaderClock;
+use super::requests::mode::{self, Mode};
+use super::requests::proposer::{self, Proposer};
+use super::requests::reader::{self, Reader};
+use super::security::ca_rotation::AuthorityChange;
+use super::security::keys;
+use super::serve::PeerHandler;
+use super::shared::core::{Core, Raft};
+use super::shared::lanes::Lanes;
+use super::shared::lifecycle::{self, Life};
+use super::{Node, Parts};
+use crate::raft_network::PeerNetwork;
+use crate::transport::Listen;
+use crate::transport::server::{self, Local};
+use crate::transport::tls::{Door, Handshakes, TlsDial};
+
+impl Node {
+    /// Opens the data directory, or joins a cluster if the directory is empty, and starts the node.
+    pub async fn start<L: Listen>(mut options: NodeOptions<L>) -> Result<Self, StartError> {
+        let disk = open::open(&mut options).await?;
+        if disk.identity.name != options.info.name {
+            return Err(StartError::WrongName {
+                dir: options.dir.display().to_string(),
+                found: disk.identity.name,
+                wanted: options.info.name,
+            });
+        }
+        let cluster = parse_cluster_id(&disk.identity.cluster_id).ok_or_else(|| DiskError::Identity {
+            path: options.dir.clone(),
+            error: IdentityError::Damaged("its cluster id is invalid".to_owned()),
+        })?;
+        let id = disk.identity.node_id;
+        let predecessor = Predecessor::find(&options);
+        let blocking = options.medium.blocking;
+        let keyring = keys::open(&options.dir, &options.info, &options.clock, blocking).await?;
+        let mut dial = options.dial.clone();
+        if let Some(keyring) = &keyring {
+            keys::check(keyring, &disk.identity)?;
+            dial = Arc::new(TlsDial::new(dial, keyring.clone(), options.handshakes.clone()));
+            keys::publish_authority(keyring.clone(), blocking).await;
+        }
+        let network = PeerNetwork::new(dial, cluster, id);
+        let config = options.raft_config(&disk.identity.cluster_id);
+        let config = config.map_err(|e| StartError::Raft(e.to_string()))?;
+        let state = disk.state;
+        let presence = Presence::new(&options.dir, state.clone())
+            .map_err(|error| DiskError::Io { path: options.dir.clone(), error })?;
+        state.keep_free(options.disk_reserve);
+        state.replay().await.map_err(StartError::Replay)?;
+        let is_secured = state.read(|machine| machine.permissions() != 0).map_err(StartError::Replay)?;
+        if is_secured && keyring.is_none() {
+            return Err(StartError::NoSecrets(options.dir.display().to_string()));
+        }
+        let raft = Raft::new(id, config, network.clone(), disk.log, StateMachine::new(state.clone()))
+            .await
+            .map_err(|e| StartError::Raft(e.to_string()))?;
+        // Wait until the Raft core runs. Until then its metrics have no members, and a removed
+        // server would consider itself new and join.
+        raft.with_raft_state(|_| ()).await.map_err(|e| StartError::Raft(e.to_string()))?;
+
+        let core = Arc::new(Core::new(disk.identity, options.info, options.timing, raft, &network));
+        let wall_clock = Arc::clone(&options.clock);
+        let lanes = Arc::new(Lanes::new(network));
+        let life = Arc::new(Life::new(core.clone()));
+        if let Some(predecessor) = predecessor {
+            life.run("stopping the old cluster", predecessor.stop_servers(core.clone(), cluster));
+        }
+        let clock = Arc::new(LeaderClock::new(core.clone(), lanes.clone(), options.clock));
+        let space = DiskSpace::new(options.dir.clone(), options.disk_reserve);
+        let admission = Arc::new(Admission::new(core.clone(), life.clone(), state.clone(), space));
+        let (proposer, commands) = Proposer::new(
+            core.clone(),
+            life.clone(),
+            state.clone(),
+            lanes.clone(),
+            clock.clone(),
+            admission.clone(),
+        );
+        let (reader, reads) = Reader::new(core.clone(), life.clone(), state.clone(), lanes.clone());
+        let seeker = Arc::new(Seeker::new(core.clone(), lanes.clone(), options.join));
+        let senders = Arc::new(Senders::new(core.clone(), lanes.clone(), seeker.clone()));
+        let fencing =
+            Arc::new(Fencing::new(core.clone(), life.clone(), state.clone(), lanes.clone(), options.dir));
+        let follower =
+            Follower::new(core.clone(), life.clone(), state.clone(), admission.clone(), fencing.clone());
+        // The mode must be known before the node serves clients.
+        let mode = Mode::new(core.clone(), life.clone(), state.clone());
+        let mode = Arc::new(mode.map_err(StartError::Settings)?);
+        let leadership = Arc::new(Leadership::new(
+            core.clone(),
+            life.clone(),
+            lanes.clone(),
+            admission.clone(),
+            fencing.clone(),
+        ));
+        let changes = Arc::new(Changes::new(core.clone(), life.clone(), proposer.clone()));
+        let arrivals = Arc::new(Arrivals::new(
+            core.clone(),
+            lanes.clone(),
+            state.clone(),
+            proposer.clone(),
+            changes.clone(),
+            keyring.clone(),
+        ));
+        let membership = Membership::new(
+            core.clone(),
+            lanes.clone(),
+            state.clone(),
+            leadership.clone(),
+            changes,
+            arrivals.clone(),
+        );
+        let checkpoints = Arc::new(Checkpoints::new(
+            core.clone(),
+            life.clone(),
+            state.clone(),
+            lanes.clone(),
+            proposer.clone(),
+            leadership.clone(),
+        ));
+        let file_watch = Arc::new(FileWatch::new(core.clone(), life.clone(), state.clone(), presence));
+        let log_view = LogView::new(state.clone());
+        let authority = AuthorityChange::new(
+            core.clone(),
+            lanes.clone(),
+            proposer.clone(),
+            wall_clock,
+            blocking,
+            keyring.clone(),
+        );
+        let node = Self {
+            parts: Arc::new(Parts {
+                core,
+                lanes,
+                life,
+                state,
+                clock,
+                admission,
+                proposer,
+                reader,
+                seeker,
+                senders,
+                fencing,
+                follower,
+                mode,
+                leadership,
+                arrivals,
+                membership,
+                checkpoints,
+                file_watch,
+                log_view,
+                authority,
+                keyring,
+            }),
+        };
+        node.run(options.peer_listener, options.handshakes, commands, reads);
+        Ok(node)
+    }
+
+    /// Starts the node's tasks. They end when the node stops.
+    fn run(
+        &self,
+        listener: impl Listen,
+        handshakes: Handshakes,
+        commands: proposer::Inbox,
+        reads: reader::Inbox,
+    ) {
+        let parts = &*self.parts;
+        let Parts { core, lanes, life, state, clock, admission, proposer, reader, .. } = parts;
+        let Parts { seeker, senders, fencing, mode, leadership, arrivals, .. } = parts;
+        let Parts { checkpoints, file_watch, .. } = parts;
+        let upkeep = Arc::new(Upkeep::new(
+            core.clone(),
+            life.clone(),
+            state.clone(),
+            clock.clone(),
+            admission.clone(),
+            proposer.clone(),
+        ));
+        let announcer =
+            Announcer::new(core.clone(), life.clone(), lanes.clone(), seeker.clone(), arrivals.clone());
+        let local = Local { cluster: lanes.cluster(), node: core.id };
+        let handler = Arc::new(PeerHandler::new(self.clone()));
+        let distrusted = parts.authority.distrusted();
+        let door = parts.keyring.clone().map(|keyring| Door { keyring, handshakes, distrusted });
+        life.run("serving peers", server::serve(listener, door, local, handler, life.stopping()));
+        life.run("proposing", proposer::run(proposer.clone(), commands));
+        life.run("confirming reads", reader::run(reader.clone(), reads));
+        life.run(
+            "recovery",
+            periodic::recover(core.clone(), life.clone(), reader.clone(), checkpoints.clone()),
+        );
+        life.run("watching the Raft core", lifecycle::watch_core(life.clone()));
+        life.run("watching the log", file_watch::watch_log(file_watch.clone()));
+        life.run("flushing", periodic::flush(upkeep.clone()));
+        life.run("ticking", periodic::tick(upkeep));
+        life.run("watching free disk space", leadership::leave_full_disk(leadership.clone()));
+        let hung_disk = HungDisk {
+            core: core.clone(),
+            state: state.clone(),
+            lanes: lanes.clone(),
+            admission: admission.clone(),
+            proposer: proposer.clone(),
+            leadership: leadership.clone(),
+        };
+        life.run("watching disk syncs", hung_disk.clone().watch_syncs());
+        life.run("watching flushes", hung_disk.watch_flushes());
+        life.run("measuring round trips", round_trips::watch(core.clone(), lanes.clone()));
+        life.run("watching peers", reachability::watch(core.clone(), lanes.clone()));
+        life.run("watching for lost entries", fencing::watch(fencing.clone()));
+        life.run("watching commits", admission::watch_commits(admission.clone()));
+        life.run("comparing checkpoints", checkpoints::watch(checkpoints.clone()));
+        let hasten = refusal_texts::hasten(core.clone(), lanes.clone(), proposer.clone(), state.clone());
+        life.run("comparing states of cluster version 1", hasten);
+        life.run("asking about unknown senders", senders::run(senders.clone()));
+        life.run("finding members", member_search::run(seeker.clone()));
+        life.run("watching the directory", file_watch::watch_presence(file_watch.clone()));
+        life.run("following the mode", mode::follow(mode.clone()));
+        life.run("avoiding leadership", leadership::avoid_leading(leadership.clone()));
+        life.run("reporting this server", announcer.run());
+        if let Some(keyring) = &parts.keyring {
+            let renewing = keys::watch(keyring.clone(), core.clone(), state.blocking());
+            life.run("renewing the certificate", renewing);
+        }
+    }
+}
