@@ -1,0 +1,31 @@
+//! A server's directory: creating it, opening it, and the errors that prevent either.
+//!
+//! ```text
+//! DIR/identity.json   cluster id, node id and name
+//! DIR/log/            the delta log
+//! DIR/log-new/        exists only while a log of an older format is being converted
+//! DIR/log-mark        where the log on disk ended; a log that ends earlier has lost records
+//! DIR/state           -> state-N/, a sled store: tables and position; only flushes write it
+//! DIR/snapshots/      files for peers and backups; not needed to start
+//! DIR/incomplete      exists only while the directory is being created
+//! DIR/fenced.json     exists if this replica must not start again: it lost acknowledged entries
+//! DIR/set-aside/      the fenced replica, after the server has rejoined
+//! DIR/log-damaged/    the old log of a server without peers, if its end was lost but is in the tables
+//! DIR/predecessor.json  after a recovery: the servers of the old cluster, which this one stops
+//! DIR/secrets         the keys of a server in a secured cluster
+//! DIR/admin.token     the token of the first administrator, in the directory of the first server
+//! DIR/held            exists while an operator holds the server down; for its fault detector only
+//! ```
+
+mod contents;
+mod creation;
+mod error;
+mod opening;
+
+pub use self::contents::{check_new, inhabited};
+pub use self::creation::{Founding, create, create_on};
+pub(crate) use self::creation::{alone, begin, complete};
+pub use self::error::DiskError;
+pub(crate) use self::error::io_at;
+pub use self::opening::{NodeDisk, open, open_on};
+pub use crate::files::free_bytes;

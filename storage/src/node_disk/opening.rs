@@ -1,0 +1,216 @@
+//! Opens a data directory, and checks that its identity, log and tables are complete and agree.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use quorate_machine::{Reader, Registry};
+
+use super::contents::{INCOMPLETE, check_access, ignore_absent, occupied};
+use super::error::{DiskError, io_at, unreadable};
+use crate::fence::{self, Fence};
+use crate::files;
+use crate::identity::{Identity, Stored};
+use crate::log::{DAMAGED_DIR, DeltaLog, LogOptions, LostTail, MARK_FILE, TornTail, begin_after};
+use crate::medium::Medium;
+use crate::raft_types::{LogId, StoredMembership};
+use crate::state_machine::{Flushed, State};
+use crate::store::FlushMeta;
+
+/// The format version of release 0.2.0.
+const FIRST_RELEASED_FORMAT: u32 = 6;
+
+/// An open directory.
+pub struct NodeDisk {
+    /// Cluster id, node id and name of the server.
+    pub identity: Identity,
+    /// The delta log.
+    pub log: DeltaLog,
+    /// The replicated state, as of the last flush.
+    pub state: State,
+    /// Incomplete writes at the end of the log, left by a crash, that were removed.
+    pub torn: Vec<TornTail>,
+}
+
+/// Opens a server's directory. Must run within a tokio runtime.
+///
+/// # Errors
+/// [`DiskError`]; [`DiskError::TailLost`] if the end of the log is missing. An error changes
+/// nothing on disk, except that a torn tail may have been cut.
+pub fn open(dir: &Path, registry: Registry, options: &LogOptions) -> Result<NodeDisk, DiskError> {
+    open_on(&Medium::default(), dir, registry, options)
+}
+
+/// [`open`], with the log and the tables on `medium`, on which they were created.
+///
+/// # Errors
+/// As [`open`].
+pub fn open_on(
+    medium: &Medium,
+    dir: &Path,
+    registry: Registry,
+    options: &LogOptions,
+) -> Result<NodeDisk, DiskError> {
+    let fenced = Fence::read(dir).map_err(|error| DiskError::Io { path: dir.join(fence::FILE), error })?;
+    if let Some(Fence { cause, only_copy, .. }) = fenced {
+        let dir = dir.to_owned();
+        return Err(match only_copy {
+            true if cause == fence::INTERRUPTED => DiskError::Unusable(cause),
+            true => DiskError::OnlyCopy { dir, cause },
+            false => DiskError::Fenced { dir, cause },
+        });
+    }
+    let Stored { identity, log_mark, .. } =
+        Stored::read(dir).map_err(|error| unreadable(dir, error))?.ok_or_else(|| occupied(dir))?;
+    // A start raises the format only to that of the first release, so that a downgrade stays possible.
+    let format_version = identity.format_version.max(FIRST_RELEASED_FORMAT);
+    let is_current = log_mark && identity.format_version == format_version;
+    let identity = Identity { format_version, ..identity };
+    check_access(dir)?;
+    let state_dir = dir.join("state");
+    if !medium.has_store(&state_dir).map_err(|error| DiskError::Io { path: state_dir.clone(), error })? {
+        return Err(incomplete(dir, &identity, &StoredMembership::default(), "state/"));
+    }
+    ignore_absent(std::fs::remove_file(dir.join(INCOMPLETE)))
+        .map_err(|error| DiskError::Io { path: dir.join(INCOMPLETE), error })?;
+    for part in ["log", "snapshots"] {
+        let path = dir.join(part);
+        if path.metadata().is_ok_and(|metadata| !metadata.is_dir()) {
+            return Err(DiskError::NotADirectory(path));
+        }
+    }
+    if let Err(error) = files::make_private(dir) {
+        tracing::warn!(dir = %dir.display(), %error, "data directory may be readable by other users");
+    }
+    // The tables come first: their last flush recorded how far the log must reach.
+    let unusable = |path: &Path, membership: &StoredMembership, error: io::Error| match error.kind() {
+        io::ErrorKind::WouldBlock => DiskError::InUse(dir.to_owned()),
+        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof | io::ErrorKind::Other => {
+            let cause = format!("{} is damaged: {error}", path.display());
+            DiskError::Damaged { dir: dir.to_owned(), fence: fence_for(&identity, membership, cause) }
+        }
+        _ => DiskError::Io { path: path.to_owned(), error },
+    };
+    let flushed = Flushed::open(medium, dir)
+        .map_err(|error| unusable(&state_dir, &StoredMembership::default(), error))?;
+    let membership = flushed.meta().membership.clone();
+    let log_dir = dir.join("log");
+    let io = |path: PathBuf| |error| DiskError::Io { path, error };
+    if !medium.has_log(dir).map_err(io(log_dir.clone()))? {
+        return Err(incomplete(dir, &identity, &membership, "log/"));
+    }
+    if log_mark && !DeltaLog::has_mark(dir).map_err(io(dir.join(MARK_FILE)))? {
+        let missing = format!("readable {MARK_FILE}, which records where the log ended");
+        return Err(incomplete(dir, &identity, &membership, &missing));
+    }
+    let open_log = || medium.open_log(dir, options, &flushed.meta().mark);
+    let opened = match open_log() {
+        Err(error) if renew_log(&identity, flushed.meta(), dir, &error) => open_log(),
+        opened => opened,
+    };
+    let (log, torn) = opened.map_err(|error| match lost_tail(&error) {
+        Some(lost) => {
+            let fence = fence_for(&identity, &membership, lost.to_string());
+            DiskError::TailLost { dir: dir.to_owned(), lost: Box::new(lost.clone()), fence }
+        }
+        None => unusable(&log_dir, &membership, error),
+    })?;
+    if !is_current {
+        // An older version created the directory. The log has the current format now, and a mark.
+        identity.write(dir).map_err(io(dir.join(crate::identity::FILE)))?;
+    }
+    for tail in &torn {
+        // After a power cut, the mark can be outdated or missing, so a loss cannot be ruled out.
+        tracing::warn!(
+            file = %tail.file.display(),
+            bytes = tail.bytes,
+            "torn tail cut; acknowledged entries may be lost if the power or the disk failed"
+        );
+    }
+    check_joined(&log, flushed.meta()).map_err(|error| unusable(&state_dir, &membership, error))?;
+    let state = State::new(dir, registry, log.clone(), flushed)
+        .map_err(|error| unusable(&state_dir, &membership, error))?;
+    let checked = state.read(|reader| check_program(dir, &identity, state.registry(), reader));
+    checked.map_err(io_at(dir))??;
+    Ok(NodeDisk { identity, log, state, torn })
+}
+
+/// Checks that this program has the services and versions that the directory needs.
+fn check_program(
+    dir: &Path,
+    identity: &Identity,
+    registry: &Registry,
+    reader: &Reader<'_>,
+) -> Result<(), DiskError> {
+    let needed = identity.services.iter().filter(|name| reader.versions().of(name).is_some());
+    let lacks: Vec<&str> = needed.filter(|name| registry.get(name).is_none()).map(String::as_str).collect();
+    if !lacks.is_empty() {
+        return Err(DiskError::Services { dir: dir.to_owned(), lacks: lacks.join(", ") });
+    }
+    reader.check_build().map_err(|error| DiskError::Program(Box::new(error)))
+}
+
+/// Checks that the log and the tables overlap. The log is never purged beyond the last flush, so a
+/// log that is purged further means that a flush was lost.
+fn check_joined(log: &DeltaLog, flush: &FlushMeta) -> io::Result<()> {
+    let purged = log.purged();
+    if purged <= flush.applied {
+        return Ok(());
+    }
+    let show = |id: Option<LogId>| id.map_or("its beginning".to_owned(), |id| format!("entry {id}"));
+    let text = format!(
+        "the tables cover the log up to {}, but the log is purged up to {}: a flush is lost",
+        show(flush.applied),
+        show(purged)
+    );
+    Err(io::Error::new(io::ErrorKind::InvalidData, text))
+}
+
+fn lost_tail(error: &io::Error) -> Option<&LostTail> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// Replaces a log that lost its end with a new one, if this server is the only voter and its tables
+/// contain everything that is lost. Returns whether it did.
+fn renew_log(identity: &Identity, flush: &FlushMeta, dir: &Path, error: &io::Error) -> bool {
+    let Some((lost, applied)) = lost_tail(error).zip(flush.applied) else { return false };
+    let is_only_voter = flush.membership.membership().voter_ids().eq([identity.node_id]);
+    if !is_only_voter || !lost.is_covered_by(Some(&applied)) {
+        return false;
+    }
+    match begin_after(dir, lost, applied) {
+        Ok(()) => {
+            tracing::error!(
+                cause = %lost,
+                kept = %dir.join(DAMAGED_DIR).display(),
+                "the end of the log was lost, but the tables contain it: continuing with a new log. Check the disk"
+            );
+            true
+        }
+        Err(error) => {
+            tracing::warn!(%error, "cannot replace the damaged log");
+            false
+        }
+    }
+}
+
+fn incomplete(dir: &Path, identity: &Identity, membership: &StoredMembership, missing: &str) -> DiskError {
+    let cause = format!(
+        "{} has an identity but no {missing}: part of the directory is lost, and perhaps acknowledged \
+         entries",
+        dir.display()
+    );
+    DiskError::Incomplete { dir: dir.to_owned(), fence: fence_for(identity, membership, cause) }
+}
+
+/// The fence for a replica that must not start again. The peers for a rejoin come from the last
+/// flush and the identity.
+fn fence_for(identity: &Identity, membership: &StoredMembership, cause: String) -> Box<Fence> {
+    let (own, nodes): (Vec<_>, Vec<_>) =
+        membership.membership().nodes().partition(|(id, _)| **id == identity.node_id);
+    let mut peers: Vec<String> = nodes.into_iter().map(|(_, info)| info.peer.clone()).collect();
+    peers.extend(identity.seeds.iter().cloned());
+    peers.retain(|peer| own.iter().all(|(_, info)| info.peer != *peer));
+    peers.sort();
+    peers.dedup();
+    Box::new(Fence { node_id: identity.node_id, cause, peers, ..Fence::default() })
+}
