@@ -42,7 +42,7 @@ pub enum Code {
     Failed,
     /// The request was addressed to another server or another cluster.
     Misdirected,
-    /// This server serves no clients, because it is a witness, or a backup in passive mode.
+    /// This server serves no clients, because it is a witness, or a follower in passive mode.
     NotServing,
 }
 

@@ -41,7 +41,7 @@ const PIPELINE: usize = 64;
 /// slow disk's sync.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// A new commit index waits this long for entries that can carry it. Under load, that saves two
-/// messages for each entry and peer. It delays backups, which apply entries and answer reads, by at
+/// messages for each entry and peer. It delays followers, which apply entries and answer reads, by at
 /// most this time.
 const COMMIT_PAUSE: Duration = Duration::from_millis(1);
 

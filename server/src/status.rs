@@ -48,7 +48,9 @@ pub(crate) fn own_status(node: &Node, incarnation: u64, insecure: bool) -> Resul
 /// The members that this server tries to reach while it knows no primary, with their addresses.
 pub(crate) fn seeking(node: &Node) -> Vec<Sought> {
     let sought = node.seeking().into_iter();
-    sought.map(|node::Sought { name, node_id, peer, cause }| Sought { name, node_id, peer, cause }).collect()
+    sought
+        .map(|node::MissingMember { name, node_id, peer, cause }| Sought { name, node_id, peer, cause })
+        .collect()
 }
 
 /// Converts the status that a member reports.

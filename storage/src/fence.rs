@@ -115,8 +115,8 @@ impl Fence {
     /// # Errors
     /// I/O errors. No data is lost, and the caller can retry.
     pub fn set_aside(&self, dir: &Path) -> io::Result<PathBuf> {
-        let place = self.place(dir)?;
-        let earlier = kept(dir)?.iter().filter(|kept| **kept != place).count();
+        let destination = self.destination(dir)?;
+        let earlier = kept(dir)?.iter().filter(|kept| **kept != destination).count();
         if earlier > 0 {
             tracing::warn!(
                 earlier,
@@ -124,33 +124,33 @@ impl Fence {
                 "replicas set aside earlier still use disk space"
             );
         }
-        fs::create_dir_all(&place)?;
+        fs::create_dir_all(&destination)?;
         files::sync_dir(&dir.join(SET_ASIDE))?;
         for entry in fs::read_dir(dir)? {
             let name = entry?.file_name();
             if name != FILE && is_of_replica(&name) {
-                fs::rename(dir.join(&name), place.join(&name))?;
+                fs::rename(dir.join(&name), destination.join(&name))?;
             }
         }
-        files::sync_dir(&place)?;
+        files::sync_dir(&destination)?;
         files::sync_dir(dir)?;
-        fs::rename(dir.join(FILE), place.join(FILE))?;
-        files::sync_dir(&place)?;
+        fs::rename(dir.join(FILE), destination.join(FILE))?;
+        files::sync_dir(&destination)?;
         files::sync_dir(dir)?;
-        Ok(place)
+        Ok(destination)
     }
 
     /// The path for the replica: an unused one, or one that an interrupted call has begun to fill.
-    fn place(&self, dir: &Path) -> io::Result<PathBuf> {
+    fn destination(&self, dir: &Path) -> io::Result<PathBuf> {
         let name = format!("node-{}", self.node_id);
-        let mut place = dir.join(SET_ASIDE).join(&name);
+        let mut destination = dir.join(SET_ASIDE).join(&name);
         let mut number = 1;
         // Used by a node of another cluster with the same id, or by one with a damaged fence.
-        while place.join(FILE).try_exists()? {
+        while destination.join(FILE).try_exists()? {
             number += 1;
-            place = dir.join(SET_ASIDE).join(format!("{name}-{number}"));
+            destination = dir.join(SET_ASIDE).join(format!("{name}-{number}"));
         }
-        Ok(place)
+        Ok(destination)
     }
 }
 
@@ -202,11 +202,11 @@ mod tests {
             fs::write(dir.path().join("identity.json"), id.to_string()).unwrap();
             fence(id).write(dir.path()).unwrap();
             // After a crash halfway, the fence still exists.
-            let place = dir.path().join(SET_ASIDE).join(name);
-            fs::create_dir_all(&place).unwrap();
-            fs::rename(dir.path().join("log"), place.join("log")).unwrap();
+            let destination = dir.path().join(SET_ASIDE).join(name);
+            fs::create_dir_all(&destination).unwrap();
+            fs::rename(dir.path().join("log"), destination.join("log")).unwrap();
             fs::write(dir.path().join(HELD), "").unwrap();
-            assert_eq!(fence(id).set_aside(dir.path()).unwrap(), place);
+            assert_eq!(fence(id).set_aside(dir.path()).unwrap(), destination);
             assert_eq!(names(dir.path()), [HELD, SET_ASIDE], "the server is still held down");
             all.push(name.to_owned());
             all.sort();

@@ -301,7 +301,7 @@ fn every_message_may_have_an_extension_of_a_later_build() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]
 
-    /// A server decodes the requests of strangers. Bytes from 251 on announce long numbers and lengths.
+    /// A server decodes the requests of unknown peers. Bytes from 251 on announce long numbers and lengths.
     #[test]
     fn a_damaged_request_never_panics(
         request: Index,

@@ -34,6 +34,7 @@ mod start;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ use quorate_machine::delta::{Command, Delta, DeltaResult, Outcome, SYSTEM_SERVIC
 use quorate_machine::{Checkpoint, SystemCommand};
 use quorate_service::codec;
 use quorate_storage::fence::Fence;
-use quorate_storage::raft_types::NodeId;
+use quorate_storage::raft_types::{NodeId, NodeInfo};
 use quorate_storage::state_machine::State;
 use quorate_tls::Keyring;
 use tokio::sync::watch;
@@ -55,10 +56,10 @@ use self::directory::file_watch::FileWatch;
 pub use self::directory::join::{JoinError, parse_cluster_id};
 pub use self::directory::open::StartError;
 use self::maintenance::checkpoints::Checkpoints;
-use self::membership::joins::Arrivals;
+use self::membership::joins::Joins;
 use self::membership::operations::Membership;
 pub use self::options::{LOG_KEEP, NodeOptions, Timing};
-use self::peers::member_search::Seeker;
+use self::peers::member_search::MemberSearch;
 use self::peers::senders::Senders;
 use self::reports::log_view::LogView;
 pub use self::reports::log_view::{LogPage, LoggedDelta};
@@ -70,13 +71,13 @@ use self::requests::mode::Mode;
 use self::requests::proposer::{self, Proposer};
 use self::requests::reader::Reader;
 pub use self::requests::reader::{ReadLevel, ReadPoint};
-use self::security::ca_rotation::AuthorityChange;
+use self::security::ca_rotation::CaRotation;
 pub use self::security::keys::{subject_of, write_authority};
 pub use self::shared::core::CAUGHT_UP;
 use self::shared::core::Core;
 use self::shared::lanes::Lanes;
-use self::shared::lifecycle::Life;
-pub use self::shared::missing_members::Sought;
+use self::shared::lifecycle::Lifecycle;
+pub use self::shared::missing_members::MissingMember;
 use crate::error::{Code, NodeError};
 use crate::failure::{Failure, FailureKind};
 use crate::message::{MembersReply, MembersRequest};
@@ -95,31 +96,31 @@ pub struct Node {
 struct Parts {
     core: Arc<Core>,
     lanes: Arc<Lanes>,
-    life: Arc<Life>,
+    lifecycle: Arc<Lifecycle>,
     state: State,
     clock: Arc<LeaderClock>,
     admission: Arc<Admission>,
     proposer: Arc<Proposer>,
     reader: Arc<Reader>,
-    seeker: Arc<Seeker>,
+    search: Arc<MemberSearch>,
     senders: Arc<Senders>,
     fencing: Arc<Fencing>,
     follower: Follower,
     mode: Arc<Mode>,
     leadership: Arc<Leadership>,
-    arrivals: Arc<Arrivals>,
+    joins: Arc<Joins>,
     membership: Membership,
     checkpoints: Arc<Checkpoints>,
     file_watch: Arc<FileWatch>,
     log_view: LogView,
-    authority: AuthorityChange,
+    ca_rotation: CaRotation,
     keyring: Option<Keyring>,
 }
 
 impl Node {
     /// Waits until the node has failed and must stop. Returns the cause.
     pub async fn failed(&self) -> Failure {
-        let failure = self.parts.life.failed().await;
+        let failure = self.parts.lifecycle.failed().await;
         if let Some(only_copy) = self.parts.fencing.only_copy().await {
             return only_copy;
         }
@@ -137,17 +138,17 @@ impl Node {
     /// Makes the node fail, for example because of a damaged row. [`Node::failed`] returns the
     /// cause.
     pub fn fail(&self, cause: impl ToString) {
-        self.parts.life.fail(cause);
+        self.parts.lifecycle.fail(cause);
     }
 
     /// Rejects new requests from now on, because the server is shutting down.
     pub fn drain(&self) {
-        self.parts.life.drain();
+        self.parts.lifecycle.drain();
     }
 
     /// Returns whether [`Node::drain`] was called.
     pub fn draining(&self) -> bool {
-        self.parts.life.draining()
+        self.parts.lifecycle.draining()
     }
 
     /// Transfers leadership to another server, if this one leads and another can take over within
@@ -163,7 +164,7 @@ impl Node {
         if let Err(e) = self.parts.state.close().await {
             tracing::warn!(error = %e, "flush failed, the log will be replayed at the next start");
         }
-        self.parts.life.stop();
+        self.parts.lifecycle.stop();
         if let Err(e) = self.parts.core.raft.shutdown().await {
             tracing::warn!(error = %e, "Raft node did not stop cleanly");
         }
@@ -171,11 +172,11 @@ impl Node {
 
     /// Stops immediately and without a flush, like a crash. For tests.
     pub async fn abandon(&self) {
-        self.parts.life.stop();
+        self.parts.lifecycle.stop();
         let _ = self.parts.core.raft.shutdown().await;
     }
 
-    /// Applies one command. The node forwards it to the primary if this server is a backup.
+    /// Applies one command. The node forwards it to the primary if this server is a follower.
     pub async fn propose(&self, command: Command, deadline: impl Into<Instant>) -> Result<Outcome> {
         let mut outcomes = self.propose_all(vec![command], deadline).await?;
         outcomes.pop().ok_or_else(proposer::no_outcome)
@@ -254,7 +255,7 @@ impl Node {
     /// When this is not the primary, or a member does not answer. The cluster keeps working, and the
     /// step can be repeated.
     pub async fn replace_authority(&self, finish: bool) -> Result<()> {
-        self.parts.authority.replace(finish).await
+        self.parts.ca_rotation.replace(finish).await
     }
 
     /// The keys of this server; `None` if the cluster is not secured.
@@ -291,7 +292,7 @@ impl Node {
     }
 
     /// Changes the membership. The node forwards the request to the primary if this server is a
-    /// backup.
+    /// follower.
     pub async fn change_members(
         &self,
         request: MembersRequest,
@@ -321,7 +322,7 @@ impl Node {
     /// When there is none by then. It fails immediately when this server has not caught up or is
     /// not a member, because another server may have a primary. Nothing was applied.
     pub async fn await_primary(&self, limit: Duration) -> Result<()> {
-        self.parts.life.await_primary(limit).await
+        self.parts.lifecycle.await_primary(limit).await
     }
 
     /// Returns whether this server is the primary and has a majority.
@@ -391,6 +392,11 @@ impl Node {
         self.parts.core.may_be_member(id)
     }
 
+    /// Returns the members in this server's latest membership, by node id.
+    pub fn members(&self) -> BTreeMap<NodeId, NodeInfo> {
+        self.parts.core.members()
+    }
+
     /// Returns the names of all members.
     pub fn member_names(&self) -> Vec<String> {
         self.parts.core.members().into_values().map(|info| info.name).collect()
@@ -398,11 +404,11 @@ impl Node {
 
     /// Returns the members that this server cannot find while it hears no primary. The list is
     /// empty while a primary is known.
-    pub fn seeking(&self) -> Vec<Sought> {
+    pub fn seeking(&self) -> Vec<MissingMember> {
         let core = &self.parts.core;
         match core.working_leader() {
             Some(_) => Vec::new(),
-            None => core.seeking.round().missing.clone(),
+            None => core.last_search.round().missing.clone(),
         }
     }
 }

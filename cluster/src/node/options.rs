@@ -30,7 +30,7 @@ pub struct Timing {
 }
 
 impl Default for Timing {
-    /// A failover takes about half a second (docs/book/src/reliability.md).
+    /// docs/book/src/performance.md has the failover time with these values.
     fn default() -> Self {
         let ms = Duration::from_millis;
         Self { heartbeat: ms(100), election: (ms(150), ms(300)) }
@@ -98,7 +98,7 @@ impl<L> NodeOptions<L> {
             // This is unsafe when apply is not durable: the leader would serve before it has
             // applied its log.
             enable_leader_restore: Some(false),
-            // `upkeep` triggers the flushes, because it knows which rows are dirty.
+            // `periodic` triggers the flushes, because it knows which rows are dirty.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: self.log_keep,
             // Purge in steps of at least this size, unless fewer entries are kept.

@@ -35,7 +35,7 @@ impl PeerHandler {
     async fn answer(&self, from: NodeId, request: Request) -> Result<Reply> {
         let parts = &*self.node.parts;
         if !is_open_to_removed(&request) {
-            parts.arrivals.check_not_removed(from)?;
+            parts.joins.check_not_removed(from)?;
         }
         match request {
             Request::StreamAppend(_) => {
@@ -82,23 +82,23 @@ impl PeerHandler {
             }
 
             Request::Join(request) => match parts.core.is_leader() {
-                true => parts.arrivals.admit(request).await.map(Reply::Join),
+                true => parts.joins.admit(request).await.map(Reply::Join),
                 false => self.pass_on(Request::Join(request)).await,
             },
             Request::JoinWithToken(request) => match parts.core.is_leader() {
                 true => {
-                    let (reply, issued) = parts.arrivals.admit_with_token(request).await?;
+                    let (reply, issued) = parts.joins.admit_with_token(request).await?;
                     Ok(Reply::JoinedWithToken(reply, issued))
                 }
                 false => self.pass_on(Request::JoinWithToken(request)).await,
             },
-            Request::UseKeys(keys) => parts.authority.take(from, keys).await.map(|()| Reply::KeysUsed),
+            Request::UseKeys(keys) => parts.ca_rotation.take(from, keys).await.map(|()| Reply::KeysUsed),
             Request::Announce { node_id, info } => match parts.core.is_leader() {
-                true => parts.arrivals.announced(node_id, info).await.map(|()| Reply::Announced),
+                true => parts.joins.announced(node_id, info).await.map(|()| Reply::Announced),
                 false => self.pass_on(Request::Announce { node_id, info }).await,
             },
             Request::StillMember { node_id, info, membership } => match parts.core.is_leader() {
-                true => parts.arrivals.still_member(node_id, info, membership).await.map(Reply::StillMember),
+                true => parts.joins.still_member(node_id, info, membership).await.map(Reply::StillMember),
                 false => self.pass_on(Request::StillMember { node_id, info, membership }).await,
             },
             Request::Removed => {
@@ -107,7 +107,7 @@ impl PeerHandler {
                 parts.core.hear(false);
                 Ok(Reply::Removed)
             }
-            Request::Meet(seeker) => parts.seeker.met(from, &seeker).await,
+            Request::Meet(search) => parts.search.met(from, &search).await,
 
             Request::State(chunk) => {
                 parts.senders.check_snapshot(from, &chunk.vote)?;

@@ -18,14 +18,14 @@ use super::directory::join::parse_cluster_id;
 use super::directory::open::{self, StartError};
 use super::directory::predecessor::Predecessor;
 use super::maintenance::checkpoints::{self, Checkpoints};
-use super::maintenance::periodic::{self, Upkeep};
+use super::maintenance::periodic::{self, Periodic};
 use super::maintenance::refusal_texts;
 use super::membership::announce::Announcer;
 use super::membership::changes::Changes;
-use super::membership::joins::Arrivals;
+use super::membership::joins::Joins;
 use super::membership::operations::Membership;
 use super::options::NodeOptions;
-use super::peers::member_search::{self, Seeker};
+use super::peers::member_search::{self, MemberSearch};
 use super::peers::senders::{self, Senders};
 use super::peers::{reachability, round_trips};
 use super::reports::log_view::LogView;
@@ -35,17 +35,17 @@ use super::requests::leader_clock::LeaderClock;
 use super::requests::mode::{self, Mode};
 use super::requests::proposer::{self, Proposer};
 use super::requests::reader::{self, Reader};
-use super::security::ca_rotation::AuthorityChange;
+use super::security::ca_rotation::CaRotation;
 use super::security::keys;
 use super::serve::PeerHandler;
 use super::shared::core::{Core, Raft};
 use super::shared::lanes::Lanes;
-use super::shared::lifecycle::{self, Life};
+use super::shared::lifecycle::{self, Lifecycle};
 use super::{Node, Parts};
 use crate::raft_network::PeerNetwork;
 use crate::transport::Listen;
 use crate::transport::server::{self, Local};
-use crate::transport::tls::{Door, Handshakes, TlsDial};
+use crate::transport::tls::{Handshakes, PeerAcceptor, TlsDial};
 
 impl Node {
     /// Opens the data directory, or joins a cluster if the directory is empty, and starts the node.
@@ -94,40 +94,45 @@ impl Node {
         let core = Arc::new(Core::new(disk.identity, options.info, options.timing, raft, &network));
         let wall_clock = Arc::clone(&options.clock);
         let lanes = Arc::new(Lanes::new(network));
-        let life = Arc::new(Life::new(core.clone()));
+        let lifecycle = Arc::new(Lifecycle::new(core.clone()));
         if let Some(predecessor) = predecessor {
-            life.run("stopping the old cluster", predecessor.stop_servers(core.clone(), cluster));
+            lifecycle.run("stopping the old cluster", predecessor.stop_servers(core.clone(), cluster));
         }
         let clock = Arc::new(LeaderClock::new(core.clone(), lanes.clone(), options.clock));
         let space = DiskSpace::new(options.dir.clone(), options.disk_reserve);
-        let admission = Arc::new(Admission::new(core.clone(), life.clone(), state.clone(), space));
+        let admission = Arc::new(Admission::new(core.clone(), lifecycle.clone(), state.clone(), space));
         let (proposer, commands) = Proposer::new(
             core.clone(),
-            life.clone(),
+            lifecycle.clone(),
             state.clone(),
             lanes.clone(),
             clock.clone(),
             admission.clone(),
         );
-        let (reader, reads) = Reader::new(core.clone(), life.clone(), state.clone(), lanes.clone());
-        let seeker = Arc::new(Seeker::new(core.clone(), lanes.clone(), options.join));
-        let senders = Arc::new(Senders::new(core.clone(), lanes.clone(), seeker.clone()));
-        let fencing =
-            Arc::new(Fencing::new(core.clone(), life.clone(), state.clone(), lanes.clone(), options.dir));
+        let (reader, reads) = Reader::new(core.clone(), lifecycle.clone(), state.clone(), lanes.clone());
+        let search = Arc::new(MemberSearch::new(core.clone(), lanes.clone(), options.join));
+        let senders = Arc::new(Senders::new(core.clone(), lanes.clone(), search.clone()));
+        let fencing = Arc::new(Fencing::new(
+            core.clone(),
+            lifecycle.clone(),
+            state.clone(),
+            lanes.clone(),
+            options.dir,
+        ));
         let follower =
-            Follower::new(core.clone(), life.clone(), state.clone(), admission.clone(), fencing.clone());
+            Follower::new(core.clone(), lifecycle.clone(), state.clone(), admission.clone(), fencing.clone());
         // The mode must be known before the node serves clients.
-        let mode = Mode::new(core.clone(), life.clone(), state.clone());
+        let mode = Mode::new(core.clone(), lifecycle.clone(), state.clone());
         let mode = Arc::new(mode.map_err(StartError::Settings)?);
         let leadership = Arc::new(Leadership::new(
             core.clone(),
-            life.clone(),
+            lifecycle.clone(),
             lanes.clone(),
             admission.clone(),
             fencing.clone(),
         ));
-        let changes = Arc::new(Changes::new(core.clone(), life.clone(), proposer.clone()));
-        let arrivals = Arc::new(Arrivals::new(
+        let changes = Arc::new(Changes::new(core.clone(), lifecycle.clone(), proposer.clone()));
+        let joins = Arc::new(Joins::new(
             core.clone(),
             lanes.clone(),
             state.clone(),
@@ -141,19 +146,19 @@ impl Node {
             state.clone(),
             leadership.clone(),
             changes,
-            arrivals.clone(),
+            joins.clone(),
         );
         let checkpoints = Arc::new(Checkpoints::new(
             core.clone(),
-            life.clone(),
+            lifecycle.clone(),
             state.clone(),
             lanes.clone(),
             proposer.clone(),
             leadership.clone(),
         ));
-        let file_watch = Arc::new(FileWatch::new(core.clone(), life.clone(), state.clone(), presence));
+        let file_watch = Arc::new(FileWatch::new(core.clone(), lifecycle.clone(), state.clone(), presence));
         let log_view = LogView::new(state.clone());
-        let authority = AuthorityChange::new(
+        let ca_rotation = CaRotation::new(
             core.clone(),
             lanes.clone(),
             proposer.clone(),
@@ -165,24 +170,24 @@ impl Node {
             parts: Arc::new(Parts {
                 core,
                 lanes,
-                life,
+                lifecycle,
                 state,
                 clock,
                 admission,
                 proposer,
                 reader,
-                seeker,
+                search,
                 senders,
                 fencing,
                 follower,
                 mode,
                 leadership,
-                arrivals,
+                joins,
                 membership,
                 checkpoints,
                 file_watch,
                 log_view,
-                authority,
+                ca_rotation,
                 keyring,
             }),
         };
@@ -199,35 +204,36 @@ impl Node {
         reads: reader::Inbox,
     ) {
         let parts = &*self.parts;
-        let Parts { core, lanes, life, state, clock, admission, proposer, reader, .. } = parts;
-        let Parts { seeker, senders, fencing, mode, leadership, arrivals, .. } = parts;
+        let Parts { core, lanes, lifecycle, state, clock, admission, proposer, reader, .. } = parts;
+        let Parts { search, senders, fencing, mode, leadership, joins, .. } = parts;
         let Parts { checkpoints, file_watch, .. } = parts;
-        let upkeep = Arc::new(Upkeep::new(
+        let periodic = Arc::new(Periodic::new(
             core.clone(),
-            life.clone(),
+            lifecycle.clone(),
             state.clone(),
             clock.clone(),
             admission.clone(),
             proposer.clone(),
         ));
         let announcer =
-            Announcer::new(core.clone(), life.clone(), lanes.clone(), seeker.clone(), arrivals.clone());
+            Announcer::new(core.clone(), lifecycle.clone(), lanes.clone(), search.clone(), joins.clone());
         let local = Local { cluster: lanes.cluster(), node: core.id };
         let handler = Arc::new(PeerHandler::new(self.clone()));
-        let distrusted = parts.authority.distrusted();
-        let door = parts.keyring.clone().map(|keyring| Door { keyring, handshakes, distrusted });
-        life.run("serving peers", server::serve(listener, door, local, handler, life.stopping()));
-        life.run("proposing", proposer::run(proposer.clone(), commands));
-        life.run("confirming reads", reader::run(reader.clone(), reads));
-        life.run(
+        let distrusted = parts.ca_rotation.distrusted();
+        let acceptor = parts.keyring.clone().map(|keyring| PeerAcceptor { keyring, handshakes, distrusted });
+        lifecycle
+            .run("serving peers", server::serve(listener, acceptor, local, handler, lifecycle.stopping()));
+        lifecycle.run("proposing", proposer::run(proposer.clone(), commands));
+        lifecycle.run("confirming reads", reader::run(reader.clone(), reads));
+        lifecycle.run(
             "recovery",
-            periodic::recover(core.clone(), life.clone(), reader.clone(), checkpoints.clone()),
+            periodic::recover(core.clone(), lifecycle.clone(), reader.clone(), checkpoints.clone()),
         );
-        life.run("watching the Raft core", lifecycle::watch_core(life.clone()));
-        life.run("watching the log", file_watch::watch_log(file_watch.clone()));
-        life.run("flushing", periodic::flush(upkeep.clone()));
-        life.run("ticking", periodic::tick(upkeep));
-        life.run("watching free disk space", leadership::leave_full_disk(leadership.clone()));
+        lifecycle.run("watching the Raft core", lifecycle::watch_core(lifecycle.clone()));
+        lifecycle.run("watching the log", file_watch::watch_log(file_watch.clone()));
+        lifecycle.run("flushing", periodic::flush(periodic.clone()));
+        lifecycle.run("ticking", periodic::tick(periodic));
+        lifecycle.run("watching free disk space", leadership::leave_full_disk(leadership.clone()));
         let hung_disk = HungDisk {
             core: core.clone(),
             state: state.clone(),
@@ -236,24 +242,25 @@ impl Node {
             proposer: proposer.clone(),
             leadership: leadership.clone(),
         };
-        life.run("watching disk syncs", hung_disk.clone().watch_syncs());
-        life.run("watching flushes", hung_disk.watch_flushes());
-        life.run("measuring round trips", round_trips::watch(core.clone(), lanes.clone()));
-        life.run("watching peers", reachability::watch(core.clone(), lanes.clone()));
-        life.run("watching for lost entries", fencing::watch(fencing.clone()));
-        life.run("watching commits", admission::watch_commits(admission.clone()));
-        life.run("comparing checkpoints", checkpoints::watch(checkpoints.clone()));
-        let hasten = refusal_texts::hasten(core.clone(), lanes.clone(), proposer.clone(), state.clone());
-        life.run("comparing states of cluster version 1", hasten);
-        life.run("asking about unknown senders", senders::run(senders.clone()));
-        life.run("finding members", member_search::run(seeker.clone()));
-        life.run("watching the directory", file_watch::watch_presence(file_watch.clone()));
-        life.run("following the mode", mode::follow(mode.clone()));
-        life.run("avoiding leadership", leadership::avoid_leading(leadership.clone()));
-        life.run("reporting this server", announcer.run());
+        lifecycle.run("watching disk syncs", hung_disk.clone().watch_syncs());
+        lifecycle.run("watching flushes", hung_disk.watch_flushes());
+        lifecycle.run("measuring round trips", round_trips::watch(core.clone(), lanes.clone()));
+        lifecycle.run("watching peers", reachability::watch(core.clone(), lanes.clone()));
+        lifecycle.run("watching for lost entries", fencing::watch(fencing.clone()));
+        lifecycle.run("watching commits", admission::watch_commits(admission.clone()));
+        lifecycle.run("comparing checkpoints", checkpoints::watch(checkpoints.clone()));
+        let reconcile =
+            refusal_texts::reconcile(core.clone(), lanes.clone(), proposer.clone(), state.clone());
+        lifecycle.run("comparing states of cluster version 1", reconcile);
+        lifecycle.run("asking about unknown senders", senders::run(senders.clone()));
+        lifecycle.run("finding members", member_search::run(search.clone()));
+        lifecycle.run("watching the directory", file_watch::watch_presence(file_watch.clone()));
+        lifecycle.run("following the mode", mode::follow(mode.clone()));
+        lifecycle.run("avoiding leadership", leadership::avoid_leading(leadership.clone()));
+        lifecycle.run("reporting this server", announcer.run());
         if let Some(keyring) = &parts.keyring {
             let renewing = keys::watch(keyring.clone(), core.clone(), state.blocking());
-            life.run("renewing the certificate", renewing);
+            lifecycle.run("renewing the certificate", renewing);
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 /// Maximum length of a frame, enough for one read of the log (4 MiB) or one large entry.
 pub const MAX_FRAME: usize = 24 << 20;
 /// Maximum length of a frame from a sender that is not known to be a member.
-const STRANGER_FRAME: usize = 64 << 10;
+const UNKNOWN_PEER_FRAME: usize = 64 << 10;
 /// The first byte of a TLS record that contains an alert.
 const TLS_ALERT: u8 = 21;
 /// The first byte of a TLS connection.
@@ -165,7 +165,7 @@ pub struct FrameReader<S> {
 impl<S: AsyncRead + Unpin> FrameReader<S> {
     /// Creates a reader of `stream`.
     pub fn new(stream: S) -> Self {
-        Self { stream, buffer: BytesMut::with_capacity(STRANGER_FRAME), home: None }
+        Self { stream, buffer: BytesMut::with_capacity(UNKNOWN_PEER_FRAME), home: None }
     }
 
     /// Rejects large frames that do not name `cluster`, as soon as their header has arrived.
@@ -199,7 +199,7 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
             return Ok(Some(frame));
         }
         if let Some(home) = self.home {
-            self.check_stranger(home)?;
+            self.check_unknown_peer(home)?;
         }
         Ok(None)
     }
@@ -225,14 +225,14 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
     }
 
     /// Rejects an unfinished frame if its header names another cluster and a length above the limit
-    /// for strangers.
-    fn check_stranger(&self, home: ClusterId) -> io::Result<()> {
+    /// for unknown peers.
+    fn check_unknown_peer(&self, home: ClusterId) -> io::Result<()> {
         let Some(header) = self.buffer.get(..PREFIX + HEADER) else {
             return Ok(());
         };
         let (mut length, cluster) = (&header[..4], &header[PREFIX + 10..][..16]);
         let length = length.get_u32_le() as usize;
-        if length <= STRANGER_FRAME || cluster == home {
+        if length <= UNKNOWN_PEER_FRAME || cluster == home {
             return Ok(());
         }
         Err(invalid(format!(
@@ -255,12 +255,12 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
     }
 
     /// Returns the sender that the header of the current frame names, and the number of bytes of
-    /// the frame that have arrived. Returns `None` unless the frame is larger than strangers may
+    /// the frame that have arrived. Returns `None` unless the frame is larger than unknown peers may
     /// send.
     pub fn large(&self) -> Option<(NodeId, usize)> {
         let header = self.buffer.get(..PREFIX + HEADER)?;
         let (mut length, mut from) = (&header[..4], &header[PREFIX + 26..][..8]);
-        let large = length.get_u32_le() as usize > STRANGER_FRAME;
+        let large = length.get_u32_le() as usize > UNKNOWN_PEER_FRAME;
         large.then(|| (from.get_u64_le(), self.buffer.len()))
     }
 

@@ -8,11 +8,11 @@
 //! server that the certificate names ([`peer`]).
 
 pub mod frame;
-mod guests;
 pub mod lane;
 mod lookup;
 pub mod peer;
 pub mod server;
+mod slots;
 pub mod tls;
 
 #[cfg(test)]

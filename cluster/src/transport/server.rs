@@ -16,9 +16,9 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::frame::{ClusterId, Frame, FrameReader, Kind, MAX_CONTENT, NO_CLUSTER, Route};
-use super::guests::{Guest, Guests, UnderWay};
 use super::peer::Peer;
-use super::tls::Door;
+use super::slots::{ConnectionSlot, ConnectionSlots, InFlight};
+use super::tls::PeerAcceptor;
 use super::{AbortOnDrop, Listen, Stream};
 use crate::error::{Code, NodeError};
 use crate::message::{Reply, Request};
@@ -82,29 +82,29 @@ pub trait Handler: Send + Sync + 'static {
     ) -> BoxFuture<'a, Ordered>;
 }
 
-/// Accepts and serves connections until `stop` turns true, then closes them all. With `door`, they
+/// Accepts and serves connections until `stop` turns true, then closes them all. With `acceptor`, they
 /// use TLS.
 pub async fn serve<H: Handler>(
     listener: impl Listen,
-    door: Option<Door>,
+    acceptor: Option<PeerAcceptor>,
     local: Local,
     handler: Arc<H>,
     stop: watch::Receiver<bool>,
 ) {
     let most = MAX_CONNECTIONS.min(Budget::of_process().peers);
-    serve_at_most(most, listener, door, local, handler, stop).await;
+    serve_at_most(most, listener, acceptor, local, handler, stop).await;
 }
 
 pub(super) async fn serve_at_most<H: Handler>(
     most: usize,
     mut listener: impl Listen,
-    door: Option<Door>,
+    acceptor: Option<PeerAcceptor>,
     local: Local,
     handler: Arc<H>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let slots = Arc::new(Semaphore::new(most));
-    let guests = Guests::default();
+    let permits = Arc::new(Semaphore::new(most));
+    let slots = ConnectionSlots::default();
     let failed_accepts = Repeated::every(LOG_PERIOD);
     let shortages = Repeated::every(LOG_PERIOD);
     let refusals = Arc::new(Repeated::every(LOG_PERIOD));
@@ -118,7 +118,7 @@ pub(super) async fn serve_at_most<H: Handler>(
             Ok(accepted) => accepted,
             Err(e) => {
                 // The usual cause is a lack of file descriptors.
-                let made_room = guests.make_room();
+                let made_room = slots.make_room();
                 if let Some(failures) = failed_accepts.note() {
                     tracing::warn!(
                         error = %e, failures, port = "peer", made_room,
@@ -132,8 +132,8 @@ pub(super) async fn serve_at_most<H: Handler>(
         if let Some(failures) = failed_accepts.over() {
             tracing::info!(port = "peer", failures, "accepting connections again");
         }
-        if slots.available_permits() == 0
-            && !guests.make_room()
+        if permits.available_permits() == 0
+            && !slots.make_room()
             && let Some(times) = shortages.note()
         {
             tracing::warn!(
@@ -142,21 +142,21 @@ pub(super) async fn serve_at_most<H: Handler>(
                 "all peer connections are in use by members, a new one waits"
             );
         }
-        let slot = tokio::select! {
+        let permit = tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => return,
-            slot = Arc::clone(&slots).acquire_owned() => slot,
+            permit = Arc::clone(&permits).acquire_owned() => permit,
         };
         let (handler, mut stop) = (Arc::clone(&handler), stop.clone());
-        let (door, refusals) = (door.clone(), Arc::clone(&refusals));
-        let (guest, ended) = guests.admit(number);
+        let (acceptor, refusals) = (acceptor.clone(), Arc::clone(&refusals));
+        let (slot, ended) = slots.admit(number);
         tokio::spawn(async move {
-            let _slot = slot;
+            let _permit = permit;
             let served = tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => Ok(()),
                 Ok(()) = ended => Err(io::Error::other("closed to make room for another connection")),
-                served = receive(stream, door, local, handler, guest) => served,
+                served = receive(stream, acceptor, local, handler, slot) => served,
             };
             match served {
                 Err(e) if e.kind() == REFUSED => {
@@ -178,20 +178,20 @@ const REFUSED: io::ErrorKind = io::ErrorKind::PermissionDenied;
 /// Finds out who the peer is, and serves the connection until it ends.
 async fn receive<H: Handler>(
     stream: Box<dyn Stream>,
-    door: Option<Door>,
+    acceptor: Option<PeerAcceptor>,
     local: Local,
     handler: Arc<H>,
-    guest: Guest,
+    slot: ConnectionSlot,
 ) -> io::Result<()> {
-    let Some(mut door) = door else {
-        return connection(stream, Peer::Anybody, local, handler, guest).await;
+    let Some(mut acceptor) = acceptor else {
+        return connection(stream, Peer::Anybody, local, handler, slot).await;
     };
-    door.distrusted.mark_unchanged();
-    let (stream, peer) = door.open(stream).await.map_err(|cause| io::Error::new(REFUSED, cause))?;
+    acceptor.distrusted.mark_unchanged();
+    let (stream, peer) = acceptor.accept(stream).await.map_err(|cause| io::Error::new(REFUSED, cause))?;
     tokio::select! {
         biased;
-        Ok(()) = door.distrusted.changed() => Err(io::Error::other("the authority was replaced")),
-        served = connection(stream, peer, local, handler, guest) => served,
+        Ok(()) = acceptor.distrusted.changed() => Err(io::Error::other("the authority was replaced")),
+        served = connection(stream, peer, local, handler, slot) => served,
     }
 }
 
@@ -201,7 +201,7 @@ pub(super) async fn connection<H: Handler>(
     peer: Peer,
     local: Local,
     handler: Arc<H>,
-    guest: Guest,
+    slot: ConnectionSlot,
 ) -> io::Result<()> {
     let (reader, mut writer) = tokio::io::split(stream);
     let (outbox, replies) = mpsc::channel(MAX_REQUESTS);
@@ -211,7 +211,7 @@ pub(super) async fn connection<H: Handler>(
         // Replies come first, so that those that are ready are sent before the end of the
         // connection is handled.
         ended = write_replies(&mut writer, replies) => ended,
-        ended = read_requests(&mut frames, &peer, local, handler, outbox, guest) => ended,
+        ended = read_requests(&mut frames, &peer, local, handler, outbox, slot) => ended,
     };
     if ended.is_err() && frames.looks_like_http() {
         return answer_http(&mut writer).await;
@@ -246,16 +246,16 @@ async fn read_requests<H: Handler, R: tokio::io::AsyncRead + Unpin>(
     local: Local,
     handler: Arc<H>,
     outbox: mpsc::Sender<Frame>,
-    guest: Guest,
+    slot: ConnectionSlot,
 ) -> io::Result<()> {
-    let slots = Arc::new(Semaphore::new(MAX_REQUESTS));
+    let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
     let mut pipe = None;
     let (ordered, waiting) = mpsc::channel(MAX_REQUESTS);
     let mut ordering = AbortOnDrop(tokio::spawn(send_in_order(waiting, outbox.clone())));
     loop {
         let frame = tokio::select! {
             biased;
-            frame = next_frame(frames, peer, &*handler, &guest) => frame?,
+            frame = next_frame(frames, peer, &*handler, &slot) => frame?,
             // This task ends before the connection only if it panics. The peer then connects again
             // and repeats its requests.
             _ = &mut ordering.0 => return Err(io::Error::other("the task that sends its replies has ended")),
@@ -263,11 +263,11 @@ async fn read_requests<H: Handler, R: tokio::io::AsyncRead + Unpin>(
         let Some(frame) = frame else { return Ok(()) };
         let Frame { kind, id, route, content } = frame;
         let of_cluster = route.cluster == local.cluster;
-        let is_member = peer.may_be_member(route.from) && (guest.is_member() || handler.knows(route.from));
+        let is_member = peer.may_be_member(route.from) && (slot.is_member() || handler.knows(route.from));
         if of_cluster && is_member {
-            guest.heard();
+            slot.heard();
         }
-        // A stranger gets back the cluster id that it sent, and not this server's.
+        // An unknown peer gets back the cluster id that it sent, and not this server's.
         let from = if of_cluster { local.node } else { 0 };
         let back = Route { cluster: route.cluster, from, to: route.from };
         let checked = check(route, local, &content).and_then(|request| {
@@ -286,13 +286,13 @@ async fn read_requests<H: Handler, R: tokio::io::AsyncRead + Unpin>(
             Kind::Reply => {}
             Kind::Ordered => {
                 let Ordered(reply) = handler.handle_ordered(sender, request, &mut pipe).await;
-                let _ = ordered.send((id, back, reply, guest.begin())).await;
+                let _ = ordered.send((id, back, reply, slot.begin())).await;
             }
             Kind::Request => {
-                let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
+                let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
                     return Ok(());
                 };
-                let (handler, outbox, under_way) = (Arc::clone(&handler), outbox.clone(), guest.begin());
+                let (handler, outbox, in_flight) = (Arc::clone(&handler), outbox.clone(), slot.begin());
                 tokio::spawn(async move {
                     let reply = AssertUnwindSafe(handler.handle(sender, request)).catch_unwind().await;
                     let reply = reply.unwrap_or_else(|panic| {
@@ -300,7 +300,7 @@ async fn read_requests<H: Handler, R: tokio::io::AsyncRead + Unpin>(
                         Err(NodeError::unknown(Code::Failed, text))
                     });
                     let _ = outbox.send(reply_frame(id, back, reply)).await;
-                    drop((slot, under_way));
+                    drop((permit, in_flight));
                 });
             }
         }
@@ -313,15 +313,15 @@ async fn next_frame<H: Handler, R: tokio::io::AsyncRead + Unpin>(
     frames: &mut FrameReader<R>,
     peer: &Peer,
     handler: &H,
-    guest: &Guest,
+    slot: &ConnectionSlot,
 ) -> io::Result<Option<Frame>> {
-    let patience = if guest.is_member() { IDLE_TIMEOUT } else { FRAME_TIMEOUT };
+    let patience = if slot.is_member() { IDLE_TIMEOUT } else { FRAME_TIMEOUT };
     let quiet_since = Instant::now();
     let (mut begun, mut is_large) = (None, false);
     loop {
         if let Some(frame) = frames.take()? {
             if is_large {
-                guest.received();
+                slot.received();
             }
             return Ok(Some(frame));
         }
@@ -331,7 +331,7 @@ async fn next_frame<H: Handler, R: tokio::io::AsyncRead + Unpin>(
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
             is_large = true;
-            guest.receives(from, bytes);
+            slot.receives(from, bytes);
         }
         let until = match frames.arriving() {
             Some(length) => *begun.get_or_insert_with(Instant::now) + time_for(length),
@@ -404,7 +404,7 @@ pub fn hex(id: &ClusterId) -> String {
     id.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-type Waiting = (u64, Route, oneshot::Receiver<Result<Reply, NodeError>>, UnderWay);
+type Waiting = (u64, Route, oneshot::Receiver<Result<Reply, NodeError>>, InFlight);
 
 async fn send_in_order(mut waiting: mpsc::Receiver<Waiting>, outbox: mpsc::Sender<Frame>) {
     while let Some((id, back, reply, _under_way)) = waiting.recv().await {

@@ -3,7 +3,7 @@
 
 mod panics;
 mod secured;
-mod strangers;
+mod unknown_peers;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 use super::frame::{Frame, FrameReader, Kind, MAX_FRAME, Route};
 use super::lane::{CallError, Lane, PendingReply};
 use super::server::{Handler, Local, Ordered, serve};
-use super::tls::Door;
+use super::tls::PeerAcceptor;
 use super::*;
 use crate::error::{Attempt, Code, NodeError};
 use crate::message::{Hello, JoinRequest, Reply, Request};
@@ -97,13 +97,13 @@ impl Server {
         Self::start_with(None).await
     }
 
-    /// Starts a server that uses TLS if there is a `door`.
-    async fn start_with(door: Option<Door>) -> Self {
+    /// Starts a server that uses TLS if there is an `acceptor`.
+    async fn start_with(acceptor: Option<PeerAcceptor>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (handler, stop) = (Arc::new(Gate::default()), watch::Sender::new(false));
         let gate = Arc::clone(&handler.open);
-        tokio::spawn(serve(listener, door, LOCAL, handler, stop.subscribe()));
+        tokio::spawn(serve(listener, acceptor, LOCAL, handler, stop.subscribe()));
         Self { address, gate, stop }
     }
 

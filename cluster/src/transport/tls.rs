@@ -76,7 +76,7 @@ fn explained(error: io::Error) -> io::Error {
 
 /// Accepts TLS connections from peers.
 #[derive(Clone)]
-pub struct Door {
+pub struct PeerAcceptor {
     /// The keys of this server.
     pub keyring: Keyring,
     /// Where the handshakes run.
@@ -86,12 +86,12 @@ pub struct Door {
     pub distrusted: watch::Receiver<()>,
 }
 
-impl Door {
+impl PeerAcceptor {
     /// Performs the handshake, and finds out who the peer is.
-    pub(super) async fn open(&self, stream: Box<dyn Stream>) -> io::Result<(Box<dyn Stream>, Peer)> {
-        let acceptor = TlsAcceptor::from(self.keyring.peer_server_config());
+    pub(super) async fn accept(&self, stream: Box<dyn Stream>) -> io::Result<(Box<dyn Stream>, Peer)> {
+        let tls = TlsAcceptor::from(self.keyring.peer_server_config());
         let handshake = async move {
-            let mut stream = acceptor.accept(stream).await?;
+            let mut stream = tls.accept(stream).await?;
             let peer = match stream.get_ref().1.peer_certificates() {
                 None => Peer::Newcomer,
                 Some(certificates) => Peer::Server(server_of(certificates)?),

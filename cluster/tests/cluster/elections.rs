@@ -88,7 +88,7 @@ async fn an_unstable_link_to_a_backup_causes_no_series_of_elections() {
     let mut cluster = Cluster::start_with(Options::patient()).await;
     let primary = cluster.primary().await;
     let flapping = cluster.others(&primary).remove(0);
-    // Only this backup has short timeouts. So it misses the primary and asks for votes, but a busy
+    // Only this follower has short timeouts. So it misses the primary and asks for votes, but a busy
     // machine does not make the others give up on the primary.
     cluster.restart_with(&flapping, Options::quick().timing).await;
     let term = cluster.status(&primary).term;
@@ -100,7 +100,7 @@ async fn an_unstable_link_to_a_backup_causes_no_series_of_elections() {
             1 => cluster.net.cut(&flapping, &primary),
             _ => cluster.net.refuse(&primary, &flapping),
         }
-        // The first fault of each kind lasts longer than the backup's election timeout.
+        // The first fault of each kind lasts longer than the follower's election timeout.
         tokio::time::sleep(Duration::from_millis(if round < 3 { 1_500 } else { 100 })).await;
         // The cluster commits in every state of the link.
         client.add().await;
@@ -111,7 +111,7 @@ async fn an_unstable_link_to_a_backup_causes_no_series_of_elections() {
     cluster.converge().await;
     summary.check(&cluster.nodes);
     let now = cluster.primary().await;
-    // A bad link to one backup is no reason to replace the primary. A primary whose disk stalls
+    // A bad link to one follower is no reason to replace the primary. A primary whose disk stalls
     // may transfer leadership once.
     assert!(cluster.status(&now).term <= term + 1, "from term {term} to {}", cluster.status(&now).term);
     cluster.finish().await;

@@ -31,7 +31,7 @@ async fn a_transfer_of_leadership_needs_no_election_timeout() {
     let cluster = Cluster::start_with(Options::patient()).await;
     let load = Load::start(&cluster.nodes, 2).await;
     for target in ["S2", "S3", "S1"] {
-        // Read the term from the primary, because a backup may not know it yet.
+        // Read the term from the primary, because a follower may not know it yet.
         let term = cluster.status(&cluster.primary().await).term;
         let reply = cluster.change(MemberOp::Transfer, target).await;
         assert_eq!(reply.primary.as_deref(), Some(target));

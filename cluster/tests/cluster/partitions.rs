@@ -53,7 +53,7 @@ async fn a_partitioned_primary_acknowledges_no_write_and_answers_only_stale_read
     cluster.finish().await;
 }
 
-/// The remaining backup still gets heartbeats from the old leader.
+/// The remaining follower still gets heartbeats from the old leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_a_majority_does_not_count_as_primary() {
     let cluster = Cluster::start_with(Options { servers: 5, ..Options::quick() }).await;
@@ -96,12 +96,12 @@ async fn the_outcome_of_an_appended_command_is_unknown_and_never_not_applied() {
     for round in 0..3 {
         let primary = cluster.primary().await;
         let backup = cluster.others(&primary).remove(0);
-        // This opens the backup's connection to the primary.
+        // This opens the follower's connection to the primary.
         assert_eq!(attempts.add(&cluster.node(&backup), within(10_000)).await, None);
         let before = cluster.status(&primary).last_log;
         match round {
             0 => cluster.net.isolate(&primary),
-            // The primary commits with the third server, but cannot answer the backup.
+            // The primary commits with the third server, but cannot answer the follower.
             1 => cluster.net.cut(&primary, &backup),
             _ => cluster.others(&primary).iter().for_each(|other| cluster.net.cut(&primary, other)),
         }
@@ -117,7 +117,7 @@ async fn the_outcome_of_an_appended_command_is_unknown_and_never_not_applied() {
     cluster.finish().await;
 }
 
-/// The backups' answers arrive after the primary's lease has ended, for example because their disks
+/// The followers' answers arrive after the primary's lease has ended, for example because their disks
 /// stall. The primary then appends nothing, and commands wait instead of failing with an unknown
 /// outcome.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -178,7 +178,7 @@ async fn without_a_majority_requests_fail_because_there_is_no_primary() {
     let primary = cluster.primary().await;
     let backups = cluster.others(&primary);
     let (left, other) = (&backups[0], &backups[1]);
-    // Kill the primary last, because two backups could elect one of them.
+    // Kill the primary last, because two followers could elect one of them.
     for name in [other, &primary] {
         cluster.kill(name).await;
     }

@@ -1,4 +1,4 @@
-//! The proposer: its limits, batches, and commands that a backup forwards.
+//! The proposer: its limits, batches, and commands that a follower forwards.
 
 use quorate_cluster::error::{Attempt, Code};
 use quorate_machine::delta::{Command, DeltaResult, MAX_DELTAS_PER_ENTRY, decode_entry};
@@ -100,7 +100,7 @@ async fn a_command_that_the_primary_does_not_support_is_not_logged() {
         }
         assert_eq!(outcomes.iter().filter(|outcome| outcome.revision > before).count(), known);
     }
-    // The primary answers when it has applied the commands. The backup applies them later.
+    // The primary answers when it has applied the commands. The follower applies them later.
     eventually("the supported commands are applied", async || tally::held(&backup, "hits") == 2).await;
     cluster.finish().await;
 }

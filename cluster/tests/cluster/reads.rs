@@ -99,7 +99,7 @@ async fn a_lease_read_does_not_contact_the_voters() {
         lease.is_ok()
     })
     .await;
-    // A backup uses the primary's lease and answers the read itself.
+    // A follower uses the primary's lease and answers the read itself.
     let primary = cluster.primary().await;
     let backup = cluster.node(&cluster.others(&primary)[0]);
     cluster.node(&primary).propose(tally::add("hits"), within(5000)).await.unwrap();

@@ -43,7 +43,7 @@ async fn revert(cluster: &Cluster, name: &str, between: impl AsyncFnOnce()) -> b
 /// Waits until the voter `name` has acknowledged all entries. To have them in its log is not enough:
 /// they may still wait for a sync, and a server may lose what it has not acknowledged.
 async fn until_acknowledged(cluster: &Cluster, primary: &str, name: &str) {
-    // Without the other backup, the primary needs this one for a commit.
+    // Without the other follower, the primary needs this one for a commit.
     for other in cluster.others(primary).iter().filter(|other| *other != name) {
         cluster.net.cut(primary, other);
     }
@@ -69,7 +69,7 @@ async fn check_fenced(cluster: &Cluster, name: &str, node_id: NodeId) {
     drop(node);
     // The real process would exit now.
     cluster.kill(name).await;
-    // A backup asks the primary for this status.
+    // A follower asks the primary for this status.
     let other = cluster.others(name).remove(0);
     eventually("the primary reports the fenced member", async || {
         let status = cluster.node(&other).cluster_status().await.unwrap();
@@ -265,7 +265,7 @@ async fn a_backup_whose_log_was_cut_off_must_rejoin() {
     let primary = cluster.primary().await;
     let mut others = cluster.others(&primary);
     let (name, other) = (others.pop().unwrap(), others.pop().unwrap());
-    // A new primary would not know what the backup had acknowledged. With these timeouts, the other
+    // A new primary would not know what the follower had acknowledged. With these timeouts, the other
     // backup neither starts an election nor votes in one.
     cluster.restart_with(&other, Options::patient().timing).await;
     for _ in 0..20 {

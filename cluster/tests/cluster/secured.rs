@@ -176,7 +176,7 @@ async fn a_removed_server_may_only_ask_whether_it_is_a_member_and_needs_a_token_
     cluster.finish().await;
 }
 
-/// The backup's clock is also an hour behind the one that signed the new certificate.
+/// The follower's clock is also an hour behind the one that signed the new certificate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_accepts_a_new_server_before_it_has_applied_its_addition() {
     let mut cluster = Cluster::start_with(secured()).await;

@@ -17,7 +17,7 @@ use crate::support::{Cluster, Options, eventually, tally, within};
 
 const KEEP: u64 = 20;
 
-/// Kills a backup, runs `work` without it, and waits until the others have purged the log entries
+/// Kills a follower, runs `work` without it, and waits until the others have purged the log entries
 /// that it would need. Returns its name.
 async fn leave_a_backup_behind(cluster: &Cluster, work: impl AsyncFnOnce()) -> String {
     let primary = cluster.primary().await;

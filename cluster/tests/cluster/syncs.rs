@@ -328,7 +328,7 @@ async fn a_primary_whose_disk_stalls_rejects_writes_after_five_seconds_if_nobody
     let node = cluster.node(&primary);
     let hang = Hang::of(&cluster, std::slice::from_ref(&primary), "log");
     node.propose(tally::add("hits"), within(5000)).await.unwrap();
-    // The backups may have committed the entry before the primary began its own sync.
+    // The followers may have committed the entry before the primary began its own sync.
     eventually("its sync has begun", async || node.state().log().sync_time().is_some()).await;
     throughout("it stays the primary", Duration::from_secs(5), || node.is_primary()).await;
     let before = cluster.status(&primary).last_log;

@@ -1,5 +1,5 @@
 //! The client of the simulation. It sends one write after the other and retries each until it is
-//! acknowledged. It uses the peer protocol, like a backup that forwards commands.
+//! acknowledged. It uses the peer protocol, like a follower that forwards commands.
 
 use std::sync::Arc;
 use std::time::Duration;

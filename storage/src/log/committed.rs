@@ -94,7 +94,7 @@ impl DeltaLog {
         );
         // Set before the log fails, because its failure handlers look for the cause here.
         let evidence = self.inner.overwritten.get_or_init(|| evidence).clone();
-        self.inner.clock.fail(&io::Error::other(evidence.clone()));
+        self.inner.progress.fail(&io::Error::other(evidence.clone()));
         evidence
     }
 }

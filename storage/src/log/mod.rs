@@ -10,7 +10,7 @@
 
 mod committed;
 mod conversion;
-mod flush;
+mod group_commit;
 mod mark;
 mod open;
 mod renewal;
@@ -32,8 +32,8 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::flush::Flushed;
-use self::flush::{FlushClock, failed};
+pub(crate) use self::group_commit::SyncCallback;
+use self::group_commit::{SyncProgress, failed};
 pub(crate) use self::mark::FILE as MARK_FILE;
 use self::mark::MarkFile;
 pub(crate) use self::renewal::{DAMAGED as DAMAGED_DIR, begin_after};
@@ -103,7 +103,7 @@ pub struct DeltaLog {
 
 struct Inner {
     state: Mutex<State>,
-    clock: Arc<FlushClock>,
+    progress: Arc<SyncProgress>,
     /// The last applied entry. It is committed, even if its commit mark was lost.
     applied: Mutex<Option<LogId>>,
     /// The evidence that a primary tried to remove an entry that is committed here.
@@ -114,7 +114,7 @@ struct State {
     log: Box<dyn Wal>,
     /// The end of the log in bytes, synced or not.
     end: u64,
-    /// The number of writes so far. [`FlushClock::durable`] is the number of those that are on
+    /// The number of writes so far. [`SyncProgress::durable`] is the number of those that are on
     /// disk.
     written: u64,
     /// Callbacks for the next sync.
@@ -133,7 +133,7 @@ impl DeltaLog {
     fn from_parts(log: Box<dyn Wal>, end: u64, mark: MarkFile, thread: Option<WriterThread>) -> Self {
         let inner = Arc::new(Inner {
             state: Mutex::new(State { log, end, written: 0, waiters: Vec::new() }),
-            clock: FlushClock::new(mark),
+            progress: SyncProgress::new(mark),
             applied: Mutex::default(),
             overwritten: OnceLock::new(),
         });
@@ -145,7 +145,7 @@ impl DeltaLog {
     /// # Errors
     /// If the log has failed.
     pub async fn sync(&self) -> io::Result<LogMark> {
-        let mut durable = self.inner.clock.durable.subscribe();
+        let mut durable = self.inner.progress.durable.subscribe();
         let (upto, mark) = {
             let mut state = self.inner.lock();
             // Counts as a write, so that a sync runs even if the last write had no callback.
@@ -165,12 +165,12 @@ impl DeltaLog {
     /// Waits until the log fails, and returns the cause. The log then rejects all writes, and the
     /// node must stop.
     pub async fn failed(&self) -> String {
-        self.inner.clock.failed().await
+        self.inner.progress.failed().await
     }
 
     /// The duration of the current sync so far; `None` if none is running.
     pub fn sync_time(&self) -> Option<Duration> {
-        self.inner.clock.sync_time()
+        self.inner.progress.sync_time()
     }
 
     /// The end of the log, synced or not.
@@ -202,7 +202,7 @@ impl DeltaLog {
 
     /// Ends the log. It acknowledges nothing from now on, not even writes that are being synced.
     pub fn end(&self, cause: &str) {
-        self.inner.clock.fail(&io::Error::other(cause.to_owned()));
+        self.inner.progress.fail(&io::Error::other(cause.to_owned()));
     }
 
     /// The size of the log on disk, in bytes.
@@ -240,10 +240,10 @@ impl DeltaLog {
         write: impl FnOnce(&mut State) -> io::Result<Option<u64>>,
     ) -> io::Result<()> {
         let mut state = self.inner.lock();
-        if let Some(e) = self.inner.clock.failure() {
+        if let Some(e) = self.inner.progress.failure() {
             return Err(e);
         }
-        if let Some(end) = write(&mut state).inspect_err(|e| self.inner.clock.fail(e))? {
+        if let Some(end) = write(&mut state).inspect_err(|e| self.inner.progress.fail(e))? {
             state.end = end;
         }
         state.written += 1;
@@ -260,21 +260,21 @@ impl Inner {
     /// inconsistent, so the log fails.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(|poisoned: PoisonError<_>| {
-            self.clock.fail(&io::Error::other("a thread panicked while it was writing to the log"));
+            self.progress.fail(&io::Error::other("a thread panicked while it was writing to the log"));
             poisoned.into_inner()
         })
     }
 
     /// Starts a sync if callbacks are waiting and no sync is running.
     fn start_sync(self: &Arc<Self>, state: &mut State) {
-        if state.waiters.is_empty() || !self.clock.try_start() {
+        if state.waiters.is_empty() || !self.progress.try_start() {
             return;
         }
         let waiters = std::mem::take(&mut state.waiters);
-        let flushed = Flushed::new(self, state.written, state.mark(), waiters);
-        if let Err(e) = state.log.sync(flushed) {
-            // The dropped callback notifies the waiters; the clock notifies callers of `sync`.
-            self.clock.fail(&e);
+        let callback = SyncCallback::new(self, state.written, state.mark(), waiters);
+        if let Err(e) = state.log.sync(callback) {
+            // The dropped callback notifies the waiters; `progress` notifies callers of `sync`.
+            self.progress.fail(&e);
         }
     }
 }

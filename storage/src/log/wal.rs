@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use serde::{Deserialize, Serialize};
 
-use super::flush::Flushed;
+use super::group_commit::SyncCallback;
 use crate::raft_types::{Entry, LogId, Payload, Vote};
 
 /// The vote and the bounds of a log, synced or not.
@@ -77,7 +77,7 @@ pub(crate) trait Wal: Send {
     fn purge(&mut self, upto: LogId) -> io::Result<u64>;
 
     /// Starts a sync of all earlier writes. Only one may run at a time.
-    fn sync(&mut self, flushed: Flushed) -> io::Result<()>;
+    fn sync(&mut self, callback: SyncCallback) -> io::Result<()>;
 
     /// The names of the log's files, oldest first.
     fn files(&self) -> Vec<String>;

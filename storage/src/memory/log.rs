@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::{FILE, MemDisk, Opened, lock};
-use crate::log::{Extent, Flushed, Wal, payload_size};
+use crate::log::{Extent, SyncCallback, Wal, payload_size};
 use crate::raft_types::{Entry, LogId, Vote};
 
 /// The records of a [`DeltaLog`](crate::log::DeltaLog) in memory. Replaces its files.
@@ -119,7 +119,7 @@ impl Wal for MemLog {
         self.write(Record::Purge(upto))
     }
 
-    fn sync(&mut self, flushed: Flushed) -> io::Result<()> {
+    fn sync(&mut self, callback: SyncCallback) -> io::Result<()> {
         let records = std::mem::take(&mut self.unsynced);
         let (disk, synced) = (self.disk.clone(), Arc::downgrade(&self.synced));
         tokio::spawn(async move {
@@ -127,7 +127,7 @@ impl Wal for MemLog {
             tokio::time::sleep(time).await;
             // If the log was closed meanwhile, the records are lost, as after a crash.
             let Some(synced) = synced.upgrade() else { return };
-            flushed.send(match lock(&disk.parts).failing {
+            callback.send(match lock(&disk.parts).failing {
                 true => Err(io::Error::other("the disk in memory was set to fail")),
                 false => {
                     let mut synced = synced.lock();

@@ -58,15 +58,15 @@ impl RowCache {
         let Some(key) = key.short() else { return };
         let first = self.first(&key);
         let slots = &mut self.slots[first..first + WAYS];
-        let place = slots.iter().position(|slot| has(slot, &key));
+        let index = slots.iter().position(|slot| has(slot, &key));
         let Some(value) = value.filter(|value| value.len() <= VALUE_BYTES) else {
-            if let Some(place) = place {
-                slots[place] = EMPTY;
+            if let Some(index) = index {
+                slots[index] = EMPTY;
                 self.used -= 1;
             }
             return;
         };
-        let place = place.unwrap_or_else(|| {
+        let index = index.unwrap_or_else(|| {
             let empty = slots.iter().position(|slot| *slot == EMPTY);
             self.used += usize::from(empty.is_some());
             self.turn += 1;
@@ -75,7 +75,7 @@ impl RowCache {
         let mut bytes = [0; VALUE_BYTES];
         bytes[..value.len()].copy_from_slice(value);
         let value_words = u128::from_le_bytes(bytes);
-        let slot = &mut slots[place];
+        let slot = &mut slots[index];
         slot[..6].copy_from_slice(&key);
         slot[5] |= (value.len() as u64) << 32;
         (slot[6], slot[7]) = (value_words as u64, (value_words >> 64) as u64);

@@ -57,7 +57,7 @@ struct Read {
 pub struct OverlaidRows {
     live: Overlay,
     live_bytes: usize,
-    /// The place of the last row that was found. Most rows are written right after they are read.
+    /// The index of the last row that was found. Most rows are written right after they are read.
     last: Cell<usize>,
     /// The last row that was read from the layers below `live`. The write that usually follows need
     /// not look it up again.
@@ -110,17 +110,17 @@ impl OverlaidRows {
         Ok(total)
     }
 
-    /// The place of the row in the live overlay.
+    /// The index of the row in the live overlay.
     fn find(&self, row: &RowKey) -> Option<usize> {
         let found = self.live.find(row, self.last.get());
-        if let Some(place) = found {
-            self.last.set(place);
+        if let Some(index) = found {
+            self.last.set(index);
         }
         found
     }
 
     fn find_mut(&mut self, row: &RowKey) -> Option<&mut Dirty> {
-        self.find(row).and_then(|place| self.live.at_mut(place))
+        self.find(row).and_then(|index| self.live.at_mut(index))
     }
 
     /// Inserts a new row into the live overlay. `below` is the hash of the row that it replaces in
@@ -151,7 +151,7 @@ impl OverlaidRows {
         let rows = &self.frozen.as_ref()?.rows;
         let cache = self.cache.get_mut();
         let to = from + COPIED;
-        for (key, dirty) in (from..to).map_while(|place| rows.row(place)) {
+        for (key, dirty) in (from..to).map_while(|index| rows.row(index)) {
             cache.set(key, dirty.value());
         }
         rows.row(to).map(|_| to)
@@ -195,7 +195,7 @@ impl OverlaidRows {
 impl Rows for OverlaidRows {
     fn get(&self, key: &[u8]) -> io::Result<Option<Cow<'_, [u8]>>> {
         let row = RowKey::from(key);
-        if let Some(dirty) = self.find(&row).and_then(|place| self.live.at(place)) {
+        if let Some(dirty) = self.find(&row).and_then(|index| self.live.at(index)) {
             return Ok(dirty.value().map(Cow::Borrowed));
         }
         let (value, hash) = match self.frozen.as_ref().and_then(|frozen| frozen.rows.get(&row)) {

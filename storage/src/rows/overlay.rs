@@ -50,7 +50,7 @@ impl Overlay {
         self.rows.get(key)
     }
 
-    /// The place of the row, which is valid until the next removal. Checks the place `guess` first.
+    /// The index of the row, which is valid until the next removal. Checks the index `guess` first.
     pub(super) fn find(&self, key: &RowKey, guess: usize) -> Option<usize> {
         match self.rows.get_index(guess) {
             Some((there, _)) if there == key => Some(guess),
@@ -58,17 +58,17 @@ impl Overlay {
         }
     }
 
-    /// The row at a place, with its key.
-    pub(super) fn row(&self, place: usize) -> Option<(&RowKey, &Dirty)> {
-        self.rows.get_index(place)
+    /// The row at an index, with its key.
+    pub(super) fn row(&self, index: usize) -> Option<(&RowKey, &Dirty)> {
+        self.rows.get_index(index)
     }
 
-    pub(super) fn at(&self, place: usize) -> Option<&Dirty> {
-        self.rows.get_index(place).map(|(_, dirty)| dirty)
+    pub(super) fn at(&self, index: usize) -> Option<&Dirty> {
+        self.rows.get_index(index).map(|(_, dirty)| dirty)
     }
 
-    pub(super) fn at_mut(&mut self, place: usize) -> Option<&mut Dirty> {
-        self.rows.get_index_mut(place).map(|(_, dirty)| dirty)
+    pub(super) fn at_mut(&mut self, index: usize) -> Option<&mut Dirty> {
+        self.rows.get_index_mut(index).map(|(_, dirty)| dirty)
     }
 
     pub(super) fn insert(&mut self, key: RowKey, dirty: Dirty) {

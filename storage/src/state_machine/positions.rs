@@ -14,7 +14,7 @@ const MAX_POSITIONS: usize = 1 << 18;
 
 /// The position of a revision in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct RevisionLocation {
     /// The index of the entry that contains the revision; `end` if it is not applied yet.
     pub index: u64,
     /// The last revision before that entry.
@@ -72,16 +72,16 @@ impl Positions {
         self.first -= counts.len() as u64;
     }
 
-    /// The place of `revision` in the entries from `first` on. If it is older than these, the place
+    /// The location of `revision` in the entries from `first` on. If it is older than these, the location
     /// of the oldest revision.
-    fn find(&self, revision: u64, first: u64) -> Place {
+    fn find(&self, revision: u64, first: u64) -> RevisionLocation {
         let end = self.end();
         let skipped = (first.clamp(self.first, end) - self.first) as usize;
         let oldest = self.before[skipped] + 1;
         let revision = revision.max(oldest);
         // The last entry that begins before `revision`.
         let at = self.before.partition_point(|before| *before < revision) - 1;
-        Place { index: self.first + at as u64, before: self.before[at], end, oldest }
+        RevisionLocation { index: self.first + at as u64, before: self.before[at], end, oldest }
     }
 }
 
@@ -92,7 +92,7 @@ impl State {
     ///
     /// # Errors
     /// If the log cannot be read.
-    pub fn place_of(&self, revision: u64) -> io::Result<Place> {
+    pub fn locate(&self, revision: u64) -> io::Result<RevisionLocation> {
         let first = self.shared.log.range().map_or(u64::MAX, |(first, _)| first);
         self.count_from(first)?;
         Ok(self.positions().find(revision, first))
@@ -177,13 +177,16 @@ mod tests {
     fn check(disk: &NodeDisk, first: u64, end: u64) {
         let oldest = revision_before(first) + 1;
         for revision in 0..=revision_before(end) {
-            let place = disk.state.place_of(revision).unwrap();
+            let location = disk.state.locate(revision).unwrap();
             let wanted = revision.max(oldest);
-            assert_eq!((place.oldest, place.end), (oldest, end), "{revision}: {place:?}");
-            assert_eq!(place.before, revision_before(place.index), "{revision}: {place:?}");
-            assert!(place.before < wanted && wanted <= revision_before(place.index + 1), "{place:?}");
+            assert_eq!((location.oldest, location.end), (oldest, end), "{revision}: {location:?}");
+            assert_eq!(location.before, revision_before(location.index), "{revision}: {location:?}");
+            assert!(
+                location.before < wanted && wanted <= revision_before(location.index + 1),
+                "{location:?}"
+            );
         }
-        let beyond = disk.state.place_of(u64::MAX).unwrap();
+        let beyond = disk.state.locate(u64::MAX).unwrap();
         assert_eq!((beyond.index, beyond.before), (end, revision_before(end)));
     }
 

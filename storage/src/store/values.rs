@@ -35,7 +35,7 @@ const MIN_HOLE: u64 = 1 << 20;
 /// The first bytes of a pointer. The value of a row begins with the version of its record instead.
 const MAGIC: [u8; 4] = *b"\xffQV\x01";
 
-/// The place and the checksum of a value.
+/// The location and the checksum of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Pointer {
     offset: u64,

@@ -30,7 +30,7 @@ use crate::failure::{Failure, FailureKind};
 use crate::message::{Evidence, Reply, Request, Reversion};
 use crate::node::shared::core::{Core, POLL};
 use crate::node::shared::lanes::{ASK, Lanes};
-use crate::node::shared::lifecycle::Life;
+use crate::node::shared::lifecycle::Lifecycle;
 use crate::node::shared::log_ids::show_log_id;
 use crate::transport::frame::ClusterId;
 use crate::transport::server::hex;
@@ -47,7 +47,7 @@ type Result<T> = std::result::Result<T, NodeError>;
 /// The part that fences this server and, on the primary, other servers.
 pub(crate) struct Fencing {
     core: Arc<Core>,
-    life: Arc<Life>,
+    lifecycle: Arc<Lifecycle>,
     state: State,
     lanes: Arc<Lanes>,
     dir: PathBuf,
@@ -58,12 +58,12 @@ pub(crate) struct Fencing {
 impl Fencing {
     pub(crate) fn new(
         core: Arc<Core>,
-        life: Arc<Life>,
+        lifecycle: Arc<Lifecycle>,
         state: State,
         lanes: Arc<Lanes>,
         dir: PathBuf,
     ) -> Self {
-        Self { core, life, state, lanes, dir, marked: OnceCell::new() }
+        Self { core, lifecycle, state, lanes, dir, marked: OnceCell::new() }
     }
 
     /// Returns why this server has fenced itself; `None` if it has not.
@@ -106,7 +106,7 @@ impl Fencing {
 
     async fn vote(&self) -> Result<Vote> {
         let vote = self.core.raft.with_raft_state(|state| *state.vote_ref()).await;
-        vote.map_err(|e| self.life.fatal(e))
+        vote.map_err(|e| self.lifecycle.fatal(e))
     }
 
     /// Returns whether the log has this entry or has already purged it.
@@ -121,7 +121,7 @@ impl Fencing {
 
     /// Stops voting and serving, writes the fence file, and ends the node a moment later.
     async fn fence(&self, evidence: Evidence) {
-        self.life.fence();
+        self.lifecycle.fence();
         self.marked.get_or_init(|| self.mark_fenced(evidence)).await;
     }
 
@@ -130,7 +130,7 @@ impl Fencing {
         let id = leader_of(&evidence.vote);
         let cause = describe(&evidence, &format!("{} (node {})", core.info.name, core.id), &core.name_of(id));
         let fence = self.mark(cause.clone(), false).await;
-        let life = Arc::clone(&self.life);
+        let lifecycle = Arc::clone(&self.lifecycle);
         let lane = core.member(id).map(|info| self.lanes.to(id, &info));
         tokio::spawn(async move {
             if let Some(lane) = lane
@@ -139,7 +139,7 @@ impl Fencing {
                 tracing::debug!(%error, "could not inform the primary that this server is fenced");
             }
             tokio::time::sleep(REPLY_GRACE).await;
-            life.fail_as(Failure::new(FailureKind::MustRejoin, cause));
+            lifecycle.fail_as(Failure::new(FailureKind::MustRejoin, cause));
         });
         fence
     }
@@ -163,7 +163,7 @@ impl Fencing {
         let Some(survivor) = self.core.member(from) else {
             return Err(NodeError::not_applied(Code::Refused, format!("node {from} is not a member")));
         };
-        self.life.fence();
+        self.lifecycle.fence();
         let cause = format!(
             "`quorate recover` has replaced its cluster with cluster {}, which continues from the data of {survivor}",
             hex(&by)
@@ -177,7 +177,7 @@ impl Fencing {
             superseded: true,
         };
         self.write(fence).await;
-        self.life.fail_as(Failure::new(FailureKind::OnlyCopy, cause));
+        self.lifecycle.fail_as(Failure::new(FailureKind::OnlyCopy, cause));
         Ok(())
     }
 

@@ -25,7 +25,7 @@ use crate::error::{Code, NodeError};
 use crate::message::{Reply, SnapshotChunk};
 use crate::node::requests::admission::Admission;
 use crate::node::shared::core::Core;
-use crate::node::shared::lifecycle::Life;
+use crate::node::shared::lifecycle::Lifecycle;
 
 /// Maximum number of append requests of one connection that wait for the disk.
 const PIPELINE: usize = 128;
@@ -36,7 +36,7 @@ pub(crate) type ReplyTo = oneshot::Sender<Result<Reply>>;
 /// The part that checks Raft requests and passes them to openraft.
 pub(crate) struct Follower {
     core: Arc<Core>,
-    life: Arc<Life>,
+    lifecycle: Arc<Lifecycle>,
     state: State,
     admission: Arc<Admission>,
     fencing: Arc<Fencing>,
@@ -50,30 +50,30 @@ pub(crate) struct AppendPipe {
 impl Follower {
     pub(crate) fn new(
         core: Arc<Core>,
-        life: Arc<Life>,
+        lifecycle: Arc<Lifecycle>,
         state: State,
         admission: Arc<Admission>,
         fencing: Arc<Fencing>,
     ) -> Self {
-        Self { core, life, state, admission, fencing }
+        Self { core, lifecycle, state, admission, fencing }
     }
 
     pub(crate) async fn vote(&self, request: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {
-        self.life.check_fence()?;
+        self.lifecycle.check_fence()?;
         // In a transfer the primary itself asks for the vote, so its lease does not matter.
         if !request.leadership_transfer {
             self.check_may_vote()?;
         }
-        self.core.raft.vote(request).await.map_err(|e| self.life.fatal(e))
+        self.core.raft.vote(request).await.map_err(|e| self.lifecycle.fatal(e))
     }
 
     pub(crate) async fn pre_vote(
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>> {
-        self.life.check_fence()?;
+        self.lifecycle.check_fence()?;
         self.check_may_vote()?;
-        self.core.raft.pre_vote(request).await.map_err(|e| self.life.fatal(e))
+        self.core.raft.pre_vote(request).await.map_err(|e| self.lifecycle.fatal(e))
     }
 
     /// Refuses to vote for one election timeout after the start. Before a restart this server may
@@ -90,8 +90,8 @@ impl Follower {
         &self,
         request: TransferLeaderRequest<TypeConfig>,
     ) -> Result<TransferLeaderResponse<TypeConfig>> {
-        self.life.check_fence()?;
-        self.core.raft.handle_transfer_leader(request).await.map_err(|e| self.life.fatal(e))
+        self.lifecycle.check_fence()?;
+        self.core.raft.handle_transfer_leader(request).await.map_err(|e| self.lifecycle.fatal(e))
     }
 
     pub(crate) async fn heartbeat(
@@ -117,7 +117,7 @@ impl Follower {
     }
 
     /// Answers a heartbeat as soon as the Raft core has received it. openraft's own answer waits
-    /// until all earlier entries are on disk, and a disk may stall for a second. Then no backup
+    /// until all earlier entries are on disk, and a disk may stall for a second. Then no follower
     /// would answer, the primary would presume its majority lost and stop its heartbeats
     /// (`quorum_loss_probe_interval`), and the others would elect a server whose disk stalls as
     /// well.
@@ -130,7 +130,8 @@ impl Follower {
         }
         self.check_primary(&request.vote, request.prev_log_id.into_iter())?;
         let (vote, raft) = (request.vote, &self.core.raft);
-        let mut answer = pin!(async { raft.append_entries(request).await.map_err(|e| self.life.fatal(e)) });
+        let mut answer =
+            pin!(async { raft.append_entries(request).await.map_err(|e| self.lifecycle.fatal(e)) });
         if let Ok(answer) = timeout(self.core.timing.heartbeat / 5, &mut answer).await {
             return answer;
         }
@@ -140,7 +141,7 @@ impl Follower {
         let follows = tokio::select! {
             biased;
             answer = &mut answer => return answer,
-            follows = follows => follows.map_err(|e| self.life.fatal(e))?,
+            follows = follows => follows.map_err(|e| self.lifecycle.fatal(e))?,
         };
         match follows {
             true => answer.as_mut().now_or_never().unwrap_or(Ok(AppendEntriesResponse::Success)),
@@ -158,18 +159,18 @@ impl Follower {
     ///
     /// [`DeltaLog::check_agrees`]: quorate_storage::log::DeltaLog::check_agrees
     fn check_primary(&self, vote: &Vote, theirs: impl Iterator<Item = LogId> + Clone) -> Result<()> {
-        self.life.check_fence()?;
+        self.lifecycle.check_fence()?;
         // The log's last term decides elections, so a term that does not exist would end them.
         if theirs.clone().any(|entry| term_of(&entry) > vote.leader_id.term) {
             let text = "an entry is from a later term than the primary that sends it";
             return Err(NodeError::not_applied(Code::BadRequest, text));
         }
-        self.state.log().check_agrees(vote, theirs).map_err(|evidence| self.life.fatal(evidence))
+        self.state.log().check_agrees(vote, theirs).map_err(|evidence| self.lifecycle.fatal(evidence))
     }
 
     /// Checks that these entries may be passed to openraft.
     ///
-    /// A backup with little disk space rejects commands long before it has to stop. It still
+    /// A follower with little disk space rejects commands long before it has to stop. It still
     /// accepts heartbeats and the few bytes that an election writes, because reads need a primary.
     /// It also accepts entries that it already has, because a new primary sends them again.
     fn check_entries(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<()> {
@@ -215,7 +216,7 @@ impl Follower {
         let (feed, fed) = mpsc::channel(1);
         let (waiting, mut replies) = mpsc::channel::<ReplyTo>(PIPELINE);
         let results = self.core.raft.stream_append(receiver_stream(fed));
-        let (core, life) = (Arc::clone(&self.core), Arc::clone(&self.life));
+        let (core, lifecycle) = (Arc::clone(&self.core), Arc::clone(&self.lifecycle));
         tokio::spawn(async move {
             // openraft's stream panics when it is polled after its end.
             let mut results = Box::pin(results.fuse());
@@ -231,7 +232,8 @@ impl Follower {
             let answering = async {
                 while let Some(result) = results.next().await {
                     let Some(reply) = replies.recv().await else { break };
-                    let result: Result<StreamAppendResult<TypeConfig>> = result.map_err(|e| life.fatal(e));
+                    let result: Result<StreamAppendResult<TypeConfig>> =
+                        result.map_err(|e| lifecycle.fatal(e));
                     if !matches!(result, Ok(Err(StreamAppendError::HigherVote(_))) | Err(_)) {
                         core.hear(true);
                     }
@@ -266,7 +268,7 @@ impl Follower {
         let snapshot: SnapshotOf<TypeConfig, SnapshotHandle> =
             openraft::storage::Snapshot { meta, snapshot: SnapshotHandle::Received(built) };
         let installed = self.core.raft.install_full_snapshot(vote, snapshot).await;
-        let SnapshotResponse { vote } = installed.map_err(|e| self.life.fatal(e))?;
+        let SnapshotResponse { vote } = installed.map_err(|e| self.lifecycle.fatal(e))?;
         Ok(Some(vote))
     }
 
@@ -278,7 +280,7 @@ impl Follower {
     async fn finish_writes(&self, vote: Vote) -> Result<()> {
         let request =
             AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-        self.core.raft.append_entries(request).await.map(drop).map_err(|e| self.life.fatal(e))
+        self.core.raft.append_entries(request).await.map(drop).map_err(|e| self.lifecycle.fatal(e))
     }
 }
 

@@ -20,7 +20,7 @@ use crate::error::{Code, NodeError};
 use crate::node::requests::admission::Admission;
 use crate::node::shared::core::{CAUGHT_UP, Core, POLL, RETRY_PAUSE, Raft};
 use crate::node::shared::lanes::Lanes;
-use crate::node::shared::lifecycle::Life;
+use crate::node::shared::lifecycle::Lifecycle;
 
 /// Time limit for a transfer of leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,7 +38,7 @@ type Result<T> = std::result::Result<T, NodeError>;
 /// The part that transfers leadership.
 pub(crate) struct Leadership {
     core: Arc<Core>,
-    life: Arc<Life>,
+    lifecycle: Arc<Lifecycle>,
     lanes: Arc<Lanes>,
     admission: Arc<Admission>,
     fencing: Arc<Fencing>,
@@ -47,12 +47,12 @@ pub(crate) struct Leadership {
 impl Leadership {
     pub(crate) fn new(
         core: Arc<Core>,
-        life: Arc<Life>,
+        lifecycle: Arc<Lifecycle>,
         lanes: Arc<Lanes>,
         admission: Arc<Admission>,
         fencing: Arc<Fencing>,
     ) -> Self {
-        Self { core, life, lanes, admission, fencing }
+        Self { core, lifecycle, lanes, admission, fencing }
     }
 
     /// Transfers leadership to `name`, or to the best voter if the name is empty, and waits until
@@ -79,7 +79,7 @@ impl Leadership {
         let _quiet = timeout(QUIET_TIMEOUT, self.admission.close()).await;
         let term = core.metrics.borrow_watched().current_term;
         if let Err(e) = core.raft.trigger().transfer_leader(target).await {
-            self.life.fail(&e);
+            self.lifecycle.fail(&e);
             return Err(NodeError::not_applied(Code::Failed, e.to_string()));
         }
         // This runs in the background, because it must finish even if the caller stops waiting.
@@ -265,12 +265,12 @@ pub(crate) async fn leave_full_disk(leadership: Arc<Leadership>) {
 /// Keeps a witness, and a server whose state differs, from leading as long as another server can
 /// lead.
 pub(crate) async fn avoid_leading(leadership: Arc<Leadership>) {
-    let Leadership { core, life, .. } = &*leadership;
+    let Leadership { core, lifecycle, .. } = &*leadership;
     let mut leaderless: Option<Instant> = None;
     let mut restricted = false;
     let mut logged = false;
     loop {
-        if !core.info.witness && life.differs().is_none() {
+        if !core.info.witness && lifecycle.differs().is_none() {
             if std::mem::take(&mut restricted) {
                 core.raft.runtime_config().elect(true);
             }

@@ -8,7 +8,7 @@ use quorate_storage::state_machine::State;
 
 use crate::failure::{Failure, FailureKind};
 use crate::node::shared::core::Core;
-use crate::node::shared::lifecycle::Life;
+use crate::node::shared::lifecycle::Lifecycle;
 
 /// Interval between two checks that the files exist. A loss is noticed within a second.
 const POLL: Duration = Duration::from_millis(500);
@@ -16,14 +16,14 @@ const POLL: Duration = Duration::from_millis(500);
 /// The part that watches the files.
 pub(crate) struct FileWatch {
     core: Arc<Core>,
-    life: Arc<Life>,
+    lifecycle: Arc<Lifecycle>,
     state: State,
     presence: Arc<Mutex<Presence>>,
 }
 
 impl FileWatch {
-    pub(crate) fn new(core: Arc<Core>, life: Arc<Life>, state: State, presence: Presence) -> Self {
-        Self { core, life, state, presence: Arc::new(Mutex::new(presence)) }
+    pub(crate) fn new(core: Arc<Core>, lifecycle: Arc<Lifecycle>, state: State, presence: Presence) -> Self {
+        Self { core, lifecycle, state, presence: Arc::new(Mutex::new(presence)) }
     }
 
     /// Returns a failure if a file of the node is missing. If the disk hangs, only the caller
@@ -46,7 +46,7 @@ pub(crate) async fn watch_presence(watch: Arc<FileWatch>) {
     loop {
         watch.core.pace(POLL).await;
         if let Some(lost) = watch.lost().await {
-            watch.life.fail_as(lost.clone());
+            watch.lifecycle.fail_as(lost.clone());
             watch.state.log().end(&lost.cause);
             return;
         }
@@ -57,5 +57,5 @@ pub(crate) async fn watch_presence(watch: Arc<FileWatch>) {
 /// Raft core, which stops as well.
 pub(crate) async fn watch_log(watch: Arc<FileWatch>) {
     let cause = watch.state.log().failed().await;
-    watch.life.fail(cause);
+    watch.lifecycle.fail(cause);
 }

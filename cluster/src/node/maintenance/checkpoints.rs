@@ -36,7 +36,7 @@ use crate::node::consensus::snapshot_receiver::{self, SENT_STATE};
 use crate::node::requests::proposer::Proposer;
 use crate::node::shared::core::Core;
 use crate::node::shared::lanes::Lanes;
-use crate::node::shared::lifecycle::Life;
+use crate::node::shared::lifecycle::Lifecycle;
 
 /// Pause before the next comparison while no majority has reached the checkpoint.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -90,7 +90,7 @@ fn judge(own: &[Checkpoint], voters: &[Vec<Checkpoint>]) -> Verdict {
 /// The part that compares this server's state with the others and repairs it.
 pub(crate) struct Checkpoints {
     core: Arc<Core>,
-    life: Arc<Life>,
+    lifecycle: Arc<Lifecycle>,
     state: State,
     lanes: Arc<Lanes>,
     proposer: Arc<Proposer>,
@@ -103,14 +103,14 @@ pub(crate) struct Checkpoints {
     sent: Mutex<Option<Built>>,
     /// The checkpoint at which no hash has a majority; 0 if there is none.
     no_majority_at: AtomicU64,
-    /// Whether the last difference was only in the texts of refusals ([`reworded`]).
+    /// Whether the last difference was only in the texts of refusals ([`refusal_texts`]).
     only_in_texts: AtomicBool,
 }
 
 impl Checkpoints {
     pub(crate) fn new(
         core: Arc<Core>,
-        life: Arc<Life>,
+        lifecycle: Arc<Lifecycle>,
         state: State,
         lanes: Arc<Lanes>,
         proposer: Arc<Proposer>,
@@ -119,7 +119,7 @@ impl Checkpoints {
         let (comparing, sending, sent, no_majority_at, only_in_texts) = Default::default();
         Self {
             core,
-            life,
+            lifecycle,
             state,
             lanes,
             proposer,
@@ -154,14 +154,14 @@ impl Checkpoints {
                 self.only_in_texts.store(true, Ordering::Relaxed);
             } else if self.core.is_leader() && self.only_in_texts.load(Ordering::Relaxed) {
                 // It was elected while it waited for the earlier primary's state. Now its own counts.
-                self.life.note_difference(None);
+                self.lifecycle.note_difference(None);
             }
         }
         match verdict {
-            Verdict::Differs(number) if self.life.note_difference(Some(number)).is_none() => {
+            Verdict::Differs(number) if self.lifecycle.note_difference(Some(number)).is_none() => {
                 tracing::error!(checkpoint = number, "state hash differs from the majority");
             }
-            Verdict::Agrees if self.life.note_difference(None).is_some() => {
+            Verdict::Agrees if self.lifecycle.note_difference(None).is_some() => {
                 // Drop a state that arrived too late, because it takes up disk space.
                 self.take_sent();
                 tracing::info!("state hash agrees with the majority again");
@@ -215,7 +215,7 @@ impl Checkpoints {
         // Resume even after a failure, because entries that wait to be applied keep the log from
         // being purged.
         if let Err(e) = self.state.resume().await {
-            self.life.fail(&e);
+            self.lifecycle.fail(&e);
         }
         result.map_err(failed)
     }
@@ -228,7 +228,7 @@ impl Checkpoints {
                 let replaced = self.state.replace(built).await;
                 replaced.map_err(|e| {
                     if let NotReplaced::Broken(_) = &e {
-                        self.life.fail(&e);
+                        self.lifecycle.fail(&e);
                     }
                     e.to_string()
                 })
@@ -244,7 +244,7 @@ impl Checkpoints {
     /// Receives a piece of the state that this server has requested. After the last piece, it
     /// builds the tables and keeps them for [`Self::fetch_state`].
     pub(crate) async fn take_state(&self, chunk: SnapshotChunk) -> Result<Option<Vote>> {
-        if self.life.differs().is_none() {
+        if self.lifecycle.differs().is_none() {
             let text = "this server did not request the state, or already has it";
             return Err(NodeError::not_applied(Code::Refused, text));
         }
@@ -258,7 +258,7 @@ impl Checkpoints {
 
     /// Sends the whole state to a member, from an entry after `above`. On the primary.
     pub(crate) async fn send_state(&self, to: NodeId, above: u64) -> Result<()> {
-        self.life.check_agrees()?;
+        self.lifecycle.check_agrees()?;
         let Some(info) = self.core.member(to).filter(|_| self.core.is_leader()) else {
             return Err(self.core.not_primary());
         };

@@ -18,7 +18,7 @@ use crate::node::requests::leader_clock::LeaderClock;
 use crate::node::requests::proposer::Proposer;
 use crate::node::requests::reader::Reader;
 use crate::node::shared::core::{Core, POLL};
-use crate::node::shared::lifecycle::Life;
+use crate::node::shared::lifecycle::Lifecycle;
 
 /// Time before dirty rows are flushed, if flushes are short.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
@@ -46,25 +46,25 @@ const CLOCKS: Duration = Duration::from_secs(1);
 const CATCH_UP: Duration = Duration::from_secs(30);
 
 /// The part that maintains the tables, the log and the logged time.
-pub(crate) struct Upkeep {
+pub(crate) struct Periodic {
     core: Arc<Core>,
-    life: Arc<Life>,
+    lifecycle: Arc<Lifecycle>,
     state: State,
     clock: Arc<LeaderClock>,
     admission: Arc<Admission>,
     proposer: Arc<Proposer>,
 }
 
-impl Upkeep {
+impl Periodic {
     pub(crate) fn new(
         core: Arc<Core>,
-        life: Arc<Life>,
+        lifecycle: Arc<Lifecycle>,
         state: State,
         clock: Arc<LeaderClock>,
         admission: Arc<Admission>,
         proposer: Arc<Proposer>,
     ) -> Self {
-        Self { core, life, state, clock, admission, proposer }
+        Self { core, lifecycle, state, clock, admission, proposer }
     }
 
     /// Returns the index up to which the log should be purged if it exceeds its maximum size. The
@@ -83,8 +83,8 @@ impl Upkeep {
 }
 
 /// Flushes the tables and purges the log when necessary.
-pub(crate) async fn flush(upkeep: Arc<Upkeep>) {
-    let Upkeep { core, life, state, .. } = &*upkeep;
+pub(crate) async fn flush(periodic: Arc<Periodic>) {
+    let Periodic { core, lifecycle, state, .. } = &*periodic;
     let mut last = Instant::now();
     loop {
         let forced = tokio::select! {
@@ -93,10 +93,10 @@ pub(crate) async fn flush(upkeep: Arc<Upkeep>) {
             () = core.pace(POLL) => false,
         };
         let flushed = state.last_flush().applied.map_or(0, |id| id.index);
-        if let Some(upto) = upkeep.excess(flushed)
+        if let Some(upto) = periodic.excess(flushed)
             && let Err(e) = core.raft.trigger().purge_log(upto).await
         {
-            return life.fail(&e);
+            return lifecycle.fail(&e);
         }
         let applied = state.applied().borrow().log_id.as_ref().map_or(0, |id| id.index);
         let interval = (state.flush_time() * FLUSH_PAUSES).clamp(FLUSH_INTERVAL, MAX_FLUSH_INTERVAL);
@@ -107,20 +107,20 @@ pub(crate) async fn flush(upkeep: Arc<Upkeep>) {
         if forced {
             // Do not flush through openraft, whose state machine may be waiting for this flush.
             if let Err(e) = state.flush_for_snapshot().await {
-                return life.fail(format!("cannot flush the tables: {e}"));
+                return lifecycle.fail(format!("cannot flush the tables: {e}"));
             }
         }
         // To openraft, a flush is a snapshot, after which it purges the log.
         if let Err(e) = core.raft.trigger().snapshot().await {
-            return life.fail(&e);
+            return lifecycle.fail(&e);
         }
         last = Instant::now();
     }
 }
 
 /// On the primary: logs ticks and checkpoints when they are due.
-pub(crate) async fn tick(upkeep: Arc<Upkeep>) {
-    let Upkeep { core, life, state, clock, admission, proposer } = &*upkeep;
+pub(crate) async fn tick(periodic: Arc<Periodic>) {
+    let Periodic { core, lifecycle, state, clock, admission, proposer } = &*periodic;
     let system = |command: SystemCommand| Command::sessionless(SYSTEM_SERVICE, codec::encode(&command));
     let mut compared = Instant::now();
     let mut leads = Instant::now();
@@ -135,8 +135,8 @@ pub(crate) async fn tick(upkeep: Arc<Upkeep>) {
         });
         let (deadline, settings, last, revision) = match looked {
             Ok(Ok(looked)) => looked,
-            Ok(Err::<_, Damage>(damage)) => return life.fail(damage),
-            Err(e) => return life.fail(e),
+            Ok(Err::<_, Damage>(damage)) => return lifecycle.fail(damage),
+            Err(e) => return lifecycle.fail(e),
         };
         let term = core.metrics.borrow_watched().current_term;
         let mut now = clock.now(term, last);
@@ -168,7 +168,7 @@ pub(crate) async fn tick(upkeep: Arc<Upkeep>) {
 /// committed is applied here.
 pub(crate) async fn recover(
     core: Arc<Core>,
-    life: Arc<Life>,
+    lifecycle: Arc<Lifecycle>,
     reader: Arc<Reader>,
     checkpoints: Arc<Checkpoints>,
 ) {
@@ -196,6 +196,6 @@ pub(crate) async fn recover(
         core.pace(POLL).await;
     }
     checkpoints.compare_at_start().await;
-    life.recover();
+    lifecycle.recover();
     tracing::info!("caught up with the cluster, ready to serve");
 }

@@ -51,7 +51,7 @@ pub(crate) async fn differs_in_texts(core: &Core, lanes: &Lanes, state: &State) 
 
 /// On the primary, sets a checkpoint when no hash has a majority. Servers only compare and repair
 /// their states at checkpoints, and the next regular one may never come.
-pub(crate) async fn hasten(core: Arc<Core>, lanes: Arc<Lanes>, proposer: Arc<Proposer>, state: State) {
+pub(crate) async fn reconcile(core: Arc<Core>, lanes: Arc<Lanes>, proposer: Arc<Proposer>, state: State) {
     while state.read(|reader| reader.versions().cluster < FIRST_RELEASE).unwrap_or(false) {
         tokio::time::sleep(LOOK_INTERVAL).await;
         if core.is_leader() && all_differ(&core, &lanes, &state).await {

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 
-use super::joins::Arrivals;
+use super::joins::Joins;
 use crate::error::{Code, NodeError};
 use crate::message::{Reply, Request};
-use crate::node::peers::member_search::Seeker;
+use crate::node::peers::member_search::MemberSearch;
 use crate::node::shared::core::Core;
 use crate::node::shared::lanes::Lanes;
-use crate::node::shared::lifecycle::Life;
+use crate::node::shared::lifecycle::Lifecycle;
 use crate::transport::lane::CallError;
 
 /// Time limit for one request to one peer.
@@ -35,11 +35,11 @@ enum Standing {
 /// The part that reports this server to the cluster.
 pub(crate) struct Announcer {
     core: Arc<Core>,
-    life: Arc<Life>,
+    lifecycle: Arc<Lifecycle>,
     lanes: Arc<Lanes>,
-    seeker: Arc<Seeker>,
+    search: Arc<MemberSearch>,
     /// Handles the report if this server itself is the primary.
-    arrivals: Arc<Arrivals>,
+    joins: Arc<Joins>,
     /// The last error that was logged for each address.
     logged: BTreeMap<String, String>,
 }
@@ -47,12 +47,12 @@ pub(crate) struct Announcer {
 impl Announcer {
     pub(crate) fn new(
         core: Arc<Core>,
-        life: Arc<Life>,
+        lifecycle: Arc<Lifecycle>,
         lanes: Arc<Lanes>,
-        seeker: Arc<Seeker>,
-        arrivals: Arc<Arrivals>,
+        search: Arc<MemberSearch>,
+        joins: Arc<Joins>,
     ) -> Self {
-        Self { core, life, lanes, seeker, arrivals, logged: BTreeMap::new() }
+        Self { core, lifecycle, lanes, search, joins, logged: BTreeMap::new() }
     }
 
     /// Runs until the node stops or the cluster refuses this server.
@@ -64,7 +64,7 @@ impl Announcer {
                 Standing::Settled if self.core.working_leader().is_some() => {
                     self.core.note_removal(None);
                     // The previous primary may have failed right after it added a member.
-                    self.arrivals.record_members().await
+                    self.joins.record_members().await
                 }
                 Standing::Moved | Standing::Settled => self.ask_standing().await,
             };
@@ -74,7 +74,7 @@ impl Announcer {
                 let is_final = e.code == Code::Refused && e.retry_after_ms.is_none();
                 if is_final && !matches!(standing, Standing::Settled) {
                     let cause = format!("this server cannot take part in its cluster: {}", e.detail);
-                    return self.life.fail(cause);
+                    return self.lifecycle.fail(cause);
                 }
                 tracing::debug!(error = %e, "reporting this server to the cluster failed, retrying");
             }
@@ -94,7 +94,7 @@ impl Announcer {
 
     async fn announce(&mut self) -> Result<(), NodeError> {
         if self.core.is_leader() {
-            return self.arrivals.announced(self.core.id, self.core.info.clone()).await;
+            return self.joins.announced(self.core.id, self.core.info.clone()).await;
         }
         let request = Request::Announce { node_id: self.core.id, info: self.core.info.clone() };
         match self.ask_anybody(&request).await? {
@@ -106,7 +106,7 @@ impl Announcer {
     /// Asks whether this server is still a member, and reports its addresses.
     async fn ask_standing(&mut self) -> Result<(), NodeError> {
         if self.core.working_leader() == Some(self.core.id) {
-            return self.arrivals.announced(self.core.id, self.core.info.clone()).await;
+            return self.joins.announced(self.core.id, self.core.info.clone()).await;
         }
         let membership = *self.core.metrics.borrow_watched().membership_config.log_id();
         let request =
@@ -122,7 +122,7 @@ impl Announcer {
     /// cluster may have one of the addresses by now. That is an error only if it is true of all of
     /// them.
     async fn ask_anybody(&mut self, request: &Request) -> Result<Reply, NodeError> {
-        let peers = self.seeker.candidates().await;
+        let peers = self.search.candidates().await;
         let mut last = NodeError::not_applied(Code::NotFound, "no peer address is known");
         let mut ours = peers.len();
         for peer in &peers {

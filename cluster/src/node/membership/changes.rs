@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::error::{Code, NodeError};
 use crate::node::requests::proposer::Proposer;
 use crate::node::shared::core::Core;
-use crate::node::shared::lifecycle::Life;
+use crate::node::shared::lifecycle::Lifecycle;
 use crate::node::shared::log_ids::show_log_id;
 
 /// Time limit for both steps of a change.
@@ -28,15 +28,15 @@ type Result<T> = std::result::Result<T, NodeError>;
 /// The part that makes membership changes.
 pub(crate) struct Changes {
     core: Arc<Core>,
-    life: Arc<Life>,
+    lifecycle: Arc<Lifecycle>,
     proposer: Arc<Proposer>,
     /// Held by the current change, from its first step to its last.
     changing: Arc<Mutex<()>>,
 }
 
 impl Changes {
-    pub(crate) fn new(core: Arc<Core>, life: Arc<Life>, proposer: Arc<Proposer>) -> Self {
-        Self { core, life, proposer, changing: Arc::default() }
+    pub(crate) fn new(core: Arc<Core>, lifecycle: Arc<Lifecycle>, proposer: Arc<Proposer>) -> Self {
+        Self { core, lifecycle, proposer, changing: Arc::default() }
     }
 
     /// Makes one change and returns the new log id of the membership. With `condition`, the change
@@ -101,7 +101,7 @@ impl Changes {
         condition: Option<LogId>,
     ) -> NodeError {
         match error {
-            RaftError::Fatal(e) => self.life.fatal(e),
+            RaftError::Fatal(e) => self.lifecycle.fatal(e),
             RaftError::APIError(ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::InProgress(e),
             )) => in_progress(e),

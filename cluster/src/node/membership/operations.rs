@@ -15,7 +15,7 @@ use quorate_storage::state_machine::State;
 use tokio::time::Instant;
 
 use super::changes::{CHANGE_TIMEOUT, Change, Changes, changed};
-use super::joins::Arrivals;
+use super::joins::Joins;
 use crate::error::{Attempt, Code, NodeError};
 use crate::message::{MemberOp, MembersReply, MembersRequest, Reply, Request};
 use crate::node::consensus::leadership::Leadership;
@@ -41,7 +41,7 @@ pub(crate) struct Membership {
     state: State,
     leadership: Arc<Leadership>,
     changes: Arc<Changes>,
-    arrivals: Arc<Arrivals>,
+    joins: Arc<Joins>,
 }
 
 impl Membership {
@@ -51,12 +51,12 @@ impl Membership {
         state: State,
         leadership: Arc<Leadership>,
         changes: Arc<Changes>,
-        arrivals: Arc<Arrivals>,
+        joins: Arc<Joins>,
     ) -> Self {
-        Self { core, lanes, state, leadership, changes, arrivals }
+        Self { core, lanes, state, leadership, changes, joins }
     }
 
-    /// Carries out an operation. If this server is a backup, it forwards the request to the
+    /// Carries out an operation. If this server is a follower, it forwards the request to the
     /// primary.
     pub(crate) async fn change(&self, request: MembersRequest, deadline: Instant) -> Result<MembersReply> {
         let mut searching = Instant::now();
@@ -185,7 +185,7 @@ impl Membership {
             MemberOp::Demote => self.demote(request, seen).await,
             MemberOp::Remove => self.remove(request, seen).await,
             MemberOp::Replace => self.replace(request, seen).await,
-            MemberOp::TakeBack => self.arrivals.take_back(name, seen).await.map(drop),
+            MemberOp::TakeBack => self.joins.take_back(name, seen).await.map(drop),
             MemberOp::Finish | MemberOp::Transfer => Ok(()),
         }
     }
@@ -225,7 +225,7 @@ impl Membership {
     async fn promote(&self, request: &MembersRequest, mut seen: LogId) -> Result<()> {
         let name = &request.name;
         if self.core.named(name).is_empty() {
-            seen = self.arrivals.take_back(name, seen).await?;
+            seen = self.joins.take_back(name, seen).await?;
         }
         let named = self.meant(request);
         let mut voters = self.core.voters();

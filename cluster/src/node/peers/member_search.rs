@@ -19,7 +19,7 @@ use crate::error::{Code, NodeError};
 use crate::message::{Found, Reply, Request};
 use crate::node::shared::core::Core;
 use crate::node::shared::lanes::Lanes;
-use crate::node::shared::missing_members::Sought;
+use crate::node::shared::missing_members::MissingMember;
 use crate::transport::lane::CallError;
 
 /// Interval between two rounds of the search.
@@ -32,7 +32,7 @@ const REPORT: Duration = Duration::from_secs(10);
 const MAX_NAMED: usize = 64;
 
 /// The part that looks for members that have moved.
-pub(crate) struct Seeker {
+pub(crate) struct MemberSearch {
     core: Arc<Core>,
     lanes: Arc<Lanes>,
     /// The addresses of `--join`.
@@ -40,21 +40,21 @@ pub(crate) struct Seeker {
 }
 
 /// Looks for the other members whenever this server hears no primary.
-pub(crate) async fn run(seeker: Arc<Seeker>) {
-    let core = &seeker.core;
+pub(crate) async fn run(search: Arc<MemberSearch>) {
+    let core = &search.core;
     loop {
         core.pace(PAUSE).await;
         let alone = core.voters().iter().all(|id| *id == core.id);
         if core.working_leader().is_some() || core.is_removed() || alone {
-            core.seeking.end();
+            core.last_search.end();
             continue;
         }
-        seeker.seek().await;
-        seeker.report();
+        search.run_round().await;
+        search.report();
     }
 }
 
-impl Seeker {
+impl MemberSearch {
     pub(crate) fn new(core: Arc<Core>, lanes: Arc<Lanes>, join: Vec<String>) -> Self {
         Self { core, lanes, join }
     }
@@ -71,7 +71,7 @@ impl Seeker {
             peers.push(info.peer);
         }
         peers.extend(hints.into_iter().flatten());
-        peers.extend(self.core.seeking.round().named.iter().cloned());
+        peers.extend(self.core.last_search.round().named.iter().cloned());
         let mut seen = BTreeSet::from([self.core.info.peer.clone()]);
         peers.retain(|peer| seen.insert(peer.clone()));
         peers
@@ -79,7 +79,7 @@ impl Seeker {
 
     /// Does one round of the search: asks at all addresses concurrently and records which member
     /// was found where.
-    async fn seek(&self) {
+    async fn run_round(&self) {
         let asked = self.candidates().await;
         let answers = asked.iter().map(|peer| async move {
             let (here, known) = self.meet(peer).await?;
@@ -101,20 +101,20 @@ impl Seeker {
                 }
             }
         }
-        let sought =
+        let unfound =
             self.core.members().into_iter().filter(|(id, _)| *id != self.core.id && !met.contains(id));
-        let missing: Vec<Sought> = sought
+        let missing: Vec<MissingMember> = unfound
             .map(|(node_id, info)| {
                 let peer = self.lanes.address_of(node_id, &info);
                 let cause = match peer == self.core.info.peer {
                     true => "this server itself has that address now".to_owned(),
                     false => causes.remove(&peer).unwrap_or_else(|| "it was not tried yet".to_owned()),
                 };
-                Sought { name: info.name, node_id, peer, cause }
+                MissingMember { name: info.name, node_id, peer, cause }
             })
             .collect();
         causes.retain(|_, cause| cause != "another member has this address");
-        let mut round = self.core.seeking.round();
+        let mut round = self.core.last_search.round();
         (round.missing, round.others) = (missing, causes);
         for peer in named {
             if round.named.len() < MAX_NAMED {
@@ -137,15 +137,15 @@ impl Seeker {
     }
 
     /// Answers a member that looks for the others, and records its address.
-    pub(crate) async fn met(&self, from: NodeId, seeker: &Found) -> Result<Reply, NodeError> {
-        if from != seeker.node_id {
+    pub(crate) async fn met(&self, from: NodeId, sender: &Found) -> Result<Reply, NodeError> {
+        if from != sender.node_id {
             return Err(NodeError::not_applied(Code::BadRequest, "a server may report only its own address"));
         }
         // An unknown server may have a newer membership than this one, so it gets an answer as
         // well.
-        if let Err(cause) = self.recognize(seeker).await {
+        if let Err(cause) = self.recognize(sender).await {
             tracing::debug!(
-                node_id = from, peer = %seeker.info.peer, %cause,
+                node_id = from, peer = %sender.info.peer, %cause,
                 "an unrecognized server is looking for members"
             );
         }
@@ -200,8 +200,8 @@ impl Seeker {
 
     /// Logs which members this server cannot find, at most once in [`REPORT`].
     fn report(&self) {
-        let Some(text) = self.core.sought() else { return };
-        let mut round = self.core.seeking.round();
+        let Some(text) = self.core.describe_missing() else { return };
+        let mut round = self.core.last_search.round();
         let due = round.reported.is_none_or(|at| at.elapsed() >= REPORT);
         // When all servers start together, the first rounds find nobody.
         if due && self.core.started.elapsed() >= self.core.recent() {

@@ -42,9 +42,9 @@ enum Change {
 
 /// The members that do not answer.
 #[derive(Debug, Default)]
-struct Contacts(BTreeMap<NodeId, Silent>);
+struct Reachability(BTreeMap<NodeId, Silent>);
 
-impl Contacts {
+impl Reachability {
     /// Records whether `id` is alive. A member counts as unreachable after `patience`, which gives
     /// a new primary or a new member time for the first contact.
     fn look(&mut self, id: NodeId, alive: bool, patience: Duration) -> Option<Change> {
@@ -106,7 +106,7 @@ impl KnownLeader {
 
 /// Watches who leads and, on the primary, the contact with the other members.
 pub(crate) async fn watch(core: Arc<Core>, lanes: Arc<Lanes>) {
-    let mut contacts = Contacts::default();
+    let mut contacts = Reachability::default();
     let mut known = KnownLeader::default();
     loop {
         core.pace(POLL).await;
@@ -121,7 +121,7 @@ pub(crate) async fn watch(core: Arc<Core>, lanes: Arc<Lanes>) {
             None => {}
         }
         if !core.is_leader() {
-            contacts = Contacts::default();
+            contacts = Reachability::default();
             continue;
         }
         let members = core.members();
@@ -145,7 +145,7 @@ pub(crate) async fn watch(core: Arc<Core>, lanes: Arc<Lanes>) {
 /// has joined again.
 async fn log_unreachable(
     lanes: &Lanes,
-    contacts: &mut Contacts,
+    contacts: &mut Reachability,
     (id, info): (NodeId, &NodeInfo),
     newer: Option<NodeId>,
     change: Change,
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn a_member_is_logged_once_as_unreachable_and_once_as_reachable() {
-        let mut contacts = Contacts::default();
+        let mut contacts = Reachability::default();
         let (long, none) = (Duration::from_secs(3_600), Duration::ZERO);
         assert_eq!(contacts.look(2, true, none), None, "it was never unreachable");
         assert_eq!(contacts.look(2, false, long), None, "the silence is too short");

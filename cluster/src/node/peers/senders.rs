@@ -22,7 +22,7 @@ use quorate_storage::raft_types::{NodeId, Vote};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::member_search::Seeker;
+use super::member_search::MemberSearch;
 use crate::error::{Code, NodeError};
 use crate::message::{Found, Reply, Request};
 use crate::node::shared::core::Core;
@@ -43,7 +43,7 @@ type Result<T> = std::result::Result<T, NodeError>;
 pub(crate) struct Senders {
     core: Arc<Core>,
     lanes: Arc<Lanes>,
-    seeker: Arc<Seeker>,
+    search: Arc<MemberSearch>,
     /// Starts a round of questions.
     doubt: Notify,
     survey: Mutex<Survey>,
@@ -80,9 +80,9 @@ struct Knowledge {
 }
 
 impl Senders {
-    pub(crate) fn new(core: Arc<Core>, lanes: Arc<Lanes>, seeker: Arc<Seeker>) -> Self {
+    pub(crate) fn new(core: Arc<Core>, lanes: Arc<Lanes>, search: Arc<MemberSearch>) -> Self {
         let (doubt, survey) = (Notify::new(), Mutex::default());
-        Self { core, lanes, seeker, doubt, survey, refused: Repeated::every(LOG_PERIOD) }
+        Self { core, lanes, search, doubt, survey, refused: Repeated::every(LOG_PERIOD) }
     }
 
     /// Checks a Raft request of `from` with its vote, before openraft or the disk gets it.
@@ -131,7 +131,7 @@ impl Senders {
 
     /// Asks all servers that this one knows who the members are and what the term is.
     async fn ask(&self) -> Vec<Answer> {
-        let peers = self.seeker.candidates().await;
+        let peers = self.search.candidates().await;
         let answers = join_all(peers.into_iter().map(|peer| self.ask_one(peer))).await;
         answers.into_iter().flatten().collect()
     }
@@ -212,28 +212,28 @@ mod tests {
     }
 
     /// Node 2 of the voters 1, 2 and 3, in term 5. It hears no primary.
-    fn backup() -> Knowledge {
+    fn follower() -> Knowledge {
         Knowledge { id: 2, term: 5, voters: BTreeSet::from([1, 2, 3]), has_other_primary: false }
     }
 
     #[test]
     fn a_voter_is_believed_without_a_question() {
         for has_other_primary in [false, true] {
-            let backup = Knowledge { has_other_primary, ..backup() };
-            assert_eq!(backup.check(3, 6, &[], false), Ok(()));
-            assert!(backup.check(9, 6, &[], false).is_err());
+            let follower = Knowledge { has_other_primary, ..follower() };
+            assert_eq!(follower.check(3, 6, &[], false), Ok(()));
+            assert!(follower.check(9, 6, &[], false).is_err());
         }
     }
 
     #[test]
     fn an_unknown_sender_is_believed_if_it_is_listed_or_no_majority_answers() {
         let (old, new) = (answer(3, 5, &[1, 2, 3]), answer(1, 6, &[1, 2, 4]));
-        let backup = backup();
-        assert!(backup.check(4, 6, &[], false).is_err(), "nobody was asked yet");
-        assert!(backup.check(4, 6, &[old], true).is_err(), "a majority does not know it");
-        assert_eq!(backup.check(4, 6, &[], true), Ok(()), "this server is alone");
-        assert_eq!(backup.check(4, 6, &[new], false), Ok(()), "node 1 has a newer membership");
-        let led = Knowledge { has_other_primary: true, ..backup };
+        let follower = follower();
+        assert!(follower.check(4, 6, &[], false).is_err(), "nobody was asked yet");
+        assert!(follower.check(4, 6, &[old], true).is_err(), "a majority does not know it");
+        assert_eq!(follower.check(4, 6, &[], true), Ok(()), "this server is alone");
+        assert_eq!(follower.check(4, 6, &[new], false), Ok(()), "node 1 has a newer membership");
+        let led = Knowledge { has_other_primary: true, ..follower };
         let follows = |node_id| Answer { leader: Some(4), ..answer(node_id, 6, &[1, 2, 4]) };
         assert!(led.check(4, 6, &[answer(1, 6, &[1, 2, 4])], true).is_err(), "it may be a learner");
         assert!(led.check(4, 6, &[follows(4)], true).is_err(), "only it itself says that it leads");
@@ -242,10 +242,10 @@ mod tests {
 
     #[test]
     fn a_term_far_ahead_needs_another_server_that_has_it() {
-        let (backup, far) = (backup(), 5 + 2 * NEAR);
-        assert!(backup.check(3, far, &[answer(1, 5, &[1, 2, 3])], true).is_err());
-        assert_eq!(backup.check(3, far, &[answer(1, far - 1, &[1, 2, 3])], true), Ok(()));
-        assert!(backup.check(3, u64::MAX, &[answer(1, u64::MAX, &[1, 2, 3])], true).is_err());
+        let (follower, far) = (follower(), 5 + 2 * NEAR);
+        assert!(follower.check(3, far, &[answer(1, 5, &[1, 2, 3])], true).is_err());
+        assert_eq!(follower.check(3, far, &[answer(1, far - 1, &[1, 2, 3])], true), Ok(()));
+        assert!(follower.check(3, u64::MAX, &[answer(1, u64::MAX, &[1, 2, 3])], true).is_err());
     }
 
     #[test]

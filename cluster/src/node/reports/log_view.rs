@@ -92,8 +92,9 @@ fn page(
     shows: impl Fn(&Delta<'_>) -> bool,
 ) -> Result<LogPage, String> {
     let text = |e: std::io::Error| e.to_string();
-    let place = state.place_of(from).map_err(text)?;
-    let (mut index, mut revision, end, oldest) = (place.index, place.before, place.end, place.oldest);
+    let location = state.locate(from).map_err(text)?;
+    let (mut index, mut revision, end, oldest) =
+        (location.index, location.before, location.end, location.oldest);
     let from = from.max(oldest);
     let (mut deltas, mut bytes) = (Vec::new(), 0);
     'page: while index < end && deltas.len() < limit {

@@ -88,9 +88,9 @@ impl Node {
     /// # Errors
     /// When it is not ready. The error has the reason.
     pub fn check_ready(&self) -> Result<(), NodeError> {
-        let Parts { core, life, admission, mode, .. } = &*self.parts;
-        life.check_readable()?;
-        if life.draining() {
+        let Parts { core, lifecycle, admission, mode, .. } = &*self.parts;
+        lifecycle.check_readable()?;
+        if lifecycle.draining() {
             return Err(NodeError::not_applied(Code::ShuttingDown, "this server is shutting down"));
         }
         if let Some(time) = admission.hang() {
@@ -110,16 +110,16 @@ impl Node {
     /// # Errors
     /// When the state cannot be read.
     pub fn status(&self) -> Result<NodeStatus, NodeError> {
-        let Parts { core, life, state, clock, admission, arrivals, .. } = &*self.parts;
+        let Parts { core, lifecycle, state, clock, admission, joins, .. } = &*self.parts;
         let Standing { applied, revision, time, hash, dirty_bytes } =
-            state.standing().map_err(|e| life.broken(&e))?;
+            state.standing().map_err(|e| lifecycle.broken(&e))?;
         // Read these before taking the guard below: taking a second one while a writer waits would
         // deadlock.
         let (ready, leader) = (self.ready(), core.working_leader());
         let (strays, heard_of) = match core.is_leader() {
             true => {
                 let heard = core.members().into_keys().filter(|id| core.alive(*id));
-                (arrivals.strays(), heard.collect())
+                (joins.removed_names(), heard.collect())
             }
             false => Default::default(),
         };
@@ -152,7 +152,7 @@ impl Node {
             heard: heard_of,
             strays,
             checkpoints: state.checkpoints().borrow().clone(),
-            differs_at: life.differs(),
+            differs_at: lifecycle.differs(),
         })
     }
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::disk_space::DiskSpace;
 use crate::error::{Code, NodeError};
 use crate::node::shared::core::{Core, POLL};
-use crate::node::shared::lifecycle::Life;
+use crate::node::shared::lifecycle::Lifecycle;
 
 /// Maximum time for which entries may wait for the disks of a majority. A sync on a busy disk takes
 /// about a second.
@@ -33,7 +33,7 @@ type Result<T> = std::result::Result<T, NodeError>;
 /// The part that decides whether entries may be written.
 pub(crate) struct Admission {
     core: Arc<Core>,
-    life: Arc<Life>,
+    lifecycle: Arc<Lifecycle>,
     state: State,
     /// The free disk space here and on the other servers.
     pub(crate) disk: DiskSpace,
@@ -44,8 +44,8 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    pub(crate) fn new(core: Arc<Core>, life: Arc<Life>, state: State, disk: DiskSpace) -> Self {
-        Self { core, life, state, disk, stalled: AtomicBool::new(false), writing: RwLock::default() }
+    pub(crate) fn new(core: Arc<Core>, lifecycle: Arc<Lifecycle>, state: State, disk: DiskSpace) -> Self {
+        Self { core, lifecycle, state, disk, stalled: AtomicBool::new(false), writing: RwLock::default() }
     }
 
     /// Enters the gate. The guard is held while an entry is written here.
@@ -62,7 +62,7 @@ impl Admission {
     /// Checks that this server, as the primary, accepts writes now.
     pub(crate) fn check_writes(&self) -> Result<()> {
         // Replies come from this server's state, so the state must be valid.
-        self.life.check_readable()?;
+        self.lifecycle.check_readable()?;
         if self.disk.is_low() {
             return Err(self.disk.error());
         }

@@ -71,7 +71,7 @@ impl DiskSpace {
         self.low.load(Ordering::Relaxed)
     }
 
-    /// Whether the free space is below half of the reserve. A backup then rejects entries as well.
+    /// Whether the free space is below half of the reserve. A follower then rejects entries as well.
     pub(crate) fn is_nearly_full(&self) -> bool {
         self.free() < self.reserve / 2
     }

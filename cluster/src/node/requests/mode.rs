@@ -11,7 +11,7 @@ use quorate_storage::state_machine::State;
 
 use crate::error::{Code, NodeError};
 use crate::node::shared::core::Core;
-use crate::node::shared::lifecycle::Life;
+use crate::node::shared::lifecycle::Lifecycle;
 
 /// Minimum time between two reads of the mode.
 const LOOK: Duration = Duration::from_millis(50);
@@ -21,7 +21,7 @@ type Result<T> = std::result::Result<T, NodeError>;
 /// The part that follows the cluster's mode.
 pub(crate) struct Mode {
     core: Arc<Core>,
-    life: Arc<Life>,
+    lifecycle: Arc<Lifecycle>,
     state: State,
     /// Whether only the primary serves clients.
     passive: AtomicBool,
@@ -29,8 +29,8 @@ pub(crate) struct Mode {
 
 impl Mode {
     /// Reads the mode before the node starts, so that no client is served in the wrong mode.
-    pub(crate) fn new(core: Arc<Core>, life: Arc<Life>, state: State) -> Result<Self> {
-        let mode = Self { core, life, state, passive: AtomicBool::new(false) };
+    pub(crate) fn new(core: Arc<Core>, lifecycle: Arc<Lifecycle>, state: State) -> Result<Self> {
+        let mode = Self { core, lifecycle, state, passive: AtomicBool::new(false) };
         mode.read()?;
         Ok(mode)
     }
@@ -52,7 +52,7 @@ impl Mode {
     /// most `limit`.
     pub(crate) async fn check_serves(&self, limit: Duration) -> Result<()> {
         // A server that is not ready may have an old mode, and other servers are ready now.
-        self.life.check_readable()?;
+        self.lifecycle.check_readable()?;
         if self.core.info.witness {
             self.check_data_servers()?;
             return Err(
@@ -62,7 +62,7 @@ impl Mode {
         if !self.is_passive() {
             return Ok(());
         }
-        self.life.await_primary(limit).await?;
+        self.lifecycle.await_primary(limit).await?;
         match self.core.is_leader() {
             true => Ok(()),
             false => Err(self

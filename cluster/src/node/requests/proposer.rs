@@ -1,7 +1,7 @@
 //! The proposer: combines waiting commands into log entries. While an entry is in flight, the next
 //! one collects commands. It is sent when the previous entry is done, or earlier if it is large.
 //!
-//! On a backup, the proposer sends its batches to the primary, which combines them with its own
+//! On a follower, the proposer sends its batches to the primary, which combines them with its own
 //! commands.
 
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ use crate::error::{Attempt, Code, NodeError};
 use crate::message::{Reply, Request};
 use crate::node::shared::core::{Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
-use crate::node::shared::lifecycle::Life;
+use crate::node::shared::lifecycle::Lifecycle;
 use crate::transport::lane::CallError;
 
 /// Maximum number of entries, or of messages to the primary, in flight.
@@ -41,10 +41,10 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
-/// The part that has commands applied. On a backup it forwards them to the primary.
+/// The part that has commands applied. On a follower it forwards them to the primary.
 pub(crate) struct Proposer {
     core: Arc<Core>,
-    life: Arc<Life>,
+    lifecycle: Arc<Lifecycle>,
     state: State,
     lanes: Arc<Lanes>,
     clock: Arc<LeaderClock>,
@@ -58,14 +58,14 @@ pub(crate) struct Inbox(mpsc::Receiver<Waiting>);
 impl Proposer {
     pub(crate) fn new(
         core: Arc<Core>,
-        life: Arc<Life>,
+        lifecycle: Arc<Lifecycle>,
         state: State,
         lanes: Arc<Lanes>,
         clock: Arc<LeaderClock>,
         admission: Arc<Admission>,
     ) -> (Arc<Self>, Inbox) {
         let (batcher, inbox) = Batcher::new();
-        (Arc::new(Self { core, life, state, lanes, clock, admission, batcher }), Inbox(inbox))
+        (Arc::new(Self { core, lifecycle, state, lanes, clock, admission, batcher }), Inbox(inbox))
     }
 
     /// Applies `commands` (at most [`MAX_DELTAS_PER_ENTRY`]) in order and in one log entry. Returns
@@ -85,7 +85,7 @@ impl Proposer {
         }
         let commands = Arc::new(commands);
         loop {
-            if self.life.draining() {
+            if self.lifecycle.draining() {
                 let error = NodeError::not_applied(
                     Code::ShuttingDown,
                     "this server is shutting down; use another server",
@@ -98,7 +98,7 @@ impl Proposer {
                 Code::NotPrimary | Code::NoPrimary => true,
                 // The primary may have just started. If this server itself is not ready, the client
                 // should use another one.
-                Code::NotReady => self.life.check_readable().is_ok(),
+                Code::NotReady => self.lifecycle.check_readable().is_ok(),
                 _ => false,
             });
             if !retry || Instant::now() + RETRY_PAUSE >= deadline {
@@ -108,10 +108,10 @@ impl Proposer {
         }
     }
 
-    /// Applies commands that a backup has forwarded. On the primary.
+    /// Applies commands that a follower has forwarded. On the primary.
     ///
     /// Commands that this build does not support get an error in their place, and the others are
-    /// applied. During a rolling upgrade, a backup may support more commands than the primary.
+    /// applied. During a rolling upgrade, a follower may support more commands than the primary.
     pub(crate) async fn propose_forwarded(
         &self,
         commands: Vec<Command>,
@@ -120,21 +120,21 @@ impl Proposer {
         let registry = self.state.registry();
         let unknown: BTreeMap<usize, String> = (commands.iter().enumerate())
             .filter(|(_, command)| !machine::supports(registry, &command.service, &command.body))
-            .map(|(place, command)| (place, self.unsupported(&command.service)))
+            .map(|(index, command)| (index, self.unsupported(&command.service)))
             .collect();
         if unknown.is_empty() {
             return self.attempt(Arc::new(commands), deadline, true).await;
         }
-        let known = commands.into_iter().enumerate().filter(|(place, _)| !unknown.contains_key(place));
+        let known = commands.into_iter().enumerate().filter(|(index, _)| !unknown.contains_key(index));
         let known: Vec<Command> = known.map(|(_, command)| command).collect();
         let mut outcomes = match known.is_empty() {
             true => Vec::new(),
             false => self.attempt(Arc::new(known), deadline, true).await?,
         };
-        for (place, detail) in unknown {
+        for (index, detail) in unknown {
             let result = DeltaResult::Unsupported(detail);
             // If outcomes are missing, the caller notices that their number is wrong.
-            outcomes.insert(place.min(outcomes.len()), Outcome { revision: 0, result });
+            outcomes.insert(index.min(outcomes.len()), Outcome { revision: 0, result });
         }
         Ok(outcomes)
     }
@@ -160,7 +160,7 @@ impl Proposer {
         deadline: Instant,
         forwarded: bool,
     ) -> Result<Vec<Outcome>> {
-        self.life.check_fence()?;
+        self.lifecycle.check_fence()?;
         // If the entry in flight is not committed, all commands that wait for it end with an
         // unknown outcome.
         if self.core.is_leader() {
@@ -272,13 +272,13 @@ impl Proposer {
     {
         let term = self.core.metrics.borrow_watched().current_term;
         self.caught_up_with(term).await?;
-        let last = self.state.read(|machine| machine.time()).map_err(|e| self.life.broken(&e))?;
+        let last = self.state.read(|machine| machine.time()).map_err(|e| self.lifecycle.broken(&e))?;
         let time = self.clock.now(term, last);
         let entry = delta::encode_entry(time, commands);
         match self.core.raft.client_write(Deltas(entry)).await {
             Ok(written) => Ok(written.data.0),
             Err(RaftError::Fatal(e)) => {
-                self.life.fail(&e);
+                self.lifecycle.fail(&e);
                 Err(NodeError::unknown(
                     Code::Failed,
                     format!("this server failed before the command was finished: {e}"),
@@ -318,7 +318,7 @@ impl Proposer {
             biased;
             answer = lane.call(&request, FORWARD_TIMEOUT) => answer,
             // Stop waiting when another server has become the primary. A hanging primary would
-            // otherwise block the few places in flight, and commands for its successor could not be
+            // otherwise block the few slots in flight, and commands for its successor could not be
             // sent.
             () = self.core.succeeded(id) => {
                 let text = format!("the primary {} was replaced before it answered. To find out the outcome \
@@ -358,7 +358,7 @@ pub(crate) async fn run(proposer: Arc<Proposer>, Inbox(mut inbox): Inbox) {
     let mut in_flight: FuturesUnordered<BoxFuture<'static, usize>> = FuturesUnordered::new();
     let mut queue = Queue::default();
     loop {
-        // A backup sends its batch immediately, because the primary combines it with others anyway.
+        // A follower sends its batch immediately, because the primary combines it with others anyway.
         let hurry = queue.commands >= LARGE || !core.is_leader();
         let room = in_flight.is_empty() || hurry && in_flight.len() < IN_FLIGHT;
         if room && !queue.waiting.is_empty() {

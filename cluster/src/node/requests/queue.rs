@@ -20,7 +20,7 @@ const MAX_ENTRY_BYTES: usize = 1 << 20;
 /// An entry with at least this many commands does not wait for the entry in flight. A smaller entry
 /// waits, because each entry costs every server several hundred microseconds, whatever its size.
 /// Twice as many clients split into two halves: one half gets its answers while the other half's
-/// entry is being written, so neither half waits (docs/book/src/performance.md).
+/// entry is being written, so neither half waits (ADR 0011).
 pub(super) const LARGE: usize = 128;
 /// Before the queue closes an entry, it yields to the runtime, which serves the connections that
 /// have requests. The queue closes the entry after one round without new requests. If the entry is
@@ -44,10 +44,10 @@ pub(super) struct Batcher {
 }
 
 /// Commands that stay together in one entry: one client's request or batch, or a batch from a
-/// backup.
+/// follower.
 pub(super) struct Waiting {
     pub(super) commands: Arc<Vec<Command>>,
-    /// Whether the commands came from a backup. They are not forwarded again, so that they cannot
+    /// Whether the commands came from a follower. They are not forwarded again, so that they cannot
     /// go round in circles.
     pub(super) forwarded: bool,
     pub(super) reply: oneshot::Sender<Result<Vec<Outcome>>>,
@@ -269,9 +269,9 @@ mod tests {
         let mut few = Proposer::after(CROWD - 1);
         few.arrive(1, 1);
         assert_eq!(few.gather(true).await, Duration::ZERO);
-        let mut backup = Proposer::after(40);
-        backup.arrive(1, 1);
-        assert_eq!(backup.gather(false).await, Duration::ZERO);
+        let mut follower = Proposer::after(40);
+        follower.arrive(1, 1);
+        assert_eq!(follower.gather(false).await, Duration::ZERO);
         let mut large = Proposer::after(40);
         large.arrive(1, LARGE);
         assert_eq!(large.gather(true).await, Duration::ZERO);

@@ -23,7 +23,7 @@ use crate::error::{Attempt, Code, NodeError};
 use crate::message::{Reply, Request};
 use crate::node::shared::core::{Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
-use crate::node::shared::lifecycle::Life;
+use crate::node::shared::lifecycle::Lifecycle;
 use crate::transport::lane::CallError;
 
 /// Maximum number of reads that wait for a round.
@@ -69,7 +69,7 @@ struct Waiting {
 /// The part that decides when this server's state may be read.
 pub(crate) struct Reader {
     core: Arc<Core>,
-    life: Arc<Life>,
+    lifecycle: Arc<Lifecycle>,
     state: State,
     lanes: Arc<Lanes>,
     waiting: mpsc::Sender<Waiting>,
@@ -83,17 +83,17 @@ pub(crate) struct Inbox(mpsc::Receiver<Waiting>);
 impl Reader {
     pub(crate) fn new(
         core: Arc<Core>,
-        life: Arc<Life>,
+        lifecycle: Arc<Lifecycle>,
         state: State,
         lanes: Arc<Lanes>,
     ) -> (Arc<Self>, Inbox) {
         let (waiting, inbox) = mpsc::channel(MAX_WAITING);
-        (Arc::new(Self { core, life, state, lanes, waiting, confirmed: Mutex::new(None) }), Inbox(inbox))
+        (Arc::new(Self { core, lifecycle, state, lanes, waiting, confirmed: Mutex::new(None) }), Inbox(inbox))
     }
 
     /// Waits until this server may answer a query at `level`.
     pub(crate) async fn read_point(&self, level: ReadLevel, deadline: Instant) -> Result<ReadPoint> {
-        self.life.check_readable()?;
+        self.lifecycle.check_readable()?;
         let lease = match level {
             ReadLevel::Linearizable => false,
             ReadLevel::Lease => true,
@@ -198,7 +198,7 @@ impl Reader {
                 }
             }
             Err(RaftError::Fatal(e)) => {
-                self.life.fail(&e);
+                self.lifecycle.fail(&e);
                 Err(NodeError::not_applied(Code::Failed, e.to_string()))
             }
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {

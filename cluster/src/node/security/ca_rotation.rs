@@ -39,7 +39,7 @@ const COMMIT: Duration = Duration::from_secs(10);
 type Result<T> = std::result::Result<T, NodeError>;
 
 /// The part that replaces the authority.
-pub(crate) struct AuthorityChange {
+pub(crate) struct CaRotation {
     core: Arc<Core>,
     lanes: Arc<Lanes>,
     proposer: Arc<Proposer>,
@@ -51,7 +51,7 @@ pub(crate) struct AuthorityChange {
     distrusted: Arc<watch::Sender<()>>,
 }
 
-impl AuthorityChange {
+impl CaRotation {
     pub(crate) fn new(
         core: Arc<Core>,
         lanes: Arc<Lanes>,

@@ -16,7 +16,7 @@ use quorate_text::shell;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::missing_members::Seeking;
+use super::missing_members::LastSearch;
 use crate::acknowledged::Acknowledged;
 use crate::confirmations::Confirmations;
 use crate::error::{Code, NodeError};
@@ -49,7 +49,7 @@ pub(crate) struct Core {
     heard: watch::Sender<Option<Instant>>,
     /// Set when the cluster has confirmed that this server was removed from the membership.
     removed: watch::Sender<Option<Removal>>,
-    pub(crate) seeking: Seeking,
+    pub(crate) last_search: LastSearch,
     /// Advice for the operator while the link to a voter is too slow for the timeouts.
     slow_link: Mutex<Option<String>>,
     pub(crate) acknowledged: Acknowledged,
@@ -79,7 +79,7 @@ impl Core {
             started,
             heard: watch::Sender::new(None),
             removed: watch::Sender::new(None),
-            seeking: Seeking::default(),
+            last_search: LastSearch::default(),
             slow_link: Mutex::default(),
             acknowledged: network.acknowledged.clone(),
             confirmations: network.confirmations.clone(),
@@ -281,13 +281,14 @@ impl Core {
 
     /// Describes what prevents an election and what the operator can do, if this server knows.
     pub(crate) fn why_no_primary(&self) -> Option<String> {
-        self.sought().or_else(|| self.slow_link.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        self.describe_missing()
+            .or_else(|| self.slow_link.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
     /// Describes the members that this server cannot find, where it looked, and what the operator
     /// can do. Returns `None` if it has found enough members for an election.
-    pub(crate) fn sought(&self) -> Option<String> {
-        let found = self.seeking.describe(&self.voters())?;
+    pub(crate) fn describe_missing(&self) -> Option<String> {
+        let found = self.last_search.describe(&self.voters())?;
         let NodeInfo { name, peer, .. } = &self.info;
         Some(format!(
             "this server, {name} (node {}, peer address {peer}), cannot find {found} Start the servers that \

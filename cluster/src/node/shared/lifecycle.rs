@@ -16,7 +16,7 @@ use crate::failure::{Failure, FailureKind};
 type Result<T> = std::result::Result<T, NodeError>;
 
 /// The part that runs the node's tasks and knows whether this server works.
-pub(crate) struct Life {
+pub(crate) struct Lifecycle {
     core: Arc<Core>,
     /// Turns true when the node must stop. All tasks then end.
     stop: watch::Sender<bool>,
@@ -34,7 +34,7 @@ pub(crate) struct Life {
     differs_at: AtomicU64,
 }
 
-impl Life {
+impl Lifecycle {
     pub(crate) fn new(core: Arc<Core>) -> Self {
         Self {
             core,
@@ -57,8 +57,8 @@ impl Life {
                 () = task => {}
             }
         };
-        let life = Arc::clone(self);
-        task::spawn_vital(name, until_stop, move |cause| life.fail(cause));
+        let lifecycle = Arc::clone(self);
+        task::spawn_vital(name, until_stop, move |cause| lifecycle.fail(cause));
     }
 
     /// Ends all tasks.
@@ -214,13 +214,13 @@ impl Life {
 }
 
 /// Makes the node fail when the Raft core stops by itself, because of a storage error or a panic.
-pub(crate) async fn watch_core(life: Arc<Life>) {
-    let core = &life.core;
+pub(crate) async fn watch_core(lifecycle: Arc<Lifecycle>) {
+    let core = &lifecycle.core;
     let mut metrics = core.raft.server_metrics();
     loop {
         let state = core.metrics.borrow_watched().running_state.clone();
         if let Err(e) = state {
-            return life.fail(&e);
+            return lifecycle.fail(&e);
         }
         let gone = tokio::select! {
             biased;
@@ -229,7 +229,7 @@ pub(crate) async fn watch_core(life: Arc<Life>) {
         };
         // After a panic the metrics do not show that the core has ended.
         if gone && let Err(e) = core.raft.with_raft_state(|_| ()).await {
-            return life.fail(&e);
+            return lifecycle.fail(&e);
         }
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 /// A member that was not found, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sought {
+pub struct MissingMember {
     /// Its name.
     pub name: String,
     /// Its node id.
@@ -21,7 +21,7 @@ pub struct Sought {
     pub cause: String,
 }
 
-impl fmt::Display for Sought {
+impl fmt::Display for MissingMember {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, node_id, peer, cause } = self;
         write!(f, "{name} (node {node_id}) at {peer}: {cause}")
@@ -30,13 +30,13 @@ impl fmt::Display for Sought {
 
 /// The result of the last search, shared by the parts of the node.
 #[derive(Default)]
-pub(crate) struct Seeking(Mutex<Round>);
+pub(crate) struct LastSearch(Mutex<Round>);
 
 /// The result of one round of the search.
 #[derive(Default)]
 pub(crate) struct Round {
     /// The members that were not found.
-    pub(crate) missing: Vec<Sought>,
+    pub(crate) missing: Vec<MissingMember>,
     /// The results at other addresses: those of `--join`, and older addresses of members.
     pub(crate) others: BTreeMap<String, String>,
     /// Addresses that other members reported.
@@ -45,7 +45,7 @@ pub(crate) struct Round {
     pub(crate) reported: Option<Instant>,
 }
 
-impl Seeking {
+impl LastSearch {
     pub(crate) fn round(&self) -> MutexGuard<'_, Round> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -62,12 +62,12 @@ impl Seeking {
     /// were found for an election.
     pub(crate) fn describe(&self, voters: &BTreeSet<NodeId>) -> Option<String> {
         let round = self.round();
-        let missing = round.missing.iter().filter(|sought| voters.contains(&sought.node_id)).count();
+        let missing = round.missing.iter().filter(|member| voters.contains(&member.node_id)).count();
         // A server that has just joined knows no voters yet.
         if missing == 0 || voters.len().saturating_sub(missing) * 2 > voters.len() {
             return None;
         }
-        let all: Vec<String> = round.missing.iter().map(Sought::to_string).collect();
+        let all: Vec<String> = round.missing.iter().map(MissingMember::to_string).collect();
         let elsewhere = match round.others.is_empty() {
             true => String::new(),
             false => {

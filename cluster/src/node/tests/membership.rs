@@ -41,7 +41,7 @@ async fn a_change_fails_if_the_membership_or_the_settings_have_changed() {
 async fn a_second_live_server_with_the_same_name_is_refused() {
     let single = Single::start().await;
     let request = JoinRequest { info: info("S1", "127.0.0.1:1"), services: Vec::new() };
-    let error = single.node.parts.arrivals.admit(request).await.unwrap_err();
+    let error = single.node.parts.joins.admit(request).await.unwrap_err();
     assert_eq!(error.code, Code::Refused, "{error:?}");
     single.end().await;
 }
@@ -49,23 +49,23 @@ async fn a_second_live_server_with_the_same_name_is_refused() {
 #[tokio::test]
 async fn a_removed_server_that_still_runs_can_be_added_again() {
     let single = Single::start().await;
-    let arrivals = &single.node.parts.arrivals;
+    let joins = &single.node.parts.joins;
     // Nothing listens at that address.
     let second = info("S2", "127.0.0.1:1");
     let request = JoinRequest { info: second.clone(), services: Vec::new() };
-    let id = arrivals.admit(request).await.unwrap().node_id;
-    arrivals.announced(id, second.clone()).await.unwrap();
+    let id = joins.admit(request).await.unwrap().node_id;
+    joins.announced(id, second.clone()).await.unwrap();
     assert_eq!(single.node.member_names(), ["S1", "S2"]);
 
     let reply = change(&single, MemberOp::Remove, "S2").await.unwrap();
     assert_eq!(reply.learners, [""; 0]);
-    let removal = arrivals.still_member(id, second, None).await.unwrap().unwrap();
+    let removal = joins.still_member(id, second, None).await.unwrap().unwrap();
     assert_eq!((removal.membership, removal.urls), (reply.membership, vec!["http://S1".to_owned()]));
-    assert_eq!(arrivals.strays(), ["S2"]);
+    assert_eq!(joins.removed_names(), ["S2"]);
 
     let reply = change(&single, MemberOp::TakeBack, "S2").await.unwrap();
     assert_eq!(reply.learners, ["S2"]);
-    assert_eq!(arrivals.strays(), [""; 0]);
+    assert_eq!(joins.removed_names(), [""; 0]);
     single.end().await;
 }
 
@@ -81,7 +81,7 @@ async fn request_with_token(single: &Single) -> JoinWithToken {
 }
 
 async fn admit(single: &Single, request: &JoinWithToken) -> Result<u64, Code> {
-    let admitted = single.node.parts.arrivals.admit_with_token(request.clone()).await;
+    let admitted = single.node.parts.joins.admit_with_token(request.clone()).await;
     admitted.map(|(reply, _)| reply.node_id).map_err(|error| error.code)
 }
 
@@ -102,7 +102,7 @@ async fn only_the_same_server_can_repeat_a_join_and_only_until_it_is_a_member() 
     for other in &others {
         assert_eq!(admit(&single, other).await, Err(Code::Refused), "{other:?}");
     }
-    single.node.parts.arrivals.announced(id, request.join.info.clone()).await.unwrap();
+    single.node.parts.joins.announced(id, request.join.info.clone()).await.unwrap();
     assert_eq!(admit(&single, &request).await, Err(Code::Refused));
     single.end().await;
 }

@@ -37,7 +37,7 @@ async fn a_stale_read_of_a_state_that_is_too_old_asks_the_primary() {
 #[tokio::test]
 async fn a_server_whose_state_hash_differs_rejects_reads() {
     let single = Single::start().await;
-    single.node.parts.life.note_difference(Some(3));
+    single.node.parts.lifecycle.note_difference(Some(3));
     for level in [ReadLevel::Linearizable, ReadLevel::Lease, STALE] {
         let error = single.node.read_point(level, within(30_000)).await.unwrap_err();
         assert_eq!(error.code, Code::NotReady, "{error:?}");

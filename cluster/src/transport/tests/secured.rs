@@ -61,12 +61,16 @@ impl Issuer {
     }
 }
 
-fn door(keyring: Keyring) -> Door {
-    Door { keyring, handshakes: Handshakes::default(), distrusted: watch::Sender::new(()).subscribe() }
+fn acceptor(keyring: Keyring) -> PeerAcceptor {
+    PeerAcceptor {
+        keyring,
+        handshakes: Handshakes::default(),
+        distrusted: watch::Sender::new(()).subscribe(),
+    }
 }
 
 async fn serve_as(keyring: Keyring) -> Server {
-    Server::start_with(Some(door(keyring))).await
+    Server::start_with(Some(acceptor(keyring))).await
 }
 
 fn lane_as(keyring: Keyring, server: &Server, route: Route) -> Lane {
@@ -169,10 +173,10 @@ async fn half_open_connections_make_room_for_members() {
     let issuer = Issuer::new();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let door = door(issuer.keys(LOCAL.node));
+    let acceptor = acceptor(issuer.keys(LOCAL.node));
     let stop = watch::Sender::new(false);
     let handler = Arc::new(Gate::default());
-    tokio::spawn(serve_at_most(4, listener, Some(door), LOCAL, handler, stop.subscribe()));
+    tokio::spawn(serve_at_most(4, listener, Some(acceptor), LOCAL, handler, stop.subscribe()));
     let mut open = Vec::new();
     for _ in 0..10 {
         open.push(TcpStream::connect(&address).await.unwrap());

@@ -12,7 +12,7 @@ const MAX_PAYLOADS: usize = 200_000;
 
 /// Where an entry is on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Location {
     term: u64,
     /// The number of the file. Unknown until the entry is handed to the writer.
     pub(super) segment: u64,
@@ -23,45 +23,45 @@ pub(super) struct Place {
 /// The entries without gaps, from the first one that is not purged.
 #[derive(Debug)]
 pub(super) struct Index {
-    /// The index of the first entry in `places`.
+    /// The index of the first entry in `locations`.
     first: u64,
-    places: VecDeque<Place>,
+    locations: VecDeque<Location>,
     /// The payloads of the last entries.
     payloads: VecDeque<Payload>,
     /// Their size in bytes, and its maximum.
     bytes: usize,
     max_bytes: usize,
     /// Entries from this index on have not been handed to the writer.
-    unplaced: u64,
+    unassigned: u64,
 }
 
 impl Index {
     pub(super) fn new(max_bytes: usize) -> Self {
-        let (places, payloads) = Default::default();
-        Self { first: 0, places, payloads, bytes: 0, max_bytes, unplaced: 0 }
+        let (locations, payloads) = Default::default();
+        Self { first: 0, locations, payloads, bytes: 0, max_bytes, unassigned: 0 }
     }
 
     /// The indexes of all entries.
     pub(super) fn range(&self) -> Range<u64> {
-        self.first..self.first + self.places.len() as u64
+        self.first..self.first + self.locations.len() as u64
     }
 
     pub(super) fn log_id(&self, index: u64) -> Option<LogId> {
-        let place = self.places.get(usize::try_from(index.checked_sub(self.first)?).ok()?)?;
-        Some(log_id(place.term, index))
+        let location = self.locations.get(usize::try_from(index.checked_sub(self.first)?).ok()?)?;
+        Some(log_id(location.term, index))
     }
 
     /// The number of the first file that contains an entry.
     pub(super) fn first_segment(&self) -> Option<u64> {
-        self.places.front().map(|place| place.segment)
+        self.locations.front().map(|location| location.segment)
     }
 
     /// Where the entry is on disk, and its payload if it is in memory.
-    pub(super) fn get(&self, index: u64) -> Option<(Place, Option<&Payload>)> {
+    pub(super) fn get(&self, index: u64) -> Option<(Location, Option<&Payload>)> {
         let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
-        let place = *self.places.get(at)?;
-        let absent = self.places.len() - self.payloads.len();
-        Some((place, at.checked_sub(absent).and_then(|at| self.payloads.get(at))))
+        let location = *self.locations.get(at)?;
+        let absent = self.locations.len() - self.payloads.len();
+        Some((location, at.checked_sub(absent).and_then(|at| self.payloads.get(at))))
     }
 
     /// Adds an entry, and removes those from its index on. A gap means that everything before it is
@@ -70,35 +70,35 @@ impl Index {
         let index = entry.log_id.index;
         self.truncate(index);
         if self.range().end != index {
-            self.places.clear();
+            self.locations.clear();
             self.payloads.clear();
-            (self.first, self.unplaced, self.bytes) = (index, index, 0);
+            (self.first, self.unassigned, self.bytes) = (index, index, 0);
         }
         self.bytes += payload_size(&entry.payload);
-        self.places.push_back(Place { term: term_of(&entry.log_id), segment: 0, span });
+        self.locations.push_back(Location { term: term_of(&entry.log_id), segment: 0, span });
         self.payloads.push_back(entry.payload);
     }
 
     /// Removes the entries from `index` on.
     pub(super) fn truncate(&mut self, index: u64) {
-        while self.range().end > index && self.places.pop_back().is_some() {
+        while self.range().end > index && self.locations.pop_back().is_some() {
             if let Some(payload) = self.payloads.pop_back() {
                 self.bytes -= payload_size(&payload);
             }
         }
-        self.unplaced = self.unplaced.min(self.range().end);
+        self.unassigned = self.unassigned.min(self.range().end);
     }
 
     /// Removes the entries up to `index`.
     pub(super) fn purge(&mut self, index: u64) {
-        while self.first <= index && self.places.pop_front().is_some() {
-            if self.payloads.len() > self.places.len() {
+        while self.first <= index && self.locations.pop_front().is_some() {
+            if self.payloads.len() > self.locations.len() {
                 self.evict();
             }
             self.first += 1;
         }
         self.first = self.first.max(index + 1);
-        self.unplaced = self.unplaced.max(self.first);
+        self.unassigned = self.unassigned.max(self.first);
     }
 
     /// Removes the entries that are not within the bounds of the log.
@@ -111,18 +111,18 @@ impl Index {
 
     /// Records that all new entries are in the batch at `offset` of the file `segment`. The entries
     /// of earlier batches must be on disk, so their payloads can leave the memory.
-    pub(super) fn place(&mut self, segment: u64, offset: u32) {
-        let on_disk = (self.unplaced - self.first) as usize;
+    pub(super) fn assign(&mut self, segment: u64, offset: u32) {
+        let on_disk = (self.unassigned - self.first) as usize;
         while (self.bytes > self.max_bytes || self.payloads.len() > MAX_PAYLOADS)
-            && self.places.len() - self.payloads.len() < on_disk
+            && self.locations.len() - self.payloads.len() < on_disk
         {
             self.evict();
         }
-        for place in self.places.range_mut(on_disk..) {
-            place.segment = segment;
-            place.span.offset += offset;
+        for location in self.locations.range_mut(on_disk..) {
+            location.segment = segment;
+            location.span.offset += offset;
         }
-        self.unplaced = self.range().end;
+        self.unassigned = self.range().end;
     }
 
     fn evict(&mut self) {

@@ -25,12 +25,12 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use self::batch::{HEADER, Header, padded, push_entry, read_entry};
-use self::index::{Index, Place};
+use self::index::{Index, Location};
 use self::recovery::Recovered;
 pub(super) use self::writer::WriterThread;
 use self::writer::{Job, Jobs, Position};
 use super::LogOptions;
-use super::flush::Flushed;
+use super::group_commit::SyncCallback;
 use super::tail::{Tail, TornTail, damaged};
 use super::wal::{Extent, Wal};
 use crate::files;
@@ -190,7 +190,7 @@ pub(super) struct SegmentLog {
     batch: Vec<u8>,
     /// The checksum of the entries' checksums.
     digest: crc32fast::Hasher,
-    /// The place for the next batch.
+    /// The position of the next batch.
     at: Position,
     max_size: u64,
     /// The number and the used bytes of each file that is needed, oldest first.
@@ -231,21 +231,21 @@ impl SegmentLog {
         };
         header.write(&mut batch);
         self.written = self.end;
-        self.index.place(self.at.segment, self.at.offset as u32);
+        self.index.assign(self.at.segment, self.at.offset as u32);
         batch
     }
 
-    fn read_from_disk(&self, place: &Place) -> io::Result<Entry> {
+    fn read_from_disk(&self, location: &Location) -> io::Result<Entry> {
         let mut reader = self.reader.borrow_mut();
         let file = match &mut *reader {
-            Some((segment, file)) if *segment == place.segment => file,
+            Some((segment, file)) if *segment == location.segment => file,
             other => {
-                let file = File::open(self.dir.join(disk::name(place.segment)))?;
-                &mut other.insert((place.segment, file)).1
+                let file = File::open(self.dir.join(disk::name(location.segment)))?;
+                &mut other.insert((location.segment, file)).1
             }
         };
-        let mut record = vec![0; place.span.length as usize];
-        file.read_exact_at(&mut record, u64::from(place.span.offset))?;
+        let mut record = vec![0; location.span.length as usize];
+        file.read_exact_at(&mut record, u64::from(location.span.offset))?;
         read_entry(&record)
     }
 }
@@ -258,12 +258,13 @@ impl Wal for SegmentLog {
     fn read(&self, from: u64, to: u64, each: &mut dyn FnMut(Entry) -> ControlFlow<()>) -> io::Result<()> {
         let range = self.index.range();
         for index in from.max(range.start)..to.min(range.end) {
-            let Some((log_id, (place, payload))) = self.index.log_id(index).zip(self.index.get(index)) else {
+            let Some((log_id, (location, payload))) = self.index.log_id(index).zip(self.index.get(index))
+            else {
                 break;
             };
             let entry = match payload {
                 Some(payload) => Entry { log_id, payload: payload.clone() },
-                None => self.read_from_disk(&place)?,
+                None => self.read_from_disk(&location)?,
             };
             if entry.log_id != log_id {
                 return Err(damaged(format!("entry {} is on disk in place of {log_id}", entry.log_id)));
@@ -314,7 +315,7 @@ impl Wal for SegmentLog {
         Ok(self.end)
     }
 
-    fn sync(&mut self, flushed: Flushed) -> io::Result<()> {
+    fn sync(&mut self, callback: SyncCallback) -> io::Result<()> {
         // The last sync has ended, so its file exists.
         self.begun = self.at.segment;
         let bytes = self.take_batch();
@@ -326,7 +327,7 @@ impl Wal for SegmentLog {
             Some((number, used)) if *number == at.segment => *used = self.at.offset,
             _ => self.files.push_back((at.segment, self.at.offset)),
         }
-        let job = Job { bytes, at, keep, flushed };
+        let job = Job { bytes, at, keep, callback };
         self.jobs.send(Some(job)).map_err(|_| io::Error::other("the log's writer thread has ended"))
     }
 

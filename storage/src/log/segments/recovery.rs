@@ -135,7 +135,7 @@ impl Reader<'_> {
                 self.index.push(entry, span);
             }
             self.index.fit(&header.extent);
-            self.index.place(number, at as u32);
+            self.index.assign(number, at as u32);
             at += header.batch_length() as usize;
             (self.last, self.torn) = (Some(header), None);
         }

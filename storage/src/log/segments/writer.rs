@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::Lock;
 use super::disk::{self, Buffer, SegmentFile};
-use crate::log::flush::Flushed;
+use crate::log::group_commit::SyncCallback;
 
 /// Number of files that are kept for later use although their entries are purged. It is cheaper to
 /// overwrite a file than to create one.
@@ -26,10 +26,10 @@ pub(super) struct Job {
     pub(super) at: Position,
     /// The number of the first file that is needed once the batch is on disk.
     pub(super) keep: u64,
-    pub(super) flushed: Flushed,
+    pub(super) callback: SyncCallback,
 }
 
-/// The place for a batch.
+/// The position of a batch in the segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Position {
     /// The number of the file.
@@ -124,10 +124,10 @@ struct Work {
 
 impl Work {
     fn run(mut self, queue: Receiver<Option<Job>>) {
-        for Job { bytes, at, keep, flushed } in queue.iter().map_while(|job| job) {
+        for Job { bytes, at, keep, callback } in queue.iter().map_while(|job| job) {
             let written = self.write(&bytes, at);
             let failed = written.is_err();
-            flushed.send(written);
+            callback.send(written);
             if failed {
                 // The kernel may have dropped what it could not write, so nothing is retried.
                 break;

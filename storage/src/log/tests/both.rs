@@ -5,12 +5,12 @@ use crate::medium::Medium;
 use crate::memory::MemDisk;
 
 /// A server's directory, and the medium of its log.
-struct Place {
+struct Fixture {
     dir: TempDir,
     medium: Medium,
 }
 
-impl Place {
+impl Fixture {
     fn on(medium: Medium) -> Self {
         Self { dir: tempfile::tempdir().unwrap(), medium }
     }
@@ -43,12 +43,12 @@ macro_rules! on_each_medium {
 
             #[tokio::test]
             async fn in_files() {
-                super::$test(Place::on(Medium::default())).await;
+                super::$test(Fixture::on(Medium::default())).await;
             }
 
             #[tokio::test]
             async fn in_memory() {
-                super::$test(Place::on(Medium::simulated(MemDisk::default()))).await;
+                super::$test(Fixture::on(Medium::simulated(MemDisk::default()))).await;
             }
         }
     )+};
@@ -70,69 +70,69 @@ on_each_medium! {
     a_rejected_entry_ends_the_log_but_loses_nothing
 }
 
-async fn appended_entries_are_readable_at_once_and_acknowledged_in_order(place: Place) {
-    let mut log = place.open();
-    let durable = log.inner.clock.durable.subscribe();
-    let mut flushes = Vec::new();
+async fn appended_entries_are_readable_at_once_and_acknowledged_in_order(fixture: Fixture) {
+    let mut log = fixture.open();
+    let durable = log.inner.progress.durable.subscribe();
+    let mut syncs = Vec::new();
     for index in 0..200 {
-        flushes.push(start(&mut log, entries(1, index..index + 1)).await);
+        syncs.push(start(&mut log, entries(1, index..index + 1)).await);
         assert_eq!(log.read(index, index + 1).unwrap().len(), 1, "entry {index} cannot be read yet");
     }
-    for (number, flush) in (1..).zip(flushes) {
-        flush.await.unwrap().unwrap();
+    for (number, synced) in (1..).zip(syncs) {
+        synced.await.unwrap().unwrap();
         // The n-th append is the n-th write, so its callback must come after a sync of n writes.
         let reached = *durable.borrow().as_ref().unwrap();
         assert!(reached >= number, "append {number} was acknowledged with {reached} writes on disk");
     }
 }
 
-async fn one_sync_covers_all_waiting_appends(place: Place) {
-    let mut log = place.open();
+async fn one_sync_covers_all_waiting_appends(fixture: Fixture) {
+    let mut log = fixture.open();
     // Pretend that a sync is running.
-    assert!(log.inner.clock.try_start());
+    assert!(log.inner.progress.try_start());
     let mut waiting = Vec::new();
     for index in 0..100 {
         waiting.push(start(&mut log, entries(1, index..index + 1)).await);
     }
-    let mut durable = log.inner.clock.durable.subscribe();
-    Flushed::new(&log.inner, 0, LogMark::default(), Vec::new()).send(Ok(()));
+    let mut durable = log.inner.progress.durable.subscribe();
+    SyncCallback::new(&log.inner, 0, LogMark::default(), Vec::new()).send(Ok(()));
     durable.wait_for(|durable| *durable != Ok(0)).await.unwrap();
     assert_eq!(*durable.borrow(), Ok(100), "the first sync covers all 100 appends");
-    for flush in waiting {
-        flush.await.unwrap().unwrap();
+    for synced in waiting {
+        synced.await.unwrap().unwrap();
     }
 }
 
-async fn no_callback_comes_before_the_sync(place: Place) {
-    let mut log = place.open();
+async fn no_callback_comes_before_the_sync(fixture: Fixture) {
+    let mut log = fixture.open();
     // Pretend that a sync is running, so that nothing can become durable until it ends.
-    assert!(log.inner.clock.try_start());
-    let mut flush = start(&mut log, entries(1, 0..3)).await;
+    assert!(log.inner.progress.try_start());
+    let mut synced = start(&mut log, entries(1, 0..3)).await;
     let mut saving = Box::pin({
         let mut log = log.clone();
         async move { log.save_vote(&vote(1)).await }
     });
     for _ in 0..100 {
         tokio::task::yield_now().await;
-        assert!(flush.try_recv().is_err(), "acknowledged without a sync");
+        assert!(synced.try_recv().is_err(), "acknowledged without a sync");
         let mut context = Context::from_waker(Waker::noop());
         assert!(matches!(saving.as_mut().poll(&mut context), Poll::Pending), "vote saved without a sync");
     }
-    assert_eq!(*log.inner.clock.durable.borrow(), Ok(0));
+    assert_eq!(*log.inner.progress.durable.borrow(), Ok(0));
     // End the pretended sync.
-    Flushed::new(&log.inner, 0, LogMark::default(), Vec::new()).send(Ok(()));
-    flush.await.unwrap().unwrap();
+    SyncCallback::new(&log.inner, 0, LogMark::default(), Vec::new()).send(Ok(()));
+    synced.await.unwrap().unwrap();
     saving.await.unwrap();
 }
 
-async fn save_committed_does_not_sync_but_the_next_append_does(place: Place) {
-    let mut log = place.open();
+async fn save_committed_does_not_sync_but_the_next_append_does(fixture: Fixture) {
+    let mut log = fixture.open();
     append(&mut log, entries(1, 0..10)).await;
     // The append is acknowledged shortly before its sync counts as ended.
     while log.sync_time().is_some() {
         tokio::task::yield_now().await;
     }
-    let durable = log.inner.clock.durable.subscribe();
+    let durable = log.inner.progress.durable.subscribe();
     for index in 0..8 {
         log.save_committed(Some(log_id(1, index))).await.unwrap();
         assert_eq!(log.sync_time(), None, "save_committed syncs");
@@ -144,50 +144,50 @@ async fn save_committed_does_not_sync_but_the_next_append_does(place: Place) {
     log.save_committed(None).await.unwrap();
     assert_eq!(log.read_committed().await.unwrap(), Some(log_id(1, 7)));
     append(&mut log, entries(1, 10..11)).await;
-    let (_place, mut log) = place.kill(log);
+    let (_fixture, mut log) = fixture.kill(log);
     assert_eq!(log.read_committed().await.unwrap(), Some(log_id(1, 7)));
 }
 
-async fn a_vote_is_on_disk_when_save_vote_returns(mut place: Place) {
-    let mut log = place.open();
+async fn a_vote_is_on_disk_when_save_vote_returns(mut fixture: Fixture) {
+    let mut log = fixture.open();
     for term in 1..20 {
         log.save_vote(&vote(term)).await.unwrap();
-        (place, log) = place.kill(log);
+        (fixture, log) = fixture.kill(log);
         assert_eq!(log.read_vote().await.unwrap(), Some(vote(term)));
     }
     assert!(log.save_vote(&vote(3)).await.is_err(), "a vote of an earlier term was accepted");
 }
 
-async fn every_acknowledged_append_survives_a_kill(mut place: Place) {
-    let mut log = place.open();
+async fn every_acknowledged_append_survives_a_kill(mut fixture: Fixture) {
+    let mut log = fixture.open();
     for index in 0..60 {
         append(&mut log, vec![entry_of(1, index, 300)]).await;
-        (place, log) = place.kill(log);
+        (fixture, log) = fixture.kill(log);
         assert_eq!(ids(&log), expected(1, 0..index + 1));
     }
-    let several = place.medium.memory.is_some() || files(&place.dir).len() > 3;
+    let several = fixture.medium.memory.is_some() || files(&fixture.dir).len() > 3;
     assert!(several, "the test should go through several files");
 }
 
-async fn purge_then_reopen(place: Place) {
-    let mut log = place.open();
+async fn purge_then_reopen(fixture: Fixture) {
+    let mut log = fixture.open();
     for index in 0..100 {
         append(&mut log, vec![entry_of(1, index, 300)]).await;
     }
-    let before = files(&place.dir).len();
+    let before = files(&fixture.dir).len();
     log.purge(log_id(1, 79)).await.unwrap();
     assert_eq!(log.range(), Some((80, 99)));
     log.sync().await.unwrap();
     // Some files are kept, to be used again.
     let deadline = Instant::now() + Duration::from_secs(10);
-    while files(&place.dir).len() > before / 2 {
+    while files(&fixture.dir).len() > before / 2 {
         assert!(Instant::now() < deadline, "purged files were not removed");
         tokio::task::yield_now().await;
     }
     // A smaller purge is ignored.
     log.purge(log_id(1, 10)).await.unwrap();
     drop(log);
-    let mut log = place.open();
+    let mut log = fixture.open();
     assert_eq!(log.purged(), Some(log_id(1, 79)));
     assert_eq!(ids(&log), expected(1, 80..100));
     let state = log.get_log_state().await.unwrap();
@@ -197,11 +197,11 @@ async fn purge_then_reopen(place: Place) {
     assert_eq!(log.range(), None);
     append(&mut log, entries(2, 501..503)).await;
     drop(log);
-    assert_eq!(ids(&place.open()), expected(2, 501..503));
+    assert_eq!(ids(&fixture.open()), expected(2, 501..503));
 }
 
-async fn truncate_then_reopen(place: Place) {
-    let mut log = place.open();
+async fn truncate_then_reopen(fixture: Fixture) {
+    let mut log = fixture.open();
     append(&mut log, entries(1, 0..50)).await;
     log.truncate_after(Some(log_id(1, 19))).await.unwrap();
     log.truncate_after(Some(log_id(1, 30))).await.unwrap();
@@ -209,16 +209,16 @@ async fn truncate_then_reopen(place: Place) {
     let both = [expected(1, 0..20), expected(2, 20..25)].concat();
     assert_eq!(ids(&log), both);
     drop(log);
-    let mut log = place.open();
+    let mut log = fixture.open();
     assert_eq!(ids(&log), both);
     log.truncate_after(None).await.unwrap();
     log.sync().await.unwrap();
     drop(log);
-    assert_eq!(place.open().range(), None);
+    assert_eq!(fixture.open().range(), None);
 }
 
-async fn a_read_is_bounded_in_bytes_but_returns_at_least_one_entry(place: Place) {
-    let mut log = place.open();
+async fn a_read_is_bounded_in_bytes_but_returns_at_least_one_entry(fixture: Fixture) {
+    let mut log = fixture.open();
     append(&mut log, (0..20).map(|index| entry_of(1, index, 1_000)).collect()).await;
     assert_eq!(log.read_bounded(0, 20, 5_500).unwrap().len(), 5);
     assert_eq!(log.read_bounded(3, 20, 1).unwrap().len(), 1);
@@ -227,8 +227,8 @@ async fn a_read_is_bounded_in_bytes_but_returns_at_least_one_entry(place: Place)
     assert_eq!(log.try_get_log_entries(2..=4).await.unwrap().len(), 3);
 }
 
-async fn the_entries_stream_reads_page_by_page(place: Place) {
-    let mut log = place.open();
+async fn the_entries_stream_reads_page_by_page(fixture: Fixture) {
+    let mut log = fixture.open();
     append(&mut log, (0..8).map(|index| entry_of(1, index, 1 << 20)).collect()).await;
     let indexes = |entries: Vec<Entry>| entries.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>();
     let all: Vec<Entry> = log.entries_stream(1..7).await.try_collect().await.unwrap();
@@ -248,16 +248,16 @@ async fn the_entries_stream_reads_page_by_page(place: Place) {
     assert_eq!(error.to_string(), "entry 2 must be applied but is missing in the log");
 }
 
-async fn a_second_opening_is_refused_as_in_use(place: Place) {
-    let _log = place.open();
-    assert_eq!(place.try_open().map(drop).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+async fn a_second_opening_is_refused_as_in_use(fixture: Fixture) {
+    let _log = fixture.open();
+    assert_eq!(fixture.try_open().map(drop).unwrap_err().kind(), io::ErrorKind::WouldBlock);
 }
 
-async fn a_failed_log_takes_no_more_writes(place: Place) {
-    let mut log = place.open();
+async fn a_failed_log_takes_no_more_writes(fixture: Fixture) {
+    let mut log = fixture.open();
     append(&mut log, entries(1, 0..3)).await;
-    log.inner.clock.fail(&io::Error::other("the disk is gone"));
-    let (done, _flush) = TypeConfig::oneshot();
+    log.inner.progress.fail(&io::Error::other("the disk is gone"));
+    let (done, _synced) = TypeConfig::oneshot();
     let error = log.append(entries(1, 3..4), IOFlushed::signal(done)).await.unwrap_err();
     assert!(error.to_string().contains("the disk is gone"), "{error}");
     assert!(log.save_vote(&vote(9)).await.is_err());
@@ -266,11 +266,11 @@ async fn a_failed_log_takes_no_more_writes(place: Place) {
     assert!(log.truncate_after(None).await.is_err());
 }
 
-async fn a_rejected_entry_ends_the_log_but_loses_nothing(place: Place) {
-    let mut log = place.open();
+async fn a_rejected_entry_ends_the_log_but_loses_nothing(fixture: Fixture) {
+    let mut log = fixture.open();
     append(&mut log, entries(1, 0..3)).await;
-    let (done, _flush) = TypeConfig::oneshot();
+    let (done, _synced) = TypeConfig::oneshot();
     log.append(entries(1, 7..8), IOFlushed::signal(done)).await.expect_err("a gap was accepted");
     drop(log);
-    assert_eq!(ids(&place.open()), expected(1, 0..3));
+    assert_eq!(ids(&fixture.open()), expected(1, 0..3));
 }

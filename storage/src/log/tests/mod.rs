@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::*;
 use crate::raft_types::{Deltas, Payload, log_id};
 
-type Flush = oneshot::Receiver<Result<(), io::Error>>;
+type Synced = oneshot::Receiver<Result<(), io::Error>>;
 
 fn options() -> LogOptions {
     LogOptions { chunk_bytes: 32 << 10, cache_bytes: 1 << 20 }
@@ -51,10 +51,10 @@ fn vote(term: u64) -> Vote {
 }
 
 /// Appends without waiting. The receiver gets the result of the callback.
-async fn start(log: &mut DeltaLog, entries: Vec<Entry>) -> Flush {
-    let (done, flush) = TypeConfig::oneshot();
+async fn start(log: &mut DeltaLog, entries: Vec<Entry>) -> Synced {
+    let (done, synced) = TypeConfig::oneshot();
     log.append(entries, IOFlushed::signal(done)).await.unwrap();
-    flush
+    synced
 }
 
 async fn append(log: &mut DeltaLog, entries: Vec<Entry>) {
@@ -91,7 +91,7 @@ async fn sync_covers_all_earlier_writes_even_without_callbacks() {
     log.save_committed(Some(log_id(1, 3))).await.unwrap();
     let written = log.inner.lock().written;
     let mark = log.sync().await.unwrap();
-    assert!(*log.inner.clock.durable.borrow().as_ref().unwrap() > written);
+    assert!(*log.inner.progress.durable.borrow().as_ref().unwrap() > written);
     assert_eq!(mark.last, Some(log_id(1, 4)));
     drop(log);
     assert_eq!(open(&dir).mark(), mark, "the mark is not at the end of the files");
@@ -131,11 +131,11 @@ async fn entries_evicted_from_the_cache_are_read_from_disk() {
 async fn a_sync_that_is_dropped_ends_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(&dir);
-    assert!(log.inner.clock.try_start());
-    let (done, flush) = TypeConfig::oneshot();
-    drop(Flushed::new(&log.inner, 1, LogMark::default(), vec![IOFlushed::signal(done)]));
-    assert!(flush.await.unwrap().is_err());
-    assert!(log.inner.clock.failure().is_some(), "callers of `sync` would wait forever");
+    assert!(log.inner.progress.try_start());
+    let (done, synced) = TypeConfig::oneshot();
+    drop(SyncCallback::new(&log.inner, 1, LogMark::default(), vec![IOFlushed::signal(done)]));
+    assert!(synced.await.unwrap().is_err());
+    assert!(log.inner.progress.failure().is_some(), "callers of `sync` would wait forever");
 }
 
 #[tokio::test]

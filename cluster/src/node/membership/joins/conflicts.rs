@@ -19,7 +19,7 @@ const MAX_REFUSED: usize = 64;
 
 /// The recently refused servers, by name and peer address.
 #[derive(Default)]
-pub(super) struct Namesakes(Mutex<BTreeMap<(String, String), Refused>>);
+pub(super) struct Conflicts(Mutex<BTreeMap<(String, String), Refused>>);
 
 /// The requests of one refused server.
 struct Refused {
@@ -28,7 +28,7 @@ struct Refused {
     logged: Option<Instant>,
 }
 
-impl Namesakes {
+impl Conflicts {
     /// Returns whether to log the refusal of this server: when it has lasted for `patience`, and
     /// not too often.
     pub(super) fn should_log(&self, info: &NodeInfo, patience: Duration, now: Instant) -> bool {
@@ -59,7 +59,7 @@ mod tests {
     fn a_continuing_refusal_is_logged_once_a_minute() {
         let info =
             NodeInfo { name: "S2".to_owned(), url: String::new(), peer: "h:1".to_owned(), witness: false };
-        let (refused, begin, second) = (Namesakes::default(), Instant::now(), Duration::from_secs(1));
+        let (refused, begin, second) = (Conflicts::default(), Instant::now(), Duration::from_secs(1));
         let news = |at: u32| refused.should_log(&info, second * 2, begin + second * at);
         // A server that was wiped twice: it is accepted a moment later each time.
         assert!([0, 1, 10, 11].into_iter().all(|at| !news(at)));

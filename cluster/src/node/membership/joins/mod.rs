@@ -30,8 +30,8 @@ use quorate_storage::state_machine::State;
 use quorate_tls::{Issued, Keyring};
 use tokio::time::Instant;
 
-use self::conflicts::Namesakes;
-use self::removed_servers::Strays;
+use self::conflicts::Conflicts;
+use self::removed_servers::RemovedServers;
 use super::changes::{CHANGE_TIMEOUT, Change, Changes};
 use crate::error::{Code, NodeError};
 use crate::message::{JoinReply, JoinRequest, JoinWithToken, Removal};
@@ -44,24 +44,24 @@ use crate::node::shared::log_ids::show_log_id;
 use crate::transport::server::note_refused;
 
 /// A server that was just removed asks about its membership within this time.
-const STRAY_SOON: Duration = Duration::from_secs(2);
+const REPORT_WAIT: Duration = Duration::from_secs(2);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
 /// The part that adds servers to the membership. Only the primary adds them.
-pub(crate) struct Arrivals {
+pub(crate) struct Joins {
     core: Arc<Core>,
     lanes: Arc<Lanes>,
     state: State,
     proposer: Arc<Proposer>,
     changes: Arc<Changes>,
-    strays: Strays,
-    namesakes: Namesakes,
+    removed: RemovedServers,
+    conflicts: Conflicts,
     /// `None` if the cluster is not secured.
     keyring: Option<Keyring>,
 }
 
-impl Arrivals {
+impl Joins {
     pub(crate) fn new(
         core: Arc<Core>,
         lanes: Arc<Lanes>,
@@ -70,13 +70,13 @@ impl Arrivals {
         changes: Arc<Changes>,
         keyring: Option<Keyring>,
     ) -> Self {
-        let (strays, namesakes) = (Strays::default(), Namesakes::default());
-        Self { core, lanes, state, proposer, changes, strays, namesakes, keyring }
+        let (removed, conflicts) = (RemovedServers::default(), Conflicts::default());
+        Self { core, lanes, state, proposer, changes, removed, conflicts, keyring }
     }
 
     /// Returns the names of removed servers that are still running.
-    pub(crate) fn strays(&self) -> Vec<String> {
-        self.strays.names()
+    pub(crate) fn removed_names(&self) -> Vec<String> {
+        self.removed.names()
     }
 
     /// Assigns a node id to a joining server.
@@ -110,7 +110,7 @@ impl Arrivals {
         let earlier = self.read(|reader| reader.admitted(&request))?;
         // The state records a new member a moment later than the membership does.
         if earlier.is_none_or(|id| self.core.member(id).is_some()) {
-            // A stranger must neither write to the log, nor learn anything from an error.
+            // An unknown peer must neither write to the log, nor learn anything from an error.
             self.check_token(&hash)?;
         }
         // A wrong configuration must not use up the token.
@@ -262,7 +262,7 @@ impl Arrivals {
                 // A joining server may be that member itself, wiped and restarted. Its old replica
                 // counts as alive for a while.
                 let patience = if id == 0 { self.core.recent() } else { Duration::ZERO };
-                return Err(self.refuse_namesake(info, text, patience));
+                return Err(self.refuse_conflict(info, text, patience));
             }
         }
         Ok(())
@@ -279,12 +279,12 @@ impl Arrivals {
              servers must not have the same node id: stop one of them, and delete the directory of the copy",
             known.name, known.peer, info.peer
         );
-        Err(self.refuse_namesake(info, text, Duration::ZERO))
+        Err(self.refuse_conflict(info, text, Duration::ZERO))
     }
 
     /// Creates the error, and logs the refusal if it has lasted for `patience`.
-    fn refuse_namesake(&self, info: &NodeInfo, text: String, patience: Duration) -> NodeError {
-        if self.namesakes.should_log(info, patience, Instant::now()) {
+    fn refuse_conflict(&self, info: &NodeInfo, text: String, patience: Duration) -> NodeError {
+        if self.conflicts.should_log(info, patience, Instant::now()) {
             let (name, peer, url) = (&info.name, &info.peer, &info.url);
             tracing::warn!(
                 %name, %peer, %url, why = %text,
@@ -324,31 +324,31 @@ impl Arrivals {
             urls.extend(others.map(|(_, info)| info.url.clone()));
             Removal { membership: show_log_id(committed.log_id().as_ref()), urls }
         };
-        self.strays.note(id, info);
+        self.removed.note(id, info);
         Ok(Some(removal))
     }
 
     /// Adds a removed server that is still running as a learner again, with its data, if the
     /// membership's log id is still `seen`. Returns the new log id of the membership.
     pub(crate) async fn take_back(&self, name: &str, seen: LogId) -> Result<LogId> {
-        let patience = Instant::now() + STRAY_SOON;
+        let patience = Instant::now() + REPORT_WAIT;
         let (id, info) = loop {
-            match self.strays.named(name) {
-                Some(stray) => break stray,
+            match self.removed.named(name) {
+                Some(server) => break server,
                 None if Instant::now() >= patience => return Err(self.core.not_found(name)),
                 None => tokio::time::sleep(RETRY_PAUSE).await,
             }
         };
         if self.core.member(id).is_some() {
             // The server is a member again already.
-            self.strays.forget(id);
+            self.removed.forget(id);
             return Ok(seen);
         }
         self.check_name_free(&info, id)?;
         let back = Change::AddNodes(BTreeMap::from([(id, info.clone())]));
         let taken = self.changes.submit(back, true, Some(seen)).await?;
         tracing::info!(node_id = id, %name, peer = %info.peer, "learner added");
-        self.strays.forget(id);
+        self.removed.forget(id);
         Ok(taken)
     }
 }

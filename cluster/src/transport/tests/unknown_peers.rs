@@ -4,9 +4,9 @@
 use tokio::time::{Instant, sleep};
 
 use super::super::frame::ClusterId;
-use super::super::guests::{Guest, Guests};
 use super::super::peer::Peer;
 use super::super::server::{connection, hex, serve_at_most};
+use super::super::slots::{ConnectionSlot, ConnectionSlots};
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -23,8 +23,8 @@ fn request(cluster: ClusterId, content: impl Into<Bytes>) -> BytesMut {
 /// Serves a connection and returns its other end.
 fn served(buffer: usize) -> DuplexStream {
     let (near, far) = tokio::io::duplex(buffer);
-    let (guest, _) = Guests::default().admit(1);
-    tokio::spawn(connection(Box::new(near), Peer::Anybody, LOCAL, Arc::new(Gate::default()), guest));
+    let (slot, _) = ConnectionSlots::default().admit(1);
+    tokio::spawn(connection(Box::new(near), Peer::Anybody, LOCAL, Arc::new(Gate::default()), slot));
     far
 }
 
@@ -76,9 +76,9 @@ async fn only_members_may_keep_a_quiet_connection_open() {
     }
 }
 
-/// A stranger gets an error, which contains neither the cluster id nor the node id.
+/// An unknown peer gets an error, which contains neither the cluster id nor the node id.
 #[tokio::test(start_paused = true)]
-async fn a_stranger_learns_nothing_about_the_cluster() {
+async fn an_unknown_peer_learns_nothing_about_the_cluster() {
     let http = BytesMut::from("GET / HTTP/1.1\r\n\r\n");
     let hello = |cluster| request(cluster, codec::encode(&Request::Hello(Hello::of(cluster))));
     let status = |cluster| request(cluster, codec::encode(&Request::Status));
@@ -118,9 +118,9 @@ async fn only_members_may_send_large_requests() {
 
 #[tokio::test(start_paused = true)]
 async fn frames_that_arrive_in_part_use_limited_memory() {
-    let guests = Guests::default();
-    let mut open: Vec<_> = (0..12).map(|number| guests.admit(number)).collect();
-    let closed = |open: &mut [(Guest, oneshot::Receiver<()>)]| -> Vec<usize> {
+    let slots = ConnectionSlots::default();
+    let mut open: Vec<_> = (0..12).map(|number| slots.admit(number)).collect();
+    let closed = |open: &mut [(ConnectionSlot, oneshot::Receiver<()>)]| -> Vec<usize> {
         (0..open.len()).filter(|n| open[*n].1.try_recv().is_ok()).collect()
     };
     // Each member may use the memory of two frames of the maximum length, and all together that of
@@ -160,8 +160,8 @@ async fn an_http_request_is_answered_with_a_hint_at_the_right_port() {
 
 #[tokio::test(start_paused = true)]
 async fn the_time_limit_for_a_frame_depends_on_its_length() {
-    let stranger = request(OTHER, vec![0; 60 << 10]);
-    let (took, answered) = trickle(&stranger, 1, 4 * SECOND).await;
+    let unknown_peer = request(OTHER, vec![0; 60 << 10]);
+    let (took, answered) = trickle(&unknown_peer, 1, 4 * SECOND).await;
     assert!(!answered && took <= 12 * SECOND, "{took:?}");
     // The header is incomplete, so its length does not extend the time limit.
     let (took, answered) = trickle(&request(LOCAL.cluster, vec![0; 4 << 20]), 1, SECOND).await;
@@ -206,13 +206,13 @@ async fn foreign_connections_are_closed_first_to_make_room() {
         // Opens more foreign connections than there are places. Some send nothing, some an
         // incomplete frame.
         for n in 0..6 {
-            let mut stranger = TcpStream::connect(address).await.unwrap();
-            stranger.write_all(&request(OTHER, vec![0; 100])[..40 * (n % 2)]).await.unwrap();
-            tokio::spawn(async move { stranger.read(&mut [0; 64]).await });
+            let mut unknown_peer = TcpStream::connect(address).await.unwrap();
+            unknown_peer.write_all(&request(OTHER, vec![0; 100])[..40 * (n % 2)]).await.unwrap();
+            tokio::spawn(async move { unknown_peer.read(&mut [0; 64]).await });
         }
     }
     for member in &mut members {
-        assert!(ask(member).await, "a member's connection was closed for a stranger");
+        assert!(ask(member).await, "a member's connection was closed for an unknown peer");
     }
     // Now only members are connected: one more waits until one of them disconnects.
     let mut fourth = TcpStream::connect(address).await.unwrap();
@@ -226,22 +226,25 @@ async fn foreign_connections_are_closed_first_to_make_room() {
 
 #[tokio::test(start_paused = true)]
 async fn only_quiet_member_connections_are_closed_to_make_room() {
-    let guests = Guests::default();
-    let (quiet, mut quiet_ended) = guests.admit(1);
-    let (waits, mut waits_ended) = guests.admit(2);
-    let (busy, mut busy_ended) = guests.admit(3);
+    let slots = ConnectionSlots::default();
+    let (quiet, mut quiet_ended) = slots.admit(1);
+    let (waits, mut waits_ended) = slots.admit(2);
+    let (busy, mut busy_ended) = slots.admit(3);
     for member in [&quiet, &waits, &busy] {
         member.heard();
     }
     let reply = waits.begin();
-    assert!(!guests.make_room(), "all connections were active just now");
+    assert!(!slots.make_room(), "all connections were active just now");
     tokio::time::advance(6 * SECOND).await;
     busy.heard();
-    assert!(guests.make_room() && quiet_ended.try_recv().is_ok());
-    assert!(!guests.make_room(), "one waits for a reply, the other was active just now");
-    let (_stranger, mut stranger_ended) = guests.admit(4);
+    assert!(slots.make_room() && quiet_ended.try_recv().is_ok());
+    assert!(!slots.make_room(), "one waits for a reply, the other was active just now");
+    let (_unknown_peer, mut unknown_peer_ended) = slots.admit(4);
     drop(reply);
-    assert!(guests.make_room() && stranger_ended.try_recv().is_ok(), "foreign connections are closed first");
-    assert!(guests.make_room() && waits_ended.try_recv().is_ok());
+    assert!(
+        slots.make_room() && unknown_peer_ended.try_recv().is_ok(),
+        "foreign connections are closed first"
+    );
+    assert!(slots.make_room() && waits_ended.try_recv().is_ok());
     assert!(busy_ended.try_recv().is_err());
 }

@@ -1,6 +1,6 @@
 //! Group commit: one sync runs at a time, and covers all earlier writes.
 //!
-//! Writes during a sync wait for the next one. The thread that syncs calls [`Flushed`], which
+//! Writes during a sync wait for the next one. The thread that syncs calls [`SyncCallback`], which
 //! completes the waiting callbacks and starts the next sync. So a sync wakes only the tasks that
 //! wait for it.
 
@@ -17,7 +17,7 @@ use super::{Inner, LogMark};
 use crate::raft_types::TypeConfig;
 
 /// The progress of syncs, shared by the log and the thread that syncs.
-pub(super) struct FlushClock {
+pub(super) struct SyncProgress {
     /// The start time of the current sync.
     running: Mutex<Option<Instant>>,
     /// The number of writes that are on disk, or the error that ended the log.
@@ -28,7 +28,7 @@ pub(super) struct FlushClock {
     mark: Mutex<MarkFile>,
 }
 
-impl FlushClock {
+impl SyncProgress {
     pub(super) fn new(mark: MarkFile) -> Arc<Self> {
         Arc::new(Self {
             running: Mutex::default(),
@@ -93,8 +93,8 @@ pub(super) fn failed(cause: &str) -> io::Error {
 }
 
 /// The callback for the end of a sync.
-pub(crate) struct Flushed {
-    clock: Arc<FlushClock>,
+pub(crate) struct SyncCallback {
+    progress: Arc<SyncProgress>,
     /// The log, unless it was closed during the sync.
     log: Weak<Inner>,
     /// The number of the last write that this sync covers.
@@ -105,33 +105,33 @@ pub(crate) struct Flushed {
     sent: bool,
 }
 
-impl Flushed {
+impl SyncCallback {
     pub(super) fn new(
         log: &Arc<Inner>,
         upto: u64,
         mark: LogMark,
         waiters: Vec<IOFlushed<TypeConfig>>,
     ) -> Self {
-        let (clock, log) = (Arc::clone(&log.clock), Arc::downgrade(log));
-        Self { clock, log, upto, mark, waiters, sent: false }
+        let (progress, log) = (Arc::clone(&log.progress), Arc::downgrade(log));
+        Self { progress, log, upto, mark, waiters, sent: false }
     }
 
     /// Reports the result of the sync, and starts the next one if writes are waiting.
     pub(crate) fn send(mut self, result: io::Result<()>) {
         // The log may have failed meanwhile.
-        let result = self.clock.failure().map_or(result, Err);
+        let result = self.progress.failure().map_or(result, Err);
         match &result {
             Ok(()) => {
                 // Before anything is acknowledged: the mark must cover all acknowledged writes.
-                self.clock.mark.lock().unwrap_or_else(PoisonError::into_inner).note(&self.mark);
-                self.clock.durable.send_if_modified(|durable| {
+                self.progress.mark.lock().unwrap_or_else(PoisonError::into_inner).note(&self.mark);
+                self.progress.durable.send_if_modified(|durable| {
                     if let Ok(upto) = durable {
                         *upto = self.upto.max(*upto);
                     }
                     true
                 });
             }
-            Err(e) => self.clock.fail(e),
+            Err(e) => self.progress.fail(e),
         }
         for waiter in std::mem::take(&mut self.waiters) {
             waiter.io_completed(match &result {
@@ -139,7 +139,7 @@ impl Flushed {
                 Err(e) => Err(io::Error::new(e.kind(), e.to_string())),
             });
         }
-        *self.clock.running() = None;
+        *self.progress.running() = None;
         if let Some(log) = self.log.upgrade() {
             log.start_sync(&mut log.lock());
         }
@@ -150,12 +150,12 @@ impl Flushed {
 
 /// If the callback is dropped without a result, the thread that syncs has ended, for example after a
 /// failed sync. The log then fails, and the waiting callbacks get an error.
-impl Drop for Flushed {
+impl Drop for SyncCallback {
     fn drop(&mut self) {
         if self.sent {
             return;
         }
-        self.clock.fail(&io::Error::other("its writer thread has ended"));
+        self.progress.fail(&io::Error::other("its writer thread has ended"));
         for waiter in self.waiters.drain(..) {
             waiter.io_completed(Err(failed("its writer thread has ended")));
         }

@@ -1,5 +1,5 @@
-//! The open connections on the peer port (the guests), and which of them to close when a new
-//! connection needs a place.
+//! The open connections on the peer port, and which of them to close when a new connection needs a
+//! slot.
 //!
 //! The oldest connection that no member has used goes first. If there is none, it is the member's
 //! connection that has been quiet for the longest time and waits for no reply. So idle or foreign
@@ -35,15 +35,15 @@ const PARTS: usize = 4 * MAX_FRAME;
 type Open = BTreeMap<u64, Connection>;
 
 struct Connection {
-    mark: Arc<Mark>,
+    activity: Arc<Activity>,
     /// Closes the connection.
     end: oneshot::Sender<()>,
-    part: Option<Part>,
+    part: Option<PartialFrame>,
 }
 
 /// A large frame that has arrived only in part.
 #[derive(Clone, Copy)]
-struct Part {
+struct PartialFrame {
     from: NodeId,
     bytes: usize,
     since: Instant,
@@ -51,59 +51,59 @@ struct Part {
 
 /// All open connections.
 #[derive(Clone)]
-pub(super) struct Guests {
+pub(super) struct ConnectionSlots {
     begun: Instant,
     open: Arc<Mutex<Open>>,
 }
 
 /// What decides whether a connection may be closed.
 #[derive(Default)]
-struct Mark {
+struct Activity {
     /// Whether the connection has sent a frame that names a member of this cluster.
     member: AtomicBool,
     /// When it sent the last such frame, in milliseconds since `begun`.
     heard: AtomicU64,
     /// The number of its requests that have no reply yet.
-    under_way: AtomicUsize,
+    in_flight: AtomicUsize,
 }
 
-/// One connection. Dropping this removes it from [`Guests`].
-pub(super) struct Guest {
+/// One connection. Dropping this removes it from [`ConnectionSlots`].
+pub(super) struct ConnectionSlot {
     number: u64,
-    mark: Arc<Mark>,
-    guests: Guests,
+    activity: Arc<Activity>,
+    slots: ConnectionSlots,
 }
 
 /// A request that is being handled. Drop this when the reply has been handed over.
-pub(super) struct UnderWay(Arc<Mark>);
+pub(super) struct InFlight(Arc<Activity>);
 
-impl Default for Guests {
+impl Default for ConnectionSlots {
     fn default() -> Self {
         Self { begun: Instant::now(), open: Arc::default() }
     }
 }
 
-impl Guests {
+impl ConnectionSlots {
     /// Adds connection `number`. The returned receiver resolves when the connection must be closed.
-    pub(super) fn admit(&self, number: u64) -> (Guest, oneshot::Receiver<()>) {
+    pub(super) fn admit(&self, number: u64) -> (ConnectionSlot, oneshot::Receiver<()>) {
         let (end, ended) = oneshot::channel();
-        let mark = Arc::new(Mark::default());
-        self.lock().insert(number, Connection { mark: Arc::clone(&mark), end, part: None });
-        (Guest { number, mark, guests: self.clone() }, ended)
+        let activity = Arc::new(Activity::default());
+        self.lock().insert(number, Connection { activity: Arc::clone(&activity), end, part: None });
+        (ConnectionSlot { number, activity, slots: self.clone() }, ended)
     }
 
     /// Closes the connection that is needed least. Returns false if all of them are in use.
     pub(super) fn make_room(&self) -> bool {
         let mut open = self.lock();
-        let Some(number) = stranger(&open).or_else(|| self.quietest(&open)) else { return false };
+        let Some(number) = oldest_unknown(&open).or_else(|| self.quietest(&open)) else { return false };
         close(&mut open, number);
         true
     }
 
     fn quietest(&self, open: &Open) -> Option<u64> {
         let latest = self.now().checked_sub(QUIET.as_millis() as u64)?;
-        let idle = open.iter().filter(|(_, open)| open.mark.under_way.load(Ordering::Relaxed) == 0);
-        let heard = idle.map(|(number, open)| (open.mark.heard.load(Ordering::Relaxed), *number));
+        let idle = open.iter().filter(|(_, open)| open.activity.in_flight.load(Ordering::Relaxed) == 0);
+        let heard = idle.map(|(number, open)| (open.activity.heard.load(Ordering::Relaxed), *number));
         heard.filter(|(heard, _)| *heard <= latest).min().map(|(_, number)| number)
     }
 
@@ -124,8 +124,8 @@ fn close(open: &mut Open, number: u64) {
 }
 
 /// Returns the oldest connection that no member has used.
-fn stranger(open: &Open) -> Option<u64> {
-    open.iter().find(|(_, open)| !open.mark.member.load(Ordering::Relaxed)).map(|(number, _)| *number)
+fn oldest_unknown(open: &Open) -> Option<u64> {
+    open.iter().find(|(_, open)| !open.activity.member.load(Ordering::Relaxed)).map(|(number, _)| *number)
 }
 
 /// Returns the connection to close if partly received frames use too much memory.
@@ -144,25 +144,25 @@ fn excess(open: &Open) -> Option<u64> {
     of_member.min_by_key(|(_, part)| part.since).map(|(number, _)| number)
 }
 
-impl Guest {
+impl ConnectionSlot {
     /// Records that the connection has sent a frame that names a member of this cluster.
     pub(super) fn heard(&self) {
-        self.mark.member.store(true, Ordering::Relaxed);
-        self.mark.heard.store(self.guests.now(), Ordering::Relaxed);
+        self.activity.member.store(true, Ordering::Relaxed);
+        self.activity.heard.store(self.slots.now(), Ordering::Relaxed);
     }
 
     pub(super) fn is_member(&self) -> bool {
-        self.mark.member.load(Ordering::Relaxed)
+        self.activity.member.load(Ordering::Relaxed)
     }
 
     /// Records that `bytes` bytes of a large frame from `from` have arrived. Closes connections if
     /// such frames use too much memory.
     pub(super) fn receives(&self, from: NodeId, bytes: usize) {
-        let mut open = self.guests.lock();
+        let mut open = self.slots.lock();
         // The connection is missing if it is being closed.
         let Some(connection) = open.get_mut(&self.number) else { return };
         let since = connection.part.map_or_else(Instant::now, |part| part.since);
-        connection.part = Some(Part { from, bytes, since });
+        connection.part = Some(PartialFrame { from, bytes, since });
         while let Some(number) = excess(&open) {
             close(&mut open, number);
         }
@@ -170,26 +170,26 @@ impl Guest {
 
     /// Records that the large frame has arrived completely.
     pub(super) fn received(&self) {
-        if let Some(connection) = self.guests.lock().get_mut(&self.number) {
+        if let Some(connection) = self.slots.lock().get_mut(&self.number) {
             connection.part = None;
         }
     }
 
     /// Records that a request is being handled.
-    pub(super) fn begin(&self) -> UnderWay {
-        self.mark.under_way.fetch_add(1, Ordering::Relaxed);
-        UnderWay(Arc::clone(&self.mark))
+    pub(super) fn begin(&self) -> InFlight {
+        self.activity.in_flight.fetch_add(1, Ordering::Relaxed);
+        InFlight(Arc::clone(&self.activity))
     }
 }
 
-impl Drop for Guest {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.guests.lock().remove(&self.number);
+        self.slots.lock().remove(&self.number);
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlight {
     fn drop(&mut self) {
-        self.0.under_way.fetch_sub(1, Ordering::Relaxed);
+        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
