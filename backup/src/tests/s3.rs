@@ -154,9 +154,12 @@ async fn a_block_may_take_minutes() {
     });
     let mut upload = begin(&open(&mock.url, &[]).unwrap(), 1);
     let copying = tokio::spawn(async move { upload.copy_block(&b"rows"[..]).await });
-    while PUTS.load(Ordering::Relaxed) == 0 && !copying.is_finished() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    let received = async {
+        while PUTS.load(Ordering::Relaxed) == 0 && !copying.is_finished() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_mins(1), received).await.expect("the mock receives the block");
     tokio::time::pause();
     tokio::time::sleep(Duration::from_mins(3)).await;
     tokio::time::resume();

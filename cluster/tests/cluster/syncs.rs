@@ -251,6 +251,13 @@ async fn a_primary_whose_disk_stalls_on_a_quiet_cluster_transfers_leadership() {
     cluster.finish().await;
 }
 
+/// Waits until another server than `old` is the primary and accepts writes.
+async fn await_writes_at_successor(cluster: &Cluster, old: &str) {
+    let new = cluster.node(&cluster.primary_among(&cluster.others(old)).await);
+    eventually("it accepts writes", async || new.propose(tally::add("hits"), within(5000)).await.is_ok())
+        .await;
+}
+
 /// The log may be on another disk than the tables.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_that_cannot_flush_transfers_leadership() {
@@ -267,10 +274,8 @@ async fn a_primary_that_cannot_flush_transfers_leadership() {
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     }
-    let new = cluster.node(&cluster.primary_among(&cluster.others(&hung)).await);
-    eventually("it accepts writes", async || new.propose(tally::add("hits"), within(5000)).await.is_ok())
-        .await;
-    drop((hang, node, new));
+    await_writes_at_successor(&cluster, &hung).await;
+    drop((hang, node));
     cluster.finish().await;
 }
 
@@ -287,10 +292,8 @@ async fn a_primary_that_waits_for_its_flush_at_a_checkpoint_transfers_leadership
         node.state().waits_for_flush().unwrap()
     })
     .await;
-    let new = cluster.node(&cluster.primary_among(&cluster.others(&hung)).await);
-    eventually("it accepts writes", async || new.propose(tally::add("hits"), within(5000)).await.is_ok())
-        .await;
-    drop((hang, node, new));
+    await_writes_at_successor(&cluster, &hung).await;
+    drop((hang, node));
     cluster.finish().await;
 }
 
