@@ -24,6 +24,9 @@ pub const SET_ASIDE: &str = "set-aside";
 /// A file in a server's directory with which its local fault detector records that an operator
 /// holds the server down. Servers ignore it.
 pub const HELD: &str = "held";
+/// The directory, in a server's directory, in which `quorate node` keeps its own files. Servers ignore
+/// it.
+pub const NODE: &str = "node";
 
 /// The cause in the fence while a recovery replaces the files.
 pub(crate) const INTERRUPTED: &str =
@@ -38,7 +41,7 @@ const OF_SERVER: [&str; 6] = ["secrets", "secrets.tmp", ADMIN_TOKEN, "admin.tmp"
 
 /// Whether the entry `name` of a server's directory is part of the current replica.
 pub(crate) fn is_of_replica(name: &OsStr) -> bool {
-    let others = [SET_ASIDE, HELD, "lost+found"];
+    let others = [SET_ASIDE, HELD, NODE, "lost+found"];
     others.iter().chain(&OF_SERVER).all(|other| name != *other)
 }
 
@@ -206,8 +209,9 @@ mod tests {
             fs::create_dir_all(&destination).unwrap();
             fs::rename(dir.path().join("log"), destination.join("log")).unwrap();
             fs::write(dir.path().join(HELD), "").unwrap();
+            fs::create_dir_all(dir.path().join(NODE)).unwrap();
             assert_eq!(fence(id).set_aside(dir.path()).unwrap(), destination);
-            assert_eq!(names(dir.path()), [HELD, SET_ASIDE], "the server is still held down");
+            assert_eq!(names(dir.path()), [HELD, NODE, SET_ASIDE], "only the replica has moved");
             all.push(name.to_owned());
             all.sort();
             assert_eq!(names(&dir.path().join(SET_ASIDE)), all);

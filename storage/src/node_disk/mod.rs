@@ -15,6 +15,7 @@
 //! DIR/secrets         the keys of a server in a secured cluster
 //! DIR/admin.token     the token of the first administrator, in the directory of the first server
 //! DIR/held            exists while an operator holds the server down; for its fault detector only
+//! DIR/node/           the settings of `quorate node`, and its copy of the members' addresses
 //! ```
 
 mod contents;

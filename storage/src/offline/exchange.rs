@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use quorate_service::Millis;
 use serde::{Deserialize, Serialize};
 
-use crate::fence::{self, Fence, HELD, INTERRUPTED, SET_ASIDE};
+use crate::fence::{self, Fence, HELD, INTERRUPTED, NODE, SET_ASIDE};
 use crate::files;
 use crate::raft_types::NodeId;
 
@@ -124,7 +124,7 @@ impl Exchange {
 fn move_one(from: &Path, to: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(from)? {
         let name = entry?.file_name();
-        if [SET_ASIDE, HELD, "lost+found", fence::FILE].iter().all(|stays| name != *stays) {
+        if [SET_ASIDE, HELD, NODE, "lost+found", fence::FILE].iter().all(|stays| name != *stays) {
             fs::rename(from.join(&name), to.join(&name))?;
             files::sync_dir(to)?;
             return files::sync_dir(from).map(|()| true);
