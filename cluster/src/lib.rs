@@ -1,6 +1,8 @@
 //! Everything that runs between servers: the Raft node, the peer transport, consistent reads,
 //! joining and membership changes.
 //!
+//! This crate is internal to Quorate, and its API can change in any release.
+//!
 //! The server crate uses one type, [`node::Node`]: it starts the node, proposes commands, reads the
 //! state, changes the membership and stops the node. This crate knows nothing about HTTP or
 //! clients.

@@ -2,6 +2,8 @@
 //! identity. This crate runs the [machine](quorate_machine) on them, and implements openraft's log
 //! storage and state machine.
 //!
+//! This crate is internal to Quorate, and its API can change in any release.
+//!
 //! Nothing in this crate opens a socket or knows about clients. A server's directory is created
 //! once ([`node_disk::create`]), then opened at each start ([`node_disk::open`]):
 //!
