@@ -323,8 +323,10 @@ async fn detectors_and_the_manager_carry_out_no_part_of_a_malformed_request() {
         (&pid, &json!(false)),
         "the server was stopped or held"
     );
-    let view = watched.http.ok(&format!("http://{gfd}/v1/view")).await.expect("the view");
-    assert!(!view.contains("S9") && !view.contains("LFD9"), "{view}");
+    let view = watched.http.json(&format!("http://{gfd}/v1/view")).await.expect("the view");
+    let members = view["members"].as_array().expect("a list").iter();
+    let names: Vec<_> = members.map(|member| (&member["name"], &member["lfd"])).collect();
+    assert_eq!(names, [(&json!("S1"), &json!("LFD1"))], "{view}");
 }
 
 #[tokio::test]
