@@ -25,8 +25,8 @@ pub use quorate_machine::number::bytes;
 use quorate_machine::number::{self, Whole};
 use quorate_machine::span;
 pub use quorate_machine::span::parse as duration;
-use quorate_server::outlet;
-use quorate_server::transcript::Transcript;
+use quorate_ports::outlet;
+use quorate_ports::transcript::Transcript;
 
 use crate::nearest::nearest;
 
@@ -499,7 +499,7 @@ pub(crate) fn backup_credentials() -> Credentials {
 
 /// Returns the directories in `PATH`.
 pub(crate) fn program_dirs() -> Vec<PathBuf> {
-    std::env::split_paths(&crate::search_path::of_user().unwrap_or_default()).collect()
+    std::env::split_paths(&quorate_agent::process::search_path::of_user().unwrap_or_default()).collect()
 }
 
 fn directory(variable: &str) -> Option<PathBuf> {

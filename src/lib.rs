@@ -4,8 +4,8 @@
 //! A program implements [`Service`] and adds it to a [`Registry`]. A [`Server`] replicates the
 //! commands of these services to the other servers, and [`client`] sends them.
 //!
-//! This crate builds the program `quorate`: the command line, the server process, the fault
-//! detectors and the replication manager. It also re-exports the main types of the library crates.
+//! This crate builds the program `quorate`: the command line, the server process, the node and
+//! the local cluster. It also re-exports the main types of the library crates.
 //! It is the top layer, so no library crate may depend on it.
 //!
 //! This example starts a cluster of one server, and sends it a command:
@@ -27,22 +27,17 @@
 //! # }
 //! ```
 
-mod children;
 pub mod cli;
 pub mod config;
-pub mod detectors;
 mod exit;
 mod logging;
-pub mod manager;
 mod nearest;
-mod runtime;
-#[doc(hidden)]
-pub mod search_path;
 pub mod server;
 pub mod services;
-mod signals;
 mod stopping;
 
+#[doc(hidden)]
+pub use quorate_agent::process::search_path;
 pub use quorate_client as client;
 pub use quorate_machine::Registry;
 pub use quorate_server::{Bound, Handle, Server};
@@ -50,9 +45,29 @@ pub use quorate_service::Millis;
 pub use quorate_service::tables::{Key, Readable, Table, Tables, View};
 pub use quorate_service::{Context, QueryContext, Refusal, Service};
 
+/// The processes of the local and the global fault detector.
+pub mod detectors {
+    pub use quorate_agent::detectors::{DetectorError, run};
+
+    /// The global fault detector (GFD), which publishes the view: which servers are alive.
+    pub mod gfd {
+        pub use quorate_agent::detectors::gfd::{GfdArgs, run};
+    }
+
+    /// The local fault detector (LFD), which launches a server and monitors it.
+    pub mod lfd {
+        pub use quorate_agent::detectors::lfd::{LfdArgs, run};
+    }
+}
+
+/// The process of the replication manager, which repairs the cluster.
+pub mod manager {
+    pub use quorate_agent::manager::{RmArgs, run};
+}
+
 /// The transcript that `--transcript` prints. The arguments of servers and detectors contain it.
 pub mod transcript {
-    pub use quorate_server::transcript::Transcript;
+    pub use quorate_ports::transcript::Transcript;
 }
 
 /// The Rust blocks of the README and the book, compiled as documentation tests.

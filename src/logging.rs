@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal as _};
 use std::panic::PanicHookInfo;
 use std::sync::Once;
 
-use quorate_server::outlet;
+use quorate_ports::outlet;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 

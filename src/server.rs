@@ -11,7 +11,8 @@ use std::time::Duration;
 use quorate_cluster::node::{JoinError, StartError};
 use quorate_cluster::open_files::Budget;
 use quorate_machine::Registry;
-use quorate_server::{Builder, Failure, FailureKind, Server, Timing, outlet};
+use quorate_ports::outlet;
+use quorate_server::{Builder, Failure, FailureKind, Server, Timing};
 pub use quorate_server::{Call, Hooks};
 use quorate_storage::fence::{self, Fence};
 use quorate_storage::identity::{self, IdentityError};
@@ -24,9 +25,9 @@ use tokio::runtime::Handle;
 
 use self::args::{InitArgs, Role, ServerArgs};
 use crate::exit::Exit;
-use crate::runtime::Runtime;
-use crate::signals::Signals;
 use crate::{config, stopping};
+use quorate_agent::process::runtime::Runtime;
+use quorate_agent::process::signals::Signals;
 
 /// The reason why a server stopped or did not start.
 #[derive(Debug, thiserror::Error)]

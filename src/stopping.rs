@@ -8,9 +8,9 @@
 use std::io;
 use std::time::Duration;
 
-use quorate_server::outlet;
+use quorate_ports::outlet;
 
-use crate::signals::{Received, Signals};
+use quorate_agent::process::signals::{Received, Signals};
 
 /// Maximum time from the signal to the end of the process. A graceful shutdown takes up to 8 s: two
 /// leadership transfers, and the open requests.

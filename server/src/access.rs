@@ -7,57 +7,17 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use axum::http::HeaderMap;
-use axum::http::header::AUTHORIZATION;
 use foldhash::fast::RandomState;
-use quorate_machine::Registry;
-use quorate_machine::access::{CLUSTER, Grant, Level, Principal};
+use quorate_machine::access::{CLUSTER, Level, Principal};
 use quorate_machine::delta::{Author, Command, Delta};
+use quorate_machine::{Reader, Registry, Share};
+use quorate_ports::shares::Claimant;
+pub use quorate_ports::{Caller, Missing};
 use quorate_service::Names;
-use quorate_tls::{Secret, Subject};
+use quorate_service::tables::Damage;
 
 /// Maximum number of tokens in the cache [`Known`]. When the cache is full, it is cleared.
 const MAX_KNOWN: usize = 4096;
-
-/// Who sent a request.
-#[derive(Debug, Clone, Default)]
-pub enum Caller {
-    /// Somebody without a valid token or certificate.
-    #[default]
-    Anonymous,
-    /// Somebody with a token. The value is the hash of its secret. The token may be invalid.
-    Token([u8; 32]),
-    /// A server of the cluster, or a detector or manager that uses the server's certificate. The
-    /// server may have been removed.
-    Member(Subject),
-}
-
-impl Caller {
-    /// Reads the header `Authorization: Bearer TOKEN`.
-    pub fn of_headers(headers: &HeaderMap) -> Self {
-        let value = headers.get(AUTHORIZATION).and_then(|value| str::from_utf8(value.as_bytes()).ok());
-        let token = value.and_then(|value| {
-            let (scheme, token) = value.split_once(' ')?;
-            scheme.eq_ignore_ascii_case("bearer").then_some(token)
-        });
-        token.map_or(Self::Anonymous, Self::of_token)
-    }
-
-    /// Reads a token. A caller with a malformed token is anonymous.
-    pub fn of_token(token: &str) -> Self {
-        // A token that a script reads from a file may come with a byte order mark or blanks.
-        let token = quorate_text::trim(token);
-        token.parse().map_or(Self::Anonymous, |secret: Secret| Self::Token(secret.hash()))
-    }
-
-    /// The hash of the caller's token, if it has sent one.
-    pub(crate) fn token(&self) -> Option<[u8; 32]> {
-        match self {
-            Self::Token(hash) => Some(*hash),
-            Self::Anonymous | Self::Member(_) => None,
-        }
-    }
-}
 
 /// Who a request acts for, at a certain revision of the permissions.
 #[derive(Debug, Clone)]
@@ -72,15 +32,6 @@ pub(crate) enum User {
     },
 }
 
-/// A permission that a request needs and its user lacks.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Missing {
-    /// The name of the token.
-    pub principal: String,
-    /// The permission.
-    pub grant: Grant,
-}
-
 impl User {
     /// The author of the user's commands.
     pub(crate) fn author(&self) -> Author {
@@ -88,6 +39,21 @@ impl User {
             Self::Unlimited => Author::default(),
             Self::Holder { principal, checked } => Author { principal: principal.id, checked: *checked },
         }
+    }
+
+    /// Describes `caller`, who is this user in the state of `reader`, to the shared limits.
+    pub(crate) fn claimant(&self, reader: &Reader<'_>, caller: &Caller) -> Result<Claimant, Damage> {
+        let Self::Holder { principal, .. } = self else {
+            return Ok(if matches!(caller, Caller::Member(_)) {
+                Claimant::SERVER
+            } else {
+                Claimant::default()
+            });
+        };
+        let is_administrator = principal.is_admin();
+        let share = Some(reader.settings()?.principal_share());
+        let share = share.filter(|share| !is_administrator && *share != Share::default());
+        Ok(Claimant { token: caller.token(), is_administrator, share })
     }
 
     /// Checks a permission for names of a service, or for [`CLUSTER`].
@@ -191,29 +157,5 @@ impl Known {
             users.clear();
         }
         users.insert(hash, user);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_header_contains_a_token() {
-        let secret = Secret::new().unwrap();
-        let caller = |value: &str| {
-            let mut headers = HeaderMap::new();
-            headers.insert(AUTHORIZATION, value.parse().unwrap());
-            Caller::of_headers(&headers)
-        };
-        let token = secret.to_token();
-        for scheme in ["Bearer ", "bearer ", "Bearer  ", "Bearer \u{feff}"] {
-            let caller = caller(&format!("{scheme}{}", *token));
-            assert!(matches!(caller, Caller::Token(hash) if hash == secret.hash()), "{caller:?}");
-        }
-        for other in ["", "Bearer", "Bearer q1.x", &format!("Basic {}", *token), &*token] {
-            assert!(matches!(caller(other), Caller::Anonymous), "{other:?}");
-        }
-        assert!(matches!(Caller::of_headers(&HeaderMap::new()), Caller::Anonymous));
     }
 }

@@ -23,8 +23,8 @@ use tokio::fs::{self, File};
 use tokio::sync::{Mutex, watch};
 
 use crate::pipeline::{Pipeline, deadline};
-use crate::ports::ErrorResponse;
 use crate::status::hex;
+use quorate_ports::ErrorResponse;
 
 /// Interval at which the primary checks whether a backup is due.
 const POLL: Duration = Duration::from_secs(1);
@@ -87,8 +87,11 @@ impl Backups {
     async fn open(&self, to: &str) -> Result<Location, ErrorResponse> {
         let (text, credentials) = (to.to_owned(), self.credentials.clone());
         let opened = self.node.state().blocking().run(move || Location::open(&text, &credentials)).await;
-        let location = opened.map_err(|error| refused(format!("cannot open the destination: {error}")))??;
-        let data = fs::canonicalize(self.node.state().dir()).await.map_err(BackupError::Local)?;
+        let location = opened
+            .map_err(|error| refused(format!("cannot open the destination: {error}")))?
+            .map_err(failed)?;
+        let data =
+            fs::canonicalize(self.node.state().dir()).await.map_err(BackupError::Local).map_err(failed)?;
         let existing = limited(PROBE_LIMIT, &location, existing_part(&location)).await?;
         if existing.is_some_and(|(dir, _)| dir.starts_with(data)) {
             return Err(ErrorResponse::bad_request(format!(
@@ -143,7 +146,7 @@ impl Backups {
         };
         let destination = self.destination(&to).await?;
         let inspecting = async {
-            destination.probe(rand::random()).await?;
+            destination.probe(rand::random()).await.map_err(failed)?;
             // The primary may replace a backup between the listing and the reading.
             Ok(self.finds_newest(&destination, &to).await? || self.finds_newest(&destination, &to).await?)
         };
@@ -161,7 +164,7 @@ impl Backups {
         };
         let entries = match destination.list().await {
             Err(BackupError::Missing(_)) => Vec::new(),
-            listed => listed?,
+            listed => listed.map_err(failed)?,
         };
         for entry in entries.iter().rev() {
             if self.node.cluster_id().starts_with(entry.cluster())
@@ -202,7 +205,7 @@ impl Backups {
         self.check_holds(Some(number)).await?;
         let destination = self.open(&schedule.to).await?;
         // Otherwise, each retry for a broken destination would cost a snapshot.
-        limited(STEP_LIMIT, &destination, destination.probe(rand::random())).await??;
+        limited(STEP_LIMIT, &destination, destination.probe(rand::random())).await?.map_err(failed)?;
         let backup = self.write(&destination, Some(number)).await?;
         self.record(&backup, &schedule.to).await?;
         if let Err(problem) =
@@ -227,7 +230,7 @@ impl Backups {
         let _alone = self.writing.lock().await;
         let time_ms = SystemClock.wall();
         let (mut file, meta) = self.spool().await?;
-        let spooled = file.metadata().await.map_err(BackupError::Local)?;
+        let spooled = file.metadata().await.map_err(BackupError::Local).map_err(failed)?;
         if limited(STEP_LIMIT, destination, existing_part(destination))
             .await?
             .is_some_and(|(_, device)| device == spooled.dev())
@@ -237,7 +240,7 @@ impl Backups {
 
         let mut upload = Upload::new(destination, self.manifest(&meta, time_ms, run)?);
         let copying = async {
-            while limited(BLOCK_LIMIT, destination, upload.copy_block(&mut file)).await?? {
+            while limited(BLOCK_LIMIT, destination, upload.copy_block(&mut file)).await?.map_err(failed)? {
                 self.check_holds(run).await?;
             }
             Ok(())
@@ -247,7 +250,7 @@ impl Backups {
             let _ = limited(PROBE_LIMIT, destination, upload.abandon()).await;
             return Err(problem);
         }
-        let backup = limited(STEP_LIMIT, destination, upload.finish()).await??;
+        let backup = limited(STEP_LIMIT, destination, upload.finish()).await?.map_err(failed)?;
         tracing::info!(
             location = backup.location,
             revision = meta.revision,
@@ -265,7 +268,7 @@ impl Backups {
             let source = path.clone();
             match self.node.state().blocking().run(move || snapshot::open_verified(&source)).await.flatten() {
                 Ok(file) => return Ok((File::from_std(file), meta)),
-                Err(error) if is_retry => return Err(BackupError::Local(error).into()),
+                Err(error) if is_retry => return Err(failed(BackupError::Local(error))),
                 // An existing file was damaged, or the next snapshot has just replaced it.
                 Err(_) => drop(fs::remove_file(path).await),
             }
@@ -304,7 +307,7 @@ impl Backups {
         schedule: &Schedule,
     ) -> Result<(), ErrorResponse> {
         let (mut complete, mut candidates) = (Vec::new(), Vec::new());
-        for entry in destination.list().await? {
+        for entry in destination.list().await.map_err(failed)? {
             let Some(run) = entry.run_of(self.node.cluster_id()).filter(|run| *run <= own) else { continue };
             match entry.read().await {
                 Ok(Some(stored)) => complete.push((run, stored.manifest().time_ms)),
@@ -324,7 +327,7 @@ impl Backups {
             if self.schedule()?.as_ref() != Some(schedule) {
                 break;
             }
-            entry.delete().await?;
+            entry.delete().await.map_err(failed)?;
             tracing::info!(location = %entry.location(), "backup deleted");
         }
         Ok(())
@@ -347,19 +350,17 @@ async fn limited<T>(
     destination: &Location,
     step: impl Future<Output = T>,
 ) -> Result<T, ErrorResponse> {
-    tokio::time::timeout(limit, step).await.map_err(|_| destination.timed_out(limit).into())
+    tokio::time::timeout(limit, step).await.map_err(|_| failed(destination.timed_out(limit)))
 }
 
 fn refused(detail: impl Into<String>) -> ErrorResponse {
     ErrorResponse::new(409, code::REFUSED, detail)
 }
 
-impl From<BackupError> for ErrorResponse {
-    fn from(error: BackupError) -> Self {
-        match error {
-            BackupError::Invalid => Self::bad_request(error.to_string()),
-            _ => refused(error.to_string()),
-        }
+fn failed(error: BackupError) -> ErrorResponse {
+    match error {
+        BackupError::Invalid => ErrorResponse::bad_request(error.to_string()),
+        _ => refused(error.to_string()),
     }
 }
 

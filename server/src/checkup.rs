@@ -14,7 +14,7 @@ use quorate_tls::HttpCertificate;
 
 use crate::backups::Backups;
 use crate::pipeline::Pipeline;
-use crate::ports::ErrorResponse;
+use quorate_ports::ErrorResponse;
 
 /// How long the disk is measured.
 const PERIOD: Duration = Duration::from_secs(2);

@@ -28,30 +28,25 @@ mod checkup;
 mod hooks;
 #[doc(hidden)]
 pub mod http;
-#[doc(hidden)]
-pub mod outlet;
 mod pipeline;
 #[doc(hidden)]
 pub mod ports;
 mod redis;
 mod server;
-mod shares;
 mod status;
 mod strangers;
 #[cfg(test)]
 mod tests;
 mod text_port;
-#[doc(hidden)]
-pub mod transcript;
 mod upgrade;
-#[doc(hidden)]
-pub mod views;
 
 pub use quorate_api::status::{OwnStatus, Role};
 pub use quorate_backup::Credentials;
 pub use quorate_cluster::failure::{Failure, FailureKind};
 pub use quorate_cluster::node::{LOG_KEEP, Timing};
 pub use quorate_machine::{Registry, Succession};
+#[doc(hidden)]
+pub use quorate_ports::{outlet, transcript, views};
 pub use quorate_tls::HttpCertificate;
 
 pub use self::hooks::{Call, Hooks};

@@ -25,11 +25,12 @@ use quorate_service::{Names, Service as _, codec};
 use quorate_services::redis::{self, Redis};
 
 use self::lookups::Permits;
-use crate::access::{Caller, Known, User};
+use crate::access::{Known, User};
 use crate::hooks::Hooked;
-use crate::ports::ErrorResponse;
-use crate::shares::{Claimant, TokenHash};
 use crate::strangers::Strangers;
+use quorate_ports::Caller;
+use quorate_ports::ErrorResponse;
+use quorate_ports::shares::{Claimant, TokenHash};
 
 /// Every request is answered within this time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -527,7 +528,7 @@ impl Pipeline {
     /// the caller. Unlike [`Self::identify`], this never waits for the primary.
     pub(crate) fn claimant(&self, caller: &Caller) -> Option<Claimant> {
         match caller {
-            Caller::Token(_) => self.look_as(caller, |reader, user| Claimant::of(reader, caller, user)).ok(),
+            Caller::Token(_) => self.look_as(caller, |reader, user| user.claimant(reader, caller)).ok(),
             // The others include the heartbeats of detectors, which must not wait for the state.
             Caller::Member(member) => self.node.may_be_member(member.node_id).then_some(Claimant::SERVER),
             Caller::Anonymous => (!self.is_secured()).then(Claimant::default),

@@ -36,19 +36,19 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::access::Caller;
 use crate::backups::Backups;
 use crate::hooks::{Hooked, Hooks};
 use crate::http::view::ViewSource;
 use crate::http::{self, HttpOptions};
 use crate::pipeline::Pipeline;
-use crate::ports::bind_hint;
-use crate::ports::origin::Allowed;
-use crate::ports::who::{Client, Keys};
 use crate::redis::{self, RedisPort};
 use crate::status::own_status;
 use crate::text_port::TextPort;
-use crate::transcript::Transcript;
+use quorate_ports::Caller;
+use quorate_ports::bind_hint;
+use quorate_ports::client::{Client, Keys};
+use quorate_ports::origin::Allowed;
+use quorate_ports::transcript::Transcript;
 
 /// The server refuses writes when the disk has fewer free bytes than this.
 /// [`Builder::disk_reserve`] overrides the value.

@@ -31,11 +31,11 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::access::Caller;
 use crate::hooks::Hooked;
 use crate::http::routes::{self, Needs};
 use crate::pipeline::Pipeline;
 use crate::{Handle, Server, ServerError};
+use quorate_ports::Caller;
 
 /// Time limit for everything that should happen soon.
 const PATIENCE: Duration = Duration::from_secs(20);

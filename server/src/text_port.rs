@@ -33,22 +33,23 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use self::command::TextCommand;
-use crate::access::Caller;
 use crate::pipeline::{MAX_SEQUENCE, Pipeline, check_session_name, find_service, push_reply};
-use crate::ports::pipelined::{BLOCKS_OF_PORT, OVERFLOW, Pipelined};
-use crate::ports::places::{Acceptor, Limits, Places, Seat, UnderWay};
-use crate::ports::stream::Stream;
-use crate::ports::{ErrorResponse, MARK, hang_up, hang_up_stream, is_utf16};
-use crate::shares::{Claimant, Quota};
-use crate::transcript::Transcript;
+use quorate_ports::Caller;
+use quorate_ports::pipelined::{BLOCKS_OF_PORT, OVERFLOW, Pipelined};
+use quorate_ports::pipelined::{MARK, is_utf16};
+use quorate_ports::shares::{Claimant, Quota};
+use quorate_ports::slots::{Acceptor, ConnectionSlot, InFlight, Limits, Slots};
+use quorate_ports::stream::Stream;
+use quorate_ports::transcript::Transcript;
+use quorate_ports::{ErrorResponse, hang_up, hang_up_stream};
 
 /// Maximum number of bytes in a line, line end included.
 const MAX_LINE: usize = 4096;
 /// The server keeps the replies to this many of a client's latest numbers.
 const KEPT: u64 = 1024;
 /// The maximum. It is lower if the system allows few open files. An idle connection is closed after
-/// the time limit, or earlier if another client needs its place.
-const LIMITS: Limits = Limits { port: "text", places: 256, spare: 0, silence: 600, stall: 20 };
+/// the time limit, or earlier if another client needs its slot.
+const LIMITS: Limits = Limits { port: "text", slots: 256, spare: 0, silence: 600, stall: 20 };
 /// How many quarters of the clients' connections this port gets.
 const QUARTERS: usize = 1;
 const FULL: &str =
@@ -151,19 +152,19 @@ impl TextPort {
 
     /// Serves connections until `stop` becomes true.
     pub(crate) async fn serve(self, listener: TcpListener, stop: watch::Receiver<bool>) {
-        let (port, places) = (Arc::new(self), Places::new(LIMITS.within(QUARTERS)));
+        let (port, slots) = (Arc::new(self), Slots::new(LIMITS.within(QUARTERS)));
         let full = port.anonymous_refusal(FULL) + "\n";
-        let turn_away = move |stream| hang_up(stream, full.as_bytes());
-        let mut acceptor = Acceptor::new(&places, &listener, &turn_away);
+        let reject = move |stream| hang_up(stream, full.as_bytes());
+        let mut acceptor = Acceptor::new(&slots, &listener, &reject);
         let accepting = async {
             loop {
-                let (stream, place) = acceptor.next().await;
+                let (stream, free) = acceptor.next().await;
                 let (port, mut stop) = (Arc::clone(&port), stop.clone());
-                places.open_gently(place, |seat| {
+                slots.open_gently(free, |slot| {
                     tokio::spawn(async move {
                         tokio::select! {
                             _ = stop.wait_for(|stop| *stop) => {}
-                            ended = port.talk(stream, seat) => {
+                            ended = port.talk(stream, slot) => {
                                 if let Err(error) = ended {
                                     tracing::debug!(%error, "text connection failed");
                                 }
@@ -177,27 +178,27 @@ impl TextPort {
         tokio::select! {
             _ = ended.wait_for(|stop| *stop) => {}
             () = accepting => {}
-            never = port.pipeline.follow_revocations(|| places.tokens(), |ended| places.end_held_by(ended)) => {
+            never = port.pipeline.follow_revocations(|| slots.tokens(), |ended| slots.end_held_by(ended)) => {
                 match never {}
             }
         }
     }
 
-    async fn talk(&self, stream: TcpStream, seat: Seat) -> io::Result<()> {
-        let (stall, seat) = (Arc::clone(&seat.activity.stall), Arc::new(seat));
+    async fn talk(&self, stream: TcpStream, slot: ConnectionSlot) -> io::Result<()> {
+        let (stall, slot) = (Arc::clone(&slot.activity.stall), Arc::new(slot));
         let stream = Stream::plain(stream, Arc::clone(&stall));
         // All clients are one principal, so it needs neither a share nor a reserve.
         let claimant = Claimant { token: self.caller.token(), ..Claimant::default() };
-        seat.hold(claimant).map_err(|exhausted| io::Error::other(exhausted.describe("connections")))?;
+        slot.hold(claimant).map_err(|exhausted| io::Error::other(exhausted.describe("connections")))?;
         let stream = Pipelined::new(stream, stall, Arc::clone(&self.backlogs), Some(claimant));
         let mut reader = BufReader::with_capacity(MAX_LINE, stream);
         let last_word = tokio::select! {
             biased;
-            () = seat.asked_to_end() => Some(self.reason_to_end()),
-            ended = self.answer_lines(&mut reader, &seat) => ended?,
+            () = slot.asked_to_end() => Some(self.reason_to_end()),
+            ended = self.answer_lines(&mut reader, &slot) => ended?,
         };
-        // Free the place first: the last message may take a while.
-        drop(seat);
+        // Free the slot first: the last message may take a while.
+        drop(slot);
         let last_word = last_word.map(|why| self.anonymous_refusal(&why) + "\n");
         hang_up_stream(reader.into_inner().into_stream(), last_word.unwrap_or_default().into_bytes());
         Ok(())
@@ -207,7 +208,7 @@ impl TextPort {
     async fn answer_lines(
         &self,
         reader: &mut BufReader<Pipelined>,
-        seat: &Arc<Seat>,
+        slot: &Arc<ConnectionSlot>,
     ) -> io::Result<Option<String>> {
         let mut line = Vec::with_capacity(256);
         let why = loop {
@@ -220,7 +221,7 @@ impl TextPort {
                 next => next?,
             };
             // While this exists, the connection cannot be closed to make room for another one.
-            let Some(_under_way) = UnderWay::begin(seat) else { break IDLE.to_owned() };
+            let Some(_in_flight) = InFlight::begin(slot) else { break IDLE.to_owned() };
             let answer = match (next, std::str::from_utf8(&line)) {
                 (Next::End, _) => return Ok(None),
                 (Next::Foreign, _) => break self.wrong_protocol(),

@@ -9,7 +9,7 @@ use quorate_machine::SystemCommand;
 use quorate_machine::versions::Versions;
 
 use crate::pipeline::{Pipeline, deadline};
-use crate::ports::ErrorResponse;
+use quorate_ports::ErrorResponse;
 
 /// Asks all members for their programs.
 pub(crate) async fn status(pipeline: &Pipeline) -> Result<ClusterVersion, ErrorResponse> {

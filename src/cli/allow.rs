@@ -1,7 +1,7 @@
 //! The flags that select the web pages and host names whose requests a port accepts.
 
 use clap::Args;
-use quorate_server::ports::origin::Allowed;
+use quorate_ports::origin::Allowed;
 
 use crate::config::{Config, ConfigError};
 

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use quorate_client::{Call, Group, Hooks, SessionMode};
-use quorate_server::transcript::Transcript;
+use quorate_ports::transcript::Transcript;
 
 use super::common::{CommonFlags, Defaults, Uses};
 use super::connect::{CONNECTION, ConnectFlags, background_runtime, close, runtime};

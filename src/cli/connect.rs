@@ -10,7 +10,7 @@ use quorate_client::{Client, ClientBuilder, DEFAULT_SERVERS, DEFAULT_TIMEOUT};
 use super::output::{CliError, Output};
 use super::profile::Profile;
 use crate::config::{self, Config, ConfigError};
-use crate::runtime::Runtime;
+use quorate_agent::process::runtime::Runtime;
 
 /// The heading of these flags in the help.
 pub(crate) const CONNECTION: &str = "Connection";

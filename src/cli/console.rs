@@ -19,7 +19,7 @@ use super::output::{CliError, Exit, Output};
 use super::single::{Single, print_single};
 use super::{status, words};
 use crate::config;
-use crate::runtime::Runtime;
+use quorate_agent::process::runtime::Runtime;
 
 const WELCOME: &str = "quorate console: `help` lists the commands, Tab completes, Ctrl-D exits.";
 /// Maximum number of lines in the history file.

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser};
 use quorate_control::detect::supervisor::Restart;
-use quorate_server::ports::origin::Allowed;
-use quorate_server::transcript::Transcript;
+use quorate_ports::origin::Allowed;
+use quorate_ports::transcript::Transcript;
 
 use super::addresses::{self, Exposure};
 use super::allow::AllowFlags;
@@ -16,9 +16,9 @@ use super::flags::expand_paths;
 use super::output::CliError;
 use super::server_args::ServerFlags;
 use crate::config::{self, Config, ConfigError};
-use crate::detectors::gfd::GfdArgs;
-use crate::detectors::lfd::LfdArgs;
 use crate::server::args::is_secured;
+use quorate_agent::detectors::gfd::GfdArgs;
+use quorate_agent::detectors::lfd::LfdArgs;
 
 const HEARTBEAT: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(1);

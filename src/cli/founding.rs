@@ -16,9 +16,9 @@ use super::identity::IdentityFlags;
 use super::output::{CliError, Output};
 use super::source::{Source, check_one_cluster};
 use crate::config::{Config, ConfigError};
-use crate::detectors::over_tls;
 use crate::server::ServerError;
 use crate::server::args::{InitArgs, is_secured};
+use quorate_agent::detectors::over_tls;
 
 const RESTORE_EXAMPLE: &str = "\
 Example:

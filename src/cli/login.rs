@@ -8,7 +8,7 @@ use quorate_api::problem::code;
 use quorate_api::status::Role;
 use quorate_client::internals::parse_server;
 use quorate_client::{Client, Error};
-use quorate_server::ports::who::chain;
+use quorate_ports::client::chain;
 use quorate_tls::Introduction;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_api::manager::ManagerStatus;
-use quorate_server::ports::who::{Client, Keys, Kind, chain, why};
+use quorate_ports::client::{Client, Keys, chain};
+use quorate_ports::identity::Kind;
+use quorate_ports::probe::why;
 use quorate_tls::{client_config, is_cluster_authority};
 use reqwest::Url;
 use reqwest::header::CONTENT_TYPE;
@@ -16,8 +18,8 @@ use super::detectors::HostFlags;
 use super::output::{CliError, Exit, Output};
 use super::{addresses, role_log};
 use crate::config::{self, Config};
-use crate::detectors::refused;
-use crate::manager::RmArgs;
+use quorate_agent::detectors::refused;
+use quorate_agent::manager::RmArgs;
 
 const LOG_LEVEL: &str = "info";
 const DEFAULT_RM: &str = "127.0.0.1:8102";
@@ -92,7 +94,7 @@ pub(super) fn run(flags: RmFlags, config: &Config) -> Result<Exit, CliError> {
     };
     let log_level = config.pick("log-level", flags.log_level, config::parsed)?;
     role_log(log_level.as_deref().unwrap_or(LOG_LEVEL))?;
-    crate::detectors::run(crate::manager::run(arguments)).map_err(CliError::failed)?;
+    quorate_agent::detectors::run(quorate_agent::manager::run(arguments)).map_err(CliError::failed)?;
     Ok(Exit::Done)
 }
 

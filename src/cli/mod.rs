@@ -55,13 +55,13 @@ use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 use output::{CliError, Exit, Output};
 use quorate_machine::{Registry, Settings, secrets};
-use quorate_server::outlet;
+use quorate_ports::outlet;
 use server_args::ServerFlags;
 
-use crate::children;
 use crate::config::{self, Config};
 use crate::logging;
 use crate::server::{Hooks, Services};
+use quorate_agent::process::children;
 
 /// The exit code after a panic, the same as that of the Rust runtime.
 const PANICKED: u8 = 101;
@@ -331,13 +331,15 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
             let (arguments, log_level) =
                 flags.resolve(&Config::load(file, "lfd")?, &Config::load(file, "server")?, file)?;
             role_log(&log_level)?;
-            crate::detectors::run(crate::detectors::lfd::run(arguments)).map_err(CliError::failed)?;
+            quorate_agent::detectors::run(quorate_agent::detectors::lfd::run(arguments))
+                .map_err(CliError::failed)?;
             Ok(Exit::Done)
         }
         Command::Gfd(flags) => {
             let (arguments, log_level) = flags.resolve(&Config::load(file, "gfd")?)?;
             role_log(&log_level)?;
-            crate::detectors::run(crate::detectors::gfd::run(arguments)).map_err(CliError::failed)?;
+            quorate_agent::detectors::run(quorate_agent::detectors::gfd::run(arguments))
+                .map_err(CliError::failed)?;
             Ok(Exit::Done)
         }
         Command::Rm(flags) => manager::run(*flags, &Config::load(file, "rm")?),

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind, Write};
 use quorate_backup::BackupError;
 use quorate_client::{BuildError, Error};
 use quorate_machine::secrets;
-use quorate_server::outlet;
+use quorate_ports::outlet;
 
 use super::terminal;
 use crate::config::ConfigError;

@@ -11,7 +11,7 @@ use super::common::Defaults;
 use super::output::{CliError, Exit, Output, Printed};
 use super::terminal::whole;
 use crate::config;
-use crate::signals;
+use quorate_agent::process::signals;
 
 #[derive(Debug, Args)]
 pub(crate) struct LoopArgs {

@@ -10,7 +10,7 @@ use super::connect::Connection;
 use super::output::{CliError, Exit, Output};
 use super::terminal::cell;
 use crate::config;
-use crate::signals;
+use quorate_agent::process::signals;
 
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_server::ports::origin::Allowed;
-use quorate_server::transcript::Transcript;
+use quorate_ports::origin::Allowed;
+use quorate_ports::transcript::Transcript;
 use quorate_storage::identity;
 use reqwest::Url;
 

@@ -23,7 +23,7 @@ struct Layer {
 const PURE: &[&str] = &["tokio", "sled", "openraft", "rand"];
 
 /// The crates from the bottom up.
-const LAYERS: [Layer; 16] = [
+const LAYERS: [Layer; 18] = [
     Layer { name: "text", below: &[], without: PURE },
     Layer { name: "service", below: &[], without: PURE },
     Layer { name: "machine", below: &["service"], without: PURE },
@@ -40,15 +40,13 @@ const LAYERS: [Layer; 16] = [
         without: &["openraft", "sled", "axum", "clap"],
     },
     Layer { name: "backup", below: &["api", "tls"], without: &["openraft", "sled", "aws-lc-rs"] },
-    Layer { name: "server", below: &["backup", "cluster", "control", "api", "services"], without: &["clap"] },
+    Layer { name: "ports", below: &["cluster", "control", "api"], without: &["clap"] },
+    Layer { name: "agent", below: &["client", "ports"], without: &["clap"] },
+    Layer { name: "server", below: &["backup", "ports", "services"], without: &["clap"] },
     // A test stub and an example.
     Layer { name: "testkit", below: &[], without: &[] },
     Layer { name: "tickets", below: &["server"], without: &[] },
-    Layer {
-        name: "quorate",
-        below: &["testing", "services", "cluster", "control", "api", "client", "server"],
-        without: &[],
-    },
+    Layer { name: "quorate", below: &["testing", "agent", "server"], without: &[] },
 ];
 
 fn layer(name: &str) -> &'static Layer {

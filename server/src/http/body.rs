@@ -12,8 +12,8 @@ use quorate_api::problem::code;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use super::input;
-use crate::ports::ErrorResponse;
+use quorate_ports::ErrorResponse;
+use quorate_ports::input;
 
 /// Maximum number of bytes in a body. This is enough for a register's text (at most 256 KiB), and
 /// for a batch (at most 4,096 commands).

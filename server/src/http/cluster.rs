@@ -26,14 +26,14 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout_at;
 
-use super::input::{self, Nothing};
 use super::{Answer, App, CHANGE_TIMEOUT, Shared, to_json};
-use crate::access::Caller;
 use crate::backups::snapshot_file;
 use crate::pipeline::deadline;
-use crate::ports::ErrorResponse;
 use crate::status::{describe, hash_difference, hex, own_status, role, seeking};
-use crate::views::read_view;
+use quorate_ports::Caller;
+use quorate_ports::ErrorResponse;
+use quorate_ports::input::{self, Nothing};
+use quorate_ports::views::read_view;
 
 /// The number of deltas on a page of the log, unless the request sets a limit.
 const LOG_LIMIT: u64 = 100;

@@ -1,5 +1,5 @@
 //! Serves the connections of the HTTP API, and closes them when the server shuts down.
-//! `ports::places` limits their number.
+//! `ports::slots` limits their number.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,17 +16,18 @@ use tokio::sync::watch;
 use tower::ServiceExt as _;
 
 use super::options::{self, StringInts};
-use super::{App, gateway, input, query};
-use crate::access::Caller;
-use crate::ports::places::{Acceptor, Kind, Limits, Seat};
-use crate::ports::threads::{Load, Threads};
-use crate::ports::{ErrorResponse, Full, Port, RETRY_MS, closing, unify};
+use super::{App, gateway, query};
 use crate::strangers::Afterwards;
+use quorate_ports::Caller;
+use quorate_ports::input;
+use quorate_ports::slots::{Acceptor, ConnectionSlot, Kind, Limits};
+use quorate_ports::threads::{Load, Threads};
+use quorate_ports::{ErrorResponse, Full, Port, RETRY_MS, closing, unify};
 
 /// The maximum. It is lower if the system allows few open files
 /// (docs/book/src/reference/configuration.md).
-pub(super) const LIMITS: Limits = Limits { port: "http", places: 14_304, spare: 32, silence: 60, stall: 20 };
-/// Whether a request is served even if all places are taken: those of detectors and managers, and
+pub(super) const LIMITS: Limits = Limits { port: "http", slots: 14_304, spare: 32, silence: 60, stall: 20 };
+/// Whether a request is served even if all slots are taken: those of detectors and managers, and
 /// those that show the server's state.
 pub(super) fn urgent(_: &Method, uri: &Uri) -> bool {
     let path = uri.path();
@@ -43,28 +44,28 @@ pub(super) async fn serve(
     port: Arc<Port>,
     mut stop: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let places = Arc::clone(&app.places);
+    let slots = Arc::clone(&app.slots);
     let threads = Threads::new(app.options.second_runtime.clone());
-    let turn_away = |stream| port.turn_away(stream);
-    let mut acceptor = Acceptor::new(&places, &listener, &turn_away);
+    let reject = |stream| port.reject(stream);
+    let mut acceptor = Acceptor::new(&slots, &listener, &reject);
     loop {
-        let (stream, place) = tokio::select! {
+        let (stream, free) = tokio::select! {
             () = stopped(&mut stop) => break,
             accepted = acceptor.next() => accepted,
         };
         let (app, router, port) = (Arc::clone(&app), router.clone(), Arc::clone(&port));
-        places.open(place, |seat| {
-            let seat = Arc::new(seat);
+        slots.open(free, |slot| {
+            let slot = Arc::new(slot);
             threads.spawn(stream, async move |stream, load| {
                 // Only needed for requests without a valid token.
                 let address = app.pipeline.is_secured().then(|| stream.peer_addr().ok()).flatten();
-                let connection = Connection { app, router, load, address, seat: Arc::clone(&seat) };
-                port.serve_all(stream, seat, |request, full| connection.handle(request, full)).await;
+                let connection = Connection { app, router, load, address, slot: Arc::clone(&slot) };
+                port.serve_all(stream, slot, |request, full| connection.handle(request, full)).await;
             })
         });
     }
     drop(listener);
-    places.close().await;
+    slots.close().await;
     Ok(())
 }
 
@@ -75,7 +76,7 @@ struct Connection {
     load: Load,
     /// The client's address, if it needs a token.
     address: Option<SocketAddr>,
-    seat: Arc<Seat>,
+    slot: Arc<ConnectionSlot>,
 }
 
 impl Connection {
@@ -107,21 +108,21 @@ impl Connection {
         if !pipeline.is_secured() {
             return full.map_or(Ok(true), |full| Err(full.into_response().into()));
         }
-        let claimant = self.seat.held_by(caller.token()).or_else(|| pipeline.claimant(caller));
+        let claimant = self.slot.held_by(caller.token()).or_else(|| pipeline.claimant(caller));
         let is_administrator = claimant.is_some_and(|claimant| claimant.is_administrator);
         if let Some(full) = full.filter(|_| !is_administrator) {
             return Err(full.into_response().into());
         }
         match claimant.filter(|claimant| claimant.token.is_some()) {
-            None => self.seat.release(),
-            Some(claimant) => self.seat.hold(claimant).map_err(|exhausted| {
+            None => self.slot.release(),
+            Some(claimant) => self.slot.hold(claimant).map_err(|exhausted| {
                 let problem =
                     ErrorResponse::new(429, code::OVERLOADED, exhausted.describe("busy connections"));
                 closing(problem.retry_after(RETRY_MS).into_response())
             })?,
         }
-        // Nobody else may keep one of the few additional places.
-        Ok(is_administrator || self.seat.kind == Kind::Normal)
+        // Nobody else may keep one of the few additional slots.
+        Ok(is_administrator || self.slot.kind == Kind::Normal)
     }
 
     /// Answers one request, with integers as strings if its URL says `ints=string`.
@@ -194,8 +195,8 @@ mod tests {
     use proptest::sample::select;
 
     use super::*;
-    use crate::ports::ClusterHeader;
-    use crate::ports::origin::Allowed;
+    use quorate_ports::ClusterHeader;
+    use quorate_ports::origin::Allowed;
 
     /// Texts that are often nearly valid as a header or a URL.
     fn text() -> impl Strategy<Value = String> {

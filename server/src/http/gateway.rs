@@ -23,9 +23,9 @@ use serde_json::value::RawValue;
 
 use super::body::Bodies;
 use super::{Answer, App, Shared, json};
-use crate::access::Caller;
 use crate::pipeline::{MAX_SEQUENCE, find_service, push_reply};
-use crate::ports::ErrorResponse;
+use quorate_ports::Caller;
+use quorate_ports::ErrorResponse;
 
 /// A batch with a larger body, in bytes, is converted on a blocking thread.
 pub(super) const LARGE: usize = 16 << 10;

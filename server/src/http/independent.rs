@@ -17,10 +17,10 @@ use quorate_machine::registry::EncodedCommands;
 use super::body::Bodies;
 use super::gateway::{self, Item, LARGE, SessionHeaders};
 use super::{Answer, App, Shared, json};
-use crate::access::Caller;
 use crate::hooks::Call;
 use crate::pipeline::{MAX_SEQUENCE, find_service};
-use crate::ports::ErrorResponse;
+use quorate_ports::Caller;
+use quorate_ports::ErrorResponse;
 
 /// `POST /v1/batch`, also for other batches.
 pub(super) async fn batch(

@@ -12,7 +12,7 @@ use quorate_storage::ram::Ram;
 
 use super::{Answer, Shared};
 use crate::checkup::state_size;
-use crate::outlet;
+use quorate_ports::outlet;
 
 /// `GET /metrics`
 pub(super) async fn metrics(State(app): Shared) -> Answer {
@@ -121,7 +121,7 @@ pub(super) async fn metrics(State(app): Shared) -> Answer {
         "1 if other machines can connect although the cluster is not secured",
         app.options.insecure.into(),
     );
-    let (connections, refused) = app.places.counts();
+    let (connections, refused) = app.slots.counts();
     metric("http_connections", "gauge", "Open HTTP connections", connections as u64);
     metric(
         "http_connections_refused_total",

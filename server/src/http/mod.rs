@@ -8,7 +8,6 @@ mod cluster;
 mod connections;
 mod gateway;
 mod independent;
-pub mod input;
 mod metrics;
 mod operations;
 mod options;
@@ -42,22 +41,23 @@ use tokio::runtime::Handle;
 use tokio::sync::watch as watch_channel;
 
 use self::body::Bodies;
-pub use self::options::{Events, UNBUFFERED};
 use self::view::ViewSource;
 use self::watch::Hub;
 use crate::backups::Backups;
 use crate::pipeline::Pipeline;
-use crate::ports::origin::Allowed;
-use crate::ports::places::Places;
-use crate::ports::tls::{self, Tls};
-use crate::ports::who::ServerSays;
-use crate::ports::{ClusterHeader, ErrorResponse, Port};
-use crate::shares::Quota;
-use crate::transcript::Transcript;
+use quorate_ports::identity::ServerIdentity;
+pub use quorate_ports::input;
+use quorate_ports::origin::Allowed;
+use quorate_ports::shares::Quota;
+use quorate_ports::slots::Slots;
+pub use quorate_ports::sse::{Events, UNBUFFERED};
+use quorate_ports::tls::{self, Tls};
+use quorate_ports::transcript::Transcript;
+use quorate_ports::{ClusterHeader, ErrorResponse, Port};
 
 /// Maximum number of watches. It is lower if the system allows few connections.
 const MAX_WATCHES: usize = 10_000;
-/// The places that watches leave to other requests, but at most half of all.
+/// The slots that watches leave to other requests, but at most half of all.
 const WITHOUT_WATCHES: usize = 4_064;
 /// How many quarters of the clients' connections this port gets, unless there is a Redis port. The
 /// text port gets the fourth one.
@@ -107,7 +107,7 @@ impl HttpOptions {
             self.transcript.heartbeat_received(number, &self.name, &from);
         }
         let (name, pid, incarnation) = (self.name.clone(), std::process::id(), self.incarnation);
-        ServerSays { name, pid, incarnation, replica }.alive()
+        ServerIdentity { name, pid, incarnation, replica }.alive()
     }
 }
 
@@ -121,7 +121,7 @@ struct App {
     bodies: Bodies,
     hub: Arc<Hub>,
     watches: Arc<Quota>,
-    places: Arc<Places>,
+    slots: Arc<Slots>,
     requests: AtomicU64,
     errors: AtomicU64,
     started: Instant,
@@ -145,8 +145,8 @@ pub(crate) async fn serve(
 ) -> io::Result<()> {
     let node = pipeline.node().clone();
     let limits = connections::LIMITS.within(options.quarters);
-    // A watch occupies its place for a long time.
-    let max_watches = MAX_WATCHES.min(limits.places - WITHOUT_WATCHES.min(limits.places / 2));
+    // A watch occupies its slot for a long time.
+    let max_watches = MAX_WATCHES.min(limits.slots - WITHOUT_WATCHES.min(limits.slots / 2));
     let hub = Hub::new();
     let sink: Arc<dyn EventSink> = hub.clone();
     node.state().publish_to(sink).await;
@@ -157,7 +157,7 @@ pub(crate) async fn serve(
     let port =
         Port::new(options.allowed.clone(), connections::urgent, move || Some(own.clone())).secured(tls);
     let port = Arc::new(port);
-    let places = Places::with_reserve(limits, pipeline.is_secured());
+    let slots = Slots::with_reserve(limits, pipeline.is_secured());
     let app = Arc::new(App {
         cluster,
         node,
@@ -167,7 +167,7 @@ pub(crate) async fn serve(
         bodies: Bodies::new(),
         hub: Arc::clone(&hub),
         watches: Quota::new(max_watches),
-        places: Arc::clone(&places),
+        slots: Arc::clone(&slots),
         requests: AtomicU64::new(0),
         errors: AtomicU64::new(0),
         started: Instant::now(),
@@ -175,7 +175,7 @@ pub(crate) async fn serve(
     tokio::select! {
         served = connections::serve(listener, Arc::clone(&app), router(Arc::clone(&app)), port, stop) => served,
         never = tls::follow(app.options.certificate.clone()) => match never {},
-        never = app.pipeline.follow_revocations(|| places.tokens(), |ended| places.end_held_by(ended)) => {
+        never = app.pipeline.follow_revocations(|| slots.tokens(), |ended| slots.end_held_by(ended)) => {
             match never {}
         }
         never = watch::keep(&app.hub, &app.node) => match never {},

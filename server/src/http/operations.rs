@@ -8,12 +8,12 @@ use quorate_api::backup::CreateBackup;
 use quorate_api::problem::code;
 
 use super::cluster::parse;
-use super::input::Nothing;
 use super::{Answer, Shared, to_json};
-use crate::access::Caller;
 use crate::checkup::report;
-use crate::ports::ErrorResponse;
 use crate::upgrade;
+use quorate_ports::Caller;
+use quorate_ports::ErrorResponse;
+use quorate_ports::input::Nothing;
 
 /// `GET /v1/cluster/version`
 pub(super) async fn version(State(app): Shared) -> Answer {

@@ -4,30 +4,15 @@
 use std::borrow::Cow;
 
 use axum::body::{Body, Bytes, to_bytes};
-use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue};
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::uri::PathAndQuery;
 use axum::http::{Request, Uri};
 use axum::response::{IntoResponse as _, Response};
 use quorate_api::headers::PROBLEM_JSON;
 use quorate_api::problem::code;
-use serde::Deserialize;
+use quorate_ports::sse::Events;
 
-use crate::ports::ErrorResponse;
-
-/// The header that keeps a proxy such as nginx from buffering events.
-pub const UNBUFFERED: [(HeaderName, HeaderValue); 1] =
-    [(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"))];
-
-/// The event names that a stream uses (`events=…`).
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Events {
-    /// The name of an event is its topic.
-    #[default]
-    Topic,
-    /// Events have no name. An `EventSource` then passes all of them to `onmessage`.
-    Message,
-}
+use quorate_ports::ErrorResponse;
 
 /// An extension of a request that wants the response's integers as strings.
 #[derive(Debug, Clone, Copy)]

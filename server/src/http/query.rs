@@ -11,10 +11,10 @@ use serde::Deserialize;
 
 use super::gateway::{bad, push_fields};
 use super::{Answer, App, Shared, json};
-use crate::access::Caller;
 use crate::pipeline::lookups::may_query;
 use crate::pipeline::{failed, find_service};
-use crate::ports::ErrorResponse;
+use quorate_ports::Caller;
+use quorate_ports::ErrorResponse;
 
 /// The parameters of every query that select how fresh its answer must be.
 #[derive(Debug, Deserialize)]

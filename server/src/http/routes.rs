@@ -15,10 +15,10 @@ use axum::routing::{MethodFilter, MethodRouter, on};
 use quorate_machine::access::Level;
 
 use super::{
-    App, cluster, gateway, independent, input, metrics, operations, query, session_admin, sessions, tokens,
-    watch,
+    App, cluster, gateway, independent, metrics, operations, query, session_admin, sessions, tokens, watch,
 };
-use crate::access::Caller;
+use quorate_ports::Caller;
+use quorate_ports::input;
 
 /// What a route needs from its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

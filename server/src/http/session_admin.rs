@@ -17,11 +17,12 @@ use quorate_service::codec;
 use quorate_service::tables::Damage;
 
 use super::cluster::parse;
-use super::{Answer, App, Shared, input, to_json};
-use crate::access::Caller;
+use super::{Answer, App, Shared, to_json};
 use crate::pipeline::deadline;
 use crate::pipeline::lookups::catch_up;
-use crate::ports::ErrorResponse;
+use quorate_ports::Caller;
+use quorate_ports::ErrorResponse;
+use quorate_ports::input;
 
 /// The number of sessions on a page, unless the request sets a limit.
 const PAGE: usize = 100;

@@ -16,11 +16,11 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::HttpOptions;
-use crate::ports::places::{Acceptor, Limits, Places};
-use crate::ports::{ClusterHeader, ErrorResponse, Port, closing};
+use quorate_ports::slots::{Acceptor, Limits, Slots};
+use quorate_ports::{ClusterHeader, ErrorResponse, Port, closing};
 
 /// Each connection gets one response, which is available at once.
-const LIMITS: Limits = Limits { port: "http, starting", places: 64, spare: 0, silence: 2, stall: 2 };
+const LIMITS: Limits = Limits { port: "http, starting", slots: 64, spare: 0, silence: 2, stall: 2 };
 /// The time limit for a connection.
 const LIMIT: Duration = Duration::from_secs(2);
 const RETRY_MS: u64 = 500;
@@ -37,7 +37,7 @@ pub async fn answer(
     dir: &Path,
     options: &HttpOptions,
 ) -> Infallible {
-    let places = Places::new(LIMITS.within(options.quarters));
+    let slots = Slots::new(LIMITS.within(options.quarters));
     let port = |keyring: Option<Keyring>| {
         let dir = dir.to_owned();
         let cluster = move || ClusterHeader::of_directory(&dir);
@@ -45,11 +45,11 @@ pub async fn answer(
         Arc::new(Port::new(options.allowed.clone(), |_, _| true, cluster).secured(tls))
     };
     let plain = port(None);
-    let turn_away = |stream| plain.turn_away(stream);
-    let mut acceptor = Acceptor::new(&places, listener, &turn_away);
+    let reject = |stream| plain.reject(stream);
+    let mut acceptor = Acceptor::new(&slots, listener, &reject);
     let (mut current, mut read) = (Arc::clone(&plain), None::<Instant>);
     loop {
-        let (stream, place) = acceptor.next().await;
+        let (stream, free) = acceptor.next().await;
         // The keys can change: a server gets some when it joins, and may renew its certificate when
         // it starts.
         if read.is_none_or(|at| at.elapsed() >= KEYS_PERIOD) {
@@ -61,9 +61,9 @@ pub async fn answer(
         }
         let (options, port) = (options.clone(), Arc::clone(&current));
         // Its own task can finish the response even if the node becomes ready in the meantime.
-        places.open(place, |seat| {
+        slots.open(free, |slot| {
             let serving = async move {
-                let serving = port.serve(stream, seat, async |request| {
+                let serving = port.serve(stream, slot, async |request| {
                     // The client's next connection may already reach the node.
                     closing(respond(request.uri(), doing, &options))
                 });
@@ -94,8 +94,8 @@ mod tests {
 
     use super::*;
     use crate::http::QUARTERS;
-    use crate::ports::origin::Allowed;
-    use crate::transcript::Transcript;
+    use quorate_ports::origin::Allowed;
+    use quorate_ports::transcript::Transcript;
 
     /// The keys are a pipe, so reading them takes until the other end is closed. If that blocked the
     /// thread, this test would never end.

@@ -15,9 +15,9 @@ use quorate_tls::{Keyring, Secret, fingerprint};
 
 use super::cluster::parse;
 use super::{Answer, App, Shared, to_json};
-use crate::access::Caller;
 use crate::pipeline::lookups::catch_up;
-use crate::ports::ErrorResponse;
+use quorate_ports::Caller;
+use quorate_ports::ErrorResponse;
 
 /// From this length on, an unknown name may be a secret that lacks its prefix, or a part of one.
 const LONG_NAME: usize = 20;

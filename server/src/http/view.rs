@@ -6,7 +6,9 @@ use quorate_api::view::{Managers, View};
 use reqwest::Url;
 use serde::de::DeserializeOwned;
 
-use crate::ports::who::{Client, Kind, chain, why};
+use quorate_ports::client::{Client, chain};
+use quorate_ports::identity::Kind;
+use quorate_ports::probe::why;
 
 /// The time limit for the detector's answer. It is short, because the status must not wait for a
 /// detector that is down.

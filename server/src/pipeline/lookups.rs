@@ -10,7 +10,7 @@ use quorate_service::{Lookup, Names};
 
 use super::{Pipeline, deadline};
 use crate::access::User;
-use crate::ports::ErrorResponse;
+use quorate_ports::ErrorResponse;
 
 /// Checks the permissions for the commands of one request.
 pub(crate) struct Permits<'a> {

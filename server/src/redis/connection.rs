@@ -24,13 +24,14 @@ use super::command::{self, Parsed, Read};
 use super::request::{ProtocolError, RequestReader, Words};
 use super::value::{Protocol, Value};
 use super::{FULL, RedisPort, about};
-use crate::access::{Caller, User};
+use crate::access::User;
 use crate::pipeline::{MAX_SEQUENCE, Pipeline};
-use crate::ports::ErrorResponse;
-use crate::ports::pipelined::{OVERFLOW, Pipelined};
-use crate::ports::places::{Kind, Seat, UnderWay};
-use crate::ports::stream::Stream;
 use crate::strangers::Afterwards;
+use quorate_ports::Caller;
+use quorate_ports::ErrorResponse;
+use quorate_ports::pipelined::{OVERFLOW, Pipelined};
+use quorate_ports::slots::{ConnectionSlot, InFlight, Kind};
+use quorate_ports::stream::Stream;
 
 /// Maximum number of requests that are carried out together.
 const MAX_STEPS: usize = 1_024;
@@ -84,7 +85,7 @@ pub(super) struct Connection<'a> {
     id: u64,
     /// The client's address, if it needs a token.
     address: Option<SocketAddr>,
-    seat: Arc<Seat>,
+    slot: Arc<ConnectionSlot>,
     stream: Pipelined,
     requests: RequestReader,
     /// The encoded replies.
@@ -114,15 +115,15 @@ impl<'a> Connection<'a> {
         id: u64,
         address: Option<SocketAddr>,
         stream: Stream,
-        seat: Arc<Seat>,
+        slot: Arc<ConnectionSlot>,
     ) -> Self {
         let (stall, claimant) =
-            (Arc::clone(&seat.activity.stall), port.pipeline.claimant(&Caller::Anonymous));
+            (Arc::clone(&slot.activity.stall), port.pipeline.claimant(&Caller::Anonymous));
         Self {
             port,
             id,
             address,
-            seat,
+            slot,
             stream: Pipelined::new(stream, stall, Arc::clone(&port.backlogs), claimant),
             requests: RequestReader::default(),
             out: Vec::new(),
@@ -147,7 +148,7 @@ impl<'a> Connection<'a> {
         loop {
             let (steps, error) = self.next_steps();
             if steps.is_empty() && error.is_none() {
-                // Strangers must not occupy the few places for large requests.
+                // Strangers must not occupy the few slots for large requests.
                 if self.requests.expected() > SMALL
                     && let Err(problem) = self.pipeline().identify(&self.caller).await
                 {
@@ -170,7 +171,7 @@ impl<'a> Connection<'a> {
                 }
             }
             // While this exists, the connection is not closed to make room for another one.
-            let Some(_under_way) = UnderWay::begin(&self.seat) else { return Ok(None) };
+            let Some(_in_flight) = InFlight::begin(&self.slot) else { return Ok(None) };
             let quits = self.carry_out(steps).await?;
             self.send().await?;
             if quits {
@@ -462,7 +463,7 @@ impl<'a> Connection<'a> {
                 Step::Reset => {
                     self.protocol = Protocol::default();
                     self.caller = Caller::Anonymous;
-                    self.seat.release();
+                    self.slot.release();
                     self.stream.count_against(self.pipeline().claimant(&self.caller));
                     self.reply(&Value::Simple("RESET"));
                 }
@@ -472,8 +473,8 @@ impl<'a> Connection<'a> {
                 }
             }
         }
-        // A client on a reserved place must log in with its first requests.
-        Ok(self.is_unwelcome || self.seat.kind == Kind::Reserved && self.caller.token().is_none())
+        // A client on a reserved slot must log in with its first requests.
+        Ok(self.is_unwelcome || self.slot.kind == Kind::Reserved && self.caller.token().is_none())
     }
 
     /// From now on, the client acts for the holder of a token.
@@ -497,10 +498,10 @@ impl<'a> Connection<'a> {
     /// Counts the connection against the caller, if there is room for it.
     fn admit(&mut self, caller: &Caller) -> Result<(), Value> {
         let claimant = self.pipeline().claimant(caller).ok_or_else(ErrorResponse::unauthenticated)?;
-        if self.seat.kind == Kind::Reserved && !claimant.is_administrator {
+        if self.slot.kind == Kind::Reserved && !claimant.is_administrator {
             return Err(Value::error(FULL));
         }
-        self.seat.hold(claimant).map_err(|exhausted| Value::error(exhausted.describe("busy connections")))?;
+        self.slot.hold(claimant).map_err(|exhausted| Value::error(exhausted.describe("busy connections")))?;
         self.stream.count_against(Some(claimant));
         Ok(())
     }

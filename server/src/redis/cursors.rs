@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::shares::{Claimant, TokenHash, reserve};
+use quorate_ports::shares::{Claimant, TokenHash, reserve};
 
 /// Maximum number of cursors, without the reserve of the administrators.
 const MAX_CURSORS: usize = 4_096;
@@ -103,7 +103,14 @@ impl Positions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shares::tests::{ADMINISTRATOR, principal};
+
+    const ADMINISTRATOR: Claimant = Claimant { token: Some([0; 32]), is_administrator: true, share: None };
+
+    fn principal(number: u8, percent: &str) -> Claimant {
+        let settings = Settings { revision: 1, values: [("principal-share".into(), percent.into())].into() };
+        Claimant { token: Some([number; 32]), share: Some(settings.principal_share()), ..Claimant::default() }
+    }
+    use quorate_machine::Settings;
 
     fn open(cursors: &Cursors, claimant: Claimant, count: usize) -> Vec<u64> {
         (0..count).map(|n| cursors.after(n.to_string(), claimant)).collect()

@@ -40,19 +40,20 @@ use self::command::{Read, Scan};
 use self::connection::Connection;
 use self::cursors::Cursors;
 use self::value::Value;
-use crate::access::{Caller, User};
+use crate::access::User;
 use crate::pipeline::{Pipeline, failed};
-use crate::ports::pipelined::BLOCKS_OF_PORT;
-use crate::ports::places::{Acceptor, Limits, Places};
-use crate::ports::stream::Stream;
-use crate::ports::threads::Threads;
-use crate::ports::tls::Tls;
-use crate::ports::{ErrorResponse, hang_up, hang_up_stream};
-use crate::shares::{Claimant, Quota};
+use quorate_ports::Caller;
+use quorate_ports::pipelined::BLOCKS_OF_PORT;
+use quorate_ports::shares::{Claimant, Quota};
+use quorate_ports::slots::{Acceptor, Limits, Slots};
+use quorate_ports::stream::Stream;
+use quorate_ports::threads::Threads;
+use quorate_ports::tls::Tls;
+use quorate_ports::{ErrorResponse, hang_up, hang_up_stream};
 
 /// The maximum. It is lower if the system allows few open files. Clients keep idle connections in a
-/// pool, so these last for a day, or until another client needs the place.
-const LIMITS: Limits = Limits { port: "redis", places: 4096, spare: 0, silence: 86_400, stall: 20 };
+/// pool, so these last for a day, or until another client needs the slot.
+const LIMITS: Limits = Limits { port: "redis", slots: 4096, spare: 0, silence: 86_400, stall: 20 };
 /// How many quarters of the clients' connections this port gets.
 pub(crate) const QUARTERS: usize = 1;
 /// Maximum number of large requests that are being read at the same time.
@@ -66,7 +67,7 @@ const STARTING: &[u8] = b"-LOADING this server is starting: use another server, 
 /// The state that all connections share.
 pub(crate) struct RedisPort {
     pipeline: Pipeline,
-    places: Arc<Places>,
+    slots: Arc<Slots>,
     /// The memory for requests that wait behind unread replies.
     backlogs: Arc<Quota>,
     cursors: Cursors,
@@ -83,24 +84,24 @@ pub(crate) fn limits() -> Limits {
 /// answer, so its connection is only closed.
 pub(crate) async fn refuse(listener: Option<&TcpListener>, over_tls: bool) -> Infallible {
     let Some(listener) = listener else { return std::future::pending().await };
-    let places = Places::new(limits());
-    let turn_away = |stream| {
+    let slots = Slots::new(limits());
+    let reject = |stream| {
         if !over_tls {
             hang_up(stream, STARTING);
         }
     };
-    let mut acceptor = Acceptor::new(&places, listener, &turn_away);
+    let mut acceptor = Acceptor::new(&slots, listener, &reject);
     loop {
-        turn_away(acceptor.next().await.0);
+        reject(acceptor.next().await.0);
     }
 }
 
 impl RedisPort {
     pub(crate) fn new(pipeline: Pipeline, limits: Limits) -> Self {
-        let (places, backlogs) =
-            (Places::with_reserve(limits, pipeline.is_secured()), Quota::new(BLOCKS_OF_PORT));
+        let (slots, backlogs) =
+            (Slots::with_reserve(limits, pipeline.is_secured()), Quota::new(BLOCKS_OF_PORT));
         let (large, connections) = (Semaphore::new(MAX_LARGE), AtomicU64::new(1));
-        Self { pipeline, places, backlogs, cursors: Cursors::new(), large, connections }
+        Self { pipeline, slots, backlogs, cursors: Cursors::new(), large, connections }
     }
 
     /// Serves connections until `stop` becomes true, and then finishes the requests in progress.
@@ -112,18 +113,18 @@ impl RedisPort {
         second_runtime: Option<Handle>,
         mut stop: watch::Receiver<bool>,
     ) {
-        let (places, port) = (Arc::clone(&self.places), Arc::new(self));
+        let (slots, port) = (Arc::clone(&self.slots), Arc::new(self));
         let tls = keyring.map(|keyring| Tls::new(keyring, LIMITS.port, second_runtime.clone(), NEEDS_TLS));
         let (tls, threads) = (Arc::new(tls), Threads::new(second_runtime));
-        let turn_away = |stream| {
+        let reject = |stream| {
             if tls.is_none() {
                 hang_up(stream, format!("-ERR {FULL}\r\n").as_bytes());
             }
         };
-        let mut acceptor = Acceptor::new(&places, &listener, &turn_away);
+        let mut acceptor = Acceptor::new(&slots, &listener, &reject);
         let mut revocations = pin!(port.follow_revocations());
         loop {
-            let (stream, place) = tokio::select! {
+            let (stream, free) = tokio::select! {
                 // An error means that the sender was dropped. Then the server has to stop, too.
                 _ = stop.wait_for(|stop| *stop) => break,
                 accepted = acceptor.next() => accepted,
@@ -132,9 +133,9 @@ impl RedisPort {
             // If this fails, replies may be a little later.
             let _ = stream.set_nodelay(true);
             let (port, tls) = (Arc::clone(&port), Arc::clone(&tls));
-            places.open(place, |seat| {
+            slots.open(free, |slot| {
                 threads.spawn(stream, async move |stream, _| {
-                    let stall = Arc::clone(&seat.activity.stall);
+                    let stall = Arc::clone(&slot.activity.stall);
                     let address = port.pipeline.is_secured().then(|| stream.peer_addr().ok()).flatten();
                     let stream = match &*tls {
                         None => Stream::plain(stream, stall),
@@ -145,7 +146,7 @@ impl RedisPort {
                         },
                     };
                     let id = port.connections.fetch_add(1, Ordering::Relaxed);
-                    match Connection::new(&port, id, address, stream, Arc::new(seat)).serve().await {
+                    match Connection::new(&port, id, address, stream, Arc::new(slot)).serve().await {
                         Ok(None) => {}
                         Ok(Some((stream, last_reply))) => hang_up_stream(stream, last_reply),
                         Err(error) => tracing::debug!(%error, "redis connection failed"),
@@ -154,14 +155,14 @@ impl RedisPort {
             });
         }
         drop(listener);
-        places.close().await;
+        slots.close().await;
     }
 
     /// Ends the connections and the cursors of tokens that have ended.
     async fn follow_revocations(&self) -> Infallible {
-        let held = || &self.places.tokens() | &self.cursors.tokens();
+        let held = || &self.slots.tokens() | &self.cursors.tokens();
         let end = |tokens: &_| {
-            self.places.end_held_by(tokens);
+            self.slots.end_held_by(tokens);
             self.cursors.end_held_by(tokens);
         };
         self.pipeline.follow_revocations(held, end).await
@@ -182,7 +183,7 @@ impl RedisPort {
             return Ok(ErrorResponse::from(missing).into());
         }
         let claimant = match read {
-            Read::Scan(_) => Claimant::of(reader, caller, user)?,
+            Read::Scan(_) => user.claimant(reader, caller)?,
             _ => Claimant::default(),
         };
         let answer = reader.view(Redis::NAME, |view| self.answer(view, read, claimant))?;

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use crate::ports::{MARK, is_utf16};
+use quorate_ports::pipelined::{MARK, is_utf16};
 
 /// Maximum size of a request, in bytes. A value has at most 256 KiB.
 pub(super) const MAX_REQUEST: usize = 1 << 20;

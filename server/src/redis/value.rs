@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use quorate_api::problem::{Outcome, code};
 use quorate_machine::secrets;
 
-use crate::ports::ErrorResponse;
+use quorate_ports::ErrorResponse;
 
 /// The version of the protocol that a connection uses. `HELLO` changes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -2,7 +2,7 @@
 //! save it, and tokens in the wrong place.
 
 use super::*;
-use crate::ports::origin::Allowed;
+use quorate_ports::origin::Allowed;
 
 #[tokio::test]
 async fn numbers_out_of_range_become_the_nearest_valid_one() {

@@ -7,10 +7,10 @@ use tokio::sync::watch;
 use super::*;
 use crate::backups::Backups;
 use crate::http::{self, HttpOptions};
-use crate::ports::origin::Allowed;
-use crate::ports::places::Limits;
 use crate::redis::RedisPort;
-use crate::transcript::Transcript;
+use quorate_ports::origin::Allowed;
+use quorate_ports::slots::Limits;
+use quorate_ports::transcript::Transcript;
 
 /// A further port of a server, with low limits.
 struct SmallPort {
@@ -31,7 +31,7 @@ impl SmallPort {
         (secured, pipeline, TcpListener::bind("127.0.0.1:0").await.unwrap())
     }
 
-    /// It has three places, of these two for watches, and one spare place.
+    /// It has three slots, of these two for watches, and one spare slot.
     async fn http(share: &str) -> (Secured, Self) {
         let (secured, pipeline, listener) = Self::server(share).await;
         let (address, (stop, stopped)) = (listener.local_addr().unwrap().to_string(), watch::channel(false));
@@ -52,10 +52,10 @@ impl SmallPort {
         (secured, Self { address, _stop: stop })
     }
 
-    async fn redis(share: &str, places: usize) -> (Secured, Self) {
+    async fn redis(share: &str, slots: usize) -> (Secured, Self) {
         let (secured, pipeline, listener) = Self::server(share).await;
         let (address, (stop, stopped)) = (listener.local_addr().unwrap().to_string(), watch::channel(false));
-        let limits = Limits { port: "redis", places, spare: 0, silence: 600, stall: 600 };
+        let limits = Limits { port: "redis", slots, spare: 0, silence: 600, stall: 600 };
         tokio::spawn(RedisPort::new(pipeline, limits).serve(listener, None, None, stopped));
         (secured, Self { address, _stop: stop })
     }
@@ -122,11 +122,11 @@ async fn administrators_have_a_reserve_of_watches_and_http_connections() {
         ("ada", WATCH, 200),
         ("bob", WATCH, 429),
         ("admin", WATCH, 200),
-        // Only the spare place is left.
+        // Only the spare slot is left.
         ("bob", READ, 503),
         ("bob", "GET /v1/status", 200),
         ("admin", WATCH, 200),
-        // Only the reserved places are left.
+        // Only the reserved slots are left.
         ("bob", "GET /v1/status", 503),
         ("unknown", "GET /healthz", 503),
         ("admin", READ, 200),

@@ -36,7 +36,7 @@ use super::common::ReadName;
 use super::connect::{TargetFlags, runtime};
 use super::output::{CliError, Exit, Output};
 use crate::config::{self, Config};
-use crate::signals;
+use quorate_agent::process::signals;
 
 const EXAMPLE: &str = "\
 Examples:

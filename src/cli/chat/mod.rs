@@ -30,7 +30,7 @@ use super::output::{CliError, Exit, Output};
 use super::terminal::cell;
 use crate::config::{self, Config};
 use crate::services::chat::{DEFAULT_DEVICE, MAX_TEXT_BYTES, check_name};
-use crate::signals::Signals;
+use quorate_agent::process::signals::Signals;
 
 /// Default time after which the cluster logs a killed client out.
 const SESSION_TTL: Duration = Duration::from_secs(10);

@@ -16,21 +16,21 @@ use quorate_api::problem::{Outcome, Problem, code};
 use quorate_client::{CacheStats, Client, Error, Exchange, OrdersQuery};
 use quorate_machine::number::whole;
 use quorate_machine::registry::strict;
-use quorate_server::http::input;
-use quorate_server::outlet;
-use quorate_server::ports::ClusterHeader;
-use quorate_server::ports::Port;
-use quorate_server::ports::bind_hint;
-use quorate_server::ports::origin::Allowed;
-use quorate_server::ports::who::{Kind, alive};
+use quorate_ports::ClusterHeader;
+use quorate_ports::Port;
+use quorate_ports::bind_hint;
+use quorate_ports::identity::{Kind, alive};
+use quorate_ports::input;
+use quorate_ports::origin::Allowed;
+use quorate_ports::outlet;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::net::TcpListener;
 
 use super::Caching;
 use crate::cli::output::{CliError, Exit, Output};
-use crate::detectors::{terminated, web};
 use crate::services::exchange::Side;
+use quorate_agent::detectors::{terminated, web};
 
 /// Error detail for an unknown path or method.
 const ADDRESSES: &str = "unknown path or method; this front end has GET /stocks/{name}, POST /orders, \

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::maybe_done;
 use quorate_client::{Attempt, Failed, Task};
-use quorate_server::outlet;
+use quorate_ports::outlet;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
@@ -22,10 +22,10 @@ use tokio::process::{Child, Command};
 use tokio::time::{interval, sleep, timeout};
 
 use super::scratch::Scratch;
-use crate::children::{self, Own};
 use crate::cli::output::CliError;
 use crate::config;
 use crate::services::jobs::MAX_RESULT_BYTES;
+use quorate_agent::process::children::{self, Own};
 
 /// Interval at which the worker reads the command's progress file.
 const LOOK: Duration = Duration::from_millis(500);

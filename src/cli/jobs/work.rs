@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_client::{Client, DEFAULT_LEASE, Stop, Tally, WorkerEvent};
 use quorate_machine::span;
-use quorate_server::outlet;
+use quorate_ports::outlet;
 use serde_json::json;
 use tokio::sync::watch;
 
@@ -17,7 +17,7 @@ use super::show::{counted, word};
 use crate::cli::output::{CliError, Exit, Output};
 use crate::config;
 use crate::services::jobs::{MAX_LEASE_MS, MIN_LEASE_MS, SLOTS};
-use crate::signals::{Received, Signals};
+use quorate_agent::process::signals::{Received, Signals};
 
 #[derive(Debug, Args)]
 #[command(after_help = super::WORK_EXAMPLE)]

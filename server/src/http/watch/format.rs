@@ -3,7 +3,8 @@
 use quorate_machine::Position;
 use quorate_service::Event;
 
-use crate::http::options::{Events, event_data};
+use crate::http::options::event_data;
+use quorate_ports::sse::Events;
 
 /// How a watch wants its events. A URL chooses this with `events=…` and `ints=…`.
 #[derive(Debug, Clone, Copy, Default)]

@@ -27,14 +27,16 @@ use quorate_service::{Event, Names};
 use self::format::Format;
 pub(super) use self::hub::Hub;
 use self::hub::{GROUPS, News, Next, Subscription};
-use super::input;
-use super::options::{Events, StringInts, UNBUFFERED};
+use super::options::StringInts;
 use super::{Answer, App, Shared};
-use crate::access::{Caller, Missing, User};
+use crate::access::User;
 use crate::pipeline::{NO_PRIMARY_PATIENCE, find_service};
-use crate::ports::ErrorResponse;
-use crate::ports::threads::{Load, Uncounted};
-use crate::shares::Permit;
+use quorate_ports::ErrorResponse;
+use quorate_ports::input;
+use quorate_ports::shares::Permit;
+use quorate_ports::sse::{Events, UNBUFFERED};
+use quorate_ports::threads::{Load, Uncounted};
+use quorate_ports::{Caller, Missing};
 
 /// Maximum number of topics in one watch.
 const MAX_TOPICS: usize = 16;

@@ -1,0 +1,117 @@
+//! The process of a server that a local fault detector launched or adopted.
+
+use std::ffi::{OsStr, OsString};
+use std::future::pending;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
+
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use tokio::process::{Child, Command};
+use tokio::sync::oneshot;
+
+use crate::process::children::{self, Own};
+
+/// A process with its file descriptor (pidfd). Signals go to the descriptor, because the system can
+/// reuse the pid for another process.
+#[derive(Debug)]
+pub(super) struct Process {
+    pid: u32,
+    descriptor: OwnedFd,
+    end: End,
+}
+
+/// Returns the path of the installed program. If an upgrade replaced the running file, Linux
+/// appends ` (deleted)` to its path.
+fn current(program: PathBuf) -> PathBuf {
+    match program.as_os_str().as_bytes().strip_suffix(b" (deleted)") {
+        Some(path) => OsStr::from_bytes(path).into(),
+        None => program,
+    }
+}
+
+/// How the detector learns that the process has exited.
+#[derive(Debug)]
+enum End {
+    /// A child of this process.
+    Child { child: Child, _own: Own },
+    /// An adopted process. A thread waits for its descriptor, and sends a message when it exits.
+    Adopted(oneshot::Receiver<()>),
+}
+
+impl Process {
+    /// Launches this program with `arguments`. The new process survives if its parent is killed.
+    pub(super) fn launch(arguments: &[OsString]) -> io::Result<Self> {
+        let mut command = Command::new(current(std::env::current_exe()?));
+        // In a process group of its own, the server does not get Ctrl-C from the terminal. The
+        // detector stops it.
+        let (mut child, own) = children::spawn(command.args(arguments).process_group(0))?;
+        let pid = child.id().ok_or_else(|| io::Error::other("the process has already exited"))?;
+        match descriptor(pid) {
+            Ok(descriptor) => Ok(Self { pid, descriptor, end: End::Child { child, _own: own } }),
+            Err(error) => {
+                // Without a descriptor, the process cannot be monitored.
+                child.start_kill()?;
+                Err(error)
+            }
+        }
+    }
+
+    /// Adopts a running process, which need not be a child of this one.
+    pub(super) fn adopt(pid: u32) -> io::Result<Self> {
+        let descriptor = descriptor(pid)?;
+        let watched = descriptor.try_clone()?;
+        let (ended, end) = oneshot::channel();
+        // tokio cannot wait for this descriptor without `unsafe` code.
+        std::thread::Builder::new().name("adopted".to_owned()).spawn(move || {
+            let mut watched = [PollFd::new(&watched, PollFlags::IN)];
+            while poll(&mut watched, None) == Err(rustix::io::Errno::INTR) {}
+            // The detector may be shutting down.
+            let _ = ended.send(());
+        })?;
+        Ok(Self { pid, descriptor, end: End::Adopted(end) })
+    }
+
+    pub(super) fn pid(&self) -> u32 {
+        self.pid
+    }
+
+    /// Waits until the process exits, and describes how it ended. Cancel safe.
+    pub(super) async fn ended(&mut self) -> String {
+        match &mut self.end {
+            End::Child { child, .. } => match child.wait().await {
+                Ok(status) => status.to_string(),
+                Err(e) => format!("unknown exit status: {e}"),
+            },
+            End::Adopted(end) => match end.await {
+                Ok(()) => "unknown exit status: the server was adopted".to_owned(),
+                // The thread failed. Missing heartbeats will show that the server is dead.
+                Err(_) => pending().await,
+            },
+        }
+    }
+
+    pub(super) fn signal(&self, signal: Signal) -> io::Result<()> {
+        Ok(pidfd_send_signal(&self.descriptor, signal)?)
+    }
+}
+
+fn descriptor(pid: u32) -> io::Result<OwnedFd> {
+    let number = i32::try_from(pid).ok().and_then(Pid::from_raw);
+    let number = number.ok_or_else(|| io::Error::other(format!("{pid} is not a valid pid")))?;
+    Ok(pidfd_open(number, PidfdFlags::empty())?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn launches_the_new_version_after_an_upgrade() {
+        let path = |text: &str| current(PathBuf::from(text));
+        assert_eq!(path("/usr/bin/quorate (deleted)"), PathBuf::from("/usr/bin/quorate"));
+        assert_eq!(path("/usr/bin/quorate"), PathBuf::from("/usr/bin/quorate"));
+    }
+}

@@ -1,0 +1,131 @@
+//! The processes of the local and the global fault detector. `quorate_control::detect` contains
+//! their decisions as pure code.
+
+pub mod gfd;
+pub(crate) mod guard;
+pub(crate) mod keys;
+pub(crate) mod lasting;
+pub mod lfd;
+mod watchers;
+pub mod web;
+
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use axum::http::HeaderMap;
+use bytes::Bytes;
+use quorate_api::problem::Problem;
+use quorate_api::view::Heartbeat;
+use quorate_ports::bind_hint;
+use quorate_ports::client::Client;
+use quorate_ports::identity::{self, Kind};
+use quorate_tls::KeyError;
+use reqwest::Url;
+use tokio::net::TcpListener;
+
+use crate::process::runtime::Runtime;
+use crate::process::signals::Signals;
+
+/// Number of times per heartbeat interval that a detector checks whether its peer is dead.
+const LOOKS: u32 = 5;
+
+/// The reason why a detector or manager stopped or did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum DetectorError {
+    /// The process cannot listen on an address.
+    #[error("cannot listen on {address}: {error}. {hint}", hint = bind_hint(.error))]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The system's error.
+        error: io::Error,
+    },
+    /// Another kind of process uses an address that a flag names.
+    #[error("{flag}: {what}. Give the --listen address of the right process")]
+    Mistaken {
+        /// The flag with the address.
+        flag: &'static str,
+        /// The process at the address, and the expected one.
+        what: String,
+    },
+    /// Another detector already uses the server's directory.
+    #[error(
+        "another local fault detector on this host already monitors the server in {0}. Stop that detector \
+         first, or give this one's server another directory (--data)"
+    )]
+    Claimed(String),
+    /// The keys in a server's directory cannot be used.
+    #[error("cannot use the keys in {0}: {1}")]
+    Keys(String, KeyError),
+    /// A system call failed.
+    #[error("{what}: {error}")]
+    System {
+        /// The operation that failed, such as `cannot start the runtime`.
+        what: &'static str,
+        /// The system's error.
+        error: io::Error,
+    },
+}
+
+/// Runs a detector or manager on a runtime with a single thread.
+///
+/// # Errors
+/// [`DetectorError`].
+pub fn run(detector: impl Future<Output = Result<(), DetectorError>>) -> Result<(), DetectorError> {
+    Runtime::on_this_thread()
+        .map_err(|error| DetectorError::System { what: "cannot start the runtime", error })?
+        .block_on(detector)
+}
+
+type BeatError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Sends a heartbeat, and returns the headers and the body of the answer.
+async fn beat(
+    client: &Client,
+    from: Kind,
+    url: &Url,
+    path: &str,
+    beat: &Heartbeat,
+    limit: Duration,
+) -> Result<(HeaderMap, Bytes), BeatError> {
+    let mut url = url.join(path)?;
+    url.set_query(Some(&serde_urlencoded::to_string(beat)?));
+    let answer = identity::signed(client.get(url), from).timeout(limit).send().await?.error_for_status()?;
+    Ok((answer.headers().clone(), answer.bytes().await?))
+}
+
+/// Returns the URL of a process in a secured cluster. Addresses in flags have no scheme, so `url` may
+/// begin with `http://`.
+pub fn over_tls(url: &str) -> String {
+    url.replacen("http://", "https://", 1)
+}
+
+/// Describes an error response: its status and its detail.
+pub async fn refused(answer: reqwest::Response) -> String {
+    format!("{}: {}", answer.status(), detail(answer).await)
+}
+
+/// Returns the detail of an error response, if a Quorate process sent it.
+pub(crate) async fn detail(answer: reqwest::Response) -> String {
+    match answer.json::<Problem>().await {
+        Ok(problem) if !problem.detail.is_empty() => problem.detail,
+        _ => "the process at this address does not know the request; check the address".to_owned(),
+    }
+}
+
+pub(crate) async fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), DetectorError> {
+    let failed = |error| DetectorError::Listen { address, error };
+    let listener = TcpListener::bind(address).await.map_err(failed)?;
+    let bound = listener.local_addr().map_err(failed)?;
+    Ok((listener, bound))
+}
+
+/// Waits for a signal to stop. The handlers are registered when this function is called. A program
+/// calls it before it reports its start, because a signal may follow that report at once.
+pub fn terminated() -> Result<impl Future<Output = ()>, DetectorError> {
+    let failed = |error| DetectorError::System { what: "cannot listen for signals", error };
+    let mut signals = Signals::listen().map_err(failed)?;
+    Ok(async move { signals.stop().await })
+}

@@ -1,0 +1,152 @@
+//! The HTTP server of the detectors, the manager and the exchange's front end. It expects few
+//! clients and small requests, and limits connections, times and sizes.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::extract::{DefaultBodyLimit, Request};
+use axum::http::header;
+use axum::middleware::{Next, from_fn};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{any, get};
+use quorate_api::problem::code;
+use quorate_ports::identity::Kind;
+use quorate_ports::input;
+use quorate_ports::slots::{Acceptor, Limits, Slots};
+use quorate_ports::tls::Tls;
+use quorate_ports::{ErrorResponse, Port, unify};
+use quorate_tls::Keyring;
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::time::timeout;
+use tower::ServiceExt as _;
+
+use super::guard::Guard;
+
+/// Connection limits of an HTTP port. A low limit on open files reduces them.
+pub const LIMITS: Limits = Limits { port: "http", slots: 256, spare: 32, silence: 30, stall: 20 };
+/// The port's share of the connections that the limit on open files allows, in quarters. The rest
+/// is for connections that this process opens.
+const QUARTERS: usize = 3;
+const MAX_BODY: usize = 64 << 10;
+/// Maximum time to receive a body after its head.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A thread for TLS handshakes. Each takes about a millisecond, so strangers could delay the
+/// heartbeats with them.
+struct Handshakes(Option<Runtime>);
+
+impl Handshakes {
+    /// Starts the thread. If that fails, the handshakes run on the thread of the heartbeats.
+    fn start() -> Self {
+        let mut builder = Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).thread_name("tls").enable_all().build();
+        if let Err(error) = &runtime {
+            tracing::warn!(%error, "cannot start a thread for TLS handshakes");
+        }
+        Self(runtime.ok())
+    }
+
+    fn handle(&self) -> Option<Handle> {
+        self.0.as_ref().map(|runtime| runtime.handle().clone())
+    }
+}
+
+impl Drop for Handshakes {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            // Unlike a plain drop, this does not wait for the thread, so a task may do it.
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// Serves `router` until the future is dropped. `kind` is the kind of this process. In a secured
+/// cluster, `secured` has the keys for TLS, and decides who may use the port.
+pub async fn serve(
+    listener: TcpListener,
+    kind: Kind,
+    router: Router,
+    port: Port,
+    secured: Option<(Keyring, Guard)>,
+) -> Infallible {
+    let (keyring, guard) = secured.unzip();
+    let handshakes = keyring.as_ref().map(|_| Handshakes::start());
+    let runtime = handshakes.as_ref().and_then(Handshakes::handle);
+    let port = port.secured(keyring.map(|keyring| Tls::http(keyring, LIMITS.port, runtime)));
+    let guard = Arc::new(guard);
+    let router = router
+        .route_layer(from_fn(input::no_session))
+        // A client that sends commands here by mistake gets an error that names the right port.
+        .route("/v1/{*path}", any(async move || not_a_server(kind)))
+        .route("/metrics", get(metrics).route_layer(from_fn(input::no_params)))
+        .layer(DefaultBodyLimit::max(MAX_BODY))
+        .layer(from_fn(whole));
+    let (slots, port) = (Slots::new(LIMITS.within(QUARTERS)), Arc::new(port));
+    let reject = |stream| port.reject(stream);
+    let mut acceptor = Acceptor::new(&slots, &listener, &reject);
+    loop {
+        let (stream, free) = acceptor.next().await;
+        let (router, port, guard) = (router.clone(), Arc::clone(&port), Arc::clone(&guard));
+        slots.open(free, |slot| {
+            let serving = async move {
+                port.serve(stream, slot, async |request| {
+                    let (head, body) = request.into_parts();
+                    if let Some(guard) = &*guard
+                        && let Err(problem) = guard.check(&head).await
+                    {
+                        return problem.into_response();
+                    }
+                    let request = Request::from_parts(head, body);
+                    let Ok(response) = router.clone().oneshot(request).await;
+                    unify(response).await
+                })
+                .await;
+            };
+            tokio::spawn(serving).abort_handle()
+        });
+    }
+}
+
+/// Answers a request that is meant for a server. The error code makes a Quorate client try its next
+/// address.
+fn not_a_server(kind: Kind) -> Response {
+    let text = format!(
+        "{kind} listens here, and it has nothing at this path. Send commands and queries to the --listen \
+         address of a server"
+    );
+    ErrorResponse::new(404, code::NOT_A_SERVER, text).into_response()
+}
+
+/// `GET /metrics`, in the text format of Prometheus.
+async fn metrics() -> Response {
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], quorate_ports::outlet::lost_lines())
+        .into_response()
+}
+
+/// Reads the whole body before the request is handled.
+async fn whole(request: Request, next: Next) -> Response {
+    if let Err(problem) =
+        input::check_headers(request.headers()).and_then(|()| input::check_bodiless(&request))
+    {
+        return problem.into_response();
+    }
+    let (head, body) = request.into_parts();
+    match timeout(BODY_TIMEOUT, to_bytes(body, MAX_BODY)).await {
+        Ok(Ok(body)) => next.run(Request::from_parts(head, Body::from(body))).await,
+        Ok(Err(_)) => {
+            let text = format!(
+                "the body cannot be read or exceeds {MAX_BODY} bytes: nothing was done; send a smaller one"
+            );
+            ErrorResponse::new(413, code::TOO_LARGE, text).into_response()
+        }
+        Err(_) => {
+            let text =
+                format!("the body did not arrive within {BODY_TIMEOUT:?}: nothing was done; send it again");
+            ErrorResponse::new(408, code::BAD_REQUEST, text).into_response()
+        }
+    }
+}

@@ -1,0 +1,379 @@
+//! Observes the cluster: its status, as the primary reports it, and the view of the global fault
+//! detector.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use quorate_api::cluster::{ClusterStatus, MemberStatus};
+use quorate_api::status::{Role, ServerState};
+use quorate_client::internals::events;
+use quorate_cluster::node::CAUGHT_UP;
+use quorate_control::detect::accrual::Health;
+use quorate_control::detect::view::View;
+use quorate_control::hashes::DIFFER;
+use quorate_control::policy::{
+    self, Change, Down, Lasting, Look, Member, Observer, Other, Part, Seen, Watch, missing,
+};
+use quorate_machine::Settings;
+use quorate_ports::client::{Client, chain};
+use quorate_ports::identity::{Kind, signed};
+use quorate_ports::probe::mistaken;
+use quorate_ports::views::read_view;
+use reqwest::Url;
+use reqwest::header::CONTENT_TYPE;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::detectors::gfd::MANAGER;
+use crate::detectors::lasting::LastingProblem;
+use crate::detectors::{DetectorError, refused};
+
+/// Maximum time to wait for a server's answer. The server itself waits up to half a second for each
+/// of the others.
+const ASK: Duration = Duration::from_secs(2);
+/// Maximum time to wait for the last known primary. Then the manager asks all servers.
+const ASK_PRIMARY: Duration = Duration::from_millis(800);
+/// Time that a new primary gets to reach the other servers. A server that it has not reached in its
+/// term counts as gone only after this time, or when the view shows it as dead.
+const FIRST_CONTACT: Duration = Duration::from_secs(5);
+/// Pause before the manager connects to the global detector again.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// The part of `GET /v1/cluster` that decisions need.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Cluster {
+    pub(super) cluster_id: String,
+    pub(super) term: u64,
+    /// The name of the primary.
+    pub(super) primary: Option<String>,
+    pub(super) repaired: bool,
+    /// The membership's log id.
+    pub(super) membership: String,
+    joint: bool,
+    pub(super) servers: Vec<Server>,
+    strays: Vec<String>,
+    /// How the state hashes differ. The manager only reports this: it cannot know who is right.
+    difference: Option<String>,
+    pub(super) settings: Settings,
+}
+
+/// One member of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Server {
+    pub(super) name: String,
+    pub(super) node_id: u64,
+    pub(super) url: String,
+    role: Role,
+    voter: bool,
+    pub(super) ready: bool,
+    lag: Option<u64>,
+    /// Whether the primary has contact with this server.
+    heard: Option<bool>,
+    state: Option<ServerState>,
+    /// Milliseconds since the primary's last contact with this server; `None` if there was no
+    /// contact in the current term.
+    silent_ms: Option<u64>,
+}
+
+impl Server {
+    fn read(member: MemberStatus) -> Option<Self> {
+        let MemberStatus { server, lag, voter, heard, silent_ms, reason: _ } = member;
+        Some(Self {
+            name: server.name,
+            node_id: server.node_id?,
+            url: server.url?,
+            role: server.role?,
+            voter: voter?,
+            ready: server.ready?,
+            lag,
+            heard,
+            state: server.state,
+            silent_ms,
+        })
+    }
+}
+
+impl Cluster {
+    /// Returns `None` if a field is missing that decisions need.
+    fn read(status: ClusterStatus) -> Option<Self> {
+        Some(Self {
+            cluster_id: status.cluster_id?,
+            term: status.term?,
+            primary: status.primary,
+            // Older servers have no `repaired`; their `settled` has the same meaning.
+            repaired: status.repaired.or(status.settled)?,
+            membership: status.membership.log_id?,
+            joint: status.membership.joint,
+            servers: status.servers.into_iter().map(Server::read).collect::<Option<_>>()?,
+            strays: status.strays.unwrap_or_default(),
+            difference: status.missing.into_iter().find(|missing| missing.starts_with(DIFFER)),
+            settings: Settings { revision: status.settings_revision?, values: status.settings },
+        })
+    }
+
+    /// Returns the primary, if it answered the server that sent this status.
+    pub(super) fn leader(&self) -> Option<&Server> {
+        self.servers.iter().find(|server| server.role == Role::Primary || self.leads_as_witness(server))
+    }
+
+    /// Returns what is missing for full redundancy, according to the servers and the view.
+    pub(super) fn missing(&self, view: Option<&View>) -> Vec<String> {
+        let parts = self.servers.iter().map(|server| Part {
+            name: &server.name,
+            witness: server.role == Role::Witness,
+            voter: server.voter,
+            ready: server.ready,
+        });
+        let watch = view.map_or(Watch::Away("the global fault detector does not answer"), Watch::View);
+        let mut missing =
+            missing(self.settings.target_size(), &parts.collect::<Vec<_>>(), &self.strays, watch);
+        missing.extend(self.difference.clone());
+        missing
+    }
+
+    fn leads_as_witness(&self, server: &Server) -> bool {
+        server.role == Role::Witness && Some(&server.name) == self.primary.as_ref() && server.ready
+    }
+}
+
+/// Asks the last known primary for the cluster's status. If there is no answer that names a
+/// reachable primary, asks all servers, and uses the answer with the latest term.
+///
+/// `ours` is the id of the managed cluster, if it is known. Answers of other clusters are ignored;
+/// the second return value is the id of such a cluster.
+pub(super) async fn cluster(
+    client: &Client,
+    urls: &mut Vec<String>,
+    ours: Option<&str>,
+) -> (Option<Cluster>, Option<String>) {
+    let foreign = RefCell::new(None);
+    let known = |cluster: &Cluster| {
+        let known = ours.is_none_or(|ours| cluster.cluster_id == ours);
+        if !known {
+            foreign.replace(Some(cluster.cluster_id.clone()));
+        }
+        known
+    };
+    let mut best = match urls.first() {
+        Some(first) => timeout(ASK_PRIMARY, ask(client, first)).await.ok().flatten().filter(known),
+        None => None,
+    };
+    if best.as_ref().is_none_or(|cluster| cluster.leader().is_none()) {
+        let answers = join_all(urls.iter().map(|url| ask(client, url))).await;
+        let answers = answers.into_iter().flatten().filter(known);
+        best = answers.chain(best).max_by_key(|cluster| (cluster.leader().is_some(), cluster.term));
+    }
+    if let Some(leader) = best.as_ref().and_then(Cluster::leader) {
+        urls.retain(|url| *url != leader.url);
+        urls.insert(0, leader.url.clone());
+    }
+    (best, foreign.into_inner())
+}
+
+async fn ask(client: &Client, url: &str) -> Option<Cluster> {
+    let answer = async {
+        let answer = client.get(format!("{url}/v1/cluster")).timeout(ASK).send().await?.error_for_status()?;
+        answer.json::<ClusterStatus>().await
+    };
+    let status: reqwest::Result<ClusterStatus> = answer.await;
+    let cluster = status.map_err(|error| error.to_string()).and_then(|status| {
+        Cluster::read(status).ok_or_else(|| "its status lacks a field that the manager needs".to_owned())
+    });
+    cluster.inspect_err(|error| tracing::debug!(error, url, "no cluster status from server")).ok()
+}
+
+/// Subscribes to the view, and updates `view`; it is `None` while the global detector does not
+/// answer. Returns only if another process uses the global detector's address at the start, because
+/// then waiting does not help.
+pub(super) async fn follow(client: Client, gfd: Url, view: watch::Sender<Option<View>>) -> DetectorError {
+    let url = format!("{gfd}v1/view/watch?from={MANAGER}");
+    let mut followed = false;
+    let mut problem = LastingProblem::default();
+    loop {
+        let answer = match timeout(ASK, signed(client.get(&url), Kind::Rm).send()).await {
+            Ok(Ok(answer)) if is_stream(&answer) => Ok(answer),
+            Ok(Ok(answer)) => Err(timeout(ASK, refused(answer))
+                .await
+                .unwrap_or_else(|_| format!("no answer within {ASK:?}"))),
+            Ok(Err(error)) => Err(chain(&error)),
+            Err(_) => Err(format!("no answer within {ASK:?}")),
+        };
+        match answer {
+            Ok(answer) => {
+                followed = true;
+                problem.ended();
+                tracing::info!(%gfd, "subscribed to the view");
+                let mut events = events(answer);
+                while let Some(Ok(event)) = events.next().await {
+                    let data = event.data.unwrap_or_default();
+                    let now = serde_json::from_str(&data).map_err(|error| error.to_string());
+                    match now.and_then(read_view) {
+                        Ok(now) => drop(view.send_replace(Some(now))),
+                        Err(error) => tracing::warn!(error, "invalid view received"),
+                    }
+                }
+                tracing::warn!(%gfd, "view stream ended, reconnecting");
+            }
+            Err(mut error) => {
+                if let Some(what) = mistaken(&client, &gfd, Kind::Gfd, ASK).await {
+                    if !followed {
+                        return DetectorError::Mistaken { flag: "--gfd", what };
+                    }
+                    error = what;
+                }
+                if problem.found(&error, Instant::now()) {
+                    tracing::warn!(error, %gfd, "cannot subscribe to the view, retrying");
+                }
+            }
+        }
+        view.send_if_modified(|view| view.take().is_some());
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+fn is_stream(answer: &reqwest::Response) -> bool {
+    let kind = answer.headers().get(CONTENT_TYPE);
+    answer.status().is_success() && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"))
+}
+
+/// Combines the cluster's status and the view into the input of the policy. `settings` are the last
+/// known settings.
+pub(super) fn seen(
+    cluster: Option<&Cluster>,
+    view: Option<&View>,
+    settings: Option<&Settings>,
+    observer: &mut Observer,
+    refused: Vec<(Change, String)>,
+    now: Instant,
+) -> Seen {
+    let dead = |name: &str| {
+        view.and_then(|view| view.member(name)).is_some_and(|member| member.state == Health::Dead)
+    };
+    let other = |server: &Server| other(cluster?, server, view?);
+    let primary = cluster.and_then(Cluster::leader).map(|leader| leader.node_id);
+    let servers = || cluster.into_iter().flat_map(|cluster| &cluster.servers);
+    let looks = servers().map(|server| {
+        let heard = server.heard == Some(true);
+        let steady = server.ready && server.lag.is_some_and(|lag| lag <= CAUGHT_UP);
+        let view_dead = dead(&server.name) || other(server).is_some();
+        let look = Look { view_dead, silent: primary.is_some() && !heard, steady };
+        (server.node_id, look)
+    });
+    let looks = looks.collect();
+    let lasting = observer.look(&looks, now);
+    let members = servers().map(|server| {
+        let Lasting { view_dead, silent, steady } = lasting.get(&server.node_id).copied().unwrap_or_default();
+        let (id, name, voter) = (server.node_id, server.name.clone(), server.voter);
+        let (witness, fenced, other) =
+            (server.role == Role::Witness, server.state == Some(ServerState::Fenced), other(server));
+        Member { id, name, witness, voter, view_dead, other, silent, steady, fenced }
+    });
+    let members = members.collect();
+    let down = view.into_iter().flat_map(|view| &view.members);
+    // A server that has not run since its detector started is launched by that detector, unless it is
+    // held down.
+    let down = down.filter(|member| member.state == Health::Dead && (member.incarnation > 0 || member.held));
+    let down = down.map(|member| {
+        let (name, incarnation) = (member.name.clone(), member.incarnation);
+        Down { name, incarnation, held: member.held }
+    });
+    Seen {
+        settings: policy_settings(settings),
+        view: view.is_some(),
+        primary,
+        joint: cluster.is_some_and(|cluster| cluster.joint),
+        members,
+        down: down.collect(),
+        strays: cluster.map(|cluster| cluster.strays.clone()).unwrap_or_default(),
+        refused,
+    }
+}
+
+/// Returns the settings for the policy, or the defaults while the cluster's settings are unknown.
+fn policy_settings(settings: Option<&Settings>) -> policy::Settings {
+    let defaults = Settings::default();
+    let settings = settings.unwrap_or(&defaults);
+    policy::Settings {
+        target_size: settings.target_size(),
+        stabilization: settings.stabilization(),
+        relaunch: settings.relaunch(),
+    }
+}
+
+/// Returns the replica that runs under the name of this server, if it is another one. A replica
+/// that is still starting does not report its identity, and counts as this server.
+fn other(cluster: &Cluster, server: &Server, view: &View) -> Option<Other> {
+    let member = view.member(&server.name).filter(|member| member.state != Health::Dead)?;
+    let replica = member.replica.as_ref()?;
+    match replica.cluster_id == cluster.cluster_id {
+        true => (replica.node_id != server.node_id).then_some(Other::Node(replica.node_id)),
+        false => Some(Other::Foreign),
+    }
+}
+
+/// Returns the names of the live data servers, and for each whether it is a voter that is ready and
+/// has caught up.
+pub(super) fn present<'a>(
+    seen: &'a Seen,
+    cluster: Option<&Cluster>,
+    view: Option<&View>,
+) -> BTreeMap<&'a str, bool> {
+    let dead = |name: &str| view.is_some_and(|view| !view.alive().any(|alive| alive == name));
+    let servers = || cluster.into_iter().flat_map(|cluster| &cluster.servers);
+    let heard_before = |id: u64| servers().any(|server| server.node_id == id && server.silent_ms.is_some());
+    let missed = |member: &Member| {
+        member.silent.is_some_and(|silent| silent >= FIRST_CONTACT || heard_before(member.id))
+    };
+    let present =
+        seen.members.iter().filter(|member| !member.witness && !missed(member) && !dead(&member.name));
+    present.map(|member| (member.name.as_str(), member.voter && member.steady.is_some())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns the status of a cluster whose primary is S2. `silent` and `heard` are the fields
+    /// `silent_ms` and `heard` of S1 and S3.
+    fn cluster(silent: [Option<u64>; 2], heard: [bool; 2]) -> Cluster {
+        let server = |id: u64, role: &str, heard: bool, silent_ms: Option<u64>| {
+            json!({"name": format!("S{id}"), "node_id": id, "url": "", "role": role, "voter": true, "ready": true,
+                   "lag": 0, "heard": heard, "silent_ms": silent_ms})
+        };
+        let body = json!({
+            "cluster_id": "c", "term": 2, "primary": "S2", "settled": true,
+            "membership": {"log_id": "1-1", "joint": false}, "strays": [], "settings": {}, "settings_revision": 0,
+            "servers": [server(1, "backup", heard[0], silent[0]), server(2, "primary", true, None),
+                        server(3, "backup", heard[1], silent[1])],
+        });
+        Cluster::read(serde_json::from_value(body).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn a_new_primary_has_time_to_reach_the_other_servers() {
+        let (mut observer, begin) = (Observer::default(), Instant::now());
+        let mut look = |cluster: &Cluster, secs: u64| -> String {
+            let now = begin + Duration::from_secs(secs);
+            let seen = seen(Some(cluster), None, None, &mut observer, Vec::new(), now);
+            present(&seen, Some(cluster), None).into_keys().collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(
+            look(&cluster([None, None], [false, false]), 0),
+            "S1 S2 S3",
+            "the primary was just elected"
+        );
+        assert_eq!(look(&cluster([None, Some(20)], [false, true]), 1), "S1 S2 S3");
+        assert_eq!(
+            look(&cluster([None, Some(2_000)], [false, false]), 2),
+            "S1 S2",
+            "the primary lost contact with S3"
+        );
+        assert_eq!(look(&cluster([None, Some(20)], [false, true]), 4), "S1 S2 S3");
+        assert_eq!(look(&cluster([None, Some(20)], [false, true]), 6), "S2 S3", "no contact with S1 for 5 s");
+    }
+}

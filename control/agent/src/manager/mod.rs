@@ -1,0 +1,342 @@
+//! The replication manager. It observes the cluster and the view, and makes the changes that
+//! `quorate_control::policy` decides, one at a time.
+//!
+//! A manager stores nothing: after a restart, it gets all information from the servers and the
+//! global fault detector. Several managers may run. Each request for a change names the membership
+//! and the settings on which the decision was based. So if two managers decide the same change, the
+//! cluster makes it once.
+
+mod act;
+mod http;
+mod look;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_control::detect::view::View;
+use quorate_control::policy::{Change, Down, Observer, Plan, Seen, plan};
+use quorate_machine::Settings;
+use quorate_ports::Port;
+use quorate_ports::client::Client;
+use quorate_ports::identity::Kind;
+use quorate_ports::origin::Allowed;
+use quorate_ports::transcript::Transcript;
+use reqwest::Url;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{MissedTickBehavior, interval};
+
+use self::act::{Act, Failed};
+use self::http::Published;
+use self::look::{Cluster, Server};
+use crate::detectors::guard::{Guard, Servers};
+use crate::detectors::{DetectorError, keys, listen, terminated, web};
+
+const NAME: &str = "RM";
+/// Maximum time between two observations of the cluster. A change of the view causes one at once.
+const LOOK: Duration = Duration::from_millis(500);
+/// Time before the manager requests a change again that the cluster refused.
+const REFUSED_FOR: Duration = Duration::from_secs(5);
+/// The manager repeats a launch request if the server is not in the view after this time.
+const LAUNCH_AGAIN: Duration = Duration::from_secs(2);
+
+/// The parsed arguments of `quorate rm`.
+#[derive(Debug, Clone)]
+pub struct RmArgs {
+    /// The address to listen on.
+    pub listen: SocketAddr,
+    /// The URL of the global fault detector.
+    pub gfd: Url,
+    /// The mode to set once, `active` or `passive`. `None`: no change.
+    pub mode: Option<String>,
+    /// Whether to change nothing, and only show the plan.
+    pub dry_run: bool,
+    /// Prints the live and ready servers on stdout.
+    pub transcript: Transcript,
+    /// The origins and host names that requests may have.
+    pub allowed: Allowed,
+    /// The data directory of this host's server or witness. The manager uses its keys.
+    pub identity: Option<PathBuf>,
+}
+
+struct Manager {
+    args: RmArgs,
+    client: Client,
+    observer: Observer,
+    /// The last known settings of the cluster. They stay valid while no server answers.
+    settings: Option<Settings>,
+    /// URLs of servers, that of the last known primary first.
+    urls: Vec<String>,
+    /// The cluster's id, once it is known.
+    cluster_id: Option<String>,
+    /// The id of another cluster that the manager has already reported.
+    foreign: Option<String>,
+    /// The change in progress.
+    doing: Option<Doing>,
+    /// Changes that the cluster refused, with the time and the reason.
+    refused: Vec<(Instant, Change, String)>,
+    /// By server name: the dead incarnation for which a launch was requested, and when.
+    asked: BTreeMap<String, (u64, Instant)>,
+    published: watch::Sender<Published>,
+    printed: Option<Vec<String>>,
+    ready: BTreeSet<String>,
+}
+
+/// A change in progress.
+struct Doing {
+    change: Change,
+    what: String,
+    /// The URL of the primary that makes the change.
+    leader: String,
+    task: JoinHandle<Result<(), Failed>>,
+}
+
+/// The texts of the log lines about a change.
+struct LogTexts {
+    begun: &'static str,
+    done: &'static str,
+    failed: &'static str,
+}
+
+impl LogTexts {
+    fn of(change: &Change) -> Self {
+        match change {
+            Change::Transfer { .. } => Self {
+                begun: "transferring leadership",
+                done: "leadership transferred",
+                failed: "leadership transfer failed",
+            },
+            _ => Self {
+                begun: "changing membership",
+                done: "membership changed",
+                failed: "membership change failed",
+            },
+        }
+    }
+}
+
+/// Runs a replication manager until SIGTERM, SIGINT or SIGQUIT.
+///
+/// # Errors
+/// [`DetectorError`].
+pub async fn run(args: RmArgs) -> Result<(), DetectorError> {
+    let (listener, address) = listen(args.listen).await?;
+    let keyring = match &args.identity {
+        Some(dir) => keys::find(dir, true).await?,
+        None => None,
+    };
+    let client = keys::client(&keys::known(keyring.as_ref()))?;
+    let published = watch::Sender::new(Published::new(args.dry_run));
+    let (view, views) = watch::channel(None);
+    let following = look::follow(client.clone(), args.gfd.clone(), view);
+    let router = http::router(Arc::new(http::Shared { published: published.subscribe() }));
+    let known = published.subscribe();
+    let port = Port::new(args.allowed.clone(), |_, _| true, move || known.borrow().cluster());
+    let known = published.subscribe();
+    let servers: Servers = Box::new(move || Box::pin(std::future::ready(known.borrow().urls())));
+    let secured = keyring.clone().map(|keyring| (keyring.clone(), Guard::new(keyring, servers)));
+    let serving = web::serve(listener, Kind::Rm, router, port, secured);
+    let stopped = terminated()?;
+    tracing::info!(listen = %address, gfd = %args.gfd, dry_run = args.dry_run, "replication manager started");
+    let manager = Manager {
+        args,
+        client,
+        observer: Observer::default(),
+        settings: None,
+        urls: Vec::new(),
+        cluster_id: None,
+        foreign: None,
+        doing: None,
+        refused: Vec::new(),
+        asked: BTreeMap::new(),
+        published,
+        printed: None,
+        ready: BTreeSet::new(),
+    };
+    tokio::select! {
+        never = serving => match never {},
+        never = keys::follow(keyring) => match never {},
+        error = following => Err(error),
+        never = manager.run(views) => match never {},
+        () = stopped => Ok(()),
+    }
+}
+
+impl Manager {
+    async fn run(mut self, mut views: watch::Receiver<Option<View>>) -> std::convert::Infallible {
+        let mut looks = interval(LOOK);
+        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        self.print_members(Vec::new());
+        loop {
+            tokio::select! {
+                _ = looks.tick() => {}
+                Ok(()) = views.changed() => {}
+                result = done(&mut self.doing) => {
+                    // Waits for the next observation, which shows the effect of the change.
+                    // Otherwise, the manager could request the same change again.
+                    self.finished(result);
+                    continue;
+                }
+            }
+            let view = views.borrow_and_update().clone();
+            self.turn(view.as_ref()).await;
+        }
+    }
+
+    async fn turn(&mut self, view: Option<&View>) {
+        for member in view.into_iter().flat_map(|view| &view.members) {
+            if !self.urls.contains(&member.url) {
+                self.urls.push(member.url.clone());
+            }
+        }
+        let (cluster, foreign) =
+            look::cluster(&self.client, &mut self.urls, self.cluster_id.as_deref()).await;
+        if let Some(cluster) = &cluster {
+            self.settings = Some(cluster.settings.clone());
+            self.cluster_id.get_or_insert_with(|| cluster.cluster_id.clone());
+        }
+        self.refused.retain(|(at, ..)| at.elapsed() < REFUSED_FOR);
+        let refused = self.refused.iter().map(|(_, change, why)| (change.clone(), why.clone())).collect();
+        let settings = self.settings.as_ref();
+        let seen = look::seen(cluster.as_ref(), view, settings, &mut self.observer, refused, Instant::now());
+        let mut plan = plan(&seen);
+        if let (Some(foreign), Some(ours)) = (foreign, &self.cluster_id) {
+            let text = format!(
+                "ignoring a server of cluster {foreign}, because this manager manages cluster {ours}. If the \
+                 cluster was replaced by a new one, restart the manager"
+            );
+            let news = self.foreign.as_ref() != Some(&foreign);
+            self.foreign = Some(foreign);
+            plan.waits.push(text.clone());
+            if news {
+                tracing::warn!(why = text, "ignoring a server of another cluster");
+            }
+        }
+        self.print(&seen, cluster.as_ref(), view);
+        self.publish(cluster.as_ref(), view, &seen, &plan);
+        if self.args.dry_run {
+            return;
+        }
+        let leader = cluster.as_ref().and_then(Cluster::leader);
+        // A former primary may be unreachable, and the change could wait for its answer for a long
+        // time.
+        if let (Some(doing), Some(leader)) = (&self.doing, leader)
+            && doing.leader != leader.url
+        {
+            doing.task.abort();
+            self.finished(Err(Failed::outdated(format!("{} is the primary now", leader.name))));
+        }
+        if let (Some(cluster), Some(leader)) = (&cluster, leader) {
+            self.set_mode(cluster, leader).await;
+        }
+        self.launch(&plan.launch, view);
+        if self.doing.is_none()
+            && let (Some((change, why)), Some(cluster), Some(leader)) = (&plan.change, &cluster, leader)
+        {
+            let what = seen.describe(change);
+            self.published.send_modify(|published| published.status.doing = Some(what.clone()));
+            let act = Act::new(change, &seen, cluster, leader);
+            let task = tokio::spawn(act.carry_out(self.client.clone()));
+            let doing =
+                Doing { change: change.clone(), what: what.clone(), leader: leader.url.clone(), task };
+            self.doing = Some(doing);
+            tracing::info!(what, why, membership = %cluster.membership, settings = cluster.settings.revision,
+                           view = view.map(|view| view.revision), "{}", LogTexts::of(change).begun);
+        }
+    }
+
+    fn finished(&mut self, result: Result<(), Failed>) {
+        let Some(Doing { change, what, .. }) = self.doing.take() else { return };
+        let last = match &result {
+            Ok(()) => format!("done: {what}"),
+            Err(why) => format!("{what}: {why}"),
+        };
+        self.published
+            .send_modify(|published| (published.status.doing, published.status.last) = (None, Some(last)));
+        let texts = LogTexts::of(&change);
+        match result {
+            Ok(()) => tracing::info!(what, "{}", texts.done),
+            Err(why) => {
+                if !why.outdated {
+                    self.refused.push((Instant::now(), change, why.to_string()));
+                }
+                tracing::warn!(what, %why, "{}", texts.failed);
+            }
+        }
+    }
+
+    /// Sets the mode that the command line names. Tries again until it succeeds once.
+    async fn set_mode(&mut self, cluster: &Cluster, leader: &Server) {
+        let Some(mode) = self.args.mode.take() else { return };
+        if let Err(error) = act::set(&self.client, (cluster, leader), "mode", &mode).await {
+            self.args.mode = Some(mode.clone());
+            tracing::warn!(%error, mode, "cannot set mode, retrying");
+        }
+    }
+
+    /// Asks the local detectors of dead servers to launch them. Does not wait for answers, because
+    /// the view shows the effect.
+    fn launch(&mut self, down: &[Down], view: Option<&View>) {
+        let now = Instant::now();
+        self.asked.retain(|name, (after, _)| {
+            down.iter().any(|down| down.name == *name && down.incarnation == *after)
+        });
+        for down in down {
+            let asked = self.asked.get(&down.name);
+            if asked.is_some_and(|(_, at)| now.duration_since(*at) < LAUNCH_AGAIN) {
+                continue;
+            }
+            let first = asked.is_none();
+            let Some(member) = view.and_then(|view| view.member(&down.name)) else { continue };
+            self.asked.insert(down.name.clone(), (down.incarnation, now));
+            tokio::spawn(act::launch(self.client.clone(), member.lfd_url.clone(), down.clone(), first));
+            // The request is repeated until the server is alive, but logged only once.
+            if first {
+                tracing::info!(
+                    server = down.name,
+                    incarnation = down.incarnation,
+                    lfd = member.lfd,
+                    "requesting server launch"
+                );
+            }
+        }
+    }
+
+    /// Prints the live servers, and those that have become ready, when they change.
+    fn print(&mut self, seen: &Seen, cluster: Option<&Cluster>, view: Option<&View>) {
+        let present = look::present(seen, cluster, view);
+        if seen.primary.is_some() {
+            self.print_members(present.keys().map(|name| (*name).to_owned()).collect());
+        }
+        for (name, _) in present.iter().filter(|(_, ready)| **ready) {
+            if self.ready.insert((*name).to_owned()) {
+                self.args.transcript.ready(name);
+            }
+        }
+        self.ready.retain(|name| present.contains_key(name.as_str()));
+    }
+
+    fn print_members(&mut self, names: Vec<String>) {
+        if self.printed.as_ref() != Some(&names) {
+            self.printed = Some(names.clone());
+            self.args.transcript.members(NAME, &names);
+        }
+    }
+
+    fn publish(&self, cluster: Option<&Cluster>, view: Option<&View>, seen: &Seen, plan: &Plan) {
+        self.published.send_modify(|published| published.update(cluster, view, seen, plan));
+    }
+}
+
+async fn done(doing: &mut Option<Doing>) -> Result<(), Failed> {
+    match doing {
+        Some(doing) => {
+            let broke = |error| Err(Failed::new(format!("the task was cancelled or panicked: {error}")));
+            (&mut doing.task).await.unwrap_or_else(broke)
+        }
+        None => std::future::pending().await,
+    }
+}

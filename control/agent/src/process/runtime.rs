@@ -1,0 +1,44 @@
+//! A tokio runtime that abandons blocking work when the program ends.
+
+use std::io;
+use std::ops::Deref;
+use std::time::Duration;
+
+use tokio::runtime::Builder;
+
+/// How long the program waits for blocking work whose result nobody needs any more.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// A runtime that waits at most [`GRACE`] for blocking work when it is dropped.
+///
+/// Tokio's own runtime waits for all of it. That includes lookups of host
+/// names, which cannot be cancelled, and which take many seconds if the name server is silent.
+pub struct Runtime(Option<tokio::runtime::Runtime>);
+
+impl Runtime {
+    /// Creates a runtime that works only while the calling thread is in `block_on`.
+    pub fn on_this_thread() -> io::Result<Self> {
+        Builder::new_current_thread().enable_all().build().map(Some).map(Self)
+    }
+
+    /// Creates a runtime with one thread of its own.
+    pub fn in_background() -> io::Result<Self> {
+        Builder::new_multi_thread().worker_threads(1).enable_all().build().map(Some).map(Self)
+    }
+}
+
+impl Deref for Runtime {
+    type Target = tokio::runtime::Runtime;
+
+    fn deref(&self) -> &Self::Target {
+        self.0.as_ref().expect("only `drop` takes the runtime")
+    }
+}
+
+impl Drop for Runtime {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_timeout(GRACE);
+        }
+    }
+}

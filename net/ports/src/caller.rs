@@ -1,0 +1,79 @@
+//! Who sent a request, as far as a port can tell from its token or its certificate.
+
+use axum::http::HeaderMap;
+use axum::http::header::AUTHORIZATION;
+use quorate_machine::access::Grant;
+use quorate_tls::{Secret, Subject};
+
+/// Who sent a request.
+#[derive(Debug, Clone, Default)]
+pub enum Caller {
+    /// Somebody without a valid token or certificate.
+    #[default]
+    Anonymous,
+    /// Somebody with a token. The value is the hash of its secret. The token may be invalid.
+    Token([u8; 32]),
+    /// A server of the cluster, or a detector or manager that uses the server's certificate. The
+    /// server may have been removed.
+    Member(Subject),
+}
+
+impl Caller {
+    /// Reads the header `Authorization: Bearer TOKEN`.
+    pub fn of_headers(headers: &HeaderMap) -> Self {
+        let value = headers.get(AUTHORIZATION).and_then(|value| str::from_utf8(value.as_bytes()).ok());
+        let token = value.and_then(|value| {
+            let (scheme, token) = value.split_once(' ')?;
+            scheme.eq_ignore_ascii_case("bearer").then_some(token)
+        });
+        token.map_or(Self::Anonymous, Self::of_token)
+    }
+
+    /// Reads a token. A caller with a malformed token is anonymous.
+    pub fn of_token(token: &str) -> Self {
+        // A token that a script reads from a file may come with a byte order mark or blanks.
+        let token = quorate_text::trim(token);
+        token.parse().map_or(Self::Anonymous, |secret: Secret| Self::Token(secret.hash()))
+    }
+
+    /// The hash of the caller's token, if it has sent one.
+    pub fn token(&self) -> Option<[u8; 32]> {
+        match self {
+            Self::Token(hash) => Some(*hash),
+            Self::Anonymous | Self::Member(_) => None,
+        }
+    }
+}
+
+/// A permission that a request needs and its user lacks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Missing {
+    /// The name of the token.
+    pub principal: String,
+    /// The permission.
+    pub grant: Grant,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_header_contains_a_token() {
+        let secret = Secret::new().unwrap();
+        let caller = |value: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(AUTHORIZATION, value.parse().unwrap());
+            Caller::of_headers(&headers)
+        };
+        let token = secret.to_token();
+        for scheme in ["Bearer ", "bearer ", "Bearer  ", "Bearer \u{feff}"] {
+            let caller = caller(&format!("{scheme}{}", *token));
+            assert!(matches!(caller, Caller::Token(hash) if hash == secret.hash()), "{caller:?}");
+        }
+        for other in ["", "Bearer", "Bearer q1.x", &format!("Basic {}", *token), &*token] {
+            assert!(matches!(caller(other), Caller::Anonymous), "{other:?}");
+        }
+        assert!(matches!(Caller::of_headers(&HeaderMap::new()), Caller::Anonymous));
+    }
+}

@@ -1,0 +1,41 @@
+//! What the ports of all roles share: those of servers, detectors, managers and the exchange's front
+//! end. This crate is internal to Quorate: its API may change in any release.
+//!
+//! - [`Port`] serves an HTTP connection, [`origin`] decides which requests it accepts, and [`input`]
+//!   reads them strictly. [`ErrorResponse`] reports an error to the [`Caller`].
+//! - [`slots`] limits the connections, and [`shares`] divides such limits among the callers.
+//! - [`tls`] secures the connections, if the cluster has a certificate authority (CA).
+//! - [`ClusterHeader`] and [`identity`] name the cluster and the process that answer. Another process
+//!   calls them with a [`client`], and finds out with a [`probe`] what listens at an address.
+//! - [`outlet`] and [`transcript`] write a process's log and stdout without blocking it.
+
+mod caller;
+pub mod client;
+mod close;
+mod cluster_header;
+mod http2;
+pub mod identity;
+pub mod input;
+pub mod origin;
+pub mod outlet;
+mod parse_errors;
+pub mod pipelined;
+mod port;
+pub mod probe;
+mod problem;
+pub mod shares;
+pub mod slots;
+pub mod sse;
+pub mod stalls;
+pub mod stream;
+pub mod threads;
+pub mod tls;
+pub mod transcript;
+pub mod views;
+
+pub use self::caller::{Caller, Missing};
+pub use self::close::{hang_up, hang_up_stream};
+pub use self::cluster_header::ClusterHeader;
+pub use self::port::{Full, Port, RETRY_MS, closing};
+pub use self::problem::{ErrorResponse, unify};
+pub use self::slots::bind_hint;

@@ -1,0 +1,283 @@
+//! Serves one HTTP connection, by the rules that all ports share.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::body::{Body, Bytes, HttpBody};
+use axum::http::header::{CONNECTION, HeaderValue};
+use axum::http::{Method, Request, Uri};
+use axum::response::{IntoResponse, Response};
+use hyper::body::{Frame, Incoming, SizeHint};
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use quorate_api::problem::code;
+use tokio::net::TcpStream;
+
+use crate::caller::Caller;
+use crate::close::{hang_up, last_answer};
+use crate::cluster_header::{ClusterHeader, OwnCluster};
+use crate::http2;
+use crate::origin::{self, Allowed, Verdict};
+use crate::parse_errors::ErrorExplainer;
+use crate::problem::ErrorResponse;
+use crate::slots::{ConnectionSlot, InFlight, Kind};
+use crate::stream::Stream;
+use crate::tls::{Secured, Tls};
+
+/// After how many milliseconds a rejected client may retry.
+pub const RETRY_MS: u64 = 1000;
+
+/// Serves HTTP connections by the rules that all ports share.
+pub struct Port {
+    allowed: Allowed,
+    /// Selects the requests that are executed even if all slots are taken: those of detectors and
+    /// managers.
+    urgent: fn(&Method, &Uri) -> bool,
+    cluster: Box<OwnCluster>,
+    /// Each HTTP/2 connection holds a clone, so that they can be counted.
+    http2: Arc<()>,
+    /// `None` if the cluster is not secured.
+    tls: Option<Tls>,
+}
+
+/// Why a port has no room for a request.
+#[derive(Debug, Clone, Copy)]
+pub enum Full {
+    /// All slots are taken, and this connection has a spare or a reserved one.
+    Connections,
+    /// The HTTP/2 connections have too many requests in progress.
+    Requests,
+}
+
+impl IntoResponse for Full {
+    fn into_response(self) -> Response {
+        let response = overloaded(self).into_response();
+        match self {
+            Self::Connections => closing(response),
+            Self::Requests => response,
+        }
+    }
+}
+
+/// Closes the connection after this response.
+pub fn closing(mut response: Response) -> Response {
+    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    response
+}
+
+/// A request came after its connection had been closed.
+#[derive(Debug, thiserror::Error)]
+#[error("the connection was closed")]
+pub(crate) struct Ended;
+
+impl Port {
+    /// Creates a port without TLS. It serves `urgent` requests even if all slots are taken.
+    pub fn new(
+        allowed: Allowed,
+        urgent: fn(&Method, &Uri) -> bool,
+        cluster: impl Fn() -> Option<ClusterHeader> + Send + Sync + 'static,
+    ) -> Self {
+        Self { allowed, urgent, cluster: Box::new(cluster), http2: Arc::default(), tls: None }
+    }
+
+    /// Serves only connections with TLS, if there is some.
+    #[must_use]
+    pub fn secured(self, tls: Option<Tls>) -> Self {
+        let allowed = if tls.is_some() { self.allowed.over_tls() } else { self.allowed };
+        Self { allowed, tls, ..self }
+    }
+
+    /// Whether the port serves only connections with TLS.
+    pub fn is_secured(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    /// Serves one connection until it ends. `answer` handles the accepted requests.
+    pub async fn serve<F>(
+        self: Arc<Self>,
+        stream: TcpStream,
+        slot: ConnectionSlot,
+        answer: impl Fn(Request<Body>) -> F + Sync,
+    ) where
+        F: Future<Output = Response> + Send,
+    {
+        let answer = &answer;
+        let unless_full = |request, full: Option<Full>| async move {
+            match full {
+                Some(full) => full.into_response(),
+                None => answer(request).await,
+            }
+        };
+        self.serve_all(stream, Arc::new(slot), unless_full).await;
+    }
+
+    /// Like [`Self::serve`], but `answer` also gets the requests for which there is no room.
+    pub async fn serve_all<F>(
+        &self,
+        stream: TcpStream,
+        slot: Arc<ConnectionSlot>,
+        answer: impl Fn(Request<Body>, Option<Full>) -> F + Sync,
+    ) where
+        F: Future<Output = Response> + Send,
+    {
+        let _ = stream.set_nodelay(true);
+        let stall = Arc::clone(&slot.activity.stall);
+        // Created first, so that a replacement during the handshake also ends the connection.
+        let distrust = self.tls.as_ref().map(|tls| Box::pin(tls.distrust()));
+        let secured = match &self.tls {
+            None => {
+                let is_http2 = http2::begins(&stream).await;
+                Secured { stream: Stream::plain(stream, stall), is_http2, member: None }
+            }
+            // Boxed, so that it takes no memory in plain connections.
+            Some(tls) => match Box::pin(tls.accept(stream, stall)).await {
+                Some(secured) => secured,
+                None => return,
+            },
+        };
+        match distrust.filter(|_| secured.member.is_some()) {
+            None => self.serve_requests(secured, slot, answer).await,
+            // The certificate may have been signed with a stolen key.
+            Some(distrust) => tokio::select! {
+                biased;
+                () = distrust => {}
+                () = Box::pin(self.serve_requests(secured, slot, answer)) => {}
+            },
+        }
+    }
+
+    async fn serve_requests<F>(
+        &self,
+        connection: Secured,
+        slot: Arc<ConnectionSlot>,
+        answer: impl Fn(Request<Body>, Option<Full>) -> F + Sync,
+    ) where
+        F: Future<Output = Response> + Send,
+    {
+        let Secured { stream, is_http2, member } = connection;
+        let member = member.map(Caller::Member);
+        let (port, answer) = (self, &answer);
+        let service = service_fn(|mut request: Request<Incoming>| {
+            if let Some(member) = &member {
+                request.extensions_mut().insert(member.clone());
+            }
+            let in_flight = InFlight::begin(&slot);
+            let kind = slot.kind;
+            async move {
+                let in_flight = in_flight.ok_or(Ended)?;
+                let full = match (kind, in_flight.is_excess) {
+                    (Kind::Normal, false) => None,
+                    (Kind::Reserved, _) => Some(Full::Connections),
+                    _ if (port.urgent)(request.method(), request.uri()) => None,
+                    (_, true) => Some(Full::Requests),
+                    (Kind::Spare, false) => Some(Full::Connections),
+                };
+                let response = port.answer(request.map(Body::new), full, answer).await;
+                Ok::<_, Ended>(response.map(|body| Answering { body, in_flight }))
+            }
+        });
+        if is_http2 {
+            // Boxed, so that it takes no memory in HTTP/1.1 connections.
+            return Box::pin(http2::serve(stream, service, &self.http2)).await;
+        }
+        let stream = ErrorExplainer::new(stream, &*self.cluster);
+        // An error means that the client closed the connection, or sent bytes that are not HTTP and
+        // got a 400.
+        let _ = hyper::server::conn::http1::Builder::new()
+            // `Slots` enforces this limit. Hyper would set a timer for each request.
+            .header_read_timeout(None)
+            // Responses are small, so one copy costs less than a vectored write.
+            .writev(false)
+            .serve_connection(TokioIo::new(stream), service)
+            .await;
+    }
+
+    async fn answer<F: Future<Output = Response>>(
+        &self,
+        request: Request<Body>,
+        full: Option<Full>,
+        answer: impl Fn(Request<Body>, Option<Full>) -> F,
+    ) -> Response {
+        let cluster = (self.cluster)();
+        let (mut response, page) = match self.allowed.check(&request) {
+            Verdict::Accepted => (Self::carry_out(request, cluster.as_ref(), full, answer).await, None),
+            Verdict::AcceptedFrom(page) => {
+                (Self::carry_out(request, cluster.as_ref(), full, answer).await, Some(page))
+            }
+            Verdict::Answered(response) => (response, None),
+        };
+        // The process may have joined a cluster during the request.
+        if let Some(cluster) = cluster.or_else(|| (self.cluster)()) {
+            cluster.mark(&mut response);
+        }
+        if let Some(page) = page {
+            origin::share(&mut response, page);
+        }
+        response
+    }
+
+    async fn carry_out<F: Future<Output = Response>>(
+        request: Request<Body>,
+        cluster: Option<&ClusterHeader>,
+        full: Option<Full>,
+        answer: impl Fn(Request<Body>, Option<Full>) -> F,
+    ) -> Response {
+        if let Some(Err(problem)) = cluster.map(|cluster| cluster.check(request.headers())) {
+            return problem.into_response();
+        }
+        answer(request, full).await
+    }
+
+    /// Closes a connection for which there is no slot, after an error response.
+    pub fn reject(&self, stream: TcpStream) {
+        if self.is_secured() {
+            // A client that waits for the handshake could not read an answer.
+            return;
+        }
+        let status = "503 Service Unavailable\r\nretry-after: 1";
+        hang_up(stream, &last_answer(status, &overloaded(Full::Connections), (self.cluster)()));
+    }
+}
+
+/// The error for a request that is not urgent.
+fn overloaded(full: Full) -> ErrorResponse {
+    let text = match full {
+        Full::Connections => {
+            "all connections of this port are in use, and each has a request in progress: nothing was done. \
+             Retry later, or ask another server"
+        }
+        Full::Requests => {
+            "this port has too many HTTP/2 requests in progress: nothing was done. Retry later, or ask \
+             another server"
+        }
+    };
+    ErrorResponse::new(503, code::OVERLOADED, text).retry_after(RETRY_MS)
+}
+
+/// The body of a response. While it exists, its request counts as in progress.
+pub(crate) struct Answering {
+    pub(crate) body: Body,
+    pub(crate) in_flight: InFlight,
+}
+
+impl HttpBody for Answering {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        Pin::new(&mut self.body).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,668 @@
+//! Limits the connections of a port, and closes the least useful ones to make room for new ones.
+//!
+//! A port has a limited number of slots. When all are taken, a new connection replaces the first
+//! of these that exists:
+//!
+//! 1. a connection that has been open for seconds without sending a request,
+//! 2. the connection that has been idle longest since its last request,
+//! 3. the oldest of the connections that have just been opened.
+//!
+//! A connection with a request in progress is never replaced. When every slot has a request in
+//! progress, a new connection gets a spare slot, which serves only urgent requests: those of
+//! detectors and managers. So idle, half-open or busy clients cannot lock out others.
+//!
+//! In a secured cluster, a few reserved slots come after the spare ones. They serve only
+//! administrators. A connection also counts against the share of the token that has used it last
+//! (`ConnectionSlot::hold`), and ends with that token.
+//!
+//! The accepting task assigns the slots. The code of a connection runs on every request, so it reads
+//! no clock and sets no timers.
+
+use std::collections::{BTreeMap, HashSet};
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_cluster::open_files::Budget;
+use quorate_cluster::repeated::Repeated;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::task::AbortHandle;
+use tokio::time::{Interval, timeout};
+
+use crate::shares::{self, Claimant, Exhausted, Permit, Quota, TokenHash};
+use crate::stalls::{Stall, Unsent};
+
+/// How often the accepting task looks for silent connections.
+pub const TICK: Duration = Duration::from_secs(1);
+/// The pause after a failed accept.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// A repeated failure is logged at most once in this time.
+const LOG_PERIOD: Duration = Duration::from_secs(30);
+/// How long a new connection waits for a closed one to free its slot.
+const ROOM: Duration = Duration::from_secs(1);
+/// How long requests in progress may take during the shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The length of a tick during the shutdown. The last bytes of a response have this long to reach a
+/// slow client.
+const DRAIN_TICK: Duration = Duration::from_millis(100);
+/// Maximum number of requests in progress on a port besides one for each connection. Only HTTP/2
+/// has more than one. This limits their memory, as the number of slots does for the others.
+const MAX_ADDITIONAL: usize = 10_000;
+/// The minimum number of slots, even if the system allows few open files.
+const FEWEST: usize = 4;
+
+/// The limits of a port's connections. Times are in [`TICK`]s.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// The name of the port in log lines.
+    pub port: &'static str,
+    /// Maximum number of connections for all requests.
+    pub slots: usize,
+    /// Maximum number of additional connections for urgent requests.
+    pub spare: usize,
+    /// The longest time from a connection's opening, or its last response, to the end of the next
+    /// request's head.
+    pub silence: u64,
+    /// The longest time that a client may read nothing of a response.
+    pub stall: u64,
+}
+
+impl Limits {
+    /// Lowers these limits if the system allows few open files: the port gets at most `quarters`
+    /// quarters of the clients' connections ([`Budget::clients`]), spare slots included.
+    pub fn within(self, quarters: usize) -> Self {
+        let share = Budget::of_process().clients / 4 * quarters;
+        let all = (self.slots + self.spare).min(share).max(FEWEST);
+        let spare = self.spare.min(all / 4);
+        Self { slots: all - spare, spare, ..self }
+    }
+}
+
+/// Whom a slot serves. Administrators can use all kinds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// All requests.
+    Normal,
+    /// Urgent requests.
+    Spare,
+    /// Nobody else.
+    Reserved,
+}
+
+/// The connections of a port.
+pub struct Slots {
+    limits: Limits,
+    /// The number of reserved slots.
+    reserved: usize,
+    /// The connections of each token.
+    holders: Arc<Quota>,
+    permits: Arc<Semaphore>,
+    /// The open connections by number, so the oldest comes first.
+    open: Mutex<BTreeMap<u64, Open>>,
+    /// The number of requests in progress besides one for each connection.
+    additional: AtomicUsize,
+    opened: AtomicU64,
+    refused: AtomicU64,
+    ticks: AtomicU64,
+    failed_accepts: Repeated,
+    refusals: Repeated,
+}
+
+struct Open {
+    activity: Arc<Activity>,
+    kind: Kind,
+    /// Aborts the connection's task. Without it, the task is asked to end through
+    /// [`Activity::end`].
+    task: Option<AbortHandle>,
+}
+
+/// What a connection is doing. The connection's task and the accepting task share it.
+#[derive(Default)]
+pub struct Activity {
+    /// The number of requests in progress; [`ENDED`] or more once the connection has been closed.
+    requests: AtomicUsize,
+    /// Whether the client has sent a request.
+    spoken: AtomicBool,
+    /// The tick in which the connection was opened, or in which its last response ended.
+    idle_since: AtomicU64,
+    /// Whether a write waits for the client, and since when.
+    pub stall: Arc<Stall>,
+    unsent: Unsent,
+    end: Notify,
+    /// Counts the connection for its token.
+    holder: Mutex<Option<Permit>>,
+}
+
+impl Activity {
+    fn holder(&self) -> MutexGuard<'_, Option<Permit>> {
+        self.holder.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn token(&self) -> Option<TokenHash> {
+        self.holder().as_ref()?.claimant.token
+    }
+}
+
+const ENDED: usize = 1 << 32;
+
+impl Open {
+    /// Closes the connection unless a request is in progress. Returns whether it closed it.
+    fn end_idle(&self) -> bool {
+        let requests = &self.activity.requests;
+        let idle = requests.compare_exchange(0, ENDED, Ordering::SeqCst, Ordering::SeqCst).is_ok();
+        if idle {
+            self.end();
+        }
+        idle
+    }
+
+    /// Closes the connection, even if a request is in progress.
+    fn end(&self) {
+        *self.activity.holder() = None;
+        match &self.task {
+            Some(task) => task.abort(),
+            None => self.activity.end.notify_one(),
+        }
+    }
+
+    fn has_ended(&self) -> bool {
+        self.activity.requests.load(Ordering::SeqCst) >= ENDED
+    }
+}
+
+impl Slots {
+    /// Creates the slots of a port that has no reserve for administrators.
+    pub fn new(limits: Limits) -> Arc<Self> {
+        Self::with_reserve(limits, false)
+    }
+
+    /// Like [`Self::new`], with reserved slots if the cluster has administrators.
+    pub fn with_reserve(limits: Limits, is_secured: bool) -> Arc<Self> {
+        let reserved = if is_secured { shares::reserve(limits.slots) } else { 0 };
+        Arc::new(Self {
+            limits,
+            reserved,
+            holders: Quota::new(limits.slots),
+            permits: Arc::new(Semaphore::new(limits.slots + limits.spare + reserved)),
+            open: Mutex::default(),
+            additional: AtomicUsize::new(0),
+            opened: AtomicU64::new(0),
+            refused: AtomicU64::new(0),
+            ticks: AtomicU64::new(0),
+            failed_accepts: Repeated::every(LOG_PERIOD),
+            refusals: Repeated::every(LOG_PERIOD),
+        })
+    }
+
+    /// Returns the number of open connections, and the number of those refused since the start.
+    pub fn counts(&self) -> (usize, u64) {
+        (self.all().len(), self.refused.load(Ordering::Relaxed))
+    }
+
+    /// Returns a slot for one more connection, and closes an idle connection if necessary. `None`
+    /// if every slot, of all kinds, has a request in progress.
+    async fn acquire(&self) -> Option<FreeSlot> {
+        let Limits { slots, spare, .. } = self.limits;
+        let has_room = |&(kind, most): &(Kind, usize)| {
+            // This runs for every connection, so the second, slower count runs only if it can matter.
+            let open = self.all().len();
+            open < most || self.live(kind) < most || self.end_idlest(|open| open.kind == kind)
+        };
+        let kinds = [(Kind::Normal, slots), (Kind::Spare, spare), (Kind::Reserved, self.reserved)];
+        let kind = kinds.into_iter().find(has_room).map(|(kind, _)| kind);
+        let permit = match kind {
+            None => None,
+            // The connection that was just closed frees its permit soon.
+            Some(_) => {
+                timeout(ROOM, Arc::clone(&self.permits).acquire_owned()).await.ok().and_then(Result::ok)
+            }
+        };
+        if permit.is_none() {
+            self.refused.fetch_add(1, Ordering::Relaxed);
+            if let Some(refused) = self.refusals.note() {
+                tracing::warn!(
+                    port = self.limits.port,
+                    refused,
+                    slots,
+                    open_files_limit = Budget::of_process().limit,
+                    "connection limit reached, rejecting connections"
+                );
+            }
+        }
+        kind.zip(permit).map(|(kind, permit)| FreeSlot { kind, permit })
+    }
+
+    /// Gives `slot` to a connection, whose task `spawn` starts. The task is aborted when the
+    /// connection has to end.
+    pub fn open(self: &Arc<Self>, free: FreeSlot, spawn: impl FnOnce(ConnectionSlot) -> AbortHandle) {
+        self.take(free, |slot| Some(spawn(slot)));
+    }
+
+    /// Like [`Slots::open`], but the task is not aborted: it must end when [`ConnectionSlot::asked_to_end`]
+    /// returns.
+    pub fn open_gently(self: &Arc<Self>, free: FreeSlot, spawn: impl FnOnce(ConnectionSlot)) {
+        self.take(free, |slot| {
+            spawn(slot);
+            None
+        });
+    }
+
+    fn take(self: &Arc<Self>, free: FreeSlot, spawn: impl FnOnce(ConnectionSlot) -> Option<AbortHandle>) {
+        let FreeSlot { kind, permit } = free;
+        let activity = Arc::new(Activity::default());
+        activity.idle_since.store(self.ticks.load(Ordering::Relaxed), Ordering::Relaxed);
+        let number = self.opened.fetch_add(1, Ordering::Relaxed);
+        // Locked until the insertion: a slot that is dropped at once must find its entry to remove
+        // it.
+        let mut all = self.all();
+        let slot = ConnectionSlot {
+            number,
+            kind,
+            activity: Arc::clone(&activity),
+            slots: Arc::clone(self),
+            _permit: permit,
+        };
+        let task = spawn(slot);
+        all.insert(number, Open { activity, kind, task });
+    }
+
+    fn live(&self, kind: Kind) -> usize {
+        self.all().values().filter(|open| open.kind == kind && !open.has_ended()).count()
+    }
+
+    /// The tokens that hold connections.
+    pub fn tokens(&self) -> HashSet<TokenHash> {
+        self.holders.tokens()
+    }
+
+    /// Closes the connections that these tokens hold.
+    pub fn end_held_by(&self, tokens: &HashSet<TokenHash>) {
+        let is_held = |open: &&Open| open.activity.token().is_some_and(|token| tokens.contains(&token));
+        self.all().values().filter(is_held).for_each(Open::end);
+    }
+
+    /// Closes the least useful connection that `among` accepts. Returns whether it closed one.
+    fn end_idlest(&self, among: impl Fn(&Open) -> bool) -> bool {
+        let all = self.all();
+        let now = self.ticks.load(Ordering::Relaxed);
+        let use_of = |open: &&Open| {
+            let Activity { spoken, idle_since, .. } = &*open.activity;
+            let (spoken, since) = (spoken.load(Ordering::Relaxed), idle_since.load(Ordering::Relaxed));
+            let rank = match (spoken, since + 1 < now) {
+                (false, true) => 0,
+                (true, _) => 1,
+                // Its first request may be on its way.
+                (false, false) => 2,
+            };
+            (rank, since)
+        };
+        loop {
+            let idle = |open: &&Open| open.activity.requests.load(Ordering::SeqCst) == 0 && among(open);
+            // Among equals, `min_by_key` returns the first, which is the oldest.
+            let Some(idlest) = all.values().filter(idle).min_by_key(use_of) else { return false };
+            // This fails if a request has just begun on the connection. Then the loop finds another
+            // one.
+            if idlest.end_idle() {
+                return true;
+            }
+        }
+    }
+
+    /// Closes all connections. Requests in progress are finished first, within a time limit. The
+    /// caller must accept no new connections.
+    pub async fn close(&self) {
+        let ending = async {
+            loop {
+                // Waits first, because the last tick may have been a moment ago.
+                tokio::time::sleep(DRAIN_TICK).await;
+                self.end_idle();
+            }
+        };
+        tokio::select! {
+            _ = timeout(DRAIN_TIMEOUT, self.empty()) => {}
+            () = ending => {}
+        }
+        self.end_all();
+    }
+
+    /// Runs on each tick while the port is closing: closes the connections that were idle before
+    /// this tick.
+    fn end_idle(&self) {
+        let now = self.ticks.fetch_add(1, Ordering::Relaxed);
+        for open in self.all().values() {
+            if open.activity.idle_since.load(Ordering::Relaxed) < now {
+                open.end_idle();
+            }
+        }
+    }
+
+    /// Runs on each tick: closes the connections whose clients have sent nothing, or read nothing
+    /// of a response, for too long.
+    fn end_silent(&self) {
+        let now = self.ticks.fetch_add(1, Ordering::Relaxed) + 1;
+        for open in self.all().values() {
+            let Activity { stall, unsent, .. } = &*open.activity;
+            if stall.tick(self.limits.stall) || unsent.tick(self.limits.stall) {
+                open.end();
+            } else if open.activity.idle_since.load(Ordering::Relaxed) + self.limits.silence < now {
+                open.end_idle();
+            }
+        }
+    }
+
+    /// Aborts the tasks of all connections, also those with a request in progress.
+    fn end_all(&self) {
+        for open in self.all().values() {
+            open.task.iter().for_each(AbortHandle::abort);
+        }
+    }
+
+    /// Returns when the last connection has ended.
+    async fn empty(&self) {
+        // All permits are free then. There can be no error, because nothing closes the semaphore.
+        let all = self.limits.slots + self.limits.spare + self.reserved;
+        let _ = self.permits.acquire_many(all as u32).await;
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<u64, Open>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Says what to do if a process cannot listen on an address because of `error`.
+pub fn bind_hint(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => "Another process uses this port; `ss -ltnp` shows which",
+        io::ErrorKind::AddrNotAvailable => {
+            "This machine has no such address; `ip address` shows its addresses"
+        }
+        io::ErrorKind::PermissionDenied => "Only root may use this port; choose one from 1024 up",
+        _ => "Choose another address",
+    }
+}
+
+/// Accepts the connections of a port.
+pub struct Acceptor<'a> {
+    slots: Arc<Slots>,
+    listener: &'a TcpListener,
+    /// Handles a connection for which there is no slot.
+    reject: &'a (dyn Fn(TcpStream) + Send + Sync),
+    ticks: Interval,
+}
+
+impl<'a> Acceptor<'a> {
+    /// Accepts from `listener`, and passes a connection that gets no slot to `reject`.
+    pub fn new(
+        slots: &Arc<Slots>,
+        listener: &'a TcpListener,
+        reject: &'a (dyn Fn(TcpStream) + Send + Sync),
+    ) -> Self {
+        Self { slots: Arc::clone(slots), listener, reject, ticks: tokio::time::interval(TICK) }
+    }
+
+    /// Returns the next connection that has a slot. While it waits, it closes silent connections.
+    pub async fn next(&mut self) -> (TcpStream, FreeSlot) {
+        loop {
+            let accepted = tokio::select! {
+                accepted = self.listener.accept() => accepted,
+                _ = self.ticks.tick() => {
+                    self.slots.end_silent();
+                    continue;
+                }
+            };
+            let stream = match accepted {
+                Ok((stream, _)) => stream,
+                Err(error) => {
+                    self.failed(&error).await;
+                    continue;
+                }
+            };
+            if let Some(failures) = self.slots.failed_accepts.over() {
+                tracing::info!(port = self.slots.limits.port, failures, "accepting connections again");
+            }
+            match self.slots.acquire().await {
+                Some(free) => return (stream, free),
+                None => (self.reject)(stream),
+            }
+        }
+    }
+
+    /// Handles a failed accept. The usual cause is a lack of file descriptors, so this closes an
+    /// idle connection.
+    async fn failed(&self, error: &io::Error) {
+        let made_room = self.slots.end_idlest(|_| true);
+        if let Some(failures) = self.slots.failed_accepts.note() {
+            let port = self.slots.limits.port;
+            tracing::warn!(%error, failures, port, made_room, "accept failed, retrying");
+        }
+        tokio::time::sleep(ACCEPT_PAUSE).await;
+    }
+}
+
+/// A free slot, reserved for a new connection.
+pub struct FreeSlot {
+    kind: Kind,
+    permit: OwnedSemaphorePermit,
+}
+
+/// The slot of an open connection. Dropping it frees the slot.
+pub struct ConnectionSlot {
+    number: u64,
+    /// Whom this slot serves.
+    pub kind: Kind,
+    /// What the connection is doing.
+    pub activity: Arc<Activity>,
+    slots: Arc<Slots>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl ConnectionSlot {
+    /// Returns when the connection has to end: it is idle or stalled, or its token has ended.
+    pub async fn asked_to_end(&self) {
+        self.activity.end.notified().await;
+    }
+
+    /// The claimant that the connection counts against, if it has this token.
+    pub fn held_by(&self, token: Option<TokenHash>) -> Option<Claimant> {
+        let claimant = self.activity.holder().as_ref()?.claimant;
+        (token.is_some() && claimant.token == token).then_some(claimant)
+    }
+
+    /// From now on, the connection counts against `claimant`. If that has its share already, one of
+    /// its idle connections is closed.
+    ///
+    /// # Errors
+    /// If all connections of the claimant's share have a request in progress.
+    pub fn hold(&self, claimant: Claimant) -> Result<(), Exhausted> {
+        if self.held_by(claimant.token).is_some() {
+            return Ok(());
+        }
+        let Slots { holders, .. } = &*self.slots;
+        let permit = holders.take_share(claimant).or_else(|exhausted| {
+            if !self.slots.end_idlest(|open| open.activity.token() == claimant.token) {
+                return Err(exhausted);
+            }
+            // One connection replaces another, even if the share was lowered in the meantime.
+            holders.take_share(Claimant { share: None, ..claimant })
+        })?;
+        *self.activity.holder() = Some(permit);
+        Ok(())
+    }
+
+    /// From now on, the connection counts against nobody, unless it has other requests in progress.
+    pub fn release(&self) {
+        if self.activity.requests.load(Ordering::SeqCst) <= 1 {
+            *self.activity.holder() = None;
+        }
+    }
+}
+
+impl Drop for ConnectionSlot {
+    fn drop(&mut self) {
+        self.slots.all().remove(&self.number);
+    }
+}
+
+/// Marks a request as in progress, until the last byte of its response is handed over.
+pub struct InFlight {
+    slot: Arc<ConnectionSlot>,
+    /// Whether the port has too many requests in progress, so that only an urgent one is served.
+    pub is_excess: bool,
+}
+
+impl InFlight {
+    /// Returns `None` if the connection has been closed.
+    pub fn begin(slot: &Arc<ConnectionSlot>) -> Option<Self> {
+        let before = slot.activity.requests.fetch_add(1, Ordering::SeqCst);
+        if before >= ENDED {
+            return None;
+        }
+        if !slot.activity.spoken.load(Ordering::Relaxed) {
+            slot.activity.spoken.store(true, Ordering::Relaxed);
+        }
+        let is_excess = before > 0 && slot.slots.additional.fetch_add(1, Ordering::Relaxed) >= MAX_ADDITIONAL;
+        Some(Self { slot: Arc::clone(slot), is_excess })
+    }
+
+    /// The responses of this connection that wait for the client.
+    pub fn unsent(&self) -> &Unsent {
+        &self.slot.activity.unsent
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        let ConnectionSlot { activity, slots, .. } = &*self.slot;
+        activity.idle_since.store(slots.ticks.load(Ordering::Relaxed), Ordering::Relaxed);
+        if activity.requests.fetch_sub(1, Ordering::SeqCst) > 1 {
+            slots.additional.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: Limits = Limits { port: "test", slots: 2, spare: 1, silence: 3, stall: 3 };
+
+    /// Opens a connection that lasts until it is closed from outside.
+    async fn open(slots: &Arc<Slots>) -> Option<Arc<ConnectionSlot>> {
+        let free = slots.acquire().await?;
+        let mut taken = None;
+        slots.open(free, |slot| {
+            let slot = Arc::new(slot);
+            taken = Some(Arc::downgrade(&slot));
+            tokio::spawn(async move {
+                let _seat = slot;
+                std::future::pending::<()>().await;
+            })
+            .abort_handle()
+        });
+        taken.and_then(|slot| slot.upgrade())
+    }
+
+    fn is_open(slots: &Slots, slot: &ConnectionSlot) -> bool {
+        !slots.all()[&slot.number].has_ended()
+    }
+
+    /// Opens a connection, and waits until the one that it replaced is gone. Returns its number,
+    /// and whether its slot is a spare one.
+    async fn number(slots: &Arc<Slots>) -> Option<(u64, bool)> {
+        let opened = open(slots).await.map(|slot| (slot.number, slot.kind == Kind::Spare));
+        while slots.all().values().any(Open::has_ended) {
+            tokio::task::yield_now().await;
+        }
+        opened
+    }
+
+    #[tokio::test]
+    async fn the_least_useful_connection_makes_room() {
+        let slots = Slots::new(LIMITS);
+        let first = {
+            // Dropped at the end of this block, so that the connection can be replaced.
+            let slot = open(&slots).await.expect("a slot");
+            drop(InFlight::begin(&slot));
+            slot.number
+        };
+        let second = number(&slots).await.expect("a slot");
+        assert_eq!(second, (1, false));
+        slots.ticks.fetch_add(2, Ordering::Relaxed);
+        // The second connection never sent a request, so it is replaced before the first one.
+        assert_eq!(number(&slots).await, Some((2, false)));
+        assert!(!slots.all().contains_key(&1) && slots.all().contains_key(&first));
+        // The third connection is new, and its first request may be on its way.
+        assert_eq!(number(&slots).await, Some((3, false)));
+        assert!(!slots.all().contains_key(&first) && slots.all().contains_key(&2));
+        // Both are new, so the older one is replaced.
+        assert_eq!(number(&slots).await, Some((4, false)));
+        assert!(!slots.all().contains_key(&2) && slots.all().contains_key(&3));
+    }
+
+    #[tokio::test]
+    async fn busy_connections_stay_and_the_next_one_gets_a_spare_place_or_none() {
+        let slots = Slots::new(LIMITS);
+        let mut busy = Vec::new();
+        for _ in 0..LIMITS.slots {
+            let slot = open(&slots).await.expect("a slot");
+            busy.push(InFlight::begin(&slot).expect("it is open"));
+        }
+        let spare = open(&slots).await.expect("a spare slot");
+        assert_eq!(spare.kind, Kind::Spare);
+        busy.push(InFlight::begin(&spare).expect("it is open"));
+        assert!(open(&slots).await.is_none() && slots.counts() == (3, 1));
+        assert!(busy.iter().all(|busy| is_open(&slots, &busy.slot)));
+        // The next connection replaces the idle one on the spare slot, and gets a spare slot too.
+        busy.pop();
+        let number = spare.number;
+        drop(spare);
+        let next = open(&slots).await.expect("a spare slot");
+        assert!(next.kind == Kind::Spare && next.number != number);
+        // Now a normal slot is idle, so the next connection gets a normal one.
+        busy.pop();
+        assert_eq!(open(&slots).await.expect("a slot").kind, Kind::Normal);
+    }
+
+    #[tokio::test]
+    async fn a_port_has_a_limited_number_of_additional_requests() {
+        let slots = Slots::new(LIMITS);
+        let (first, second) = (open(&slots).await.expect("a slot"), open(&slots).await.expect("a slot"));
+        let mut requests: Vec<_> = (0..=MAX_ADDITIONAL).filter_map(|_| InFlight::begin(&first)).collect();
+        assert!(requests.iter().all(|request| !request.is_excess));
+        assert!(InFlight::begin(&first).expect("it is open").is_excess);
+        requests.push(InFlight::begin(&second).expect("it is open"));
+        assert!(!requests.pop().expect("a request").is_excess, "each connection may have one");
+        drop(requests);
+        assert_eq!(slots.additional.load(Ordering::Relaxed), 0);
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_is_asked_to_end_begins_no_request() {
+        let slots = Slots::new(Limits { slots: 1, spare: 0, ..LIMITS });
+        let (refused, was_refused) = tokio::sync::oneshot::channel();
+        let free = slots.acquire().await.expect("a slot");
+        slots.open_gently(free, |slot| {
+            tokio::spawn(async move {
+                slot.asked_to_end().await;
+                let slot = Arc::new(slot);
+                let _ = refused.send(InFlight::begin(&slot).is_none());
+            });
+        });
+        let second = slots.acquire().await;
+        assert!(second.is_some());
+        assert!(was_refused.await.expect("it ended"), "a request began on a closed connection");
+    }
+
+    #[tokio::test]
+    async fn a_silent_connection_is_closed() {
+        let slots = Slots::new(LIMITS);
+        let slot = open(&slots).await.expect("a slot");
+        for _ in 0..=LIMITS.silence {
+            assert!(is_open(&slots, &slot));
+            slots.end_silent();
+        }
+        assert!(!is_open(&slots, &slot));
+    }
+}

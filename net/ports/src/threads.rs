@@ -1,0 +1,100 @@
+//! Distributes the connections of a port between two runtimes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
+
+/// If the node's own runtime serves this many connections, new ones go to the second runtime while
+/// that has fewer.
+const MANY: usize = 80;
+
+/// Chooses the runtime for each connection: the node's own, or a second one if there are many
+/// connections.
+///
+/// Clients' connections use most of a primary's CPU time, so a second thread helps. But with few clients, waking
+/// that thread would only add latency. Watches do not count, because they are idle most of the time.
+pub struct Threads {
+    second: Option<Handle>,
+    /// The load of this runtime, and of the second one.
+    live: [Load; 2],
+}
+
+/// The number of connections in a runtime, without watches.
+#[derive(Debug, Clone, Default)]
+pub struct Load(Arc<AtomicUsize>);
+
+impl Load {
+    fn add(&self) -> Counted {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Counted(self.clone())
+    }
+
+    /// Does not count one of the connections until the result is dropped.
+    pub fn without_one(&self) -> Uncounted {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+        Uncounted(self.clone())
+    }
+}
+
+impl Threads {
+    /// Without a `second` runtime, all connections run on the current one.
+    pub fn new(second: Option<Handle>) -> Self {
+        Self { second, live: Default::default() }
+    }
+
+    /// Serves a connection in a new task.
+    pub fn spawn<F>(
+        &self,
+        stream: TcpStream,
+        serve: impl FnOnce(TcpStream, Load) -> F + Send + 'static,
+    ) -> AbortHandle
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let [here, there] = &self.live;
+        let here_now = here.0.load(Ordering::Relaxed);
+        let is_busy = here_now >= MANY && there.0.load(Ordering::Relaxed) < here_now;
+        let second = self.second.as_ref().filter(|_| is_busy);
+        let load = if second.is_some() { there.clone() } else { here.clone() };
+        let counted = load.add();
+        let Some(second) = second else {
+            let task = tokio::spawn(async move {
+                serve(stream, load).await;
+                drop(counted);
+            });
+            return task.abort_handle();
+        };
+        let task = second.spawn(async move {
+            // A tokio stream is bound to the runtime that created it, so it must be converted.
+            match stream.into_std().and_then(TcpStream::from_std) {
+                Ok(stream) => serve(stream, load).await,
+                Err(e) => {
+                    tracing::warn!(error = %e, "connection dropped: cannot move it to the second runtime")
+                }
+            }
+            drop(counted);
+        });
+        task.abort_handle()
+    }
+}
+
+/// Counts a connection until it is dropped, even if its task is aborted.
+struct Counted(Load);
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// See [`Load::without_one`].
+pub struct Uncounted(Load);
+
+impl Drop for Uncounted {
+    fn drop(&mut self) {
+        self.0.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
