@@ -61,7 +61,7 @@ fn allowed(layer: &Layer) -> BTreeSet<&'static str> {
 }
 
 /// Runs cargo without the network.
-fn cargo(words: &[&str]) -> String {
+pub(crate) fn cargo(words: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO"));
     command.current_dir(env!("CARGO_MANIFEST_DIR")).args(words).args(["--locked", "--offline"]);
     let output = command.output().expect("cargo can be run");
@@ -70,7 +70,7 @@ fn cargo(words: &[&str]) -> String {
 }
 
 /// The crates of this workspace, as described by cargo.
-fn packages() -> Vec<Value> {
+pub(crate) fn packages() -> Vec<Value> {
     let metadata = cargo(&["metadata", "--format-version", "1", "--no-deps"]);
     let mut metadata: Value = serde_json::from_str(&metadata).expect("JSON");
     let packages = metadata["packages"].take();

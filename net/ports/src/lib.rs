@@ -1,5 +1,7 @@
 //! What the ports of all roles share: those of servers, detectors, managers and the exchange's front
-//! end. This crate is internal to Quorate: its API may change in any release.
+//! end.
+//!
+//! This crate is internal to Quorate, and its API can change in any release.
 //!
 //! - [`Port`] serves an HTTP connection, [`origin`] decides which requests it accepts, and [`input`]
 //!   reads them strictly. [`ErrorResponse`] reports an error to the [`Caller`].
