@@ -108,7 +108,7 @@ impl Backups {
             self.node.check_serves(Duration::ZERO).await?;
         }
         let destination = self.destination(to).await?;
-        Ok(limited(PROBE_LIMIT, &destination, destination.probe(rand::random())).await??)
+        limited(PROBE_LIMIT, &destination, destination.probe(rand::random())).await?.map_err(failed)
     }
 
     /// Writes a backup now. This also works without a majority, when a backup is needed most.

@@ -33,7 +33,7 @@ const HEARTBEAT: &str = "/v1/heartbeat";
 /// Returns the URLs of servers.
 pub(crate) type Servers = Box<dyn Fn() -> BoxFuture<'static, Vec<String>> + Send + Sync>;
 
-pub(crate) struct Guard {
+pub struct Guard {
     keyring: Keyring,
     servers: Servers,
     known: Mutex<HashMap<Question, Answer>>,
