@@ -1,5 +1,7 @@
 //! Backups in a directory or in S3. This crate treats a snapshot file as opaque bytes.
 //!
+//! This crate is internal to Quorate, and its API can change in any release.
+//!
 //! ```text
 //! DEST/NAME/000000.zst      the snapshot file, in compressed blocks
 //! DEST/NAME/manifest.json   what the backup contains, and the checksums of its blocks
