@@ -17,14 +17,6 @@ step() { printf '\n== %s (after %s s)\n' "$*" "$SECONDS"; }
 step "cargo fmt"
 cargo fmt --all --check
 
-step "cargo clippy"
-cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
-# In the workspace, other crates turn the client's feature `tls` on.
-cargo clippy --package quorate-client --no-default-features --locked --quiet -- -D warnings
-
-step "cargo doc"
-RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked --quiet
-
 step "mdbook"
 if command -v mdbook >/dev/null; then
     mdbook build docs/book
@@ -97,8 +89,29 @@ can_mount() {
     return "$status"
 }
 
-step "cargo test"
+lint() {
+    cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
+    # In the workspace, other crates turn the client's feature `tls` on.
+    cargo clippy --package quorate-client --no-default-features --locked --quiet -- -D warnings
+    RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked --quiet
+}
+
+step "cargo test --no-run"
+run_tests --no-run --quiet
+
+step "cargo test, with cargo clippy and cargo doc in the background"
+# The lints use the time in which the tests wait. `cargo test` gets a head start, because it needs the
+# lock on the target directory for a moment. If it loses that race, it only begins later.
+findings=$(mktemp)
+export -f lint
+nice -n 19 bash -ec 'sleep 5; lint' >"$findings" 2>&1 &
+linter=$!
+trap 'pkill -P "$linter" || true; rm -f "$findings"' EXIT
 run_tests
+
+step "cargo clippy, cargo doc"
+wait "$linter" || { cat "$findings" >&2 && exit 1; }
+trap 'rm -f "$findings"' EXIT
 
 step "cargo test, with TLS: kills, partitions, replacements and forged requests"
 QUORATE_TEST_TLS=1 run_tests --test it --test cluster -- kills:: partitions:: members:: removals:: forgeries::
@@ -123,6 +136,8 @@ add_test openssl_gets openssl openssl version
 add_test an_expiring_http_certificate openssl openssl version
 add_test the_expected_replies_are_those_of_redis redis-server redis-server --version
 add_test scheduled_backups_to_s3 "moto for python3" python3 -c 'import moto.server'
+add_test zsh_offers_files zsh zsh --version
+add_test fish_offers_files fish fish --version
 add_test redis_cli_works redis-cli redis-cli --version
 add_test redis_benchmark_works redis-benchmark redis-benchmark --version
 add_test redis_py_works "redis-py 5 for python3" python3 -c 'import redis; redis.Redis(protocol=3)'
