@@ -3,7 +3,7 @@
 #
 # For 30 minutes [default], the script pauses servers, detectors and the manager for 50 to 700 ms
 # each, up to two at a time, while clients add to a counter. This is shorter than the detectors'
-# timeout, so the membership must not change. Records the run in docs/soak/jitter.md, with the
+# timeout, so the membership must not change. Records the run in target/soak/jitter.md, with the
 # number of servers that counted as dead in the view because of several stalls in a row.
 #
 # Exit codes: 0 the membership did not change and nothing was lost, 1 otherwise.
@@ -14,7 +14,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source scripts/lib/demo.sh
 
 MINUTES=${1:-30}
-RECORD=docs/soak/jitter.md
+RECORD=$TARGET/soak/jitter.md
 # Read at the start, because the checkout may change during a long run.
 COMMIT=$(git rev-parse --short=12 HEAD)
 
@@ -77,7 +77,7 @@ wait_until 60 settled || die "not settled: $("$BIN" rm explain)"
 [[ $(membership) == "$before" ]] || die "the membership was changed from $before to $(membership)"
 ok "the membership is still $before"
 check_counter 0
-mkdir -p docs/soak
+mkdir -p "$TARGET/soak"
 if [[ ! -f $RECORD ]]; then
     say '# Jitter below the time-out: recorded runs' '' \
         'scripts/soak/jitter.sh pauses servers, detectors and the manager for 50 to 700 ms, again and again.' '' >"$RECORD"

@@ -2,7 +2,7 @@
 # Tests that power cuts lose no data: power-cuts.sh [CUTS]
 #
 # Simulates 300 power cuts [default] of a server's disk, and records the run in
-# docs/soak/power-cuts.md. If the script is interrupted, it continues at the same place when it is
+# target/soak/power-cuts.md. If the script is interrupted, it continues at the same place when it is
 # started again at the same commit. Needs root and loop devices.
 set -euo pipefail
 
@@ -13,9 +13,9 @@ commit=$(git rev-parse --short=12 HEAD)
 if ! git diff --quiet HEAD -- storage Cargo.toml Cargo.lock; then
     commit="$commit+changes"
 fi
-record=docs/soak/power-cuts.md
+record=target/soak/power-cuts.md
 progress=target/soak/power-cuts-$commit.log
-mkdir -p target/soak docs/soak
+mkdir -p target/soak
 
 if [ "$(id -u)" -ne 0 ]; then
     echo "power-cuts.sh must run as root, because it mounts a file system" >&2

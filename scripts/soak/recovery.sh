@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Measures how three servers with default settings recover, and records the results in
-# docs/soak/recovery.md:
+# target/soak/recovery.md:
 #
 #   failover [N]        kills the primary N times [default: 20]. Measures the time until a client
 #                       gets a reply. The client starts at the moment of the kill, so the time
 #                       includes its start
-#   restart             creates 1,000,000 counters, and kills a backup twice. Measures the time from
-#                       its restart until it is ready, and its memory. Then does the same after a
-#                       graceful shutdown
+#   restart             creates 1,000,000 counters, and kills a follower twice. Measures the time
+#                       from its restart until it is ready, and its memory. Then does the same after
+#                       a graceful shutdown
 #   saturation [SECS]   sends adds for SECS [default: 60] with 64 and with 256 clients, and in
 #                       batches. Counts the elections, because overload must not cause any
 #
@@ -27,7 +27,7 @@ source scripts/lib/servers.sh
 source scripts/lib/detectors.sh
 
 DIR=$TARGET/soak/cluster
-RECORD=docs/soak/recovery.md
+RECORD=$TARGET/soak/recovery.md
 RESULT=$TARGET/soak/recovery.result
 COUNTERS=1000000
 URLS=http://127.0.0.1:8001,http://127.0.0.1:8002,http://127.0.0.1:8003

@@ -3,7 +3,8 @@
 #
 # Starts four servers, three of which vote. 100 times [default], it kills a voter, waits until the
 # spare server has replaced it, and starts the killed one again. Every third killed server also
-# loses its data. Meanwhile, clients add to a counter. Records the run in docs/soak/replacements.md.
+# loses its data. Meanwhile, clients add to a counter. Records the run in
+# target/soak/replacements.md.
 #
 # Exit codes: 0 nothing was lost, 1 otherwise.
 set -euo pipefail
@@ -13,7 +14,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source scripts/lib/demo.sh
 
 TOTAL=${1:-100}
-RECORD=docs/soak/replacements.md
+RECORD=$TARGET/soak/replacements.md
 
 replaced() { grep -c 'membership changed what="replace' "$DIR/RM/log" || true; }
 replaced_beyond() { (($(replaced) > $1)); }
@@ -54,7 +55,7 @@ BACKGROUND=()
 check_counter 0
 [[ -z $(node_ids | uniq -d) ]] || die "two servers got the same node id: $(node_ids | uniq -d)"
 ok "$(node_ids | wc -l) different node ids were assigned; $(grep -c 'WARN.*not done' "$DIR/RM/log" || true) changes were refused, and decided again"
-mkdir -p docs/soak
+mkdir -p "$TARGET/soak"
 if [[ ! -f $RECORD ]]; then
     say '# Automatic replacements: recorded runs' '' \
         'The manager replaces killed voters while clients add to a counter. A third of the killed servers also lose their data.' \
