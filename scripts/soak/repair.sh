@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures how fast the cluster detects and repairs a failure: repair.sh [ROUNDS]
+# Measures how fast the cluster detects and repairs a failure: repair.sh [ROUNDS [kill|pause]]
 #
 # Kills the primary 20 times [default], and then pauses it as often, with the default settings of
 # the detectors and the manager. Prints the median and the longest time from the failure until
@@ -16,6 +16,11 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source scripts/lib/stage.sh
 
 ROUNDS=${1:-20}
+case ${2:-} in
+    '') KINDS=(kill pause) ;;
+    kill | pause) KINDS=("$2") ;;
+    *) usage "the second argument of repair.sh is kill or pause, not '$2'" ;;
+esac
 
 # stamp: copies stdin, with the time in milliseconds before each line.
 stamp() { while IFS= read -r line; do say "$(now_ms) $line"; done; }
@@ -46,9 +51,10 @@ run_round() {
     if [[ $kind == kill ]]; then kill_now "$(pid_file "$victim")"; else signal STOP "$(pid_file "$victim")"; fi
     wait_until 20 seen "$DIR/view" "$at" "\"name\":\"$victim\"[^}]*\"state\":\"dead\"" || die "$victim is not dead in the view"
     view=$(first_after "$DIR/view" "$at" "\"name\":\"$victim\"[^}]*\"state\":\"dead\"")
-    # Skips answers from before the failure. An election takes longer than 50 ms.
-    wait_until 30 seen "$DIR/adds" $((at + 50)) . || die "no add is acknowledged"
-    add=$(first_after "$DIR/adds" $((at + 50)) .)
+    # Skips answers from before the failure, which a busy machine stamps late. An election takes
+    # longer than 200 ms.
+    wait_until 30 seen "$DIR/adds" $((at + 200)) . || die "no add is acknowledged"
+    add=$(first_after "$DIR/adds" $((at + 200)) .)
     if [[ $kind == kill ]]; then wait_until 60 is_whole "$victim"; else wait_until 60 voters_are "${others[@]}" W; fi ||
         die "not settled: $("$BIN" rm explain)"
     say "$((view - at)) $((add - at)) $(($(now_ms) - at))"
@@ -69,7 +75,7 @@ BACKGROUND+=($!)
 "$BIN" client --servers "$SERVERS" --timeout 30s loop --every 10ms > >(stamp >"$DIR/adds") 2>"$DIR/adds.err" &
 BACKGROUND+=($!)
 wait_until 10 seen "$DIR/adds" 0 . || die "no add is acknowledged"
-for kind in kill pause; do
+for kind in "${KINDS[@]}"; do
     step "Measure: $kind the primary $ROUNDS times"
     for ((round = 1; round <= ROUNDS; round++)); do
         run_round "$kind" | tee -a "$DIR/times-$kind"
