@@ -5,15 +5,19 @@
 #
 # Replaces the directory release-files in target/ (or CARGO_TARGET_DIR):
 #   quorate-VERSION-PLATFORM.tar.gz  stripped binary, completions, man pages, licences and deploy/
+#   quorate_VERSION-1_ARCH.deb       the same for Debian and Ubuntu, with the user and the units
 #   *.crate                          all crates that can be published; cargo checks that they build
 #   SHA256SUMS                       checksums of these files
 #
 # Fails if the binary is larger than 20 MiB. Without --allow-dirty, it also fails if there are
 # uncommitted changes, because `quorate --version` would name a commit that lacks them.
 #
-# Needs cargo, git, GNU tar, gzip and sha256sum. Exit code 0: all files were written.
+# Needs cargo, git, GNU tar, gzip and sha256sum. Skips the Debian package, and says so, unless
+# cargo-deb and dpkg-dev are installed. Exit code 0: the files were written.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# shellcheck source=scripts/lib/share.sh
+source scripts/lib/share.sh
 
 readonly MAX_BYTES=$((20 * 1024 * 1024))
 
@@ -41,18 +45,20 @@ step "archive"
 version=$("$binary" --version | awk 'NR == 1 { print $2 }')
 name=quorate-$version-$(rustc --print host-tuple)
 # bin/ and share/ have the layout of /usr/local.
-share=$out/$name/share
 install -D "$binary" "$out/$name/bin/quorate"
-mkdir -p "$share"/{bash-completion/completions,zsh/site-functions,fish/vendor_completions.d,man/man1}
-"$binary" completions bash >"$share/bash-completion/completions/quorate"
-"$binary" completions zsh >"$share/zsh/site-functions/_quorate"
-"$binary" completions fish >"$share/fish/vendor_completions.d/quorate.fish"
-"$binary" man "$share/man/man1"
+write_share "$binary" "$out/$name/share"
 cp -r LICENSE-APACHE LICENSE-MIT README.md CHANGELOG.md deploy "$out/$name"
 # The same files give the same archive, whatever the user, the umask and the time.
 tar --create --directory "$out" --sort=name --owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX \
     --mtime="@$(git log -1 --format=%ct)" "$name" | gzip -9 --no-name >"$out/$name.tar.gz"
 rm -r "${out:?}/$name"
+
+step "Debian package"
+if cargo deb --version >/dev/null 2>&1 && command -v dpkg-shlibdeps >/dev/null; then
+    SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) scripts/deb.sh "$binary" "$out"
+else
+    echo "SKIPPED: it needs cargo-deb (\`cargo install --locked cargo-deb\`) and the package dpkg-dev."
+fi
 
 step "crates"
 rm -f "$CARGO_TARGET_DIR"/package/*.crate
@@ -61,6 +67,6 @@ cargo package --locked --no-metadata --workspace --exclude quorate-testkit --exc
 cp "$CARGO_TARGET_DIR"/package/*.crate "$out"
 
 step "checksums"
-(cd "$out" && sha256sum -- *.tar.gz *.crate | tee SHA256SUMS)
+(cd "$out" && sha256sum -- quorate* | tee SHA256SUMS)
 
 step "The release is in $out"
