@@ -83,9 +83,7 @@ impl Secured {
         let bound = configure(builder("S1", &dir)).bind().await.unwrap();
         bound.init_cluster().await.unwrap();
         let server = bound.start().await.unwrap();
-        while !server.is_ready() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        await_ready(&server).await;
         let tls = ClientConfig::clone(&distrusting_config());
         let http = reqwest::Client::builder().no_proxy().tls_backend_preconfigured(tls).build().unwrap();
         Self { server, http, dir }
@@ -127,6 +125,16 @@ impl Secured {
     async fn add(&self, caller: &str, name: &str) -> Answer {
         self.ask(caller, "POST", "/v1/counter/add", json!({ "name": name, "amount": 1 })).await
     }
+}
+
+/// Waits until the server has caught up and knows a primary.
+pub(crate) async fn await_ready(server: &Handle) {
+    let ready = async {
+        while !server.is_ready() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(3 * PATIENCE, ready).await.expect("the server becomes ready");
 }
 
 async fn answer(request: reqwest::RequestBuilder) -> Answer {

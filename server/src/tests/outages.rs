@@ -14,9 +14,7 @@ async fn join(first: &Secured) -> Handle {
         second = second.join_token(JoinToken { authority: keyring.fingerprint(), secret: secret("join") });
     }
     let second = second.bind().await.unwrap().start().await.unwrap();
-    while !second.is_ready() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    await_ready(&second).await;
     second
 }
 

@@ -1,0 +1,121 @@
+//! Binds a server's addresses, and checks that only a secured cluster is open to other machines.
+
+use quorate_service::Service as _;
+use quorate_services::redis::Redis;
+use quorate_storage::node_disk;
+use quorate_storage::raft_types::NodeInfo;
+use tokio::net::TcpListener;
+
+use super::builder::Builder;
+use super::error::ServerError;
+
+impl Builder {
+    /// Binds the server's addresses. They are known from then on.
+    ///
+    /// # Errors
+    /// [`ServerError::Listen`] if the server cannot listen on an address. Other errors name
+    /// settings that do not fit together, such as [`ServerError::Exposed`].
+    pub async fn bind(self) -> Result<Bound, ServerError> {
+        let (listener, address) = listen(&self.listen).await?;
+        let (peer_listener, peer_address) = listen(&self.peer_listen).await?;
+        let text_listener = match &self.text_listen {
+            Some(address) => Some(listen(address).await?),
+            None => None,
+        };
+        let redis_listener = match &self.redis_listen {
+            Some(_) if self.registry.get(Redis::NAME).is_none() => return Err(ServerError::NoRedisService),
+            Some(address) => Some(listen(address).await?),
+            None => None,
+        };
+        let url = self.url(&address)?;
+        let peer = self.peer_advertise.clone().unwrap_or(peer_address);
+        let info = NodeInfo { name: self.name.clone(), url, peer, witness: self.witness };
+        let bound =
+            Bound { options: self, info, listener, address, peer_listener, text_listener, redis_listener };
+        bound.check_security()?;
+        Ok(bound)
+    }
+}
+
+/// A server whose addresses are bound, but which does not serve yet.
+pub struct Bound {
+    pub(super) options: Builder,
+    pub(super) info: NodeInfo,
+    pub(super) listener: TcpListener,
+    pub(super) address: String,
+    pub(super) peer_listener: TcpListener,
+    pub(super) text_listener: Option<(TcpListener, String)>,
+    pub(super) redis_listener: Option<(TcpListener, String)>,
+}
+
+impl Bound {
+    /// The URL at which clients will reach the server.
+    pub fn url(&self) -> &str {
+        &self.info.url
+    }
+
+    /// The `HOST:PORT` at which the other servers will reach this one. They pass it to
+    /// [`Builder::join`].
+    pub fn peer(&self) -> &str {
+        &self.info.peer
+    }
+
+    /// Whether the data directory is empty or missing. Such a server needs [`Bound::init_cluster`]
+    /// or [`Builder::join`].
+    ///
+    /// # Errors
+    /// [`ServerError::Disk`] if the directory cannot be read, or contains files that are not a
+    /// server's.
+    pub fn is_new(&self) -> Result<bool, ServerError> {
+        Ok(!node_disk::inhabited(&self.options.data)?)
+    }
+
+    /// Creates a new cluster with this server as its only member. Other servers can then join it.
+    ///
+    /// # Errors
+    /// [`ServerError::Disk`] if the data directory is not empty. It is then left unchanged.
+    pub async fn init_cluster(&self) -> Result<(), ServerError> {
+        self.options.create_cluster(self.info.clone(), Vec::new()).await
+    }
+
+    fn check_security(&self) -> Result<(), ServerError> {
+        if let Some(address) = self.text_listener.as_ref().and_then(|(listener, _)| exposed(listener)) {
+            return Err(ServerError::TextPortExposed(address));
+        }
+        if self.options.http_certificate.is_some() && !self.options.is_secured()? {
+            return Err(ServerError::CertificateWithoutTls);
+        }
+        match self.insecure_address()? {
+            Some(address) if !self.options.insecure => Err(ServerError::Exposed(address)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns an address at which other machines can connect, if the cluster is not secured.
+    pub(super) fn insecure_address(&self) -> Result<Option<String>, ServerError> {
+        if self.options.is_secured()? {
+            return Ok(None);
+        }
+        let redis = self.redis_listener.as_ref().map(|(listener, _)| listener);
+        Ok([&self.listener, &self.peer_listener].into_iter().chain(redis).find_map(exposed))
+    }
+}
+
+/// Listens on `address`. Returns the listener with its actual address.
+async fn listen(address: &str) -> Result<(TcpListener, String), ServerError> {
+    let bound = async {
+        let listener = TcpListener::bind(address).await?;
+        let address = listener.local_addr()?;
+        Ok((listener, address.to_string()))
+    };
+    bound.await.map_err(|error| ServerError::Listen { address: address.to_owned(), error })
+}
+
+/// Returns the address of `listener` if other machines can connect to it.
+fn exposed(listener: &TcpListener) -> Option<String> {
+    listener
+        .local_addr()
+        .ok()
+        .filter(|address| !address.ip().is_loopback())
+        .map(|address| address.to_string())
+}

@@ -1,0 +1,102 @@
+//! Creates the data directory of a new cluster's first server, empty or from a snapshot.
+
+use std::path::Path;
+
+use quorate_cluster::clock::{Clock as _, SystemClock};
+use quorate_cluster::founding::{remove_keys, secure};
+use quorate_machine::delta::{Command, SYSTEM_SERVICE};
+use quorate_machine::{FIRST_NODE_ID, Succession, SystemCommand, id_base};
+use quorate_service::codec;
+use quorate_storage::FORMAT_VERSION;
+use quorate_storage::identity::Identity;
+use quorate_storage::node_disk::{self, Founding};
+use quorate_storage::offline::Successor;
+use quorate_storage::raft_types::NodeInfo;
+
+use super::builder::Builder;
+use super::error::ServerError;
+#[cfg(doc)]
+use crate::Bound;
+
+impl Builder {
+    /// Creates a new cluster with this server as its only member, without starting the server. Its
+    /// addresses must be fixed ones, without port 0. [`Bound::init_cluster`] does the same for a
+    /// server that starts now.
+    ///
+    /// # Errors
+    /// As [`Bound::init_cluster`].
+    pub async fn init_cluster(&self) -> Result<(), ServerError> {
+        self.init_cluster_with(Vec::new()).await
+    }
+
+    /// Like [`Self::init_cluster`]. The cluster then applies `commands`, at the logged time 0.
+    #[doc(hidden)]
+    pub async fn init_cluster_with(&self, commands: Vec<Command>) -> Result<(), ServerError> {
+        self.create_cluster(self.fixed_info()?, commands).await
+    }
+
+    /// Like [`Self::init_cluster`], but the new cluster begins with the data in a snapshot file. It is
+    /// also secured if the old one was. Returns its id. Blocks its thread while it builds the tables.
+    ///
+    /// # Errors
+    /// [`ServerError::Disk`] if the data directory is not empty, the snapshot is damaged, or this
+    /// program lacks one of its services.
+    pub async fn restore_cluster(
+        &self,
+        snapshot: &Path,
+        succession: Succession,
+    ) -> Result<String, ServerError> {
+        node_disk::check_new(&self.data)?;
+        let successor =
+            Successor::load(&self.data, self.registry.clone(), snapshot, succession, SystemClock.wall())?;
+        let secured = self.secured || successor.was_secured;
+        let info = self.clone().secured(secured).fixed_info()?;
+        let (identity, founding) = self.found(successor.node_id, info, secured)?;
+        successor.complete(&identity, founding).await?;
+        Ok(identity.cluster_id)
+    }
+
+    /// The name and the addresses of a server that is not bound yet.
+    fn fixed_info(&self) -> Result<NodeInfo, ServerError> {
+        let peer = self.peer_advertise.clone().unwrap_or_else(|| self.peer_listen.clone());
+        Ok(NodeInfo { name: self.name.clone(), url: self.url(&self.listen)?, peer, witness: false })
+    }
+
+    /// Creates an empty cluster whose only member is `info`. `commands` follow its initialization.
+    pub(super) async fn create_cluster(
+        &self,
+        info: NodeInfo,
+        commands: Vec<Command>,
+    ) -> Result<(), ServerError> {
+        node_disk::check_new(&self.data)?;
+        let (identity, mut founding) = self.found(FIRST_NODE_ID, info, self.secured)?;
+        let versions = self.registry.versions().clone();
+        let init = SystemCommand::Init { base: id_base(rand::random()), versions };
+        founding.commands.insert(0, Command::sessionless(SYSTEM_SERVICE, codec::encode(&init)));
+        founding.commands.extend(commands);
+        Ok(node_disk::create(&self.data, &identity, Some(founding)).await?)
+    }
+
+    /// Chooses the id of a new cluster, and writes its keys if it is secured.
+    fn found(
+        &self,
+        node_id: u64,
+        info: NodeInfo,
+        secured: bool,
+    ) -> Result<(Identity, Founding), ServerError> {
+        let identity = Identity {
+            cluster_id: format!("{:032x}", rand::random::<u128>()),
+            node_id,
+            name: info.name.clone(),
+            format_version: FORMAT_VERSION,
+            seeds: Vec::new(),
+            services: self.registry.names(),
+        };
+        let commands = match secured {
+            true => secure(&self.data, &identity, &info, &SystemClock),
+            false => remove_keys(&self.data).map(|()| Vec::new()),
+        };
+        let commands = commands.map_err(|error| ServerError::Keys { dir: self.data.clone(), error })?;
+        Ok((identity, Founding { info, commands }))
+    }
+}

@@ -1,0 +1,27 @@
+//! A server from its configuration to its shutdown: [`Builder`], then [`Bound`], then [`Handle`].
+//!
+//! | module | job |
+//! |---|---|
+//! | `builder` | holds the configuration |
+//! | `founding` | creates a new cluster, empty or from a snapshot |
+//! | `bound` | binds the addresses, and rejects insecure ones |
+//! | `start` | starts the node and the ports |
+//! | `handle` | reports on the running server, and shuts it down |
+
+mod bound;
+mod builder;
+mod error;
+mod founding;
+mod handle;
+mod start;
+
+#[cfg(test)]
+mod tests;
+
+pub use self::bound::Bound;
+pub use self::builder::{Builder, DISK_RESERVE, Server};
+pub use self::error::ServerError;
+pub use self::handle::Handle;
+
+/// The target of the log lines about the start and the shutdown. Operators search logs for it.
+const LOG_TARGET: &str = module_path!();

@@ -1,0 +1,175 @@
+//! Starts the node, and then the ports and the background tasks that use it.
+
+use std::sync::Arc;
+
+use quorate_cluster::clock::SystemClock;
+use quorate_cluster::node::{Node, NodeOptions, subject_of};
+use quorate_cluster::open_files::Budget;
+use quorate_cluster::transport::TcpDial;
+use quorate_cluster::transport::tls::Handshakes;
+use quorate_ports::client::{Client, Keys};
+use quorate_storage::log::LogOptions;
+use quorate_storage::medium::Medium;
+use quorate_storage::raft_types::NodeInfo;
+use quorate_storage::{node_disk, task};
+use quorate_tls::Keyring;
+use reqwest::Url;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use super::LOG_TARGET;
+use super::bound::Bound;
+use super::builder::Builder;
+use super::error::ServerError;
+use super::handle::{Handle, Running};
+use crate::backups::Backups;
+use crate::hooks::Hooked;
+use crate::http::view::ViewSource;
+use crate::http::{self, HttpOptions};
+use crate::pipeline::Pipeline;
+use crate::redis::{self, RedisPort};
+use crate::text_port::TextPort;
+
+impl Bound {
+    /// Starts the server. This returns when the server has read its state from disk, or has joined
+    /// its cluster. `/healthz` already answers during that time. Afterwards the server may still
+    /// have to catch up: see [`Handle::is_ready`].
+    ///
+    /// # Errors
+    /// [`ServerError::Disk`], [`ServerError::Start`] or [`ServerError::Detector`], with what to do.
+    pub async fn start(self) -> Result<Handle, ServerError> {
+        let insecure_address = self.insecure_address()?;
+        if let Some(address) = &insecure_address {
+            tracing::warn!(target: LOG_TARGET,
+                %address,
+                "this cluster is not secured: anybody who can connect to this address can read and change all data"
+            );
+        }
+        let insecure = insecure_address.is_some();
+        let Self { options, info, listener, address, peer_listener, text_listener, redis_listener } = self;
+        let doing = match node_disk::inhabited(&options.data)? {
+            true if options.rejoin => {
+                "is replaying its log, or is rejoining the cluster because it lost log entries"
+            }
+            true => "is replaying its log",
+            false => "is joining its cluster",
+        };
+        let is_secured = options.keyring()?.is_some();
+        let (keys, aliases) = (Keys::default(), options.allowed.hosts());
+        let http_options = options.http_options(&info, &keys, insecure)?;
+        let (url, peer, own) = (info.url.clone(), info.peer.clone(), info.clone());
+        let starting = Node::start(options.node_options(info, peer_listener));
+        let node = tokio::select! {
+            node = starting => node?,
+            never = http::starting::answer(&listener, doing, &options.data, &http_options) => match never {},
+            never = redis::refuse(redis_listener.as_ref().map(|(listener, _)| listener), is_secured) => {
+                match never {}
+            }
+        };
+        let keyring = node.keyring().cloned();
+        if let Some(keyring) = keyring.clone() {
+            certify(&node, &own, keyring.clone(), aliases).await;
+            // Nobody else sets them.
+            let _ = keys.set(keyring);
+        }
+        if let Some(shortage) = Budget::of_process().shortage() {
+            tracing::warn!(target: LOG_TARGET, "{shortage}");
+        }
+        tracing::info!(target: LOG_TARGET, name = node.name(), listen = address, "server started");
+        let stop = watch::Sender::new(false);
+        let pipeline = Pipeline::new(node.clone(), Hooked(options.hooks));
+        let (followed, transcript) = (node.clone(), options.transcript);
+        task::spawn_restarting("transcript", move || transcript.follow(followed.clone()));
+        let (confirming, stopped) = (pipeline.clone(), stop.subscribe());
+        task::spawn_restarting("confirmation", move || confirm(confirming.clone(), stopped.clone()));
+        if let Some((listener, address)) = text_listener {
+            tracing::info!(target: LOG_TARGET, listen = address, "text port started");
+            let serving = TextPort::new(pipeline.clone(), options.text_caller, transcript)
+                .serve(listener, stop.subscribe());
+            let served = node.clone();
+            task::spawn_vital("text port", serving, move |cause| served.fail(cause));
+        }
+        let redis_port = redis_listener.map(|(listener, address)| {
+            tracing::info!(target: LOG_TARGET, listen = address, "redis port started");
+            let port = RedisPort::new(pipeline.clone(), redis::limits());
+            let serving = port.serve(listener, keyring.clone(), options.second_runtime, stop.subscribe());
+            let served = node.clone();
+            task::spawn_vital("redis port", serving, move |cause| served.fail(cause))
+        });
+        let backups = Backups::start(pipeline.clone(), options.credentials, stop.subscribe());
+        let serving = http::serve(listener, pipeline, backups, keyring, http_options, stop.subscribe());
+        let served = node.clone();
+        let serving = async move {
+            if let Err(error) = serving.await {
+                served.fail(format!("the HTTP port failed: {error}"));
+            }
+        };
+        let served = node.clone();
+        let http_port = task::spawn_vital("HTTP port", serving, move |cause| served.fail(cause));
+        let ports = redis_port.into_iter().chain([http_port]).collect();
+        let incarnation = options.incarnation;
+        Ok(Handle::new(Running { node, incarnation, insecure, stop, ports }, url, peer))
+    }
+}
+
+impl Builder {
+    fn node_options(&self, info: NodeInfo, peer_listener: TcpListener) -> NodeOptions<TcpListener> {
+        NodeOptions {
+            dir: self.data.clone(),
+            info,
+            join: self.join.clone(),
+            token: self.token.clone(),
+            rejoin: self.rejoin,
+            registry: self.registry.clone(),
+            peer_listener,
+            dial: Arc::new(TcpDial),
+            handshakes: self.second_runtime.clone().map(Handshakes::on).unwrap_or_default(),
+            clock: Arc::new(SystemClock),
+            timing: self.timing,
+            disk_reserve: self.disk_reserve,
+            medium: Medium::default(),
+            log: LogOptions::default(),
+            log_keep: self.log_keep,
+        }
+    }
+
+    /// `keys` are set when the node has started.
+    fn http_options(&self, info: &NodeInfo, keys: &Keys, insecure: bool) -> Result<HttpOptions, ServerError> {
+        Ok(HttpOptions {
+            name: info.name.clone(),
+            incarnation: self.incarnation,
+            transcript: self.transcript,
+            view: self.detector.as_deref().map(|url| view_source(url, keys)).transpose()?,
+            allowed: self.allowed.clone().with_advertised([&*info.url, &*info.peer]),
+            quarters: http::QUARTERS - self.redis_listen.as_ref().map_or(0, |_| redis::QUARTERS),
+            second_runtime: self.second_runtime.clone(),
+            certificate: self.http_certificate.clone(),
+            metrics_open: self.metrics_open,
+            insecure,
+        })
+    }
+}
+
+/// Puts `aliases` into the server's certificate before the ports present it.
+async fn certify(node: &Node, info: &NodeInfo, keyring: Keyring, aliases: Vec<String>) {
+    keyring.set_aliases(aliases);
+    let hosts = subject_of(node.cluster_id().to_owned(), node.node_id(), info).hosts;
+    // If this fails, the node's own renewal tries again in a second, and logs the error.
+    let _ = node.state().blocking().run(move || keyring.renew(&hosts)).await;
+}
+
+/// Keeps the confirmation of the server's state recent until `stop` becomes true.
+async fn confirm(pipeline: Pipeline, mut stop: watch::Receiver<bool>) {
+    tokio::select! {
+        _ = stop.wait_for(|stop| *stop) => {}
+        never = pipeline.keep_recent() => match never {},
+    }
+}
+
+/// Returns the source of the view: the global fault detector at `url`. `keys` are set later.
+fn view_source(url: &str, keys: &Keys) -> Result<ViewSource, ServerError> {
+    let unusable = |cause: String| ServerError::Detector { url: url.to_owned(), cause };
+    let parsed = Url::parse(url).map_err(|error| unusable(error.to_string()))?;
+    let client = Client::new(Arc::clone(keys)).map_err(|error| unusable(error.to_string()))?;
+    Ok(ViewSource::new(client, parsed))
+}
