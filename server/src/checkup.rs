@@ -13,7 +13,7 @@ use quorate_storage::ram::Ram;
 use quorate_tls::HttpCertificate;
 
 use crate::backups::Backups;
-use crate::pipeline::Pipeline;
+use crate::pipeline::{Pipeline, RequestError};
 use quorate_ports::ErrorResponse;
 
 /// How long the disk is measured.
@@ -45,7 +45,7 @@ pub(crate) async fn report(
 }
 
 /// Returns the size of the state and its limit, if `max-state-size` is set.
-pub(crate) fn state_size(pipeline: &Pipeline) -> Result<Option<(u64, u64)>, ErrorResponse> {
+pub(crate) fn state_size(pipeline: &Pipeline) -> Result<Option<(u64, u64)>, RequestError> {
     pipeline.look(|reader| Ok(reader.state_size().zip(reader.settings()?.max_state_size())))
 }
 

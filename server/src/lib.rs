@@ -34,7 +34,6 @@ pub mod ports;
 mod redis;
 mod server;
 mod status;
-mod strangers;
 #[cfg(test)]
 mod tests;
 mod text_port;

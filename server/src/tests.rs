@@ -13,6 +13,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::join_all;
 use quorate_api::tokens::Hash;
 use quorate_cluster::clock::SystemClock;
+use quorate_cluster::error::Code;
 use quorate_cluster::founding::secure;
 use quorate_machine::access::{AccessCommand, Authority, Level};
 use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult};
@@ -33,7 +34,7 @@ use tokio::time::timeout;
 
 use crate::hooks::Hooked;
 use crate::http::routes::{self, Needs};
-use crate::pipeline::Pipeline;
+use crate::pipeline::{ErrorKind, Pipeline, RequestError};
 use crate::{Handle, Server, ServerError};
 use quorate_ports::Caller;
 
@@ -145,7 +146,7 @@ async fn answer(request: reqwest::RequestBuilder) -> Answer {
 }
 
 #[tokio::test]
-async fn a_server_that_has_keys_but_no_permissions_yet_refuses_strangers() {
+async fn a_server_that_has_keys_but_no_permissions_yet_refuses_unauthenticated_callers() {
     let dir = tempfile::tempdir().unwrap();
     let bound = Server::builder("S1", dir.path()).service(Counter).bind().await.unwrap();
     bound.init_cluster().await.unwrap();
@@ -158,7 +159,7 @@ async fn a_server_that_has_keys_but_no_permissions_yet_refuses_strangers() {
     let pipeline = Pipeline::new(server.node().clone(), Hooked::default());
     assert!(pipeline.is_secured());
     for caller in [Caller::Anonymous, Caller::Token(hash("admin"))] {
-        assert_eq!(pipeline.identify(&caller).await.unwrap_err().body().code, "not_ready");
+        assert_eq!(*pipeline.identify(&caller).await.unwrap_err().kind(), ErrorKind::Node(Code::NotReady));
     }
     let own = Caller::Member(server.node().keyring().unwrap().subject());
     assert!(pipeline.identify(&own).await.is_ok());
@@ -169,11 +170,11 @@ async fn a_certificate_permits_nothing_after_its_server_was_removed() {
     let secured = Secured::start(|builder| builder).await;
     let node = secured.server.node();
     let pipeline = Pipeline::new(node.clone(), Hooked::default());
-    for (node_id, code) in [(node.node_id(), None), (node.node_id() + 1, Some("unauthenticated"))] {
+    for (node_id, kind) in [(node.node_id(), None), (node.node_id() + 1, Some(&ErrorKind::Unauthenticated))] {
         let cluster = node.cluster_id().to_owned();
         let subject = Subject { cluster, role: Role::Server, node_id, name: "S1".into(), hosts: vec![] };
         let refused = pipeline.identify(&Caller::Member(subject)).await.err();
-        assert_eq!(refused.as_ref().map(|problem| &*problem.body().code), code);
+        assert_eq!(refused.as_ref().map(RequestError::kind), kind);
     }
 }
 
@@ -426,7 +427,7 @@ async fn lines(address: &str, lines: &str, count: usize) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn strangers_do_not_learn_why_a_server_is_not_ready() {
+async fn unauthenticated_callers_do_not_learn_why_a_server_is_not_ready() {
     let secured = Secured::start(|builder| builder).await;
     secured.server.node().drain();
     let (status, problem) = secured.ask("", "GET", "/readyz", Value::Null).await;
@@ -435,7 +436,7 @@ async fn strangers_do_not_learn_why_a_server_is_not_ready() {
 }
 
 #[tokio::test]
-async fn the_bodies_of_strangers_are_not_read() {
+async fn the_bodies_of_unauthenticated_callers_are_not_read() {
     let secured = Secured::start(|builder| builder).await;
     let address = secured.server.url().trim_start_matches("http://");
     for path in ["/v1/counter/add", "/v1/batch"] {
@@ -541,7 +542,10 @@ async fn every_redis_command_for_keys_needs_its_permission() {
         }
     }
     let large = lines(&address, "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$200000\r\n", 1).await;
-    assert!(large[0].starts_with("-NOAUTH"), "the value of a stranger is not awaited: {large:?}");
+    assert!(
+        large[0].starts_with("-NOAUTH"),
+        "the value of an unauthenticated caller is not awaited: {large:?}"
+    );
 }
 
 #[tokio::test]

@@ -23,7 +23,7 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_api::problem as api;
+use quorate_cluster::error::Attempt;
 use quorate_cluster::node::Node;
 use quorate_machine::delta::{Command, DeltaResult};
 use quorate_machine::number::whole;
@@ -33,7 +33,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use self::command::TextCommand;
-use crate::pipeline::{MAX_SEQUENCE, Pipeline, check_session_name, find_service, push_reply};
+use crate::pipeline::{MAX_SEQUENCE, Pipeline, RequestError, check_session_name, find_service, push_reply};
 use quorate_ports::Caller;
 use quorate_ports::pipelined::{BLOCKS_OF_PORT, OVERFLOW, Pipelined};
 use quorate_ports::pipelined::{MARK, is_utf16};
@@ -41,7 +41,7 @@ use quorate_ports::shares::{Claimant, Quota};
 use quorate_ports::slots::{Acceptor, ConnectionSlot, InFlight, Limits, Slots};
 use quorate_ports::stream::Stream;
 use quorate_ports::transcript::Transcript;
-use quorate_ports::{ErrorResponse, hang_up, hang_up_stream};
+use quorate_ports::{hang_up, hang_up_stream};
 
 /// Maximum number of bytes in a line, line end included.
 const MAX_LINE: usize = 4096;
@@ -127,11 +127,9 @@ impl Failed {
     }
 }
 
-impl From<ErrorResponse> for Failed {
-    fn from(problem: ErrorResponse) -> Self {
-        let api::Problem { detail, primary, outcome, .. } = problem.body();
-        let primary = primary.as_ref().map_or_else(String::new, |url| format!(" (the primary is {url})"));
-        Self { why: format!("{detail}{primary}"), maybe_applied: *outcome == Some(api::Outcome::Unknown) }
+impl From<RequestError> for Failed {
+    fn from(error: RequestError) -> Self {
+        Self { why: error.detail_with_primary(), maybe_applied: error.attempt() == Attempt::Unknown }
     }
 }
 
@@ -245,7 +243,7 @@ impl TextPort {
     fn reason_to_end(&self) -> String {
         match self.pipeline.claimant(&self.caller) {
             Some(_) => IDLE.to_owned(),
-            None => ErrorResponse::unauthenticated().detail(),
+            None => RequestError::unauthenticated().detail().to_owned(),
         }
     }
 
@@ -318,7 +316,9 @@ impl TextPort {
                 DeltaResult::SequenceAcked => format!(
                     "the number is {KEPT} or more below the highest that {client} has used: go on above that"
                 ),
-                other => ErrorResponse::of_result(other).map_or_else(String::new, |problem| problem.detail()),
+                other => {
+                    RequestError::of_result(other).map_or_else(String::new, |error| error.detail().to_owned())
+                }
             };
             // The command may have been applied under the expired session.
             return Err(Failed { why, maybe_applied: expired });
@@ -338,7 +338,7 @@ impl TextPort {
         let open = SessionCommand::Open { name: Some(client.to_owned()), ttl_ms: Some(TTL_BOUNDS.1) };
         // If this fails, the client's command was not proposed, so it was certainly not applied.
         let opened = self.pipeline.run_session(&self.caller, open).await;
-        let session = opened.map_err(|problem| Failed { maybe_applied: false, ..problem.into() })?.session;
+        let session = opened.map_err(|error| Failed { maybe_applied: false, ..error.into() })?.session;
         let mut sessions = self.sessions();
         if sessions.len() >= MAX_NAMES {
             sessions.clear();

@@ -1,9 +1,16 @@
 //! Who sent a request, as far as a port can tell from its token or its certificate.
 
+use std::fmt;
+
 use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use quorate_machine::access::Grant;
 use quorate_tls::{Secret, Subject};
+
+/// The error text for a request that needs a token, and has none that is valid.
+pub const UNAUTHENTICATED: &str = "this cluster needs a token, and the request has none that is valid: it is missing, malformed, revoked \
+     or expired. Nothing was done. Run `quorate login`, or ask an administrator for a token (`quorate token \
+     create`)";
 
 /// Who sent a request.
 #[derive(Debug, Clone, Default)]
@@ -52,6 +59,17 @@ pub struct Missing {
     pub principal: String,
     /// The permission.
     pub grant: Grant,
+}
+
+impl fmt::Display for Missing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { principal, grant } = self;
+        write!(
+            f,
+            "the token {principal} lacks the permission {grant}: nothing was done. An administrator can create \
+             a token with it: `quorate token create`"
+        )
+    }
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ pub mod tls;
 pub mod transcript;
 pub mod views;
 
-pub use self::caller::{Caller, Missing};
+pub use self::caller::{Caller, Missing, UNAUTHENTICATED};
 pub use self::close::{hang_up, hang_up_stream};
 pub use self::cluster_header::ClusterHeader;
 pub use self::port::{Full, Port, RETRY_MS, closing};

@@ -8,11 +8,10 @@ use quorate_api::headers::PROBLEM_JSON;
 use quorate_api::problem::{self as api, Outcome, code};
 use quorate_api::watch::Position;
 use quorate_cluster::error::{Attempt, Code, NodeError};
-use quorate_machine::delta::DeltaResult;
-use quorate_machine::{Registry, secrets};
+use quorate_machine::secrets;
 use quorate_service::Refusal;
 
-use crate::caller::Missing;
+use crate::caller::{Missing, UNAUTHENTICATED};
 
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static(PROBLEM_JSON);
 /// Maximum number of bytes that [`unify`] takes from an error response.
@@ -88,16 +87,7 @@ impl ErrorResponse {
 
     /// The request needs a token, and has none that is valid.
     pub fn unauthenticated() -> Self {
-        let text = "this cluster needs a token, and the request has none that is valid: it is missing, \
-                    malformed, revoked or expired. Nothing was done. Run `quorate login`, or ask an \
-                    administrator for a token (`quorate token create`)";
-        Self::new(401, code::UNAUTHENTICATED, text)
-    }
-
-    /// 404 `unknown_service`, with the names of the services that exist.
-    pub fn unknown_service(name: &str, registry: &Registry) -> Self {
-        let text = format!("no service is called {name:?}; there are: {}", registry.names().join(", "));
-        Self::new(404, code::UNKNOWN_SERVICE, text)
+        Self::new(401, code::UNAUTHENTICATED, UNAUTHENTICATED)
     }
 
     /// Reports any error of the node as 503 `not_ready`.
@@ -105,12 +95,6 @@ impl ErrorResponse {
         let mut problem = Self::from(reason);
         (problem.status, problem.body.code) = (503, code::NOT_READY.into());
         problem
-    }
-
-    /// Names the item of a batch that caused the error. Items are counted from 0.
-    pub fn in_item(mut self, n: usize) -> Self {
-        self.body.detail = format!("item {n}: {}", self.body.detail);
-        self
     }
 
     /// Asks the client to retry after `ms` milliseconds.
@@ -123,44 +107,6 @@ impl ErrorResponse {
     pub fn with_oldest(mut self, oldest: Position) -> Self {
         self.body.oldest = Some(oldest);
         self
-    }
-
-    /// The error for the client whose command had this result. `None` if the result is a reply.
-    pub fn of_result(result: &DeltaResult) -> Option<Self> {
-        let unknown = |status, code, detail: &str| Some(Self::new(status, code, detail).unknown());
-        match result {
-            DeltaResult::Reply(_) => None,
-            DeltaResult::Refused(refusal) => Some(Refusal::clone(refusal).into()),
-            DeltaResult::SessionExpired => unknown(
-                410,
-                code::SESSION_EXPIRED,
-                "the session is unknown or has expired, so the server cannot know whether it has applied \
-                 this command before. Open a new session, and read the state before you repeat the command",
-            ),
-            DeltaResult::SequenceReused => unknown(
-                409,
-                code::SEQUENCE_REUSED,
-                "the session has used this sequence number for another command. Give each new command a new \
-                 number; a retry must have the same body",
-            ),
-            DeltaResult::SequenceAcked => unknown(
-                409,
-                code::SEQUENCE_ACKED,
-                "the client has acknowledged the reply to this sequence number (Quorate-Acked), so the reply \
-                 is no longer stored. Give each new command a new number",
-            ),
-            DeltaResult::SessionFull => {
-                let text = "the session has too many unacknowledged replies; acknowledge those that you have \
-                            received (Quorate-Acked)";
-                Some(Self::new(429, code::OVERLOADED, text).retry_after(50))
-            }
-            DeltaResult::Unsupported(detail) => Some(Self::new(404, code::UNKNOWN_SERVICE, detail.clone())),
-            DeltaResult::PermissionsChanged => {
-                let text = "tokens were revoked while the command was waiting, again and again: nothing was \
-                            done. Retry later";
-                Some(Self::new(503, code::NOT_READY, text).retry_after(50))
-            }
-        }
     }
 
     /// The cause of the error, and what to do next.
@@ -181,12 +127,8 @@ impl ErrorResponse {
 }
 
 impl From<Missing> for ErrorResponse {
-    fn from(Missing { principal, grant }: Missing) -> Self {
-        let text = format!(
-            "the token {principal} lacks the permission {grant}: nothing was done. An administrator can create \
-             a token with it: `quorate token create`"
-        );
-        Self::new(403, code::FORBIDDEN, text)
+    fn from(missing: Missing) -> Self {
+        Self::new(403, code::FORBIDDEN, missing.to_string())
     }
 }
 

@@ -17,7 +17,7 @@ use tower::ServiceExt as _;
 
 use super::options::{self, StringInts};
 use super::{App, gateway, query};
-use crate::strangers::Afterwards;
+use crate::pipeline::Afterwards;
 use quorate_ports::Caller;
 use quorate_ports::input;
 use quorate_ports::slots::{Acceptor, ConnectionSlot, Kind, Limits};
@@ -95,7 +95,7 @@ impl Connection {
             app.errors.fetch_add(1, Ordering::Relaxed);
         }
         let is_unwelcome = response.status() == StatusCode::UNAUTHORIZED
-            && app.pipeline.strangers().refuse(self.address).await == Afterwards::Close;
+            && app.pipeline.auth_failures().refuse(self.address).await == Afterwards::Close;
         if is_unwelcome || !may_stay || app.node.draining() { closing(response) } else { response }
     }
 

@@ -23,7 +23,7 @@ use serde_json::value::RawValue;
 
 use super::body::Bodies;
 use super::{Answer, App, Shared, json};
-use crate::pipeline::{MAX_SEQUENCE, find_service, push_reply};
+use crate::pipeline::{MAX_SEQUENCE, RequestError, find_service, push_reply};
 use quorate_ports::Caller;
 use quorate_ports::ErrorResponse;
 
@@ -103,8 +103,8 @@ pub(super) async fn run(
     name: &str,
     request: Request,
 ) -> Answer {
-    if let Err(problem) = app.pipeline.identify(caller).await {
-        return Err(Bodies::refuse(request.into_body(), problem));
+    if let Err(error) = app.pipeline.identify(caller).await {
+        return Err(Bodies::refuse(request.into_body(), error.into()));
     }
     let session = SessionHeaders::read(request.headers())?;
     // Only called for errors, because `has_query` has to parse the name.
@@ -123,8 +123,8 @@ pub(super) async fn run(
         BadRequest::Fields(_) => bad(service.name(), e),
     })?;
     let outcome = app.pipeline.run(caller, command_of(session, service.name(), encoded.into())).await?;
-    if let Some(problem) = ErrorResponse::of_result(&outcome.result) {
-        return Err(problem);
+    if let Some(error) = RequestError::of_result(&outcome.result) {
+        return Err(error.into());
     }
     let mut reply = Vec::with_capacity(96);
     push_outcome(&**service, &outcome, &mut reply)?;
@@ -183,7 +183,7 @@ fn of_session(session: SessionHeaders, outcomes: &[Outcome]) -> Option<ErrorResp
             | DeltaResult::SessionFull
     );
     let all = by_session && outcomes.iter().all(|outcome| outcome.result == *first);
-    all.then(|| ErrorResponse::of_result(first)).flatten()
+    all.then(|| RequestError::of_result(first)).flatten().map(ErrorResponse::from)
 }
 
 /// Runs `work` on a blocking thread if it is `large`: long work on the node's own thread would
@@ -217,7 +217,7 @@ fn replies_json(
             _ => find_service(node, name)?,
         };
         last = Some((name, service));
-        match ErrorResponse::of_result(&outcome.result) {
+        match RequestError::of_result(&outcome.result).map(ErrorResponse::from) {
             None => push_outcome(&**service, outcome, &mut out)?,
             Some(problem) => {
                 // Writing to a Vec cannot fail.

@@ -18,7 +18,7 @@ use super::body::Bodies;
 use super::gateway::{self, Item, LARGE, SessionHeaders};
 use super::{Answer, App, Shared, json};
 use crate::hooks::Call;
-use crate::pipeline::{MAX_SEQUENCE, find_service};
+use crate::pipeline::{MAX_SEQUENCE, RequestError, find_service};
 use quorate_ports::Caller;
 use quorate_ports::ErrorResponse;
 
@@ -28,8 +28,8 @@ pub(super) async fn batch(
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Answer {
-    if let Err(problem) = app.pipeline.identify(&caller).await {
-        return Err(Bodies::refuse(request.into_body(), problem));
+    if let Err(error) = app.pipeline.identify(&caller).await {
+        return Err(Bodies::refuse(request.into_body(), error.into()));
     }
     match Numbers::read(request.headers())? {
         Some(numbers) => run(&app, &caller, numbers, request).await,
@@ -138,9 +138,9 @@ fn to_json(
             out.push(b',');
         }
         let start = out.len();
-        let written = outcome.and_then(|outcome| match ErrorResponse::of_result(&outcome.result) {
+        let written = outcome.and_then(|outcome| match RequestError::of_result(&outcome.result) {
             None => gateway::push_outcome(&**find_service(node, service)?, &outcome, &mut out),
-            Some(problem) => Err(problem),
+            Some(error) => Err(error.into()),
         });
         if let Err(problem) = written {
             // The reply may be half written.

@@ -113,7 +113,7 @@ pub(super) async fn metrics(State(app): Shared) -> Answer {
         "unauthenticated_requests_total",
         "counter",
         "Requests that were refused because they had no valid token",
-        app.pipeline.strangers().requests(),
+        app.pipeline.auth_failures().requests(),
     );
     metric(
         "insecure",

@@ -6,6 +6,7 @@
 mod body;
 mod cluster;
 mod connections;
+mod errors;
 mod gateway;
 mod independent;
 mod metrics;

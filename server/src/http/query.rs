@@ -12,7 +12,7 @@ use serde::Deserialize;
 use super::gateway::{bad, push_fields};
 use super::{Answer, App, Shared, json};
 use crate::pipeline::lookups::may_query;
-use crate::pipeline::{failed, find_service};
+use crate::pipeline::{RequestError, failed, find_service};
 use quorate_ports::Caller;
 use quorate_ports::ErrorResponse;
 
@@ -68,9 +68,9 @@ pub(super) async fn ask(
         }
         Err(QueryError::BadRequest(e)) => Err(bad(service, e)),
         Err(QueryError::UnknownService) => {
-            Err(ErrorResponse::unknown_service(service, app.node.state().registry()))
+            Err(RequestError::unknown_service(service, app.node.state().registry()).into())
         }
-        Err(QueryError::Damage(damage)) => Err(failed(&app.node, damage)),
+        Err(QueryError::Damage(damage)) => Err(failed(&app.node, damage).into()),
     }
 }
 

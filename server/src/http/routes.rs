@@ -17,8 +17,8 @@ use quorate_machine::access::Level;
 use super::{
     App, cluster, gateway, independent, metrics, operations, query, session_admin, sessions, tokens, watch,
 };
-use quorate_ports::Caller;
 use quorate_ports::input;
+use quorate_ports::{Caller, ErrorResponse};
 
 /// What a route needs from its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,7 +145,7 @@ async fn guard(State((app, needs)): State<(Arc<App>, Needs)>, request: Request, 
     };
     match checked {
         Ok(()) => next.run(request).await,
-        Err(problem) => problem.into_response(),
+        Err(error) => ErrorResponse::from(error).into_response(),
     }
 }
 

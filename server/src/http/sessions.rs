@@ -50,7 +50,8 @@ pub(super) async fn close(
     Path(id): Path<String>,
 ) -> Answer {
     let session = session_id(&id)?;
-    let reply = match app.pipeline.run_session(&caller, SessionCommand::Close { session }).await {
+    let closed = app.pipeline.run_session(&caller, SessionCommand::Close { session }).await;
+    let reply = match closed.map_err(ErrorResponse::from) {
         Err(unknown) if unknown.body().code == code::SESSION_EXPIRED => {
             close_as_admin(&app, &caller, session).await?.ok_or(unknown)?
         }

@@ -8,20 +8,19 @@ use quorate_machine::{ErasedService, Reader};
 use quorate_service::tables::Damage;
 use quorate_service::{Lookup, Names};
 
-use super::{Pipeline, deadline};
+use super::{Pipeline, RequestError, deadline};
 use crate::access::User;
-use quorate_ports::ErrorResponse;
 
 /// Checks the permissions for the commands of one request.
-pub(crate) struct Permits<'a> {
+pub(super) struct PermissionCheck<'a> {
     pipeline: &'a Pipeline,
     user: &'a User,
     /// Whether this server has applied everything from before the request.
     has_caught_up: bool,
 }
 
-impl<'a> Permits<'a> {
-    pub(crate) fn new(pipeline: &'a Pipeline, user: &'a User) -> Self {
+impl<'a> PermissionCheck<'a> {
+    pub(super) fn new(pipeline: &'a Pipeline, user: &'a User) -> Self {
         Self { pipeline, user, has_caught_up: false }
     }
 
@@ -29,7 +28,7 @@ impl<'a> Permits<'a> {
     ///
     /// # Errors
     /// If the user lacks it. The error does not show the name behind an id.
-    pub(crate) async fn check(&mut self, command: &Command) -> Result<(), ErrorResponse> {
+    pub(super) async fn check(&mut self, command: &Command) -> Result<(), RequestError> {
         let registry = self.pipeline.node().state().registry();
         let Err(missing) = self.user.check_command(registry, command) else { return Ok(()) };
         let may = |names: Names<'_>| self.user.check(&command.service, names, Level::Write).is_ok();
@@ -54,7 +53,7 @@ impl<'a> Permits<'a> {
         &self,
         service: &dyn ErasedService,
         command: &Command,
-    ) -> Result<Option<Lookup>, ErrorResponse> {
+    ) -> Result<Option<Lookup>, RequestError> {
         self.pipeline.look(|reader| {
             reader.look_up(service, |view, context| service.command_lookup(view, context, &command.body))
         })
@@ -80,9 +79,9 @@ pub(crate) fn may_query(
 }
 
 /// Waits until this server has applied everything that is committed. Unlike a query, this also works
-/// on a backup in passive mode.
-pub(crate) async fn catch_up(pipeline: &Pipeline) -> Result<(), ErrorResponse> {
+/// on a follower in passive mode.
+pub(crate) async fn catch_up(pipeline: &Pipeline) -> Result<(), RequestError> {
     pipeline.primary().await?;
     let reached = pipeline.node().read_point(ReadLevel::Linearizable, deadline()).await;
-    reached.map(drop).map_err(|error| ErrorResponse::from(error).not_applied())
+    reached.map(drop).map_err(|error| RequestError::from(error).not_applied())
 }

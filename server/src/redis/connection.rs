@@ -9,7 +9,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_api::problem::code;
 use quorate_cluster::node::ReadLevel;
 use quorate_machine::SessionCommand;
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
@@ -25,10 +24,8 @@ use super::request::{ProtocolError, RequestReader, Words};
 use super::value::{Protocol, Value};
 use super::{FULL, RedisPort, about};
 use crate::access::User;
-use crate::pipeline::{MAX_SEQUENCE, Pipeline};
-use crate::strangers::Afterwards;
+use crate::pipeline::{Afterwards, ErrorKind, MAX_SEQUENCE, Pipeline, RequestError};
 use quorate_ports::Caller;
-use quorate_ports::ErrorResponse;
 use quorate_ports::pipelined::{OVERFLOW, Pipelined};
 use quorate_ports::slots::{ConnectionSlot, InFlight, Kind};
 use quorate_ports::stream::Stream;
@@ -148,11 +145,11 @@ impl<'a> Connection<'a> {
         loop {
             let (steps, error) = self.next_steps();
             if steps.is_empty() && error.is_none() {
-                // Strangers must not occupy the few slots for large requests.
+                // Unauthenticated clients must not occupy the few slots for large requests.
                 if self.requests.expected() > SMALL
-                    && let Err(problem) = self.pipeline().identify(&self.caller).await
+                    && let Err(error) = self.pipeline().identify(&self.caller).await
                 {
-                    return Ok(self.last_reply(&problem.into()));
+                    return Ok(self.last_reply(&error.into()));
                 }
                 match self.read_more().await {
                     Ok(true) => continue,
@@ -398,8 +395,8 @@ impl<'a> Connection<'a> {
             && let Some(step) = steps.next()
         {
             let is_open = matches!(step, Step::Auth(..) | Step::Hello(_, Some(_)) | Step::Reset | Step::Quit);
-            if !is_open && let Err(problem) = self.pipeline().identify(&self.caller).await {
-                self.reply(&problem.into());
+            if !is_open && let Err(error) = self.pipeline().identify(&self.caller).await {
+                self.reply(&error.into());
                 continue;
             }
             match step {
@@ -424,7 +421,7 @@ impl<'a> Connection<'a> {
                     let mut known = known.into_iter().peekable();
                     let writes = run.len();
                     let outcomes = self.pipeline().run_each(&self.caller, run).await;
-                    let outcomes = outcomes.unwrap_or_else(|problem| vec![Err(problem); writes]);
+                    let outcomes = outcomes.unwrap_or_else(|error| vec![Err(error); writes]);
                     for (before, outcome) in (1..).zip(outcomes) {
                         self.reply(&outcome.map_or_else(Value::from, outcome_value));
                         while let Some((_, value)) = known.next_if(|(place, _)| *place == before) {
@@ -486,10 +483,10 @@ impl<'a> Connection<'a> {
                 Ok(())
             }
             Ok(User::Unlimited) => Err(Value::error("this server has no users: connect without a password")),
-            Err(problem) if problem.body().code != code::UNAUTHENTICATED => Err(problem.into()),
+            Err(error) if *error.kind() != ErrorKind::Unauthenticated => Err(error.into()),
             _ => {
                 self.is_unwelcome =
-                    self.pipeline().strangers().refuse(self.address).await == Afterwards::Close;
+                    self.pipeline().auth_failures().refuse(self.address).await == Afterwards::Close;
                 Err(Value::Error("WRONGPASS the password must be a valid token of that user".to_owned()))
             }
         }
@@ -497,7 +494,7 @@ impl<'a> Connection<'a> {
 
     /// Counts the connection against the caller, if there is room for it.
     fn admit(&mut self, caller: &Caller) -> Result<(), Value> {
-        let claimant = self.pipeline().claimant(caller).ok_or_else(ErrorResponse::unauthenticated)?;
+        let claimant = self.pipeline().claimant(caller).ok_or_else(RequestError::unauthenticated)?;
         if self.slot.kind == Kind::Reserved && !claimant.is_administrator {
             return Err(Value::error(FULL));
         }
@@ -508,8 +505,8 @@ impl<'a> Connection<'a> {
 
     /// Answers reads from a state that contains all writes that were acknowledged before them.
     async fn answer(&mut self, reads: Vec<Read>) -> io::Result<()> {
-        if let Err(problem) = self.pipeline().read_point(&self.caller, ReadLevel::Linearizable).await {
-            let error = Value::from(problem);
+        if let Err(error) = self.pipeline().read_point(&self.caller, ReadLevel::Linearizable).await {
+            let error = Value::from(error);
             reads.iter().for_each(|_| self.reply(&error));
             return Ok(());
         }
@@ -526,12 +523,12 @@ impl<'a> Connection<'a> {
             });
             match answered {
                 Ok(()) => {}
-                Err(problem) if problem.body().code == code::UNAUTHENTICATED => {
-                    let error = Value::from(problem);
+                Err(error) if *error.kind() == ErrorKind::Unauthenticated => {
+                    let error = Value::from(error);
                     reads.by_ref().for_each(|_| self.reply(&error));
                 }
                 // A row is damaged, and the server stops.
-                Err(problem) => return Err(io::Error::other(problem.detail())),
+                Err(error) => return Err(io::Error::other(error.detail())),
             }
             if self.out.len() >= MAX_ANSWERS {
                 self.send().await?;
@@ -549,7 +546,7 @@ fn password(word: &[u8]) -> Caller {
 /// The reply to a write.
 fn outcome_value(outcome: Outcome) -> Value {
     let DeltaResult::Reply(reply) = &outcome.result else {
-        return ErrorResponse::of_result(&outcome.result).map_or(Value::Null, Value::from);
+        return RequestError::of_result(&outcome.result).map_or(Value::Null, Value::from);
     };
     match codec::decode(reply) {
         Ok(Reply::Done {}) => Value::OK,

@@ -41,7 +41,7 @@ use self::connection::Connection;
 use self::cursors::Cursors;
 use self::value::Value;
 use crate::access::User;
-use crate::pipeline::{Pipeline, failed};
+use crate::pipeline::{Pipeline, RequestError, failed};
 use quorate_ports::Caller;
 use quorate_ports::pipelined::BLOCKS_OF_PORT;
 use quorate_ports::shares::{Claimant, Quota};
@@ -49,7 +49,7 @@ use quorate_ports::slots::{Acceptor, Limits, Slots};
 use quorate_ports::stream::Stream;
 use quorate_ports::threads::Threads;
 use quorate_ports::tls::Tls;
-use quorate_ports::{ErrorResponse, hang_up, hang_up_stream};
+use quorate_ports::{hang_up, hang_up_stream};
 
 /// The maximum. It is lower if the system allows few open files. Clients keep idle connections in a
 /// pool, so these last for a day, or until another client needs the slot.
@@ -180,7 +180,7 @@ impl RedisPort {
         read: Read,
     ) -> Result<Value, Damage> {
         if let Err(missing) = user.check(Redis::NAME, read.names(), Level::Read) {
-            return Ok(ErrorResponse::from(missing).into());
+            return Ok(RequestError::from(missing).into());
         }
         let claimant = match read {
             Read::Scan(_) => user.claimant(reader, caller)?,
@@ -245,7 +245,7 @@ impl RedisPort {
     }
 
     /// Returns the number of keys.
-    async fn size(&self, caller: &Caller) -> Result<i64, ErrorResponse> {
+    async fn size(&self, caller: &Caller) -> Result<i64, RequestError> {
         self.pipeline.read_point(caller, ReadLevel::Linearizable).await?;
         self.pipeline.identify(caller).await?.check(Redis::NAME, Names::All, Level::Read)?;
         let node = self.pipeline.node();

@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
-use quorate_api::problem::{Outcome, code};
+use quorate_cluster::error::{Attempt, Code};
 use quorate_machine::secrets;
 
-use quorate_ports::ErrorResponse;
+use crate::pipeline::{ErrorKind, RequestError};
 
 /// The version of the protocol that a connection uses. `HELLO` changes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -104,29 +104,29 @@ fn push_number(out: &mut Vec<u8>, kind: u8, number: i64) {
     push_line(out, kind, &digits[at..]);
 }
 
-impl From<ErrorResponse> for Value {
+impl From<RequestError> for Value {
     /// The codes are those with which Redis reports similar conditions, so that clients react in the
     /// same way. `UNKNOWN` is our own: the command may have been applied.
-    fn from(problem: ErrorResponse) -> Self {
-        let body = problem.body();
-        let code = match (body.outcome, &*body.code) {
-            (Some(Outcome::Unknown), _) => "UNKNOWN",
-            (_, code::UNAUTHENTICATED) => "NOAUTH",
-            (_, code::FORBIDDEN) => "NOPERM",
-            (_, code::NOT_READY | code::SHUTTING_DOWN) => "LOADING",
-            (_, code::NOT_PRIMARY) => "READONLY",
-            (_, code::NO_PRIMARY) => "MASTERDOWN",
-            _ if body.refusal.as_deref() == Some("state_full") => "OOM",
+    fn from(error: RequestError) -> Self {
+        let code = match error.kind() {
+            _ if error.attempt() == Attempt::Unknown => "UNKNOWN",
+            ErrorKind::Unauthenticated => "NOAUTH",
+            ErrorKind::Forbidden => "NOPERM",
+            ErrorKind::Node(Code::NotReady | Code::ShuttingDown | Code::Failed) => "LOADING",
+            ErrorKind::Node(Code::NotServing) => "READONLY",
+            ErrorKind::Node(Code::NoPrimary | Code::NotPrimary | Code::Misdirected) => "MASTERDOWN",
+            ErrorKind::Refusal(refusal) if refusal.code == "state_full" => "OOM",
             _ => "ERR",
         };
-        let primary =
-            body.primary.as_ref().map_or_else(String::new, |url| format!(" (the primary is {url})"));
-        Self::Error(format!("{code} {}{primary}", body.detail))
+        Self::Error(format!("{code} {}", error.detail_with_primary()))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_cluster::error::NodeError;
+    use quorate_service::Refusal;
+
     use super::*;
 
     fn written(value: &Value, protocol: Protocol) -> String {
@@ -149,6 +149,25 @@ mod tests {
         );
         for number in [0, 9, 10, i64::MAX, i64::MIN] {
             assert_eq!(written(&Value::Integer(number), Protocol::Resp2), format!(":{number}\r\n"));
+        }
+    }
+
+    #[test]
+    fn errors_get_the_codes_of_redis() {
+        let node = |code| RequestError::from(NodeError::not_applied(code, "why"));
+        let refusal = |code: &str| RequestError::from(Refusal::new(code, "why"));
+        let elsewhere = NodeError::not_applied(Code::NotServing, "why").with_primary(Some("URL".to_owned()));
+        for (error, expected) in [
+            (node(Code::NotReady), "LOADING why"),
+            (node(Code::Failed), "LOADING why"),
+            (node(Code::Misdirected), "MASTERDOWN why"),
+            (node(Code::Overloaded), "ERR why"),
+            (elsewhere.into(), "READONLY why (the primary is URL)"),
+            (NodeError::unknown(Code::NoPrimary, "why").into(), "UNKNOWN why"),
+            (refusal("state_full"), "OOM why"),
+            (refusal("overflow"), "ERR why"),
+        ] {
+            assert_eq!(written(&error.into(), Protocol::Resp2), format!("-{expected}\r\n"));
         }
     }
 }

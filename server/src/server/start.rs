@@ -40,7 +40,8 @@ impl Bound {
     pub async fn start(self) -> Result<Handle, ServerError> {
         let insecure_address = self.insecure_address()?;
         if let Some(address) = &insecure_address {
-            tracing::warn!(target: LOG_TARGET,
+            tracing::warn!(
+                target: LOG_TARGET,
                 %address,
                 "this cluster is not secured: anybody who can connect to this address can read and change all data"
             );

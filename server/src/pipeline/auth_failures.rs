@@ -32,7 +32,7 @@ pub(crate) enum Afterwards {
 }
 
 #[derive(Debug)]
-pub(crate) struct Strangers {
+pub(crate) struct AuthFailures {
     requests: AtomicU64,
     logged: Repeated,
     failures: Mutex<Failures>,
@@ -46,7 +46,7 @@ struct Failures {
     by_address: HashMap<IpAddr, u64>,
 }
 
-impl Default for Strangers {
+impl Default for AuthFailures {
     fn default() -> Self {
         Self {
             requests: AtomicU64::new(0),
@@ -57,7 +57,7 @@ impl Default for Strangers {
     }
 }
 
-impl Strangers {
+impl AuthFailures {
     /// Counts a failed authentication, and waits until the port may send the refusal.
     pub(crate) async fn refuse(&self, address: Option<SocketAddr>) -> Afterwards {
         self.requests.fetch_add(1, Ordering::Relaxed);
@@ -106,10 +106,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_address_with_many_failures_waits_and_cannot_occupy_many_connections() {
-        let strangers = Strangers::default();
+        let failures = AuthFailures::default();
         let refuse = async |address: &str| {
             let begun = Instant::now();
-            (strangers.refuse(address.parse().ok()).await, begun.elapsed())
+            (failures.refuse(address.parse().ok()).await, begun.elapsed())
         };
         let at_once = (Afterwards::Keep, Duration::ZERO);
         for host in 0..FREE_FAILURES {

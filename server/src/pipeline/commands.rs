@@ -1,0 +1,208 @@
+//! The commands of services: checks their permissions, calls the hooks, and proposes them.
+
+use std::sync::atomic::Ordering;
+
+use quorate_machine::ErasedService;
+use quorate_machine::delta::{Command, DeltaResult, Outcome};
+use quorate_ports::Caller;
+use quorate_service::{Service as _, codec};
+use quorate_services::redis::{self, Redis};
+
+use super::lookups::PermissionCheck;
+use super::{Pipeline, RequestError, deadline};
+use crate::access::User;
+
+/// How many times a command is proposed, if tokens are revoked while it waits.
+const MAX_PROPOSALS: usize = 8;
+
+impl Pipeline {
+    /// Executes a command, and calls the hooks before and after it.
+    ///
+    /// # Errors
+    /// If the caller may not do that, this server does not serve clients, a hook refuses the command,
+    /// or the node has no outcome in time. A refusal by the service or the session is not an error
+    /// here, but part of the outcome.
+    pub(crate) async fn run(&self, caller: &Caller, command: Command) -> Result<Outcome, RequestError> {
+        let user = self.identify(caller).await?;
+        self.admit().await?;
+        let registry = self.node.state().registry();
+        PermissionCheck::new(self, &user).check(&command).await?;
+        self.check_redis([&command]).await?;
+        let call = self.hooked.before(registry, &command).map_err(RequestError::of_hook)?;
+        let outcome = self.propose_one(caller, user, command).await?;
+        self.hooked.after(registry, call.as_ref(), &outcome.result);
+        Ok(outcome)
+    }
+
+    /// Like [`Self::run`], for a batch. All its commands are part of one log entry.
+    ///
+    /// # Errors
+    /// As for [`Self::run`]. An error applies to the whole batch.
+    pub(crate) async fn run_all(
+        &self,
+        caller: &Caller,
+        commands: Vec<Command>,
+    ) -> Result<Vec<Outcome>, RequestError> {
+        let user = self.identify(caller).await?;
+        self.admit().await?;
+        let registry = self.node.state().registry();
+        let mut permissions = PermissionCheck::new(self, &user);
+        for (n, command) in commands.iter().enumerate() {
+            permissions.check(command).await.map_err(|error| error.in_item(n))?;
+        }
+        self.check_redis(&commands).await?;
+        let calls = self.hooked.before_all(registry, &commands);
+        let calls = calls.map_err(|(n, refusal)| RequestError::of_hook(refusal).in_item(n))?;
+        let outcomes = self.propose(caller, user, commands).await?;
+        for (call, outcome) in calls.iter().zip(&outcomes) {
+            self.hooked.after(registry, call.as_ref(), &outcome.result);
+        }
+        Ok(outcomes)
+    }
+
+    /// Like [`Self::run_all`], but each command has its own outcome: the others are executed even
+    /// if one is invalid, the caller may not send it, or a hook refuses it. Invalid commands are
+    /// passed as the port's own errors.
+    ///
+    /// # Errors
+    /// If the caller has no valid token, this server does not serve clients, or the node has no
+    /// outcomes in time. Such an error applies to all commands.
+    pub(crate) async fn run_each<E: From<RequestError>>(
+        &self,
+        caller: &Caller,
+        commands: Vec<Result<Command, E>>,
+    ) -> Result<Vec<Result<Outcome, E>>, RequestError> {
+        let user = self.identify(caller).await?;
+        self.admit().await?;
+        let registry = self.node.state().registry();
+        let (mut admitted, mut calls) = (Vec::with_capacity(commands.len()), Vec::new());
+        let mut errors = Vec::with_capacity(commands.len());
+        let mut permissions = PermissionCheck::new(self, &user);
+        for command in commands {
+            let permitted = match command {
+                Ok(command) => permissions.check(&command).await.map(|()| command).map_err(E::from),
+                invalid => invalid,
+            };
+            let hooked = permitted.and_then(|command| {
+                let call = self.hooked.before(registry, &command).map_err(RequestError::of_hook)?;
+                Ok((command, call))
+            });
+            errors.push(match hooked {
+                Ok((command, call)) => {
+                    admitted.push(command);
+                    calls.push(call);
+                    None
+                }
+                Err(error) => Some(error),
+            });
+        }
+        self.check_redis(&admitted).await?;
+        let outcomes = self.propose(caller, user, admitted).await?;
+        for (call, outcome) in calls.iter().zip(&outcomes) {
+            self.hooked.after(registry, call.as_ref(), &outcome.result);
+        }
+        let mut outcomes = outcomes.into_iter();
+        let results = errors.into_iter().map(|error| match error {
+            Some(error) => Err(error),
+            None => outcomes.next().ok_or_else(|| no_outcome().into()),
+        });
+        Ok(results.collect())
+    }
+
+    /// Enables the service `redis` before its first command. If the cluster has not finalized the
+    /// service, this asks all members, because one that runs an older build would stop at that command.
+    async fn check_redis(&self, commands: impl IntoIterator<Item = &Command>) -> Result<(), RequestError> {
+        if self.redis_enabled.load(Ordering::Relaxed)
+            || commands.into_iter().all(|command| command.service != Redis::NAME)
+        {
+            return Ok(());
+        }
+        if !self.look(|reader| reader.view(Redis::NAME, redis::is_enabled))? {
+            let enable = Command::sessionless(Redis::NAME, codec::encode(&redis::Command::Enable {}));
+            if !self.look(|reader| Ok(reader.versions().has_command(Redis::NAME, &enable.body)))? {
+                self.node.check_all_have(Redis::NAME).await?;
+            }
+            // If this fails, the client's command was not proposed, so it was certainly not applied.
+            let enabled = self.node.propose(enable, deadline()).await;
+            let enabled = enabled.map_err(|error| RequestError::from(error).not_applied())?;
+            if let Some(error) = RequestError::of_result(&enabled.result) {
+                return Err(error.not_applied());
+            }
+        }
+        self.redis_enabled.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Like [`Self::propose`], for one command.
+    pub(super) async fn propose_one(
+        &self,
+        caller: &Caller,
+        user: User,
+        command: Command,
+    ) -> Result<Outcome, RequestError> {
+        self.propose(caller, user, vec![command]).await?.pop().ok_or_else(no_outcome)
+    }
+
+    /// Has the commands of `user` applied. Their permissions have been checked.
+    async fn propose(
+        &self,
+        caller: &Caller,
+        user: User,
+        commands: Vec<Command>,
+    ) -> Result<Vec<Outcome>, RequestError> {
+        if matches!(user, User::Unlimited) {
+            return Ok(self.node.propose_all(commands, deadline()).await?);
+        }
+        // Boxed, so that it does not make the future of other requests larger.
+        Box::pin(self.propose_for(caller, user, commands)).await
+    }
+
+    async fn propose_for(
+        &self,
+        caller: &Caller,
+        mut user: User,
+        mut commands: Vec<Command>,
+    ) -> Result<Vec<Outcome>, RequestError> {
+        let (deadline, mut left) = (deadline(), MAX_PROPOSALS);
+        loop {
+            commands.iter_mut().for_each(|command| command.author = user.author());
+            let outcomes = self.node.propose_all(commands.clone(), deadline).await?;
+            // The commands were in one entry, and only another request can change the permissions. So
+            // this is the outcome of all or of none.
+            let stale = outcomes.iter().find(|outcome| outcome.result == DeltaResult::PermissionsChanged);
+            left -= 1;
+            let Some(revision) = stale.map(|outcome| outcome.revision).filter(|_| left > 0) else {
+                return Ok(outcomes);
+            };
+            let mut applied = self.node.state().applied();
+            let reached = applied.wait_for(|applied| applied.revision >= revision);
+            // If this server does not get there in time, the next proposal is refused as well.
+            let _ = tokio::time::timeout_at(deadline.into(), reached).await;
+            let now = self.identify(caller).await?;
+            // The permissions of a principal never change, so they need no other check.
+            if now.author().principal != user.author().principal {
+                return Err(RequestError::unauthenticated());
+            }
+            user = now;
+        }
+    }
+}
+
+/// Appends a reply of `service` to `out` as a JSON object.
+///
+/// # Errors
+/// If the reply cannot be read. Its command was applied.
+pub(crate) fn push_reply(
+    service: &dyn ErasedService,
+    reply: &[u8],
+    out: &mut Vec<u8>,
+) -> Result<(), RequestError> {
+    service.reply_to_json(reply, out).map_err(|error| {
+        let text = format!("the command was applied, but its reply cannot be read: {error}");
+        RequestError::internal(text)
+    })
+}
+
+fn no_outcome() -> RequestError {
+    RequestError::internal("the command has no outcome")
+}

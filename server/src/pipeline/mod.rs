@@ -1,0 +1,140 @@
+//! The common path of client requests from any port to the node. The ports parse requests and
+//! format responses. The pipeline checks who the caller is and what it may do, finds the service,
+//! checks whether this server serves clients, waits for a primary, calls the hooks, sets the time
+//! limits, and converts replies to JSON.
+//!
+//! Permissions are checked in the state that a request uses. A query is checked in the state that it
+//! reads. A command is checked here before it is proposed, and refused by the machine if a token was
+//! revoked since. Then it is checked and proposed again.
+//!
+//! | module | job |
+//! |---|---|
+//! | `error` | the errors, which each port turns into replies of its own protocol |
+//! | `auth` | finds out who the caller is, and follows revocations |
+//! | `auth_failures` | counts and slows down requests without a valid token |
+//! | `lookups` | checks permissions for objects that a request names by id |
+//! | `commands` | checks and proposes the commands of services |
+//! | `sessions` | opens, extends and closes sessions |
+//! | `admin` | changes tokens, and records administrative acts |
+//! | `reads` | waits until the state is fresh enough for a query |
+
+mod admin;
+mod auth;
+mod auth_failures;
+mod commands;
+mod error;
+pub(crate) mod lookups;
+mod reads;
+mod sessions;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use quorate_cluster::error::Code;
+use quorate_cluster::node::Node;
+use quorate_machine::{ErasedService, Reader};
+use quorate_service::tables::Damage;
+
+pub(crate) use self::auth_failures::Afterwards;
+use self::auth_failures::AuthFailures;
+pub(crate) use self::commands::push_reply;
+pub(crate) use self::error::{ErrorKind, RequestError};
+pub(crate) use self::sessions::{MAX_SEQUENCE, check_session_name};
+use crate::access::Known;
+use crate::hooks::Hooked;
+
+/// Every request is answered within this time.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a request waits for a primary. This is longer than an election, but shorter than a
+/// client's default time limit for one attempt.
+pub(crate) const NO_PRIMARY_PATIENCE: Duration = Duration::from_millis(800);
+
+/// Returns the deadline of a request that begins now.
+pub(crate) fn deadline() -> Instant {
+    Instant::now() + REQUEST_TIMEOUT
+}
+
+/// Returns the service called `name`.
+///
+/// # Errors
+/// If there is none. The error names the services that exist.
+pub(crate) fn find_service<'a>(
+    node: &'a Node,
+    name: &str,
+) -> Result<&'a Arc<dyn ErasedService>, RequestError> {
+    let registry = node.state().registry();
+    registry.get(name).ok_or_else(|| RequestError::unknown_service(name, registry))
+}
+
+/// Makes the node fail because its state cannot be read, and returns the error for the client.
+pub(crate) fn failed(node: &Node, error: impl ToString) -> RequestError {
+    let text = error.to_string();
+    node.fail(&text);
+    RequestError::new(ErrorKind::Node(Code::ShuttingDown), text)
+}
+
+/// Passes client requests to the node.
+#[derive(Clone)]
+pub(crate) struct Pipeline {
+    node: Node,
+    hooked: Hooked,
+    /// Whether commands of the service `redis` are known to be enabled.
+    redis_enabled: Arc<AtomicBool>,
+    known: Known,
+    auth_failures: Arc<AuthFailures>,
+}
+
+impl Pipeline {
+    pub(crate) fn new(node: Node, hooked: Hooked) -> Self {
+        let (known, auth_failures) = (Known::default(), Arc::default());
+        Self { node, hooked, redis_enabled: Arc::default(), known, auth_failures }
+    }
+
+    /// The requests without a valid token. The ports report them, because they know the addresses.
+    pub(crate) fn auth_failures(&self) -> &AuthFailures {
+        &self.auth_failures
+    }
+
+    pub(crate) fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// Whether the cluster is secured, so that callers need tokens.
+    pub(crate) fn is_secured(&self) -> bool {
+        // A server that has just joined has its keys before it has the permissions.
+        self.node.state().permissions() != 0 || self.node.keyring().is_some()
+    }
+
+    /// Reads this server's state as it is now.
+    ///
+    /// # Errors
+    /// If a row cannot be read. Then the server stops.
+    pub(crate) fn look<R>(
+        &self,
+        read: impl FnOnce(&Reader<'_>) -> Result<R, Damage>,
+    ) -> Result<R, RequestError> {
+        match self.node.state().read(read) {
+            Ok(Ok(result)) => Ok(result),
+            Ok(Err(damage)) => Err(failed(&self.node, damage)),
+            Err(error) => Err(failed(&self.node, error)),
+        }
+    }
+
+    /// Waits for a primary. If there is none after [`NO_PRIMARY_PATIENCE`], the client gets an
+    /// error before it gives up by itself.
+    pub(crate) async fn primary(&self) -> Result<(), RequestError> {
+        Ok(self.node.await_primary(NO_PRIMARY_PATIENCE).await?)
+    }
+
+    /// Checks that this server serves clients. A witness does not, and neither does a follower in
+    /// passive mode.
+    async fn serves(&self) -> Result<(), RequestError> {
+        Ok(self.node.check_serves(NO_PRIMARY_PATIENCE).await?)
+    }
+
+    async fn admit(&self) -> Result<(), RequestError> {
+        self.serves().await?;
+        self.primary().await
+    }
+}

@@ -1,0 +1,66 @@
+//! Waits until this server's state is fresh enough for a query, and limits the age of stale reads.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use quorate_cluster::node::{ReadLevel, ReadPoint};
+use quorate_ports::Caller;
+
+use super::{Pipeline, RequestError, deadline};
+
+/// Maximum age of the state that a secured cluster reads without asking the primary. A
+/// server that is cut off does not learn that a token was revoked.
+const MAX_STALE: Duration = Duration::from_secs(60);
+/// How often a server of a secured cluster confirms with the primary that its state is current.
+const CONFIRM_PERIOD: Duration = Duration::from_secs(5);
+
+impl Pipeline {
+    /// Waits until this server's state is fresh enough to answer the caller's query at `level`.
+    ///
+    /// # Errors
+    /// If the caller has no valid token, this server does not serve clients, or it cannot confirm in
+    /// time that its state is fresh enough.
+    pub(crate) async fn read_point(
+        &self,
+        caller: &Caller,
+        level: ReadLevel,
+    ) -> Result<ReadPoint, RequestError> {
+        self.identify(caller).await?;
+        self.serves().await?;
+        let level = match level {
+            ReadLevel::Stale { max_age } if self.is_secured() => {
+                ReadLevel::Stale { max_age: Some(max_age.map_or(MAX_STALE, |age| age.min(MAX_STALE))) }
+            }
+            level => level,
+        };
+        if !matches!(level, ReadLevel::Stale { .. }) {
+            self.primary().await?;
+        }
+        Ok(self.node.read_point(level, deadline()).await?)
+    }
+
+    /// Checks that this server knows which tokens were revoked, except in the last [`MAX_STALE`]. In a
+    /// unsecured cluster, this does nothing.
+    ///
+    /// # Errors
+    /// If it had no contact to the primary for longer.
+    pub(crate) async fn check_recent(&self) -> Result<(), RequestError> {
+        if self.is_secured() {
+            self.node.read_point(ReadLevel::Stale { max_age: Some(MAX_STALE) }, deadline()).await?;
+        }
+        Ok(())
+    }
+
+    /// Renews the confirmation of this server's state. So stale reads continue for nearly
+    /// [`MAX_STALE`] after the loss of the majority, even if clients have only written until then.
+    pub(crate) async fn keep_recent(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(CONFIRM_PERIOD).await;
+            if self.is_secured()
+                && let Err(error) = self.node.read_point(ReadLevel::Linearizable, deadline()).await
+            {
+                tracing::debug!(%error, "state not confirmed by the primary, retrying");
+            }
+        }
+    }
+}
