@@ -17,6 +17,7 @@ use quorate_cluster::node::{Node, ReadLevel};
 use quorate_machine::backups::{Record, Run, Schedule};
 use quorate_machine::versions::FIRST_RELEASE;
 use quorate_machine::{SystemCommand, secrets};
+use quorate_ports::ErrorResponse;
 use quorate_storage::store::FlushMeta;
 use quorate_storage::{snapshot, task};
 use tokio::fs::{self, File};
@@ -24,7 +25,6 @@ use tokio::sync::{Mutex, watch};
 
 use crate::pipeline::{Pipeline, deadline};
 use crate::status::hex;
-use quorate_ports::ErrorResponse;
 
 /// Interval at which the primary checks whether a backup is due.
 const POLL: Duration = Duration::from_secs(1);

@@ -9,12 +9,12 @@ use quorate_api::checkup::{Checkup, Link, Report};
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::node::Node;
 use quorate_cluster::open_files::Budget;
+use quorate_ports::ErrorResponse;
 use quorate_storage::ram::Ram;
 use quorate_tls::HttpCertificate;
 
 use crate::backups::Backups;
 use crate::pipeline::{Pipeline, RequestError};
-use quorate_ports::ErrorResponse;
 
 /// How long the disk is measured.
 const PERIOD: Duration = Duration::from_secs(2);

@@ -17,6 +17,7 @@ use quorate_cluster::error::Code;
 use quorate_cluster::founding::secure;
 use quorate_machine::access::{AccessCommand, Authority, Level};
 use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult};
+use quorate_ports::Caller;
 use quorate_service::codec;
 use quorate_services::chat::Chat;
 use quorate_services::counter::Counter;
@@ -36,7 +37,6 @@ use crate::hooks::Hooked;
 use crate::http::routes::{self, Needs};
 use crate::pipeline::{ErrorKind, Pipeline, RequestError};
 use crate::{Handle, Server, ServerError};
-use quorate_ports::Caller;
 
 /// Time limit for everything that should happen soon.
 const PATIENCE: Duration = Duration::from_secs(20);

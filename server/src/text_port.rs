@@ -28,20 +28,18 @@ use quorate_cluster::node::Node;
 use quorate_machine::delta::{Command, DeltaResult};
 use quorate_machine::number::whole;
 use quorate_machine::{SessionCommand, TTL_BOUNDS, secrets};
+use quorate_ports::pipelined::{BLOCKS_OF_PORT, MARK, OVERFLOW, Pipelined, is_utf16};
+use quorate_ports::shares::{Claimant, Quota};
+use quorate_ports::slots::{Acceptor, ConnectionSlot, InFlight, Limits, Slots};
+use quorate_ports::stream::Stream;
+use quorate_ports::transcript::Transcript;
+use quorate_ports::{Caller, hang_up, hang_up_stream};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use self::command::TextCommand;
 use crate::pipeline::{MAX_SEQUENCE, Pipeline, RequestError, check_session_name, find_service, push_reply};
-use quorate_ports::Caller;
-use quorate_ports::pipelined::{BLOCKS_OF_PORT, OVERFLOW, Pipelined};
-use quorate_ports::pipelined::{MARK, is_utf16};
-use quorate_ports::shares::{Claimant, Quota};
-use quorate_ports::slots::{Acceptor, ConnectionSlot, InFlight, Limits, Slots};
-use quorate_ports::stream::Stream;
-use quorate_ports::transcript::Transcript;
-use quorate_ports::{hang_up, hang_up_stream};
 
 /// Maximum number of bytes in a line, line end included.
 const MAX_LINE: usize = 4096;

@@ -7,9 +7,9 @@ use quorate_api::version::{ClusterVersion, ServerVersion};
 use quorate_cluster::node::ReadLevel;
 use quorate_machine::SystemCommand;
 use quorate_machine::versions::Versions;
+use quorate_ports::ErrorResponse;
 
 use crate::pipeline::{Pipeline, deadline};
-use quorate_ports::ErrorResponse;
 
 /// Asks all members for their programs.
 pub(crate) async fn status(pipeline: &Pipeline) -> Result<ClusterVersion, ErrorResponse> {

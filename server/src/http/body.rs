@@ -9,11 +9,9 @@ use axum::body::{Body, BodyDataStream, HttpBody as _};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt as _;
 use quorate_api::problem::code;
+use quorate_ports::{ErrorResponse, input};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
-
-use quorate_ports::ErrorResponse;
-use quorate_ports::input;
 
 /// Maximum number of bytes in a body. This is enough for a register's text (at most 256 KiB), and
 /// for a batch (at most 4,096 commands).

@@ -21,6 +21,9 @@ use quorate_control::policy::{Part, Watch, missing};
 use quorate_machine::backups::Schedule;
 use quorate_machine::delta::Delta;
 use quorate_machine::{BACKUP_SCHEDULE, Settings};
+use quorate_ports::input::{self, Nothing};
+use quorate_ports::views::read_view;
+use quorate_ports::{Caller, ErrorResponse};
 use quorate_storage::identity::valid_name;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -30,10 +33,6 @@ use super::{Answer, App, CHANGE_TIMEOUT, Shared, to_json};
 use crate::backups::snapshot_file;
 use crate::pipeline::deadline;
 use crate::status::{describe, hash_difference, hex, own_status, role, seeking};
-use quorate_ports::Caller;
-use quorate_ports::ErrorResponse;
-use quorate_ports::input::{self, Nothing};
-use quorate_ports::views::read_view;
 
 /// The number of deltas on a page of the log, unless the request sets a limit.
 const LOG_LIMIT: u64 = 100;

@@ -11,6 +11,9 @@ use axum::body::Body;
 use axum::http::{Method, Request, StatusCode, Uri, Version};
 use axum::response::{IntoResponse as _, Response};
 use quorate_api::problem::code;
+use quorate_ports::slots::{Acceptor, ConnectionSlot, Kind, Limits};
+use quorate_ports::threads::{Load, Threads};
+use quorate_ports::{Caller, ErrorResponse, Full, Port, RETRY_MS, closing, input, unify};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tower::ServiceExt as _;
@@ -18,11 +21,6 @@ use tower::ServiceExt as _;
 use super::options::{self, StringInts};
 use super::{App, gateway, query};
 use crate::pipeline::Afterwards;
-use quorate_ports::Caller;
-use quorate_ports::input;
-use quorate_ports::slots::{Acceptor, ConnectionSlot, Kind, Limits};
-use quorate_ports::threads::{Load, Threads};
-use quorate_ports::{ErrorResponse, Full, Port, RETRY_MS, closing, unify};
 
 /// The maximum. It is lower if the system allows few open files
 /// (docs/book/src/reference/configuration.md).
@@ -193,10 +191,10 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
     use proptest::sample::select;
-
-    use super::*;
     use quorate_ports::ClusterHeader;
     use quorate_ports::origin::Allowed;
+
+    use super::*;
 
     /// Texts that are often nearly valid as a header or a URL.
     fn text() -> impl Strategy<Value = String> {

@@ -16,6 +16,7 @@ use quorate_machine::delta::{Command, DeltaResult, MAX_DELTAS_PER_ENTRY, Outcome
 use quorate_machine::number::whole;
 use quorate_machine::registry::EncodedCommands;
 use quorate_machine::{BadRequest, ErasedService};
+use quorate_ports::{Caller, ErrorResponse};
 use serde::de::{Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -24,8 +25,6 @@ use serde_json::value::RawValue;
 use super::body::Bodies;
 use super::{Answer, App, Shared, json};
 use crate::pipeline::{MAX_SEQUENCE, RequestError, find_service, push_reply};
-use quorate_ports::Caller;
-use quorate_ports::ErrorResponse;
 
 /// A batch with a larger body, in bytes, is converted on a blocking thread.
 pub(super) const LARGE: usize = 16 << 10;

@@ -13,14 +13,13 @@ use quorate_api::headers;
 use quorate_cluster::node::Node;
 use quorate_machine::delta::{Command, Outcome};
 use quorate_machine::registry::EncodedCommands;
+use quorate_ports::{Caller, ErrorResponse};
 
 use super::body::Bodies;
 use super::gateway::{self, Item, LARGE, SessionHeaders};
 use super::{Answer, App, Shared, json};
 use crate::hooks::Call;
 use crate::pipeline::{MAX_SEQUENCE, RequestError, find_service};
-use quorate_ports::Caller;
-use quorate_ports::ErrorResponse;
 
 /// `POST /v1/batch`, also for other batches.
 pub(super) async fn batch(

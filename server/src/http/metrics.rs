@@ -8,11 +8,11 @@ use axum::extract::State;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
 use quorate_cluster::clock::{Clock as _, SystemClock};
+use quorate_ports::outlet;
 use quorate_storage::ram::Ram;
 
 use super::{Answer, Shared};
 use crate::checkup::state_size;
-use quorate_ports::outlet;
 
 /// `GET /metrics`
 pub(super) async fn metrics(State(app): Shared) -> Answer {

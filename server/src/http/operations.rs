@@ -6,14 +6,13 @@ use axum::body::Body;
 use axum::extract::{Extension, State};
 use quorate_api::backup::CreateBackup;
 use quorate_api::problem::code;
+use quorate_ports::input::Nothing;
+use quorate_ports::{Caller, ErrorResponse};
 
 use super::cluster::parse;
 use super::{Answer, Shared, to_json};
 use crate::checkup::report;
 use crate::upgrade;
-use quorate_ports::Caller;
-use quorate_ports::ErrorResponse;
-use quorate_ports::input::Nothing;
 
 /// `GET /v1/cluster/version`
 pub(super) async fn version(State(app): Shared) -> Answer {

@@ -10,9 +10,8 @@ use axum::http::{Request, Uri};
 use axum::response::{IntoResponse as _, Response};
 use quorate_api::headers::PROBLEM_JSON;
 use quorate_api::problem::code;
-use quorate_ports::sse::Events;
-
 use quorate_ports::ErrorResponse;
+use quorate_ports::sse::Events;
 
 /// An extension of a request that wants the response's integers as strings.
 #[derive(Debug, Clone, Copy)]

@@ -5,16 +5,14 @@ use std::time::Duration;
 
 use axum::extract::{Extension, Path, RawQuery, State};
 use quorate_cluster::node::{Node, ReadLevel};
-use quorate_machine::BadRequest;
-use quorate_machine::QueryError;
+use quorate_machine::{BadRequest, QueryError};
+use quorate_ports::{Caller, ErrorResponse};
 use serde::Deserialize;
 
 use super::gateway::{bad, push_fields};
 use super::{Answer, App, Shared, json};
 use crate::pipeline::lookups::may_query;
 use crate::pipeline::{RequestError, failed, find_service};
-use quorate_ports::Caller;
-use quorate_ports::ErrorResponse;
 
 /// The parameters of every query that select how fresh its answer must be.
 #[derive(Debug, Deserialize)]

@@ -13,12 +13,11 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodFilter, MethodRouter, on};
 use quorate_machine::access::Level;
+use quorate_ports::{Caller, ErrorResponse, input};
 
 use super::{
     App, cluster, gateway, independent, metrics, operations, query, session_admin, sessions, tokens, watch,
 };
-use quorate_ports::input;
-use quorate_ports::{Caller, ErrorResponse};
 
 /// What a route needs from its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

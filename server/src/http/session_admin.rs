@@ -13,6 +13,7 @@ use quorate_api::session::{
 use quorate_machine::access::unknown_token;
 use quorate_machine::delta::{Command, DeltaResult, Outcome, SESSION_SERVICE};
 use quorate_machine::{Reader, SessionCommand};
+use quorate_ports::{Caller, ErrorResponse, input};
 use quorate_service::codec;
 use quorate_service::tables::Damage;
 
@@ -20,9 +21,6 @@ use super::cluster::parse;
 use super::{Answer, App, Shared, to_json};
 use crate::pipeline::deadline;
 use crate::pipeline::lookups::catch_up;
-use quorate_ports::Caller;
-use quorate_ports::ErrorResponse;
-use quorate_ports::input;
 
 /// The number of sessions on a page, unless the request sets a limit.
 const PAGE: usize = 100;

@@ -9,15 +9,14 @@ use quorate_machine::access::Level;
 use quorate_machine::delta::DeltaResult;
 use quorate_machine::number::whole;
 use quorate_machine::{SessionCommand, SessionReply};
+use quorate_ports::input::{self, Nothing};
+use quorate_ports::{Caller, ErrorResponse};
 use quorate_service::codec;
 
 use super::session_admin::close_foreign;
 use super::{Answer, App, Shared, to_json};
 use crate::pipeline::check_session_name;
 use crate::pipeline::lookups::catch_up;
-use quorate_ports::Caller;
-use quorate_ports::ErrorResponse;
-use quorate_ports::input::{self, Nothing};
 
 /// `POST /v1/sessions`
 pub(super) async fn open(State(app): Shared, Extension(caller): Extension<Caller>, body: Body) -> Answer {

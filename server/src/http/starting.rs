@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use axum::http::Uri;
 use axum::response::{IntoResponse as _, Response};
 use quorate_api::problem::code;
+use quorate_ports::slots::{Acceptor, Limits, Slots};
+use quorate_ports::{ClusterHeader, ErrorResponse, Port, closing};
 use quorate_storage::task::Blocking;
 use quorate_tls::Keyring;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::HttpOptions;
-use quorate_ports::slots::{Acceptor, Limits, Slots};
-use quorate_ports::{ClusterHeader, ErrorResponse, Port, closing};
 
 /// Each connection gets one response, which is available at once.
 const LIMITS: Limits = Limits { port: "http, starting", slots: 64, spare: 0, silence: 2, stall: 2 };
@@ -89,13 +89,13 @@ mod tests {
     use std::fs::OpenOptions;
     use std::process::Command;
 
+    use quorate_ports::origin::Allowed;
+    use quorate_ports::transcript::Transcript;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpStream;
 
     use super::*;
     use crate::http::QUARTERS;
-    use quorate_ports::origin::Allowed;
-    use quorate_ports::transcript::Transcript;
 
     /// The keys are a pipe, so reading them takes until the other end is closed. If that blocked the
     /// thread, this test would never end.

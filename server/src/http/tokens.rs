@@ -11,13 +11,12 @@ use quorate_cluster::node::ReadLevel;
 use quorate_machine::access::{AccessCommand, CLUSTER, Grant, join_token_name, unknown_token};
 use quorate_machine::secrets;
 use quorate_machine::versions::VERSION_3;
+use quorate_ports::{Caller, ErrorResponse};
 use quorate_tls::{Keyring, Secret, fingerprint};
 
 use super::cluster::parse;
 use super::{Answer, App, Shared, to_json};
 use crate::pipeline::lookups::catch_up;
-use quorate_ports::Caller;
-use quorate_ports::ErrorResponse;
 
 /// From this length on, an unknown name may be a secret that lacks its prefix, or a part of one.
 const LONG_NAME: usize = 20;

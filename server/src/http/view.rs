@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use quorate_api::view::{Managers, View};
-use reqwest::Url;
-use serde::de::DeserializeOwned;
-
 use quorate_ports::client::{Client, chain};
 use quorate_ports::identity::Kind;
 use quorate_ports::probe::why;
+use reqwest::Url;
+use serde::de::DeserializeOwned;
 
 /// The time limit for the detector's answer. It is short, because the status must not wait for a
 /// detector that is down.

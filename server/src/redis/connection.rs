@@ -13,6 +13,10 @@ use quorate_cluster::node::ReadLevel;
 use quorate_machine::SessionCommand;
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_machine::number::whole;
+use quorate_ports::Caller;
+use quorate_ports::pipelined::{OVERFLOW, Pipelined};
+use quorate_ports::slots::{ConnectionSlot, InFlight, Kind};
+use quorate_ports::stream::Stream;
 use quorate_service::{Service as _, codec};
 use quorate_services::redis::{Redis, Reply};
 use tokio::io::AsyncReadExt as _;
@@ -25,10 +29,6 @@ use super::value::{Protocol, Value};
 use super::{FULL, RedisPort, about};
 use crate::access::User;
 use crate::pipeline::{Afterwards, ErrorKind, MAX_SEQUENCE, Pipeline, RequestError};
-use quorate_ports::Caller;
-use quorate_ports::pipelined::{OVERFLOW, Pipelined};
-use quorate_ports::slots::{ConnectionSlot, InFlight, Kind};
-use quorate_ports::stream::Stream;
 
 /// Maximum number of requests that are carried out together.
 const MAX_STEPS: usize = 1_024;

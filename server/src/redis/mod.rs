@@ -27,6 +27,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_cluster::node::ReadLevel;
 use quorate_machine::Reader;
 use quorate_machine::access::Level;
+use quorate_ports::pipelined::BLOCKS_OF_PORT;
+use quorate_ports::shares::{Claimant, Quota};
+use quorate_ports::slots::{Acceptor, Limits, Slots};
+use quorate_ports::stream::Stream;
+use quorate_ports::threads::Threads;
+use quorate_ports::tls::Tls;
+use quorate_ports::{Caller, hang_up, hang_up_stream};
 use quorate_service::tables::Damage;
 use quorate_service::{Names, Refusal, Service as _, View};
 use quorate_services::Listing;
@@ -42,14 +49,6 @@ use self::cursors::Cursors;
 use self::value::Value;
 use crate::access::User;
 use crate::pipeline::{Pipeline, RequestError, failed};
-use quorate_ports::Caller;
-use quorate_ports::pipelined::BLOCKS_OF_PORT;
-use quorate_ports::shares::{Claimant, Quota};
-use quorate_ports::slots::{Acceptor, Limits, Slots};
-use quorate_ports::stream::Stream;
-use quorate_ports::threads::Threads;
-use quorate_ports::tls::Tls;
-use quorate_ports::{hang_up, hang_up_stream};
 
 /// The maximum. It is lower if the system allows few open files. Clients keep idle connections in a
 /// pool, so these last for a day, or until another client needs the slot.

@@ -1,8 +1,9 @@
 //! Input that the ports must tolerate: requests of programs for earlier releases, text as editors
 //! save it, and tokens in the wrong place.
 
-use super::*;
 use quorate_ports::origin::Allowed;
+
+use super::*;
 
 #[tokio::test]
 async fn numbers_out_of_range_become_the_nearest_valid_one() {

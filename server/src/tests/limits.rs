@@ -1,6 +1,9 @@
 //! The limits that clients share: reserves, shares, what ends with a token, and long pipelines.
 
 use quorate_backup::Credentials;
+use quorate_ports::origin::Allowed;
+use quorate_ports::slots::Limits;
+use quorate_ports::transcript::Transcript;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 
@@ -8,9 +11,6 @@ use super::*;
 use crate::backups::Backups;
 use crate::http::{self, HttpOptions};
 use crate::redis::RedisPort;
-use quorate_ports::origin::Allowed;
-use quorate_ports::slots::Limits;
-use quorate_ports::transcript::Transcript;
 
 /// A further port of a server, with low limits.
 struct SmallPort {

@@ -1,10 +1,10 @@
 //! Encodes server-sent events.
 
 use quorate_machine::Position;
+use quorate_ports::sse::Events;
 use quorate_service::Event;
 
 use crate::http::options::event_data;
-use quorate_ports::sse::Events;
 
 /// How a watch wants its events. A URL chooses this with `events=…` and `ints=…`.
 #[derive(Debug, Clone, Copy, Default)]

@@ -21,6 +21,10 @@ use quorate_api::watch as api;
 use quorate_cluster::node::{Node, ReadLevel};
 use quorate_machine::access::Level;
 use quorate_machine::{Compacted, EventFilter, Position, Reader};
+use quorate_ports::shares::Permit;
+use quorate_ports::sse::{Events, UNBUFFERED};
+use quorate_ports::threads::{Load, Uncounted};
+use quorate_ports::{Caller, ErrorResponse, Missing, input};
 use quorate_service::tables::Damage;
 use quorate_service::{Event, Names};
 
@@ -31,12 +35,6 @@ use super::options::StringInts;
 use super::{Answer, App, Shared};
 use crate::access::User;
 use crate::pipeline::{NO_PRIMARY_PATIENCE, find_service};
-use quorate_ports::ErrorResponse;
-use quorate_ports::input;
-use quorate_ports::shares::Permit;
-use quorate_ports::sse::{Events, UNBUFFERED};
-use quorate_ports::threads::{Load, Uncounted};
-use quorate_ports::{Caller, Missing};
 
 /// Maximum number of topics in one watch.
 const MAX_TOPICS: usize = 16;
