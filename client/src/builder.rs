@@ -12,7 +12,7 @@ use super::session::{SessionMode, Sessions};
 use super::transport::Transport;
 use super::{Client, Inner, servers};
 
-/// The default addresses: those of the servers that `scripts/cluster.sh up` starts.
+/// The default addresses: those of the servers that `quorate dev up` starts.
 pub const DEFAULT_SERVERS: [&str; 3] =
     ["http://127.0.0.1:8001", "http://127.0.0.1:8002", "http://127.0.0.1:8003"];
 /// The default time limit for a request, retries included.

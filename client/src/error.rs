@@ -278,7 +278,7 @@ const NEXT_NOT_ANSWERED: &str = "see `quorate cluster status`, or retry";
 const NEXT_NOBODY: &str = "start the servers, or set other addresses with --servers";
 /// If all addresses are those of this machine.
 const NEXT_NOBODY_HERE: &str =
-    "start the servers (`scripts/cluster.sh up` starts three), or set other addresses with --servers";
+    "start the servers (`quorate dev up` starts three), or set other addresses with --servers";
 const NEXT_STRANGERS: &str = "set --servers to the HTTP address of a server, as in its --listen";
 /// If no server has an accepted certificate.
 const NEXT_DISTRUSTED: &str = "check --ca, which must be the certificate of this cluster's authority, and the \

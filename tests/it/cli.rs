@@ -156,7 +156,7 @@ async fn a_refused_connection_is_a_certain_failure() {
         let run = quorate([words, &["--servers", &url, "--timeout", "300ms"]].concat()).await.expect(FAILED);
         assert_eq!(run.stdout, "", "{words:?}");
         // The cause, the address, and the next step.
-        for text in [&port.address()[..], "refused", "scripts/cluster.sh up"] {
+        for text in [&port.address()[..], "refused", "quorate dev up"] {
             assert!(run.stderr.contains(text), "no {text:?} in {run:?}");
         }
     }

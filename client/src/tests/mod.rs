@@ -165,7 +165,7 @@ fn only_errors_about_this_machine_suggest_the_cluster_script() {
         history.add_broken(server, "connection refused".to_owned(), AttemptEnd::ConnectionRefused, false);
         let error = history.fail_query("no reply".to_owned()).to_string();
         assert!(error.contains("start the servers"), "{error}");
-        assert_eq!(error.contains("scripts/cluster.sh"), suggested, "{error}");
+        assert_eq!(error.contains("quorate dev up"), suggested, "{error}");
     }
 }
 
