@@ -31,6 +31,7 @@ pub mod lfd;
 pub mod log;
 pub mod manager;
 pub mod membership;
+pub mod nodes;
 pub mod problem;
 pub mod service;
 pub mod session;

@@ -14,6 +14,7 @@ use quorate_api::lfd::{Done, Launch, LfdStatus};
 use quorate_api::log::LogPage;
 use quorate_api::manager::{Hello, ManagerStatus};
 use quorate_api::membership::{Members, MembersChange, Transfer};
+use quorate_api::nodes::{Nodes, Publish};
 use quorate_api::problem::{Problem, code};
 use quorate_api::service::Stamped;
 use quorate_api::session::{CloseSessions, Open, Session, SessionPage, SessionsClosed};
@@ -141,6 +142,7 @@ fn check_response(exchange: &Exchange<'_>) {
         (JSON, _, ["status"]) => unchanged::<OwnStatus>(body),
         (JSON, _, ["cluster"]) => unchanged::<ClusterStatus>(body),
         (JSON, _, ["cluster", "settings"]) => unchanged::<Settings>(body),
+        (JSON, _, ["cluster", "nodes"]) => unchanged::<Nodes>(body),
         (JSON, _, ["cluster", "snapshot"]) => unchanged::<Snapshot>(body),
         (JSON, _, ["cluster", "members" | "transfer"]) => unchanged::<Members>(body),
         (JSON, _, ["cluster", "tokens"]) if exchange.request.starts_with("GET") => unchanged::<Tokens>(body),
@@ -179,6 +181,7 @@ fn check_request(exchange: &Exchange<'_>) {
         ["sessions"] => unchanged::<Open>(body),
         ["cluster", "settings"] => unchanged::<SettingsChange>(body),
         ["cluster", "members"] => unchanged::<MembersChange>(body),
+        ["cluster", "nodes"] => unchanged::<Publish>(body),
         ["cluster", "transfer"] => unchanged::<Transfer>(body),
         ["cluster", "tokens"] => unchanged::<TokenChange>(body),
         ["cluster", "sessions"] => unchanged::<CloseSessions>(body),

@@ -12,6 +12,7 @@ use quorate_api::checkup::Checkup;
 use quorate_api::cluster::{ClusterStatus, Snapshot};
 use quorate_api::log::LogPage;
 use quorate_api::membership::{MemberOp, Members, MembersChange, Transfer};
+use quorate_api::nodes::Nodes;
 use quorate_api::settings::{Settings, SettingsChange};
 use quorate_api::status::{OwnStatus, ServerStatus};
 use quorate_api::tokens::{Audit, TokenChange, TokenChanged, Tokens};
@@ -82,6 +83,12 @@ impl Client {
             return Err(unreadable_reply(&reply.server, cause, false));
         }
         Ok(reply)
+    }
+
+    /// The members, with the addresses of their detectors if `quorate node` runs them. This also works
+    /// without a primary.
+    pub async fn nodes(&self) -> Result<Reply<Nodes>> {
+        self.get(vec!["v1", "cluster", "nodes"], Vec::new()).await
     }
 
     /// A page of the log from revision `from` on, or from the oldest delta that is still kept. The

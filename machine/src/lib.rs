@@ -1,5 +1,7 @@
 //! The replicated state machine: applies log entries to the rows of one replica.
 //!
+//! This crate is internal to Quorate, and its API can change in any release.
+//!
 //! An entry contains [deltas](delta): commands with their session, their sequence and the primary's
 //! time. Sessions make retries harmless, and services execute the commands. This crate uses no
 //! disk, clock, network or Raft. The caller supplies the rows ([`Rows`]) and the entries: the same
@@ -30,6 +32,7 @@ mod apply;
 pub mod backups;
 mod checkpoints;
 pub mod delta;
+pub mod detectors;
 mod events;
 mod last_events;
 mod limits;

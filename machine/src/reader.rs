@@ -13,7 +13,7 @@ use super::session_row::SESSIONS;
 use super::versions::Versions;
 use super::{
     ApplyError, Checkpoint, Compacted, ErasedService, EventFilter, Machine, Predecessor, SessionInfo,
-    Settings, backups, checkpoints, events, sessions, system,
+    Settings, backups, checkpoints, detectors, events, sessions, system,
 };
 
 /// A view of one replica's state at one revision.
@@ -94,6 +94,14 @@ impl<'a> Reader<'a> {
     /// [`Damage`] if a row cannot be read.
     pub fn last_backup(&self) -> Result<Option<backups::Record>, Damage> {
         self.view(system::NAMESPACE, |view| backups::last(view))
+    }
+
+    /// The addresses of the nodes' detectors, by node id. They may include former members.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn detectors(&self) -> Result<BTreeMap<u64, detectors::Addresses>, Damage> {
+        self.view(system::NAMESPACE, |view| detectors::all(view))
     }
 
     /// The cluster's settings.

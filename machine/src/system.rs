@@ -1,4 +1,5 @@
-//! The built-in service "system": ticks, node ids, settings, checkpoints, versions and backups.
+//! The built-in service "system": ticks, node ids, settings, checkpoints, versions, backups and the
+//! addresses of detectors.
 
 use std::ops::Range;
 
@@ -7,7 +8,7 @@ use quorate_service::{Millis, Refusal};
 use serde::{Deserialize, Serialize};
 
 use super::versions::Versions;
-use super::{backups, checkpoints, settings};
+use super::{backups, checkpoints, detectors, settings};
 
 /// The namespace of the system's tables.
 pub(super) const NAMESPACE: &str = crate::delta::SYSTEM_SERVICE;
@@ -54,6 +55,8 @@ pub enum SystemCommand {
     BeginBackup(backups::Run),
     /// Records a verified backup.
     EndBackup(backups::Record),
+    /// Stores the addresses of a node's detectors. Needs cluster version 3.
+    SetDetectors(detectors::Update),
 }
 
 /// The reply to a [`SystemCommand`].
@@ -151,6 +154,7 @@ pub(super) fn apply(tables: &mut Tables<'_>, command: SystemCommand, at: At) -> 
         }
         SystemCommand::BeginBackup(run) => backups::begin(tables, &run).map(|()| SystemReply::Done),
         SystemCommand::EndBackup(record) => backups::end(tables, &record).map(|()| SystemReply::Done),
+        SystemCommand::SetDetectors(update) => detectors::update(tables, &update).map(|()| SystemReply::Done),
         SystemCommand::Checkpoint => {
             let number = checkpoints::set(tables, at.revision, at.time, at.hash);
             Ok(SystemReply::Checkpoint(number))

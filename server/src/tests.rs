@@ -3,6 +3,7 @@
 mod holdings;
 mod inputs;
 mod limits;
+mod nodes;
 mod outages;
 
 use std::time::Duration;

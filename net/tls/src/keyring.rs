@@ -1,13 +1,16 @@
 //! The keys of a running server.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use rustls::client::ResolvesClientCert;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
+use rustls::sign::CertifiedKey;
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 
 use crate::KeyError;
 use crate::authority::{BACKDATED, ClusterKeys, Issued, LIFETIME};
@@ -126,6 +129,17 @@ impl Keyring {
     pub fn administrator_config(&self) -> Result<Arc<ClientConfig>, KeyError> {
         let subject = Subject { role: Role::Administrator, hosts: Vec::new(), ..self.subject() };
         Ok(Keys::new(self.issue(&subject)?, &self.0.time)?.caller)
+    }
+
+    /// Like [`Self::administrator_config`], but signs a new certificate for each connection. So a
+    /// command can run for longer than one is valid.
+    ///
+    /// # Errors
+    /// When a certificate cannot be signed.
+    pub fn renewing_administrator_config(&self) -> Result<Arc<ClientConfig>, KeyError> {
+        let mut config = Arc::unwrap_or_clone(self.administrator_config()?);
+        config.client_auth_cert_resolver = Arc::new(AdministratorCertificates(self.clone()));
+        Ok(Arc::new(config))
     }
 
     /// The configuration for the port to which other servers connect. A server that joins may
@@ -264,6 +278,26 @@ impl Keyring {
     fn now(&self) -> Result<UnixTime, KeyError> {
         let now = self.0.time.current_time();
         now.ok_or_else(|| KeyError::Invalid("the system has no clock".to_owned()))
+    }
+}
+
+/// Signs an administrator's certificate during each handshake.
+struct AdministratorCertificates(Keyring);
+
+impl fmt::Debug for AdministratorCertificates {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("AdministratorCertificates").field(&self.0.path()).finish()
+    }
+}
+
+impl ResolvesClientCert for AdministratorCertificates {
+    fn resolve(&self, issuers: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        // Without a certificate, the server refuses the requests.
+        self.0.administrator_config().ok()?.client_auth_cert_resolver.resolve(issuers, schemes)
+    }
+
+    fn has_certs(&self) -> bool {
+        true
     }
 }
 

@@ -1,6 +1,8 @@
 //! The keys of a secured cluster: its certificate authority, the certificates of its servers, and
 //! the TLS configurations that use them.
 //!
+//! This crate is internal to Quorate, and its API can change in any release.
+//!
 //! Each secured cluster has its own authority ([`Authority`]), which signs the certificates of the
 //! servers. So operators do not need to issue certificates.
 //!

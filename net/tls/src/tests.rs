@@ -71,6 +71,15 @@ fn the_certificate_of_an_administrator_is_valid_for_ten_minutes() {
 }
 
 #[test]
+fn a_long_command_of_an_administrator_can_connect_again() {
+    let clock = TestClock::new();
+    let (server, _dir) = found(CLUSTER, &clock);
+    let config = server.renewing_administrator_config().unwrap();
+    clock.pass(1);
+    assert_eq!(connect(config, server.port_config()).unwrap().unwrap().role, Role::Administrator);
+}
+
+#[test]
 fn another_process_reads_the_renewed_keys() {
     let clock = TestClock::new();
     let (server, dir) = found(CLUSTER, &clock);

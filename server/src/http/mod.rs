@@ -10,6 +10,7 @@ mod errors;
 mod gateway;
 mod independent;
 mod metrics;
+mod nodes;
 mod operations;
 mod options;
 mod query;

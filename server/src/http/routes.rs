@@ -14,9 +14,11 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodFilter, MethodRouter, on};
 use quorate_machine::access::Level;
 use quorate_ports::{Caller, ErrorResponse, input};
+use quorate_tls::Role;
 
 use super::{
-    App, cluster, gateway, independent, metrics, operations, query, session_admin, sessions, tokens, watch,
+    App, cluster, gateway, independent, metrics, nodes, operations, query, session_admin, sessions, tokens,
+    watch,
 };
 
 /// What a route needs from its caller.
@@ -52,6 +54,8 @@ pub(crate) struct Route {
     pub(crate) method: MethodFilter,
     pub(crate) path: &'static str,
     pub(crate) needs: Needs,
+    /// See [`Route::diagnostic`].
+    is_diagnostic: bool,
     refuses: Refuses,
     handler: MethodRouter<Arc<App>, Infallible>,
 }
@@ -68,17 +72,21 @@ pub(crate) fn all() -> Vec<Route> {
         route(GET, "/readyz", Nothing, Refuses::Nothing, cluster::readyz),
         route(GET, "/metrics", Cluster(Level::Read), Refuses::Nothing, metrics::metrics),
         // Clients find the other servers with these.
-        route(GET, "/v1/status", Token, Refuses::Nothing, cluster::status),
-        route(GET, "/v1/cluster", Token, Refuses::Nothing, cluster::cluster),
+        route(GET, "/v1/status", Token, Refuses::Nothing, cluster::status).diagnostic(),
+        route(GET, "/v1/cluster", Token, Refuses::Nothing, cluster::cluster).diagnostic(),
+        route(GET, "/v1/cluster/nodes", Token, Refuses::Nothing, nodes::list).diagnostic(),
+        route(POST, "/v1/cluster/nodes", admin, Refuses::Both, nodes::publish),
         route(POST, "/v1/cluster/members", admin, Refuses::Params, cluster::members),
         route(POST, "/v1/cluster/transfer", admin, Refuses::Params, cluster::transfer),
         route(POST, "/v1/cluster/settings", admin, Refuses::Params, cluster::settings),
         route(POST, "/v1/cluster/snapshot", admin, Refuses::Params, cluster::snapshot),
-        route(GET, "/v1/cluster/version", Cluster(Level::Read), Refuses::Nothing, operations::version),
+        route(GET, "/v1/cluster/version", Cluster(Level::Read), Refuses::Nothing, operations::version)
+            .diagnostic(),
         route(POST, "/v1/cluster/finalize", admin, Refuses::Both, operations::finalize),
-        route(GET, "/v1/cluster/backups", Cluster(Level::Read), Refuses::Nothing, operations::backups),
+        route(GET, "/v1/cluster/backups", Cluster(Level::Read), Refuses::Nothing, operations::backups)
+            .diagnostic(),
         route(POST, "/v1/cluster/backups", admin, Refuses::Both, operations::create_backup),
-        route(POST, "/v1/cluster/checkup", admin, Refuses::Both, operations::checkup),
+        route(POST, "/v1/cluster/checkup", admin, Refuses::Both, operations::checkup).diagnostic(),
         route(GET, "/v1/cluster/tokens", admin, Refuses::Nothing, tokens::list),
         route(POST, "/v1/cluster/tokens", admin, Refuses::Both, tokens::change),
         route(GET, "/v1/cluster/join-tokens", admin, Refuses::Nothing, tokens::list_join_tokens),
@@ -110,12 +118,20 @@ fn route<T: 'static>(
         method,
         path,
         needs,
+        is_diagnostic: false,
         refuses,
         handler: on(method, handler),
     }
 }
 
 impl Route {
+    /// Also admits an administrator's certificate from the keys of a server that is no longer a member.
+    /// The manager removes a server that stays down, and its operator then needs the status most. The
+    /// route must change nothing, and show no data of a service.
+    fn diagnostic(self) -> Self {
+        Self { is_diagnostic: true, ..self }
+    }
+
     /// The handler, after all checks.
     pub(super) fn handler(self, app: &Arc<App>) -> MethodRouter<Arc<App>, Infallible> {
         let mut handler = self.handler;
@@ -128,15 +144,23 @@ impl Route {
         match self.needs {
             Needs::Nothing | Needs::Checked => handler,
             _ if self.path == "/metrics" && app.options.metrics_open => handler,
-            needs => handler.route_layer(from_fn_with_state((Arc::clone(app), needs), guard)),
+            needs => {
+                handler.route_layer(from_fn_with_state((Arc::clone(app), needs, self.is_diagnostic), guard))
+            }
         }
     }
 }
 
 /// A middleware that refuses a request if its caller lacks the permission.
-async fn guard(State((app, needs)): State<(Arc<App>, Needs)>, request: Request, next: Next) -> Response {
+async fn guard(
+    State((app, needs, is_diagnostic)): State<(Arc<App>, Needs, bool)>,
+    request: Request,
+    next: Next,
+) -> Response {
     let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
+    let is_administrator = matches!(&caller, Caller::Member(subject) if subject.role == Role::Administrator);
     let checked = match needs {
+        _ if is_diagnostic && is_administrator => Ok(()),
         Needs::Cluster(level) => app.pipeline.check_cluster(&caller, level).await,
         Needs::Nothing | Needs::Token | Needs::Write | Needs::Checked => {
             app.pipeline.identify(&caller).await.map(drop)

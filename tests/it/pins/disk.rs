@@ -20,6 +20,7 @@ use quorate_machine::backups::{Record, Run};
 use quorate_machine::delta::{
     ACCESS_SERVICE, Author, Command, DeltaResult, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry,
 };
+use quorate_machine::detectors::{Addresses, Update};
 use quorate_machine::versions::{ServiceVersion, Versions};
 use quorate_machine::{Machine, SessionCommand, Succession, SystemCommand};
 use quorate_service::codec;
@@ -227,6 +228,18 @@ fn the_bytes_of_cluster_version_3_never_change() {
         Command { session: 0, sequence: 0, ..commands()[1].clone() },
     ]);
     check("version-3", &applied_and_restored(all));
+}
+
+#[test]
+fn the_bytes_of_the_detectors_addresses_never_change() {
+    let set = |node_id, removed: &[u64]| {
+        let [lfd, gfd, rm] = ["l", "g", "r"].map(|host| format!("https://{host}:{node_id}"));
+        let addresses = Addresses { lfd, gfd, rm };
+        system(SystemCommand::SetDetectors(Update { node_id, addresses, removed: removed.to_vec() }))
+    };
+    let services = [(SYSTEM_SERVICE.to_owned(), ServiceVersion { version: 1, commands: 10 })].into();
+    let finalize = system(SystemCommand::Finalize(Versions { cluster: 3, services }));
+    check("detectors", &applied_and_restored(vec![finalize, set(1, &[]), set(2, &[]), set(3, &[1])]));
 }
 
 /// The entries and replies of these commands, the rows after them, and the rows after a restore.
