@@ -24,7 +24,9 @@ use quorate_ports::client::Client;
 use quorate_ports::identity::Kind;
 use quorate_ports::origin::Allowed;
 use quorate_ports::transcript::Transcript;
+use quorate_tls::Keyring;
 use reqwest::Url;
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
@@ -62,8 +64,19 @@ pub struct RmArgs {
     pub identity: Option<PathBuf>,
 }
 
+/// What the manager of a node knows in addition.
+pub(crate) struct InNode {
+    /// The name of the node's own server. The manager acts only while that is the primary.
+    pub(crate) name: String,
+    /// The cluster of that server.
+    pub(crate) cluster_id: Option<String>,
+    /// Gives the cluster's setting `restart` to the node's local detector.
+    pub(crate) relaunch: watch::Sender<bool>,
+}
+
 struct Manager {
     args: RmArgs,
+    in_node: Option<InNode>,
     client: Client,
     observer: Observer,
     /// The last known settings of the cluster. They stay valid while no server answers.
@@ -123,12 +136,30 @@ impl LogTexts {
 /// # Errors
 /// [`DetectorError`].
 pub async fn run(args: RmArgs) -> Result<(), DetectorError> {
-    let (listener, address) = listen(args.listen).await?;
+    let listener = listen(args.listen).await?;
     let keyring = match &args.identity {
         Some(dir) => keys::find(dir, true).await?,
         None => None,
     };
-    let client = keys::client(&keys::known(keyring.as_ref()))?;
+    let stopped = terminated()?;
+    tokio::select! {
+        failed = serve(args, listener, keyring.clone(), None) => Err(failed),
+        never = keys::follow(keyring) => match never {},
+        () = stopped => Ok(()),
+    }
+}
+
+/// Runs the manager. Returns only if it cannot start.
+pub(crate) async fn serve(
+    args: RmArgs,
+    (listener, address): (TcpListener, SocketAddr),
+    keyring: Option<Keyring>,
+    in_node: Option<InNode>,
+) -> DetectorError {
+    let client = match keys::client(&keys::known(keyring.as_ref())) {
+        Ok(client) => client,
+        Err(error) => return error,
+    };
     let published = watch::Sender::new(Published::new(args.dry_run));
     let (view, views) = watch::channel(None);
     let following = look::follow(client.clone(), args.gfd.clone(), view);
@@ -137,9 +168,8 @@ pub async fn run(args: RmArgs) -> Result<(), DetectorError> {
     let port = Port::new(args.allowed.clone(), |_, _| true, move || known.borrow().cluster());
     let known = published.subscribe();
     let servers: Servers = Box::new(move || Box::pin(std::future::ready(known.borrow().urls())));
-    let secured = keyring.clone().map(|keyring| (keyring.clone(), Guard::new(keyring, servers)));
+    let secured = keyring.map(|keyring| (keyring.clone(), Guard::new(keyring, servers)));
     let serving = web::serve(listener, Kind::Rm, router, port, secured);
-    let stopped = terminated()?;
     tracing::info!(listen = %address, gfd = %args.gfd, dry_run = args.dry_run, "replication manager started");
     let manager = Manager {
         args,
@@ -147,7 +177,8 @@ pub async fn run(args: RmArgs) -> Result<(), DetectorError> {
         observer: Observer::default(),
         settings: None,
         urls: Vec::new(),
-        cluster_id: None,
+        cluster_id: in_node.as_ref().and_then(|node| node.cluster_id.clone()),
+        in_node,
         foreign: None,
         doing: None,
         refused: Vec::new(),
@@ -158,10 +189,8 @@ pub async fn run(args: RmArgs) -> Result<(), DetectorError> {
     };
     tokio::select! {
         never = serving => match never {},
-        never = keys::follow(keyring) => match never {},
-        error = following => Err(error),
+        error = following => error,
         never = manager.run(views) => match never {},
-        () = stopped => Ok(()),
     }
 }
 
@@ -187,6 +216,10 @@ impl Manager {
     }
 
     async fn turn(&mut self, view: Option<&View>) {
+        if let (Some(_), Some(view)) = (&self.in_node, view) {
+            // A node runs for years, and each address of a former member can delay an observation.
+            self.urls.retain(|url| view.members.iter().any(|member| member.url == *url));
+        }
         for member in view.into_iter().flat_map(|view| &view.members) {
             if !self.urls.contains(&member.url) {
                 self.urls.push(member.url.clone());
@@ -215,12 +248,19 @@ impl Manager {
                 tracing::warn!(why = text, "ignoring a server of another cluster");
             }
         }
+        let leader = cluster.as_ref().and_then(Cluster::leader);
+        let stands_by = self.in_node.as_ref().is_some_and(|node| {
+            node.relaunch.send_replace(seen.settings.relaunch);
+            leader.is_none_or(|leader| leader.name != node.name)
+        });
+        if stands_by {
+            plan.notes.push("this manager stands by: only the one in the primary's node acts".to_owned());
+        }
         self.print(&seen, cluster.as_ref(), view);
         self.publish(cluster.as_ref(), view, &seen, &plan);
         if self.args.dry_run {
             return;
         }
-        let leader = cluster.as_ref().and_then(Cluster::leader);
         // A former primary may be unreachable, and the change could wait for its answer for a long
         // time.
         if let (Some(doing), Some(leader)) = (&self.doing, leader)
@@ -228,6 +268,9 @@ impl Manager {
         {
             doing.task.abort();
             self.finished(Err(Failed::outdated(format!("{} is the primary now", leader.name))));
+        }
+        if stands_by {
+            return;
         }
         if let (Some(cluster), Some(leader)) = (&cluster, leader) {
             self.set_mode(cluster, leader).await;

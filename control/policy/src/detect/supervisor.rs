@@ -136,10 +136,10 @@ impl Supervisor {
         self.due = (self.restart == Restart::Always && !self.held).then(|| now + self.pause());
     }
 
-    /// Schedules a launch after the server has exited because it is fenced. It then rejoins as a
-    /// new replica. This does not wait for a command from the manager: without a manager, the
-    /// cluster would lose a replica for good.
-    pub fn rejoin(&mut self, now: Instant) {
+    /// Schedules a launch without a command from the manager. A fenced server needs this to rejoin as
+    /// a new replica: without a manager, the cluster would lose a replica for good. A node does it
+    /// after every exit.
+    pub fn relaunch(&mut self, now: Instant) {
         if self.restart != Restart::Never && !self.held && !self.running() {
             self.due = Some(now + self.pause());
         }
@@ -267,7 +267,7 @@ mod tests {
                 supervisor.hold();
             }
             supervisor.ended(now + SETTLED);
-            supervisor.rejoin(now + SETTLED);
+            supervisor.relaunch(now + SETTLED);
             assert_eq!(supervisor.due().is_some(), launched, "{restart:?} {hold}");
         }
     }

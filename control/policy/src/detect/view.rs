@@ -275,6 +275,42 @@ impl Views {
         Ok(true)
     }
 
+    /// Adds a server that the cluster lists as a member, before any report on it. So a server that is
+    /// down from the start can be found dead. This replaces what the view knows under that name.
+    /// `lfd_url` is empty if the server has no known detector.
+    pub fn expected(&mut self, name: &str, url: &str, (lfd, lfd_url): (&str, &str), now: Millis) {
+        self.reporters.remove(name);
+        let expected = Member {
+            name: name.to_owned(),
+            lfd: lfd.to_owned(),
+            lfd_url: lfd_url.to_owned(),
+            url: url.to_owned(),
+            state: Health::Suspect,
+            incarnation: 0,
+            held: false,
+            lfd_silent: true,
+            since_ms: now,
+            origin: Origin::default(),
+            replica: None,
+        };
+        match self.view.members.binary_search_by(|member| member.name.as_str().cmp(name)) {
+            Err(place) => self.view.members.insert(place, expected),
+            Ok(place) => self.view.members[place] = expected,
+        }
+        self.view.revision += 1;
+    }
+
+    /// Removes the server called `name` from the view. Returns whether the view has changed.
+    pub fn forget(&mut self, name: &str) -> bool {
+        let Some(place) = self.view.members.iter().position(|member| member.name == name) else {
+            return false;
+        };
+        self.view.members.remove(place);
+        self.reporters.remove(name);
+        self.view.revision += 1;
+        true
+    }
+
     /// Sets the state of the server called `name`, as the global detector itself has found it out
     /// because the local detector is silent. `replica` is what the server has reported, if it
     /// answers. Returns whether the view has changed.
@@ -498,5 +534,18 @@ mod tests {
         foreign.as_mut().unwrap().cluster_id = "another".to_owned();
         assert!(views.reported(with(foreign, 81), 4).is_err());
         assert_eq!(views.reported(with(node(4), 82), 5), Ok(true));
+    }
+
+    #[test]
+    fn an_expected_server_can_be_found_dead_without_a_report_and_be_forgotten() {
+        let mut views = Views::default();
+        views.expected("S1", "http://S1", ("LFD-S1", "http://lfd-S1"), 0);
+        assert_eq!(views.view().alive().count(), 1, "nothing is known against it yet");
+        assert!(views.judged("S1", Health::Dead, None, 1));
+        assert_eq!(views.view().alive().count(), 0);
+        assert_eq!(views.reported(report("S1", Health::Alive, 7, 1), 2), Ok(true));
+        assert!(!views.view().members[0].lfd_silent);
+        assert!(views.forget("S1") && !views.forget("S1"));
+        assert_eq!(*views.view(), View { revision: 4, members: Vec::new() });
     }
 }

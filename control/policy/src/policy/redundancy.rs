@@ -62,7 +62,7 @@ pub fn missing(target: usize, parts: &[Part<'_>], strays: &[String], watch: Watc
         Watch::Away(why) => missing.push(format!("the view is not available: {why}")),
         Watch::View(view) => {
             for part in parts {
-                match view.member(part.name) {
+                match view.member(part.name).filter(|member| !member.lfd_url.is_empty()) {
                     None => missing.push(format!(
                         "no local fault detector watches {}, so nothing launches it again if it exits",
                         part.name
@@ -93,7 +93,7 @@ mod tests {
         Member {
             name: name.to_owned(),
             lfd: format!("LFD{name}"),
-            lfd_url: String::new(),
+            lfd_url: format!("http://lfd-{name}"),
             url: String::new(),
             state: Health::Alive,
             incarnation: 1,
@@ -122,6 +122,9 @@ mod tests {
         unknown.members.retain(|member| member.name != "W");
         let unknown = missing(3, &three, &[], Watch::View(&unknown));
         assert_eq!(unknown, ["no local fault detector watches W, so nothing launches it again if it exits"]);
+        let mut without_detector = all(true);
+        without_detector.members[3].lfd_url.clear();
+        assert_eq!(missing(3, &three, &[], Watch::View(&without_detector)), unknown);
         assert_eq!(missing(3, &three, &[], Watch::Away("it hangs")), ["the view is not available: it hangs"]);
         let gone = [part("S1"), part("S2"), part("S3"), Part { ready: false, ..witness }];
         assert_eq!(missing(3, &gone, &[], Watch::None), ["W (the witness) is not ready"]);

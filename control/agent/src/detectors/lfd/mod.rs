@@ -6,6 +6,7 @@
 
 mod directory;
 mod http;
+pub(crate) mod in_node;
 mod process;
 mod reports;
 
@@ -33,12 +34,14 @@ use quorate_storage::fence::Fence;
 use quorate_storage::task::Blocking;
 use reqwest::Url;
 use rustix::process::Signal;
+use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
 
 use self::directory::Directory;
 use self::http::{Call, Published, Request, Shared, router};
-use self::process::Process;
+use self::in_node::{InNode, NodeError};
+use self::process::{Ended, Process};
 use super::guard::{Guard, Servers};
 use super::lasting::LastingProblem;
 use super::{DetectorError, LOOKS, beat, keys, listen, over_tls, terminated, web};
@@ -107,6 +110,7 @@ struct Lfd {
     heartbeats: u64,
     answers: mpsc::Sender<Answered>,
     published: watch::Sender<Published>,
+    in_node: Option<InNode>,
 }
 
 /// A server's answer to a heartbeat.
@@ -123,7 +127,17 @@ struct Answered {
 /// # Errors
 /// [`DetectorError`].
 pub async fn run(args: LfdArgs) -> Result<(), DetectorError> {
-    let (listener, address) = listen(args.listen).await?;
+    let listener = listen(args.listen).await?;
+    serve(args, listener, terminated()?, None).await.map(drop)
+}
+
+/// Runs the detector until `stopped`. In a node, it may end earlier, and then returns why.
+pub(crate) async fn serve(
+    args: LfdArgs,
+    (listener, address): (TcpListener, SocketAddr),
+    stopped: impl Future<Output = ()>,
+    in_node: Option<InNode>,
+) -> Result<Option<NodeError>, DetectorError> {
     let failed = |error| DetectorError::System { what: "cannot use the server's directory", error };
     let directory = Directory::new(&args.data).map_err(failed)?;
     // The claim lasts until this process exits.
@@ -206,11 +220,11 @@ pub async fn run(args: LfdArgs) -> Result<(), DetectorError> {
         heartbeats: 0,
         answers,
         published,
+        in_node,
     };
-    let stopped = terminated()?;
     tracing::info!(listen = %address, "local fault detector started");
     tokio::select! {
-        result = lfd.run(inbox, answered, stopped) => result,
+        gave_up = lfd.run(inbox, answered, stopped) => Ok(gave_up),
         failed = serving => failed.map(|never| match never {}),
     }
 }
@@ -239,7 +253,7 @@ impl Lfd {
         mut calls: mpsc::Receiver<Call>,
         mut answers: mpsc::Receiver<Answered>,
         terminated: impl Future<Output = ()>,
-    ) -> Result<(), DetectorError> {
+    ) -> Option<NodeError> {
         let mut beats = interval(self.args.heartbeat);
         let mut looks = interval(self.args.heartbeat / LOOKS);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -251,7 +265,13 @@ impl Lfd {
         }
         loop {
             tokio::select! {
-                how = ended(&mut self.process) => self.ended(&how),
+                Ended { how, code } = ended(&mut self.process) => {
+                    let gave_up = self.in_node.as_ref().and_then(|node| node.gives_up(code, &self.args.data));
+                    if gave_up.is_some() {
+                        return gave_up;
+                    }
+                    self.ended(&how);
+                }
                 () = due(self.supervisor.due()), if !self.args.adopt_only => self.launch().await,
                 Some(answered) = answers.recv() => self.answered(answered),
                 Some(Call(request, reply)) = calls.recv() => {
@@ -264,11 +284,15 @@ impl Lfd {
                 () = &mut terminated => break,
             }
             self.show();
+            if let Some(node) = &mut self.in_node {
+                node.turned(self.replica.is_some(), self.supervisor.held());
+            }
         }
+        self.in_node.as_ref().inspect(|node| node.stopping());
         if !self.args.adopt_only {
             self.take_down().await;
         }
-        Ok(())
+        None
     }
 
     /// Launches the server, unless it is held down or a service manager runs it. If it already runs,
@@ -321,6 +345,7 @@ impl Lfd {
                     }
                     Err(error) => {
                         self.supervisor.ended(now);
+                        self.relaunch_in_node();
                         tracing::error!(%error, server = self.args.server, "server launch failed");
                     }
                 }
@@ -383,8 +408,8 @@ impl Lfd {
         let fence = Fence::read(&self.args.data);
         match &fence {
             Ok(Some(Fence { only_copy: true, .. })) => self.supervisor.hold(),
-            Ok(Some(_)) => self.supervisor.rejoin(Instant::now()),
-            _ => {}
+            Ok(Some(_)) => self.supervisor.relaunch(Instant::now()),
+            _ => self.relaunch_in_node(),
         }
         tracing::warn!(server = self.args.server, how, "server exited");
         match fence {
@@ -412,11 +437,31 @@ impl Lfd {
         }
     }
 
+    /// A node does not wait for a manager's request: without its server, there may be no primary.
+    fn relaunch_in_node(&mut self) {
+        if self.in_node.as_ref().is_some_and(InNode::may_relaunch) {
+            self.supervisor.relaunch(Instant::now());
+        }
+    }
+
+    fn kill_if_hung_in_node(&mut self) {
+        if let (Some(node), Some(process)) = (&mut self.in_node, &self.process)
+            && self.replica.is_some()
+            && !self.supervisor.held()
+            && node.is_hung_after(self.args.heartbeat)
+        {
+            // The signal fails if the process has just exited.
+            let _ = process.signal(Signal::KILL);
+            tracing::error!(pid = process.pid(), server = self.args.server, "server hangs, killing it");
+        }
+    }
+
     /// Sends a heartbeat without waiting for the answer, so that the next one is on time.
     fn beat(&mut self) {
         if self.process.is_none() && !self.args.adopt_only {
             return;
         }
+        self.kill_if_hung_in_node();
         self.heartbeats += 1;
         let (args, client, answers) = (&self.args, self.client.clone(), self.answers.clone());
         args.transcript.heartbeat_sent(self.heartbeats, &args.name, &args.server);
@@ -470,6 +515,9 @@ impl Lfd {
         let now = Instant::now();
         self.accrual.get_or_insert_with(|| Accrual::new(heartbeat, timeout, now)).answered(now);
         self.replica = says.and_then(|says| says.replica);
+        if let Some(node) = &mut self.in_node {
+            node.answered();
+        }
     }
 
     async fn execute(&mut self, request: Request) -> Result<&'static str, String> {
@@ -573,7 +621,7 @@ struct Found {
     answers: bool,
 }
 
-async fn ended(process: &mut Option<Process>) -> String {
+async fn ended(process: &mut Option<Process>) -> Ended {
     match process {
         Some(process) => process.ended().await,
         None => pending().await,

@@ -41,6 +41,14 @@ enum End {
     Adopted(oneshot::Receiver<()>),
 }
 
+/// How a process has ended.
+pub(super) struct Ended {
+    /// For the log.
+    pub(super) how: String,
+    /// `None` after a signal, and for an adopted process.
+    pub(super) code: Option<i32>,
+}
+
 impl Process {
     /// Launches this program with `arguments`. The new process survives if its parent is killed.
     pub(super) fn launch(arguments: &[OsString]) -> io::Result<Self> {
@@ -78,15 +86,15 @@ impl Process {
         self.pid
     }
 
-    /// Waits until the process exits, and describes how it ended. Cancel safe.
-    pub(super) async fn ended(&mut self) -> String {
+    /// Waits until the process exits. Cancel safe.
+    pub(super) async fn ended(&mut self) -> Ended {
         match &mut self.end {
             End::Child { child, .. } => match child.wait().await {
-                Ok(status) => status.to_string(),
-                Err(e) => format!("unknown exit status: {e}"),
+                Ok(status) => Ended { how: status.to_string(), code: status.code() },
+                Err(e) => Ended { how: format!("unknown exit status: {e}"), code: None },
             },
             End::Adopted(end) => match end.await {
-                Ok(()) => "unknown exit status: the server was adopted".to_owned(),
+                Ok(()) => Ended { how: "unknown exit status: the server was adopted".to_owned(), code: None },
                 // The thread failed. Missing heartbeats will show that the server is dead.
                 Err(_) => pending().await,
             },

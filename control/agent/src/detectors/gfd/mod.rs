@@ -4,6 +4,8 @@
 //! If a local detector does not answer, its server may still be running. The global detector then
 //! sends heartbeats to the server itself.
 
+mod in_node;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -37,12 +39,15 @@ use quorate_ports::views;
 use quorate_ports::{ClusterHeader, ErrorResponse, Port};
 use quorate_storage::identity::valid_name;
 use quorate_storage::task;
+use quorate_tls::Keyring;
 use reqwest::Url;
 use serde::Deserialize;
+use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
 
+pub(crate) use self::in_node::InNode;
 use super::guard::{Guard, Servers};
 use super::lasting::{LOG_AGAIN, LastingProblem};
 use super::watchers::{Watcher, Watchers};
@@ -74,8 +79,16 @@ pub struct GfdArgs {
     pub identity: Option<PathBuf>,
 }
 
-/// The name and URL of a local detector, and the URL of its server.
-type Watched = (String, String, String);
+/// A local detector and its server.
+#[derive(Clone, PartialEq, Eq)]
+struct Watched {
+    /// The detector's name.
+    lfd: String,
+    /// Empty if the server has no known detector.
+    lfd_url: String,
+    /// The server's URL.
+    url: String,
+}
 
 struct Gfd {
     args: GfdArgs,
@@ -97,15 +110,34 @@ struct Gfd {
 /// # Errors
 /// [`DetectorError`].
 pub async fn run(args: GfdArgs) -> Result<(), DetectorError> {
-    let (listener, address) = listen(args.listen).await?;
-    let transcript = args.transcript;
+    let listener = listen(args.listen).await?;
     let keyring = match &args.identity {
         Some(dir) => keys::find(dir, true).await?,
         None => None,
     };
+    let stopped = terminated()?;
+    tokio::select! {
+        failed = serve(args, listener, keyring.clone(), None) => Err(failed),
+        never = keys::follow(keyring) => match never {},
+        () = stopped => Ok(()),
+    }
+}
+
+/// Runs the detector. Returns only if it cannot start.
+pub(crate) async fn serve(
+    args: GfdArgs,
+    (listener, address): (TcpListener, SocketAddr),
+    keyring: Option<Keyring>,
+    in_node: Option<InNode>,
+) -> DetectorError {
+    let transcript = args.transcript;
+    let client = match keys::client(&keys::known(keyring.as_ref())) {
+        Ok(client) => client,
+        Err(error) => return error,
+    };
     let gfd = Arc::new(Gfd {
         args,
-        client: keys::client(&keys::known(keyring.as_ref()))?,
+        client,
         views: Mutex::default(),
         view: watch::Sender::default(),
         cluster: watch::Sender::default(),
@@ -129,14 +161,12 @@ pub async fn run(args: GfdArgs) -> Result<(), DetectorError> {
         let servers: Vec<String> = view.borrow().members.iter().map(|member| member.url.clone()).collect();
         Box::pin(std::future::ready(servers))
     });
-    let secured = keyring.clone().map(|keyring| (keyring.clone(), Guard::new(keyring, servers)));
-    let stopped = terminated()?;
+    let secured = keyring.map(|keyring| (keyring.clone(), Guard::new(keyring, servers)));
     tracing::info!(listen = %address, "global fault detector started");
     tokio::select! {
         never = web::serve(listener, Kind::Gfd, router, port, secured) => match never {},
-        never = keys::follow(keyring) => match never {},
+        never = in_node::follow(&gfd, in_node) => match never {},
         never = print_members(transcript, gfd.view.subscribe()) => match never {},
-        () = stopped => Ok(()),
     }
 }
 
@@ -176,6 +206,10 @@ impl Gfd {
         self.views.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn lfds(&self) -> MutexGuard<'_, BTreeMap<String, (Watched, JoinHandle<()>)>> {
+        self.lfds.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn last_reports(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
         self.last_reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -196,20 +230,22 @@ impl Gfd {
         self.change(|views| views.reported(report, SystemClock.wall()))
     }
 
+    /// [`Self::change`], for a change that cannot fail.
+    fn update(&self, change: impl FnOnce(&mut Views) -> bool) {
+        let Ok(()) = self.change(|views| Ok::<_, Infallible>(change(views)));
+    }
+
     fn judged(&self, name: &str, state: Health, replica: Option<Replica>) {
-        let judged =
-            self.change(|views| Ok::<_, Infallible>(views.judged(name, state, replica, SystemClock.wall())));
-        match judged {
-            Ok(()) => {}
-            Err(never) => match never {},
-        }
+        self.update(|views| views.judged(name, state, replica, SystemClock.wall()));
     }
 
     /// Accepts a report of a local detector, and starts to send heartbeats to that detector.
     fn accept(self: &Arc<Self>, report: Report) -> Result<(), Refusal> {
         let checked = self.views().check(&report);
         checked.map_err(|conflict| self.refuse(&report.lfd_url, conflict))?;
-        self.watch(&report)?;
+        url_of("lfd_url", &report.lfd_url).map_err(|text| Refusal(StatusCode::BAD_REQUEST, text))?;
+        let Report { lfd, lfd_url, url, .. } = report.clone();
+        self.watch(&report.name, Watched { lfd, lfd_url, url })?;
         self.last_reports().insert(report.name.clone(), Instant::now());
         let url = report.lfd_url.clone();
         self.reported(report).map_err(|conflict| self.refuse(&url, conflict))
@@ -229,27 +265,27 @@ impl Gfd {
 
     /// Starts to send heartbeats to the detector of this server, if it is new or has another
     /// address.
-    fn watch(self: &Arc<Self>, report: &Report) -> Result<(), Refusal> {
+    fn watch(self: &Arc<Self>, name: &str, watched: Watched) -> Result<(), Refusal> {
         let bad = |text: String| Refusal(StatusCode::BAD_REQUEST, text);
-        let mut lfds = self.lfds.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = lfds.get(&report.name);
-        let watched = (report.lfd.clone(), report.lfd_url.clone(), report.url.clone());
+        let mut lfds = self.lfds();
+        let known = lfds.get(name);
         if known.is_some_and(|(before, _)| *before == watched) {
             return Ok(());
         }
         // Both URLs are checked before anything is stored.
-        let lfd = url_of("lfd_url", &report.lfd_url).map_err(bad)?;
-        let server = url_of("url", &report.url).map_err(bad)?;
+        let lfd = (!watched.lfd_url.is_empty()).then(|| url_of("lfd_url", &watched.lfd_url));
+        let lfd = lfd.transpose().map_err(bad)?;
+        let server = url_of("url", &watched.url).map_err(bad)?;
         if known.is_none() && lfds.len() == MAX_LFDS {
             return Err(bad(format!(
                 "this detector already monitors {MAX_LFDS} local detectors, its maximum"
             )));
         }
-        let (gfd, name, detector) = (Arc::clone(self), report.name.clone(), report.lfd.clone());
+        let (gfd, server_name, detector) = (Arc::clone(self), name.to_owned(), watched.lfd.clone());
         let task = task::spawn_restarting(format!("watching {detector}"), move || {
             let watching = Watching {
                 gfd: Arc::clone(&gfd),
-                name: name.clone(),
+                name: server_name.clone(),
                 lfd: lfd.clone(),
                 server: server.clone(),
                 number: 0,
@@ -260,7 +296,7 @@ impl Gfd {
             };
             watching.run(detector.clone())
         });
-        if let Some((_, before)) = lfds.insert(report.name.clone(), (watched, task)) {
+        if let Some((_, before)) = lfds.insert(name.to_owned(), (watched, task)) {
             before.abort();
         }
         Ok(())
@@ -293,7 +329,8 @@ struct Watching {
     gfd: Arc<Gfd>,
     /// The server's name.
     name: String,
-    lfd: Url,
+    /// `None` if the server has no known detector.
+    lfd: Option<Url>,
     server: Url,
     number: u64,
     health: Accrual,
@@ -308,7 +345,7 @@ struct Watching {
 /// An answer to a heartbeat.
 enum Heard {
     /// From the process at the detector's address.
-    Detector(Report),
+    Detector(Url, Report),
     /// From the process at the server's address. It has no second part if that process is not a
     /// server.
     Server(Responder, Option<ServerIdentity>),
@@ -328,7 +365,7 @@ impl Watching {
                 Some(heard) = answers.recv() => self.heard(heard),
                 _ = looks.tick() => {
                     let dead = self.look();
-                    if dead != silent {
+                    if dead != silent && self.lfd.is_some() {
                         silent = dead;
                         if dead {
                             tracing::warn!(
@@ -362,12 +399,12 @@ impl Watching {
                 }
             });
         }
-        let (url, heard) = (self.lfd.clone(), heard.clone());
+        let (Some(url), heard) = (self.lfd.clone(), heard.clone()) else { return };
         tokio::spawn(async move {
             let answer = beat(&client, Kind::Gfd, &url, "v1/heartbeat", &request, limit).await;
             let report = answer.and_then(|(_, body)| Ok(views::read_report(serde_json::from_slice(&body)?)?));
             if let Ok(report) = report {
-                let _ = heard.try_send(Heard::Detector(report));
+                let _ = heard.try_send(Heard::Detector(url, report));
             }
         });
     }
@@ -375,18 +412,18 @@ impl Watching {
     fn heard(&mut self, heard: Heard) {
         let now = Instant::now();
         match heard {
-            Heard::Detector(report) if report.name != self.name => {
+            Heard::Detector(url, report) if report.name != self.name => {
                 let other = format!("{}, the detector of {}", report.lfd, report.name);
-                self.is_strange("the detector", &other, self.lfd.clone(), "`quorate lfd --advertise`");
+                self.is_strange("the detector", &other, url, "`quorate lfd --advertise`");
             }
-            Heard::Detector(report) => match self.gfd.reported(report) {
+            Heard::Detector(url, report) => match self.gfd.reported(report) {
                 Ok(()) => {
                     self.health.answered(now);
                     (self.direct, self.replica) = (None, None);
                     self.strange.ended();
                 }
                 // Another detector of the same name answers at this address.
-                Err(conflict) => drop(self.gfd.refuse(self.lfd.as_str(), conflict)),
+                Err(conflict) => drop(self.gfd.refuse(url.as_str(), conflict)),
             },
             Heard::Server(_, Some(says)) if says.name == self.name => {
                 if let Some(direct) = &mut self.direct {

@@ -1,0 +1,130 @@
+//! What a local fault detector does in addition when it is part of a node. It relaunches its server
+//! without a manager, kills a server that hangs, and gives up on one that cannot run.
+
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_storage::fence::NODE;
+use tokio::sync::watch;
+
+use crate::detectors::DetectorError;
+
+/// A node kills its server after this time without an answer. A kill loses no acknowledged command.
+const HUNG: Duration = Duration::from_secs(60);
+/// The exit codes of a server that has failed for a reason without a code of its own, or has wrong
+/// settings.
+const CANNOT_START: [i32; 2] = [1, 2];
+/// The exit code of a server whose directory has disappeared.
+const DIRECTORY_LOST: i32 = 7;
+
+/// How far a node is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// Its server has not opened its data yet.
+    Starting,
+    /// Its server has opened its data at least once, or is held down. There may be no quorum.
+    Started,
+    /// It is stopping its server.
+    Stopping,
+}
+
+/// The reason why a node stopped or did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// A detector or the manager has failed.
+    #[error(transparent)]
+    Detector(#[from] DetectorError),
+    /// The server has exited with this code before it had opened its data.
+    #[error("the server cannot start (exit code {0}). Its error above names the cause")]
+    ServerFailed(i32),
+    /// The data directory was deleted, replaced or unmounted.
+    #[error("the data directory was deleted, replaced or unmounted")]
+    DirectoryLost,
+}
+
+pub(crate) struct InNode {
+    /// False after `quorate cluster set restart never`.
+    relaunch: watch::Receiver<bool>,
+    stage: watch::Sender<Stage>,
+    /// Whether a server has opened its data since the node started.
+    has_run: bool,
+    /// The heartbeat intervals since the last answer. A node that is paused itself counts none.
+    silence: Duration,
+}
+
+impl InNode {
+    pub(crate) fn new(relaunch: watch::Receiver<bool>, stage: watch::Sender<Stage>) -> Self {
+        Self { relaunch, stage, has_run: false, silence: Duration::ZERO }
+    }
+
+    pub(super) fn may_relaunch(&self) -> bool {
+        *self.relaunch.borrow()
+    }
+
+    /// Records a turn of the detector's loop.
+    pub(super) fn turned(&mut self, is_open: bool, is_held: bool) {
+        self.has_run |= is_open;
+        self.stage.send_replace(if self.has_run || is_held { Stage::Started } else { Stage::Starting });
+    }
+
+    pub(super) fn stopping(&self) {
+        self.stage.send_replace(Stage::Stopping);
+    }
+
+    pub(super) fn answered(&mut self) {
+        self.silence = Duration::ZERO;
+    }
+
+    /// Records a heartbeat to a server that has opened its data. Returns whether to kill the server.
+    pub(super) fn is_hung_after(&mut self, interval: Duration) -> bool {
+        self.silence += interval;
+        let is_hung = self.silence >= HUNG && self.may_relaunch();
+        if is_hung {
+            self.silence = Duration::ZERO;
+        }
+        is_hung
+    }
+
+    /// Returns why the node must end after its server has exited with `code`, if it must. A new server
+    /// on a directory that is only unmounted would join as a new replica.
+    pub(super) fn gives_up(&self, code: Option<i32>, data: &Path) -> Option<NodeError> {
+        if code == Some(DIRECTORY_LOST) || matches!(data.join(NODE).try_exists(), Ok(false)) {
+            return Some(NodeError::DirectoryLost);
+        }
+        code.filter(|code| !self.has_run && CANNOT_START.contains(code)).map(NodeError::ServerFailed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn in_node(relaunch: bool) -> InNode {
+        InNode::new(watch::channel(relaunch).1, watch::Sender::new(Stage::Starting))
+    }
+
+    #[test]
+    fn a_silent_server_is_killed_once_unless_restarts_are_off() {
+        let kills = |node: &mut InNode, beats| (0..beats).filter(|_| node.is_hung_after(HUNG / 10)).count();
+        let mut node = in_node(true);
+        assert_eq!(kills(&mut node, 9), 0);
+        node.answered();
+        assert_eq!(kills(&mut node, 9), 0);
+        assert_eq!(kills(&mut node, 5), 1);
+        assert_eq!(kills(&mut in_node(false), 50), 0);
+    }
+
+    #[test]
+    fn a_node_gives_up_only_if_a_relaunch_cannot_help() {
+        let data = tempfile::tempdir().unwrap();
+        let (data, mut node) = (data.path(), in_node(true));
+        assert!(matches!(node.gives_up(None, data), Some(NodeError::DirectoryLost)));
+        std::fs::create_dir(data.join(NODE)).unwrap();
+        assert!(matches!(node.gives_up(Some(1), data), Some(NodeError::ServerFailed(1))));
+        // Killed, fenced, or with a full disk.
+        assert!([None, Some(4), Some(5)].into_iter().all(|code| node.gives_up(code, data).is_none()));
+        node.turned(true, false);
+        assert!(node.gives_up(Some(1), data).is_none());
+        assert!(matches!(node.gives_up(Some(7), data), Some(NodeError::DirectoryLost)));
+    }
+}

@@ -1,0 +1,116 @@
+//! Keeps a node's list of the members and their detectors up to date, and publishes its own addresses.
+//!
+//! The list comes from the replicated state. A copy in a file lets the node watch the others while its
+//! own server is down. An outdated list is harmless: the manager changes the membership only for a
+//! member that the primary cannot reach either.
+
+use std::convert::Infallible;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use quorate_api::nodes::{Detectors, Node, Nodes, PATH, Publish};
+use quorate_ports::client::Client;
+use quorate_storage::task::Blocking;
+use quorate_tls::write_private;
+use reqwest::StatusCode;
+use tokio::sync::watch;
+
+use crate::detectors::detail;
+use crate::detectors::lasting::LastingProblem;
+
+/// Pause between two updates.
+const PAUSE: Duration = Duration::from_millis(500);
+/// Maximum time to wait for a server's answer.
+const ASK: Duration = Duration::from_secs(2);
+
+/// Reads the local copy. It is only a cache, so a file that is missing or damaged counts as empty.
+pub fn read(file: &Path) -> Vec<Node> {
+    let text = quorate_text::read(file, quorate_text::FILE_LIMIT).unwrap_or_default();
+    serde_json::from_str(&text).unwrap_or_default()
+}
+
+fn write(file: &Path, members: &[Node]) -> io::Result<()> {
+    write_private(file, (serde_json::to_string_pretty(members)? + "\n").as_bytes()).map_err(io::Error::other)
+}
+
+pub(super) struct Members {
+    /// The name of this node's server.
+    pub(super) name: String,
+    /// The URL at which this machine reaches that server.
+    pub(super) own_url: String,
+    pub(super) detectors: Detectors,
+    pub(super) file: PathBuf,
+    pub(super) client: Client,
+}
+
+impl Members {
+    /// Sends the list to `listed` after each attempt to update it, even if it is the same.
+    pub(super) async fn follow(self, listed: watch::Sender<Vec<Node>>) -> Infallible {
+        let mut stored = read(&self.file);
+        listed.send_replace(stored.clone());
+        let (mut unpublished, mut unwritten) = (LastingProblem::default(), LastingProblem::default());
+        loop {
+            let known = listed.borrow().clone();
+            let members = match self.ask(&self.own_url).await {
+                Some(members) => {
+                    self.publish(&members, &mut unpublished).await;
+                    members
+                }
+                None => self.ask_others(&known).await.unwrap_or(known),
+            };
+            listed.send_replace(members.clone());
+            if members != stored {
+                let (file, copy) = (self.file.clone(), members.clone());
+                match Blocking::Pool.run(move || write(&file, &copy)).await.flatten() {
+                    Ok(()) => stored = members,
+                    Err(error) if unwritten.found(&error.to_string(), Instant::now()) => {
+                        tracing::warn!(%error, "cannot store the addresses of the members, retrying");
+                    }
+                    Err(_) => {}
+                }
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Returns `None` if the server does not answer, or knows no membership yet.
+    async fn ask(&self, url: &str) -> Option<Vec<Node>> {
+        let answer = self.client.get(endpoint(url)).timeout(ASK).send().await.ok()?;
+        let Nodes { nodes, .. } = answer.error_for_status().ok()?.json().await.ok()?;
+        (!nodes.is_empty()).then_some(nodes)
+    }
+
+    async fn ask_others(&self, known: &[Node]) -> Option<Vec<Node>> {
+        for other in known.iter().filter(|member| member.name != self.name) {
+            if let Some(members) = self.ask(&other.url).await {
+                return Some(members);
+            }
+        }
+        None
+    }
+
+    /// Publishes this node's addresses if its server is a member, and the list has other ones.
+    async fn publish(&self, members: &[Node], problem: &mut LastingProblem) {
+        let own = members.iter().find(|member| member.name == self.name);
+        if own.is_none_or(|own| own.detectors.as_ref() == Some(&self.detectors)) {
+            return;
+        }
+        let body = Publish::new(self.name.clone(), self.detectors.clone());
+        // Without an answer, or without a primary, the next update tries again.
+        let Ok(answer) = self.client.post(endpoint(&self.own_url)).json(&body).timeout(ASK).send().await
+        else {
+            return;
+        };
+        if answer.status() == StatusCode::CONFLICT {
+            let why = detail(answer).await;
+            if problem.found(&why, Instant::now()) {
+                tracing::warn!(why, "cannot publish the addresses of this node's detectors, retrying");
+            }
+        }
+    }
+}
+
+fn endpoint(server: &str) -> String {
+    format!("{}{PATH}", server.trim_end_matches('/'))
+}
