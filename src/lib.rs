@@ -32,6 +32,7 @@ pub mod config;
 mod exit;
 mod logging;
 mod nearest;
+mod node;
 pub mod server;
 pub mod services;
 mod stopping;

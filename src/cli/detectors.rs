@@ -1,11 +1,13 @@
 //! The flags of `quorate lfd` and `quorate gfd`.
 
 use std::ffi::OsString;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser};
+use quorate_agent::detectors::gfd::GfdArgs;
+use quorate_agent::detectors::lfd::LfdArgs;
 use quorate_control::detect::supervisor::Restart;
 use quorate_ports::origin::Allowed;
 use quorate_ports::transcript::Transcript;
@@ -16,9 +18,8 @@ use super::flags::expand_paths;
 use super::output::CliError;
 use super::server_args::ServerFlags;
 use crate::config::{self, Config, ConfigError};
-use crate::server::args::is_secured;
-use quorate_agent::detectors::gfd::GfdArgs;
-use quorate_agent::detectors::lfd::LfdArgs;
+use crate::node::addresses::reachable;
+use crate::server::args::{ServerArgs, is_secured};
 
 const HEARTBEAT: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,13 +50,21 @@ struct DetectorFlags {
     allow: AllowFlags,
 }
 
-struct Common {
-    listen: SocketAddr,
-    heartbeat: Duration,
-    timeout: Duration,
-    transcript: Transcript,
+/// The settings that both detectors have.
+pub(super) struct Common {
+    pub(super) listen: SocketAddr,
+    pub(super) heartbeat: Duration,
+    pub(super) timeout: Duration,
+    pub(super) transcript: Transcript,
     log_level: String,
-    allowed: Allowed,
+    pub(super) allowed: Allowed,
+}
+
+impl Common {
+    /// Returns the settings of a node's detectors, which have no flags of their own.
+    pub(super) fn of_node(listen: SocketAddr, config: &Config) -> Result<Self, ConfigError> {
+        DetectorFlags { listen: Some(listen), ..DetectorFlags::default() }.resolve(config)
+    }
 }
 
 impl DetectorFlags {
@@ -171,14 +180,13 @@ struct Launched {
     flags: ServerFlags,
 }
 
-/// Returns the address at which this machine reaches a server that listens on `address`.
-fn reachable(address: SocketAddr) -> SocketAddr {
-    let ip = match address.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
-        ip => ip,
-    };
-    SocketAddr::new(ip, address.port())
+/// Returns what a server with this command line and this configuration would do.
+pub(super) fn launched(command: &[OsString], config: &Config) -> Result<ServerArgs, CliError> {
+    let launched = expand_paths(Launched::command())
+        .try_get_matches_from(command)
+        .and_then(|matches| Launched::from_arg_matches(&matches))
+        .map_err(|error| CliError::usage(format!("in the command after --: {error}")))?;
+    Ok(launched.flags.resolve(config)?)
 }
 
 impl LfdFlags {
@@ -195,11 +203,7 @@ impl LfdFlags {
                         quorate lfd … -- server --name S1 --data d1 --listen … --peer-listen …";
             return Err(CliError::usage(text));
         }
-        let launched = expand_paths(Launched::command())
-            .try_get_matches_from(&self.command)
-            .and_then(|matches| Launched::from_arg_matches(&matches))
-            .map_err(|error| CliError::usage(format!("in the command after --: {error}")))?;
-        let launched = launched.flags.resolve(server)?;
+        let launched = launched(&self.command, server)?;
         if launched.listen.port() == 0 {
             return Err(CliError::usage(
                 "in the command after --: --listen needs a fixed port; \

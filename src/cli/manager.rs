@@ -1,6 +1,8 @@
 //! `quorate rm`: runs a replication manager, or shows what one plans.
 
+use std::fmt::Display;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -8,7 +10,7 @@ use quorate_api::manager::ManagerStatus;
 use quorate_ports::client::{Client, Keys, chain};
 use quorate_ports::identity::Kind;
 use quorate_ports::probe::why;
-use quorate_tls::{client_config, is_cluster_authority};
+use quorate_tls::{Keyring, client_config, is_cluster_authority};
 use reqwest::Url;
 use reqwest::header::CONTENT_TYPE;
 
@@ -16,8 +18,9 @@ use super::allow::AllowFlags;
 use super::connect::{Access, AccessFlags, runtime};
 use super::detectors::HostFlags;
 use super::output::{CliError, Exit, Output};
-use super::{addresses, role_log};
+use super::{addresses, admin, role_log};
 use crate::config::{self, Config};
+use crate::node::store::Store;
 use quorate_agent::detectors::refused;
 use quorate_agent::manager::RmArgs;
 
@@ -62,9 +65,13 @@ enum RmAction {
     /// Show what a manager does next and why, and what it waits for
     #[command(after_help = "Example:\n  quorate rm explain --rm 127.0.0.1:8102")]
     Explain {
-        /// Address of the manager [default: 127.0.0.1:8102]
+        /// Address of the manager [default: that of the node on this machine, or 127.0.0.1:8102]
         #[arg(long, value_name = "HOST:PORT")]
         rm: Option<String>,
+        /// Data directory of a node on this machine, whose keys replace a login [default: that of
+        /// `quorate node`, unless you set --rm]
+        #[arg(long, value_name = "DIR", conflicts_with_all = ["ca", "token_file"])]
+        data: Option<PathBuf>,
         #[command(flatten)]
         access: AccessFlags,
         /// Print results as JSON
@@ -74,12 +81,24 @@ enum RmAction {
 }
 
 pub(super) fn run(flags: RmFlags, config: &Config) -> Result<Exit, CliError> {
-    if let Some(RmAction::Explain { rm, access, json }) = flags.action {
-        let rm: String = config.pick("rm", rm, config::parsed)?.unwrap_or_else(|| DEFAULT_RM.to_owned());
+    if let Some(RmAction::Explain { rm, data, access, json }) = flags.action {
+        let rm: Option<String> = config.pick("rm", rm, config::parsed)?;
         let access = access.resolve(config)?;
+        let node = match data {
+            Some(dir) => Some(LocalNode::open(&dir)?),
+            // The directory may not be a node's, or not be readable.
+            None if rm.is_none() && access.ca.is_none() => LocalNode::open(&admin::local_node(config)?).ok(),
+            None => None,
+        };
+        if let Some(LocalNode { manager, client }) = node {
+            let rm = addresses::url_of("--rm", &rm.unwrap_or(manager))?;
+            return explain(&rm, request(&client, &rm, None), json);
+        }
+        let rm = rm.unwrap_or_else(|| DEFAULT_RM.to_owned());
         let login = access.login(rm.starts_with("http://"))?.filter(|login| is_cluster_authority(&login.ca));
         let logged_in = login.map(|login| access.clone().with_login(&login));
-        return explain(&addresses::url_of("--rm", &rm)?, logged_in, &access, json);
+        let rm = addresses::url_of("--rm", &rm)?;
+        return explain(&rm, ask_with_login(&rm, logged_in, &access), json);
     }
     let gfd: String = config.require("gfd", flags.gfd, config::parsed)?;
     let listen = config.require("listen", flags.listen, addresses::socket)?;
@@ -98,15 +117,44 @@ pub(super) fn run(flags: RmFlags, config: &Config) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-fn explain(rm: &Url, logged_in: Option<Access>, access: &Access, json: bool) -> Result<Exit, CliError> {
-    let asked = async {
-        let Some(logged_in) = logged_in else { return ask(rm, access).await };
-        match ask(rm, &logged_in).await {
-            // The login does not name the managers, so this may be one of a cluster that is not secured.
-            Err(error) => ask(rm, access).await.map_err(|_| error),
-            answer => answer,
-        }
-    };
+/// The manager of the node on this machine.
+struct LocalNode {
+    /// Its address.
+    manager: String,
+    /// Presents an administrator's certificate, if the cluster is secured.
+    client: Client,
+}
+
+impl LocalNode {
+    fn open(dir: &Path) -> Result<Self, CliError> {
+        let failed = |cause: &dyn Display| CliError::failed(format!("cannot use {}: {cause}", dir.display()));
+        let settings = Store::of(dir).settings().map_err(|error| failed(&error))?;
+        let addresses = settings.ok_or_else(|| failed(&"it is not the data directory of a node"))?.addresses;
+        let client = match Keyring::open(dir).map_err(|error| failed(&error))? {
+            Some(keyring) => {
+                Client::over_tls(keyring.administrator_config().map_err(|error| failed(&error))?)
+            }
+            None => Client::new(Keys::default()),
+        };
+        let manager = addresses.local(addresses.ports.rm).to_string();
+        Ok(Self { manager, client: client.map_err(|error| failed(&error))? })
+    }
+}
+
+async fn ask_with_login(rm: &Url, logged_in: Option<Access>, access: &Access) -> Result<Vec<u8>, String> {
+    let Some(logged_in) = logged_in else { return ask(rm, access).await };
+    match ask(rm, &logged_in).await {
+        // The login does not name the managers, so this may be one of a cluster that is not secured.
+        Err(error) => ask(rm, access).await.map_err(|_| error),
+        answer => answer,
+    }
+}
+
+fn explain(
+    rm: &Url,
+    asked: impl Future<Output = Result<Vec<u8>, String>>,
+    json: bool,
+) -> Result<Exit, CliError> {
     let body = runtime()?.block_on(asked).map_err(|error| {
         CliError::failed(format!(
             "cannot query the replication manager at {}: {error}. If none runs there, start one with \
@@ -127,26 +175,29 @@ fn explain(rm: &Url, logged_in: Option<Access>, access: &Access, json: bool) -> 
 }
 
 async fn ask(rm: &Url, access: &Access) -> Result<Vec<u8>, String> {
-    let failed = |error: reqwest::Error| chain(&error);
     let client = match &access.ca {
         Some(ca) => Client::over_tls(client_config(ca).map_err(|error| error.to_string())?),
         None => Client::new(Keys::default()),
     };
-    let client = client.map_err(failed)?;
-    let mut request = client.get(format!("{rm}v1/rm")).timeout(ASK_TIMEOUT);
     // Without the authority's certificate, others could read the token.
-    if let Some(token) = access.token.as_ref().filter(|_| access.ca.is_some()) {
+    let token = access.token.as_deref().filter(|_| access.ca.is_some());
+    request(&client.map_err(|error| chain(&error))?, rm, token).await
+}
+
+async fn request(client: &Client, rm: &Url, token: Option<&str>) -> Result<Vec<u8>, String> {
+    let mut request = client.get(format!("{rm}v1/rm")).timeout(ASK_TIMEOUT);
+    if let Some(token) = token {
         request = request.bearer_auth(token);
     }
     let answer = request.send().await;
     let error = match answer {
         Ok(answer) if answer.status().is_success() && is_json(&answer) => {
-            return answer.bytes().await.map(Into::into).map_err(failed);
+            return answer.bytes().await.map(Into::into).map_err(|error| chain(&error));
         }
         Ok(answer) => refused(answer).await,
         Err(error) => chain(&error),
     };
-    Err(why(&client, rm, Kind::Rm, ASK_TIMEOUT, error).await)
+    Err(why(client, rm, Kind::Rm, ASK_TIMEOUT, error).await)
 }
 
 fn is_json(answer: &reqwest::Response) -> bool {

@@ -25,6 +25,7 @@ mod jobs;
 mod lines;
 mod login;
 mod manager;
+mod node;
 pub(crate) mod output;
 mod profile;
 mod recover;
@@ -161,6 +162,8 @@ enum Command {
     /// Run a replication manager, which repairs the cluster, or query one
     #[command(after_help = RM_EXAMPLE)]
     Rm(Box<manager::RmFlags>),
+    /// Run a node: a server with its fault detectors and manager, one process for each machine
+    Node(Box<node::NodeArgs>),
     /// Create, inspect and change a cluster
     Cluster(Box<cluster::ClusterArgs>),
     /// Create, list and revoke the tokens of callers and of new servers
@@ -343,6 +346,7 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
             Ok(Exit::Done)
         }
         Command::Rm(flags) => manager::run(*flags, &Config::load(file, "rm")?),
+        Command::Node(arguments) => node::run(*arguments, file, &services.registry),
         Command::Cluster(arguments) => cluster::run(*arguments, file, &services.registry),
         Command::Token(arguments) => token::run(*arguments, &Config::load(file, "cluster")?),
         Command::Recover(arguments) => recover::run(*arguments, file, &services.registry),

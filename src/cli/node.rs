@@ -1,0 +1,179 @@
+//! `quorate node`: one process for each machine. It joins the cluster if it must, and then runs the
+//! detectors and the manager, with the server as their child.
+
+mod flags;
+mod init;
+mod join;
+mod parts;
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use clap::{Args, Subcommand};
+use quorate_agent::node::{NodeError, Stage};
+use quorate_machine::Registry;
+use quorate_storage::{fence, identity, node_disk};
+use quorate_text::shell;
+use tokio::sync::watch;
+
+use self::flags::RunFlags;
+use self::parts::Parts;
+use super::connect::runtime;
+use super::output::{CliError, Exit, Output};
+use crate::config::Config;
+use crate::node::owner::switch_to_owner;
+use crate::node::store::{Settings, Store};
+use crate::node::systemd::Systemd;
+
+const EXAMPLE: &str = "\
+Examples:
+  quorate node init --host 10.0.0.1      once, on the first machine; prints the join command
+  quorate node                           on the first machine, and at every later start
+  quorate node --host 10.0.0.2 --join 10.0.0.1 --token-file join.token
+
+A node runs a server, and the fault detectors and the manager that repair the cluster. It stores its
+flags in DIR, so later starts need only --data. It never creates a cluster.
+
+The settings of `quorate server` in the environment and in the --config file apply to the node's
+server, except its addresses.
+
+Exit codes: 0 stopped, 1 failed, 2 wrong flags or no node in DIR, 7 DIR was deleted or unmounted.";
+
+/// The arguments of `quorate node`.
+#[derive(Debug, Args)]
+// Users paste the printed join command, and append their own flags.
+#[command(after_help = EXAMPLE, args_conflicts_with_subcommands = true, args_override_self = true)]
+pub(super) struct NodeArgs {
+    #[command(subcommand)]
+    action: Option<Action>,
+    #[command(flatten)]
+    flags: RunFlags,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Create a secured cluster on the first machine, and print the command with which others join
+    Init(init::InitFlags),
+    /// Create a join token, and print the command with which a machine joins
+    Token(super::join_token::Flags),
+}
+
+pub(super) fn run(arguments: NodeArgs, file: Option<&Path>, registry: &Registry) -> Result<Exit, CliError> {
+    match arguments.action {
+        Some(Action::Init(flags)) => init::run(flags, &Config::load(file, "server")?, registry)?,
+        Some(Action::Token(flags)) => return super::join_token::run(flags, file),
+        None => start(arguments.flags, file, registry)?,
+    }
+    Ok(Exit::Done)
+}
+
+fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<(), CliError> {
+    let config = Config::load(file, "server")?;
+    let data = flags.machine.data(&config)?;
+    // Before the switch, because only root may be able to read the file.
+    let token = join::read_token(flags.token_file(&config)?.as_deref());
+    switch_to_owner(&data).map_err(CliError::failed)?;
+    crate::server::keep_private();
+
+    let (store, has_joined) = (Store::of(&data), has_joined(&data)?);
+    // A server that has joined needs a token only to rejoin, so the file may be long gone.
+    let token = if has_joined { token.unwrap_or_default() } else { token? };
+    let mut settings = flags.settings(&config, &data, has_joined)?;
+    let is_secured = crate::server::args::is_secured(&data).unwrap_or(token.is_some());
+    parts::check_exposed(&settings, is_secured, has_joined)?;
+    let parts =
+        |settings: &Settings| Parts::new(settings, &data, is_secured, flags.log_level.as_deref(), file);
+    super::role_log(&parts(&settings)?.server.log_level)?;
+
+    let _lock = lock(&data)?;
+    let ports = settings.addresses.ports;
+    // The server of a node that was killed still has its ports.
+    let needed = if has_joined { &[ports.lfd, ports.gfd, ports.rm][..] } else { &ports.all() };
+    settings.addresses.check_free(needed).map_err(CliError::failed)?;
+    if has_joined {
+        store.save(&settings).map_err(unusable(&data))?;
+        token.map(|token| store.save_token(&token.to_token())).transpose().map_err(unusable(&data))?;
+    } else {
+        let joining =
+            join::Joining { data: &data, token, registry, may_rename: !flags.machine.is_named(&config) };
+        if !joining.join(&mut settings, |settings| Ok(parts(settings)?.server))? {
+            return Ok(());
+        }
+    }
+    if flags.no_start {
+        Output::note(&format!("the node {} is set up. {}", settings.name, how_to_start(&data)));
+        return Ok(());
+    }
+    supervise(parts(&settings)?.node, &data)
+}
+
+/// Returns whether the directory has a replica, which may be fenced.
+fn has_joined(data: &Path) -> Result<bool, CliError> {
+    // This looks at the files only. Another node may be creating them.
+    if Store::of(data).exists() {
+        return Ok([identity::FILE, fence::FILE].iter().any(|file| data.join(file).exists()));
+    }
+    node_disk::inhabited(data).map_err(CliError::failed)
+}
+
+/// Locks the directory for this node.
+fn lock(data: &Path) -> Result<File, CliError> {
+    Store::of(data).lock().map_err(unusable(data))?.ok_or_else(|| {
+        CliError::failed(format!(
+            "another node already runs in {}. Stop it first. For a second node on this machine, add --data \
+             with another directory, and --port 8011",
+            data.display()
+        ))
+    })
+}
+
+fn unusable(data: &Path) -> impl Fn(io::Error) -> CliError {
+    move |error| {
+        CliError::failed(format!(
+            "cannot use {}: {error}. Check its disk and its permissions, or name another directory with --data",
+            data.display()
+        ))
+    }
+}
+
+/// The name of this program as the user typed it. A program with its own services has another one.
+fn program() -> String {
+    std::env::args_os().next().map_or_else(|| "quorate".to_owned(), shell::quote)
+}
+
+fn how_to_start(data: &Path) -> String {
+    match data == crate::node::default_data() {
+        true => format!("To start it, run `{} node`, or `systemctl enable --now quorate-node`", program()),
+        false => format!("To start it, run `{} node --data {}`", program(), shell::path(data)),
+    }
+}
+
+/// Runs the node until a signal stops it, or its server cannot run.
+fn supervise(node: quorate_agent::node::NodeArgs, data: &Path) -> Result<(), CliError> {
+    let (stage, stages) = watch::channel(Stage::Starting);
+    let notifying = async {
+        match Systemd::find() {
+            Some(systemd) => systemd.follow(stages).await,
+            None => std::future::pending().await,
+        }
+    };
+    let ended = runtime()?.block_on(async {
+        tokio::select! {
+            ended = quorate_agent::node::run(node, stage) => ended,
+            never = notifying => match never {},
+        }
+    });
+    ended.map_err(|error| match error {
+        NodeError::DirectoryLost => CliError::new(
+            Exit::DirectoryLost,
+            format!(
+                "{} was deleted, replaced or unmounted. If its disk is missing, mount it and start the node \
+                 again. If the data is lost, run `quorate node token` on another node, and run the join \
+                 command that it prints here",
+                data.display()
+            ),
+        ),
+        error => CliError::failed(error),
+    })
+}

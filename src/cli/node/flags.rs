@@ -1,0 +1,234 @@
+//! The flags of `quorate node`, and how they combine with what the node has stored.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use quorate_machine::secrets;
+use quorate_storage::identity::{Identity, valid_name};
+use quorate_text::shell;
+use quorate_tls::{Keyring, Role};
+
+use crate::cli::output::CliError;
+use crate::config::{self, Config, ConfigError};
+use crate::node::addresses::{self, Addresses, Host, Ports, machine_name};
+use crate::node::store::{Settings, Store};
+
+const PORTS: &str = "Ports";
+
+/// The flags that `quorate node` and `quorate node init` share.
+#[derive(Debug, Args)]
+pub(super) struct MachineFlags {
+    /// IP address or DNS name at which other machines reach this one. Required for `init` [default:
+    /// the stored one, or this machine's address on the route to --join]
+    #[arg(long)]
+    host: Option<Host>,
+    /// Directory for the node's data [default: /var/lib/quorate for root, or if it exists; otherwise
+    /// ~/.local/state/quorate/node]
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Name of the node: 1 to 64 letters, digits, '-', '_' or '.' [default: the machine's name, with
+    /// its address if a live node has that name]
+    #[arg(long)]
+    name: Option<String>,
+    /// Address to listen on [default: --host if it is an IP address, otherwise all addresses]
+    #[arg(long, value_name = "IP", help_heading = PORTS)]
+    bind: Option<IpAddr>,
+    /// Port for clients. The other ports move with it [default: 8001]
+    #[arg(long, value_parser = config::whole(1..=Ports::MAX_CLIENTS), help_heading = PORTS)]
+    port: Option<u16>,
+    /// Port for the other servers [default: --port + 1000]
+    #[arg(long, value_name = "PORT", value_parser = config::whole(1..=u16::MAX), help_heading = PORTS)]
+    peer_port: Option<u16>,
+    /// Port of the local fault detector [default: --port + 200]
+    #[arg(long, value_name = "PORT", value_parser = config::whole(1..=u16::MAX), help_heading = PORTS)]
+    lfd_port: Option<u16>,
+    /// Port of the global fault detector [default: --port + 100]
+    #[arg(long, value_name = "PORT", value_parser = config::whole(1..=u16::MAX), help_heading = PORTS)]
+    gfd_port: Option<u16>,
+    /// Port of the manager [default: --port + 101]
+    #[arg(long, value_name = "PORT", value_parser = config::whole(1..=u16::MAX), help_heading = PORTS)]
+    rm_port: Option<u16>,
+}
+
+impl MachineFlags {
+    /// Returns the absolute path of the data directory.
+    pub(super) fn data(&self, config: &Config) -> Result<PathBuf, ConfigError> {
+        let data = config.pick("data", self.data.clone(), config::path)?;
+        let data = data.unwrap_or_else(crate::node::default_data);
+        // This fails if there is no working directory.
+        Ok(std::path::absolute(&data).unwrap_or(data))
+    }
+
+    /// Returns the name that the user has chosen, if any.
+    pub(super) fn name(&self, config: &Config) -> Result<Option<String>, CliError> {
+        let Some(name) = config.pick("name", self.name.clone(), config::parsed)? else { return Ok(None) };
+        secrets::refuse("the node's name", &name)
+            .map_err(|cause| CliError::usage(format!("--name: {cause}")))?;
+        if !valid_name(&name) {
+            let text = format!(
+                "--name: {name:?} is not a node's name: use 1 to 64 letters, digits, '-', '_' or '.'"
+            );
+            return Err(CliError::usage(text));
+        }
+        Ok(Some(name))
+    }
+
+    pub(super) fn is_named(&self, config: &Config) -> bool {
+        self.name(config).is_ok_and(|name| name.is_some())
+    }
+
+    /// Returns the addresses. Flags replace the `stored` ones. Without a host in either, the route to
+    /// `join` decides.
+    pub(super) fn addresses(
+        &self,
+        stored: Option<&Addresses>,
+        join: &[String],
+    ) -> Result<Addresses, CliError> {
+        let host = self.host.clone().or_else(|| Some(stored?.host.clone())).or_else(|| Host::towards(join));
+        let host = host.ok_or_else(|| {
+            CliError::usage(
+                "--host is missing: give the IP address or DNS name at which others reach this machine",
+            )
+        })?;
+        let bind = match self.bind.or(stored.filter(|stored| stored.host == host).map(|stored| stored.bind)) {
+            Some(bind) => bind,
+            None => host.bind_address().map_err(CliError::failed)?,
+        };
+        let base = self.port.map(Ports::above).or(stored.map(|stored| stored.ports)).unwrap_or(Ports::USUAL);
+        let ports = Ports {
+            clients: base.clients,
+            peers: self.peer_port.unwrap_or(base.peers),
+            lfd: self.lfd_port.unwrap_or(base.lfd),
+            gfd: self.gfd_port.unwrap_or(base.gfd),
+            rm: self.rm_port.unwrap_or(base.rm),
+        };
+        let all = ports.all();
+        if let Some((_, twice)) = all.iter().enumerate().find(|(at, port)| all[..*at].contains(port)) {
+            let text = format!("the port {twice} is used twice: a node needs five different ports");
+            return Err(CliError::usage(text));
+        }
+        Ok(Addresses { host, bind, ports })
+    }
+}
+
+/// The flags of `quorate node` without a command.
+#[derive(Debug, Args)]
+pub(super) struct RunFlags {
+    #[command(flatten)]
+    pub(super) machine: MachineFlags,
+    /// Hosts of other nodes, with their peer port if it is not 9001. A node with an empty DIR joins
+    /// their cluster
+    #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
+    join: Vec<String>,
+    /// File with the join token, or - for stdin. `quorate node init` and `quorate node token` print one
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Join as a witness, which replicates all data and can vote, but serves no clients
+    #[arg(long)]
+    witness: bool,
+    /// Join and store the flags, but do not run the node. A service manager can then start it
+    #[arg(long)]
+    pub(super) no_start: bool,
+    /// Accept connections from other machines although the cluster is not secured
+    #[arg(long)]
+    insecure: bool,
+    /// Log level on stderr: error, warn, info, debug, trace, off, or directives such as
+    /// info,openraft=debug [default: info]
+    #[arg(long, value_name = "LEVEL")]
+    pub(super) log_level: Option<String>,
+}
+
+impl RunFlags {
+    pub(super) fn token_file(&self, config: &Config) -> Result<Option<PathBuf>, ConfigError> {
+        config.pick_own("token-file", self.token_file.clone(), config::path)
+    }
+
+    /// Combines the flags with the stored settings, and with what the directory says about its server.
+    pub(super) fn settings(
+        &self,
+        config: &Config,
+        data: &Path,
+        has_joined: bool,
+    ) -> Result<Settings, CliError> {
+        let join = config.pick_list("join", self.join.clone())?;
+        let join = join.iter().map(|peer| addresses::peer(peer)).collect::<Result<Vec<_>, _>>();
+        let mut join = join.map_err(|cause| CliError::usage(format!("--join: {cause}")))?;
+        // The flags of a join that has failed do not affect the next attempt.
+        let stored = if has_joined || join.is_empty() { self.stored(data)? } else { None };
+        if join.is_empty() {
+            join = stored.iter().flat_map(|stored| stored.join.clone()).collect();
+        }
+        // The server names any damage of these files when it starts.
+        let certified = Keyring::open(data).ok().flatten().map(|keyring| keyring.subject());
+        let identity = Identity::read(data).ok().flatten();
+        if !has_joined {
+            // After a crash in the middle of a rejoin, only the members' addresses are left.
+            join.extend(Store::of(data).members().into_iter().map(|member| member.peer));
+            if join.is_empty() {
+                return Err(no_node(data));
+            }
+        }
+
+        let known = identity.map(|identity| identity.name).or(certified.as_ref().map(|own| own.name.clone()));
+        let name = match (self.machine.name(config)?, known) {
+            (Some(given), Some(known)) if given != known => {
+                return Err(CliError::usage(format!(
+                    "{} belongs to the node {known}, not to {given}, and a node keeps its name. Leave out \
+                     --name, or name another directory with --data",
+                    data.display()
+                )));
+            }
+            (given, known) => given.or(known).or(stored.as_ref().map(|stored| stored.name.clone())),
+        };
+        let wants_witness = self.witness || config.pick("role", None, is_witness_role)? == Some(true);
+        let is_witness = certified.map(|own| own.role == Role::Witness);
+        if wants_witness && is_witness == Some(false) {
+            return Err(CliError::usage(format!(
+                "{} belongs to a data server, and a server keeps its role. Leave out --witness, or join with \
+                 an empty directory",
+                data.display()
+            )));
+        }
+        let insecure = config.pick("insecure", self.insecure.then_some(true), config::truth)?;
+        let stored = stored.as_ref();
+        // An existing server has an address already, which the route may not give.
+        let route = if has_joined { &[][..] } else { &join };
+        Ok(Settings {
+            name: name.unwrap_or_else(machine_name),
+            addresses: self.machine.addresses(stored.map(|stored| &stored.addresses), route)?,
+            witness: is_witness.unwrap_or(wants_witness || stored.is_some_and(|stored| stored.witness)),
+            insecure: insecure.unwrap_or(stored.is_some_and(|stored| stored.insecure)),
+            join,
+        })
+    }
+
+    /// Reads the stored settings. `--host` replaces a file that is damaged.
+    fn stored(&self, data: &Path) -> Result<Option<Settings>, CliError> {
+        let store = Store::of(data);
+        match store.settings() {
+            Err(error) if self.machine.host.is_none() => Err(CliError::usage(format!(
+                "cannot read {}: {error}. To write it again, start the node with --host and its other flags",
+                store.settings_file().display()
+            ))),
+            stored => Ok(stored.unwrap_or_default()),
+        }
+    }
+}
+
+fn is_witness_role(role: &str) -> Result<bool, String> {
+    match role {
+        "data" | "witness" => Ok(role == "witness"),
+        _ => Err(format!("`{role}` is not valid; expected data or witness")),
+    }
+}
+
+fn no_node(data: &Path) -> CliError {
+    CliError::usage(format!(
+        "there is no node in {}, and --join is missing. To join a cluster, run `quorate node token` on one of \
+         its nodes, and run the command that it prints here. To create a new cluster, run `quorate node init \
+         --host HOST --data {}`. If the node has another directory, name it with --data",
+        data.display(),
+        shell::path(data)
+    ))
+}

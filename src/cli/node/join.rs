@@ -1,0 +1,133 @@
+//! The first start of a node: it joins the cluster in its own process, before it launches a server.
+//! So a refusal is the error of the command, and the detectors have their keys from the start.
+
+use std::io::{self, IsTerminal as _};
+use std::path::Path;
+
+use quorate_cluster::node::{JoinError, StartError};
+use quorate_machine::Registry;
+use quorate_text::Line;
+use quorate_tls::JoinToken;
+
+use super::{program, unusable};
+use crate::cli::output::{CliError, Output};
+use crate::node::store::{Settings, Store};
+use crate::server::ServerError;
+use crate::server::args::ServerArgs;
+
+/// Part of the refusal when a live member has the same name.
+const NAME_TAKEN: &str = "is already a live member";
+
+/// Reads the token of `--token-file`.
+pub(super) fn read_token(file: Option<&Path>) -> Result<Option<JoinToken>, CliError> {
+    let Some(file) = file else { return Ok(None) };
+    let (source, text) = match file == Path::new("-") {
+        true => ("stdin".to_owned(), read_stdin()),
+        false => (file.display().to_string(), quorate_text::read_tidy(file)),
+    };
+    let token = text.map_err(|error| error.to_string()).and_then(|text| {
+        let expected = "expected a join token, `q1.HASH.SECRET`, as in the output of `quorate node token`";
+        text.parse().map_err(|_| expected.to_owned())
+    });
+    token.map(Some).map_err(|cause| CliError::usage(format!("cannot read a token from {source}: {cause}")))
+}
+
+/// Reads the first line that is not empty. It does not wait for the end of the input.
+fn read_stdin() -> io::Result<String> {
+    if io::stdin().is_terminal() {
+        Output::note("paste the join token, and press Enter:");
+    }
+    let mut reader = quorate_text::Reader::new(io::stdin().lock());
+    while let Some(line) = reader.line(quorate_text::FILE_LIMIT)? {
+        match line {
+            Line::Text(text) if quorate_text::trim(&text).is_empty() => {}
+            Line::Text(text) => return Ok(quorate_text::tidy(&text)),
+            Line::TooLong(_) => break,
+        }
+    }
+    Ok(String::new())
+}
+
+/// Says how a cluster gets five voters.
+pub(super) fn five_voters() -> String {
+    format!(
+        "New nodes become voters by themselves, three by default. For five, run `{0} cluster set target-size \
+         5` on any node, and get a join command for two more with `{0} node token --uses 2`.",
+        program()
+    )
+}
+
+/// A node that is about to join.
+pub(super) struct Joining<'a> {
+    pub(super) data: &'a Path,
+    pub(super) token: Option<JoinToken>,
+    pub(super) registry: &'a Registry,
+    /// Whether the node may take another name, because the user has chosen none.
+    pub(super) may_rename: bool,
+}
+
+impl Joining<'_> {
+    /// Joins, and stores the settings. Returns false if a signal has stopped the node first.
+    pub(super) fn join(
+        mut self,
+        settings: &mut Settings,
+        server: impl Fn(&Settings) -> Result<ServerArgs, CliError>,
+    ) -> Result<bool, CliError> {
+        let own = settings.addresses.public(settings.addresses.ports.peers);
+        if settings.join.iter().all(|peer| *peer == own) {
+            return Err(CliError::usage(format!(
+                "--join has only this node's own address ({own}). Run `quorate node token` on a node that is \
+                 running, and run the command that it prints here"
+            )));
+        }
+        // An interrupted join may have left a certificate, which has the name.
+        self.may_rename &= !self.data.join(quorate_tls::FILE).exists();
+        // On a loopback address, all nodes have the same machine's name.
+        if settings.addresses.bind.is_loopback() {
+            self.rename(settings);
+        }
+        loop {
+            Store::of(self.data).save(settings).map_err(unusable(self.data))?;
+            tracing::info!(name = settings.name, join = settings.join.join(","), "joining the cluster");
+            match crate::server::join(server(settings)?, self.token.clone(), self.registry) {
+                Ok(has_joined) => {
+                    if has_joined && !settings.witness {
+                        Output::note(&format!("joined the cluster as {}. {}", settings.name, five_voters()));
+                    }
+                    return Ok(has_joined);
+                }
+                Err(error) => match refusal(&error) {
+                    Some(cause) if cause.contains(NAME_TAKEN) && self.rename(settings) => {}
+                    Some(cause) => return Err(CliError::failed(refused(&settings.name, cause))),
+                    None => return Err(error.into()),
+                },
+            }
+        }
+    }
+
+    /// Adds the node's address to its name, at most once. Returns whether it did.
+    fn rename(&mut self, settings: &mut Settings) -> bool {
+        let renames = std::mem::take(&mut self.may_rename);
+        if renames {
+            settings.name = settings.addresses.distinct(&crate::node::addresses::machine_name());
+        }
+        renames
+    }
+}
+
+/// Returns the reason why the cluster has refused the server.
+fn refusal(error: &ServerError) -> Option<&str> {
+    use quorate_server::ServerError::Start;
+    match error {
+        ServerError::Server(Start(StartError::Join(JoinError::Refused { cause, .. }))) => Some(cause),
+        _ => None,
+    }
+}
+
+fn refused(name: &str, cause: &str) -> String {
+    let remedy = match cause.contains(NAME_TAKEN) {
+        true => "--name sets the name",
+        false => "`quorate node token` on a running node prints a new join command",
+    };
+    format!("the cluster refuses to let {name} join: {cause}. {remedy}")
+}
