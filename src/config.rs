@@ -417,6 +417,12 @@ impl Config {
         value.map(|value| self.text_of(key, value)).transpose()
     }
 
+    /// Returns the same settings as the command with the table `section` sees them.
+    pub(crate) fn of_section(&self, section: &'static str) -> Self {
+        let Self { environment, file, path, .. } = self;
+        Self { environment: environment.clone(), file: file.clone(), path: path.clone(), section }
+    }
+
     /// The command's table in the file.
     fn own_table(&self) -> Option<&toml::Table> {
         self.file.get(self.section).and_then(toml::Value::as_table)

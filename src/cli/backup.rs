@@ -9,7 +9,8 @@ use quorate_client::{Client, DEFAULT_TIMEOUT};
 use quorate_machine::BACKUP_SCHEDULE;
 use quorate_machine::backups::{Retention, Schedule};
 
-use super::connect::{ConnectFlags, runtime};
+use super::admin::AdminFlags;
+use super::connect::runtime;
 use super::output::{CliError, Exit, Output, Printed};
 use super::source::{self, Source};
 use super::status::{table, trimmed, utc};
@@ -34,7 +35,7 @@ const SCHEDULE_TIMEOUT: Duration = Duration::from_secs(15);
 #[command(after_help = EXAMPLE)]
 pub(crate) struct BackupArgs {
     #[command(flatten)]
-    connect: ConnectFlags,
+    connect: AdminFlags,
     #[command(subcommand)]
     action: Action,
 }
@@ -93,7 +94,12 @@ pub(crate) fn run(arguments: BackupArgs, config: &Config) -> Result<Exit, CliErr
         Action::Schedule(ScheduleFlags { to: Some(_), .. }) => SCHEDULE_TIMEOUT,
         _ => DEFAULT_TIMEOUT,
     };
-    let connection = arguments.connect.resolve_with(config, timeout)?;
+    let connection = match arguments.action {
+        Action::Verify { .. } | Action::List { from: Some(_) } => {
+            arguments.connect.resolve_offline(config)?
+        }
+        _ => arguments.connect.resolve_with(config, timeout)?,
+    };
     let client = connection.builder().build()?;
     super::log_to_stderr("warn")?;
     let mut exit = Exit::Done;

@@ -15,7 +15,8 @@ use quorate_storage::fence::AUTHORITY;
 use quorate_tls::{Keyring, show_fingerprint};
 use serde_json::Value;
 
-use super::connect::{ConnectFlags, Connection, runtime};
+use super::admin::AdminFlags;
+use super::connect::{Connection, runtime};
 use super::founding::{self, InitFlags, RestoreFlags};
 use super::output::{CliError, Exit, Output, Printed};
 use super::sessions::SessionsAction;
@@ -63,7 +64,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(35);
 #[command(after_help = EXAMPLE)]
 pub(crate) struct ClusterArgs {
     #[command(flatten)]
-    connect: ConnectFlags,
+    connect: AdminFlags,
     #[command(subcommand)]
     action: ClusterAction,
 }

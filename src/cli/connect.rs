@@ -1,11 +1,13 @@
 //! The flags for the connection to a cluster, which all client commands share.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use quorate_client::internals::{mixed_clusters, parse_server};
 use quorate_client::{Client, ClientBuilder, DEFAULT_SERVERS, DEFAULT_TIMEOUT};
+use quorate_tls::rustls::ClientConfig;
 
 use super::output::{CliError, Output};
 use super::profile::Profile;
@@ -46,7 +48,7 @@ pub(crate) struct AccessFlags {
 pub(crate) struct Target {
     pub(crate) servers: Vec<String>,
     pub(crate) access: Access,
-    /// Whether the servers are those of the saved login.
+    /// Whether the servers are those of the saved login, or of a node's data directory.
     pub(crate) is_saved: bool,
 }
 
@@ -148,6 +150,11 @@ fn default_servers() -> Vec<String> {
 }
 
 impl Target {
+    /// Whether there is neither a login, nor a CA or token in the settings.
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.access.ca.is_none() && self.access.token.is_none()
+    }
+
     /// Warns if the servers belong to different clusters. The client notices that by itself, but only
     /// after a short command has ended.
     pub(crate) fn warn_if_mixed(&self) {
@@ -205,6 +212,8 @@ pub(crate) struct Connection {
     pub(crate) timeout: Duration,
     /// The id of the cluster to use. `None`: the first one that answers.
     cluster: Option<String>,
+    /// The client certificate that replaces a CA and a token.
+    pub(super) tls: Option<Arc<ClientConfig>>,
     pub(crate) json: bool,
 }
 
@@ -228,8 +237,39 @@ impl ConnectFlags {
 
     /// As [`Self::resolve`], with another default for `--timeout`.
     pub(crate) fn resolve_with(self, config: &Config, timeout: Duration) -> Result<Connection, ConfigError> {
+        let target = self.target.clone().resolve(config)?;
+        self.connect_to(target, config, timeout)
+    }
+
+    /// Returns `--ca` or `--token-file`, if one of them was given.
+    pub(super) fn credential(&self) -> Option<&'static str> {
+        self.target.access.given()
+    }
+
+    /// Returns the servers that the flag or the settings name.
+    pub(super) fn servers(&self, config: &Config) -> Result<Vec<String>, ConfigError> {
+        config.pick_list("servers", self.target.servers.clone())
+    }
+
+    /// As [`Self::resolve_with`], for these servers. Uses no CA, token or login.
+    pub(super) fn at(
+        self,
+        servers: Vec<String>,
+        config: &Config,
+        timeout: Duration,
+    ) -> Result<Connection, ConfigError> {
+        self.connect_to(Target { servers, access: Access::default(), is_saved: true }, config, timeout)
+    }
+
+    fn connect_to(
+        self,
+        target: Target,
+        config: &Config,
+        timeout: Duration,
+    ) -> Result<Connection, ConfigError> {
         Ok(Connection {
-            target: self.target.resolve(config)?,
+            target,
+            tls: None,
             timeout: config.pick("timeout", self.timeout, config::timeout)?.unwrap_or(timeout),
             cluster: self.cluster_id,
             json: self.json,
@@ -241,7 +281,10 @@ impl Connection {
     /// Configures the command's client, after [`Target::warn_if_mixed`].
     pub(crate) fn builder(&self) -> ClientBuilder {
         self.target.warn_if_mixed();
-        let builder = self.target.builder().timeout(self.timeout);
+        let mut builder = self.target.builder().timeout(self.timeout);
+        if let Some(tls) = &self.tls {
+            builder = builder.tls_config(Arc::clone(tls));
+        }
         match &self.cluster {
             Some(id) => builder.cluster(id),
             None => builder,

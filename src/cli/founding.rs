@@ -5,16 +5,23 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use clap::Args;
-use quorate_machine::{Registry, Succession};
+use quorate_cluster::clock::{Clock as _, SystemClock};
+use quorate_machine::access::AccessCommand;
+use quorate_machine::delta::{ACCESS_SERVICE, Command};
+use quorate_machine::{Registry, Settings, Succession};
+use quorate_service::codec;
 use quorate_storage::fence::{ADMIN_TOKEN, AUTHORITY};
 use quorate_storage::node_disk;
 use quorate_text::shell;
+use quorate_tls::{JoinToken, Secret};
 
+use super::cluster::open_keys;
 use super::connect::runtime;
 use super::handover::write_for_owner;
 use super::identity::IdentityFlags;
 use super::output::{CliError, Output};
 use super::source::{Source, check_one_cluster};
+use super::token::SERVER_TTL;
 use crate::config::{Config, ConfigError};
 use crate::server::ServerError;
 use crate::server::args::{InitArgs, is_secured};
@@ -70,6 +77,25 @@ pub(super) fn init(flags: InitFlags, config: &Config, registry: &Registry) -> Re
     runtime()?.block_on(write_for_owner(&arguments.data, founded))?;
     Output::note(&created(&arguments));
     Ok(())
+}
+
+/// Creates a secured cluster, and returns a join token that admits the target number of servers.
+pub(super) fn found_with_token(arguments: &InitArgs, registry: &Registry) -> Result<String, CliError> {
+    let secret = Secret::new().map_err(CliError::failed)?;
+    let create = AccessCommand::CreateServerToken {
+        hash: secret.hash(),
+        uses: Settings::default().target_size() as u32,
+        // The first entry has the logged time 0, so the TTL counts from the Unix epoch.
+        ttl_ms: SystemClock.wall() + SERVER_TTL.as_millis() as u64,
+    };
+    let commands = vec![Command::sessionless(ACCESS_SERVICE, codec::encode(&create))];
+    let server = crate::server::first_server(InitArgs { secured: true, ..arguments.clone() }, registry)?;
+    let founded = async {
+        server.init_cluster_with(commands).await.map_err(ServerError::from)?;
+        Ok(open_keys(&arguments.data)?.fingerprint())
+    };
+    let authority = runtime()?.block_on(write_for_owner(&arguments.data, founded))?;
+    Ok(JoinToken { authority, secret }.to_token().to_string())
 }
 
 pub(super) fn restore(flags: RestoreFlags, config: &Config, registry: &Registry) -> Result<(), CliError> {

@@ -4,6 +4,7 @@
 //! everything else on stderr. `src/exit.rs` lists the exit codes.
 
 mod addresses;
+mod admin;
 mod allow;
 mod backup;
 mod bench;
@@ -22,6 +23,7 @@ mod founding;
 mod handover;
 mod identity;
 mod jobs;
+mod join_token;
 mod lines;
 mod login;
 mod manager;

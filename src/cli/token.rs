@@ -13,7 +13,8 @@ use quorate_machine::access::{Grant, join_token_name};
 use quorate_tls::{JoinToken, Secret};
 use serde_json::{Value, json};
 
-use super::connect::{ConnectFlags, runtime};
+use super::admin::AdminFlags;
+use super::connect::runtime;
 use super::output::{CliError, Exit, Printed};
 use super::status::{table, trimmed, utc};
 use super::terminal::cell;
@@ -37,13 +38,13 @@ The service `cluster` stands for the cluster itself: its metrics and its whole l
 members, settings and tokens (admin). The service * stands for everything.";
 
 /// The default time until a token for servers expires.
-const SERVER_TTL: Duration = Duration::from_hours(1);
+pub(super) const SERVER_TTL: Duration = Duration::from_hours(1);
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
 pub(crate) struct TokenArgs {
     #[command(flatten)]
-    connect: ConnectFlags,
+    connect: AdminFlags,
     #[command(subcommand)]
     action: Action,
 }

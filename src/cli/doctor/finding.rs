@@ -31,6 +31,32 @@ impl Finding {
         let evidence = Vec::from_iter(evidence);
         (!evidence.is_empty()).then_some(Self { evidence, ..self })
     }
+
+    /// Replaces advice about separate processes by that for a cluster of nodes.
+    pub(super) fn for_nodes(self) -> Self {
+        let (cause, fix) = match self.fix {
+            fix if fix == NO_DETECTOR.fix || fix == NO_MANAGER.fix => (
+                "A node is down or hangs, a firewall blocks the port of its LFD, or a server does not run as a \
+                 node yet.",
+                "Start or restart `quorate node` on that machine, and check the firewall.",
+            ),
+            fix if fix == NOT_SETTLED.fix || fix == TWO_VOTERS.fix => (
+                self.cause,
+                "Start the nodes that are down. For a new or wiped machine, `quorate node token` prints the \
+                 join command. `quorate rm explain` shows what the manager waits for.",
+            ),
+            fix if fix == UNREACHABLE.fix => (
+                self.cause,
+                "Start `quorate node` on that machine, or correct its --host. If it is gone for good, replace \
+                 it: `quorate node token` prints the join command.",
+            ),
+            fix if fix == PARTLY_UNREACHABLE.fix => {
+                (self.cause, "Read the node's log. Check its --host, and the firewalls.")
+            }
+            _ => return self,
+        };
+        Self { cause, fix, ..self }
+    }
 }
 
 impl fmt::Display for Finding {

@@ -9,13 +9,15 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
+use quorate_api::problem::code;
 use quorate_client::{Client, Error};
 use quorate_machine::Registry;
 use serde::Serialize;
 
 use self::finding::Finding;
 use self::rules::Facts;
-use super::connect::{ConnectFlags, runtime};
+use super::admin::AdminFlags;
+use super::connect::runtime;
 use super::output::{CliError, Exit, Printed};
 use super::terminal::whole;
 use crate::config::Config;
@@ -36,10 +38,10 @@ const CHECKUP_LIMIT: Duration = Duration::from_secs(15);
 pub(crate) struct DoctorArgs {
     /// Check the data directories of stopped servers, on copies in TMPDIR [default: check the running
     /// cluster]
-    #[arg(long, value_name = "DIR", num_args = 1.., conflicts_with = "servers")]
+    #[arg(long, value_name = "DIR", num_args = 1.., conflicts_with_all = ["servers", "data"])]
     offline: Vec<PathBuf>,
     #[command(flatten)]
-    connect: ConnectFlags,
+    connect: AdminFlags,
 }
 
 /// What `--json` prints.
@@ -49,7 +51,11 @@ struct Report<'a> {
 }
 
 pub(crate) fn run(arguments: DoctorArgs, config: &Config, registry: &Registry) -> Result<Exit, CliError> {
-    let (connection, runtime) = (arguments.connect.resolve(config)?, runtime()?);
+    let connection = match arguments.offline.is_empty() {
+        true => arguments.connect.resolve(config)?,
+        false => arguments.connect.resolve_offline(config)?,
+    };
+    let runtime = runtime()?;
     let mut findings = match arguments.offline.is_empty() {
         true => runtime.block_on(collect(&connection.builder().build()?))?.findings(),
         false => runtime.block_on(offline::findings(&arguments.offline, registry))?,
@@ -65,6 +71,13 @@ pub(crate) fn run(arguments: DoctorArgs, config: &Config, registry: &Registry) -
 
 async fn collect(client: &Client) -> Result<Facts, Error> {
     let (cluster, version, backups) = tokio::try_join!(client.cluster(), client.version(), client.backups())?;
+    let nodes = match client.nodes().await {
+        Ok(reply) => reply.data.nodes,
+        // Release 0.2.0 has no nodes.
+        Err(error) if error.code() == Some(code::UNKNOWN_SERVICE) => Vec::new(),
+        Err(error) => return Err(error),
+    };
+    let nodes = nodes.into_iter().filter(|node| node.detectors.is_some()).map(|node| node.name).collect();
     let patient = client.with_timeout(CHECKUP_LIMIT);
     let urls: Vec<_> = cluster
         .servers
@@ -76,7 +89,7 @@ async fn collect(client: &Client) -> Result<Facts, Error> {
     for ((name, url), answer) in urls.into_iter().zip(answers) {
         let report = match answer {
             Ok(checkup) => serde_json::from_str(&checkup.body).map_err(|error| error.to_string()),
-            Err(error) if error.code() == Some(quorate_api::problem::code::FORBIDDEN) => return Err(error),
+            Err(error) if error.code() == Some(code::FORBIDDEN) => return Err(error),
             Err(error) => Err(error.to_string()),
         };
         match report {
@@ -86,5 +99,5 @@ async fn collect(client: &Client) -> Result<Facts, Error> {
             }
         }
     }
-    Ok(Facts { cluster: cluster.data, version: version.data, backups: backups.data, reports, silent })
+    Ok(Facts { cluster: cluster.data, version: version.data, backups: backups.data, nodes, reports, silent })
 }

@@ -36,6 +36,8 @@ pub(super) struct Facts {
     pub(super) cluster: ClusterStatus,
     pub(super) version: ClusterVersion,
     pub(super) backups: BackupStatus,
+    /// The names of the servers that `quorate node` runs.
+    pub(super) nodes: Vec<String>,
     pub(super) reports: Vec<Report>,
     /// A sentence for each server that sent no checkup.
     pub(super) silent: Vec<String>,
@@ -74,7 +76,8 @@ impl Facts {
             finding::NO_MANAGER.given(self.no_manager()),
             finding::NO_BACKUP.given(self.no_backup()),
         ];
-        findings.into_iter().flatten().collect()
+        let findings = findings.into_iter().flatten();
+        if self.nodes.is_empty() { findings.collect() } else { findings.map(Finding::for_nodes).collect() }
     }
 
     /// Applies a rule to each server.
@@ -236,9 +239,17 @@ impl Facts {
         evidence
     }
 
-    fn no_manager(&self) -> Option<String> {
-        let managers = self.checkups().filter_map(|server| server.managers).max()?;
-        (managers == 0).then(|| "no manager is connected to the global fault detector".to_owned())
+    fn no_manager(&self) -> Vec<String> {
+        if self.nodes.is_empty() {
+            let managers = self.checkups().filter_map(|server| server.managers).max();
+            let text = "no manager is connected to the global fault detector";
+            return Vec::from_iter((managers == Some(0)).then(|| text.to_owned()));
+        }
+        // Only the manager beside the primary acts, and any server can become the primary.
+        self.each(|server| {
+            (server.managers == Some(0))
+                .then(|| "no manager is connected to its global fault detector".to_owned())
+        })
     }
 
     fn no_backup(&self) -> Option<String> {
@@ -354,6 +365,22 @@ mod tests {
         for left in [14 * 24 * 3_600 - 1, 0, -1] {
             assert_eq!(codes(|it| it.http_certificate_secs = Some(left)), ["http_certificate"]);
         }
+    }
+
+    #[test]
+    fn each_node_needs_its_own_manager() {
+        let second_has_none = |facts: &mut Facts| {
+            let mut report = facts.reports[0].clone();
+            (report.checkup.name, report.checkup.managers) = ("S2".to_owned(), Some(0));
+            facts.reports.push(report);
+        };
+        assert!(findings(second_has_none).is_empty(), "separate servers share a manager");
+        let text = text(|facts| {
+            second_has_none(facts);
+            facts.nodes = facts.cluster.membership.voters.clone();
+        });
+        assert!(text.contains("S2: no manager") && text.contains("`quorate node`"), "{text}");
+        assert!(!text.contains("quorate rm --listen"), "{text}");
     }
 
     #[test]

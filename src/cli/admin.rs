@@ -1,0 +1,139 @@
+//! The connection of an administrator's command, which needs no login on a node.
+//!
+//! A user who can read `DIR/secrets` has the key of the cluster's CA. So the command signs a
+//! short-lived certificate in memory. It writes nothing, and no server trusts its source address.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use quorate_client::DEFAULT_TIMEOUT;
+use quorate_tls::{KeyError, Keyring};
+
+use super::connect::{CONNECTION, ConnectFlags, Connection, runtime};
+use super::output::CliError;
+use crate::config::{self, Config, ConfigError};
+use crate::node::{default_data, known_servers};
+
+/// The flags for the connection, and for the node whose keys replace a login.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct AdminFlags {
+    #[command(flatten)]
+    connect: ConnectFlags,
+    /// Data directory of a node on this machine, whose keys replace a login [default: that of `quorate
+    /// node`, unless you are logged in, or set servers or a token]
+    #[arg(long, global = true, value_name = "DIR", help_heading = CONNECTION)]
+    data: Option<PathBuf>,
+}
+
+impl AdminFlags {
+    /// As [`ConnectFlags::given`]. Commands that connect to no server have a `--data` of their own.
+    pub(crate) fn given(&self) -> Option<&'static str> {
+        self.connect.given()
+    }
+
+    /// Completes the flags of a command that connects to no server this time. Looks for no node.
+    pub(crate) fn resolve_offline(self, config: &Config) -> Result<Connection, CliError> {
+        Ok(self.connect.resolve(config)?)
+    }
+
+    pub(crate) fn resolve(self, config: &Config) -> Result<Connection, CliError> {
+        self.resolve_with(config, DEFAULT_TIMEOUT)
+    }
+
+    /// Chooses the cluster. The first of these decides: `--data`, the settings and the login, the node
+    /// on this machine, the default servers. `timeout` is the default for `--timeout`.
+    pub(crate) fn resolve_with(self, config: &Config, timeout: Duration) -> Result<Connection, CliError> {
+        if let Some(dir) = self.data {
+            return through_directory(&dir, self.connect, config, timeout);
+        }
+        let connection = self.connect.clone().resolve_with(config, timeout)?;
+        if !connection.target.is_anonymous() || !self.connect.servers(config)?.is_empty() {
+            return Ok(connection);
+        }
+        // The setting may also name the directory of a separate server, which is no reason to fail.
+        let dir = local_node(config)?;
+        match known_servers(&dir) {
+            Ok(Some(servers)) => with_keys(&dir, self.connect.at(servers, config, timeout)?),
+            Ok(None) => Ok(connection),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                // It may not be a node's directory, so the default servers may be meant.
+                match runtime()?.block_on(connection.builder().build()?.applied_revision()) {
+                    Ok(_) => Ok(connection),
+                    Err(_) => Err(unreadable(&dir, &error)),
+                }
+            }
+            Err(error) => Err(unreadable(&dir, &error)),
+        }
+    }
+}
+
+/// Returns the directory that `quorate node` uses without `--data`.
+pub(super) fn local_node(config: &Config) -> Result<PathBuf, ConfigError> {
+    Ok(config.of_section("server").pick("data", None, config::path)?.unwrap_or_else(default_data))
+}
+
+/// Connects with the keys in `dir`: to the servers in the settings, or else to those that its node knows.
+fn through_directory(
+    dir: &Path,
+    flags: ConnectFlags,
+    config: &Config,
+    timeout: Duration,
+) -> Result<Connection, CliError> {
+    if let Some(flag) = flags.credential() {
+        return Err(CliError::usage(format!(
+            "--data uses the keys of a node, so {flag} has no effect; leave out one of them"
+        )));
+    }
+    let mut servers = flags.servers(config)?;
+    if servers.is_empty() {
+        servers = node_servers(dir)?;
+    }
+    with_keys(dir, flags.at(servers, config, timeout)?)
+}
+
+/// Connects to the cluster of the node with the directory `dir`, whatever the settings and the login say.
+pub(super) fn of_node(dir: &Path, config: &Config) -> Result<Connection, CliError> {
+    with_keys(dir, ConnectFlags::default().at(node_servers(dir)?, config, DEFAULT_TIMEOUT)?)
+}
+
+fn node_servers(dir: &Path) -> Result<Vec<String>, CliError> {
+    known_servers(dir).map_err(|error| unreadable(dir, &error))?.ok_or_else(|| {
+        CliError::usage(format!(
+            "{} is not the data directory of a node. Set --data to the directory that `quorate node` uses",
+            dir.display()
+        ))
+    })
+}
+
+/// Adds an administrator's certificate, if the cluster is secured.
+fn with_keys(dir: &Path, mut connection: Connection) -> Result<Connection, CliError> {
+    let failed = |error| match error {
+        KeyError::Io { error, .. } => unreadable(dir, &error),
+        other => CliError::failed(other),
+    };
+    match Keyring::open(dir).map_err(failed)? {
+        Some(keyring) => connection.tls = Some(keyring.renewing_administrator_config().map_err(failed)?),
+        None if dir.join(quorate_storage::identity::FILE).exists() => {}
+        None => {
+            return Err(CliError::failed(format!(
+                "{} has no keys, because no server with this directory has joined a cluster yet. Read the log \
+                 of the node, or run the command on another one",
+                dir.display()
+            )));
+        }
+    }
+    Ok(connection)
+}
+
+fn unreadable(dir: &Path, error: &io::Error) -> CliError {
+    let next = match error.kind() {
+        ErrorKind::PermissionDenied => {
+            "Only its owner and root can use a node without a login. Run the command with sudo, or log in with \
+             `quorate login URL`"
+        }
+        _ => "Run the command on another node, or log in with `quorate login URL`",
+    };
+    CliError::failed(format!("cannot read the data directory {}: {error}. {next}", dir.display()))
+}
