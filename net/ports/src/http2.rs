@@ -33,7 +33,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-use crate::port::{Answering, Ended};
+use crate::response::{ConnectionClosed, TrackedBody};
 
 /// The first line of the preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
@@ -69,7 +69,7 @@ pub(crate) async fn begins(stream: &TcpStream) -> bool {
 /// `connections`.
 pub(crate) async fn serve<S>(stream: impl AsyncRead + AsyncWrite + Unpin, service: S, connections: &Arc<()>)
 where
-    S: Service<Request<Incoming>, Response = Response<Answering>, Error = Ended>,
+    S: Service<Request<Incoming>, Response = Response<TrackedBody>, Error = ConnectionClosed>,
     S::Future: Send,
 {
     let counted = Arc::clone(connections);
@@ -86,7 +86,7 @@ where
             if response.headers_mut().remove(CONNECTION).is_some() {
                 closes.store(true, Ordering::Relaxed);
             }
-            Ok::<_, Ended>(response.map(Paced::new))
+            Ok::<_, ConnectionClosed>(response.map(Paced::new))
         }
     });
     let requests = Requests::default();
@@ -144,13 +144,13 @@ impl<'a, F: Future<Output = ()> + Send + 'a> Executor<F> for Requests<'a> {
 /// accepts one byte, and then drops the body. The last byte of a larger response is a chunk of its
 /// own, so that the request counts as in progress until the client has accepted the rest.
 struct Paced {
-    body: Answering,
+    body: TrackedBody,
     last: Option<Bytes>,
     is_waiting: bool,
 }
 
 impl Paced {
-    fn new(body: Answering) -> Self {
+    fn new(body: TrackedBody) -> Self {
         Self { body, last: None, is_waiting: false }
     }
 

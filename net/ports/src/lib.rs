@@ -25,6 +25,7 @@ pub mod pipelined;
 mod port;
 pub mod probe;
 mod problem;
+mod response;
 pub mod shares;
 pub mod slots;
 pub mod sse;

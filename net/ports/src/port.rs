@@ -1,15 +1,13 @@
 //! Serves one HTTP connection, by the rules that all ports share.
 
 use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use axum::body::{Body, Bytes, HttpBody};
+use axum::body::Body;
 use axum::http::header::{CONNECTION, HeaderValue};
 use axum::http::{Method, Request, Uri};
 use axum::response::{IntoResponse, Response};
-use hyper::body::{Frame, Incoming, SizeHint};
+use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate_api::problem::code;
@@ -22,6 +20,7 @@ use crate::http2;
 use crate::origin::{self, Allowed, Verdict};
 use crate::parse_errors::ErrorExplainer;
 use crate::problem::ErrorResponse;
+use crate::response::{ConnectionClosed, TrackedBody};
 use crate::slots::{ConnectionSlot, InFlight, Kind};
 use crate::stream::Stream;
 use crate::tls::{Secured, Tls};
@@ -66,11 +65,6 @@ pub fn closing(mut response: Response) -> Response {
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     response
 }
-
-/// A request came after its connection had been closed.
-#[derive(Debug, thiserror::Error)]
-#[error("the connection was closed")]
-pub(crate) struct Ended;
 
 impl Port {
     /// Creates a port without TLS. It serves `urgent` requests even if all slots are taken.
@@ -166,7 +160,7 @@ impl Port {
             let in_flight = InFlight::begin(&slot);
             let kind = slot.kind;
             async move {
-                let in_flight = in_flight.ok_or(Ended)?;
+                let in_flight = in_flight.ok_or(ConnectionClosed)?;
                 let full = match (kind, in_flight.is_excess) {
                     (Kind::Normal, false) => None,
                     (Kind::Reserved, _) => Some(Full::Connections),
@@ -175,7 +169,7 @@ impl Port {
                     (Kind::Spare, false) => Some(Full::Connections),
                 };
                 let response = port.answer(request.map(Body::new), full, answer).await;
-                Ok::<_, Ended>(response.map(|body| Answering { body, in_flight }))
+                Ok::<_, ConnectionClosed>(response.map(|body| TrackedBody { body, in_flight }))
             }
         });
         if is_http2 {
@@ -254,30 +248,4 @@ fn overloaded(full: Full) -> ErrorResponse {
         }
     };
     ErrorResponse::new(503, code::OVERLOADED, text).retry_after(RETRY_MS)
-}
-
-/// The body of a response. While it exists, its request counts as in progress.
-pub(crate) struct Answering {
-    pub(crate) body: Body,
-    pub(crate) in_flight: InFlight,
-}
-
-impl HttpBody for Answering {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        Pin::new(&mut self.body).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
 }
