@@ -32,7 +32,7 @@ else
 fi
 
 step "shellcheck"
-scripts=(.ci/run)
+scripts=(.ci/run deploy/debian/{postinst,prerm,postrm})
 while IFS= read -r script; do scripts+=("$script"); done < <(find scripts -name '*.sh' | sort)
 if command -v shellcheck >/dev/null; then
     shellcheck -x "${scripts[@]}"
@@ -118,7 +118,8 @@ QUORATE_TEST_TLS=1 run_tests --test it --test cluster -- kills:: partitions:: me
 
 # Parts of the names of ignored tests to run.
 ignored=()
-if can_mount && unshare --net --mount --pid --fork true 2>/dev/null; then
+can_isolate() { can_mount && unshare --net --mount --pid --fork true 2>/dev/null; }
+if can_isolate; then
     ignored+=(root::)
 else
     echo "SKIPPED: tests on small disks and in namespaces (root::) need root, loop devices, mkfs.ext4 and unshare."
@@ -136,6 +137,10 @@ add_test openssl_gets openssl openssl version
 add_test an_expiring_http_certificate openssl openssl version
 add_test the_expected_replies_are_those_of_redis redis-server redis-server --version
 add_test scheduled_backups_to_s3 "moto for python3" python3 -c 'import moto.server'
+can_package() { can_isolate && grep -qw overlay /proc/filesystems && cargo deb --version && command -v dpkg-shlibdeps; }
+add_test the_debian_package "root on Debian, and cargo-deb" can_package
+can_compose() { can_isolate && command -v jq && [[ $(docker-compose config --help) == *--format* ]]; }
+add_test the_compose_file "root, jq and docker-compose 2 or later" can_compose
 add_test zsh_offers_files zsh zsh --version
 add_test fish_offers_files fish fish --version
 add_test redis_cli_works redis-cli redis-cli --version
