@@ -29,6 +29,7 @@
 
 pub mod cli;
 pub mod config;
+mod dev;
 mod exit;
 mod logging;
 mod nearest;

@@ -1,6 +1,5 @@
 # shellcheck shell=bash
-# Functions for messages, the quorate binary, processes, ports and polling. Sourced by other
-# scripts.
+# Functions for messages, the quorate binary, processes and polling. Sourced by other scripts.
 #
 # A pid file contains "PID START". START is the start time of the process in clock ticks (field 22
 # of /proc/PID/stat). The system reuses pids, so the scripts send signals only to a process with the
@@ -38,27 +37,40 @@ wait_until() {
     done
 }
 
-# Sets BIN to QUORATE_BIN, or builds the binary with cargo.
-build_quorate() {
-    BIN=${QUORATE_BIN:-$TARGET/release/quorate}
-    if [[ -n ${QUORATE_BIN:-} ]]; then
-        [[ -x $BIN ]] || die "QUORATE_BIN=$BIN is not an executable file"
-    elif command -v cargo >/dev/null; then
-        [[ -x $BIN ]] || say "Building $BIN; on two cores, this takes about ten minutes." >&2
-        cargo build --release --locked --quiet --manifest-path "$ROOT/Cargo.toml" --bin quorate >&2 ||
+# The profile of cargo for `build_quorate`. Scripts that measure nothing set it to `quick`.
+BUILD_PROFILE=release
+
+# build PROFILE: builds TARGET/PROFILE/quorate.
+build() {
+    local binary=$TARGET/$1/quorate
+    if command -v cargo >/dev/null; then
+        [[ -x $binary ]] || say "Building $binary; the first time, this takes some minutes." >&2
+        cargo build --profile "$1" --locked --quiet --manifest-path "$ROOT/Cargo.toml" --bin quorate >&2 ||
             die "cargo failed to build quorate; see its message above"
-    elif [[ -x $BIN ]]; then
-        warn "cargo is not in the PATH: using the existing $BIN"
+    elif [[ -x $binary ]]; then
+        warn "cargo is not in the PATH: using the existing $binary"
     else
-        die "cargo is not in the PATH, and $BIN does not exist: install Rust (https://rustup.rs)," \
-            "or set QUORATE_BIN to the path of a binary"
+        die "cargo is not in the PATH, and $binary does not exist: install Rust (https://rustup.rs)," \
+            "or set QUORATE_BIN to the path of a binary that has the command 'dev'"
     fi
 }
 
-# Sets BIN to the existing binary, and builds it only if there is none.
-find_quorate() {
-    BIN=${QUORATE_BIN:-$TARGET/release/quorate}
-    [[ -x $BIN ]] || build_quorate
+# Sets BIN to QUORATE_BIN, or builds the binary.
+build_quorate() {
+    BIN=${QUORATE_BIN:-$TARGET/$BUILD_PROFILE/quorate}
+    [[ -n ${QUORATE_BIN:-} ]] || build "$BUILD_PROFILE"
+    [[ -x $BIN ]] || die "QUORATE_BIN=$BIN is not an executable file"
+}
+
+# find_dev BINARY: sets DEV to a binary that has the command `dev`. Older releases lack it; then
+# another binary starts their processes. Builds one only if there is none.
+find_dev() {
+    for DEV in "$1" "$TARGET"/{quick,release,debug}/quorate; do
+        [[ $DEV == */* ]] || DEV=./$DEV
+        ! "$DEV" dev --help &>/dev/null || return 0
+    done
+    build quick
+    DEV=$TARGET/quick/quorate
 }
 
 # process_stat PID: prints "STATE START" of a process. Fails if it does not exist.
@@ -139,62 +151,8 @@ all_gone() {
     for file; do is_gone "$file" || return 1; done
 }
 
-# is_free PORT: succeeds if no process listens on 127.0.0.1:PORT. To connect is much faster than to
-# read the list of sockets.
-is_free() {
-    local status=0
-    timeout 2 "$BASH" -c ": </dev/tcp/127.0.0.1/$1" 2>/dev/null || status=$?
-    ((status == 1))
-}
-
-# listener_inode PORT: prints the inode of the TCP socket that listens on this port.
-listener_inode() {
-    local file hex lines line fields
-    printf -v hex '%04X' "$1"
-    for file in /proc/net/tcp /proc/net/tcp6; do
-        mapfile -t lines < <(cat "$file" 2>/dev/null)
-        for line in "${lines[@]}"; do
-            # The state 0A is LISTEN. The fields are number, local address, remote address, state,
-            # …; the tenth is the inode.
-            [[ $line == *":$hex "*" 0A "* ]] || continue
-            read -ra fields <<<"$line"
-            [[ ${fields[3]} == 0A && ${fields[1]##*:} == "$hex" ]] && say "${fields[9]}" && return
-        done
-    done
-    return 1
-}
-
-# holder INODE: prints the process that has the socket open.
-holder() {
-    local link pid command
-    for link in /proc/[0-9]*/fd/*; do
-        [[ $(readlink "$link" 2>/dev/null) == "socket:[$1]" ]] || continue
-        pid=${link#/proc/} pid=${pid%%/*}
-        command=$(tr '\0' ' ' <"/proc/$pid/cmdline" 2>/dev/null) || true
-        say "process $pid (${command% })"
-        return
-    done
-    say "a process of another user (as root, 'ss -ltnp' names it)"
-}
-
-# require_free PORT WHAT: fails if the port of WHAT is in use, and names the process that uses it.
-require_free() {
-    local inode who remedy='stop that process first'
-    ! is_free "$1" || return 0
-    inode=$(listener_inode "$1") || inode=unknown
-    who=$(holder "$inode")
-    # A cluster of this script, perhaps of another clone.
-    if [[ $who =~ \ server\ --name\ .*\ --data\ (.+)/(S[1-9]|W)/data\  ]]; then
-        remedy="to stop that cluster, run: QUORATE_DIR=$(printf %q "${BASH_REMATCH[1]}") scripts/cluster.sh down"
-    fi
-    die "port $1, for $2, is in use by $who: $remedy"
-}
-
-# The options with which curl reaches a secured cluster; see `use_keys` in servers.sh.
-CURL_KEYS=()
-
 # http_get URL: prints the body of the answer. Fails unless the status is 2xx.
-http_get() { curl -fsS --noproxy '*' --max-time 2 "${CURL_KEYS[@]}" "$1" 2>/dev/null; }
+http_get() { curl -fsS --noproxy '*' --max-time 2 "$1" 2>/dev/null; }
 
 # json_field NAME: prints the value of the first field NAME in the JSON on stdin, without quotes.
 json_field() {

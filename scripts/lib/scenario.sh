@@ -12,6 +12,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/stage.sh"
     exit
 }
 
+BUILD_PROFILE=quick
 CLIENTS=(C1 C2 C3)
 
 lines_of() { { cat "$DIR/$1.out" 2>/dev/null || true; } | wc -l; }

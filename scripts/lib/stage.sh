@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Starts a temporary cluster with all detectors, and deletes it when the script ends. Sourced by the
-# demo, the scenarios and the soak tests.
+# scenarios and the soak tests.
 
 # shellcheck source=scripts/lib/process.sh
 source "$(dirname "${BASH_SOURCE[0]}")/process.sh"
@@ -21,18 +21,17 @@ ask() { "$BIN" client --servers "$SERVERS" --timeout 15s "$@"; }
 # start_show_cluster MODE [SERVERS]: starts a witness, the detectors, the manager, and three or
 # SERVERS servers. MODE is active, passive or empty.
 start_show_cluster() {
-    local number name
-    for number in 8101 8102 {80,82,90}0{0,1,2,3}; do
-        require_free "$number" "this cluster"
-    done
+    local name
     build_quorate
     BEGUN=$(now_ms)
     mkdir -p "$TARGET"
     DIR=$(mktemp -d "$TARGET/cluster-show.XXXXXX")
     trap end_show_cluster EXIT
     trap 'exit 130' INT TERM
-    # Repairs begin earlier than by default, so that the demo is short.
-    STABILIZATION=1s bring_up_managed "${2:-3}" "$1"
+    dev up "${2:-3}" ${1:+--mode "$1"} >/dev/null
+    list_names
+    # Repairs begin earlier than by default, so that the script is short.
+    "$BIN" cluster set stabilization 1s --servers "$SERVERS" >/dev/null
     for name in "${NAMES[@]}"; do ok "$name on $(url "$name"), process $(own_pid "$(pid_file "$name")")"; done
     ok "all servers are voters and ready; the primary is $(primary)"
 }
@@ -46,17 +45,13 @@ end_show_cluster() {
     done
     ((${#BACKGROUND[@]} == 0)) || kill "${BACKGROUND[@]}" 2>/dev/null || true
     ((${#BACKGROUND[@]} == 0)) || wait "${BACKGROUND[@]}" || true
-    kill_cluster
+    clean_up >/dev/null
     rm -rf "${DIR:?}"
     exit "$status"
 }
 
 # kill_and_hold NAME: kills a server, and keeps it down.
-kill_and_hold() {
-    request_lfd "$1" hold || die "$(lfd_of "$1") does not answer"
-    refresh_pids
-    kill_now "$(pid_file "$1")"
-}
+kill_and_hold() { dev kill "$1" --stay >/dev/null; }
 
 # replica NAME: prints "REVISION HASH" of a server's state.
 replica() {

@@ -16,6 +16,7 @@ mod confirm;
 mod connect;
 mod console;
 mod detectors;
+mod dev;
 mod doctor;
 mod exchange;
 mod flags;
@@ -152,6 +153,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Run a cluster on this machine, for trials and tests
+    Dev(Box<dev::DevArgs>),
     /// Run a server
     #[command(after_help = SERVER_EXAMPLE)]
     Server(Box<ServerFlags>),
@@ -326,6 +329,7 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
     }
     let file = cli.config.as_deref();
     match cli.command {
+        Command::Dev(arguments) => dev::run(*arguments, file, &services.registry),
         Command::Server(flags) => {
             let arguments = flags.resolve(&Config::load(file, "server")?)?;
             role_log(&arguments.log_level)?;

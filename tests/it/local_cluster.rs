@@ -37,7 +37,7 @@ pub(crate) fn ports() -> Ports {
 
 /// Runs a command and captures its output in files. With pipes, the test would wait for every
 /// process that the command leaves running.
-fn output_of(command: &mut Command) -> Output {
+pub(crate) fn output_of(command: &mut Command) -> Output {
     let file = || tempfile::tempfile().expect("a file for its output");
     let (mut out, mut err) = (file(), file());
     let copy = |file: &File| file.try_clone().expect("a second handle");
@@ -233,71 +233,4 @@ fn check_wipes_without_a_primary(script: &Script) {
         );
     }
     script.run("down --clean");
-}
-
-/// Until the joint membership is left, the cluster needs two majorities, and wiping the next server
-/// could stop it.
-#[test]
-fn settling_a_server_finishes_a_joint_membership() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let script = r#"
-        set -euo pipefail
-        source scripts/lib/process.sh
-        source scripts/lib/servers.sh
-        BIN=promote
-        promote() { say "$*" >>"$DIR/calls"; }
-        is_voter() { true; }
-        is_ready() { true; }
-        check_alive() { true; }
-        http_get() { say '{"role":"backup"}'; }
-        running_urls() { say URLS; }
-        cluster_field() {
-            case $1 in
-                joint) if [[ -e $DIR/calls ]]; then say false; else say true; fi ;;
-                primary) say S2 ;;
-            esac
-        }
-        settle S1
-        cat "$DIR/calls"
-    "#;
-    let mut bash = Command::new("bash");
-    bash.args(["-c", script]).current_dir(env!("CARGO_MANIFEST_DIR")).env("DIR", dir.path());
-    let output = output_of(&mut bash);
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(text.trim(), "cluster promote S1 --servers URLS", "{output:?}");
-}
-
-/// A copied state directory contains the pid files of the original. The script must not treat these
-/// processes as its own.
-#[test]
-fn processes_of_another_state_directory_are_ignored() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let script = r#"
-        set -euo pipefail
-        source scripts/lib/process.sh
-        source scripts/lib/servers.sh
-        cd "$TOP"
-        mkdir -p original/S1/data copy/S1
-        mkfifo held
-        exec 9<>held
-        say 'read -r _' >server
-        bash server --data "$TOP/original/S1/data" <held >/dev/null 2>&1 &
-        # Process substitutions change `$!`, so the trap needs the pid from here.
-        server=$!
-        trap 'kill $server' EXIT
-        found() { DIR=$TOP/original; refresh_pids; [[ -e original/S1/pid ]]; }
-        wait_until 30 found
-        cp original/S1/pid copy/S1/pid
-        DIR=$TOP/copy
-        is_running copy/S1/pid && say 'the copy names it'
-        refresh_pids
-        [[ -e copy/S1/pid ]] || say 'the copy has forgotten it'
-        found && say 'the original has it'
-    "#;
-    let mut bash = Command::new("bash");
-    bash.args(["-c", script]).current_dir(env!("CARGO_MANIFEST_DIR")).env("TOP", dir.path());
-    let output = output_of(&mut bash);
-    let text = String::from_utf8_lossy(&output.stdout);
-    let expected = "the copy names it\nthe copy has forgotten it\nthe original has it\n";
-    assert_eq!(text, expected, "{output:?}");
 }

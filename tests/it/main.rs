@@ -8,6 +8,7 @@ mod chat;
 mod cli;
 mod clusters;
 mod detectors;
+mod dev;
 mod directories;
 mod example;
 mod exchange;

@@ -141,7 +141,7 @@ impl Bash {
 
 impl Drop for Bash {
     fn drop(&mut self) {
-        let _ = self.run("scripts/cluster.sh down --clean");
+        let _ = self.run("quorate dev down --clean");
         if let Some(group) = rustix::process::Pid::from_raw(self.process.id().cast_signed()) {
             let _ = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
         }

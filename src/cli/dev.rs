@@ -1,0 +1,180 @@
+//! The flags of `quorate dev`.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use quorate_machine::Registry;
+use quorate_service::Service as _;
+use quorate_services::redis::Redis;
+
+use super::connect::runtime;
+use super::output::{CliError, Exit, Output};
+use crate::config;
+use crate::dev::{self, BASE_PORTS, Cluster, Error, Invocation, MAX_SERVERS, Name, Up};
+
+/// The exit code after Ctrl-C, as in a shell.
+const INTERRUPTED: i32 = 130;
+
+const EXAMPLE: &str = "\
+Examples:
+  quorate dev up
+  quorate dev kill S1
+  quorate dev down --clean
+
+NAME: a server (S1 to S9, or the witness W), its detector (LFD1 to LFD9, or LFDW), GFD or RM.
+Files: in QUORATE_DIR. The default is ~/.local/state/quorate/dev, or target/cluster in a checkout
+of Quorate.";
+const UP_EXAMPLE: &str = "\
+Examples:
+  quorate dev up
+  quorate dev up 5 --tls --redis --base-port 18000
+
+Ports on 127.0.0.1: server Sn 800n, and 900n for its peers; the witness 8000 and 9000; LFDn 820n;
+LFDW 8200; GFD 8101; RM 8102.
+
+The cluster keeps --tls, --redis, --text, --transcript and --base-port until `down --clean`. A
+running cluster restarts if one of the last four changes.";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLE, args_override_self = true)]
+pub(crate) struct DevArgs {
+    /// Path of scripts/cluster.sh, if that is the caller
+    #[arg(long, value_name = "FILE", hide = true)]
+    script: Option<PathBuf>,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Start servers, and a witness, detectors and a manager that repair the cluster
+    #[command(after_help = UP_EXAMPLE)]
+    Up(UpFlags),
+    /// Stop all processes
+    #[command(after_help = "Example:\n  quorate dev down --clean")]
+    Down {
+        /// Also delete the data and the logs
+        #[arg(long)]
+        clean: bool,
+    },
+    /// Show the processes, their addresses, the cluster, and what the manager does next
+    #[command(after_help = "Example:\n  quorate dev status")]
+    Status,
+    /// Print a log. On a terminal, follow it
+    #[command(after_help = "Example:\n  quorate dev logs S1")]
+    Logs(Target),
+    /// Kill servers of a temporary cluster under load, and check that nothing is lost or done twice
+    #[command(after_help = "Example:\n  quorate dev demo")]
+    Demo(Ports),
+    /// Kill a process with SIGKILL. The detectors restart a server
+    #[command(after_help = "Example:\n  quorate dev kill S1 --stay")]
+    Kill {
+        #[command(flatten)]
+        target: Target,
+        /// Keep the server down until `start`
+        #[arg(long)]
+        stay: bool,
+    },
+    /// Pause a process with SIGSTOP
+    #[command(after_help = "Example:\n  quorate dev pause S1")]
+    Pause(Target),
+    /// Let a paused process continue
+    #[command(after_help = "Example:\n  quorate dev resume S1")]
+    Resume(Target),
+    /// Start a process again. A server without data joins as a new member
+    #[command(after_help = "Example:\n  quorate dev start S1")]
+    Start(Target),
+    /// Kill a server, delete its data, and keep it down until `start`
+    #[command(after_help = "Example:\n  quorate dev wipe S1")]
+    Wipe {
+        /// S1 to S9, or W
+        #[arg(value_parser = server)]
+        name: Name,
+    },
+}
+
+#[derive(Debug, Args)]
+struct UpFlags {
+    /// Number of servers, 1 to 9. Existing servers keep their data, and always start [default: 3]
+    #[arg(value_name = "N", value_parser = config::whole(1..=MAX_SERVERS))]
+    servers: Option<u8>,
+    /// Start only the servers; nothing restarts them
+    #[arg(long)]
+    bare: bool,
+    /// Create a secured cluster: all connections use TLS, and clients need a token
+    #[arg(long)]
+    tls: bool,
+    /// Open a port for Redis clients on each server: 6379, 6380…
+    #[arg(long)]
+    redis: bool,
+    /// Open a port for commands as lines of text on each server: 7001, 7002…
+    #[arg(long)]
+    text: bool,
+    /// Write heartbeats, requests and checkpoints to the logs
+    #[arg(long)]
+    transcript: bool,
+    /// active: all servers serve clients; passive: only the primary does [default: no change]
+    #[arg(long, value_parser = ["active", "passive"], conflicts_with = "bare")]
+    mode: Option<String>,
+    #[command(flatten)]
+    ports: Ports,
+}
+
+#[derive(Debug, Args)]
+struct Ports {
+    /// Move all ports by the same distance: S1 listens on PORT + 1. 2645 to 64526 [default: 8000]
+    #[arg(long, value_name = "PORT", value_parser = config::whole(BASE_PORTS))]
+    base_port: Option<u16>,
+}
+
+#[derive(Debug, Args)]
+struct Target {
+    /// S1 to S9, W, LFD1 to LFD9, LFDW, GFD or RM
+    name: Name,
+}
+
+fn server(text: &str) -> Result<Name, &'static str> {
+    text.parse().ok().filter(|name: &Name| name.is_server()).ok_or("only a server has data: S1 to S9, or W")
+}
+
+pub(crate) fn run(arguments: DevArgs, config: Option<&Path>, registry: &Registry) -> Result<Exit, CliError> {
+    if config.is_some() {
+        return Err(CliError::usage("`quorate dev` chooses the settings itself; leave out --config"));
+    }
+    match runtime()?.block_on(perform(arguments, registry)) {
+        Ok(()) => Ok(Exit::Done),
+        Err(Error::Failed(cause)) => Err(CliError::failed(cause)),
+        Err(Error::Interrupted) => std::process::exit(INTERRUPTED),
+    }
+}
+
+fn say(text: &str) -> Result<(), Error> {
+    Output::line(text).map_err(|error| Error::Failed(CliError::from(error).message))
+}
+
+async fn perform(DevArgs { script, action }: DevArgs, registry: &Registry) -> Result<(), Error> {
+    let invocation = Invocation::read(script.as_deref())?;
+    let open = async || Cluster::open(invocation.clone()).await;
+    let report = match action {
+        Action::Status => return Cluster::inspect(invocation.clone())?.print_status(say).await,
+        Action::Logs(Target { name }) => return Cluster::inspect(invocation.clone())?.print_log(name).await,
+        Action::Demo(Ports { base_port }) => return dev::demo(&invocation, base_port, &say).await,
+        Action::Up(UpFlags { servers, bare, tls, redis, text, transcript, mode, ports }) => {
+            if redis && invocation.runs_this_program() && registry.get(Redis::NAME).is_none() {
+                let cause = "this program lacks the service `redis`; add it, or leave out --redis";
+                return Err(Error::Failed(cause.to_owned()));
+            }
+            let mut cluster = open().await?;
+            let base_port = ports.base_port;
+            cluster.up(&Up { servers, bare, tls, mode, base_port, redis, text, transcript }).await?;
+            cluster.summary().await
+        }
+        Action::Down { clean } => open().await?.down(clean).await?,
+        Action::Kill { target, stay } => open().await?.kill(target.name, stay).await?,
+        Action::Pause(Target { name }) => open().await?.pause(name).await?,
+        Action::Resume(Target { name }) => open().await?.resume(name)?,
+        Action::Start(Target { name }) => open().await?.start(name).await?,
+        Action::Wipe { name } => open().await?.wipe(name).await?,
+    };
+    say(&report)
+}

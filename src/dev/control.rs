@@ -1,0 +1,214 @@
+//! `down`, and the commands for one process. Each returns the text that reports its result.
+
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use super::cluster::Cluster;
+use super::name::{Name, listed};
+use super::probe::voters_in;
+use super::process::{self, Process};
+use super::{PATIENCE, Result, fail, note, within};
+
+/// After this time without a primary, a command reports that there is none.
+const ELECTION: Duration = Duration::from_secs(5);
+
+impl Cluster {
+    pub(crate) async fn down(&self, clean: bool) -> Result<String> {
+        let stopped = match self.running(Name::is_server).len() {
+            0 => "No server is running.".to_owned(),
+            1 => "Down: stopped 1 server.".to_owned(),
+            count => format!("Down: stopped {count} servers."),
+        };
+        let dir = self.dir.path.display();
+        if !clean {
+            self.stop_all().await?;
+            return Ok(match self.dir.servers()[..] {
+                [] => stopped,
+                _ => format!("{stopped}\nTheir data is in {dir}; {} starts them again.", self.hint("up")),
+            });
+        }
+        // Without their data, the servers need no orderly shutdown.
+        self.kill_all(|_| true).await?;
+        Ok(match self.dir.delete()? {
+            true if self.dir.path.exists() => {
+                format!("{stopped}\nDeleted the cluster in {dir}. The other files there are kept.")
+            }
+            true => format!("{stopped}\nDeleted the cluster in {dir}."),
+            false => stopped,
+        })
+    }
+
+    pub(crate) async fn kill(&self, name: Name, stay: bool) -> Result<String> {
+        let process = self.require_running(name)?;
+        let mut back = format!("{} starts it again", self.hint(&format!("start {name}")));
+        if self.dir.is_managed() && name.is_server() {
+            if stay {
+                self.hold(name).await?;
+            } else {
+                back = match self.missing(&[name.lfd(), Name::Gfd, Name::Rm]) {
+                    Some(missing) => format!("the detectors restart it when {missing} runs again"),
+                    None => "the detectors restart it".to_owned(),
+                };
+            }
+        }
+        process::kill(&[process]).await?;
+        Ok(format!("Killed {name} (process {}); {back}.", process.pid))
+    }
+
+    pub(crate) async fn pause(&self, name: Name) -> Result<String> {
+        let process = self.require_running(name)?;
+        process.signal(Signal::STOP)?;
+        within(PATIENCE, async || process.is_paused() || !process.runs()).await;
+        Ok(format!("Paused {name}; {} lets it continue.", self.hint(&format!("resume {name}"))))
+    }
+
+    pub(crate) fn resume(&self, name: Name) -> Result<String> {
+        self.require_running(name)?.signal(Signal::CONT)?;
+        Ok(format!("Resumed {name}."))
+    }
+
+    pub(crate) async fn start(&self, name: Name) -> Result<String> {
+        self.require_known(name)?;
+        let (is_managed, server, lfd) = (self.dir.is_managed(), name.server(), name.lfd());
+        if let Some(Process { pid, .. }) = self.process(name) {
+            let detector = match is_managed && self.process(lfd).is_none() {
+                true => format!("; its detector is not: {}", self.hint(&format!("start {lfd}"))),
+                false => String::new(),
+            };
+            return fail(format!("{name} is already running, process {pid}{detector}"));
+        }
+        let _ports = self.claim_ports(self.options, &[server, if is_managed { lfd } else { server }]).await?;
+        if !name.is_server() {
+            if server.is_server() {
+                self.admit(server).await?;
+            }
+            self.launch(name).await?;
+            return Ok(format!("Started {name}."));
+        }
+        self.refuse_paused(lfd)?;
+        if !self.dir.names().into_iter().any(|server| self.dir.has_data(server)) {
+            let up = self.hint("up");
+            return fail(format!(
+                "{name} has no data, and there is no server to join; {up} creates a cluster"
+            ));
+        }
+        self.start_servers(&[name]).await?;
+        self.wait_for(name).await
+    }
+
+    /// Waits until a server that was started is back in the cluster, as far as that is possible.
+    async fn wait_for(&self, server: Name) -> Result<String> {
+        self.until(&format!("{server} runs"), async || self.process(server).is_some()).await?;
+        if !within(ELECTION, async || self.primary().await.is_some()).await {
+            // This reports a server that has exited meanwhile.
+            self.until(&format!("{server} runs"), async || self.process(server).is_some()).await?;
+            let status = self.hint("status");
+            return Ok(format!(
+                "Started {server}. The cluster has no primary; {status} shows which servers are down."
+            ));
+        }
+        if !self.dir.is_managed() {
+            self.promote(server).await?;
+            return Ok(format!("Started {server}; it is a voter and ready."));
+        }
+        self.until(&format!("{server} is ready"), async || self.is_ready(server).await).await?;
+        if let Some(missing) = self.missing(&[Name::Gfd, Name::Rm]) {
+            return Ok(format!(
+                "Started {server}; it is ready. The cluster is not repaired until {missing} runs again."
+            ));
+        }
+        let is_back =
+            async || (server == Name::WITNESS || self.all_vote(&[server]).await) && self.is_repaired().await;
+        self.until("the manager has finished its repairs", is_back).await?;
+        Ok(format!("Started {server}; it is ready, and no repair is left to do."))
+    }
+
+    pub(crate) async fn wipe(&self, server: Name) -> Result<String> {
+        self.require_known(server)?;
+        self.dir.require_own_data(server)?;
+        self.require_other_copies(server).await?;
+        if self.process(server.lfd()).is_some() {
+            self.hold(server).await?;
+        }
+        self.kill_all(|name| name == server).await?;
+        self.dir.delete_data(server)?;
+        if !self.urls().is_empty() && !within(ELECTION, async || self.primary().await.is_some()).await {
+            note(&format!(
+                "Without {server}, the other servers have no primary, and {server} cannot join until they have \
+                 one. {} shows which servers are down.",
+                self.hint("status")
+            ));
+        }
+        let start = self.hint(&format!("start {server}"));
+        Ok(format!("Wiped {server}; after {start}, it joins the cluster as a new member."))
+    }
+
+    /// Fails unless a majority of the voters has data without `server`. Otherwise, no server could
+    /// join any more.
+    async fn require_other_copies(&self, server: Name) -> Result {
+        let status = match self.status().await {
+            None => self.find_status(|status| !status.membership.voters.is_empty()).await,
+            status => status,
+        };
+        let voters = status.map_or_else(|| self.dir.servers(), |status| voters_in(&status));
+        let kept: Vec<Name> =
+            voters.iter().copied().filter(|voter| *voter != server && self.dir.has_data(*voter)).collect();
+        if !voters.contains(&server) || kept.len() * 2 > voters.len() {
+            return Ok(());
+        }
+        fail(format!(
+            "nothing was deleted: the voters are {}, and without {server} only {} would have data, which is \
+             not a majority. Start the wiped servers first; {} deletes the whole cluster",
+            listed(&voters),
+            if kept.is_empty() { "none".to_owned() } else { listed(&kept) },
+            self.hint("down --clean")
+        ))
+    }
+
+    /// Makes the detector keep its server down once that has exited.
+    async fn hold(&self, server: Name) -> Result {
+        let lfd = server.lfd();
+        if self.process(lfd).is_none() {
+            let start = self.hint(&format!("start {lfd}"));
+            return fail(format!("{lfd} is not running, so {server} cannot be kept down; run {start} first"));
+        }
+        self.refuse_paused(lfd)?;
+        let what = format!("{lfd} agrees to keep {server} down");
+        self.until(&what, async || self.tell_lfd(server, "hold").await).await
+    }
+
+    /// A paused detector would carry out a request at some later time.
+    fn refuse_paused(&self, lfd: Name) -> Result {
+        if self.process(lfd).is_some_and(Process::is_paused) {
+            return fail(format!("{lfd} is paused; run {} first", self.hint(&format!("resume {lfd}"))));
+        }
+        Ok(())
+    }
+
+    /// Lists those of the processes that are down or paused, if there are some.
+    fn missing(&self, names: &[Name]) -> Option<String> {
+        let is_missing = |name: &Name| self.process(*name).is_none_or(Process::is_paused);
+        let missing: Vec<Name> = names.iter().copied().filter(is_missing).collect();
+        (!missing.is_empty()).then(|| listed(&missing))
+    }
+
+    pub(super) fn require_known(&self, name: Name) -> Result {
+        if !name.serves_clients() && !self.dir.is_managed() && !self.dir.servers().is_empty() {
+            return fail(format!("there is no {name}: this cluster has only servers (--bare)"));
+        }
+        if !self.dir.names().contains(&name) {
+            let (dir, up) = (self.dir.path.display(), self.hint("up N"));
+            return fail(format!(
+                "there is no {name} in {dir}; {up} creates a cluster with N servers, or adds servers"
+            ));
+        }
+        Ok(())
+    }
+
+    fn require_running(&self, name: Name) -> Result<Process> {
+        self.require_known(name)?;
+        let start = self.hint(&format!("start {name}"));
+        self.process(name).map_or_else(|| fail(format!("{name} is not running; {start} starts it")), Ok)
+    }
+}

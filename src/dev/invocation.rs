@@ -1,0 +1,141 @@
+//! What the environment chooses: the cluster's directory, the program that its processes run, and
+//! how the user types the commands that messages suggest.
+
+use std::env;
+use std::path::{Path, PathBuf};
+
+use quorate_text::shell;
+use rustix::fs::{Access, access};
+use tokio::process::Command;
+
+use super::process::resolved;
+use super::{Result, cannot, fail};
+use crate::config;
+
+const DIR: &str = "QUORATE_DIR";
+const BIN: &str = "QUORATE_BIN";
+/// The settings that the processes inherit. Others, such as `QUORATE_LISTEN`, would give all servers
+/// the same address.
+const INHERITED: [&str; 8] = [
+    "QUORATE_ALLOW_ORIGIN",
+    "QUORATE_DETECTOR_HEARTBEAT",
+    "QUORATE_DETECTOR_TIMEOUT",
+    "QUORATE_DISK_RESERVE",
+    "QUORATE_ELECTION_TIMEOUT",
+    "QUORATE_HEARTBEAT",
+    "QUORATE_LOG_KEEP",
+    "QUORATE_LOG_LEVEL",
+];
+
+/// How the user has called `quorate dev`.
+#[derive(Debug, Clone)]
+pub(crate) struct Invocation {
+    /// The cluster's directory: absolute, with links resolved.
+    pub(super) dir: PathBuf,
+    /// Whether the command line must name the directory.
+    names_dir: bool,
+    program: PathBuf,
+    /// `quorate dev` as the user types it, without the directory.
+    dev: String,
+}
+
+impl Invocation {
+    /// Reads the environment. `script` is the path of `scripts/cluster.sh`, if that is the caller.
+    pub(crate) fn read(script: Option<&Path>) -> Result<Self> {
+        let here = env::current_dir().map_err(cannot("find", Path::new("the working directory")))?;
+        let this = env::current_exe().map_err(cannot("read", Path::new("/proc/self/exe")))?;
+        let mut dev = script.map_or_else(|| format!("{} dev", typed(&this)), typed);
+        let program = match variable(BIN) {
+            Some(program) => {
+                dev = format!("{BIN}={} {dev}", shell::path(&program));
+                here.join(program)
+            }
+            None => this,
+        };
+        let start = script.map_or_else(|| here.clone(), |script| resolved(&here.join(script)));
+        let Some(dir) = variable(DIR).or_else(|| default_dir(&start)) else {
+            return fail(format!(
+                "there is no directory for the cluster, because HOME is not set; set {DIR}"
+            ));
+        };
+        Ok(Self { dir: resolved(&here.join(dir)), names_dir: variable(DIR).is_some(), program, dev })
+    }
+
+    /// Returns the same invocation for the cluster in another directory.
+    pub(super) fn with_dir(&self, dir: &Path) -> Self {
+        Self { dir: resolved(dir), names_dir: true, ..self.clone() }
+    }
+
+    /// Returns whether the cluster's processes run the program of this process.
+    pub(crate) fn runs_this_program(&self) -> bool {
+        env::current_exe().is_ok_and(|this| this == resolved(&self.program))
+    }
+
+    pub(super) fn require_program(&self) -> Result {
+        if self.program.is_file() && access(&self.program, Access::EXEC_OK).is_ok() {
+            return Ok(());
+        }
+        fail(format!("{} is not an executable file; correct {BIN}", self.program.display()))
+    }
+
+    /// Begins a command line for the program of the cluster's processes.
+    pub(super) fn command(&self) -> Command {
+        let mut command = Command::new(&self.program);
+        for (name, _) in env::vars_os() {
+            if name.to_str().is_some_and(|name| name.starts_with("QUORATE_") && !INHERITED.contains(&name)) {
+                command.env_remove(name);
+            }
+        }
+        command
+    }
+
+    /// Returns what the user types for the program of the cluster's processes.
+    pub(super) fn quorate(&self) -> String {
+        typed(&self.program)
+    }
+
+    /// Returns what the user types for `quorate dev`.
+    pub(super) fn dev(&self) -> String {
+        if self.names_dir { self.dev_in(&self.dir) } else { self.dev.clone() }
+    }
+
+    /// Returns what the user types for `quorate dev` with the cluster in `dir`.
+    pub(super) fn dev_in(&self, dir: &Path) -> String {
+        format!("{DIR}={} {}", shell::path(dir), self.dev)
+    }
+}
+
+/// Returns whether a login or a setting may lead a client command to another cluster.
+pub(super) fn clients_are_configured() -> bool {
+    let settings = ["QUORATE_SERVERS", "QUORATE_CONFIG", "QUORATE_CA", "QUORATE_TOKEN_FILE"];
+    settings.into_iter().any(|name| variable(name).is_some())
+        || config::profile_file().is_some_and(|file| file.exists())
+}
+
+fn variable(name: &str) -> Option<PathBuf> {
+    env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+}
+
+/// Returns `target/cluster` if `start` is in a checkout of Quorate, or else a directory of the user.
+fn default_dir(start: &Path) -> Option<PathBuf> {
+    let is_checkout =
+        |dir: &&Path| ["scripts/cluster.sh", "src/dev/mod.rs"].iter().all(|file| dir.join(file).exists());
+    match start.ancestors().find(is_checkout) {
+        Some(root) => {
+            Some(variable("CARGO_TARGET_DIR").unwrap_or_else(|| root.join("target")).join("cluster"))
+        }
+        None => config::state_dir().map(|dir| dir.join("dev")),
+    }
+}
+
+/// Returns the shortest word with which a shell finds the program.
+fn typed(program: &Path) -> String {
+    let name = program.file_name().unwrap_or_default();
+    let found = config::program_dirs().into_iter().map(|dir| dir.join(name)).find(|file| file.is_file());
+    if found.is_some_and(|found| resolved(&found) == resolved(program)) {
+        return shell::quote(name);
+    }
+    let path = env::current_dir().ok().and_then(|here| program.strip_prefix(here).ok()).unwrap_or(program);
+    // A shell looks a word without a slash up in PATH.
+    if path == Path::new(name) { shell::path(Path::new(".").join(name)) } else { shell::path(path) }
+}

@@ -1,0 +1,99 @@
+//! Requests to the processes of a cluster. Each is one attempt; callers poll.
+
+use std::time::Duration;
+
+use quorate_api::cluster::ClusterStatus;
+use quorate_api::manager::ManagerStatus;
+use quorate_api::status::{OwnStatus, Role};
+use quorate_ports::client::{Client, Keys};
+use serde::de::DeserializeOwned;
+
+use super::cluster::Cluster;
+use super::name::Name;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Cluster {
+    /// Returns the body of the response, if the request succeeds.
+    async fn request(&self, name: Name, path: &str, is_post: bool) -> Option<bytes::Bytes> {
+        // If the process is down, another cluster may answer at its port.
+        self.process(name).filter(|process| !process.is_paused())?;
+        let (client, token) = if self.dir.is_secured() {
+            let config = quorate_tls::client_config(&quorate_text::read_tidy(self.dir.ca()).ok()?).ok()?;
+            (Client::over_tls(config).ok()?, quorate_text::read_tidy(self.dir.admin_token()).ok())
+        } else {
+            (Client::new(Keys::default()).ok()?, None)
+        };
+        let url = format!("{}/{path}", self.url(name));
+        let mut request = if is_post { client.post(url) } else { client.get(url) };
+        if let Some(token) = token {
+            request = request.bearer_auth(token);
+        }
+        request.timeout(TIMEOUT).send().await.ok()?.error_for_status().ok()?.bytes().await.ok()
+    }
+
+    async fn get<T: DeserializeOwned>(&self, name: Name, path: &str) -> Option<T> {
+        serde_json::from_slice(&self.request(name, path, false).await?).ok()
+    }
+
+    /// Sends `launch` or `hold` to the detector of a server. Returns whether it has agreed.
+    pub(super) async fn tell_lfd(&self, server: Name, verb: &str) -> bool {
+        self.request(server.lfd(), &format!("v1/{verb}"), true).await.is_some()
+    }
+
+    pub(super) async fn status_of(&self, server: Name) -> Option<OwnStatus> {
+        self.get(server, "v1/status").await
+    }
+
+    pub(super) async fn is_ready(&self, server: Name) -> bool {
+        self.request(server, "readyz", false).await.is_some()
+    }
+
+    /// Returns the first status of the cluster that a server reports and that is wanted.
+    pub(super) async fn find_status(&self, is_wanted: fn(&ClusterStatus) -> bool) -> Option<ClusterStatus> {
+        for server in self.dir.servers() {
+            if let Some(status) = self.get(server, "v1/cluster").await.filter(is_wanted) {
+                return Some(status);
+            }
+        }
+        None
+    }
+
+    /// Returns the status of the cluster, if it has a primary that serves clients.
+    pub(super) async fn status(&self) -> Option<ClusterStatus> {
+        self.find_status(|status| primary_in(status).is_some()).await
+    }
+
+    pub(super) async fn primary(&self) -> Option<Name> {
+        primary_in(&self.status().await?)
+    }
+
+    /// Returns whether these servers are ready and vote, and no change of the voters is half done.
+    pub(super) async fn all_vote(&self, servers: &[Name]) -> bool {
+        for server in servers {
+            // The cluster's status is not enough: the old replica of a wiped server may still vote.
+            let role = self.status_of(*server).await.and_then(|status| status.server.role);
+            if !matches!(role, Some(Role::Primary | Role::Backup)) || !self.is_ready(*server).await {
+                return false;
+            }
+        }
+        self.status().await.is_some_and(|status| {
+            let voters = voters_in(&status);
+            !status.membership.joint && servers.iter().all(|server| voters.contains(server))
+        })
+    }
+
+    /// Returns whether the manager has no repair to do. Servers that are kept down may be missing.
+    pub(super) async fn is_repaired(&self) -> bool {
+        self.get::<ManagerStatus>(Name::Rm, "v1/rm").await.is_some_and(|manager| manager.repaired)
+    }
+}
+
+fn primary_in(status: &ClusterStatus) -> Option<Name> {
+    status.primary.as_ref()?.parse().ok().filter(|name: &Name| name.serves_clients())
+}
+
+/// Returns the voters in the usual order.
+pub(super) fn voters_in(status: &ClusterStatus) -> Vec<Name> {
+    Name::all().filter(|name| status.membership.voters.contains(&name.to_string())).collect()
+}

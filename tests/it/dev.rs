@@ -1,0 +1,230 @@
+//! `quorate dev`, without a checkout and with an empty `PATH`. `local_cluster.rs` tests the commands
+//! for single processes and the demo, through `scripts/cluster.sh`.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use crate::example::example;
+use crate::local_cluster::output_of;
+use crate::support::PATIENCE;
+
+/// The distances of S1's ports from the base port.
+const HTTP: i16 = 1;
+const REDIS: i16 = 6379 - 8000;
+const TEXT: i16 = 7001 - 8000;
+
+/// A base port that no other test uses, and with which all ports are free.
+#[derive(Clone, Copy)]
+struct Base(u16);
+
+impl Base {
+    fn reserve() -> Self {
+        static NEXT: AtomicU16 = AtomicU16::new(3000);
+        loop {
+            let base = Self(NEXT.fetch_add(10, Ordering::Relaxed));
+            assert!(base.0 < 3100, "other programs use the ports around 3000");
+            let firsts = [REDIS, TEXT, 0, 100, 200, 1000];
+            if firsts.iter().all(|first| (0..4).all(|n| base.is_free(first + n))) {
+                return base;
+            }
+        }
+    }
+
+    fn address(self, distance: i16) -> String {
+        format!("127.0.0.1:{}", self.0.wrapping_add_signed(distance))
+    }
+
+    fn is_free(self, distance: i16) -> bool {
+        TcpStream::connect(self.address(distance)).is_err()
+    }
+
+    /// Sends a line to a port, and returns the first line of the reply.
+    fn ask(self, distance: i16, line: &str) -> String {
+        let mut stream = TcpStream::connect(self.address(distance)).expect("the port is open");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        write!(stream, "{line}\r\n").expect("the server reads");
+        let mut reply = String::new();
+        BufReader::new(stream).read_line(&mut reply).expect("a reply");
+        reply.trim_end().to_owned()
+    }
+}
+
+/// A user who has only the binary.
+struct User {
+    home: tempfile::TempDir,
+    program: PathBuf,
+}
+
+impl User {
+    fn new() -> Self {
+        let home = tempfile::Builder::new().prefix("a user's ").tempdir_in(env!("CARGO_TARGET_TMPDIR"));
+        Self { home: home.expect("a directory"), program: env!("CARGO_BIN_EXE_quorate").into() }
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.home.path().join(".local/state/quorate/dev")
+    }
+
+    fn command(&self, program: impl AsRef<Path>) -> Command {
+        let mut command = Command::new(program.as_ref());
+        command.env_clear().env("PATH", "").env("HOME", self.home.path()).current_dir("/");
+        // The machine may be busy.
+        command.env("QUORATE_TIMEOUT", "60s");
+        command
+    }
+
+    /// Runs `quorate dev`, checks its exit code, and returns its stdout and stderr.
+    fn dev(&self, line: &str, code: i32) -> String {
+        text_of(self.command(&self.program).arg("dev").args(line.split(' ')), code)
+    }
+
+    /// Runs the commands that `up` has printed, until the first one of `dev`. Returns their output.
+    fn follow(&self, up: &str) -> Vec<String> {
+        let lines = up.lines().skip_while(|line| !line.starts_with("Next")).skip(1);
+        let lines = lines.take_while(|line| !line.contains(" dev "));
+        lines.map(|line| text_of(self.command("/bin/sh").args(["-c", line]), 0)).collect()
+    }
+
+    fn write(&self, file: &str, text: &str) -> PathBuf {
+        let path = self.dir().join(file);
+        fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
+        fs::write(&path, text).expect("a file");
+        path
+    }
+}
+
+impl Drop for User {
+    fn drop(&mut self) {
+        output_of(self.command(&self.program).args(["dev", "down", "--clean"]));
+    }
+}
+
+fn text_of(command: &mut Command, code: i32) -> String {
+    let output = output_of(command);
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{command:?}\n{text}");
+    text
+}
+
+#[track_caller]
+fn says(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "`{part}` is not in\n{text}");
+    }
+}
+
+#[test]
+fn two_commands_at_once_start_one_secured_cluster_and_the_printed_commands_work() {
+    let (user, base) = (User::new(), Base::reserve());
+    let line = format!("up 2 --tls --redis --text --transcript --base-port {}", base.0);
+    let up = std::thread::scope(|scope| {
+        scope.spawn(|| user.dev(&line, 0));
+        user.dev(&line, 0)
+    });
+    let addresses =
+        [&format!("https://{}", base.address(HTTP)), &base.address(REDIS + 1), &base.address(TEXT)];
+    says(&up, &addresses.map(String::as_str));
+    let printed = user.follow(&up);
+    says(&printed[0], &["logged in"]);
+    assert_eq!(printed[1..], ["5\n", "5\n"]);
+    assert_eq!(base.ask(TEXT, "<C1, S1, 1, add 2, request>"), "<C1, S1, 1, 7, reply>");
+    // The commands now have flags, and leave the saved login alone.
+    assert_eq!(user.follow(&user.dev("up", 0)), ["12\n", "12\n"]);
+
+    let status = user.dev("status", 0);
+    says(&status, &addresses.map(String::as_str));
+    assert_eq!(status.matches("running, process").count(), 8, "{status}");
+    says(&user.dev("logs S1", 0), &["heartbeat"]);
+    says(&user.dev("down --clean", 0), &["stopped 3 servers"]);
+    assert!(base.is_free(HTTP) && !user.dir().exists());
+}
+
+#[test]
+fn a_port_in_use_is_named_and_another_base_port_helps() {
+    let (user, base, other) = (User::new(), Base::reserve(), Base::reserve());
+    let taken = TcpListener::bind(base.address(REDIS + 1)).expect("a free port");
+    let port = format!("port {}, the Redis port of S2", taken.local_addr().expect("its address").port());
+    let named = [&port[..], &format!("process {}", std::process::id()), "--base-port"];
+    says(&user.dev(&format!("up 2 --redis --base-port {}", base.0), 1), &named);
+    assert!(!user.dir().exists(), "nothing was started");
+
+    let up = user.dev(&format!("up 2 --bare --base-port {}", base.0), 0);
+    assert_eq!(user.follow(&up), ["5\n", "5\n"]);
+    says(&user.dev("up --bare --redis", 1), &named);
+    assert!(!base.is_free(HTTP), "the cluster still runs");
+    let second = User::new();
+    says(
+        &second.dev(&format!("up --base-port {}", base.0), 1),
+        &["of the cluster in", "QUORATE_DIR=", "down`"],
+    );
+
+    user.dev(&format!("up --bare --redis --base-port {}", other.0), 0);
+    assert_eq!(other.ask(REDIS + 1, "INCR default"), ":6", "the cluster has moved with its data");
+    assert!(base.is_free(HTTP));
+}
+
+#[test]
+fn a_failed_start_leaves_no_process() {
+    let (user, base) = (User::new(), Base::reserve());
+    let mut up = user.command(&user.program);
+    up.args(["dev", "up", "--base-port", &base.0.to_string()]).env("QUORATE_HEARTBEAT", "1h");
+    says(&text_of(&mut up, 1), &["LFD1 has exited", "--heartbeat"]);
+    let status = user.dev("status", 0);
+    assert!(status.contains("GFD") && !status.contains("running, process"), "{status}");
+}
+
+/// A copy of a directory has the pid files of the original.
+#[test]
+fn processes_of_another_directory_are_left_alone() {
+    let (mut user, copy, base) = (User::new(), User::new(), Base::reserve());
+    user.program = example("next_version");
+    user.dev(&format!("up 1 --bare --base-port {}", base.0), 0);
+    let pid = fs::read_to_string(user.dir().join("S1/pid")).expect("a pid file");
+    let copied = copy.write("S1/pid", &pid);
+    says(&copy.dev("kill S1", 1), &["S1 is not running"]);
+    assert!(!copied.exists(), "the copy has forgotten the process");
+
+    let mut stranger = Command::new("cat").stdin(Stdio::piped()).spawn().expect("cat");
+    let stat = fs::read_to_string(format!("/proc/{}/stat", stranger.id())).expect("its status");
+    copy.write("S1/pid", &format!("{} {}\n", stranger.id(), stat.split(' ').nth(21).expect("its start")));
+    says(&copy.dev("down --clean", 0), &["No server is running"]);
+    assert!(stranger.wait().expect("it ends with its input").success());
+
+    // The original needs no pid file.
+    fs::remove_file(user.dir().join("S1/pid")).expect("a pid file");
+    says(&user.dev("down", 0), &["stopped 1 server"]);
+}
+
+#[test]
+fn the_users_files_are_not_deleted() {
+    let user = User::new();
+    let kept = ["keys/ca.pem", "notes.txt", "S1/data/thesis.txt", "S1/pid", "W/plan.txt"];
+    let kept = kept.map(|file| user.write(file, "mine"));
+    says(&user.dev("wipe S1", 1), &["is not the data directory of a server"]);
+    user.dev("up", 1);
+    user.dev("down --clean", 0);
+    assert!(kept.iter().all(|file| file.exists()));
+
+    fs::remove_file(&kept[0]).expect("a file");
+    let own = ["S2/data/identity.json", "S2/log", "LFD2/log", "managed"].map(|file| user.write(file, ""));
+    let beside = user.write("S2/notes.txt", "mine");
+    says(&user.dev("down --clean", 0), &["The other files there are kept"]);
+    assert!(own.iter().all(|file| !file.exists()));
+    assert!(kept[1..].iter().all(|file| file.exists()) && beside.exists());
+}
+
+#[test]
+fn wrong_arguments_change_nothing() {
+    let user = User::new();
+    let of_up = ["up 0", "up 10", "up --bare --mode passive", "up --base-port 2644", "up --base-port 64527"];
+    for line in of_up.into_iter().chain(["kill", "kill S0", "wipe GFD", "logs ../S1", "demo 3"]) {
+        user.dev(line, 2);
+    }
+    says(&user.dev("start S1", 1), &["there is no S1", "dev up N"]);
+    says(&user.dev("status", 0), &["No cluster in", ".local/state/quorate/dev"]);
+    assert!(!user.dir().exists());
+}
