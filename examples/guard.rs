@@ -4,8 +4,7 @@
 //! The program has the command line of `quorate`. Run a cluster with it:
 //!
 //! ```text
-//! cargo build --example guard
-//! QUORATE_BIN=target/debug/examples/guard scripts/cluster.sh up
+//! cargo run --example guard -- dev up
 //! ```
 
 use std::io::Write as _;

@@ -1,7 +1,7 @@
 //! Job workers in a program of your own. The program submits jobs that take almost no time, runs
 //! them, and prints how many jobs per second the cluster handed out.
 //!
-//! Start a cluster first (`scripts/cluster.sh up`). The arguments are the number of jobs, the
+//! Start a cluster first (`quorate dev up`). The arguments are the number of jobs, the
 //! number of workers, and the pause in seconds between the last submission and the first claim:
 //!
 //! ```text
