@@ -10,8 +10,8 @@
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-# shellcheck source=scripts/lib/demo.sh
-source scripts/lib/demo.sh
+# shellcheck source=scripts/lib/workers.sh
+source scripts/lib/workers.sh
 
 MINUTES=${1:-30}
 RECORD=$TARGET/soak/jitter.md
