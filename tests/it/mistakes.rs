@@ -371,7 +371,7 @@ async fn a_bench_reports_why_it_waits_and_rejects_wrong_flags() {
     says(&run, &["waiting up to 15 s to begin: no server knows a primary", &electing, "interrupted before"]);
     let nobody = crate::support::process::Port::reserve().address();
     let run = quorate(["bench", "--servers", &nobody]).await.expect(FAILED);
-    says(&run, &["no server can be reached", &nobody, "connection refused", "scripts/cluster.sh up --bare"]);
+    says(&run, &["no server can be reached", &nobody, "connection refused", "quorate dev up --bare"]);
     assert!(!run.stderr.contains("waiting up to"), "{run:?}");
     let run = quorate(["bench", "--batch", "2000"]).await.expect(USAGE);
     says(&run, &["is not a whole number from 1 to 1000", "a session keeps 1,024 replies"]);

@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -30,6 +31,8 @@ pub(super) struct Finder {
     pin: Pin,
     /// How another cluster has replaced the measured one, if it has.
     replaced: OnceLock<String>,
+    /// Whether a server has answered.
+    reached: AtomicBool,
     found: Mutex<Found>,
 }
 
@@ -75,11 +78,19 @@ impl Finder {
         }
         let found = Found { turn: 0, address: String::new(), at: None, members: Vec::new() };
         let (pin, replaced) = (Pin::default(), OnceLock::new());
-        Ok(Self { network, given, pin, replaced, found: Mutex::new(found) })
+        Ok(Self { network, given, pin, replaced, reached: AtomicBool::new(false), found: Mutex::new(found) })
     }
 
     pub(super) fn network(&self) -> &Network {
         &self.network
+    }
+
+    pub(super) fn cluster_id(&self) -> Option<&str> {
+        self.pin.id()
+    }
+
+    pub(super) fn is_reached(&self) -> bool {
+        self.reached.load(Ordering::Relaxed)
     }
 
     /// Returns the header lines with the token and the cluster's id, as far as there are some.
@@ -174,13 +185,14 @@ impl Finder {
             }
         }
         if reached {
+            self.reached.store(true, Ordering::Relaxed);
             return Ok(());
         }
         let here = self.given.iter().all(|server| is_loopback(server));
         Err(format!(
             "no server can be reached: {}; next: start servers{}, or give the right addresses with --servers",
             causes.join(", "),
-            if here { ", for example with `scripts/cluster.sh up --bare`" } else { "" }
+            if here { ", for example with `quorate dev up --bare`" } else { "" }
         ))
     }
 

@@ -1,7 +1,8 @@
 //! The clients of the load generator.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
@@ -9,6 +10,7 @@ use quorate_api::batch::Outcome;
 use quorate_api::headers;
 use quorate_api::problem::{Problem, code};
 use quorate_api::session::{Open, Session};
+use quorate_client::{ChatLogin, Client, ClientBuilder};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,7 +22,7 @@ use super::answer::Answer;
 use super::find::{Finder, cause_of};
 use super::http2::Connections;
 use super::network::Network;
-use super::request::{Commands, Gets, Keys, plain};
+use super::request::{Commands, Gets, KEY, Keys, plain};
 use super::wire::Wire;
 
 /// The pause after a failed request.
@@ -42,6 +44,16 @@ pub(super) struct Plan {
     pub(super) patience: Duration,
 }
 
+/// What the load has created in the cluster besides counters, for `--clean`.
+#[derive(Debug, Default)]
+pub(super) struct Created {
+    /// The sessions that may still be open.
+    pub(super) sessions: BTreeSet<u64>,
+    pub(super) accounts: BTreeSet<String>,
+    /// The client of `--one-client`, which has a session of its own.
+    pub(super) client: Option<Client>,
+}
+
 /// The results and the finder, which all clients share.
 #[derive(Debug)]
 pub(super) struct Shared {
@@ -51,7 +63,8 @@ pub(super) struct Shared {
     /// Why a client cannot connect yet.
     waiting_for: Mutex<Option<String>>,
     latencies: Mutex<Histogram<u64>>,
-    finder: Finder,
+    created: Mutex<Created>,
+    pub(super) finder: Finder,
     /// The connections that the clients share, unless each has its own.
     connections: Option<Connections>,
 }
@@ -66,6 +79,7 @@ impl Shared {
             first_error: Mutex::new(None),
             waiting_for: Mutex::new(None),
             latencies: Mutex::new(latencies),
+            created: Mutex::default(),
             finder: Finder::new(&target.servers, Network::new(target.access)?).map_err(CliError::usage)?,
             connections: connections.map(Connections::new),
         })
@@ -81,6 +95,24 @@ impl Shared {
 
     pub(super) fn latencies(&self) -> Histogram<u64> {
         self.latencies.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn created(&self) -> MutexGuard<'_, Created> {
+        self.created.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the measured cluster has answered, and no other one has replaced it.
+    pub(super) fn is_reached(&self) -> bool {
+        self.finder.is_reached() && self.replaced().is_none()
+    }
+
+    /// Configures a Rust client of the measured cluster.
+    pub(super) async fn client(&self) -> ClientBuilder {
+        let builder = self.network().client(self.servers().await);
+        match self.finder.cluster_id() {
+            Some(id) => builder.cluster(id),
+            None => builder,
+        }
     }
 
     /// Returns how another cluster has replaced the measured one, if it has.
@@ -324,8 +356,9 @@ impl Worker {
                     None => {
                         let opened =
                             open_session(&mut wire, &self.address, &lines, self.plan.session_ttl).await?;
+                        self.shared.created().sessions.insert(opened);
                         let used = match self.plan.op {
-                            Op::Say => login(&mut wire, &self.address, &lines, opened).await?,
+                            Op::Say => login(&self.shared, &mut wire, &self.address, &lines, opened).await?,
                             Op::Add | Op::Get | Op::Order => 0,
                         };
                         (self.session, self.sequence) = (Some(opened), used + 1);
@@ -343,7 +376,9 @@ impl Worker {
         if let (Connection::Open(wire), Some(session)) = (&mut self.connection, self.session) {
             let path = format!("/v1/sessions/{session}");
             let request = plain("DELETE", &path, &self.address, &self.shared.network().token_line(), "");
-            let _ = wire.exchange(&request, Instant::now()).await;
+            if wire.exchange(&request, Instant::now()).await.is_ok_and(|answer| answer.status == 200) {
+                self.shared.created().sessions.remove(&session);
+            }
         }
     }
 }
@@ -362,12 +397,27 @@ async fn open_session(wire: &mut Wire, address: &str, lines: &str, ttl: Duration
 }
 
 /// Logs a session in to the chat with a new account. Returns the sequence of the login.
-async fn login(wire: &mut Wire, address: &str, lines: &str, session: u64) -> Result<u64, String> {
-    let body = json!({"name": format!("bench-{session}")}).to_string();
+async fn login(
+    shared: &Shared,
+    wire: &mut Wire,
+    address: &str,
+    lines: &str,
+    session: u64,
+) -> Result<u64, String> {
+    let name = format!("{KEY}{session}");
+    let body = json!({"name": name}).to_string();
+    // Before the request, because its reply may be lost.
+    shared.created().accounts.insert(name.clone());
     let lines = format!("{lines}{}: {session}\r\n{}: 1\r\n", headers::SESSION, headers::SEQUENCE);
     let request = plain("POST", "/v1/chat/login", address, &lines, &body);
     let answer =
         wire.exchange(&request, Instant::now()).await.map_err(|error| format!("{address}: {error}"))?;
+    if !serde_json::from_slice(wire.body(&answer)).is_ok_and(|login: ChatLogin| login.created)
+        && answer.status < 500
+    {
+        // The login was refused, or the account is somebody else's.
+        shared.created().accounts.remove(&name);
+    }
     match answer.status {
         200 => Ok(1),
         status => {

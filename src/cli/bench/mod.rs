@@ -7,6 +7,7 @@
 //! its latency counts from the first attempt.
 
 mod answer;
+mod clean;
 mod find;
 mod http1;
 mod http2;
@@ -46,9 +47,12 @@ Examples:
   quorate bench --clients 256 --secs 10 --connections 4
   quorate bench --clients 64 --secs 10 --watches 10000
   quorate bench --clients 64 --secs 10 --op get --read lease --json
+  quorate bench --clients 64 --secs 10 --clean
+  quorate bench --secs 0 --clean
 
-The benchmark changes the cluster's data: --op add changes the counters bench-0, bench-1 and so on.
-It counts each add, get, order or message as one operation. Latencies are per request.";
+The benchmark changes the cluster's data: --op add changes the counters bench-000 to bench-999, or
+with --keys 10, bench-0 to bench-9. --clean removes exactly these, also if an earlier run made them.
+Each add, get, order or message counts as one operation. Latencies are per request.";
 /// Maximum time until there is a primary and all sessions are open.
 const PATIENCE: Duration = Duration::from_secs(15);
 /// A heading in the help.
@@ -67,7 +71,7 @@ pub(crate) struct BenchArgs {
     /// Number of clients, 1 to 10000, each with one request in flight
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = config::whole(1_u32..=10_000), help_heading = LOAD)]
     clients: u32,
-    /// Duration of the measurement in seconds, more than 0, up to 86400
+    /// Duration of the measurement in seconds, up to 86400; 0 with --clean only cleans
     #[arg(long, value_name = "S", default_value_t = 10.0, value_parser = seconds, help_heading = LOAD)]
     secs: f64,
     /// Seconds to run before the measurement, 0 to 86400
@@ -96,6 +100,9 @@ pub(crate) struct BenchArgs {
     /// Number of other clients, 0 to 50000, that watch counters which do not change
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = config::whole(0_u32..=50_000), help_heading = LOAD)]
     watches: u32,
+    /// Afterwards, also after Ctrl-C, remove the benchmark's counters and chat accounts
+    #[arg(long)]
+    clean: bool,
     /// Print the result as one JSON object
     #[arg(long)]
     json: bool,
@@ -171,13 +178,42 @@ pub(crate) fn run(arguments: BenchArgs, config: &Config) -> Result<Exit, CliErro
         let text = format!("--read requires --op get; it has no effect on --op {}", arguments.op.name());
         return Err(CliError::usage(text));
     }
-    if arguments.secs <= 0.0 {
-        return Err(CliError::usage("--secs must be more than 0"));
+    if arguments.op == Op::Order && arguments.clean {
+        return Err(CliError::usage("--clean cannot undo --op order: the exchange keeps all orders"));
+    }
+    if arguments.secs <= 0.0 && !arguments.clean {
+        return Err(CliError::usage("--secs must be more than 0, except with --clean"));
     }
     let target = arguments.target.clone().resolve(config)?;
     target.warn_if_mixed();
     let shared = Arc::new(Shared::new(target, arguments.connections)?);
-    let measured = runtime()?.block_on(measure(&arguments, &shared, PATIENCE));
+    runtime()?.block_on(async {
+        let shown = match arguments.secs > 0.0 {
+            true => show(&arguments, &shared, measure(&arguments, &shared, PATIENCE).await),
+            false => shared.reach().await.map_err(CliError::failed),
+        };
+        if arguments.clean && shared.is_reached() {
+            let cleaned = tokio::select! {
+                cleaned = clean::run(&shared, arguments.keys, PATIENCE) => cleaned,
+                () = signals::ended() => Err("interrupted".to_owned()),
+            };
+            if let Err(cause) = cleaned {
+                if let Err(error) = shown {
+                    Output::error(&error.message);
+                }
+                return Err(CliError::failed(format!(
+                    "cannot clean up: {cause}. To remove the counters later: `quorate bench --secs 0 --clean \
+                     --keys {}`",
+                    arguments.keys
+                )));
+            }
+        }
+        shown.map(|()| Exit::Done)
+    })
+}
+
+/// Prints the result of [`measure`].
+fn show(arguments: &BenchArgs, shared: &Shared, measured: Result<f64, String>) -> Result<(), CliError> {
     if let Some(cause) = shared.replaced() {
         let text = "There is no result. To measure the new cluster, run the benchmark again";
         return Err(CliError::failed(format!(
@@ -186,7 +222,7 @@ pub(crate) fn run(arguments: BenchArgs, config: &Config) -> Result<Exit, CliErro
     }
     let first_error = shared.first_error();
     let report = match measured {
-        Ok(secs) => report(&arguments, &shared, secs),
+        Ok(secs) => report(arguments, shared, secs),
         Err(cause) => return Err(CliError::failed(cause)),
     };
     if arguments.json {
@@ -205,7 +241,7 @@ pub(crate) fn run(arguments: BenchArgs, config: &Config) -> Result<Exit, CliErro
             "no request succeeded during the measurement; see `quorate cluster status`",
         ));
     }
-    Ok(Exit::Done)
+    Ok(())
 }
 
 /// Runs the load until the end of the measurement or until Ctrl-C. Returns the measured time in

@@ -16,13 +16,10 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// Creates the client, and opens its session.
 pub(super) async fn prepare(shared: &Shared, plan: &Plan) -> Result<Client, String> {
-    let client = shared
-        .network()
-        .client(shared.servers().await)
-        .session_ttl(plan.session_ttl)
-        .build()
-        .map_err(|error| error.to_string())?;
-    let first = client.with_timeout(plan.patience).counter("bench-0").add(0).await;
+    let client =
+        shared.client().await.session_ttl(plan.session_ttl).build().map_err(|error| error.to_string())?;
+    shared.created().client = Some(client.clone());
+    let first = client.with_timeout(plan.patience).counter(Keys::new(plan.keys, 0).name()).add(0).await;
     first.map_err(|error| format!("cannot start: {error}"))?;
     Ok(client)
 }

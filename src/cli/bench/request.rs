@@ -6,7 +6,7 @@ use super::super::common::ReadName;
 
 /// Prefix of the counters' names. A number of fixed width follows it, so that a name can be changed
 /// in place.
-const KEY: &str = "bench-";
+pub(super) const KEY: &str = "bench-";
 
 /// Writes `number` into the `width` digits at the position `at`.
 fn patch(bytes: &mut [u8], at: usize, width: usize, mut number: u32) {
@@ -41,6 +41,12 @@ impl Keys {
     /// The name of a random counter.
     pub(super) fn name(&mut self) -> String {
         format!("{KEY}{:0width$}", self.next(), width = self.width())
+    }
+
+    /// Whether [`Self::name`] can return this name.
+    pub(super) fn contains(&self, name: &str) -> bool {
+        let digits = name.strip_prefix(KEY).filter(|digits| digits.len() == self.width());
+        digits.and_then(quorate_machine::number::whole).is_some_and(|key| key < self.keys.into())
     }
 
     fn next(&mut self) -> u32 {
@@ -218,6 +224,16 @@ mod tests {
         }
         assert!(names.len() > 950, "only {} of 1,000 keys were used", names.len());
         assert!(names.iter().all(|name| name.len() == "bench-000".len()));
+    }
+
+    #[test]
+    fn knows_its_own_names() {
+        let mut keys = Keys::new(500, 7);
+        let name = keys.name();
+        assert!([&name, "bench-000", "bench-499"].iter().all(|name| keys.contains(name)));
+        for other in ["bench-500", "bench-7", "bench-0007", "bench-+07", "bench-abc", "bench-", "007"] {
+            assert!(!keys.contains(other), "{other}");
+        }
     }
 
     #[test]

@@ -184,7 +184,7 @@ async fn fails_at_once_if_no_server_answers() {
     let begun = Instant::now();
     let error = measure(&arguments, &shared, PATIENCE).await.unwrap_err();
     assert!(begun.elapsed() < PATIENCE / 2, "it took {:?}", begun.elapsed());
-    for text in ["no server can be reached", "connection refused", "cluster.sh up --bare"] {
+    for text in ["no server can be reached", "connection refused", "quorate dev up --bare"] {
         assert!(error.contains(text), "no {text:?} in {error}");
     }
 }
