@@ -201,6 +201,11 @@ impl Cluster {
         command.stdin(Stdio::null()).stdout(open()?).stderr(open()?).process_group(0);
         let (child, own) = spawn(&mut command)?;
         self.launched.borrow_mut().push((name, child, own));
+        self.require_alive(name).await
+    }
+
+    /// Waits until the process runs. Fails if this command has launched it, and it has exited.
+    pub(super) async fn require_alive(&self, name: Name) -> Result {
         self.until(&format!("{name} runs"), async || self.process(name).is_some()).await
     }
 

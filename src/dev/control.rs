@@ -10,8 +10,8 @@ use super::probe::voters_in;
 use super::process::{self, Process};
 use super::{PATIENCE, Result, fail, note, within};
 
-/// After this time without a primary, a command reports that there is none.
-const ELECTION: Duration = Duration::from_secs(5);
+/// How long a command waits for something that need not happen, such as an election.
+const BRIEF: Duration = Duration::from_secs(5);
 
 impl Cluster {
     pub(crate) async fn down(&self, clean: bool) -> Result<String> {
@@ -84,6 +84,9 @@ impl Cluster {
                 self.admit(server).await?;
             }
             self.launch(name).await?;
+            // In a secured cluster, a detector answers only after its server has joined.
+            within(BRIEF, async || self.process(name).is_none() || self.answers(name).await).await;
+            self.require_alive(name).await?;
             return Ok(format!("Started {name}."));
         }
         self.refuse_paused(lfd)?;
@@ -99,10 +102,9 @@ impl Cluster {
 
     /// Waits until a server that was started is back in the cluster, as far as that is possible.
     async fn wait_for(&self, server: Name) -> Result<String> {
-        self.until(&format!("{server} runs"), async || self.process(server).is_some()).await?;
-        if !within(ELECTION, async || self.primary().await.is_some()).await {
-            // This reports a server that has exited meanwhile.
-            self.until(&format!("{server} runs"), async || self.process(server).is_some()).await?;
+        self.require_alive(server).await?;
+        if !within(BRIEF, async || self.primary().await.is_some()).await {
+            self.require_alive(server).await?;
             let status = self.hint("status");
             return Ok(format!(
                 "Started {server}. The cluster has no primary; {status} shows which servers are down."
@@ -133,7 +135,7 @@ impl Cluster {
         }
         self.kill_all(|name| name == server).await?;
         self.dir.delete_data(server)?;
-        if !self.urls().is_empty() && !within(ELECTION, async || self.primary().await.is_some()).await {
+        if !self.urls().is_empty() && !within(BRIEF, async || self.primary().await.is_some()).await {
             note(&format!(
                 "Without {server}, the other servers have no primary, and {server} cannot join until they have \
                  one. {} shows which servers are down.",

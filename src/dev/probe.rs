@@ -45,6 +45,10 @@ impl Cluster {
         self.get(server, "v1/status").await
     }
 
+    pub(super) async fn answers(&self, name: Name) -> bool {
+        self.request(name, "healthz", false).await.is_some()
+    }
+
     pub(super) async fn is_ready(&self, server: Name) -> bool {
         self.request(server, "readyz", false).await.is_some()
     }

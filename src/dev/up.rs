@@ -48,11 +48,13 @@ impl Cluster {
             note("Restarting the cluster with the new flags.");
             self.stop_all().await?;
         }
-        self.options = options;
+        let previous = std::mem::replace(&mut self.options, options);
         let was_down = self.running(|_| true).is_empty();
         let started = interruptible(self.start_all(up, &names)).await;
         if started.is_err() && was_down {
             self.kill_all(|_| true).await?;
+            // The new flags may be the cause.
+            self.dir.save(previous)?;
         }
         started
     }

@@ -175,6 +175,7 @@ fn a_failed_start_leaves_no_process() {
     says(&text_of(&mut up, 1), &["LFD1 has exited", "--heartbeat"]);
     let status = user.dev("status", 0);
     assert!(status.contains("GFD") && !status.contains("running, process"), "{status}");
+    assert!(!status.contains(&base.address(HTTP)), "the flags are not kept: {status}");
 }
 
 /// A copy of a directory has the pid files of the original.
