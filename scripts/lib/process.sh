@@ -42,10 +42,12 @@ BUILD_PROFILE=release
 
 # build PROFILE: builds TARGET/PROFILE/quorate.
 build() {
-    local binary=$TARGET/$1/quorate
+    local binary=$TARGET/$1/quorate flags=(--profile "$1" --locked --quiet)
+    # jemalloc would make this build half as long again.
+    [[ $1 != quick ]] || flags+=(--no-default-features)
     if command -v cargo >/dev/null; then
         [[ -x $binary ]] || say "Building $binary; the first time, this takes some minutes." >&2
-        cargo build --profile "$1" --locked --quiet --manifest-path "$ROOT/Cargo.toml" --bin quorate >&2 ||
+        cargo build "${flags[@]}" --manifest-path "$ROOT/Cargo.toml" --bin quorate >&2 ||
             die "cargo failed to build quorate; see its message above"
     elif [[ -x $binary ]]; then
         warn "cargo is not in the PATH: using the existing $binary"
