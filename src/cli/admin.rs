@@ -57,16 +57,20 @@ impl AdminFlags {
         match known_servers(&dir) {
             Ok(Some(servers)) => with_keys(&dir, self.connect.at(servers, config, timeout)?),
             Ok(None) => Ok(connection),
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                // It may not be a node's directory, so the default servers may be meant.
-                match runtime()?.block_on(connection.builder().build()?.applied_revision()) {
-                    Ok(_) => Ok(connection),
-                    Err(_) => Err(unreadable(&dir, &error)),
-                }
+            // It may not be a node's directory, so the default servers may be meant.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied && answers(&connection) => {
+                Ok(connection)
             }
             Err(error) => Err(unreadable(&dir, &error)),
         }
     }
+}
+
+/// Whether a server answers within the connection's time limit.
+fn answers(connection: &Connection) -> bool {
+    let ask = || runtime().ok()?.block_on(connection.builder().build().ok()?.applied_revision()).ok();
+    // On a thread, because the caller may be inside a runtime.
+    std::thread::scope(|scope| scope.spawn(ask).join()).is_ok_and(|answer| answer.is_some())
 }
 
 /// Returns the directory that `quorate node` uses without `--data`.
@@ -131,7 +135,7 @@ fn unreadable(dir: &Path, error: &io::Error) -> CliError {
     let next = match error.kind() {
         ErrorKind::PermissionDenied => {
             "Only its owner and root can use a node without a login. Run the command with sudo, or log in with \
-             `quorate login URL`"
+             `quorate login URL`. For a cluster that is not secured, set --servers"
         }
         _ => "Run the command on another node, or log in with `quorate login URL`",
     };

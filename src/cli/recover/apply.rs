@@ -22,6 +22,8 @@ use crate::cli::handover::write_for_owner;
 use crate::cli::output::{CliError, Output};
 use crate::cli::source::scratch;
 use crate::config::{self, Config};
+use crate::node::known_servers;
+use crate::server::args::is_secured;
 use crate::server::keep_private;
 
 const EXAMPLE: &str = "\
@@ -182,6 +184,9 @@ fn next_steps(dir: &Path, own: &NodeInfo, survivor: &Survivor) -> String {
         String::new()
     };
     let verify = format!("quorate recover verify --state-hash {}", survivor.state_hash);
+    if let Ok(Some(_)) = known_servers(dir) {
+        return next_steps_of_node(dir, &verify);
+    }
     let (check, token, ca) = match login(url, dir) {
         Some(login) => (
             format!("{login}\n  {verify}"),
@@ -199,6 +204,24 @@ fn next_steps(dir: &Path, own: &NodeInfo, survivor: &Survivor) -> String {
         ),
         "   Without a manager, promote each: `quorate cluster promote NAME`.".to_owned(),
         format!("4. Start the detectors and the manager again, and restart all clients.{ca}{again}"),
+    ]
+    .join("\n")
+}
+
+fn next_steps_of_node(dir: &Path, verify: &str) -> String {
+    let data = shell::path(dir);
+    let (join, ca) = match is_secured(dir) {
+        Some(true) => (
+            format!("that this one prints:\n  quorate node token --data {data} --uses 2"),
+            format!(" They need the new {data}/ca.pem."),
+        ),
+        _ => ("`quorate node --join HOST --insecure`, where HOST is this machine.".to_owned(), String::new()),
+    };
+    [
+        format!("1. Start this machine's node:\n  quorate node --data {data}"),
+        format!("2. Check the new cluster:\n  {verify} --data {data}"),
+        format!("3. Let the other machines join with empty directories. Use the command {join}"),
+        format!("4. Restart all clients.{ca}"),
     ]
     .join("\n")
 }

@@ -13,7 +13,7 @@ use quorate_text::shell;
 use serde::Serialize;
 
 use super::survivor::Survivor;
-use crate::cli::connect::ConnectFlags;
+use crate::cli::admin::AdminFlags;
 use crate::cli::output::{CliError, Output, Printed};
 use crate::cli::status::{table, trimmed};
 use crate::cli::terminal::{cell, whole};
@@ -34,7 +34,7 @@ pub(super) struct Flags {
     #[arg(value_name = "DIR")]
     dirs: Vec<PathBuf>,
     #[command(flatten)]
-    connect: ConnectFlags,
+    connect: AdminFlags,
 }
 
 /// What `--json` prints.
@@ -49,7 +49,8 @@ struct Plan<'a> {
 
 pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> Result<(), CliError> {
     let asks = flags.dirs.is_empty() || flags.connect.given() == Some("--servers");
-    let connection = flags.connect.resolve(config)?;
+    let connection =
+        if asks { flags.connect.resolve(config)? } else { flags.connect.resolve_offline(config)? };
     let mut servers = if asks { running(&connection.builder().build()?).await? } else { Vec::new() };
     for dir in &flags.dirs {
         match Inspection::of(dir, registry.clone()).await {

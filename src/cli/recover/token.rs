@@ -13,6 +13,7 @@ use crate::cli::cluster::open_keys;
 use crate::cli::connect::{runtime, servers_or_default};
 use crate::cli::output::{CliError, Exit, Output};
 use crate::config::{self, Config};
+use crate::node::known_servers;
 
 const EXAMPLE: &str = "\
 Example:
@@ -27,7 +28,7 @@ pub(super) struct Flags {
     /// Data directory of a server of the secured cluster
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// URLs of the servers; one that answers is enough [default: those of your login, or
+    /// URLs of the servers; one that answers is enough [default: those of the node or your login, or
     /// 127.0.0.1:8001,…8002,…8003]
     #[arg(long, value_name = "URL,…", value_delimiter = ',')]
     servers: Vec<String>,
@@ -35,7 +36,11 @@ pub(super) struct Flags {
 
 pub(super) fn run(Flags { data, servers }: Flags, file: Option<&Path>) -> Result<Exit, CliError> {
     let data = Config::load(file, "server")?.require("data", data, config::path)?;
-    let servers = servers_or_default(servers, &Config::load(file, "cluster")?)?;
+    let config = Config::load(file, "cluster")?;
+    let servers = match (config.pick_list("servers", servers)?, known_servers(&data)) {
+        (named, Ok(Some(of_node))) if named.is_empty() => of_node,
+        (named, _) => servers_or_default(named, &config)?,
+    };
     let keyring = open_keys(&data)?;
     let tls = keyring.administrator_config().map_err(CliError::failed)?;
     let client = Client::builder().servers(servers).tls_config(tls).build()?;

@@ -4,7 +4,7 @@ use clap::Args;
 use quorate_api::status::Predecessor;
 use tokio::time::{Duration, Instant, sleep};
 
-use crate::cli::connect::ConnectFlags;
+use crate::cli::admin::AdminFlags;
 use crate::cli::output::{CliError, Printed};
 use crate::cli::status::utc;
 use crate::cli::terminal::whole;
@@ -19,7 +19,7 @@ pub(super) struct Flags {
     #[arg(long, value_name = "HASH")]
     state_hash: Option<String>,
     #[command(flatten)]
-    connect: ConnectFlags,
+    connect: AdminFlags,
 }
 
 pub(super) async fn run(flags: Flags, config: &Config) -> Result<(), CliError> {
