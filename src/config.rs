@@ -1,5 +1,5 @@
 //! Reads settings from flags, from the environment (`QUORATE_*`) and from the `--config` file, in
-//! this order of precedence. Only this module reads the environment.
+//! this order of precedence. Only this module and `quorate dev` read the environment.
 //!
 //! A setting has the same name everywhere: `--peer-listen`, `QUORATE_PEER_LISTEN`, and in the file
 //!
@@ -506,6 +506,11 @@ pub(crate) fn backup_credentials() -> Credentials {
 /// Returns the directories in `PATH`.
 pub(crate) fn program_dirs() -> Vec<PathBuf> {
     std::env::split_paths(&quorate_agent::process::search_path::of_user().unwrap_or_default()).collect()
+}
+
+/// Returns whether the terminal cannot move its cursor.
+pub(crate) fn is_dumb_terminal() -> bool {
+    std::env::var_os("TERM").is_some_and(|name| name == "dumb")
 }
 
 fn directory(variable: &str) -> Option<PathBuf> {

@@ -8,14 +8,14 @@ use super::common::{CommonFlags, Defaults, Uses};
 use super::connect::{CONNECTION, ConnectFlags, background_runtime, close, runtime};
 use super::output::{CliError, Exit, Output};
 use super::single::{Single, print_single};
-use super::{console, repeat, watch};
+use super::{console, register, repeat, watch};
 use crate::config::{self, Config};
 
 const EXAMPLE: &str = "\
 Examples:
   quorate client add 5                        # counter \"default\"
-  quorate client add -5 --counter hits
-  quorate client get --read stale --max-age 1s
+  quorate client add hits 1                   # counter \"hits\"
+  quorate client get hits --read stale --max-age 1s
   quorate client register set hello --name greeting
   quorate client console";
 
@@ -120,12 +120,13 @@ impl Action {
     }
 }
 
-pub(crate) fn run(arguments: ClientArgs, config: &Config) -> Result<Exit, CliError> {
+pub(crate) fn run(mut arguments: ClientArgs, config: &Config) -> Result<Exit, CliError> {
     arguments.common.check(arguments.action.uses())?;
-    match &arguments.action {
-        Action::Single(Single::Register(register)) => register.check()?,
+    match &mut arguments.action {
+        Action::Single(Single::Register(register)) => register.complete(register::read_stdin)?,
+        Action::Single(single) => arguments.common.name_counter(single.counter())?,
         Action::Watch(events) => events.check(arguments.common.counter.as_deref())?,
-        Action::Single(_) | Action::Console | Action::Loop(_) => {}
+        Action::Console | Action::Loop(_) => {}
     }
     let topic = arguments.common.counter.clone();
     let connection = arguments.connect.resolve(config)?;

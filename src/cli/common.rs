@@ -45,6 +45,20 @@ pub(crate) enum ReadName {
 }
 
 impl CommonFlags {
+    /// Takes the name of the counter from the command's operand, if it has one.
+    pub(crate) fn name_counter(&mut self, operand: Option<&str>) -> Result<(), CliError> {
+        match (operand, &self.counter) {
+            (Some(name), Some(flag)) if name != flag => Err(CliError::usage(format!(
+                "`{name}` and --counter name different counters; give only one of them"
+            ))),
+            (Some(name), _) => {
+                self.counter = Some(name.to_owned());
+                Ok(())
+            }
+            (None, _) => Ok(()),
+        }
+    }
+
     /// Rejects flags that have no effect on the command.
     pub(crate) fn check(&self, uses: Uses) -> Result<(), CliError> {
         if self.counter.is_some() && !uses.counter {

@@ -17,7 +17,7 @@ use super::common::{CommonFlags, Defaults, Uses};
 use super::connect::{Connection, close};
 use super::output::{CliError, Exit, Output};
 use super::single::{Single, print_single};
-use super::{status, words};
+use super::{status, tips, words};
 use crate::config;
 use quorate_agent::process::runtime::Runtime;
 
@@ -158,9 +158,10 @@ fn grammar() -> clap::Command {
 
 fn parse(words: Vec<String>) -> Result<Line, clap::Error> {
     let mut grammar = grammar();
-    let matches = grammar.try_get_matches_from_mut(&words)?;
+    let matches =
+        grammar.try_get_matches_from_mut(&words).map_err(|error| tips::improve_unknown(error, &words))?;
     super::flags::warn_of_repeated_flag(&grammar, &words);
-    Line::from_arg_matches(&matches).map_err(|error| error.format(&mut grammar))
+    Line::from_arg_matches(&matches)
 }
 
 /// Whether the console continues after a line.
@@ -180,7 +181,7 @@ fn carry_out(
     if words.is_empty() {
         return Ok(Next::Line);
     }
-    match parse(words).map_err(super::without_dash_tip) {
+    match parse(words) {
         Ok(Line { action: LineAction::Quit, .. }) => return Ok(Next::End),
         Ok(line) => drop(runtime.block_on(interruptible(client, line, defaults, connection))?),
         // clap returns both errors and help texts as errors.
@@ -211,7 +212,7 @@ async fn interruptible(
 
 async fn perform(
     client: &Client,
-    line: Line,
+    mut line: Line,
     defaults: &Defaults,
     connection: &Connection,
 ) -> Result<Exit, CliError> {
@@ -221,10 +222,15 @@ async fn perform(
     };
     line.common.check(uses)?;
     match line.action {
-        LineAction::Single(single) => {
-            if let Single::Register(register) = &single {
-                register.check()?;
+        LineAction::Single(mut single) => {
+            if let Single::Register(register) = &mut single {
+                register.complete(|| {
+                    Err(CliError::usage(
+                        "--stdin is not for the console, which reads its commands from stdin",
+                    ))
+                })?;
             }
+            line.common.name_counter(single.counter())?;
             print_single(client, &single, &defaults.with(line.common)?, connection.output()).await
         }
         LineAction::Status => {
@@ -305,7 +311,7 @@ mod tests {
     #[test]
     fn parses_a_line_like_a_command_line() {
         let line = Line::try_parse_from(["add", "-5", "--counter", "hits"]).unwrap();
-        assert!(matches!(line.action, LineAction::Single(Single::Add { amount: -5 })));
+        assert!(matches!(line.action, LineAction::Single(Single::Add(add)) if add.numbers == [-5]));
         assert!(matches!(Line::try_parse_from(["exit"]).unwrap().action, LineAction::Quit));
         assert!(Line::try_parse_from(["ad", "5"]).unwrap_err().to_string().contains("add"));
         let help = Line::try_parse_from(["help"]).unwrap_err().to_string();

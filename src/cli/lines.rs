@@ -5,6 +5,8 @@ use std::io::{self, IsTerminal as _};
 use quorate_text::{Line, Reader, trim};
 use tokio::sync::mpsc;
 
+use super::output::Output;
+
 /// Maximum number of lines in the queue. While it is full, the thread reads no more.
 pub(crate) const WAITING: usize = 64;
 /// Maximum length of the answer to a question.
@@ -56,5 +58,12 @@ pub(crate) fn answer() -> io::Result<String> {
             Some(Line::Text(line)) if trim(&line).is_empty() && !io::stdin().is_terminal() => {}
             Some(Line::Text(line)) => return Ok(trim(&line).to_owned()),
         }
+    }
+}
+
+/// If stdin is a terminal, prints a note that the command reads from it.
+pub(crate) fn announce_stdin(what: &str) {
+    if std::io::stdin().is_terminal() {
+        Output::note(&format!("reading {what} from stdin; press Ctrl-D to finish"));
     }
 }

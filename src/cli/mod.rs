@@ -12,6 +12,7 @@ mod chat;
 mod client;
 mod cluster;
 mod common;
+mod completions;
 mod confirm;
 mod connect;
 mod console;
@@ -26,12 +27,15 @@ mod identity;
 mod jobs;
 mod join_token;
 mod lines;
+mod list;
 mod login;
 mod manager;
 mod node;
+mod operands;
 pub(crate) mod output;
 mod profile;
 mod recover;
+mod register;
 mod repeat;
 #[doc(hidden)]
 pub mod server_args;
@@ -42,6 +46,7 @@ mod status;
 mod terminal;
 #[cfg(test)]
 mod tests;
+mod tips;
 mod token;
 mod upgrade;
 mod watch;
@@ -54,11 +59,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::{Arc, LazyLock};
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 use output::{CliError, Exit, Output};
-use quorate_machine::{Registry, Settings, secrets};
+use quorate_machine::{Registry, secrets};
 use quorate_ports::outlet;
 use server_args::ServerFlags;
 
@@ -85,13 +89,13 @@ static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
 const ABOUT: &str = "Run replicated services that continue when servers fail";
 const EXAMPLE: &str = "\
 Examples:
-  quorate cluster init --name S1 --data d1 --listen 127.0.0.1:8001 --peer-listen 127.0.0.1:9001
-  quorate server --name S1 --data d1 --listen 127.0.0.1:8001 --peer-listen 127.0.0.1:9001
-  quorate client add 5
+  quorate dev up                       # a trial cluster on this machine
+  quorate client add hits 1
   quorate chat --name ada
   quorate exchange catalog
   quorate jobs submit 'to: ada'
   quorate cluster status
+  quorate node init --host 10.0.0.1    # a real cluster, with one `quorate node` on each machine
 
 Settings: a flag overrides its environment variable, such as QUORATE_SERVERS for --servers. The
 variable overrides the --config file.
@@ -226,7 +230,7 @@ pub fn run_with_hooks(
 }
 
 fn run_services(arguments: impl IntoIterator<Item = OsString>, services: Services) -> ExitCode {
-    let cli = match parse(arguments).map_err(without_dash_tip) {
+    let cli = match parse(arguments) {
         Ok(cli) => cli,
         Err(error) => {
             let exit = if error.use_stderr() { Exit::Usage } else { Exit::Done };
@@ -256,23 +260,6 @@ fn run_services(arguments: impl IntoIterator<Item = OsString>, services: Service
     exit
 }
 
-/// Returns completions for the names of settings in fish, which `clap_complete` omits.
-fn fish_settings() -> String {
-    let names: Vec<&str> = Settings::names().collect();
-    let seen = "__fish_seen_subcommand_from cluster; and __fish_seen_subcommand_from set";
-    format!("complete -c quorate -n \"{seen}\" -f -a \"{}\"\n", names.join(" "))
-}
-
-/// Returns the completion script for a shell.
-fn completions(shell: Shell) -> Vec<u8> {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut grammar(), "quorate", &mut script);
-    if shell == Shell::Fish {
-        script.extend(fish_settings().into_bytes());
-    }
-    script
-}
-
 /// Returns the definition of all commands and flags.
 fn grammar() -> clap::Command {
     flags::expand_paths(flags::hide_refused(Cli::command()))
@@ -281,45 +268,12 @@ fn grammar() -> clap::Command {
 fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Cli, clap::Error> {
     let mut grammar = grammar();
     let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
-    let matches = grammar
-        .try_get_matches_from_mut(arguments.clone())
-        .map_err(|error| with_group_tip(error, &grammar))?;
     let words: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    let matches = grammar
+        .try_get_matches_from_mut(arguments)
+        .map_err(|error| tips::improve_unknown(tips::with_group_tip(error, &grammar), &words))?;
     flags::warn_of_repeated_flag(&grammar, &words);
-    Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut grammar))
-}
-
-/// Adds a tip if a command lacks its group or follows the wrong one: for `quorate add`, the tip is
-/// `quorate client add`.
-fn with_group_tip(mut error: clap::Error, grammar: &clap::Command) -> clap::Error {
-    if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) {
-        let groups = grammar
-            .get_subcommands()
-            .filter(|group| group.get_name() != "help" && group.find_subcommand(word).is_some());
-        let tips: Vec<_> =
-            groups.map(|group| format!("try 'quorate {} {word}'", group.get_name()).into()).collect();
-        if !tips.is_empty() {
-            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
-        }
-    }
-    error
-}
-
-/// Removes clap's tip to write `-- -x` for an unknown flag. The tip does not help, because
-/// arguments that may begin with a dash need no `--`.
-fn without_dash_tip(mut error: clap::Error) -> clap::Error {
-    if error.kind() == ErrorKind::UnknownArgument {
-        error.remove(ContextKind::Suggested);
-        let is_number =
-            |word: &str| word.starts_with('-') && word[1..].starts_with(|c: char| c.is_ascii_digit());
-        if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg)
-            && is_number(word)
-        {
-            let tip = ContextValue::StyledStrs(vec!["this argument cannot be negative".into()]);
-            error.insert(ContextKind::Suggested, tip);
-        }
-    }
-    error
+    Cli::from_arg_matches(&matches)
 }
 
 fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
@@ -374,7 +328,7 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
         Command::Login(arguments) => login::run(*arguments, &Config::load(file, "cluster")?),
         Command::Bench(arguments) => bench::run(*arguments, &Config::load(file, "bench")?),
         Command::Completions { shell } => {
-            Output::raw(&completions(shell))?;
+            Output::raw(completions::script(shell, grammar()).as_bytes())?;
             Ok(Exit::Done)
         }
     }

@@ -59,7 +59,7 @@ pub(crate) struct ServerFlags {
     /// [default: 10000]
     #[arg(long, value_name = "N", value_parser = config::whole(0..=u64::MAX), help_heading = DISK)]
     log_keep: Option<u64>,
-    /// A backup starts an election after 3 to 4 times this time without a heartbeat. Must be at
+    /// A follower starts an election after 3 to 4 times this time without a heartbeat. Must be at
     /// least 1.5 times --heartbeat, and the same on all servers [default: 150ms]
     #[arg(long, value_name = "TIME", value_parser = config::duration, help_heading = TIMING)]
     election_timeout: Option<Duration>,

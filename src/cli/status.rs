@@ -3,20 +3,78 @@
 use std::net::IpAddr;
 
 use comfy_table::presets::{NOTHING, UTF8_FULL_CONDENSED};
-use comfy_table::{CellAlignment, Table};
+use comfy_table::{CellAlignment, ContentArrangement, Table};
 use quorate_api::status::{Checkpoint, Role, ServerState};
 use quorate_api::tokens::Audit;
 use quorate_api::view::{Replica, Standing, View, Viewed};
 use quorate_client::{ClusterStatus, LogPage, LoggedDelta, MemberStatus};
 use reqwest::Url;
 
-use super::terminal::{cell, line};
+use super::terminal::{self, cell, line};
 
 /// Printed in place of an unknown value.
 const NONE: &str = "-";
+/// Maximum width of the status on a terminal.
+const MAX_WIDTH: u16 = 100;
+const COLUMNS: [&str; 10] =
+    ["server", "role", "state", "ready", "revision", "lag", "checkpoint", "node", "url", "peer"];
+/// The number of columns that stay in the framed table on a terminal.
+const BEFORE_ADDRESSES: usize = 7;
+pub(super) const LOG_COLUMNS: [&str; 6] = ["revision", "time", "session", "principal", "service", "command"];
 
 /// Formats the output of `quorate cluster status`.
 pub(crate) fn render(status: &ClusterStatus) -> String {
+    layout(status, terminal::size().map(|size| size.columns.min(MAX_WIDTH)))
+}
+
+/// Formats the status for a terminal of this width, or for a pipe.
+fn layout(status: &ClusterStatus, width: Option<u16>) -> String {
+    let head = head(status);
+    // The cluster sorts the servers by node id.
+    let mut members: Vec<&MemberStatus> = status.servers.iter().collect();
+    members.sort_by_key(|member| (&member.server.name, member.server.node_id));
+    match width {
+        Some(width) => fitted(head, &members, width),
+        None => format!("{}\n{}{}", trimmed(&head), servers(&members, COLUMNS.len()), reasons(&members)),
+    }
+}
+
+/// Formats the status in at most `width` columns. The addresses move below the table, and long texts
+/// wrap.
+fn fitted(mut head: Table, members: &[&MemberStatus], width: u16) -> String {
+    let mut servers = servers(members, BEFORE_ADDRESSES);
+    for table in [&mut head, &mut servers] {
+        table.set_content_arrangement(ContentArrangement::Dynamic).set_width(width);
+    }
+    let reasons = wrapped(reasons(members).trim_start(), width);
+    let parts = [trimmed(&head), servers.to_string(), reasons, addresses(members, width)];
+    Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("\n")
+}
+
+/// Formats the servers' node ids and addresses: as a table if that fits, and otherwise one address in
+/// each line, so that it can still be copied.
+fn addresses(members: &[&MemberStatus], width: u16) -> String {
+    let mut table = table(&[&COLUMNS[..1], &COLUMNS[BEFORE_ADDRESSES..]].concat());
+    let mut list = Vec::new();
+    for member in members {
+        let [name, .., node, url, peer] = row(member);
+        list.push(format!("{name} (node {node})\n  url   {url}\n  peer  {peer}"));
+        table.add_row([name, node, url, peer]);
+    }
+    let table = trimmed(&table);
+    let fits = table.lines().all(|line| line.chars().count() <= width.into());
+    if fits { table } else { wrapped(&list.join("\n"), width) }
+}
+
+/// Breaks the lines that are wider than `width`, at spaces if possible.
+pub(super) fn wrapped(text: &str, width: u16) -> String {
+    let mut table = plain_table();
+    table.set_content_arrangement(ContentArrangement::Dynamic).set_width(width).add_row([text]);
+    trimmed(&table)
+}
+
+/// Returns the facts about the whole cluster.
+fn head(status: &ClusterStatus) -> Table {
     let mut head = plain_table();
     head.add_row(["cluster", &text(status.cluster_id.as_deref())]);
     head.add_row(["mode", status.mode.as_deref().unwrap_or(NONE)]);
@@ -35,23 +93,23 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
     if let Some(seen) = &status.view {
         head.add_row(["view", &view(seen, &status.servers)]);
     }
+    head
+}
 
+/// Returns the framed table of the servers, with the first `columns` of [`COLUMNS`].
+fn servers(members: &[&MemberStatus], columns: usize) -> Table {
     let mut servers = Table::new();
     servers.load_style(UTF8_FULL_CONDENSED.with_rounded_corners());
-    let header = ["server", "role", "state", "ready", "revision", "lag", "checkpoint", "node", "url", "peer"];
-    servers.set_header(header);
-    // The cluster sorts the servers by node id.
-    let mut by_name: Vec<&MemberStatus> = status.servers.iter().collect();
-    by_name.sort_by_key(|member| (&member.server.name, member.server.node_id));
-    for member in &by_name {
-        servers.add_row(row(member));
+    servers.set_header(&COLUMNS[..columns]);
+    for member in members {
+        servers.add_row(&row(member)[..columns]);
     }
-    for (at, name) in header.iter().enumerate() {
-        if let (true, Some(column)) = (["revision", "lag", "node"].contains(name), servers.column_mut(at)) {
+    for (name, column) in COLUMNS.iter().zip(servers.column_iter_mut()) {
+        if ["revision", "lag", "node"].contains(name) {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
-    format!("{}\n{servers}{}", trimmed(&head), reasons(&by_name))
+    servers
 }
 
 /// Returns whether clients on other machines use this URL without TLS.
@@ -187,21 +245,24 @@ pub(crate) fn render_log(page: &LogPage) -> String {
     let mut table = plain_table();
     // Clusters without an authority have no principals.
     let is_secured = page.deltas.iter().any(|delta| delta.principal.is_some() || delta.hidden);
-    let header = ["revision", "time", "session", "principal", "service", "command"];
-    let shown = |column: &usize| is_secured || header[*column] != "principal";
-    table.set_header((0..header.len()).filter(shown).map(|column| header[column]));
-    for delta in &page.deltas {
-        let row = [
-            delta.revision.to_string(),
-            time(delta.time_ms.unwrap_or_default()),
-            session(delta),
-            text(delta.principal.as_deref()),
-            cell(if delta.hidden { NONE } else { &delta.service }),
-            if delta.hidden { "(hidden)".to_owned() } else { cell(&delta.command.to_string()) },
-        ];
-        table.add_row((0..header.len()).filter(shown).map(|column| row[column].clone()));
+    let shown = || (0..LOG_COLUMNS.len()).filter(|column| is_secured || LOG_COLUMNS[*column] != "principal");
+    table.set_header(shown().map(|column| LOG_COLUMNS[column]));
+    for row in page.deltas.iter().map(log_row) {
+        table.add_row(shown().map(|column| &row[column]));
     }
     trimmed(&table)
+}
+
+/// Returns the cells of a delta, for [`LOG_COLUMNS`].
+pub(super) fn log_row(delta: &LoggedDelta) -> [String; 6] {
+    [
+        delta.revision.to_string(),
+        time(delta.time_ms.unwrap_or_default()),
+        session(delta),
+        text(delta.principal.as_deref()),
+        cell(if delta.hidden { NONE } else { &delta.service }),
+        if delta.hidden { "(hidden)".to_owned() } else { cell(&delta.command.to_string()) },
+    ]
 }
 
 /// Formats the output of `quorate cluster audit`.
@@ -330,7 +391,7 @@ mod tests {
             "settings": {"target-size": 3}, "view": null
         }))
         .unwrap();
-        let text = render(&status);
+        let text = layout(&status, None);
         for part in [
             "S2 (term 3)",
             "c0ffee",
@@ -351,6 +412,38 @@ mod tests {
     }
 
     #[test]
+    fn seven_servers_with_long_names_and_ipv6_addresses_fit_a_terminal() {
+        for length in [2, 20, 64] {
+            let names: Vec<String> = (1..=7).map(|at| format!("{at:n>length$}")).collect();
+            let host = |at| format!("[2001:0db8:85a3:1111:2222:8a2e:0370:733{at}]");
+            let server = |(at, name)| {
+                json!({"name": name, "node_id": u64::MAX, "role": "learner", "state": "alive", "disk_low": true,
+                    "url": format!("https://{}:8001", host(at)), "peer": format!("{}:9001", host(at)),
+                    "ready": false, "revision": 123_456_789_012_u64, "lag": 1_234_567, "reason": "why ".repeat(60),
+                    "checkpoint": {"number": 123_456, "revision": 40, "state_hash": "00c0ffee00c0ffee"}})
+            };
+            let status: ClusterStatus = serde_json::from_value(json!({
+                "cluster_id": "c".repeat(32), "primary": names[0], "settled": false, "missing": names,
+                "membership": {"voters": names, "learners": [], "joint": true},
+                "servers": Vec::from_iter(names.iter().enumerate().map(server)),
+                "settings": {"backup-schedule": "s3://".repeat(30)},
+            }))
+            .unwrap();
+            for width in [80, 100] {
+                let text = layout(&status, Some(width));
+                assert!(text.lines().all(|line| line.chars().count() <= width.into()), "{text}");
+                for member in &status.servers {
+                    let (url, peer) = (member.server.url.as_ref(), member.server.peer.as_ref());
+                    for whole in [&member.server.name, url.unwrap(), peer.unwrap()] {
+                        assert!(text.contains(whole), "{whole} is missing in\n{text}");
+                    }
+                }
+                assert_eq!(text.matches("why").count(), 60, "{text}");
+            }
+        }
+    }
+
+    #[test]
     fn servers_with_the_same_problem_share_a_line() {
         let away =
             |name: &str| json!({"name": name, "state": "away", "ready": false, "reason": "no route to host"});
@@ -363,11 +456,11 @@ mod tests {
             });
             serde_json::from_value(body).unwrap()
         };
-        let text = render(&status(json!("S1")));
+        let text = layout(&status(json!("S1")), None);
         assert_eq!(text.matches("no route to host").count(), 1, "{text}");
         assert!(text.ends_with("\nS2, S3: no route to host"), "{text}");
         assert_eq!(text.matches("S2 (a voter) is not ready").count(), 1, "{text}");
-        let text = render(&status(Value::Null));
+        let text = layout(&status(Value::Null), None);
         assert!(text.contains("unsettled: there is no primary\n"), "{text}");
     }
 

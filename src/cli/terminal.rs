@@ -9,6 +9,21 @@ const CELL_MAX: usize = 120;
 /// Maximum number of characters of a text that is printed alone.
 const WHOLE_MAX: usize = 10_000;
 
+/// The size of a terminal, in characters.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Size {
+    pub(crate) columns: u16,
+    pub(crate) rows: u16,
+}
+
+/// Returns the size of stdout, or `None` if it is not a terminal. A serial line reports 0 for both
+/// numbers; it counts as unlimited.
+pub(crate) fn size() -> Option<Size> {
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
+    let known = |number| if number == 0 { u16::MAX } else { number };
+    Some(Size { columns: known(size.ws_col), rows: known(size.ws_row) })
+}
+
 /// Formats one of several values in a line of stdout.
 pub(crate) fn cell(text: &str) -> String {
     if io::stdout().is_terminal() { printable(text, CELL_MAX, &[]) } else { text.to_owned() }

@@ -25,6 +25,12 @@ fn parses_documented_commands() {
         "quorate client --servers http://a:1,http://b:2 --timeout 5s --json add 5",
         "quorate client add -5",
         "quorate client add +5",
+        "quorate client add hits -5",
+        "quorate client cas hits -1 --json -2",
+        "quorate client register set --stdin",
+        "quorate cluster status --watch",
+        "quorate cluster log --follow --from 7",
+        "quorate bench --clean --secs 0",
         "quorate client loop --count 0",
         "quorate chat --session-ttl 100ms",
         "quorate chat --session-ttl 48h",
@@ -158,7 +164,7 @@ fn a_flag_may_be_given_once_before_and_once_after_the_command() {
 #[test]
 fn completions_contain_the_names_of_settings() {
     for shell in [clap_complete::Shell::Bash, clap_complete::Shell::Zsh, clap_complete::Shell::Fish] {
-        let script = String::from_utf8(completions(shell)).unwrap();
+        let script = completions::script(shell, grammar());
         for setting in quorate_machine::Settings::names() {
             assert!(script.contains(setting), "{shell}: {setting}");
         }

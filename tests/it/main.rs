@@ -7,6 +7,7 @@ mod chaos;
 mod chat;
 mod cli;
 mod clusters;
+mod command_line;
 mod detectors;
 mod dev;
 mod directories;

@@ -1,6 +1,5 @@
 //! `quorate jobs submit`: submits one job, or each line of stdin as a job.
 
-use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::Args;
@@ -13,7 +12,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::{done, refused, result};
-use crate::cli::lines::{self, Typed};
+use crate::cli::lines::{self, Typed, announce_stdin};
 use crate::cli::output::{CliError, Exit, Output, Printed};
 use crate::config;
 use crate::services::jobs::{MAX_BACKOFF_MS, MAX_PAYLOAD_BYTES};
@@ -114,13 +113,6 @@ fn new_job(arguments: &SubmitArgs, queue: &str, payload: String) -> NewJob {
         delay: arguments.delay.unwrap_or_default(),
         attempts: arguments.attempts,
         backoff: arguments.backoff,
-    }
-}
-
-/// If stdin is a terminal, prints a note that the command reads from it.
-fn announce_stdin(what: &str) {
-    if std::io::stdin().is_terminal() {
-        Output::note(&format!("reading {what} from stdin; press Ctrl-D to finish"));
     }
 }
 

@@ -14,6 +14,7 @@ pub(crate) mod netns;
 pub(crate) mod process;
 pub(crate) mod proxy;
 pub(crate) mod running;
+pub(crate) mod screen;
 pub(crate) mod sink;
 pub(crate) mod watched;
 pub(crate) mod wire;

@@ -1,5 +1,10 @@
 //! `quorate cluster`: creates, inspects and changes a cluster.
 
+mod follow;
+mod live;
+mod log;
+mod watch;
+
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,7 +13,7 @@ use clap::builder::{PossibleValue, StringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use quorate_api::authority::Step;
 use quorate_api::cluster::Snapshot;
-use quorate_client::{Client, Error, LogPage, MembershipChange};
+use quorate_client::{Client, Error, MembershipChange};
 use quorate_machine::Registry;
 use quorate_machine::Settings;
 use quorate_storage::fence::AUTHORITY;
@@ -44,8 +49,9 @@ Example:
 
 After the first command, copy the new file DIR/ca.pem from a server to all clients.";
 const STATUS_EXAMPLE: &str = "\
-Example:
+Examples:
   quorate cluster status --json
+  quorate cluster status --watch
 
 Columns:
   state       alive; away: it does not answer; differs: its data differs from that of the majority,
@@ -55,7 +61,9 @@ Columns:
   lag         number of log entries that the server has not applied yet
   checkpoint  number and hash of its last checkpoint, at which the servers compare their data
   node        Raft node id; a server that lost its data gets a new one
-  url, peer   addresses for clients and for the other servers";
+  url, peer   addresses for clients and for the other servers
+
+On a terminal, the output fits 100 columns: node, url and peer are below the table.";
 /// Default timeout of membership changes. A change waits until a server has caught up, and for two
 /// commits.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(35);
@@ -81,20 +89,30 @@ enum ClusterAction {
     Ca(CaAction),
     /// Show the servers, their roles and their progress
     #[command(after_help = STATUS_EXAMPLE)]
-    Status,
+    Status {
+        /// Show the status every second until Ctrl-C, also through outages. With --json, print one
+        /// object in each line
+        #[arg(long)]
+        watch: bool,
+    },
     /// List the voters and learners, and their addresses
     #[command(after_help = "Example:\n  quorate cluster members")]
     Members,
     /// Show applied commands, the newest last
     #[command(after_help = "Examples:\n  quorate cluster log --limit 20\n  \
-                      quorate cluster log --from 100 --limit 20")]
+                      quorate cluster log --from 100 --limit 20\n  \
+                      quorate cluster log --follow")]
     Log {
         /// Revision at which to begin [default: show the newest commands]
         #[arg(long, value_name = "REVISION", value_parser = config::whole(0..=u64::MAX))]
         from: Option<u64>,
-        /// Maximum number of commands, 1 or more
-        #[arg(long, value_name = "N", default_value_t = 100, value_parser = config::whole(1_u32..=u32::MAX))]
-        limit: u32,
+        /// Maximum number of commands, 1 or more; with --follow, the number of old ones [default: 100]
+        #[arg(long, value_name = "N", value_parser = config::whole(1_u32..=u32::MAX))]
+        limit: Option<u32>,
+        /// Continue with new commands until Ctrl-C, also through outages. With --json, print one
+        /// command in each line
+        #[arg(long, short)]
+        follow: bool,
     },
     /// Show administrative acts, the newest last
     #[command(after_help = "Example:\n  quorate cluster audit\n\n\
@@ -277,15 +295,27 @@ pub(crate) fn run(
         )));
     }
     let server = || Config::load(file, "server");
+    let config = || Config::load(file, "cluster");
     match arguments.action {
         ClusterAction::Ca(CaAction::Show { data }) => show_authority(data, &server()?)?,
         ClusterAction::Init(flags) => founding::init(flags, &server()?, registry)?,
         ClusterAction::Restore(flags) => founding::restore(flags, &server()?, registry)?,
         ClusterAction::SafeToStop { name } => {
-            return upgrade::safe_to_stop(
-                &arguments.connect.resolve(&Config::load(file, "cluster")?)?,
-                &name,
-            );
+            return upgrade::safe_to_stop(&arguments.connect.resolve(&config()?)?, &name);
+        }
+        ClusterAction::Status { watch: true } => {
+            live::run(&arguments.connect.resolve(&config()?)?, watch::run)?
+        }
+        ClusterAction::Log { follow: true, from: Some(_), limit: Some(_) } => {
+            return Err(CliError::usage(
+                "--limit has no effect with --from and --follow, which print all commands from that revision on",
+            ));
+        }
+        ClusterAction::Log { follow: true, from, limit } => {
+            let limit = limit.unwrap_or(log::LIMIT);
+            live::run(&arguments.connect.resolve(&config()?)?, async |live| {
+                follow::run(live, from, limit).await
+            })?;
         }
         _ => return request(arguments, file),
     }
@@ -342,7 +372,7 @@ async fn perform(client: &Client, action: &ClusterAction) -> Result<Printed, Err
         | ClusterAction::SafeToStop { .. }
         | ClusterAction::Ca(CaAction::Show { .. }) => Ok(Printed::new(String::new(), String::new())),
         ClusterAction::Ca(CaAction::Rotate { finish }) => replace_authority(client, *finish).await,
-        ClusterAction::Status => {
+        ClusterAction::Status { .. } => {
             let reply = client.cluster().await?;
             Ok(Printed::new(status::render(&reply), reply.body))
         }
@@ -356,7 +386,7 @@ async fn perform(client: &Client, action: &ClusterAction) -> Result<Printed, Err
             let reply = client.cluster().await?;
             Ok(Printed::new(status::render_members(&reply), reply.body))
         }
-        ClusterAction::Log { from, limit } => log(client, *from, *limit).await,
+        ClusterAction::Log { from, limit, .. } => log::read(client, *from, limit.unwrap_or(log::LIMIT)).await,
         ClusterAction::Audit => {
             let reply = client.audit().await?;
             Ok(Printed::new(status::render_audit(&reply), reply.body))
@@ -381,48 +411,6 @@ async fn perform(client: &Client, action: &ClusterAction) -> Result<Printed, Err
             Ok(Printed::new(format!("{name} = {}", plain(&value)), reply.body))
         }
     }
-}
-
-/// Reads up to `limit` commands, beginning with revision `from`, or the newest ones. May need
-/// several pages, because a server shortens a page if its commands are long.
-async fn log(client: &Client, from: Option<u64>, limit: u32) -> Result<Printed, Error> {
-    let newest = client.applied_revision().await?.data;
-    let begin = from.unwrap_or((newest + 1).saturating_sub(u64::from(limit)).max(1));
-    let first = client.log(Some(begin), Some(limit)).await?;
-    let (mut page, mut body) = (first.data, first.body);
-    while let Some(next) = page.next.filter(|_| page.deltas.len() < limit as usize) {
-        let more = client.log(Some(next), Some(limit - page.deltas.len() as u32)).await?;
-        if more.deltas.is_empty() {
-            break;
-        }
-        body = joined(&body, &more.body);
-        page.next = more.next;
-        page.deltas.extend(more.data.deltas);
-    }
-    let note = other_pages(&page, begin, newest, limit);
-    Ok(Printed { note, ..Printed::new(status::render_log(&page), body) })
-}
-
-/// Returns a note that shows how to read older and newer commands, if there are any.
-fn other_pages(page: &LogPage, begin: u64, newest: u64, limit: u32) -> Option<String> {
-    let first = page.deltas.first().map_or(begin.min(newest + 1), |delta| delta.revision);
-    let older = page.oldest.filter(|oldest| *oldest < first).map(|oldest| {
-        format!("older commands: --from {}", oldest.max(first.saturating_sub(u64::from(limit))))
-    });
-    let newer = page.next.filter(|next| *next <= newest).map(|next| format!("newer commands: --from {next}"));
-    let pages: Vec<String> = [older, newer].into_iter().flatten().collect();
-    (!pages.is_empty()).then(|| pages.join("; "))
-}
-
-/// Joins the JSON bodies of two pages of the log. Keeps fields that this version does not know.
-fn joined(first: &str, second: &str) -> String {
-    let [mut page, mut more]: [Value; 2] =
-        [first, second].map(|body| serde_json::from_str(body).unwrap_or_default());
-    if let (Some(deltas), Some(rest)) = (page["deltas"].as_array_mut(), more["deltas"].as_array_mut()) {
-        deltas.append(rest);
-    }
-    page["next"] = more["next"].take();
-    page.to_string()
 }
 
 impl Change {

@@ -1,0 +1,114 @@
+//! What `cluster status --watch` and `cluster log --follow` share: they poll a cluster through
+//! failovers and outages, until a signal arrives or nobody reads their output.
+
+use std::io;
+use std::time::Duration;
+
+use quorate_agent::process::signals;
+use quorate_client::{Client, ClientBuilder, ClusterStatus, Error, Reply};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tokio::time::sleep;
+
+use crate::cli::connect::{Connection, runtime};
+use crate::cli::output::{CliError, Output};
+
+/// The pause after a request that failed in spite of the client's retries.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How often to check whether stdout still has a reader.
+const READER_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A cluster that a command polls.
+pub(super) struct Live<'a> {
+    pub(super) connection: &'a Connection,
+    pub(super) client: Client,
+    builder: ClientBuilder,
+    has_answered: bool,
+    is_out: bool,
+}
+
+/// Runs `polling` until it ends, until Ctrl-C, or until the reader of stdout closes the pipe.
+pub(super) fn run<'a>(
+    connection: &'a Connection,
+    polling: impl AsyncFnOnce(Live<'a>) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let builder = connection.builder();
+    let client = builder.clone().build()?;
+    crate::cli::log_to_stderr("warn")?;
+    runtime()?.block_on(async {
+        tokio::select! {
+            () = signals::ended() => {}
+            () = reader_gone() => {}
+            ended = polling(Live { connection, client, builder, has_answered: false, is_out: false }) => ended?,
+        }
+        Ok(())
+    })
+}
+
+/// Waits until stdout has no reader. A write would show that too, but an idle cluster causes none.
+async fn reader_gone() {
+    let stdout = io::stdout();
+    // Without requested events, `poll` reports only errors and hang-ups.
+    let events = || poll(&mut [PollFd::new(&stdout, PollFlags::empty())], Some(&Timespec::default()));
+    while !events().is_ok_and(|count| count > 0) {
+        sleep(READER_INTERVAL).await;
+    }
+}
+
+/// Writes to stdout on another thread, so that a reader that pauses does not delay Ctrl-C.
+pub(super) async fn print(text: String) -> Result<(), CliError> {
+    let written = tokio::task::spawn_blocking(move || Output::raw(text.as_bytes()));
+    Ok(written.await.map_err(CliError::failed)??)
+}
+
+impl Live<'_> {
+    /// Returns the reply, or `None` during an outage. Reports its beginning and its end on stderr.
+    pub(super) fn check<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, CliError> {
+        match result {
+            Ok(reply) => {
+                if std::mem::take(&mut self.is_out) {
+                    Output::note("the cluster answers again");
+                }
+                self.has_answered = true;
+                Ok(Some(reply))
+            }
+            Err(error) if self.is_final(&error) => Err(super::report(self.connection, error)?),
+            Err(error) => {
+                if !std::mem::replace(&mut self.is_out, true) {
+                    Output::note(&format!("waiting for the cluster: {error}"));
+                }
+                Ok(None)
+            }
+        }
+    }
+
+    /// Whether waiting does not help. If the first request finds no server, the addresses are
+    /// probably wrong.
+    fn is_final(&self, error: &Error) -> bool {
+        if error.finds_no_server() {
+            return !self.has_answered;
+        }
+        error.is_wrong_cluster() || error.refused().is_some_and(|refused| refused.status < 500)
+    }
+
+    /// Sends later requests to another server if the one that sent this status sees no ready server.
+    /// It may be cut off from a majority that continues without it.
+    pub(super) fn avoid_minority(&mut self, status: &Reply<ClusterStatus>) {
+        let members = || status.servers.iter().map(|member| &member.server);
+        if members().any(|server| server.ready == Some(true)) {
+            return;
+        }
+        let mut urls: Vec<String> = members().filter_map(|server| server.url.clone()).collect();
+        if let Some(at) = urls.iter().position(|url| *url == status.server) {
+            urls.rotate_left(at + 1);
+        }
+        urls.extend_from_slice(&self.connection.target.servers);
+        let mut builder = self.builder.clone().servers(urls);
+        if let Some(id) = self.client.cluster_id() {
+            builder = builder.cluster(id);
+        }
+        // If a member advertises an unusable URL, the present client is the best one.
+        if let Ok(client) = builder.build() {
+            self.client = client;
+        }
+    }
+}

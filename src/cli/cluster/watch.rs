@@ -1,0 +1,75 @@
+//! `quorate cluster status --watch`: shows the status every second.
+
+use std::time::{Duration, SystemTime};
+
+use tokio::time::sleep;
+
+use super::live::{self, Live};
+use crate::cli::output::CliError;
+use crate::cli::status;
+use crate::cli::terminal::{self, Size};
+use crate::config;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+const HOME: &str = "\x1b[H";
+const ERASE_LINE: &str = "\x1b[2K";
+const ERASE_BELOW: &str = "\x1b[J";
+
+/// Redraws a terminal. To a pipe, it appends each status; with `--json`, as one line.
+pub(super) async fn run(mut live: Live<'_>) -> Result<(), CliError> {
+    loop {
+        let result = live.client.cluster().await;
+        let failure = result.as_ref().err().map(|error| terminal::line(&error.to_string()));
+        let reply = live.check(result)?;
+        let screen = terminal::size().filter(|_| !live.connection.json && !config::is_dumb_terminal());
+        let now = now();
+        let text = match (&reply, screen) {
+            (Some(reply), Some(size)) => frame(&format!("{now}\n{}", status::render(reply)), size),
+            (Some(reply), None) if live.connection.json => format!("{}\n", reply.body.trim_end()),
+            (Some(reply), None) => format!("{now}\n{}\n\n", status::render(reply)),
+            // The last status must not stay on the screen as if it were still true.
+            (None, Some(size)) => {
+                let text = format!("{now}\nwaiting for the cluster: {}", failure.unwrap_or_default());
+                frame(&status::wrapped(&text, size.columns), size)
+            }
+            (None, None) => String::new(),
+        };
+        live::print(text).await?;
+        if let Some(reply) = &reply {
+            live.avoid_minority(reply);
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+fn now() -> String {
+    let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    format!("{} UTC", status::utc(since.as_millis() as u64))
+}
+
+/// Returns what replaces the screen's content by `text`, without scrolling. It changes no mode of the
+/// terminal, so there is nothing to restore at the end.
+fn frame(text: &str, size: Size) -> String {
+    // The cursor needs the last row.
+    let room = usize::from(size.rows).saturating_sub(1).max(2);
+    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    if lines.len() > room {
+        let hidden = lines.drain(room - 1..).count();
+        lines.push(format!("… {hidden} more lines"));
+    }
+    let lines: String = lines.iter().map(|line| format!("{ERASE_LINE}{line}\n")).collect();
+    format!("{HOME}{lines}{ERASE_BELOW}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_never_scrolls() {
+        let shown = |rows| frame("a\nb\nc\nd", Size { columns: 80, rows }).replace(ERASE_LINE, "");
+        assert_eq!(shown(5), format!("{HOME}a\nb\nc\nd\n{ERASE_BELOW}"));
+        assert_eq!(shown(4), format!("{HOME}a\nb\n… 2 more lines\n{ERASE_BELOW}"));
+    }
+}

@@ -1,0 +1,29 @@
+//! The flags and the paging of `client list` and `client register list`.
+
+use clap::Args;
+use quorate_client::ListQuery;
+
+use crate::config;
+
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub(crate) struct ListArgs {
+    /// List only names that begin with this text
+    #[arg(long, default_value = "")]
+    prefix: String,
+    /// List only names after this one, to continue a list
+    #[arg(long, value_name = "NAME")]
+    after: Option<String>,
+    /// Maximum number of rows, 1 to 1000
+    #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = config::whole(1_u32..=1_000))]
+    limit: u32,
+}
+
+impl ListArgs {
+    pub(super) fn query(&self) -> ListQuery {
+        ListQuery { prefix: self.prefix.clone(), after: self.after.clone(), limit: Some(self.limit) }
+    }
+}
+
+pub(super) fn more_after(next: Option<&str>) -> Option<String> {
+    next.map(|next| format!("to continue the list, add {}", quorate_text::shell::flag("--after", next)))
+}

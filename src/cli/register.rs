@@ -1,0 +1,183 @@
+//! `quorate client register`: reads and changes registers.
+
+use clap::{Args, Subcommand};
+use quorate_client::{Client, Error};
+use quorate_services::register::MAX_TEXT_BYTES;
+use quorate_text::Reader;
+use serde_json::Value;
+
+use super::common::Defaults;
+use super::lines::announce_stdin;
+use super::list::{ListArgs, more_after};
+use super::output::{CliError, Printed};
+use super::terminal::{cell, whole};
+use crate::config;
+
+const STDIN: &str = "Read the new text from stdin: up to 256 KiB, kept as it is, with its last line break";
+
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub(crate) struct RegisterArgs {
+    /// Name of the register, 1 to 256 bytes [default: default]
+    #[arg(long, global = true, value_name = "NAME", value_parser = config::name)]
+    name: Option<String>,
+    #[command(subcommand)]
+    action: RegisterAction,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
+pub(crate) enum RegisterAction {
+    /// Print the text of a register
+    #[command(after_help = "Example:\n  quorate client register get")]
+    Get,
+    /// Set a register to a text
+    #[command(after_help = "Examples:\n  quorate client register set hello\n  \
+                            quorate client register set --stdin --name motd < motd.txt")]
+    Set(NewText),
+    /// Append text to a register
+    #[command(after_help = "Examples:\n  quorate client register append ' world'\n  \
+                            date | quorate client register append --stdin")]
+    Append(NewText),
+    /// Set a register only if it has the expected text, or does not exist
+    #[command(after_help = "Examples:\n  quorate client register cas hello goodbye\n  \
+                            quorate client register cas --absent hello")]
+    Cas {
+        /// Set the register only if it does not exist; give only the new text
+        #[arg(long)]
+        absent: bool,
+        #[arg(long, help = STDIN)]
+        stdin: bool,
+        /// Expected text; with --absent, the new text
+        #[arg(value_name = "OLD", allow_hyphen_values = true)]
+        first: Option<String>,
+        /// New text
+        #[arg(value_name = "NEW", allow_hyphen_values = true)]
+        second: Option<String>,
+    },
+    /// Delete a register
+    #[command(after_help = "Example:\n  quorate client register delete")]
+    Delete,
+    /// List registers and their texts
+    #[command(after_help = "Example:\n  quorate client register list --prefix user/")]
+    List(ListArgs),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub(crate) struct NewText {
+    /// Text; a register holds up to 256 KiB
+    #[arg(allow_hyphen_values = true, required_unless_present = "stdin")]
+    text: Option<String>,
+    #[arg(long, help = STDIN)]
+    stdin: bool,
+}
+
+impl RegisterArgs {
+    /// Checks rules that clap cannot express, and takes the text of `--stdin` from `read`.
+    pub(crate) fn complete(
+        &mut self,
+        read: impl FnOnce() -> Result<String, CliError>,
+    ) -> Result<(), CliError> {
+        let unread = match &mut self.action {
+            RegisterAction::Set(NewText { text, stdin: true })
+            | RegisterAction::Append(NewText { text, stdin: true }) => {
+                if text.is_some() {
+                    return Err(CliError::usage("give either TEXT or --stdin. `--name` selects a register"));
+                }
+                text
+            }
+            RegisterAction::Cas { absent, stdin, first, second } => {
+                let given = [*absent, *stdin, first.is_some(), second.is_some()];
+                if given.into_iter().filter(|given| *given).count() != 2 {
+                    return Err(CliError::usage(
+                        "register cas requires OLD and NEW, or --absent and NEW; --stdin replaces NEW. For \
+                         example: register cas hello goodbye",
+                    ));
+                }
+                match (stdin, absent) {
+                    (false, _) => return Ok(()),
+                    (true, true) => first,
+                    (true, false) => second,
+                }
+            }
+            RegisterAction::List(_) if self.name.is_some() => {
+                return Err(CliError::usage(
+                    "--name has no effect on `register list`; use --prefix to list only some registers",
+                ));
+            }
+            _ => return Ok(()),
+        };
+        *unread = Some(read()?);
+        Ok(())
+    }
+
+    pub(super) fn changes(&self) -> bool {
+        !matches!(self.action, RegisterAction::Get | RegisterAction::List(_))
+    }
+
+    /// Returns a hint that names the flag to use after an error. It may be empty.
+    pub(super) fn hint_after(&self, error: &Error) -> &'static str {
+        let current = error.refused().and_then(|refused| refused.current.as_ref());
+        let absent = error.is_refusal("compare_failed") && current.is_none_or(Value::is_null);
+        match self.action {
+            RegisterAction::Cas { absent: false, .. } if absent => {
+                ". To set a register that does not exist: `register cas --absent NEW`"
+            }
+            _ => "",
+        }
+    }
+
+    /// Sends the command. [`Self::complete`] must have succeeded.
+    pub(super) async fn perform(&self, client: &Client, defaults: &Defaults) -> Result<Printed, Error> {
+        let name = self.name.as_deref().unwrap_or(&defaults.register);
+        let register = client.register(name);
+        let reply = match &self.action {
+            RegisterAction::Set(new) => register.set(given(new.text.as_deref())).await?,
+            RegisterAction::Append(new) => register.append(given(new.text.as_deref())).await?,
+            RegisterAction::Cas { first, second, .. } => match second {
+                Some(text) => register.compare_and_set(first.as_deref(), text).await?,
+                None => register.compare_and_set(None, given(first.as_deref())).await?,
+            },
+            RegisterAction::Delete => register.delete().await?,
+            RegisterAction::Get => {
+                let reply = register.get(defaults.level).await?;
+                let note = reply.text.is_none().then(|| format!("register {name} does not exist"));
+                let text = whole(reply.data.text.unwrap_or_default());
+                return Ok(Printed { note, ..Printed::new(text, reply.body) });
+            }
+            RegisterAction::List(list) => {
+                let reply = client.registers(&list.query(), defaults.level).await?;
+                let rows: Vec<_> = reply
+                    .registers
+                    .iter()
+                    .map(|row| format!("{}\t{}", cell(&row.name), cell(&row.text)))
+                    .collect();
+                let more = more_after(reply.next.as_deref());
+                return Ok(Printed { note: more, ..Printed::new(rows.join("\n"), reply.body) });
+            }
+        };
+        let note = match (&reply.text, reply.length) {
+            (None, Some(length)) => {
+                Some(format!("done; the text has {length} bytes. To print it: `register get`"))
+            }
+            _ => None,
+        };
+        Ok(Printed { note, ..Printed::new(whole(reply.data.text.unwrap_or_default()), reply.body) })
+    }
+}
+
+fn given(text: Option<&str>) -> &str {
+    text.expect("clap or `complete` has supplied the text")
+}
+
+/// Reads the text of `--stdin`.
+pub(crate) fn read_stdin() -> Result<String, CliError> {
+    announce_stdin("the text");
+    let cause = match Reader::new(std::io::stdin().lock()).rest(MAX_TEXT_BYTES) {
+        Ok(text) if !text.contains('\0') => return Ok(text),
+        Ok(_) => "it contains a zero byte, so it is not text".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(CliError::usage(format!(
+        "cannot read the text from stdin: {cause}. A register holds up to 256 KiB of text; for binary \
+         data, use base64. Nothing was changed"
+    )))
+}
