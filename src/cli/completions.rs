@@ -52,8 +52,8 @@ fn hint(argument: &Arg) -> Option<ValueHint> {
     })
 }
 
-fn is_path(argument: &Arg) -> bool {
-    matches!(argument.get_value_hint(), ValueHint::FilePath | ValueHint::DirPath)
+fn has_operand(command: &Command, hint: ValueHint) -> bool {
+    command.get_positionals().any(|operand| operand.get_value_hint() == hint)
 }
 
 /// Returns all commands below `parent`, each with the words that lead to it.
@@ -76,7 +76,9 @@ fn for_bash(script: &str, grammar: &Command) -> String {
         let commands = commands.iter().filter(|(_, command)| wanted(command));
         Vec::from_iter(commands.map(|(words, _)| format!("' {}'", words.join(" ")))).join("|")
     };
-    let (all, with_path) = (patterns(|_| true), patterns(|command| command.get_positionals().any(is_path)));
+    let all = patterns(|_| true);
+    let with_file = patterns(|command| has_operand(command, ValueHint::FilePath));
+    let with_dir = patterns(|command| has_operand(command, ValueHint::DirPath));
     let script =
         script.replace(" -o bashdefault -o default", "").replace("-F _quorate ", "-F _quorate_paths ");
     format!(
@@ -89,7 +91,10 @@ _quorate_paths() {{
     for word in "${{COMP_WORDS[@]:1:COMP_CWORD-1}}"; do
         case "$command $word" in {all}) command+=" $word" ;; esac
     done
-    case $command in {with_path}) compopt -o bashdefault -o default ;; esac
+    case $command in
+        {with_file}) compopt -o bashdefault -o default ;;
+        {with_dir}) compopt -o dirnames ;;
+    esac
 }}
 "#
     )
@@ -107,10 +112,11 @@ fn for_fish(grammar: &Command) -> String {
             let values = Vec::from_iter(
                 argument.get_possible_values().iter().map(|value| value.get_name().to_owned()),
             );
-            let offer = match values.is_empty() {
-                _ if is_path(argument) => " -F".to_owned(),
-                true => String::new(),
-                false => format!(" -a \"{}\"", values.join(" ")),
+            let offer = match argument.get_value_hint() {
+                ValueHint::FilePath => " -F".to_owned(),
+                ValueHint::DirPath => " -a \"(__fish_complete_directories)\"".to_owned(),
+                _ if values.is_empty() => String::new(),
+                _ => format!(" -a \"{}\"", values.join(" ")),
             };
             match argument.get_long() {
                 None if !offer.is_empty() => lines.push(format!("{start}{offer}")),

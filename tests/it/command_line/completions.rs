@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::support::cli::{quorate, run};
 
 /// Command lines, and whether a file and a directory fit at their end.
-const CASES: [(&str, bool, bool); 13] = [
+const CASES: [(&str, bool, bool); 17] = [
     ("client get zz", false, false),
     ("client add 1 --counter zz", false, false),
     ("client register set zz", false, false),
@@ -13,8 +13,12 @@ const CASES: [(&str, bool, bool); 13] = [
     ("cluster promote zz", false, false),
     ("cluster sessions list --owner zz", false, false),
     ("dev kill zz", false, false),
+    ("node --join zz", false, false),
     ("backup verify --timeout zz", false, false),
     ("server --data zz", false, true),
+    ("node init --data zz", false, true),
+    ("cluster ca show --data zz", false, true),
+    ("man zz", false, true),
     ("client get --ca zz", true, true),
     ("client get --ca=zz", true, true),
     ("backup verify zz", true, true),
@@ -33,6 +37,7 @@ COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
 "${spec[-2]}" quorate zz "${COMP_WORDS[-2]}"
 echo "${COMPREPLY[@]}"
 if [[ $options == *' -o plusdirs '* ]]; then compgen -d zz; fi
+if [[ $options == *' -o dirnames '* && ${#COMPREPLY[@]} == 0 ]]; then compgen -d zz; fi
 if [[ $options == *' -o default '* && ${#COMPREPLY[@]} == 0 ]]; then compgen -f zz; fi
 "#;
 
