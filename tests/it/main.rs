@@ -24,6 +24,7 @@ mod manager;
 mod membership;
 mod mistakes;
 mod operations;
+mod package;
 mod passive;
 mod pins;
 mod recovery;

@@ -1,0 +1,73 @@
+#!/usr/bin/env bash
+# Checks that programs written for a release still compile against the stable crates.
+#
+# Usage: scripts/semver.sh [COMMIT]        the default is e4a6112
+#
+# Runs `cargo semver-checks --release-type minor` on each stable crate. That tool does not follow
+# re-exports from another crate, so it reports an item that only moved there as missing. The script
+# accepts such a finding only if tests/it/package/old_paths.rs compiles against the item's old path.
+#
+# Builds in target/semver (or CARGO_TARGET_DIR/semver); the first run takes several minutes. Needs
+# cargo, git and cargo-semver-checks. Exit codes: 0 compatible, 1 not compatible or failed, 2 usage.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+readonly STABLE=(quorate quorate-api quorate-client quorate-server quorate-service quorate-services quorate-testing)
+readonly OLD_PATHS=tests/it/package/old_paths.rs
+
+fail() { echo "semver.sh: $*" >&2 && exit 1; }
+
+[[ $# -le 1 && ${1:-} != -* ]] || { echo "usage: scripts/semver.sh [COMMIT]" >&2 && exit 2; }
+commit=$(git rev-parse --quiet --verify "${1:-e4a6112}^{commit}") ||
+    fail "${1:-e4a6112} is not a commit of this clone; in a shallow clone, run: git fetch --unshallow"
+cargo semver-checks --version >/dev/null 2>&1 ||
+    fail "cargo-semver-checks is missing; install it with: cargo install --locked cargo-semver-checks"
+work=$(realpath -m "${CARGO_TARGET_DIR:-target}/semver")
+
+# describe TREE DIR: writes rustdoc's JSON for the stable crates of a source tree to DIR. The tool
+# could do that itself, but it would ignore Cargo.lock, and build the dependencies once per crate.
+describe() (
+    cd "$1"
+    export CARGO_TARGET_DIR=$work/build RUSTC_BOOTSTRAP=1
+    export RUSTDOCFLAGS='-Z unstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow'
+    # Both trees share the dependencies, and cargo would also take one tree's crates for the other's.
+    cargo clean --quiet --locked --workspace
+    rm -rf "$CARGO_TARGET_DIR/doc" "$2"
+    cargo doc --quiet --locked --lib --no-deps --all-features "${STABLE[@]/#/--package=}"
+    mv "$CARGO_TARGET_DIR/doc" "$2"
+)
+
+# unexplained REPORT: prints the tool's findings, except for the moved items.
+unexplained() {
+    local line moved='^  (mod|struct|enum|function) ([A-Za-z0-9_:]+), previously in file'
+    sed -n '/^Failed in:/,/^$/{/^  /p}' "$1" | while IFS= read -r line; do
+        [[ $line =~ $moved ]] && grep -qw "${BASH_REMATCH[2]}" "$OLD_PATHS" || echo "$line"
+    done
+}
+
+if [[ ! -d $work/$commit ]]; then
+    tree=$(mktemp -d)
+    trap 'rm -rf "$tree"' EXIT
+    git archive "$commit" | tar -x -C "$tree"
+    describe "$tree" "$work/$commit"
+fi
+describe . "$work/current"
+
+broken=()
+for crate in "${STABLE[@]}"; do
+    json=${crate//-/_}.json report=$work/$crate.txt status=0
+    cargo semver-checks --release-type minor --color never \
+        --baseline-rustdoc "$work/$commit/$json" --current-rustdoc "$work/current/$json" >"$report" || status=$?
+    # 100 means that it has findings.
+    ((status == 0 || status == 100)) || fail "cargo semver-checks could not check $crate; see its message above"
+    findings=$(unexplained "$report")
+    if ((status == 0)); then
+        echo "$crate: compatible"
+    elif [[ -z $findings ]] && grep -q '^Failed in:' "$report"; then
+        echo "$crate: compatible; $OLD_PATHS covers all findings in $report"
+    else
+        printf '%s: NOT COMPATIBLE; %s has the details\n%s\n' "$crate" "$report" "$findings"
+        broken+=("$crate")
+    fi
+done
+((${#broken[@]} == 0)) || fail "programs that use ${broken[*]} may no longer compile; keep the old items, and deprecate them"
