@@ -269,27 +269,18 @@ pub fn run(args: ServerArgs, services: Services) -> Result<(), ServerError> {
     result
 }
 
-/// Joins a cluster with an empty data directory, and stops the server again. Returns false if a
-/// signal came first.
-pub(crate) fn join(
+/// Joins a cluster with an empty data directory, and stops the server again.
+pub(crate) async fn join(
     args: ServerArgs,
     token: Option<JoinToken>,
     registry: &Registry,
-) -> Result<bool, ServerError> {
+) -> Result<(), ServerError> {
     check_files()?;
     let mut builder = builder(args, Services { registry: registry.clone(), hooks: None });
     if let Some(token) = token {
         builder = builder.join_token(token);
     }
-    runtime()?.block_on(async {
-        let mut signals = Signals::listen().map_err(cannot_listen)?;
-        let joining = async { builder.bind().await?.start().await?.shutdown(END_LIMIT).await };
-        tokio::select! {
-            biased;
-            () = signals.stop() => Ok(false),
-            joined = joining => Ok(joined.map(|()| true)?),
-        }
-    })
+    Ok(builder.bind().await?.start().await?.shutdown(END_LIMIT).await?)
 }
 
 fn check_files() -> Result<(), ServerError> {

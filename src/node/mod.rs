@@ -2,6 +2,7 @@
 //! `quorate_agent::node` runs the detectors and the manager.
 
 pub(crate) mod addresses;
+pub(crate) mod handshake;
 pub(crate) mod owner;
 pub(crate) mod store;
 pub(crate) mod systemd;

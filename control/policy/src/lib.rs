@@ -1,5 +1,7 @@
 //! Failure detection and membership policy, as pure functions of the caller's observations.
 //!
+//! This crate is internal to Quorate, and its API can change in any release.
+//!
 //! - [`detect`] decides whether a silent peer is suspect or dead, maintains the view of all
 //!   servers, and decides when a server process is launched again.
 //! - [`policy`] derives the next membership change, and its reason, from the view and the state of

@@ -4,19 +4,23 @@
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
+use quorate_agent::process::signals::Signals;
 use quorate_cluster::node::{JoinError, StartError};
 use quorate_machine::Registry;
 use quorate_text::Line;
 use quorate_tls::JoinToken;
 
 use super::{program, unusable};
+use crate::cli::connect::runtime;
 use crate::cli::output::{CliError, Output};
+use crate::node::handshake::until_mismatch;
 use crate::node::store::{Settings, Store};
 use crate::server::ServerError;
 use crate::server::args::ServerArgs;
 
 /// Part of the refusal when a live member has the same name.
 const NAME_TAKEN: &str = "is already a live member";
+const NEW_COMMAND: &str = "`quorate node token` on a running node prints a new join command";
 
 /// Reads the token of `--token-file`.
 pub(super) fn read_token(file: Option<&Path>) -> Result<Option<JoinToken>, CliError> {
@@ -80,29 +84,52 @@ impl Joining<'_> {
                  running, and run the command that it prints here"
             )));
         }
-        // An interrupted join may have left a certificate, which has the name.
-        self.may_rename &= !self.data.join(quorate_tls::FILE).exists();
+        // An interrupted join may have left a certificate, which has the name, and replaces the token.
+        let has_keys = self.data.join(quorate_tls::FILE).exists();
+        self.may_rename &= !has_keys;
         // On a loopback address, all nodes have the same machine's name.
         if settings.addresses.bind.is_loopback() {
             self.rename(settings);
         }
+        let (token, peers) = (self.token.clone().filter(|_| !has_keys), settings.join.clone());
+        runtime()?.block_on(async {
+            let signals = Signals::listen();
+            let mut signals =
+                signals.map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))?;
+            tokio::select! {
+                biased;
+                () = signals.stop() => Ok(false),
+                joined = self.ask(settings, server) => joined.map(|()| true),
+                cause = until_mismatch(token, &peers) => Err(CliError::failed(format!(
+                    "the token does not fit {cause}. Check --join. {NEW_COMMAND}"
+                ))),
+            }
+        })
+    }
+
+    /// Asks the cluster until it admits the node, or refuses it for good.
+    async fn ask(
+        &mut self,
+        settings: &mut Settings,
+        server: impl Fn(&Settings) -> Result<ServerArgs, CliError>,
+    ) -> Result<(), CliError> {
         loop {
             Store::of(self.data).save(settings).map_err(unusable(self.data))?;
             tracing::info!(name = settings.name, join = settings.join.join(","), "joining the cluster");
-            match crate::server::join(server(settings)?, self.token.clone(), self.registry) {
-                Ok(has_joined) => {
-                    if has_joined && !settings.witness {
-                        Output::note(&format!("joined the cluster as {}. {}", settings.name, five_voters()));
-                    }
-                    return Ok(has_joined);
-                }
-                Err(error) => match refusal(&error) {
-                    Some(cause) if cause.contains(NAME_TAKEN) && self.rename(settings) => {}
-                    Some(cause) => return Err(CliError::failed(refused(&settings.name, cause))),
-                    None => return Err(error.into()),
-                },
+            let Err(error) = crate::server::join(server(settings)?, self.token.clone(), self.registry).await
+            else {
+                break;
+            };
+            match refusal(&error) {
+                Some(cause) if cause.contains(NAME_TAKEN) && self.rename(settings) => {}
+                Some(cause) => return Err(CliError::failed(refused(&settings.name, cause))),
+                None => return Err(error.into()),
             }
         }
+        if !settings.witness {
+            Output::note(&format!("joined the cluster as {}. {}", settings.name, five_voters()));
+        }
+        Ok(())
     }
 
     /// Adds the node's address to its name, at most once. Returns whether it did.
@@ -127,7 +154,7 @@ fn refusal(error: &ServerError) -> Option<&str> {
 fn refused(name: &str, cause: &str) -> String {
     let remedy = match cause.contains(NAME_TAKEN) {
         true => "--name sets the name",
-        false => "`quorate node token` on a running node prints a new join command",
+        false => NEW_COMMAND,
     };
     format!("the cluster refuses to let {name} join: {cause}. {remedy}")
 }

@@ -121,7 +121,15 @@ impl Directory {
     fn is_named_by(&self, pid: u32) -> Option<bool> {
         let data = argument(pid, "--data")?;
         let path = fs::read_link(format!("/proc/{pid}/cwd")).ok()?.join(data);
-        Some(resolved(&path).ok()? == self.path)
+        Some(resolved(&path).ok()? == self.path && !self.is_other_for(pid))
+    }
+
+    /// Returns whether the process has another directory at this path, as in a container.
+    fn is_other_for(&self, pid: u32) -> bool {
+        let theirs =
+            Path::new(&format!("/proc/{pid}/root")).join(self.path.strip_prefix("/").unwrap_or(&self.path));
+        let file = |path: &Path| fs::metadata(path).ok().map(|file| (file.st_dev(), file.st_ino()));
+        file(&theirs).is_some_and(|theirs| Some(theirs) != file(&self.path))
     }
 }
 

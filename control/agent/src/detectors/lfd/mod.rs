@@ -446,7 +446,8 @@ impl Lfd {
 
     fn kill_if_hung_in_node(&mut self) {
         if let (Some(node), Some(process)) = (&mut self.in_node, &self.process)
-            && self.replica.is_some()
+            // A server that still replays its log may be slow to answer.
+            && (self.replica.is_some() || process.is_adopted() && self.accrual.is_none())
             && !self.supervisor.held()
             && node.is_hung_after(self.args.heartbeat)
         {

@@ -86,6 +86,10 @@ impl Process {
         self.pid
     }
 
+    pub(super) fn is_adopted(&self) -> bool {
+        matches!(self.end, End::Adopted(_))
+    }
+
     /// Waits until the process exits. Cancel safe.
     pub(super) async fn ended(&mut self) -> Ended {
         match &mut self.end {
