@@ -23,6 +23,7 @@ mod losses;
 mod manager;
 mod membership;
 mod mistakes;
+mod node;
 mod operations;
 mod package;
 mod passive;

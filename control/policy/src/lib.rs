@@ -9,7 +9,7 @@
 //! - [`hashes`] describes how the state hashes of servers differ.
 //!
 //! This crate does no IO and uses no clock, randomness, processes or Raft. The detectors and the
-//! replication manager in the crate `quorate` observe the cluster, pass their observations and the
+//! replication manager in `quorate-agent` observe the cluster, pass their observations and the
 //! time to this crate, and execute its decisions.
 //!
 //! # Example

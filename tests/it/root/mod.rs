@@ -4,6 +4,7 @@
 mod disk_full;
 mod init;
 mod log_disk;
+mod nodes;
 mod partitions;
 mod secured;
 mod volumes;

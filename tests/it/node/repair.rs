@@ -1,0 +1,88 @@
+//! Three nodes repair their cluster without a command.
+
+use std::fs;
+
+use rustix::process::Signal;
+
+use super::machine::{Machine, named};
+use crate::support::cli::run;
+use crate::support::until;
+
+const ALL: [&str; 3] = ["A", "B", "C"];
+
+#[tokio::test]
+async fn nodes_relaunch_without_a_primary_follow_a_move_and_take_a_wiped_first_node_back() {
+    let mut a = Machine::first("A").await;
+    let (mut b, mut c) = (Machine::new("B"), Machine::new("C"));
+    b.spawn(b.join_command(&a, &a.token()));
+    c.spawn(c.join_command(&a, &a.token()));
+    for machine in [&a, &b, &c] {
+        machine.until_settled(&ALL).await;
+    }
+    until("exactly one manager acts", async || {
+        let mut standing_by = 0;
+        for machine in [&a, &b, &c] {
+            let explained = machine.admin(&["rm", "explain"]).await;
+            if explained.code != 0 {
+                return Err(explained.stderr);
+            }
+            standing_by += usize::from(explained.stdout.contains("stands by"));
+        }
+        (standing_by == 2).then_some(()).ok_or(format!("{standing_by} stand by"))
+    })
+    .await;
+
+    // No manager acts now, because there is no primary.
+    for machine in [&a, &b, &c] {
+        machine.kill_server();
+    }
+    a.until_settled(&ALL).await;
+
+    assert_eq!(c.stop(Signal::TERM).await, Some(0));
+    assert_eq!(c.server(), None);
+    let moved = Machine::new("unused");
+    let mut command = c.command(&["--host", "localhost"]);
+    command.args(moved.port_flags());
+    c.spawn(command);
+    let url = format!("https://localhost:{}", moved.ports[2].number);
+    b.until_status("B watches C at its new address", |status| {
+        named(&status["view"]["members"], "C")["lfd_url"] == *url
+    })
+    .await;
+    let before = b.until_settled(&ALL).await;
+
+    let printed = until("a new token", async || {
+        let run = b.admin(&["node", "token"]).await;
+        if run.code == 0 { Ok(run.stdout) } else { Err(run.stderr) }
+    });
+    let token = a.data.with_file_name("join.token");
+    fs::write(&token, printed.await.split(' ').nth(1).expect("`echo TOKEN`")).expect("a file");
+    a.stop(Signal::TERM).await;
+    fs::remove_dir_all(&a.data).expect("the directory");
+    assert_eq!(run(a.command(&[])).await.code, 2, "a wiped first node creates no cluster");
+    a.spawn(a.join_command(&b, &token));
+    let old = &named(&before["servers"], "A")["node_id"];
+    b.until_status("the old replica is gone", |status| {
+        status["servers"].as_array().is_some_and(|all| all.iter().all(|server| server["node_id"] != *old))
+    })
+    .await;
+    let after = a.until_settled(&ALL).await;
+    assert_eq!(after["cluster_id"], before["cluster_id"]);
+
+    // Alone, and with its server held down, a node still knows whom to watch.
+    for machine in [&mut a, &mut b, &mut c] {
+        machine.stop(Signal::TERM).await;
+    }
+    fs::write(b.data.join("held"), "").expect("the mark");
+    b.start(&[]);
+    until("B sees the others dead", async || {
+        let view = b.client().get(format!("https://{}/v1/view", b.ports[3].address())).send().await;
+        let view: serde_json::Value =
+            view.map_err(|error| error.to_string())?.json().await.map_err(|error| error.to_string())?;
+        ALL.iter()
+            .all(|name| named(&view["members"], name)["state"] == "dead")
+            .then_some(())
+            .ok_or(view.to_string())
+    })
+    .await;
+}
