@@ -99,7 +99,7 @@ as_client() {
     quorate client --servers 10.0.0.1:8001,10.0.0.2:8001,10.0.0.3:8001,10.0.0.4:8001 --ca ca.pem \
         --token-file web.token --timeout 60s "$@"
 }
-keep_adding() { until [[ -e stop ]]; do say "add 1" && sleep 0.02; done | as_client --counter "$1"; }
+keep_adding() { until [[ -e stop ]]; do say "add 1" && sleep 0.02; done | as_client console --counter "$1"; }
 has_answers() { (($(wc -l <"$1") >= $2)); }
 
 # Waits until each client has five more answers.
