@@ -2,7 +2,7 @@
 # Kills servers of a cluster in active mode, where any server serves clients. S2 is killed and
 # recovers, then S2 and S3 are killed, and the last server continues to work.
 #
-# Exit codes: 0 passed, 1 failed. Has the same requirements as cluster.sh, and uses the same ports.
+# Exit codes: 0 passed, 1 failed. Needs curl, and the default ports of `quorate dev`.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."

@@ -3,7 +3,7 @@
 # killed, and the clients find the new one. The old primary returns as a backup. Then both backups
 # are killed, and the last server continues to work.
 #
-# Exit codes: 0 passed, 1 failed. Has the same requirements as cluster.sh, and uses the same ports.
+# Exit codes: 0 passed, 1 failed. Needs curl, and the default ports of `quorate dev`.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
