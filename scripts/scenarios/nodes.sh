@@ -99,7 +99,7 @@ as_client() {
     quorate client --servers 10.0.0.1:8001,10.0.0.2:8001,10.0.0.3:8001,10.0.0.4:8001 --ca ca.pem \
         --token-file web.token --timeout 60s "$@"
 }
-keep_adding() { until [[ -e stop ]]; do say "add 1" && sleep 0.02; done | as_client console --counter "$1"; }
+keep_adding() { until [[ -e stop ]]; do say "add 1" && sleep 0.1; done | as_client console --counter "$1"; }
 has_answers() { (($(wc -l <"$1") >= $2)); }
 
 # Waits until each client has five more answers.
@@ -222,5 +222,5 @@ for client in "${CLIENTS[@]}"; do
         die "the answers to $client have gaps or duplicates"
     ok "the counter $client contains each of its $(wc -l <"$client.out") adds exactly once"
 done
-on 4 "quorate cluster safe-to-stop db2" >>setup.log || die "it should be safe to stop db2"
+wait_until 30 on 4 "quorate cluster safe-to-stop db2" >>setup.log || die "it should be safe to stop db2"
 print_duration

@@ -84,7 +84,7 @@ async fn moves(secured: bool) {
         Separate::start(&line, &flags)
     };
     let mut lfds = vec![lfd(first)];
-    post(format!("{}/v1/counter/add", urls[0]), json!({"name": "n", "amount": 7})).await;
+    let added = post(format!("{}/v1/counter/add", urls[0]), json!({"name": "n", "amount": 7})).await;
     let mut access = vec![format!("--servers={}", urls[0])];
     if secured {
         access.push(format!("--ca={}", first.data.join("ca.pem").display()));
@@ -98,6 +98,8 @@ async fn moves(secured: bool) {
     }
     lfds.extend(machines[1..].iter().map(lfd));
     until_settled(&urls[0]).await;
+    // The manager uses the certificate of S1, so it must not remove S1 during a slow restart.
+    admin("cluster set stabilization 60s").await.expect(0);
     let before = http.json(&format!("{}/v1/cluster", urls[0])).await.expect("the status");
 
     for (machine, lfd) in machines.iter_mut().zip(lfds) {
@@ -123,7 +125,7 @@ async fn moves(secured: bool) {
     }
     let value =
         until("a read", async || http.json(&format!("{}/v1/counter/get?name=n", urls[2])).await).await;
-    assert_eq!(value["value"], 7);
+    assert_eq!(value["value"].as_i64(), Some(added["value"].as_i64().expect("the value after the add")));
 }
 
 #[tokio::test]

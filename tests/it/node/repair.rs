@@ -70,7 +70,8 @@ async fn nodes_relaunch_without_a_primary_follow_a_move_and_take_a_wiped_first_n
     assert_eq!(after["cluster_id"], before["cluster_id"]);
 
     // Alone, and with its server held down, a node still knows whom to watch.
-    for machine in [&mut a, &mut b, &mut c] {
+    b.until_settled(&ALL).await;
+    for machine in [&mut b, &mut a, &mut c] {
         machine.stop(Signal::TERM).await;
     }
     fs::write(b.data.join("held"), "").expect("the mark");

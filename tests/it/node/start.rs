@@ -163,7 +163,8 @@ async fn a_node_adopts_holds_and_stops_its_server_and_notifies_systemd() {
     notified("READY=1").await;
     assert_eq!(machine.server(), Some(server), "the new node has adopted it");
 
-    assert_eq!(http.post(&machine.lfd("stop"), &json!({})).await.expect("an answer").status, 200);
+    let stopped = machine.client().post(machine.lfd("stop")).json(&json!({})).send().await;
+    assert_eq!(stopped.expect("an answer").status(), 200);
     until("the server has ended", async || machine.server().map_or(Ok(()), |pid| Err(format!("{pid:?}"))))
         .await;
     assert_eq!(machine.stop(Signal::TERM).await, Some(0));
