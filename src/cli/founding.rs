@@ -15,7 +15,7 @@ use quorate_storage::node_disk;
 use quorate_text::shell;
 use quorate_tls::{JoinToken, Secret};
 
-use super::cluster::open_keys;
+use super::authority::open_keys;
 use super::connect::runtime;
 use super::handover::write_for_owner;
 use super::identity::IdentityFlags;

@@ -6,6 +6,7 @@
 mod addresses;
 mod admin;
 mod allow;
+mod authority;
 mod backup;
 mod bench;
 mod chat;

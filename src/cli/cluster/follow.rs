@@ -22,7 +22,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// After this time without a command, check that the server is not cut off from the others.
 const QUIET: Duration = Duration::from_secs(2);
 /// Minimum widths of [`LOG_COLUMNS`]. Later rows are unknown, so a table cannot measure them.
-const WIDTHS: [usize; 6] = [8, 23, 12, 12, 8, 0];
+const WIDTHS: [usize; 6] = [8, 23, 20, 12, 8, 0];
 
 /// Begins at the revision `from`, or with the newest `limit` commands.
 pub(super) async fn run(mut live: Live<'_>, from: Option<u64>, limit: u32) -> Result<(), CliError> {

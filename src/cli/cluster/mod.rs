@@ -11,19 +11,17 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValue, StringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use quorate_api::authority::Step;
 use quorate_api::cluster::Snapshot;
 use quorate_client::{Client, Error, MembershipChange};
 use quorate_machine::Registry;
 use quorate_machine::Settings;
-use quorate_storage::fence::AUTHORITY;
-use quorate_tls::{Keyring, show_fingerprint};
 use serde_json::Value;
 
 use super::admin::AdminFlags;
+use super::authority;
 use super::connect::{Connection, runtime};
 use super::founding::{self, InitFlags, RestoreFlags};
-use super::output::{CliError, Exit, Output, Printed};
+use super::output::{CliError, Exit, Printed};
 use super::sessions::SessionsAction;
 use super::status;
 use super::terminal::cell;
@@ -204,48 +202,6 @@ enum CaAction {
     },
 }
 
-/// Reads the keys of the server whose data directory is `data`.
-pub(super) fn open_keys(data: &Path) -> Result<Keyring, CliError> {
-    Keyring::open(data).map_err(CliError::failed)?.ok_or_else(|| {
-        let (data, file) = (data.display(), quorate_tls::FILE);
-        CliError::failed(format!(
-            "there is no file {data}/{file}, so no server of a secured cluster uses this directory"
-        ))
-    })
-}
-
-/// Prints the authority of the server whose data directory is `data`.
-fn show_authority(data: Option<PathBuf>, config: &Config) -> Result<(), CliError> {
-    let data = config.require("data", data, config::path)?;
-    let keyring = open_keys(&data)?;
-    Output::line(&show_fingerprint(&keyring.fingerprint()))?;
-    let (subject, expires) = (keyring.subject(), keyring.expires().as_secs() * 1000);
-    Output::note(&format!(
-        "the certificate of {} is valid until {} UTC; the server renews it. Clients need a copy of \
-         {}/{AUTHORITY} (--ca)",
-        subject.name,
-        status::utc(expires),
-        data.display()
-    ));
-    Ok(())
-}
-
-/// Replaces the authority, or finishes that.
-async fn replace_authority(client: &Client, finish: bool) -> Result<Printed, Error> {
-    let (step, note) = match finish {
-        false => (
-            Step::Begin,
-            "the servers have new certificates, and still trust the earlier authority. Give all clients the \
-             new ca.pem from a server's data directory, and run `quorate login` with it. After two \
-             minutes, run `quorate cluster ca rotate --finish`",
-        ),
-        true => (Step::Finish, "the earlier authority is no longer trusted"),
-    };
-    let reply = client.replace_authority(step).await?;
-    let hash = show_fingerprint(&reply.authority.0);
-    Ok(Printed { note: Some(note.to_owned()), ..Printed::new(hash, reply.body) })
-}
-
 /// Offers the known settings for completion and in the help. Accepts other names, too, because the
 /// cluster may have a newer version.
 #[derive(Debug, Clone)]
@@ -297,7 +253,7 @@ pub(crate) fn run(
     let server = || Config::load(file, "server");
     let config = || Config::load(file, "cluster");
     match arguments.action {
-        ClusterAction::Ca(CaAction::Show { data }) => show_authority(data, &server()?)?,
+        ClusterAction::Ca(CaAction::Show { data }) => authority::show(data, &server()?)?,
         ClusterAction::Init(flags) => founding::init(flags, &server()?, registry)?,
         ClusterAction::Restore(flags) => founding::restore(flags, &server()?, registry)?,
         ClusterAction::SafeToStop { name } => {
@@ -371,7 +327,7 @@ async fn perform(client: &Client, action: &ClusterAction) -> Result<Printed, Err
         | ClusterAction::Restore(_)
         | ClusterAction::SafeToStop { .. }
         | ClusterAction::Ca(CaAction::Show { .. }) => Ok(Printed::new(String::new(), String::new())),
-        ClusterAction::Ca(CaAction::Rotate { finish }) => replace_authority(client, *finish).await,
+        ClusterAction::Ca(CaAction::Rotate { finish }) => authority::replace(client, *finish).await,
         ClusterAction::Status { .. } => {
             let reply = client.cluster().await?;
             Ok(Printed::new(status::render(&reply), reply.body))

@@ -9,7 +9,7 @@ use quorate_client::Client;
 use quorate_machine::access::Grant;
 use quorate_tls::Secret;
 
-use crate::cli::cluster::open_keys;
+use crate::cli::authority::open_keys;
 use crate::cli::connect::{runtime, servers_or_default};
 use crate::cli::output::{CliError, Exit, Output};
 use crate::config::{self, Config};
