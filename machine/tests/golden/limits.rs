@@ -2,8 +2,11 @@
 
 use quorate_machine::access::{AccessCommand, Authority};
 use quorate_machine::delta::{ACCESS_SERVICE, Author, Command, DeltaResult, SYSTEM_SERVICE, encode_entry};
+use quorate_machine::detectors::{Addresses, Update};
 use quorate_machine::versions::{FIRST_RELEASE, Versions};
-use quorate_machine::{MAX_SESSIONS, Machine, RESERVED_SESSIONS, Reader, Registry, SystemCommand};
+use quorate_machine::{
+    MAX_SESSIONS, Machine, RESERVED_SESSIONS, Reader, Registry, Succession, SystemCommand,
+};
 use quorate_service::tables::{MemRows, Rows as _};
 use quorate_service::{Context, QueryContext, Refusal, Service, Table, Tables, View, codec};
 use quorate_testing::Replicas;
@@ -60,6 +63,7 @@ fn registry() -> Registry {
 fn first_release() -> Versions {
     let mut versions = Versions { cluster: FIRST_RELEASE, ..registry().versions().clone() };
     versions.services.entry(ACCESS_SERVICE.to_owned()).and_modify(|access| access.commands = 9);
+    versions.services.entry(SYSTEM_SERVICE.to_owned()).and_modify(|system| system.commands = 9);
     versions
 }
 
@@ -244,6 +248,20 @@ fn a_join_token_ends_with_its_creator_and_with_the_authority() {
             replicas.reopen();
         }
     }
+}
+
+#[test]
+fn the_addresses_of_detectors_need_version_3_and_end_with_their_cluster() {
+    let addresses = Addresses { lfd: "l".to_owned(), gfd: "g".to_owned(), rm: "r".to_owned() };
+    let publish = system(SystemCommand::SetDetectors(Update { node_id: 1, addresses, removed: Vec::new() }));
+    let mut rows = MemRows::default();
+    let mut machine = Machine::new(registry(), &rows, 0, 0).unwrap();
+    for (first, count) in [(system(SystemCommand::Finalize(first_release())), 0), (finalize(), 1)] {
+        machine.apply(&mut rows, &encode_entry(0, &[first, publish.clone()])).unwrap();
+        assert_eq!(machine.reader(&rows).detectors().unwrap().len(), count);
+    }
+    machine.succeed(&mut rows, Succession::default(), 0).unwrap();
+    assert!(machine.reader(&rows).detectors().unwrap().is_empty());
 }
 
 #[test]
