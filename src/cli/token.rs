@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use quorate_api::problem::code;
 use quorate_api::tokens::{Hash, JoinToken as Listed, TokenChange, Tokens};
-use quorate_client::{Client, Reply};
+use quorate_client::Client;
 use quorate_machine::access::{Grant, join_token_name};
 use quorate_tls::{JoinToken, Secret};
 use serde_json::{Value, json};
@@ -193,11 +193,13 @@ fn with_token(token: &str, body: &str) -> Printed {
     Printed::new(token.to_owned(), body.to_string())
 }
 
-fn render(tokens: &Reply<Tokens>, joins: &[Listed]) -> String {
+fn render(tokens: &Tokens, joins: &[Listed]) -> String {
     let mut rows = table(&["name", "created", "expires", "permissions"]);
     for token in &tokens.tokens {
         let expires = token.expires_ms.map_or_else(|| "never".to_owned(), utc);
-        rows.add_row([cell(&token.name), utc(token.created_ms), expires, cell(&token.allow.join(" "))]);
+        // The first token is older than the first logged time.
+        let created = if token.created_ms == 0 { "-".to_owned() } else { utc(token.created_ms) };
+        rows.add_row([cell(&token.name), created, expires, cell(&token.allow.join(" "))]);
     }
     for join in joins {
         let by = join.created_by.as_ref().map(|name| format!(", created by {name}")).unwrap_or_default();
@@ -205,4 +207,19 @@ fn render(tokens: &Reply<Tokens>, joins: &[Listed]) -> String {
         rows.add_row([cell(&join.name), "-".to_owned(), utc(join.expires_ms), cell(&permits)]);
     }
     trimmed(&rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_api::tokens::Token;
+
+    use super::*;
+
+    #[test]
+    fn the_first_token_was_not_created_in_1970() {
+        let list =
+            |created_ms| render(&Tokens { tokens: vec![Token { created_ms, ..Token::default() }] }, &[]);
+        assert!(!list(0).contains("1970"));
+        assert!(list(1_000_000_000_000).contains("2001-09-09"));
+    }
 }
