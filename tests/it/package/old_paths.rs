@@ -28,7 +28,7 @@ fn runs(gfd: GfdArgs, lfd: LfdArgs, rm: RmArgs) -> Result<(), DetectorError> {
     }
     quorate::detectors::run(sendable(quorate::detectors::gfd::run(gfd)))?;
     quorate::detectors::run(sendable(quorate::detectors::lfd::run(lfd)))?;
-    quorate::detectors::run(sendable(quorate::manager::run(rm)))
+    quorate::detectors::run(quorate::manager::run(rm))
 }
 
 fn traits(all: (GfdArgs, LfdArgs, RmArgs, Transcript)) -> impl Debug + Clone + Send + Sync + Unpin {
