@@ -67,7 +67,7 @@ pid_of() {
     local pid words
     for pid in $(ip netns pids "machine$1"); do
         { mapfile -d '' words <"/proc/$pid/cmdline"; } 2>/dev/null || continue
-        [[ ${words[0]:-} == *quorate && ${words[1]:-} == "$2" ]] && say "$pid" && return
+        [[ ${words[1]:-} == "$2" ]] && say "$pid" && return
     done
     return 1
 }
