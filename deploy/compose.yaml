@@ -19,6 +19,7 @@ x-node: &node
 services:
   # Creates the cluster on node1's volume, and shares the join token. The token file also records
   # that the cluster exists, so node1 cannot start a second cluster after it has lost its volume.
+  # It needs --bind because the name node1 does not resolve in this container.
   init:
     image: quorate
     pull_policy: never

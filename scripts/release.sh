@@ -4,7 +4,7 @@
 # Usage: scripts/release.sh [--allow-dirty]
 #
 # Replaces the directory release-files in target/ (or CARGO_TARGET_DIR):
-#   quorate-VERSION-PLATFORM.tar.gz  stripped binary, completions, man pages, licences and deploy/
+#   quorate-VERSION-PLATFORM.tar.gz  stripped binary, completions, man pages, licences, book and deploy/
 #   quorate_VERSION-1_ARCH.deb       the same for Debian and Ubuntu, with the user and the units
 #   *.crate                          all crates that can be published; cargo checks that they build
 #   SHA256SUMS                       checksums of these files
@@ -47,7 +47,7 @@ name=quorate-$version-$(rustc --print host-tuple)
 # bin/ and share/ have the layout of /usr/local.
 install -D "$binary" "$out/$name/bin/quorate"
 write_share "$binary" "$out/$name/share"
-cp -r LICENSE-APACHE LICENSE-MIT README.md CHANGELOG.md deploy "$out/$name"
+cp -r --parents LICENSE-APACHE LICENSE-MIT README.md CHANGELOG.md deploy docs/book/src "$out/$name"
 # The same files give the same archive, whatever the user, the umask and the time.
 tar --create --directory "$out" --sort=name --owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX \
     --mtime="@$(git log -1 --format=%ct)" "$name" | gzip -9 --no-name >"$out/$name.tar.gz"
@@ -62,7 +62,7 @@ fi
 
 step "crates"
 rm -f "$CARGO_TARGET_DIR"/package/*.crate
-# --workspace includes the crates with `publish = false`.
+# --workspace includes the crates with `publish = false`. --no-metadata: there is no public URL yet.
 cargo package --locked --no-metadata --workspace --exclude quorate-testkit --exclude tickets "$@"
 cp "$CARGO_TARGET_DIR"/package/*.crate "$out"
 
