@@ -99,7 +99,18 @@ as_client() {
     quorate client --servers 10.0.0.1:8001,10.0.0.2:8001,10.0.0.3:8001,10.0.0.4:8001 --ca ca.pem \
         --token-file web.token --timeout 60s "$@"
 }
-keep_adding() { until [[ -e stop ]]; do say "add 1" && sleep 0.1; done | as_client console --counter "$1"; }
+
+# keep_adding COUNTER: adds 1 again and again, each time after the answer, and prints the answers.
+keep_adding() {
+    local value
+    coproc CONSOLE { as_client console --counter "$1"; }
+    until [[ -e stop ]]; do
+        say "add 1" >&"${CONSOLE[1]}"
+        read -r -t 90 value <&"${CONSOLE[0]}" || return
+        say "$value"
+        sleep 0.02
+    done
+}
 has_answers() { (($(wc -l <"$1") >= $2)); }
 
 # Waits until each client has five more answers.

@@ -11,6 +11,21 @@ use serde::{Deserialize, Serialize};
 const MAX_HOST: usize = 253;
 /// Maximum length of a server's name.
 const MAX_NAME: usize = 64;
+/// Names that installers and disk images give to every machine.
+const STOCK_NAMES: [&str; 12] = [
+    "almalinux",
+    "alpine",
+    "archlinux",
+    "centos",
+    "debian",
+    "fedora",
+    "localhost",
+    "nixos",
+    "raspberrypi",
+    "rocky",
+    "ubuntu",
+    "vagrant",
+];
 
 /// An IP address or a DNS name at which other machines can reach this one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -227,6 +242,11 @@ pub(crate) fn machine_name() -> String {
     valid_name(&std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default())
 }
 
+/// Returns whether other machines probably have this name, too.
+pub(crate) fn is_stock_name(name: &str) -> bool {
+    STOCK_NAMES.contains(&name.split('.').next().unwrap_or(name))
+}
+
 /// Replaces the characters that a server's name cannot have.
 fn valid_name(text: &str) -> String {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"._".contains(c));
@@ -277,6 +297,9 @@ mod tests {
         assert_eq!(valid_name("db-1.example\n"), "db-1.example");
         assert_eq!(valid_name("-Jörg's PC"), "J-rg-s-PC");
         assert_eq!(valid_name("\n"), "node");
+        assert!(
+            is_stock_name("ubuntu") && is_stock_name("localhost.localdomain") && !is_stock_name("ubuntu2")
+        );
         let at = |host: &str, port| Addresses {
             host: host.parse().unwrap(),
             bind: unspecified(true),

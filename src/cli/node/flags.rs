@@ -28,7 +28,7 @@ pub(super) struct MachineFlags {
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Name of the node: 1 to 64 letters, digits, '-', '_' or '.' [default: the machine's name, with
-    /// its address if a live node has that name]
+    /// its address if others may have that name]
     #[arg(long)]
     name: Option<String>,
     /// Address to listen on [default: --host if it is an IP address, otherwise all addresses]

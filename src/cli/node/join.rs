@@ -13,6 +13,7 @@ use quorate_tls::JoinToken;
 use super::{program, unusable};
 use crate::cli::connect::runtime;
 use crate::cli::output::{CliError, Output};
+use crate::node::addresses::{is_stock_name, machine_name};
 use crate::node::handshake::until_mismatch;
 use crate::node::store::{Settings, Store};
 use crate::server::ServerError;
@@ -87,8 +88,9 @@ impl Joining<'_> {
         // An interrupted join may have left a certificate, which has the name, and replaces the token.
         let has_keys = self.data.join(quorate_tls::FILE).exists();
         self.may_rename &= !has_keys;
-        // On a loopback address, all nodes have the same machine's name.
-        if settings.addresses.bind.is_loopback() {
+        // The cluster refuses only the name of a live member, so a name that is probably shared gets
+        // the address at once. On a loopback address, all nodes are on one machine.
+        if settings.addresses.bind.is_loopback() || is_stock_name(&settings.name) {
             self.rename(settings);
         }
         let (token, peers) = (self.token.clone().filter(|_| !has_keys), settings.join.clone());
@@ -136,7 +138,7 @@ impl Joining<'_> {
     fn rename(&mut self, settings: &mut Settings) -> bool {
         let renames = std::mem::take(&mut self.may_rename);
         if renames {
-            settings.name = settings.addresses.distinct(&crate::node::addresses::machine_name());
+            settings.name = settings.addresses.distinct(&machine_name());
         }
         renames
     }

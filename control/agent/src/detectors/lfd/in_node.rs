@@ -2,7 +2,7 @@
 //! without a manager, kills a server that hangs, and gives up on one that cannot run.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_storage::fence::NODE;
 use tokio::sync::watch;
@@ -11,6 +11,9 @@ use crate::detectors::DetectorError;
 
 /// A node kills its server after this time without an answer. A kill loses no acknowledged command.
 const HUNG: Duration = Duration::from_secs(60);
+/// A failure within this time after the node's start counts as a failure to start. The cluster may
+/// refuse a server after it has opened its data, for example because another one has its name.
+const STARTING: Duration = Duration::from_secs(30);
 /// The exit codes of a server that has failed for a reason without a code of its own, or has wrong
 /// settings.
 const CANNOT_START: [i32; 2] = [1, 2];
@@ -34,7 +37,7 @@ pub enum NodeError {
     /// A detector or the manager has failed.
     #[error(transparent)]
     Detector(#[from] DetectorError),
-    /// The server has exited with this code before it had opened its data.
+    /// The server has exited with this code at the start of the node.
     #[error("the server cannot start (exit code {0}). Its error above names the cause")]
     ServerFailed(i32),
     /// The data directory was deleted, replaced or unmounted.
@@ -48,13 +51,21 @@ pub(crate) struct InNode {
     stage: watch::Sender<Stage>,
     /// Whether a server has opened its data since the node started.
     has_run: bool,
+    /// The end of the time [`STARTING`].
+    starting_until: Instant,
     /// The heartbeat intervals since the last answer. A node that is paused itself counts none.
     silence: Duration,
 }
 
 impl InNode {
     pub(crate) fn new(relaunch: watch::Receiver<bool>, stage: watch::Sender<Stage>) -> Self {
-        Self { relaunch, stage, has_run: false, silence: Duration::ZERO }
+        Self {
+            relaunch,
+            stage,
+            has_run: false,
+            starting_until: Instant::now() + STARTING,
+            silence: Duration::ZERO,
+        }
     }
 
     pub(super) fn may_relaunch(&self) -> bool {
@@ -91,7 +102,8 @@ impl InNode {
         if code == Some(DIRECTORY_LOST) || matches!(data.join(NODE).try_exists(), Ok(false)) {
             return Some(NodeError::DirectoryLost);
         }
-        code.filter(|code| !self.has_run && CANNOT_START.contains(code)).map(NodeError::ServerFailed)
+        let is_starting = !self.has_run || Instant::now() < self.starting_until;
+        code.filter(|code| is_starting && CANNOT_START.contains(code)).map(NodeError::ServerFailed)
     }
 }
 
@@ -124,6 +136,9 @@ mod tests {
         // Killed, fenced, or with a full disk.
         assert!([None, Some(4), Some(5)].into_iter().all(|code| node.gives_up(code, data).is_none()));
         node.turned(true, false);
+        node.starting_until = Instant::now() + HUNG * 60;
+        assert!(matches!(node.gives_up(Some(1), data), Some(NodeError::ServerFailed(1))));
+        node.starting_until = Instant::now();
         assert!(node.gives_up(Some(1), data).is_none());
         assert!(matches!(node.gives_up(Some(7), data), Some(NodeError::DirectoryLost)));
     }
