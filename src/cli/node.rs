@@ -86,6 +86,10 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
         |settings: &Settings| Parts::new(settings, &data, is_secured, flags.log_level.as_deref(), file);
     super::role_log(&parts(&settings)?.server.log_level)?;
 
+    let token = match token {
+        Some(token) if has_joined => join::check_same_cluster(token, &data, &settings.join)?,
+        token => token,
+    };
     let _lock = lock(&data)?;
     let ports = settings.addresses.ports;
     // The server of a node that was killed still has its ports.

@@ -1,5 +1,5 @@
-//! Notices that a join cannot succeed because its TLS handshake fails. A joining server retries such a
-//! failure for ever, as if the other side were down.
+//! Checks a join token against the servers at `--join`, by a TLS handshake alone. A joining server would
+//! retry a failed handshake for ever, and a server that has joined ignores the token.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_tls::rustls::pki_types::ServerName;
 use quorate_tls::rustls::time_provider::{DefaultTimeProvider, TimeProvider};
-use quorate_tls::{JoinToken, joining_config};
+use quorate_tls::{JoinToken, joining_config, subject_of};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
@@ -19,15 +19,10 @@ const PAUSE: Duration = Duration::from_secs(3);
 /// Waits until some of `peers` answer, but none completes a handshake with the CA that the token names.
 /// Returns the address of one of them, with the cause. It never sends the token's secret.
 pub(crate) async fn until_mismatch(token: Option<JoinToken>, peers: &[String]) -> String {
-    let time: Arc<dyn TimeProvider> = Arc::new(DefaultTimeProvider);
-    let Some(config) = token.and_then(|token| joining_config(token.authority, &time).ok()) else {
-        return std::future::pending().await;
-    };
-    let connector = TlsConnector::from(config);
+    let Some(connector) = token.as_ref().and_then(connector) else { return std::future::pending().await };
     loop {
         sleep(PAUSE).await;
-        let checks = join_all(peers.iter().map(|peer| timeout(PAUSE, shake_hands(&connector, peer)))).await;
-        let answers: Vec<_> = checks.into_iter().filter_map(|check| check.ok().flatten()).collect();
+        let answers = ask_all(&connector, peers).await;
         if answers.iter().all(Result::is_err)
             && let Some(Err(cause)) = answers.into_iter().next()
         {
@@ -36,12 +31,28 @@ pub(crate) async fn until_mismatch(token: Option<JoinToken>, peers: &[String]) -
     }
 }
 
-/// Returns `None` if the peer does not answer.
-async fn shake_hands(connector: &TlsConnector, peer: &str) -> Option<Result<(), String>> {
+/// Returns the id of the token's cluster, if one of `peers` belongs to it and answers.
+pub(crate) async fn cluster_of(token: &JoinToken, peers: &[String]) -> Option<String> {
+    ask_all(&connector(token)?, peers).await.into_iter().find_map(Result::ok)
+}
+
+fn connector(token: &JoinToken) -> Option<TlsConnector> {
+    let time: Arc<dyn TimeProvider> = Arc::new(DefaultTimeProvider);
+    joining_config(token.authority, &time).ok().map(TlsConnector::from)
+}
+
+/// Returns the results of the peers that answer in time.
+async fn ask_all(connector: &TlsConnector, peers: &[String]) -> Vec<Result<String, String>> {
+    let checks = join_all(peers.iter().map(|peer| timeout(PAUSE, shake_hands(connector, peer)))).await;
+    checks.into_iter().filter_map(|check| check.ok().flatten()).collect()
+}
+
+/// Returns the peer's cluster id, or why the handshake failed; `None` if the peer does not answer.
+async fn shake_hands(connector: &TlsConnector, peer: &str) -> Option<Result<String, String>> {
     let stream = TcpStream::connect(peer).await.ok()?;
     // The certificates of a cluster are valid at any address.
     match connector.connect(ServerName::from(IpAddr::from(Ipv4Addr::UNSPECIFIED)), stream).await {
-        Ok(_) => Some(Ok(())),
+        Ok(stream) => Some(Ok(subject_of(stream.get_ref().1.peer_certificates()?)?.cluster)),
         Err(error) => quorate_tls::cause(&error).map(|cause| Err(format!("the server at {peer}: {cause}"))),
     }
 }

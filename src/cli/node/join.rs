@@ -7,14 +7,15 @@ use std::path::Path;
 use quorate_agent::process::signals::Signals;
 use quorate_cluster::node::{JoinError, StartError};
 use quorate_machine::Registry;
+use quorate_storage::identity::Identity;
 use quorate_text::Line;
-use quorate_tls::JoinToken;
+use quorate_tls::{JoinToken, Keyring};
 
 use super::{program, unusable};
 use crate::cli::connect::runtime;
 use crate::cli::output::{CliError, Output};
 use crate::node::addresses::{is_stock_name, machine_name};
-use crate::node::handshake::until_mismatch;
+use crate::node::handshake::{cluster_of, until_mismatch};
 use crate::node::store::{Settings, Store};
 use crate::server::ServerError;
 use crate::server::args::ServerArgs;
@@ -51,6 +52,39 @@ fn read_stdin() -> io::Result<String> {
         }
     }
     Ok(String::new())
+}
+
+/// Checks the token of a node that has joined already, and returns it if it is of the node's cluster.
+/// Otherwise the join command would start the cluster that `data` holds, without a word.
+pub(super) fn check_same_cluster(
+    token: JoinToken,
+    data: &Path,
+    peers: &[String],
+) -> Result<Option<JoinToken>, CliError> {
+    let keyring = Keyring::open(data).ok().flatten();
+    if keyring.is_some_and(|keyring| keyring.fingerprint() == token.authority) {
+        return Ok(Some(token));
+    }
+    // The cluster may have replaced its CA, so only a server knows whose token it is.
+    let own = Identity::read(data).ok().flatten();
+    match (runtime()?.block_on(cluster_of(&token, peers)), own) {
+        (Some(wanted), Some(own)) if wanted != own.cluster_id => Err(CliError::usage(format!(
+            "{} holds {} of cluster {}, but the token is for cluster {wanted}, so nothing was changed. To join \
+             that cluster, stop this node and move its directory away, or name an empty one with --data",
+            data.display(),
+            own.name,
+            own.cluster_id
+        ))),
+        (Some(_), _) => Ok(Some(token)),
+        (None, _) => {
+            tracing::warn!(
+                dir = %data.display(),
+                hint = "to join another cluster, use an empty directory",
+                "ignoring the join token: this node has joined already, and the token names another CA"
+            );
+            Ok(None)
+        }
+    }
 }
 
 /// Says how a cluster gets five voters.

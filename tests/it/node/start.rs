@@ -94,6 +94,14 @@ async fn the_printed_command_joins_after_a_refusal_and_an_interruption_and_can_b
         "the token does not fit the server at",
     );
 
+    // Somebody has run `init` on a machine that was to join.
+    until("the join command is refused there", async || {
+        let attempt = run(pasted(&foreign, "--no-start")).await;
+        let is_refused = attempt.code == 2 && attempt.stderr.contains("holds X of cluster");
+        is_refused.then_some(()).ok_or(format!("{attempt:?}"))
+    })
+    .await;
+
     let joined = run(pasted(&second, "--name B --witness --no-start")).await.expect(0);
     assert!(joined.stderr.contains("the node B is set up"), "{joined:?}");
     // As a service would: the same command at each start, although the token is gone.
