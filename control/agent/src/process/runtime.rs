@@ -9,7 +9,7 @@ use tokio::runtime::Builder;
 /// How long the program waits for blocking work whose result nobody needs any more.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// A runtime that waits at most [`GRACE`] for blocking work when it is dropped.
+/// A runtime that waits at most a second for blocking work when it is dropped.
 ///
 /// Tokio's own runtime waits for all of it. That includes lookups of host
 /// names, which cannot be cancelled, and which take many seconds if the name server is silent.
