@@ -56,7 +56,10 @@ impl<const N: usize> Operands<N> {
 /// Whether a word is a number in some notation, or only a sign.
 fn resembles_number(word: &str) -> bool {
     let plain = word.replace([',', '_'], "");
-    matches!(word, "+" | "-") || plain.parse::<f64>().is_ok() && plain.contains(|c: char| c.is_ascii_digit())
+    let is_hex = word.strip_prefix("0x").is_some_and(|digits| u64::from_str_radix(digits, 16).is_ok());
+    is_hex
+        || matches!(word, "+" | "-")
+        || plain.parse::<f64>().is_ok() && plain.contains(|c: char| c.is_ascii_digit())
 }
 
 impl<const N: usize> FromArgMatches for Operands<N> {
@@ -107,7 +110,7 @@ mod tests {
 
     #[test]
     fn an_unclear_form_names_the_flag() {
-        let one = ["", "hits", "1 hits", "1 2", "1.5 2", "1,000 2", "- 5", "+ 5", "hits five"];
+        let one = ["", "hits", "1 hits", "1 2", "1.5 2", "0x10 1", "1,000 2", "- 5", "+ 5", "hits five"];
         let two = ["1", "hits 1", "1 2 3", "1 2 hits"];
         let words = |line: &'static str| Vec::from_iter(line.split_whitespace());
         let errors = one.map(|line| Operands::<1>::assign(&words(line)).unwrap_err());

@@ -64,7 +64,7 @@ pub(crate) enum RegisterAction {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub(crate) struct NewText {
     /// Text; a register holds up to 256 KiB
-    #[arg(allow_hyphen_values = true, required_unless_present = "stdin")]
+    #[arg(allow_hyphen_values = true)]
     text: Option<String>,
     #[arg(long, help = STDIN)]
     stdin: bool,
@@ -77,6 +77,12 @@ impl RegisterArgs {
         read: impl FnOnce() -> Result<String, CliError>,
     ) -> Result<(), CliError> {
         let unread = match &mut self.action {
+            RegisterAction::Set(NewText { text: None, stdin: false })
+            | RegisterAction::Append(NewText { text: None, stdin: false }) => {
+                return Err(CliError::usage(
+                    "the text is missing; give TEXT, or --stdin to read it from stdin",
+                ));
+            }
             RegisterAction::Set(NewText { text, stdin: true })
             | RegisterAction::Append(NewText { text, stdin: true }) => {
                 if text.is_some() {
@@ -165,7 +171,7 @@ impl RegisterArgs {
 }
 
 fn given(text: Option<&str>) -> &str {
-    text.expect("clap or `complete` has supplied the text")
+    text.expect("`complete` has supplied the text")
 }
 
 /// Reads the text of `--stdin`.

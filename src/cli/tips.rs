@@ -28,14 +28,14 @@ pub(super) fn improve_unknown(mut error: clap::Error, words: &[String]) -> clap:
     let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidArg) else { return error };
     // The commands on counters and registers come after `client`, or first in a line of the console.
     let start = words.iter().position(|word| word == "client").map_or(0..1, |at| at..words.len());
-    let commands = ["register", "add", "minus", "get", "set", "cas", "delete"];
+    let commands = ["register", "loop", "add", "minus", "get", "set", "cas", "delete"];
     let command = words.get(start).unwrap_or_default().iter().find(|word| commands.contains(&word.as_str()));
     let is_negative = unknown.strip_prefix('-').map(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
     let tip = match (is_negative, command.map(String::as_str)) {
         (Some(false), _) | (None, None) => return error,
-        (Some(true), None) => "this argument cannot be negative",
-        (_, Some("register")) => "--name NAME selects a register; quote a text that has spaces",
-        (_, Some(_)) => "give the counter's name once: before the numbers, or with --counter NAME",
+        (Some(true), _) => "this argument cannot be negative",
+        (None, Some("register" | "loop")) => "--name NAME selects a register; quote a text that has spaces",
+        (None, Some(_)) => "give the counter's name once: before the numbers, or with --counter NAME",
     };
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     error
