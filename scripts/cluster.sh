@@ -23,16 +23,19 @@ help() { sed -n '2,/^set -/{/^set -/d;s/^# \{0,1\}//;p}' "${BASH_SOURCE[0]}"; }
 
 case ${1:-} in
     up | demo) if [[ -n ${QUORATE_BIN:-} ]] || command -v cargo >/dev/null; then build_quorate; fi ;;
-    down | status)
-        # A fresh clone needs no build for this answer.
-        if [[ ! -e $TARGET && -z ${QUORATE_BIN:-}${QUORATE_DIR:-} && $* =~ ^(status|down|down --clean)$ ]]; then
-            say "No cluster in $TARGET/cluster; '$0 up' creates one." && exit
-        fi
-        ;;
-    kill | pause | resume | start | wipe | logs) ;;
+    down | status) [[ $* =~ ^(status|down|down\ --clean|.*\ (-h|--help))$ ]] || usage "wrong arguments for $1" ;;
+    kill | pause | resume | start | wipe | logs) (($# > 1)) || usage "$1 takes a name, for example '$1 S1'" ;;
     help | --help | -h) help && exit ;;
     '') help >&2 && exit 2 ;;
     *) usage "unknown command '$1'" ;;
 esac
-find_dev "${QUORATE_BIN:-$TARGET/quick/quorate}"
+if ! find_dev "${QUORATE_BIN:-$TARGET/quick/quorate}"; then
+    # It needs no build to say that there is no cluster.
+    dir=${QUORATE_DIR:-$TARGET/cluster}
+    if [[ $1 != up && $1 != demo && -z $(ls -A -- "$dir" 2>/dev/null) ]]; then
+        [[ $1 == status || $1 == down ]] || die "there is no cluster in $dir; '$0 up' creates one"
+        say "No cluster in $dir; '$0 up' creates one." && exit
+    fi
+    build_dev
+fi
 exec "$DEV" dev --script "${BASH_SOURCE[0]}" "$@"

@@ -64,13 +64,17 @@ build_quorate() {
     [[ -x $BIN ]] || die "QUORATE_BIN=$BIN is not an executable file"
 }
 
-# find_dev BINARY: sets DEV to a binary that has the command `dev`. Older releases lack it; then
-# another binary starts their processes. Builds one only if there is none.
+# find_dev BINARY: sets DEV to a binary that has the command `dev`, and fails if there is none. Older
+# releases lack it; then another binary starts their processes.
 find_dev() {
     for DEV in "$1" "$TARGET"/{quick,release,debug}/quorate; do
         [[ $DEV == */* ]] || DEV=./$DEV
         ! "$DEV" dev --help &>/dev/null || return 0
     done
+    return 1
+}
+
+build_dev() {
     build quick
     DEV=$TARGET/quick/quorate
 }

@@ -6,7 +6,7 @@ NAMES=()
 
 # dev WORD…: runs `quorate dev`.
 dev() {
-    [[ -n ${DEV:-} ]] || find_dev "$BIN"
+    [[ -n ${DEV:-} ]] || find_dev "$BIN" || build_dev
     QUORATE_DIR=$DIR QUORATE_BIN=$BIN "$DEV" dev "$@"
 }
 

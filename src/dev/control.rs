@@ -5,6 +5,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use super::cluster::Cluster;
+use super::invocation::saved_login_for;
 use super::name::{Name, listed};
 use super::probe::voters_in;
 use super::process::{self, Process};
@@ -30,6 +31,12 @@ impl Cluster {
         }
         // Without their data, the servers need no orderly shutdown.
         self.kill_all(|_| true).await?;
+        if let Some(login) = saved_login_for(&self.dir.ca()) {
+            note(&format!(
+                "Your saved login is for this cluster. Client commands use it until you run `rm {}`.",
+                quorate_text::shell::path(login)
+            ));
+        }
         Ok(match self.dir.delete()? {
             true if self.dir.path.exists() => {
                 format!("{stopped}\nDeleted the cluster in {dir}. The other files there are kept.")

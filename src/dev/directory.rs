@@ -90,6 +90,9 @@ impl Directory {
 
     /// Fails if a new cluster would take over or overwrite files that it has not written.
     pub(super) fn require_unused(&self) -> Result {
+        if let Some(file) = self.path.ancestors().find(|path| path.exists() && !path.is_dir()) {
+            return fail(format!("{} is not a directory; set QUORATE_DIR to one", file.display()));
+        }
         let files = [self.ca(), self.admin_token(), self.path.join(MANAGED), self.path.join(OPTIONS)];
         match files.iter().find(|file| file.exists()) {
             Some(file) if self.names().is_empty() => fail(format!(

@@ -112,6 +112,15 @@ pub(super) fn clients_are_configured() -> bool {
         || config::profile_file().is_some_and(|file| file.exists())
 }
 
+/// Returns the file of `quorate login`, if that login trusts the CA in the file `ca`.
+pub(super) fn saved_login_for(ca: &Path) -> Option<PathBuf> {
+    let ca = quorate_text::read_tidy(ca).ok()?;
+    let file = config::profile_file()?;
+    let profile: toml::Table = quorate_text::read_tidy(&file).ok()?.parse().ok()?;
+    let trusted = profile.get("ca")?.as_str()?;
+    (trusted.trim() == ca.trim()).then_some(file)
+}
+
 fn variable(name: &str) -> Option<PathBuf> {
     env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
 }

@@ -16,8 +16,9 @@ impl Cluster {
     pub(crate) async fn summary(&self) -> String {
         let servers = self.dir.servers();
         let primary = self.primary().await.unwrap_or(Name::FIRST);
+        let vote = if servers.len() == 1 { "is a voter" } else { "are voters" };
         let mut lines = vec![
-            format!("Up: {} are voters and ready; the primary is {primary}.", listed(&servers)),
+            format!("Up: {} {vote} and ready; the primary is {primary}.", listed(&servers)),
             String::new(),
         ];
         lines.extend(

@@ -139,7 +139,7 @@ fn two_commands_at_once_start_one_secured_cluster_and_the_printed_commands_work(
     says(&status, &addresses.map(String::as_str));
     assert_eq!(status.matches("running, process").count(), 8, "{status}");
     says(&user.dev("logs S1", 0), &["heartbeat"]);
-    says(&user.dev("down --clean", 0), &["stopped 3 servers"]);
+    says(&user.dev("down --clean", 0), &["stopped 3 servers", "Your saved login is for this cluster"]);
     assert!(base.is_free(HTTP) && !user.dir().exists());
 }
 
@@ -209,6 +209,10 @@ fn the_users_files_are_not_deleted() {
     user.dev("up", 1);
     user.dev("down --clean", 0);
     assert!(kept.iter().all(|file| file.exists()));
+
+    let mut in_a_file = user.command(&user.program);
+    in_a_file.args(["dev", "up"]).env("QUORATE_DIR", &kept[1]);
+    says(&text_of(&mut in_a_file, 1), &["notes.txt is not a directory"]);
 
     fs::remove_file(&kept[0]).expect("a file");
     let own = ["S2/data/identity.json", "S2/log", "LFD2/log", "managed"].map(|file| user.write(file, ""));

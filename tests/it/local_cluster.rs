@@ -234,3 +234,15 @@ fn check_wipes_without_a_primary(script: &Script) {
     }
     script.run("down --clean");
 }
+
+#[test]
+fn without_a_cluster_the_script_needs_no_build() {
+    let target = tempfile::tempdir().expect("a directory");
+    for (line, code) in [("status", 0), ("down --clean", 0), ("logs S1", 1), ("kill", 2), ("status S1", 2)] {
+        let mut script = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster.sh"));
+        script.args(line.split(' ')).env("CARGO_TARGET_DIR", target.path());
+        let output = output_of(script.env_remove("QUORATE_BIN").env_remove("QUORATE_DIR"));
+        assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+        assert!(!target.path().join("quick").exists(), "`{line}` has started a build");
+    }
+}
