@@ -169,6 +169,10 @@ impl Facts {
     /// Finds servers that have a detector, but cannot take part. The cluster may be settled without them.
     fn idle_servers(&self) -> impl Iterator<Item = String> {
         self.cluster.view.iter().flat_map(|view| &view.members).filter_map(|seen| match &seen.replica {
+            _ if seen.state == Health::Dead && !seen.lfd_silent && seen.held => Some(format!(
+                "{} is held down, according to {}. To start it, send POST /v1/launch to {}",
+                seen.name, seen.lfd, seen.lfd_url
+            )),
             _ if seen.state == Health::Dead && !seen.lfd_silent => {
                 Some(format!("{} is down, according to {}", seen.name, seen.lfd))
             }
@@ -365,6 +369,19 @@ mod tests {
         for left in [14 * 24 * 3_600 - 1, 0, -1] {
             assert_eq!(codes(|it| it.http_certificate_secs = Some(left)), ["http_certificate"]);
         }
+    }
+
+    #[test]
+    fn a_server_that_is_held_down_is_reported_with_its_remedy() {
+        let seen = |name: &str, state: &str| {
+            serde_json::json!({"name": name, "lfd": "L", "lfd_url": "http://l", "url": "http://s", "state": state,
+                "incarnation": 3, "held": true, "lfd_silent": false, "since_ms": 9,
+                "origin": {"host": "h", "boot": "b", "dir": "/d"}, "replica": null})
+        };
+        let members = [seen("S1", "alive"), seen("S2", "alive"), seen("S3", "dead")];
+        let view = serde_json::from_value(serde_json::json!({"revision": 7, "members": members})).unwrap();
+        let text = text(|facts| facts.cluster.view = Some(view));
+        assert!(text.contains("S3 is held down") && text.contains("/v1/launch to http://l"), "{text}");
     }
 
     #[test]
