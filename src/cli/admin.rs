@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use quorate_client::DEFAULT_TIMEOUT;
+use quorate_api::problem::code;
+use quorate_client::{DEFAULT_TIMEOUT, Error};
 use quorate_tls::{KeyError, Keyring};
 
 use super::connect::{CONNECTION, ConnectFlags, Connection, runtime};
@@ -129,6 +130,17 @@ fn with_keys(dir: &Path, mut connection: Connection) -> Result<Connection, CliEr
         }
     }
     Ok(connection)
+}
+
+/// Converts the error of a request. With the keys of a node, a missing token is not the cause of a refusal.
+pub(super) fn explain(connection: &Connection, error: Error) -> CliError {
+    if connection.tls.is_some() && error.code() == Some(code::UNAUTHENTICATED) {
+        return CliError::failed(
+            "the cluster refuses the keys of this node, because its server is not a member. Run the command on \
+             another node",
+        );
+    }
+    error.into()
 }
 
 fn unreadable(dir: &Path, error: &io::Error) -> CliError {

@@ -5,15 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use quorate_api::problem::code;
 use quorate_api::tokens::{Hash, TokenChange};
-use quorate_client::Client;
 use quorate_machine::access::join_token_name;
 use quorate_text::shell;
 use quorate_tls::{JoinToken, Secret};
 
 use super::admin;
-use super::connect::runtime;
+use super::connect::{Connection, runtime};
 use super::output::{CliError, Exit, Output};
 use super::token::SERVER_TTL;
 use crate::config::{self, Config};
@@ -46,8 +44,8 @@ pub(super) struct Flags {
 pub(super) fn run(Flags { data, uses, ttl }: Flags, file: Option<&Path>) -> Result<Exit, CliError> {
     let config = Config::load(file, "cluster")?;
     let dir = data.map_or_else(|| admin::local_node(&config), Ok)?;
-    let client = admin::of_node(&dir, &config)?.builder().build()?;
-    let (token, peers) = runtime()?.block_on(create(&client, uses, ttl.unwrap_or(SERVER_TTL)))?;
+    let connection = admin::of_node(&dir, &config)?;
+    let (token, peers) = runtime()?.block_on(create(&connection, uses, ttl.unwrap_or(SERVER_TTL)))?;
     Output::line(&join_command(&token.to_token(), &peers)).map_err(|error| CliError::unseen(&error))?;
     Output::note(&format!(
         "run this command on the machine that joins. `quorate token revoke {}` ends the token",
@@ -57,18 +55,17 @@ pub(super) fn run(Flags { data, uses, ttl }: Flags, file: Option<&Path>) -> Resu
 }
 
 /// Returns a new token, and the peer addresses of the members.
-async fn create(client: &Client, uses: u32, ttl: Duration) -> Result<(JoinToken, Vec<String>), CliError> {
+async fn create(
+    connection: &Connection,
+    uses: u32,
+    ttl: Duration,
+) -> Result<(JoinToken, Vec<String>), CliError> {
+    let client = connection.builder().build()?;
     let peers = client.nodes().await?.data.nodes.into_iter().map(|node| node.peer).collect();
     let secret = Secret::new().map_err(CliError::failed)?;
     let change =
         TokenChange::CreateServer { hash: Hash(secret.hash()), uses, ttl_ms: ttl.as_millis() as u64 };
-    let reply = client.change_token(&change).await.map_err(|error| match error.code() {
-        Some(code::UNAUTHENTICATED) => CliError::failed(
-            "the cluster refuses the keys of this node, because its server is not a member. Run the command on \
-             another node",
-        ),
-        _ => error.into(),
-    })?;
+    let reply = client.change_token(&change).await.map_err(|error| admin::explain(connection, error))?;
     let missing = || CliError::failed("the server sent no hash of the cluster's CA, so the token is useless");
     let Hash(authority) = reply.authority.ok_or_else(missing)?;
     Ok((JoinToken { authority, secret }, peers))

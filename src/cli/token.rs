@@ -13,7 +13,7 @@ use quorate_machine::access::{Grant, join_token_name};
 use quorate_tls::{JoinToken, Secret};
 use serde_json::{Value, json};
 
-use super::admin::AdminFlags;
+use super::admin::{self, AdminFlags};
 use super::connect::runtime;
 use super::output::{CliError, Exit, Printed};
 use super::status::{table, trimmed, utc};
@@ -100,7 +100,7 @@ pub(crate) fn run(arguments: TokenArgs, config: &Config) -> Result<Exit, CliErro
         Ok(printed) => printed,
         Err(Failure::Client(error)) => {
             connection.output().refusal(&error)?;
-            return Err(error.into());
+            return Err(admin::explain(&connection, error));
         }
         Err(Failure::Other(error)) => return Err(error),
     };

@@ -17,7 +17,7 @@ use quorate_machine::Registry;
 use quorate_machine::Settings;
 use serde_json::Value;
 
-use super::admin::AdminFlags;
+use super::admin::{self, AdminFlags};
 use super::authority;
 use super::connect::{Connection, runtime};
 use super::founding::{self, InitFlags, RestoreFlags};
@@ -317,7 +317,7 @@ fn request(arguments: ClusterArgs, file: Option<&Path>) -> Result<Exit, CliError
 
 fn report(connection: &Connection, error: Error) -> Result<CliError, CliError> {
     connection.output().refusal(&error)?;
-    Ok(error.into())
+    Ok(admin::explain(connection, error))
 }
 
 async fn perform(client: &Client, action: &ClusterAction) -> Result<Printed, Error> {

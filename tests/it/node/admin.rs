@@ -91,7 +91,9 @@ async fn a_machine_whose_server_was_removed_still_shows_the_status() {
     .await;
     let findings = on(&second, "doctor --json").await.expect(1).stdout;
     assert!(findings.contains("no_backup"), "{findings}");
-    fails(on(&second, "node token").await, 1, "Run the command on another node");
+    for change in ["node token", "cluster set mode active", "token revoke admin"] {
+        fails(on(&second, change).await, 1, "Run the command on another node");
+    }
 }
 
 #[tokio::test]
