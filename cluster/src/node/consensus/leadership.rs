@@ -75,6 +75,7 @@ impl Leadership {
             return Err(NodeError::not_applied(Code::Refused, text));
         }
         let target = self.target(name, &named).await?;
+        self.let_change_finish().await;
         // Without a majority, the entries in flight never finish, so the wait for them is limited.
         let _quiet = timeout(QUIET_TIMEOUT, self.admission.close()).await;
         let term = core.metrics.borrow_watched().current_term;
@@ -96,6 +97,21 @@ impl Leadership {
             core.leader_may_change(left.min(RETRY_PAUSE)).await;
         }
         Ok(())
+    }
+
+    /// Waits a limited time for a membership change in progress, because a transfer would interrupt
+    /// it. A witness finds its target as soon as the first step of a promotion has begun.
+    async fn let_change_finish(&self) {
+        let wait = self.core.raft.wait(Some(QUIET_TIMEOUT));
+        let finished = wait.metrics(
+            |now| {
+                now.membership_config.membership().get_joint_config().len() == 1
+                    && now.membership_config.log_id() == now.committed_membership_config.log_id()
+            },
+            "the end of a membership change",
+        );
+        // If the change is stuck, the next primary may be able to finish it.
+        let _ = finished.await;
     }
 
     fn is_witness(&self, id: NodeId) -> bool {
