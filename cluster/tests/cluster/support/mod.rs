@@ -200,8 +200,9 @@ impl Cluster {
     pub(crate) async fn token(&self) -> Option<JoinToken> {
         let node = self.nodes.all().into_iter().next()?;
         let token = JoinToken { authority: node.keyring()?.fingerprint(), secret: Secret::new().unwrap() };
-        let hour = 3_600_000;
-        let command = AccessCommand::CreateServerToken { hash: token.secret.hash(), uses: 1, ttl_ms: hour };
+        // If a test has moved the clocks, an election makes the logged time jump to them.
+        let year = 365 * 24 * 3_600_000;
+        let command = AccessCommand::CreateServerToken { hash: token.secret.hash(), uses: 1, ttl_ms: year };
         let command = Command::sessionless(ACCESS_SERVICE, codec::encode(&command));
         let outcome = node.propose(command, Instant::now() + PATIENCE).await.unwrap();
         assert!(matches!(outcome.result, DeltaResult::Reply(_)), "{outcome:?}");

@@ -107,6 +107,9 @@ impl Joins {
         };
         let JoinWithToken { join, secret, public_key } = &request;
         let (hash, request) = (secret.hash(), secret.hash_with(&codec::encode(&(join, public_key))));
+        // A new primary may not have applied the token yet, and its refusal would be final.
+        let term = self.core.metrics.borrow_watched().current_term;
+        self.proposer.caught_up_with(term).await?;
         let earlier = self.read(|reader| reader.admitted(&request))?;
         // The state records a new member a moment later than the membership does.
         if earlier.is_none_or(|id| self.core.member(id).is_some()) {
