@@ -101,7 +101,7 @@ async fn a_piped_console_reports_the_line_that_failed_and_stops_if_no_server_ans
     let url = cluster.url("S1");
     let run = console("add 5\n\ncas 3 4\nadd x\nadd 1\n", &url, "40s").await.expect(FAILED);
     assert_eq!(run.stdout, "5\n6\n", "{run:?}");
-    for text in ["line 3, `cas 3 4`: refused", "line 4, `add x`: error: invalid value"] {
+    for text in ["line 3, `cas 3 4`: refused", "line 4, `add x`: error: `x` is not a whole number"] {
         assert!(run.stderr.contains(text), "no {text:?} in {run:?}");
     }
     let run = console("ad 5\nadd 1\n", &url, "40s").await.expect(USAGE);
