@@ -82,3 +82,7 @@ fn error(error: DetectorError) {
         DetectorError::System { what, error } => drop::<(&'static str, io::Error)>((what, error)),
     }
 }
+
+fn size(text: &str) -> Result<u64, String> {
+    quorate::config::bytes(text)
+}
