@@ -89,29 +89,34 @@ can_mount() {
     return "$status"
 }
 
-lint() {
-    cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
-    # In the workspace, other crates turn the client's feature `tls` on.
-    cargo clippy --package quorate-client --no-default-features --locked --quiet -- -D warnings
-    RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked --quiet
+# begin_lint COMMAND...: starts a lint at the lowest priority, so that it uses the time in which the
+# next tests wait. Those get a head start, because `cargo test` needs the lock on the target directory
+# for a moment. If it loses that race, it only begins later.
+begin_lint() {
+    { sleep 5 && exec nice -n 19 "$@"; } >"$findings" 2>&1 &
+    linter=$!
 }
+# end_lint: waits for that lint, and fails if it has failed.
+end_lint() {
+    local status=0
+    wait "$linter" || status=$?
+    linter=
+    ((status == 0)) || { cat "$findings" >&2 && exit 1; }
+}
+findings=$(mktemp) linter=
+trap '[[ -z $linter ]] || kill "$linter" 2>/dev/null || true; rm -f "$findings"' EXIT
 
 step "cargo test --no-run"
 run_tests --no-run --quiet
 
-step "cargo test, with cargo clippy and cargo doc in the background"
-# The lints use the time in which the tests wait. `cargo test` gets a head start, because it needs the
-# lock on the target directory for a moment. If it loses that race, it only begins later.
-findings=$(mktemp)
-export -f lint
-nice -n 19 bash -ec 'sleep 5; lint' >"$findings" 2>&1 &
-linter=$!
-trap 'pkill -P "$linter" || true; rm -f "$findings"' EXIT
+step "cargo test, and cargo clippy"
+begin_lint cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
 run_tests
+end_lint
 
-step "cargo clippy, cargo doc"
-wait "$linter" || { cat "$findings" >&2 && exit 1; }
-trap 'rm -f "$findings"' EXIT
+step "cargo clippy: the client without TLS"
+# In the workspace, other crates turn the client's feature `tls` on.
+cargo clippy --package quorate-client --no-default-features --locked --quiet -- -D warnings
 
 step "cargo test, with TLS: kills, partitions, replacements and forged requests"
 QUORATE_TEST_TLS=1 run_tests --test it --test cluster -- kills:: partitions:: members:: removals:: forgeries::
@@ -147,9 +152,10 @@ add_test redis_cli_works redis-cli redis-cli --version
 add_test redis_benchmark_works redis-benchmark redis-benchmark --version
 add_test redis_py_works "redis-py 5 for python3" python3 -c 'import redis; redis.Redis(protocol=3)'
 add_test ioredis_works "ioredis for node, in NODE_PATH" node -e 'require("ioredis")'
-if ((${#ignored[@]})); then
-    step "cargo test: ${ignored[*]}"
-    run_tests --tests -- --ignored "${ignored[@]}"
-fi
+
+step "cargo doc, and cargo test: ${ignored[*]}"
+begin_lint env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked --quiet
+if ((${#ignored[@]})); then run_tests --tests -- --ignored "${ignored[@]}"; fi
+end_lint
 
 step "All checks passed"
