@@ -15,6 +15,7 @@ mod caller;
 pub mod client;
 mod close;
 mod cluster_header;
+mod deprecated;
 mod http2;
 pub mod identity;
 pub mod input;

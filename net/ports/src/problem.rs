@@ -52,7 +52,7 @@ pub async fn unify(response: Response) -> Response {
 pub struct ErrorResponse {
     status: u16,
     /// Boxed to keep every handler's result small: errors are rare.
-    body: Box<api::Problem>,
+    pub(crate) body: Box<api::Problem>,
 }
 
 impl ErrorResponse {
