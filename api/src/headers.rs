@@ -7,6 +7,9 @@ pub const SESSION: &str = "quorate-session";
 pub const SEQUENCE: &str = "quorate-sequence";
 /// `Quorate-Acked`: the client has the replies to all commands of the session up to this number.
 pub const ACKED: &str = "quorate-acked";
+/// `Quorate-Copies`: in a request, the [`Copies`](crate::copies::Copies) that its reply waits for.
+/// In that reply, the number of servers that are known to have the command on disk.
+pub const COPIES: &str = "quorate-copies";
 /// `Quorate-Cluster`: the cluster's id. Every response has it. A request with another id is
 /// refused.
 pub const CLUSTER: &str = "quorate-cluster";

@@ -110,6 +110,9 @@ pub mod code {
     pub const SHUTTING_DOWN: &str = "shutting_down";
     /// 504: the request took longer than its time limit.
     pub const TIMEOUT: &str = "timeout";
+    /// 504: the command was applied, but fewer servers have it on disk than `Quorate-Copies` asks
+    /// for. A retry with the same session and sequence waits again.
+    pub const TOO_FEW_COPIES: &str = "too_few_copies";
     /// 507: the disk has less free space than its reserve, so the server refuses writes.
     pub const DISK_FULL: &str = "disk_full";
     /// 400: a client has sent its request to the port for other servers.
