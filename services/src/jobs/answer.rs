@@ -109,7 +109,7 @@ pub struct JobRow {
     pub worker: Option<String>,
     /// Fencing token of the last claim.
     pub token: u64,
-    /// The last progress that the worker reported.
+    /// The last progress that any attempt reported. Before cluster version 3, each claim clears it.
     pub progress: String,
     /// The error of the last failed attempt.
     pub error: Option<String>,

@@ -56,6 +56,7 @@ pub enum Command {
         member: u64,
     },
     /// Claims the next job. A member that already holds a job gets the same job again.
+    /// [`Query::Status`] then returns the progress of earlier attempts.
     Claim {
         /// Member id.
         member: u64,
@@ -110,7 +111,8 @@ pub enum Command {
         /// Job id.
         id: u64,
     },
-    /// Returns a dead letter or a cancelled job to its queue, with all its attempts.
+    /// Returns a dead letter or a cancelled job to its queue, with all its attempts and its last
+    /// progress.
     Retry {
         /// Job id.
         id: u64,

@@ -18,6 +18,9 @@ pub(super) const EXPIRIES: Table<(u64, u64), ()> = Table::new("expiries");
 /// A queue's members by name.
 const NAMES: Table<(String, String), u64> = Table::new("names");
 
+/// From this cluster version on, a claim keeps the progress of earlier attempts.
+const KEEPS_PROGRESS: u32 = 3;
+
 /// How errors name [`Ring::pending`].
 const PENDING: &str = "the number of workers that a phase waits for";
 
@@ -312,7 +315,9 @@ pub(super) fn claim(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64)
                 (job.member, job.token) = (id, member.token);
                 job.attempts += 1;
                 job.claimed_ms = desk.context.time();
-                job.progress.clear();
+                if desk.context.cluster_version() < KEEPS_PROGRESS {
+                    job.progress.clear();
+                }
                 desk.set_state(number, &mut job, State::Running);
                 job
             })

@@ -4,7 +4,7 @@
 //!   reports success or failure, or until its lease ends by logged time. Each claim has a larger
 //!   token than all claims before it, and only the token of the last claim can complete the job.
 //! - A job's work runs **at least once**: if its worker is lost half way, another worker starts
-//!   again. Its completion is recorded **exactly once**.
+//!   again, and can read the job's last progress. Its completion is recorded **exactly once**.
 //! - After a failed attempt, the job waits. The pause doubles each time. After the last attempt the
 //!   job is a dead letter.
 //! - Jobs of one key run one after the other, in the order of their submission. If one of them
@@ -28,6 +28,8 @@ mod query;
 mod refusals;
 mod ring;
 mod stored;
+#[cfg(test)]
+mod tests;
 
 use std::ops::{Bound, ControlFlow};
 

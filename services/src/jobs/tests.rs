@@ -1,0 +1,102 @@
+//! Tests of what depends on the cluster version. `testdata/jobs*` covers the rest.
+
+use quorate_machine::Registry;
+use quorate_machine::SystemCommand;
+use quorate_machine::delta::{Command, DeltaResult, SYSTEM_SERVICE};
+use quorate_machine::versions::{VERSION_3, Versions};
+use quorate_service::codec;
+use quorate_testing::Replicas;
+use serde_json::{Value, json};
+
+use super::{Jobs, Reply};
+
+/// A cluster with one job, whose id is 1.
+struct Cluster {
+    replicas: Replicas,
+    time: u64,
+}
+
+impl Cluster {
+    fn at_version(cluster: u32) -> Self {
+        let registry = Registry::new().with(Jobs);
+        let versions = Versions { cluster, ..registry.versions().clone() };
+        let mut cluster = Self { replicas: Replicas::with_versions(registry, &versions), time: 0 };
+        cluster.post("submit", json!({"payload": "x", "attempts": 100}));
+        cluster
+    }
+
+    fn post(&mut self, command: &str, fields: Value) -> Reply {
+        let body = self.replicas.encode("jobs", command, &fields.to_string()).unwrap();
+        match self.replicas.apply(self.time, &[Command::sessionless("jobs", body)]).remove(0).result {
+            DeltaResult::Reply(reply) => codec::decode(&reply).unwrap(),
+            other => panic!("{command}: {other:?}"),
+        }
+    }
+
+    fn system(&mut self, command: &SystemCommand) {
+        self.replicas.apply(self.time, &[Command::sessionless(SYSTEM_SERVICE, codec::encode(command))]);
+    }
+
+    /// A new worker claims the job, and finds the progress `found`. It reports `reported`. Returns
+    /// its member id and its fencing token.
+    #[track_caller]
+    fn attempt(&mut self, found: &str, reported: &str) -> (u64, u64) {
+        let joined = self.post("join", json!({"worker": "W", "lease_ms": 1_000}));
+        let Reply::Standing(standing) = joined else { panic!("{joined:?}") };
+        let member = standing.member;
+        let claimed = self.post("claim", json!({"member": member}));
+        let Reply::Claimed { job: Some(claim), .. } = claimed else { panic!("{claimed:?}") };
+        let job: Value =
+            serde_json::from_str(&self.replicas.query("jobs", "status", "id=1").unwrap()).unwrap();
+        assert_eq!(job["progress"], found);
+        self.post("heartbeat", json!({"member": member, "token": claim.token, "progress": reported}));
+        (member, claim.token)
+    }
+
+    fn let_the_lease_end(&mut self) {
+        self.time += 1_000;
+        self.system(&SystemCommand::Tick);
+    }
+}
+
+#[test]
+fn progress_outlasts_every_end_of_an_attempt() {
+    let mut cluster = Cluster::at_version(VERSION_3);
+    cluster.attempt("", "20");
+    cluster.let_the_lease_end();
+    // This worker dies before it reports anything.
+    cluster.attempt("20", "");
+    cluster.let_the_lease_end();
+    let (member, _) = cluster.attempt("20", "40");
+    cluster.post("leave", json!({"member": member}));
+
+    // A resize takes the job from a worker that does not announce it.
+    let (member, _) = cluster.attempt("40", "50");
+    let Reply::Standing(ring) = cluster.post("heartbeat", json!({"member": member})) else { panic!() };
+    for phase in [2, 3] {
+        cluster.post("acknowledge", json!({"member": member, "epoch": ring.epoch, "phase": phase}));
+    }
+    cluster.post("join", json!({"worker": "other", "lease_ms": 1_000}));
+    let announced =
+        cluster.post("acknowledge", json!({"member": member, "epoch": ring.epoch + 1, "phase": 1}));
+    assert!(matches!(announced, Reply::Standing(standing) if standing.token == 0), "{announced:?}");
+    cluster.let_the_lease_end();
+
+    let (member, token) = cluster.attempt("50", "60");
+    cluster.post("fail", json!({"id": 1, "token": token, "error": "e", "last": true}));
+    cluster.post("heartbeat", json!({"member": member, "token": token, "progress": "too late"}));
+    cluster.post("leave", json!({"member": member}));
+    cluster.post("retry", json!({"id": 1}));
+    cluster.attempt("60", "");
+}
+
+#[test]
+fn a_claim_clears_the_progress_until_version_3_is_finalized() {
+    let mut cluster = Cluster::at_version(VERSION_3 - 1);
+    cluster.attempt("", "20");
+    cluster.let_the_lease_end();
+    cluster.attempt("", "40");
+    cluster.let_the_lease_end();
+    cluster.system(&SystemCommand::Finalize(cluster.replicas.registry().versions().clone()));
+    cluster.attempt("40", "");
+}
