@@ -38,12 +38,19 @@ pub(super) struct Held {
     /// The revision of the claim.
     pub(super) since: u64,
     pub(super) progress: watch::Receiver<String>,
+    /// Whether the work has failed, and the cluster has not yet recorded its final progress.
+    pub(super) owes_progress: bool,
     pub(super) work: JoinHandle<Attempt>,
     /// The outcome of the work, which the cluster has not acknowledged yet.
     pub(super) outcome: Option<Attempt>,
 }
 
 impl Held {
+    pub(super) fn set_outcome(&mut self, outcome: Attempt) {
+        self.owes_progress = outcome.is_err() && !self.progress.borrow().is_empty();
+        self.outcome = Some(outcome);
+    }
+
     /// Aborts the work, and waits until it has ended.
     pub(super) async fn end(mut self) {
         self.work.abort();

@@ -40,12 +40,35 @@ pub enum Stop {
 pub struct Task {
     /// The job, with its payload.
     pub claim: Claim,
+    last_progress: String,
     progress: Arc<watch::Sender<String>>,
 }
 
 impl Task {
-    /// Sets the progress of the job, a short text. Others see it after the worker's next heartbeat.
-    /// A long text is cut off.
+    /// The progress that the cluster had recorded when this attempt began, or `None` if no earlier
+    /// attempt has reported any. Before cluster version 3, new attempts always get `None`.
+    ///
+    /// A worker that died may have done more than it could report, so some work may be repeated.
+    ///
+    /// ```
+    /// use quorate_client::{Attempt, Task};
+    ///
+    /// async fn count(task: Task) -> Attempt {
+    ///     let done: u32 = task.last_progress().and_then(|text| text.parse().ok()).unwrap_or(0);
+    ///     for step in done + 1..=100 {
+    ///         // Do the step, and then report it.
+    ///         task.progress(&step.to_string());
+    ///     }
+    ///     Ok("counted".to_owned())
+    /// }
+    /// ```
+    pub fn last_progress(&self) -> Option<&str> {
+        Some(self.last_progress.as_str()).filter(|text| !text.is_empty())
+    }
+
+    /// Sets the progress of the job, a text that is truncated to 128 bytes. The cluster records it
+    /// with the worker's next heartbeat, and when the attempt fails or the worker returns the job.
+    /// An empty text does not replace the recorded one.
     pub fn progress(&self, text: &str) {
         let end = (0..=MAX_PROGRESS_BYTES.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
         self.progress.send_replace(text[..end.unwrap_or(0)].to_owned());

@@ -1,13 +1,13 @@
 //! The main loop of a worker.
 
+mod attempts;
+
 use std::future::{Future, pending};
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::service::Stamped;
-use quorate_services::jobs::{Claim, Command, Jobs, MemberRow, Phase, Standing, State};
-use serde::Deserialize;
+use quorate_services::jobs::{Command, Jobs, MemberRow, Phase, Standing};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::watch;
@@ -15,7 +15,7 @@ use tokio::task::JoinError;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 
 use super::member::{EVERYTHING, Events, Held, Member, lost};
-use super::{Attempt, Failed, PAUSE, Stop, Tally, Task, Worker, WorkerEvent};
+use super::{Attempt, PAUSE, Stop, Tally, Task, Worker, WorkerEvent};
 use crate::{Client, Error, Event, Position, Reply, Result};
 
 /// The pause before the next attempt to join while another worker uses the name.
@@ -25,7 +25,7 @@ const NAME_PAUSE: Duration = Duration::from_millis(500);
 const HEARTBEAT_MAX: Duration = Duration::from_secs(5);
 const HEARTBEAT_MIN: Duration = Duration::from_millis(50);
 /// When a worker must stop at once, it waits this long for its work to end, and this long for the
-/// reply to its leave request.
+/// replies to its last requests.
 const LEAVE: Duration = Duration::from_secs(2);
 
 pub(super) struct Run<W, T> {
@@ -41,18 +41,6 @@ pub(super) struct Run<W, T> {
     number: u32,
     /// Whether the last request to the cluster has failed.
     in_trouble: bool,
-}
-
-#[derive(Deserialize)]
-struct Claimed {
-    job: Option<Claim>,
-    standing: Standing,
-    revision: u64,
-}
-
-#[derive(Deserialize)]
-struct Outcome {
-    state: State,
 }
 
 /// Why a membership has ended.
@@ -255,17 +243,7 @@ where
         let stop = *self.stop.borrow_and_update();
         let is_free = member.job.is_none() && member.ending.is_none();
         if stop == Stop::Now || stop == Stop::AfterJob && is_free {
-            if let Some(held) = member.job.take().or(member.ending.take())
-                && timeout(LEAVE, held.end()).await.is_err()
-            {
-                // The work has not ended. So do not leave: until the lease expires, no other worker
-                // gets this job or the next one with its key.
-                return Ok(true);
-            }
-            // If this request fails, the lease expires by itself.
-            let leave = Command::Leave { member: member.id };
-            let client = self.client.with_timeout(LEAVE.min(self.client.timeout));
-            let _ = client.service::<Jobs>().call::<Value>(&leave).await;
+            self.leave(member).await;
             return Ok(true);
         }
         if let Some(asked) = member.asked.take() {
@@ -294,13 +272,39 @@ where
                 let outcome =
                     outcome.unwrap_or_else(|error| Err(format!("the work has panicked: {error}").into()));
                 if let Some(held) = &mut member.job {
-                    held.outcome = Some(outcome);
+                    held.set_outcome(outcome);
                 }
             }
             Happened::LeaseOver => self.lose(member, "its lease could not be renewed"),
             Happened::Stop => {}
         }
         Ok(false)
+    }
+
+    /// Ends the work on the current job, records its progress, and leaves the queue.
+    async fn leave(&self, member: &mut Member) {
+        let mut commands = Vec::new();
+        if let Some(held) = member.job.take().or(member.ending.take()) {
+            let (token, progress) = (held.claim.token, held.progress.clone());
+            if timeout(LEAVE, held.end()).await.is_err() {
+                // The work has not ended. So do not leave: until the lease expires, no other worker
+                // gets this job or the next one with its key.
+                return;
+            }
+            let progress = progress.borrow().clone();
+            if !progress.is_empty() {
+                commands.push(Command::Heartbeat { member: member.id, token, progress });
+            }
+        }
+        commands.push(Command::Leave { member: member.id });
+        let jobs = self.client.service::<Jobs>();
+        let send = async {
+            for command in &commands {
+                // If the requests fail, the lease expires by itself.
+                let _ = jobs.call::<Value>(command).await;
+            }
+        };
+        let _ = timeout(LEAVE, send).await;
     }
 
     /// Waits for something to happen. `stop` is the known value of the stop channel.
@@ -413,83 +417,12 @@ where
         let Some(standing) = self.command::<Standing>(member, heartbeat).await? else {
             return Ok(());
         };
+        if let Some(held) = &mut member.job {
+            held.owes_progress = false;
+        }
         // The event of a new job may have been missed.
         member.may_have_jobs = true;
         self.update_standing(member, &standing, sent);
-        Ok(())
-    }
-
-    /// Tries to claim a job. Returns whether the worker has one, or has something else to do before
-    /// it waits.
-    async fn claim(&mut self, member: &mut Member) -> Result<bool, End> {
-        let sent = Instant::now();
-        let claim = Command::Claim { member: member.id };
-        let Some(claimed) = self.command::<Claimed>(member, claim).await? else {
-            member.may_have_jobs = true;
-            return Ok(true);
-        };
-        let Claimed { job, standing, revision } = claimed.data;
-        member.update_standing(&standing, sent);
-        let Some(claim) = job else {
-            member.nothing_at = revision;
-            if self.worker.until_empty && self.is_empty().await {
-                self.stop = watch::channel(Stop::AfterJob).1;
-                return Ok(true);
-            }
-            return Ok(member.asked.is_some());
-        };
-        (self.on_event)(WorkerEvent::Begun(claim.clone()));
-        let (sender, progress) = watch::channel(String::new());
-        let task = Task { claim: claim.clone(), progress: Arc::new(sender) };
-        let work = tokio::spawn((self.work)(task));
-        member.job = Some(Held { claim, since: revision, progress, work, outcome: None });
-        Ok(true)
-    }
-
-    /// Whether the queue has no jobs that a worker could execute now or later.
-    async fn is_empty(&self) -> bool {
-        let queue = self.client.jobs().queue(&self.worker.queue).await.ok().flatten();
-        queue.is_some_and(|queue| {
-            let jobs = queue.jobs;
-            jobs.waiting + jobs.delayed + jobs.ready + jobs.running == 0
-        })
-    }
-
-    /// Reports the outcome of the job to the cluster.
-    async fn report(&mut self, member: &mut Member) -> Result<(), End> {
-        let Some((id, token, outcome)) = member
-            .job
-            .as_ref()
-            .and_then(|held| Some((held.claim.id, held.claim.token, held.outcome.clone()?)))
-        else {
-            return Ok(());
-        };
-        let (command, error) = match outcome {
-            Ok(result) => (Command::Complete { id, token, result }, None),
-            Err(Failed { cause, last }) => {
-                (Command::Fail { id, token, error: cause.clone(), last }, Some(cause))
-            }
-        };
-        match self.command::<Outcome>(member, command).await {
-            Ok(Some(outcome)) => {
-                self.tally.done += u64::from(outcome.state == State::Done);
-                self.tally.dead += u64::from(outcome.state == State::Dead);
-                (self.on_event)(WorkerEvent::Ended { id, state: outcome.state, error });
-            }
-            // The next step tries again, if the worker still has the job.
-            Ok(None) => return Ok(()),
-            // The result is too large to be stored, so the attempt has failed.
-            Err(End::Refused(error)) if error.is_refusal("too_large") => {
-                if let Some(held) = &mut member.job {
-                    held.outcome = Some(Err(error.to_string().into()));
-                }
-                return Ok(());
-            }
-            Err(End::Refused(error)) => self.lose(member, &error.to_string()),
-            Err(end) => return Err(end),
-        }
-        member.job = None;
-        member.may_have_jobs = true;
         Ok(())
     }
 }

@@ -1,9 +1,8 @@
 //! Runs the command for a job. Its stdin is the payload, and its stdout is the result.
 
 use std::ffi::OsString;
-use std::fs;
 use std::future::pending;
-use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::io;
 use std::path::Path;
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
@@ -19,23 +18,20 @@ use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
+use super::progress::ProgressFile;
 use super::scratch::Scratch;
 use crate::cli::output::CliError;
 use crate::config;
 use crate::services::jobs::MAX_RESULT_BYTES;
 use quorate_agent::process::children::{self, Own};
 
-/// Interval at which the worker reads the command's progress file.
-const LOOK: Duration = Duration::from_millis(500);
 /// Maximum time to wait for a killed command to exit.
 const DYING: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
 /// Maximum time to wait for the command's pipes to close. Processes that it left in other sessions
 /// may hold them open.
 const PIPES: Duration = Duration::from_secs(1);
-/// Number of bytes to read from the end of the progress file.
-const PROGRESS_TAIL: u64 = 4_096;
 /// Number of bytes from the end of the command's stderr that are stored with a failed attempt.
 const ERROR_TAIL: usize = 500;
 
@@ -127,7 +123,8 @@ impl Program {
             return Err("no command given".into());
         };
         let claim = &task.claim;
-        let progress = self.scratch.path().join(format!("progress-{}", claim.token));
+        // Declared before `group`, so that it is dropped after the command has ended.
+        let progress = ProgressFile::new(self.scratch.path(), &task)?;
         let mut command = Command::new(program);
         command
             .args(arguments)
@@ -135,7 +132,7 @@ impl Program {
             .env("QUORATE_ATTEMPT", claim.attempt.to_string())
             .env("QUORATE_TOKEN", claim.token.to_string())
             .env("QUORATE_KEY", claim.key.as_deref().unwrap_or_default())
-            .env("QUORATE_PROGRESS", &progress)
+            .env("QUORATE_PROGRESS", progress.path())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -149,16 +146,13 @@ impl Program {
                 None => std::future::pending().await,
             }
         };
-        let result = tokio::select! {
+        tokio::select! {
             result = self.talk(&mut group, &claim.payload) => result,
-            () = follow(&progress, &task) => Err("cannot read the progress file".into()),
+            () = progress.follow() => Err("cannot read the progress file".into()),
             () = limit => {
                 Err(format!("the command took longer than {:?}", self.timeout.unwrap_or_default()).into())
             }
-        };
-        // Fails if the command did not write the file.
-        let _ = fs::remove_file(&progress);
-        result
+        }
     }
 
     async fn talk(&self, group: &mut Group, payload: &str) -> Attempt {
@@ -203,28 +197,6 @@ impl Program {
         }
         String::from_utf8(result).map_err(|_| "the command's output is not UTF-8".into())
     }
-}
-
-/// Reports the last line of the progress file to the cluster, whenever it changes. Never returns.
-async fn follow(file: &Path, task: &Task) {
-    let mut looks = interval(LOOK);
-    loop {
-        looks.tick().await;
-        if let Ok(text) = end_of(file)
-            && let Some(line) = quorate_text::tidy(&text).lines().last()
-        {
-            task.progress(line);
-        }
-    }
-}
-
-fn end_of(file: &Path) -> io::Result<String> {
-    let mut file = fs::File::open(file)?;
-    let begin = file.metadata()?.len().saturating_sub(PROGRESS_TAIL);
-    file.seek(SeekFrom::Start(begin))?;
-    let mut bytes = Vec::new();
-    file.take(PROGRESS_TAIL).read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Describes why a command failed. The first line has the exit status and the last line of stderr.

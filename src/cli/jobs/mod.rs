@@ -2,6 +2,7 @@
 
 mod clear;
 mod command;
+mod progress;
 mod result;
 mod ring;
 mod scratch;
@@ -48,7 +49,8 @@ attempt failed. The command has these environment variables:
   QUORATE_KEY       key of the job, or nothing
   QUORATE_ATTEMPT   number of the attempt, from 1
   QUORATE_TOKEN     fencing token, larger for each attempt
-  QUORATE_PROGRESS  path of a file; `status` and `ring` show the last line that you write to it
+  QUORATE_PROGRESS  path of a file; `status` and `ring` show the last line that you write to it.
+                    The file begins with the last line of earlier attempts, if there is one
 
 After SIGTERM or Ctrl-C, the worker finishes its job and exits. After a second one, it stops the
 command and returns the job to the queue.";

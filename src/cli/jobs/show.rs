@@ -29,8 +29,12 @@ pub(super) fn job_table(jobs: &[JobRow]) -> String {
         "progress or error",
     ]);
     for job in jobs {
-        // The error of an earlier attempt does not matter once the job is done.
-        let failed = job.progress.is_empty() && job.state != State::Done;
+        let failed = match job.state {
+            // The error of an earlier attempt no longer matters.
+            State::Done => false,
+            State::Dead | State::Delayed => true,
+            _ => job.progress.is_empty(),
+        };
         let news = job.error.as_deref().filter(|_| failed).unwrap_or(&job.progress);
         table.add_row([
             job.id.to_string(),

@@ -1,0 +1,192 @@
+//! How a worker begins and ends its attempts at jobs.
+
+use std::future::Future;
+use std::sync::Arc;
+
+use quorate_services::jobs::{Claim, Command, JobRow, Standing, State};
+use serde::Deserialize;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::{End, Run};
+use crate::ReadLevel;
+use crate::worker::member::{Held, Member};
+use crate::worker::{Attempt, Failed, PAUSE, Stop, Task, WorkerEvent};
+
+#[derive(Deserialize)]
+struct Claimed {
+    job: Option<Claim>,
+    standing: Standing,
+    revision: u64,
+}
+
+#[derive(Deserialize)]
+struct Outcome {
+    state: State,
+}
+
+impl<W, F, T> Run<W, T>
+where
+    W: Fn(Task) -> F,
+    F: Future<Output = Attempt> + Send + 'static,
+    T: Fn(WorkerEvent),
+{
+    /// Tries to claim a job. Returns whether the worker has one, or has something else to do before
+    /// it waits.
+    pub(super) async fn claim(&mut self, member: &mut Member) -> Result<bool, End> {
+        let sent = Instant::now();
+        let claim = Command::Claim { member: member.id };
+        let Some(claimed) = self.command::<Claimed>(member, claim).await? else {
+            member.may_have_jobs = true;
+            return Ok(true);
+        };
+        let Claimed { job, standing, revision } = claimed.data;
+        member.update_standing(&standing, sent);
+        let Some(claim) = job else {
+            member.nothing_at = revision;
+            if self.worker.until_empty && self.is_empty().await {
+                self.stop = watch::channel(Stop::AfterJob).1;
+                return Ok(true);
+            }
+            return Ok(member.asked.is_some());
+        };
+        let Some(last_progress) = self.last_progress(member, &claim).await else {
+            // The next claim returns the same job, if the worker still has it.
+            member.may_have_jobs = true;
+            return Ok(true);
+        };
+        (self.on_event)(WorkerEvent::Begun(claim.clone()));
+        let (sender, progress) = watch::channel(String::new());
+        let task = Task { claim: claim.clone(), last_progress, progress: Arc::new(sender) };
+        let work = tokio::spawn((self.work)(task));
+        member.job =
+            Some(Held { claim, since: revision, progress, owes_progress: false, work, outcome: None });
+        Ok(true)
+    }
+
+    /// Reads the recorded progress of a claimed job. Returns `None` if the attempt must not begin.
+    ///
+    /// The reply to a claim cannot carry the progress, because its format is fixed. Even attempt 1
+    /// may have some: a worker may have returned the job, or a client may have retried it.
+    async fn last_progress(&mut self, member: &mut Member, claim: &Claim) -> Option<String> {
+        let id = claim.id.to_string();
+        let params = [("id", id.as_str())];
+        let status = self.client.query::<JobRow>("jobs", "status", &params, ReadLevel::Linearizable);
+        match self.meanwhile(member, status).await? {
+            Ok(job) => (job.state == State::Running && job.token == claim.token).then_some(job.data.progress),
+            // The next claim shows what has happened.
+            Err(error) if error.is_refusal("unknown_job") => None,
+            // An embedded server may forbid the query. The worker would then wait for ever.
+            Err(error) if error.refused().is_some() && !error.is_wrong_cluster() => {
+                tracing::warn!(%error, job = claim.id, "cannot read the job's progress, starting without it");
+                Some(String::new())
+            }
+            Err(error) => {
+                self.trouble(error);
+                self.meanwhile(member, sleep(PAUSE)).await;
+                None
+            }
+        }
+    }
+
+    /// Whether the queue has no jobs that a worker could execute now or later.
+    async fn is_empty(&self) -> bool {
+        let queue = self.client.jobs().queue(&self.worker.queue).await.ok().flatten();
+        queue.is_some_and(|queue| {
+            let jobs = queue.jobs;
+            jobs.waiting + jobs.delayed + jobs.ready + jobs.running == 0
+        })
+    }
+
+    /// Reports the outcome of the job to the cluster.
+    pub(super) async fn report(&mut self, member: &mut Member) -> Result<(), End> {
+        if member.job.as_ref().is_some_and(|held| held.owes_progress) {
+            // The next step reports the failure.
+            return self.heartbeat(member).await;
+        }
+        let Some((id, token, outcome)) = member
+            .job
+            .as_ref()
+            .and_then(|held| Some((held.claim.id, held.claim.token, held.outcome.clone()?)))
+        else {
+            return Ok(());
+        };
+        let (command, error) = match outcome {
+            Ok(result) => (Command::Complete { id, token, result }, None),
+            Err(Failed { cause, last }) => {
+                (Command::Fail { id, token, error: cause.clone(), last }, Some(cause))
+            }
+        };
+        match self.command::<Outcome>(member, command).await {
+            Ok(Some(outcome)) => {
+                self.tally.done += u64::from(outcome.state == State::Done);
+                self.tally.dead += u64::from(outcome.state == State::Dead);
+                (self.on_event)(WorkerEvent::Ended { id, state: outcome.state, error });
+            }
+            // The next step tries again, if the worker still has the job.
+            Ok(None) => return Ok(()),
+            // The result is too large to be stored, so the attempt has failed.
+            Err(End::Refused(error)) if error.is_refusal("too_large") => {
+                if let Some(held) = &mut member.job {
+                    held.set_outcome(Err(error.to_string().into()));
+                }
+                return Ok(());
+            }
+            Err(End::Refused(error)) => self.lose(member, &error.to_string()),
+            Err(end) => return Err(end),
+        }
+        member.job = None;
+        member.may_have_jobs = true;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::Duration;
+
+    use quorate_testkit::{Act, Stub, problem, steady_clock, usual};
+    use serde_json::json;
+
+    use super::*;
+    use crate::Client;
+
+    /// An attempt that began without the progress would repeat the work, and overwrite the record.
+    #[tokio::test(start_paused = true)]
+    async fn no_attempt_begins_until_the_progress_can_be_read() {
+        steady_clock();
+        let standing = json!({
+            "member": 1, "until_ms": 9, "left_ms": 60_000, "token": 2, "epoch": 0, "phase": 0, "asked": false,
+            "revision": 1,
+        });
+        let claim = json!({"id": 7, "token": 2, "key": null, "attempt": 1, "payload": "x"});
+        let job = json!({
+            "id": 7, "queue": "q", "priority": 5, "state": "running", "attempts": 1, "most_attempts": 5,
+            "submitted_ms": 1, "due_ms": 1, "token": 2, "progress": "40",
+        });
+        let claims = AtomicUsize::new(0);
+        let stub = Stub::start(move |seen| match seen.path.as_str() {
+            "/v1/jobs/join" | "/v1/jobs/heartbeat" => Act::Reply(200, standing.clone()),
+            "/v1/jobs/claim" => {
+                claims.fetch_add(1, Ordering::SeqCst);
+                Act::Reply(200, json!({"job": claim, "standing": standing, "revision": 2}))
+            }
+            "/v1/jobs/status" if claims.load(Ordering::SeqCst) < 2 => {
+                problem(503, "no_primary", "not_applied")
+            }
+            "/v1/jobs/status" => Act::Reply(200, job.clone()),
+            "/v1/jobs/complete" | "/v1/watch" => Act::Hang,
+            _ => usual(seen),
+        })
+        .await;
+        let client =
+            Client::builder().servers([stub.url()]).timeout(Duration::from_millis(500)).build().unwrap();
+        let work = async |task: Task| Ok(format!("{:?}", task.last_progress()));
+        let (_stop, stopped) = watch::channel(Stop::No);
+        tokio::select! {
+            ended = client.worker("q", "W1").run(work, stopped, |_| {}) => panic!("{ended:?}"),
+            seen = stub.wait_for("/v1/jobs/complete", 1) => assert_eq!(seen[0].body["result"], r#"Some("40")"#),
+        }
+    }
+}
