@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate::client::{Client, NewJob, Position, RingView, WINDOW};
-use quorate::services::jobs::{JobRow, Phase, State};
+use quorate::client::{Client, NewJob, Position, WINDOW};
+use quorate::services::jobs::{JobRow, State};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{BRIEF_LEASE_MS, LONG_LEASE, STAY, Worker, client, jobs, ring};
+use super::{STAY, Worker, client, ring};
+use crate::operations::run_scenario;
 use crate::support::Cluster;
 
 /// Number of jobs in the long test. `QUORATE_TEST_JOBS` sets another one, above 1,000. Half of the
@@ -190,97 +191,8 @@ async fn check_record(client: &Client, count: usize, order: &[u64]) {
     );
 }
 
-#[tokio::test]
-async fn the_job_of_a_dead_worker_is_done_by_another_one() {
-    let cluster = Cluster::start(3).await;
-    let client = client(&cluster);
-    let mut first = Worker::start(&cluster, "q", "W1", &format!("{BRIEF_LEASE_MS}ms"), &STAY);
-    let id = jobs(&cluster, &["submit", "--queue", "q", "x"]).await.expect(0).stdout.trim().to_owned();
-    let job = async || client.jobs().result(id.parse().unwrap()).await.expect("the job").data.job;
-    cluster
-        .until("the first worker has the job", async || {
-            let job = job().await;
-            if job.state == State::Running { Ok(()) } else { Err(format!("{job:?}")) }
-        })
-        .await;
-    let _second = Worker::start(&cluster, "q", "W2", LONG_LEASE, &["cat"]);
-    ring(&cluster, &client, "q", "two workers", |ring| {
-        ring.workers.len() == 2 && ring.phase == Phase::Normal
-    })
-    .await;
-    first.kill9();
-    let result = jobs(&cluster, &["result", &id, "--wait", "30s"]).await.expect(0);
-    assert_eq!(result.stdout, "x\n");
-    let job = job().await;
-    assert_eq!((job.worker.as_deref(), job.attempts), (Some("W2"), 2), "{job:?}");
-    cluster.equal_hashes().await;
-}
-
-/// Joins as a worker that acknowledges all phases before `phase` and then stops responding.
-async fn stop_responding_in(cluster: &Cluster, client: &Client, phase: Phase) {
-    let join = async |worker: &str| -> u64 {
-        let join = json!({"queue": "q", "worker": worker, "lease_ms": BRIEF_LEASE_MS});
-        let joined: Value = client.command("jobs", "join", &join).await.expect("a membership").data;
-        joined["member"].as_u64().expect("a number")
-    };
-    let member = join("ghost").await;
-    loop {
-        let now =
-            ring(cluster, client, "q", "a phase waits for the ghost, or the ghost is on the ring", |ring| {
-                let own = ring.workers.iter().find(|worker| worker.member == member);
-                own.is_some_and(|worker| worker.asked || worker.slots > 0 && ring.phase == Phase::Normal)
-            })
-            .await;
-        match now.phase {
-            // The ghost owns slots. When another worker joins, phase 1 waits for the ghost.
-            Phase::Normal => {
-                join("visitor").await;
-                return;
-            }
-            now if now == phase => return,
-            _ => {}
-        }
-        let acknowledge = json!({"member": member, "epoch": now.epoch, "phase": now.phase});
-        client.command::<Value>("jobs", "acknowledge", &acknowledge).await.expect("an acknowledged phase");
-    }
-}
-
-#[tokio::test]
-async fn a_resize_completes_if_a_worker_and_the_primary_die_in_any_phase() {
-    let cluster = Cluster::start(3).await;
-    let client = client(&cluster);
-    let _workers = ["W1", "W2"].map(|name| Worker::start(&cluster, "q", name, LONG_LEASE, &["cat"]));
-    let settled = |ring: &RingView| {
-        let names: Vec<&str> = ring.workers.iter().map(|worker| worker.name.as_str()).collect();
-        let owned: u32 = ring.workers.iter().map(|worker| worker.slots).sum();
-        names == ["W1", "W2"] && ring.phase == Phase::Normal && owned == ring.slots
-    };
-    let before = ring(&cluster, &client, "q", "two workers", settled).await;
-    for phase in [Phase::Announce, Phase::Synchronise, Phase::Resume] {
-        stop_responding_in(&cluster, &client, phase).await;
-        // Only the ghost has not acknowledged the phase. Now kill the primary.
-        let waiting = ring(&cluster, &client, "q", "the phase waits only for the ghost", |ring| {
-            let asked = ring.workers.iter().filter(|worker| worker.asked);
-            ring.phase == phase && asked.map(|worker| worker.name.as_str()).eq(["ghost"])
-        })
-        .await;
-        let primary = cluster.primary().await;
-        cluster.kill9(&primary);
-        let after = ring(&cluster, &client, "q", "the new primary answers", |_| true).await;
-        if after.phase == phase {
-            assert_eq!(after.epoch, waiting.epoch, "the same resize continues");
-        }
-        cluster.restart(&primary).await;
-        let after = ring(&cluster, &client, "q", "the resize is complete, without the ghost", settled).await;
-        assert!(after.epoch > waiting.epoch, "{after:?}");
-        let owns =
-            |ring: &RingView| ring.workers.iter().map(|worker| worker.owns.clone()).collect::<Vec<_>>();
-        assert_eq!(owns(&after), owns(&before), "both workers own the same slots as before");
-        // The workers still run jobs.
-        for key in ["a", "b", "c", "d"] {
-            let words = ["submit", "--queue", "q", "--key", key, "--wait", "30s", key];
-            assert_eq!(jobs(&cluster, &words).await.expect(0).stdout, format!("{key}\n"));
-        }
-    }
-    cluster.equal_hashes().await;
+/// The script also kills a worker at step 40 of 100, and checks that another one does the other 60.
+#[test]
+fn a_resize_completes_if_a_worker_and_the_primary_die_in_any_phase() {
+    run_scenario("jobs");
 }

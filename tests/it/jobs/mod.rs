@@ -2,6 +2,7 @@
 
 mod commands;
 mod deaths;
+mod progress;
 mod workers;
 
 use std::process::{Child, Command, Stdio};
@@ -17,9 +18,6 @@ const STAY: [&str; 3] = ["sh", "-c", "while kill -0 $PPID; do sleep 0.1; done"];
 
 /// The lease of a worker that the cluster must not evict.
 const LONG_LEASE: &str = "60s";
-/// The lease, in milliseconds, of a worker that the cluster must evict when it dies, but not
-/// before. It outlasts several stalls of a busy disk, and is short enough to wait for.
-const BRIEF_LEASE_MS: u64 = 6_000;
 
 /// A `quorate jobs work` process, killed when dropped.
 struct Worker(Child);
