@@ -20,10 +20,16 @@ use crate::problem::ErrorResponse;
 
 /// All headers with our prefix that a request may have. Another one is probably misspelt, and the
 /// request would do something else without it.
-const HEADERS: [&str; 5] =
-    [headers::SESSION, headers::SEQUENCE, headers::ACKED, headers::CLUSTER, headers::PROCESS];
-/// The headers of a command in a session.
-const SESSION_HEADERS: [&str; 3] = ["Quorate-Session", "Quorate-Sequence", "Quorate-Acked"];
+const HEADERS: [&str; 6] = [
+    headers::SESSION,
+    headers::SEQUENCE,
+    headers::ACKED,
+    headers::COPIES,
+    headers::CLUSTER,
+    headers::PROCESS,
+];
+/// The headers that only commands use.
+const COMMAND_HEADERS: [&str; 4] = ["Quorate-Session", "Quorate-Sequence", "Quorate-Acked", "Quorate-Copies"];
 /// The prefix of our headers.
 const OURS: &str = "quorate-";
 
@@ -76,7 +82,7 @@ pub async fn no_params(request: Request, next: Next) -> Response {
     }
 }
 
-/// A middleware that refuses session headers, unless the request only reads.
+/// A middleware that refuses the headers of commands, unless the request only reads.
 pub async fn no_session(request: Request, next: Next) -> Response {
     match check_no_session(request.headers()) {
         Err(problem) if !reads(request.method()) => problem.into_response(),
@@ -84,9 +90,9 @@ pub async fn no_session(request: Request, next: Next) -> Response {
     }
 }
 
-/// Refuses session headers, for requests that they do not make safe to repeat.
+/// Refuses the headers of commands, for requests on which they have no effect.
 pub fn check_no_session(headers: &HeaderMap) -> Result<(), ErrorResponse> {
-    match SESSION_HEADERS.into_iter().find(|name| headers.contains_key(*name)) {
+    match COMMAND_HEADERS.into_iter().find(|name| headers.contains_key(*name)) {
         None => Ok(()),
         Some(name) => Err(ErrorResponse::bad_request(format!(
             "the header {name} has no effect on this request; leave it out. Only commands (POST \
@@ -100,8 +106,8 @@ pub fn check_headers(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     let mut seen = [false; HEADERS.len()];
     for name in headers.iter().map(|(name, _)| name.as_str()).filter(|name| name.starts_with(OURS)) {
         let Some(known) = HEADERS.iter().position(|known| *known == name) else {
-            let known =
-                "Quorate-Session, Quorate-Sequence, Quorate-Acked, Quorate-Cluster and Quorate-Process";
+            let known = "Quorate-Session, Quorate-Sequence, Quorate-Acked, Quorate-Copies, Quorate-Cluster and \
+                         Quorate-Process";
             return Err(ErrorResponse::bad_request(format!(
                 "unknown header {name}; a request may have {known}"
             )));
