@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorate_api::problem::code;
-use quorate_services::chat::{Chat as Service, Command, Message};
+use quorate_services::chat::{Chat as Service, Command, Message, TAKEOVER};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Client, Position, ReadLevel, Reply, Result, Watch};
+use super::{Client, Error, Position, ReadLevel, Reply, Result, Watch};
 
 /// The number of messages that one request reads.
 const PAGE: &str = "500";
@@ -119,12 +119,33 @@ impl Client {
     ///
     /// # Errors
     /// Refused with `active_elsewhere` if another session is logged in to the account on this
-    /// device.
+    /// device. A program with a [named session](crate::SessionMode::Named) continues its own login
+    /// after a crash. Others can wait until the session expires, or use [`Self::take_over_chat`].
     pub async fn chat(&self, name: &str, device: &str) -> Result<(Chat, Reply<ChatLogin>)> {
         let login = Command::Login { name: name.to_owned(), device: device.to_owned(), create: true };
         let login: Reply<ChatLogin> = self.service::<Service>().call(&login).await?;
-        let chat = Chat { client: self.clone(), name: name.to_owned(), device: device.to_owned() };
+        let chat = Chat { client: self.clone(), name: name.to_owned(), device: login.device.clone() };
         Ok((chat, login))
+    }
+
+    /// Logs in as [`Self::chat`] does, and replaces the login of another session on this device. The
+    /// commands of that session are then refused with `taken_over`.
+    ///
+    /// # Errors
+    /// Refused with `active_elsewhere` if the device is in use and the cluster version is below 3.
+    pub async fn take_over_chat(&self, name: &str, device: &str) -> Result<(Chat, Reply<ChatLogin>)> {
+        // The plain login comes first, because it works in every cluster version.
+        let mut in_use = match self.chat(name, device).await {
+            Err(Error::Refused(refused)) if refused.refusal.as_deref() == Some("active_elsewhere") => refused,
+            result => return result,
+        };
+        match self.chat(name, &format!("{device}{TAKEOVER}")).await {
+            Err(error) if error.is_refusal("bad_name") => {
+                in_use.detail += ". A takeover needs cluster version 3: see `quorate cluster version`";
+                Err(Error::Refused(in_use))
+            }
+            result => result,
+        }
     }
 }
 
@@ -234,7 +255,7 @@ impl Chat {
     }
 
     /// Sends a command of this login. If the login has ended because the session has expired, this
-    /// logs in again first. It does not create a deleted account again.
+    /// logs in again first. It does not create a deleted account again, and does not undo a takeover.
     async fn command<T: serde::de::DeserializeOwned>(&self, command: &Command) -> Result<Reply<T>> {
         let chat = self.client.service::<Service>();
         match chat.call(command).await {
@@ -257,7 +278,7 @@ impl Chat {
 pub enum ChatEvent {
     /// A new message.
     Message(Message),
-    /// An account has logged in or out, or was created or deleted.
+    /// An account has logged in or out, or was created or deleted. A takeover counts as a login.
     Account(ChatAccount),
     /// This many messages were dropped by retention before the device received them.
     Dropped(u64),

@@ -4,9 +4,10 @@ use std::ops::{Bound, ControlFlow};
 
 use quorate_service::{Context, Readable, Refusal, Tables};
 
-use super::stored::{ACCOUNTS, Account, DEVICES, Device, LOGINS, MESSAGES, STATE, State, Stored};
+use super::stored::{ACCOUNTS, Account, DEVICES, Device, LOGINS, MESSAGES, STATE, State, Stored, TAKEN_OVER};
 use super::{
-    AccountRow, MAX_ACCOUNTS, MAX_DEVICES, MAX_TEXT_BYTES, Message, Reply, check_name, unknown_account,
+    AccountRow, MAX_ACCOUNTS, MAX_DEVICES, MAX_TEXT_BYTES, Message, Reply, TAKEOVER, check_name,
+    unknown_account,
 };
 
 /// Maximum number of old messages dropped with each new one. It is above 1, so that the number of
@@ -14,13 +15,19 @@ use super::{
 pub(super) const DROPS_PER_MESSAGE: u64 = 4;
 /// Maximum number of old messages that a tick drops.
 pub(super) const DROPS_PER_TICK: u64 = 1_000;
+/// The first cluster version in which a login can take a device over.
+const TAKEOVER_SINCE: u32 = 3;
 
 pub(super) fn login(
     tables: &mut Tables<'_>,
     context: &mut Context<'_>,
-    (name, device): (String, String),
+    (name, mut device): (String, String),
     create: bool,
 ) -> Result<Reply, Refusal> {
+    let takes_over = context.cluster_version() >= TAKEOVER_SINCE && device.ends_with(TAKEOVER);
+    if takes_over {
+        device.pop();
+    }
     check_name("account", &name)?;
     check_name("device", &device)?;
     let session = context.session();
@@ -55,8 +62,15 @@ pub(super) fn login(
         read: account.since,
     });
     if row.session != 0 && row.session != session {
-        return Err(Refusal::of("active_elsewhere").with("account", name).with("device", device));
+        if !takes_over {
+            return Err(Refusal::of("active_elsewhere").with("account", name).with("device", device));
+        }
+        tables.remove(&LOGINS, &row.session);
+        tables.put(&TAKEN_OVER, &row.session, &key);
+        // The account stays online. The event lets the other client check its login at once.
+        emit_account(context, &name, true, true);
     }
+    forget_takeover(tables, session);
     let dropped = (state.oldest - 1).saturating_sub(row.delivered);
     row.delivered += dropped;
     let came = row.session == 0;
@@ -76,7 +90,19 @@ pub(super) fn login(
 
 /// Returns the account and the device that the current session is logged in as.
 pub(super) fn logged_in(view: &impl Readable, context: &Context<'_>) -> Result<(String, String), Refusal> {
-    view.get(&LOGINS, &context.session()).ok_or_else(|| Refusal::of("not_logged_in"))
+    let session = context.session();
+    view.get(&LOGINS, &session).ok_or_else(|| match view.get(&TAKEN_OVER, &session) {
+        // Not `not_logged_in`, after which clients log in again by themselves.
+        Some((name, device)) => Refusal::of("taken_over").with("account", name).with("device", device),
+        None => Refusal::of("not_logged_in"),
+    })
+}
+
+/// Removes the record that a session has lost its login by a takeover, if there is one.
+pub(super) fn forget_takeover(tables: &mut Tables<'_>, session: u64) {
+    if tables.get(&TAKEN_OVER, &session).is_some() {
+        tables.remove(&TAKEN_OVER, &session);
+    }
 }
 
 /// Returns the device of a login. If it is missing, the server stops.
@@ -264,6 +290,24 @@ mod tests {
 
     fn phone() -> (String, String) {
         ("ada".to_owned(), "phone".to_owned())
+    }
+
+    #[test]
+    fn a_takeover_needs_cluster_version_3_and_its_record_ends_with_the_session() {
+        for (cluster_version, refusal) in [(2, Some("bad_name")), (3, None)] {
+            let (mut rows, scratch, mut emitted) =
+                (MemRows::default(), Scratch::default(), Emitted::default());
+            let mut tables = Tables::new(&mut rows, &scratch, Chat::NAME);
+            let at = Moment { cluster_version, ..Moment::default() };
+            login(&mut tables, &mut Context::new(Chat::NAME, at, 1, &mut emitted), phone(), true).unwrap();
+            let takeover = ("ada".to_owned(), "phone!".to_owned());
+            let second =
+                login(&mut tables, &mut Context::new(Chat::NAME, at, 2, &mut emitted), takeover, true);
+            assert_eq!(second.err().map(|refusal| refusal.code).as_deref(), refusal);
+            assert_eq!(tables.get(&TAKEN_OVER, &1).is_some(), refusal.is_none());
+            Chat.session_ended(&mut tables, &mut Context::new(Chat::NAME, at, 1, &mut emitted));
+            assert_eq!(tables.get(&TAKEN_OVER, &1), None);
+        }
     }
 
     #[test]

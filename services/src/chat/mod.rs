@@ -4,7 +4,7 @@
 //!   message that it received. So each message is offered to each device once, even after a restart
 //!   or a lost connection.
 //! - A session logs an account in on a device. When the session ends, the device is logged out; the
-//!   account stays.
+//!   account stays. A device has one login at a time, and another session can take it over.
 //! - An account sees messages sent after its creation: to everybody, to it, and from it.
 //! - The service drops old messages beyond a configurable number. A device that missed some learns
 //!   how many were dropped.
@@ -36,6 +36,9 @@ pub const MAX_ACCOUNTS: u64 = if cfg!(test) { 20 } else { 100_000 };
 pub const DEFAULT_RETENTION: u64 = 100_000;
 /// The device of a client that names none.
 pub const DEFAULT_DEVICE: &str = "default";
+/// The suffix of a device's name in a login that takes the device over, as in `phone!`. The session
+/// that was logged in there then gets the refusal `taken_over`. Needs cluster version 3.
+pub const TAKEOVER: char = '!';
 
 /// The service `chat`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -112,6 +115,7 @@ impl Service for Chat {
         if let Some((name, device)) = tables.get(&LOGINS, &context.session()) {
             apply::log_out(tables, context, &name, &device);
         }
+        apply::forget_takeover(tables, context.session());
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {

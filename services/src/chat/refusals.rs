@@ -18,6 +18,7 @@ pub(super) fn text(key: &str) -> Option<&'static str> {
              again"
         }
         "not_yours" => "{account} is not your account; only an administrator can delete it",
+        "taken_over" => "another client took over the login of {account} on device {device}",
         "too_many_accounts" => "there are already {max} accounts, the maximum; delete one first",
         "too_many_devices" => {
             "{account} already has {max} devices, the maximum; `forget` one that is no longer used"

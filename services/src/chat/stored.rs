@@ -11,6 +11,9 @@ pub(super) const ACCOUNTS: Table<String, Account> = Table::new("accounts");
 pub(super) const DEVICES: Table<(String, String), Device> = Table::new("devices");
 /// The account and the device that a session is logged in as.
 pub(super) const LOGINS: Table<u64, (String, String)> = Table::new("logins");
+/// The sessions whose login another session has taken over, with its account and device. Only from
+/// cluster version 3 on.
+pub(super) const TAKEN_OVER: Table<u64, (String, String)> = Table::new("taken_over");
 /// Message N is stored as number N - 1, because messages begin at 1.
 pub(super) const MESSAGES: Blocks<Stored> = Blocks::new("message_blocks");
 pub(super) const STATE: Table<(), State> = Table::new("state");

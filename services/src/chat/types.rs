@@ -15,7 +15,8 @@ pub enum Command {
     Login {
         /// Account name.
         name: String,
-        /// Device name. Each device of an account has its own marks.
+        /// Device name. Each device of an account has its own marks. With the suffix
+        /// [`TAKEOVER`](super::TAKEOVER), the login replaces that of another session.
         #[serde(default = "default_device")]
         device: String,
         /// Whether to create the account if it does not exist. If false, an unknown name is

@@ -25,6 +25,7 @@ use quorate_machine::versions::{ServiceVersion, Versions};
 use quorate_machine::{Machine, SessionCommand, Succession, SystemCommand};
 use quorate_service::codec;
 use quorate_service::tables::MemRows;
+use quorate_services::chat;
 use quorate_storage::fence::Fence;
 use quorate_storage::identity::Identity;
 use quorate_storage::log::LogOptions;
@@ -240,6 +241,22 @@ fn the_bytes_of_the_detectors_addresses_never_change() {
     let services = [(SYSTEM_SERVICE.to_owned(), ServiceVersion { version: 1, commands: 10 })].into();
     let finalize = system(SystemCommand::Finalize(Versions { cluster: 3, services }));
     check("detectors", &applied_and_restored(vec![finalize, set(1, &[]), set(2, &[]), set(3, &[1])]));
+}
+
+#[test]
+fn the_bytes_of_a_takeover_in_the_chat_never_change() {
+    let services = [(SESSION_SERVICE, 1), ("chat", 1)];
+    let services =
+        services.map(|(name, commands)| (name.to_owned(), ServiceVersion { version: 1, commands }));
+    let finalize = system(SystemCommand::Finalize(Versions { cluster: 3, services: services.into() }));
+    let open = SessionCommand::Open { name: None, ttl_ms: Some(600_000) };
+    let open = Command::sessionless(SESSION_SERVICE, codec::encode(&open));
+    let login = |session, device: &str| {
+        let login = chat::Command::Login { name: "ada".to_owned(), device: device.to_owned(), create: true };
+        Command { session, sequence: 1, ..Command::sessionless("chat", codec::encode(&login)) }
+    };
+    let commands = vec![open.clone(), open, finalize, login(1, "phone"), login(2, "phone!")];
+    check("takeover", &applied_and_restored(commands));
 }
 
 /// The entries and replies of these commands, the rows after them, and the rows after a restore.
