@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_client::{Chat, ChatEvent};
 
+use super::device::taken_over;
 use super::printer::Printer;
 
 /// Pause before the client subscribes again after an error.
@@ -52,6 +53,14 @@ impl EventPrinter {
             }
             ChatEvent::Account(account) if account.name == self.chat.name() && !account.exists => {
                 self.printer.end("this account was deleted".to_owned());
+            }
+            // This may be a takeover. Marks never decrease, so this one only checks the login.
+            ChatEvent::Account(account) if account.name == self.chat.name() && account.online => {
+                if let Some(why) = self.chat.mark(0, 0).await.err().as_ref().and_then(taken_over) {
+                    self.printer.end(why);
+                    // Later messages are for the other client.
+                    std::future::pending::<()>().await;
+                }
             }
             ChatEvent::Account(_) => {}
             ChatEvent::Dropped(count) => {

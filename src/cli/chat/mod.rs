@@ -1,25 +1,25 @@
 //! `quorate chat`: a chat in the terminal, or for scripts.
 
 mod cursor;
+mod device;
 mod events;
 mod input;
 mod printer;
 mod words;
 
 use std::io::IsTerminal as _;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_client::{Chat, ChatLine, Client, Error, Failure};
+use quorate_client::{Chat, ChatLine, Error, Failure};
 use quorate_machine::TTL_BOUNDS;
 use quorate_storage::task;
 use regex::RegexBuilder;
 use serde_json::json;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use self::cursor::Cursor;
+use self::device::{Device, taken_over};
 use self::events::EventPrinter;
 use self::input::{Input, Terminal};
 use self::printer::{Printer, plain};
@@ -29,7 +29,7 @@ use super::lines::{Lines, Typed};
 use super::output::{CliError, Exit, Output};
 use super::terminal::cell;
 use crate::config::{self, Config};
-use crate::services::chat::{DEFAULT_DEVICE, MAX_TEXT_BYTES, check_name};
+use crate::services::chat::{DEFAULT_DEVICE, MAX_TEXT_BYTES};
 use quorate_agent::process::signals::Signals;
 
 /// Default time after which the cluster logs a killed client out.
@@ -44,8 +44,6 @@ const UNSENT: Duration = Duration::from_millis(500);
 const PATTERN_MAX: usize = 1 << 20;
 /// Default number of messages of `/history`.
 const HISTORY: u32 = 20;
-/// Added to the error if the device is already logged in.
-const ELSEWHERE: &str = " (a killed client is logged out after its --session-ttl, by default 10s)";
 /// The next step if the outcome of a line is unknown.
 const LOOK: &str = "/history and /list show whether it was applied";
 
@@ -68,6 +66,9 @@ pub(crate) struct ChatArgs {
     /// Device of the account. Each device shows every message once [default: default]
     #[arg(long, value_parser = config::name)]
     device: Option<String>,
+    /// End the chat that is logged in on this device, and take its place. Not needed after a crash
+    #[arg(long)]
+    takeover: bool,
     /// Time after which a killed client is logged out, clamped to 1s to 24h [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = session_ttl)]
     session_ttl: Option<Duration>,
@@ -91,19 +92,26 @@ pub(crate) fn run(arguments: ChatArgs, config: &Config) -> Result<Exit, CliError
     let name: String = config.require("name", arguments.name, config::parsed)?;
     let device = arguments.device.unwrap_or_else(|| DEFAULT_DEVICE.to_owned());
     let ttl = arguments.session_ttl.unwrap_or(SESSION_TTL);
-    let client = connection.builder().session_ttl(ttl).build()?;
+    let builder = connection.builder().session_ttl(ttl);
     super::log_to_stderr("warn")?;
-    let settings = Settings { name, device, ttl, admin: arguments.admin, json: connection.json };
+    let ChatArgs { takeover, admin, cursor, .. } = arguments;
+    let settings = Settings { name, device, takeover, cursor, ttl, admin, json: connection.json };
     background_runtime()?.block_on(async {
         // The handlers come first. Without them, a signal would kill a client that has logged in,
         // read lines or changed the terminal's settings.
         let mut signals = Signals::listen()?;
+        let interrupted = || CliError::failed("interrupted during the login; no message was sent");
+        let device = tokio::select! {
+            device = Device::lock(builder, &settings) => device?,
+            _ = signals.next() => return Err(interrupted()),
+        };
+        let client = device.client.clone();
         let ended = tokio::select! {
-            begun = Session::begin(&client, settings, arguments.cursor) => {
-                let (session, lines, events) = begun?;
-                session.run(lines, events, &mut signals).await
-            }
-            _ = signals.next() => Err(CliError::failed("interrupted during the login; no message was sent")),
+            begun = Session::begin(device, settings) => match begun {
+                Ok((session, lines, events)) => session.run(lines, events, &mut signals).await,
+                Err(error) => Err(error),
+            },
+            _ = signals.next() => Err(interrupted()),
         };
         let _ = client.with_timeout(LEAVE).close().await;
         ended
@@ -113,6 +121,8 @@ pub(crate) fn run(arguments: ChatArgs, config: &Config) -> Result<Exit, CliError
 struct Settings {
     name: String,
     device: String,
+    takeover: bool,
+    cursor: Option<PathBuf>,
     ttl: Duration,
     admin: bool,
     json: bool,
@@ -146,47 +156,11 @@ enum End {
 }
 
 impl Session {
-    async fn begin(
-        client: &Client,
-        settings: Settings,
-        file: Option<PathBuf>,
-    ) -> Result<(Self, Lines, EventPrinter), CliError> {
-        let Settings { name, device, .. } = &settings;
-        // Checked first, because the names become part of a path.
-        for (what, name) in [("account", name), ("device", device)] {
-            check_name(what, name).map_err(|refusal| CliError::usage(refusal.detail))?;
-        }
-        let cluster = client.cluster().await?.data.cluster_id.unwrap_or_else(|| "unknown".to_owned());
-        let file = match file {
-            Some(file) => file,
-            None => {
-                let home = config::state_dir();
-                let dir =
-                    home.ok_or_else(|| CliError::usage("HOME is not set; name a file with --cursor"))?;
-                let dir = dir.join(&cluster);
-                std::fs::DirBuilder::new()
-                    .recursive(true)
-                    .mode(0o700)
-                    .create(&dir)
-                    .map_err(|error| CliError::failed(format!("{}: {error}", dir.display())))?;
-                dir.join(format!("{name}@{device}.chat"))
-            }
-        };
-        let whose = format!("{cluster} {name} {device}");
-        let cursor = Cursor::open(&file, &whose).map_err(|error| {
-            CliError::failed(format!("cannot use the cursor file {}: {error}", file.display()))
-        })?;
+    async fn begin(device: Device, settings: Settings) -> Result<(Self, Lines, EventPrinter), CliError> {
         let terminal = Terminal::keep();
         let input = Input::open()?;
         // The login comes last, so that a client that cannot start does not block the device.
-        let (chat, login) = client.chat(name, device).await.map_err(|error| {
-            let elsewhere = error.is_refusal("active_elsewhere");
-            let error = CliError::from(error);
-            match elsewhere {
-                true => CliError { message: format!("{}{ELSEWHERE}", error.message), ..error },
-                false => error,
-            }
-        })?;
+        let (chat, login, cursor) = device.log_in(&settings).await?;
         let (after, repeated) = cursor.resume(login.delivered);
         let what = if login.created { "new account" } else { "logged in" };
         // The count may include private messages between others.
@@ -194,7 +168,7 @@ impl Session {
             0 => "no new messages".to_owned(),
             waiting => format!("up to {waiting} new messages"),
         };
-        Output::note(&format!("{name}: {what}; {since}. /help lists the commands"));
+        Output::note(&format!("{}: {what}; {since}. /help lists the commands", settings.name));
         if login.dropped > 0 {
             Output::note(&format!("up to {} older messages were deleted before you saw them", login.dropped));
         }
@@ -230,9 +204,11 @@ impl Session {
             self.show_the_rest().await;
         };
         let end = tokio::select! {
-            () = talking => End::Left,
+            // An error counts, even if the input has ended at the same time.
+            biased;
             why = printer.over() => End::Cut(why),
             _ = signals.next() => End::Signal,
+            () = talking => End::Left,
         };
         showing.abort();
         self.printer.finish().await;
@@ -255,7 +231,7 @@ impl Session {
             let chat = self.chat.with_timeout(LEAVE);
             let _ = chat.mark(self.printer.shown(), self.read).await;
             match chat.logout().await {
-                Err(error) if !error.is_refusal("not_logged_in") => {
+                Err(error) if !error.is_refusal("not_logged_in") && taken_over(&error).is_none() => {
                     Output::note(&format!("logout failed: {error}"));
                 }
                 _ => {}
@@ -334,7 +310,7 @@ impl Session {
         match self.chat.mark(now.0, now.1).await {
             Ok(()) => self.marked = (now, Instant::now()),
             Err(error) if error.refused().is_some_and(|refused| refused.is_by_service()) => {
-                self.printer.end(format!("logged out: {error}"));
+                self.printer.end(taken_over(&error).unwrap_or_else(|| format!("logged out: {error}")));
             }
             // The next report includes the same messages.
             Err(_) => {}
@@ -377,6 +353,11 @@ impl Session {
             }
             Err(CommandError::Request(error)) => {
                 self.note_end(if error.is_unknown() { Exit::Unknown } else { Exit::Failed });
+                if let Some(why) = taken_over(&error) {
+                    self.printer.note(format!("`{}`: not sent", line.trim())).await;
+                    self.printer.end(why);
+                    return false;
+                }
                 let error = match error {
                     Error::Unknown(failure) => Error::Unknown(Box::new(Failure { next: LOOK, ..*failure })),
                     error => error,

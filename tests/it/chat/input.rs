@@ -99,7 +99,7 @@ async fn a_terminated_chat_reports_unsent_lines() {
     assert_eq!(code, Some(if is_unknown { 3 } else { 1 }), "{noted}");
 }
 
-/// A chat that the signal killed would not log out, and so would block its device.
+/// A chat that the signal killed would not log out, and so would stay online.
 #[tokio::test]
 async fn a_chat_handles_a_signal_right_after_its_greeting() {
     let cluster = Cluster::start(1).await;
