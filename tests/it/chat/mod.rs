@@ -21,6 +21,7 @@ use crate::support::Cluster;
 
 mod input;
 mod paste;
+mod takeover;
 
 /// A `quorate chat` process that the test types into.
 struct Talker<'c> {
@@ -44,34 +45,23 @@ impl<'c> Talker<'c> {
         self.dir.path().join(format!("{run}.{what}"))
     }
 
-    /// Starts the client and waits until it is logged in. After a kill, the account stays logged in
-    /// until the session expires, so the client may have to start several times.
+    /// Starts the client and waits until it is logged in.
     async fn login(&mut self) {
-        let mut child = self.launch();
-        let cluster = self.cluster;
-        cluster
+        self.child = Some(self.launch());
+        let notes = self.file(self.runs, "err");
+        self.cluster
             .until(&format!("{} is logged in", self.name), async || {
-                // Asked first, so that the notes of a client that has ended are complete.
-                let has_ended = child.try_wait().map_err(|e| e.to_string())?.is_some();
-                let noted = fs::read_to_string(self.file(self.runs, "err")).map_err(|e| e.to_string())?;
-                if noted.contains("/help lists the commands") {
-                    return Ok(());
-                }
-                if has_ended {
-                    assert!(noted.contains("active_elsewhere"), "{noted}");
-                    child = self.launch();
-                }
-                Err(noted)
+                let noted = fs::read_to_string(&notes).map_err(|e| e.to_string())?;
+                if noted.contains("/help lists the commands") { Ok(()) } else { Err(noted) }
             })
             .await;
-        self.child = Some(child);
     }
 
     fn launch(&mut self) -> Child {
         self.runs += 1;
         let file = |what| fs::File::create(self.file(self.runs, what)).expect("a file");
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-        command.args(["chat", "--json", "--session-ttl", "2s", "--timeout", "30s", "--name", &self.name]);
+        command.args(["chat", "--json", "--session-ttl", "1h", "--timeout", "30s", "--name", &self.name]);
         command.arg("--servers").arg(self.cluster.urls().join(","));
         command.arg("--cursor").arg(self.dir.path().join("cursor"));
         command.stdin(Stdio::piped()).stdout(file("out")).stderr(file("err"));
@@ -162,18 +152,6 @@ async fn until_all_shown(talkers: &[&Talker<'_>], count: usize) {
     }
 }
 
-/// Logs all clients out, restarts the dead servers, and compares the states of all servers.
-async fn finish<const N: usize>(cluster: &Cluster, talkers: [Talker<'_>; N]) {
-    for mut talker in talkers {
-        talker.leave().await;
-    }
-    let names: Vec<String> = cluster.names();
-    for name in names.iter().filter(|name| !cluster.running().contains(name)) {
-        cluster.restart(name).await;
-    }
-    cluster.equal_hashes().await;
-}
-
 /// Each talker types `times` messages.
 fn all_say(talkers: &mut [&mut Talker<'_>], what: &str, times: usize) {
     for time in 0..times {
@@ -184,55 +162,9 @@ fn all_say(talkers: &mut [&mut Talker<'_>], what: &str, times: usize) {
     }
 }
 
-#[tokio::test]
-async fn chat_survives_the_loss_of_two_primaries() {
-    let cluster = Cluster::start(5).await;
-    let mut ada = Talker::start(&cluster, "ada").await;
-    let mut bob = Talker::start(&cluster, "bob").await;
-    let mut cleo = Talker::start(&cluster, "cleo").await;
-    all_say(&mut [&mut ada, &mut bob, &mut cleo], "before", 3);
-    cluster.kill9(&cluster.primary().await);
-    all_say(&mut [&mut ada, &mut bob, &mut cleo], "after one", 3);
-    until_all_shown(&[&ada, &bob, &cleo], 18).await;
-    cluster.kill9(&cluster.primary().await);
-    all_say(&mut [&mut ada, &mut bob, &mut cleo], "after two", 3);
-    until_all_shown(&[&ada, &bob, &cleo], 27).await;
-    finish(&cluster, [ada, bob, cleo]).await;
-}
-
-#[tokio::test]
-async fn a_client_can_join_between_the_loss_of_two_primaries() {
-    let cluster = Cluster::start(5).await;
-    let mut ada = Talker::start(&cluster, "ada").await;
-    let mut bob = Talker::start(&cluster, "bob").await;
-    all_say(&mut [&mut ada, &mut bob], "early", 2);
-    cluster.kill9(&cluster.primary().await);
-    until_all_shown(&[&ada, &bob], 4).await;
-    let mut cleo = Talker::start(&cluster, "cleo").await;
-    all_say(&mut [&mut ada, &mut cleo], "between", 2);
-    until_all_shown(&[&ada, &bob], 8).await;
-    cluster.kill9(&cluster.primary().await);
-    all_say(&mut [&mut bob, &mut cleo], "late", 2);
-    ada.types(">> cleo: between us");
-    until_all_shown(&[&ada], 13).await;
-    bob.until_shown(12).await;
-    // Cleo does not see the messages from before her first login.
-    cleo.until_shown(9).await;
-    finish(&cluster, [ada, bob, cleo]).await;
-}
-
-#[tokio::test]
-async fn chat_survives_the_loss_of_a_backup_and_the_primary() {
-    let cluster = Cluster::start(5).await;
-    let mut ada = Talker::start(&cluster, "ada").await;
-    let mut bob = Talker::start(&cluster, "bob").await;
-    all_say(&mut [&mut ada, &mut bob], "before", 3);
-    cluster.kill9(&cluster.backup().await);
-    all_say(&mut [&mut ada, &mut bob], "without a backup", 3);
-    cluster.kill9(&cluster.primary().await);
-    all_say(&mut [&mut ada, &mut bob], "without the lead", 3);
-    until_all_shown(&[&ada, &bob], 18).await;
-    finish(&cluster, [ada, bob]).await;
+#[test]
+fn the_chat_survives_the_kills_of_its_scenario() {
+    crate::operations::run_scenario("chat");
 }
 
 #[tokio::test]
@@ -276,7 +208,10 @@ async fn a_killed_client_receives_all_messages_that_it_missed() {
     let servers = cluster.urls().join(",");
     let words = ["chat", "--name", "ada", "--cursor", &other.display().to_string(), "--servers", &servers];
     let twice = crate::support::cli::quorate(words).await;
-    assert!(twice.stderr.contains("already logged in on device"), "{twice:?}");
+    assert!(
+        twice.stderr.contains("already logged in on device") && twice.stderr.contains("--takeover"),
+        "{twice:?}"
+    );
     assert_eq!(twice.code, 1);
     // Only an administrator can delete the account of somebody else.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
