@@ -39,7 +39,7 @@ struct DetectorFlags {
     /// [default: 1s]
     #[arg(long, value_name = "TIME", value_parser = config::timeout)]
     timeout: Option<Duration>,
-    /// Print each heartbeat on stdout
+    /// Print each heartbeat on stdout; an LFD also prints deaths, launches and its members
     #[arg(long)]
     transcript: bool,
     /// Log level on stderr: error, warn, info, debug, trace, off, or directives such as

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 #[tokio::test]
 async fn a_killed_server_is_reported_dead_and_launched_once_on_command() {
-    let watched = Watched::start(3, &[]).await;
+    let watched = Watched::start(3, &["--transcript"]).await;
     let before = watched.member(1).await.expect("S2");
     watched.signal(1, "KILL");
     let dead = watched.until_state(1, "dead").await;
@@ -29,6 +29,16 @@ async fn a_killed_server_is_reported_dead_and_launched_once_on_command() {
     let lines = ["GFD: 0 members", "GFD: 3 members: S1, S2, S3", "GFD: 2 members: S1, S3"];
     watched.until_printed(&watched.gfd, &lines).await;
     until_logged(&watched, |watched| watched.gfd.log(), "GFD sending heartbeat to LFD1").await;
+    let life = ["0 members", "launching S2", "1 member: S2"];
+    let story = [&life[..], &["S2 has died (signal: 9 (SIGKILL))"], &life].concat();
+    watched
+        .until("LFD2 has printed the death and the launches", async || {
+            let log = watched.lfds[1].log();
+            let mut printed = log.lines().filter_map(|line| Some(line.split_once("LFD2: ")?.1));
+            // A busy machine can add a death by silence.
+            if story.iter().all(|step| printed.any(|line| line == *step)) { Ok(()) } else { Err(log.clone()) }
+        })
+        .await;
 }
 
 #[tokio::test]

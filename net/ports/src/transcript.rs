@@ -35,6 +35,13 @@ impl Transcript {
         print(format_args!("{name} is ready"));
     }
 
+    /// Prints what the detector or manager `by` has noticed or done.
+    pub fn event(self, by: &str, what: impl Display) {
+        if self.on {
+            print(format_args!("[{}] {by}: {what}", time_of_day()));
+        }
+    }
+
     /// Prints that `from` sends a heartbeat to `to`.
     pub fn heartbeat_sent(self, count: u64, from: &str, to: &str) {
         self.timed(count, format_args!("{from} sending heartbeat to {to}"));
@@ -48,11 +55,13 @@ impl Transcript {
     /// Prints the state before and after a command, if its `reply` (JSON) contains both.
     pub fn processed(self, server: &str, reply: &[u8], request: impl FnOnce() -> String) {
         if self.on
-            && let Ok(Change { before, after }) = serde_json::from_slice(reply)
+            && let Ok(change) = serde_json::from_slice::<Change>(reply)
         {
-            let request = request();
-            print(format_args!("my_state_{server} = {before} before processing {request}"));
-            print(format_args!("my_state_{server} = {after} after processing {request}"));
+            let (time, request) = (time_of_day(), request());
+            let (before, after) =
+                (shown(&change.before, change.previous_length), shown(&change.after, change.length));
+            print(format_args!("[{time}] my_state_{server} = {before} before processing {request}"));
+            print(format_args!("[{time}] my_state_{server} = {after} after processing {request}"));
         }
     }
 
@@ -134,6 +143,19 @@ struct Change {
     before: Value,
     #[serde(rename = "value", alias = "text")]
     after: Value,
+    /// The lengths in bytes, which a register also reports for a text that it leaves out.
+    previous_length: Option<u64>,
+    length: Option<u64>,
+}
+
+/// Formats a value as JSON, so that a client's text stays within its quotes. A long text is replaced by
+/// its length, so that the end of the line is not cut off.
+fn shown(value: &Value, length: Option<u64>) -> String {
+    let json = value.to_string();
+    match length {
+        Some(length) if value.is_null() || json.chars().count() > VALUE_MAX => format!("({length} bytes)"),
+        _ => json,
+    }
 }
 
 /// How long a client waits for one of its transcript lines to be printed.
@@ -144,6 +166,8 @@ const LOOK: Duration = Duration::from_millis(100);
 
 /// Maximum number of characters in a line. The rest is cut off.
 const LINE_MAX: usize = 1_000;
+/// Maximum number of characters in a value. This leaves room for the longest name of a client.
+const VALUE_MAX: usize = 500;
 
 /// Prints a line without waiting for stdout: a paused terminal or a pipe that nobody reads must not
 /// block a server.
@@ -151,12 +175,13 @@ fn print(line: Arguments<'_>) {
     outlet::stdout().write(format!("{}\n", one_line(line)).into_bytes());
 }
 
-/// Replaces tokens and control characters, because the line may contain text from clients.
+/// Replaces tokens, line separators and other hidden characters, because the line may contain text from
+/// clients.
 fn one_line(line: Arguments<'_>) -> String {
     secrets::redact(&line.to_string())
         .chars()
         .take(LINE_MAX)
-        .map(|c| if c.is_control() { ' ' } else { c })
+        .map(|c| if quorate_text::is_hidden(c) { ' ' } else { c })
         .collect()
 }
 
@@ -175,5 +200,13 @@ mod tests {
         let token = quorate_tls::Secret::new().unwrap().to_token();
         let line = one_line(format_args!("{}{}\n", " ".repeat(LINE_MAX - 20), *token));
         assert_eq!(line.trim(), secrets::REDACTED);
+    }
+
+    #[test]
+    fn a_text_cannot_forge_a_line_or_displace_its_end() {
+        let line = |text: &str| one_line(format_args!("{}", shown(&text.into(), Some(text.len() as u64))));
+        assert_eq!(line("a\"\n\u{1b}\u{85}\u{2028}b"), r#""a\"\n\u001b  b""#);
+        assert_eq!(line(&"x".repeat(LINE_MAX)), "(1000 bytes)");
+        assert_eq!([Some(5_000), None].map(|length| shown(&Value::Null, length)), ["(5000 bytes)", "null"]);
     }
 }

@@ -12,6 +12,7 @@ mod reports;
 
 use std::convert::Infallible;
 use std::ffi::OsString;
+use std::fmt::Arguments;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
@@ -77,7 +78,7 @@ pub struct LfdArgs {
     pub restart: Restart,
     /// Whether a service manager starts and stops the server, so that the detector only monitors it.
     pub adopt_only: bool,
-    /// Prints each heartbeat on stdout.
+    /// Prints heartbeats, deaths, launches and members on stdout.
     pub transcript: Transcript,
     /// The origins and host names that requests may have, besides the detector's own.
     pub allowed: Allowed,
@@ -259,6 +260,7 @@ impl Lfd {
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut terminated = std::pin::pin!(terminated);
+        self.print_members(false);
         if self.supervisor.held() || self.args.adopt_only {
             // No launch is due, but the server may be running.
             self.launch().await;
@@ -266,6 +268,7 @@ impl Lfd {
         loop {
             tokio::select! {
                 Ended { how, code } = ended(&mut self.process) => {
+                    self.print(format_args!("{} has died ({how})", self.args.server));
                     let gave_up = self.in_node.as_ref().and_then(|node| node.gives_up(code, &self.args.data));
                     if gave_up.is_some() {
                         return gave_up;
@@ -337,6 +340,7 @@ impl Lfd {
                 self.accrual = None;
                 let mut command = self.args.command.clone();
                 command.extend(["--incarnation".into(), incarnation.to_string().into(), "--rejoin".into()]);
+                self.print(format_args!("launching {}", self.args.server));
                 match Process::launch(&command) {
                     Ok(process) => {
                         let pid = process.pid();
@@ -571,6 +575,13 @@ impl Lfd {
         let state = self.accrual.as_mut().map_or(Health::Dead, |accrual| accrual.look(Instant::now()));
         let (incarnation, held) = (self.supervisor.incarnation(), self.supervisor.held());
         let (pid, heartbeats) = (self.process.as_ref().map(Process::pid), self.heartbeats);
+        let is_alive = state != Health::Dead;
+        if is_alive != (self.published.borrow().server.state != Health::Dead) {
+            if !is_alive && pid.is_some() {
+                self.print(format_args!("{} has died (no answer to heartbeats)", self.args.server));
+            }
+            self.print_members(is_alive);
+        }
         let changed = self.published.send_if_modified(|published| {
             (published.pid, published.heartbeats) = (pid, heartbeats);
             if let Some(replica) = &self.replica {
@@ -597,6 +608,18 @@ impl Lfd {
                 standing,
                 "server state changed"
             );
+        }
+    }
+
+    fn print(&self, event: Arguments<'_>) {
+        self.args.transcript.event(&self.args.name, event);
+    }
+
+    /// Prints the detector's members: its server while that is alive.
+    fn print_members(&self, is_alive: bool) {
+        let LfdArgs { transcript, name, server, .. } = &self.args;
+        if transcript.on {
+            transcript.members(name, is_alive.then(|| server.clone()).as_slice());
         }
     }
 
