@@ -122,6 +122,8 @@ pub enum Request {
     /// Asks for the hashes at the last checkpoint. Only servers in cluster version 1 have them. An
     /// older build rejects this as malformed.
     DataHash,
+    /// Asks the primary which commands each voter has on disk. It is sent only from cluster version 3.
+    Synced,
 }
 
 /// The reply to a [`Request`].
@@ -186,6 +188,9 @@ pub enum Reply {
     Build(Build),
     /// Answers [`Request::DataHash`]; `None` if the server has none.
     DataHash(Option<DataHash>),
+    /// The reply to `Synced`: for each voter, the last committed revision that it is known to have on
+    /// disk.
+    Synced(BTreeMap<NodeId, u64>),
 }
 
 /// The hashes of a server at its last checkpoint.

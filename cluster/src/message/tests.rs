@@ -108,6 +108,7 @@ fn requests() -> Vec<Request> {
         Request::Build,
         Request::Superseded { by: [7; 16] },
         Request::DataHash,
+        Request::Synced,
     ]
 }
 
@@ -186,6 +187,7 @@ fn replies() -> Vec<Reply> {
             },
         }),
         Reply::DataHash(Some(DataHash { checkpoint: 1, all: 2, data: 3 })),
+        Reply::Synced([(1, 9), (2, 0)].into()),
     ]
 }
 

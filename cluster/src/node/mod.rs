@@ -66,6 +66,8 @@ pub use self::reports::log_view::{LogPage, LoggedDelta};
 pub use self::reports::status::{ClusterStatus, MemberStatus};
 pub use self::reports::survey::Ping;
 use self::requests::admission::Admission;
+use self::requests::copies::Copies;
+pub use self::requests::copies::{CopyWait, TooFewCopies};
 use self::requests::leader_clock::LeaderClock;
 use self::requests::mode::Mode;
 use self::requests::proposer::{self, Proposer};
@@ -101,6 +103,7 @@ struct Parts {
     clock: Arc<LeaderClock>,
     admission: Arc<Admission>,
     proposer: Arc<Proposer>,
+    copies: Arc<Copies>,
     reader: Arc<Reader>,
     search: Arc<MemberSearch>,
     senders: Arc<Senders>,
@@ -195,6 +198,16 @@ impl Node {
         deadline: impl Into<Instant>,
     ) -> Result<Vec<Outcome>> {
         self.parts.proposer.propose_all(commands, deadline.into()).await
+    }
+
+    /// Prepares to wait until `voters` voters have a command on disk, or all of them with `None`.
+    /// Call it before the command is proposed.
+    ///
+    /// # Errors
+    /// When the number is below a majority or above all voters, the cluster version is below 3, or
+    /// too many requests are waiting.
+    pub fn expect_copies(&self, voters: Option<usize>) -> Result<CopyWait> {
+        self.parts.copies.expect(voters)
     }
 
     /// Checks that the programs of all members have the service `name`. A member without it would

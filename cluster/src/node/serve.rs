@@ -76,6 +76,10 @@ impl PeerHandler {
                 self.check_serves(from)?;
                 parts.reader.read_index(lease, Instant::now() + LIMIT).await.map(Reply::ReadIndex)
             }
+            Request::Synced => {
+                self.check_serves(from)?;
+                parts.copies.synced_here().map(Reply::Synced).ok_or_else(|| parts.core.not_primary())
+            }
             Request::Members(request) => {
                 self.check_serves(from)?;
                 parts.membership.change_here(&request).await.map(Reply::Members)

@@ -30,6 +30,7 @@ use super::peers::senders::{self, Senders};
 use super::peers::{reachability, round_trips};
 use super::reports::log_view::LogView;
 use super::requests::admission::{self, Admission};
+use super::requests::copies::{self, Copies};
 use super::requests::disk_space::DiskSpace;
 use super::requests::leader_clock::LeaderClock;
 use super::requests::mode::{self, Mode};
@@ -109,6 +110,7 @@ impl Node {
             clock.clone(),
             admission.clone(),
         );
+        let (copies, waits) = Copies::new(core.clone(), lifecycle.clone(), state.clone(), lanes.clone());
         let (reader, reads) = Reader::new(core.clone(), lifecycle.clone(), state.clone(), lanes.clone());
         let search = Arc::new(MemberSearch::new(core.clone(), lanes.clone(), options.join));
         let senders = Arc::new(Senders::new(core.clone(), lanes.clone(), search.clone()));
@@ -175,6 +177,7 @@ impl Node {
                 clock,
                 admission,
                 proposer,
+                copies,
                 reader,
                 search,
                 senders,
@@ -191,7 +194,7 @@ impl Node {
                 keyring,
             }),
         };
-        node.run(options.peer_listener, options.handshakes, commands, reads);
+        node.run(options.peer_listener, options.handshakes, commands, reads, waits);
         Ok(node)
     }
 
@@ -202,6 +205,7 @@ impl Node {
         handshakes: Handshakes,
         commands: proposer::Inbox,
         reads: reader::Inbox,
+        waits: copies::Inbox,
     ) {
         let parts = &*self.parts;
         let Parts { core, lanes, lifecycle, state, clock, admission, proposer, reader, .. } = parts;
@@ -225,6 +229,7 @@ impl Node {
             .run("serving peers", server::serve(listener, acceptor, local, handler, lifecycle.stopping()));
         lifecycle.run("proposing", proposer::run(proposer.clone(), commands));
         lifecycle.run("confirming reads", reader::run(reader.clone(), reads));
+        lifecycle.run("counting copies", copies::run(parts.copies.clone(), waits));
         lifecycle.run(
             "recovery",
             periodic::recover(core.clone(), lifecycle.clone(), reader.clone(), checkpoints.clone()),

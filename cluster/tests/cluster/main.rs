@@ -6,6 +6,7 @@ mod support;
 
 mod changes;
 mod checkpoints;
+mod copies;
 mod elections;
 mod forgeries;
 mod log;

@@ -98,6 +98,14 @@ impl State {
         Ok(self.positions().find(revision, first))
     }
 
+    /// The last applied revision in the entries up to `index`; 0 if that entry is too old to know.
+    /// It never reads the log.
+    pub fn revision_through(&self, index: u64) -> u64 {
+        let positions = self.positions();
+        let next = index.saturating_add(1).min(positions.end());
+        next.checked_sub(positions.first).map_or(0, |at| positions.before[at as usize])
+    }
+
     pub(super) fn positions(&self) -> MutexGuard<'_, Positions> {
         self.shared.positions.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -185,6 +193,9 @@ mod tests {
                 location.before < wanted && wanted <= revision_before(location.index + 1),
                 "{location:?}"
             );
+        }
+        for index in first..end + 2 {
+            assert_eq!(disk.state.revision_through(index), revision_before(end.min(index + 1)), "{index}");
         }
         let beyond = disk.state.locate(u64::MAX).unwrap();
         assert_eq!((beyond.index, beyond.before), (end, revision_before(end)));

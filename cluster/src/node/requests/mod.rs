@@ -6,9 +6,11 @@
 //! | `admission`, `disk_space` | decide whether a primary accepts writes | free disk space, the gate that a transfer closes |
 //! | `leader_clock` | the time that a primary logs | the wall clock |
 //! | `proposer`, `queue` | combine commands into entries, or forward them to the primary | the queue of commands |
+//! | `copies` | waits until more voters than a majority have a command | the waiting requests |
 //! | `reader` | decides when the state may be read | the queue of ReadIndex rounds |
 
 pub(super) mod admission;
+pub(super) mod copies;
 pub(super) mod disk_space;
 pub(super) mod leader_clock;
 pub(super) mod mode;

@@ -1,0 +1,96 @@
+//! Waits for more copies of a command than a majority: only synced logs of voters count.
+
+use quorate_cluster::error::{Attempt, Code};
+use quorate_cluster::message::MemberOp;
+use quorate_cluster::node::{Node, TooFewCopies};
+use quorate_machine::SystemCommand;
+use quorate_machine::versions::VERSION_3;
+
+use crate::support::{Cluster, Options, eventually, tally, within};
+use crate::syncs::Hang;
+
+const PATIENT_MS: u64 = 30_000;
+
+/// Takes the cluster to the newest version.
+async fn finalize(cluster: &Cluster) {
+    let node = cluster.node("S1");
+    let finalize = SystemCommand::Finalize(node.state().registry().versions().clone());
+    node.run_system(&finalize, within(PATIENT_MS)).await.unwrap();
+    let knows = |node: &Node| node.state().read(|machine| machine.versions().cluster).unwrap() >= VERSION_3;
+    eventually("all know the version", async || cluster.nodes.all().iter().all(knows)).await;
+}
+
+async fn add(node: &Node) -> u64 {
+    node.propose(tally::add("hits"), within(PATIENT_MS)).await.unwrap().revision
+}
+
+async fn wait(node: &Node, voters: Option<usize>, revision: u64, ms: u64) -> Result<usize, TooFewCopies> {
+    node.expect_copies(voters).unwrap().until(revision, within(ms)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_counts_only_after_its_sync() {
+    let cluster = Cluster::start_with(Options::patient()).await;
+    finalize(&cluster).await;
+    let primary = cluster.primary().await;
+    let [slow, follower] = <[String; 2]>::try_from(cluster.others(&primary)).unwrap();
+    let before = add(&cluster.node(&follower)).await;
+    assert_eq!(wait(&cluster.node(&follower), None, before, PATIENT_MS).await, Ok(3));
+
+    let hang = Hang::of(&cluster, std::slice::from_ref(&slow), "log");
+    let revision = add(&cluster.node(&follower)).await;
+    for node in [&primary, &follower, &slow].map(|name| cluster.node(name)) {
+        eventually("the error names the slow server", async || {
+            let few = wait(&node, None, revision, 100).await.unwrap_err();
+            assert_eq!((few.count, few.wanted), (2, 3));
+            few.missing == [slow.as_str()]
+        })
+        .await;
+        assert_eq!(wait(&node, Some(2), revision, PATIENT_MS).await, Ok(2));
+        assert_eq!(wait(&node, Some(3), before, PATIENT_MS).await, Ok(3), "it has the earlier command");
+    }
+    drop(hang);
+    assert_eq!(wait(&cluster.node(&follower), Some(3), revision, PATIENT_MS).await, Ok(3));
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wait_continues_with_the_next_primary() {
+    let cluster = Cluster::start_three().await;
+    finalize(&cluster).await;
+    let primary = cluster.primary().await;
+    let [late, follower] = <[String; 2]>::try_from(cluster.others(&primary)).unwrap();
+    cluster.kill(&late).await;
+    let node = cluster.node(&follower);
+    let revision = add(&node).await;
+    let waiting = tokio::spawn(node.expect_copies(None).unwrap().until(revision, within(4 * PATIENT_MS)));
+    cluster.kill(&primary).await;
+    cluster.start(&late).await;
+    eventually("the follower takes over", async || node.is_primary()).await;
+    assert!(!waiting.is_finished(), "three servers have never confirmed the command together");
+    cluster.start(&primary).await;
+    assert_eq!(waiting.await.unwrap(), Ok(3));
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_witness_counts_while_it_votes_and_waiters_are_limited() {
+    let mut cluster = Cluster::start_with(Options { servers: 2, ..Options::patient() }).await;
+    cluster.join("W").await;
+    let node = cluster.node("S1");
+    let refusal = |voters| node.expect_copies(voters).err().map(|error| (error.code, error.attempt));
+    assert_eq!(refusal(None), Some((Code::Refused, Attempt::NotApplied)), "older builds may be members");
+    finalize(&cluster).await;
+    for voters in [0, 1, 3] {
+        assert_eq!(refusal(Some(voters)), Some((Code::BadRequest, Attempt::NotApplied)), "{voters}");
+    }
+    assert_eq!(wait(&node, None, add(&node).await, PATIENT_MS).await, Ok(2));
+    cluster.change(MemberOp::Promote, "W").await;
+    assert_eq!(wait(&node, None, add(&node).await, PATIENT_MS).await, Ok(3));
+
+    let waits: Vec<_> = (0..5000).map_while(|_| node.expect_copies(None).ok()).collect();
+    assert_eq!((waits.len(), refusal(None)), (4096, Some((Code::Overloaded, Attempt::NotApplied))));
+    drop(waits);
+    assert_eq!(refusal(None), None);
+    cluster.finish().await;
+}
