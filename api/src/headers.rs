@@ -27,6 +27,8 @@ pub const NODE: &str = "quorate-node";
 /// `Quorate-Standing`: whether a server is still a member, as a
 /// [`Standing`](crate::view::Standing).
 pub const STANDING: &str = "quorate-standing";
+/// `Quorate-Text`: the `HOST:PORT` of a server's text port, if it has one.
+pub const TEXT: &str = "quorate-text";
 
 /// The content type of a [`Problem`](crate::problem::Problem).
 pub const PROBLEM_JSON: &str = "application/problem+json";

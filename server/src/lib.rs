@@ -39,6 +39,8 @@ mod tests;
 mod text_port;
 mod upgrade;
 
+/// The version of axum that [`Builder::routes`] takes.
+pub use axum;
 pub use quorate_api::status::{OwnStatus, Role};
 pub use quorate_backup::Credentials;
 pub use quorate_cluster::failure::{Failure, FailureKind};
@@ -49,4 +51,5 @@ pub use quorate_ports::{outlet, transcript, views};
 pub use quorate_tls::HttpCertificate;
 
 pub use self::hooks::{Call, Hooks};
+pub use self::http::LocalCall;
 pub use self::server::{Bound, Builder, DISK_RESERVE, Handle, Server, ServerError};

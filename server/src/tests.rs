@@ -1,8 +1,10 @@
 //! A server whose cluster has an authority, but no TLS: what each caller may do on each port.
 
+mod copies;
 mod holdings;
 mod inputs;
 mod limits;
+mod local;
 mod nodes;
 mod outages;
 

@@ -39,6 +39,11 @@ impl Bodies {
 
     /// Returns the body in UTF-8, without a byte order mark.
     pub(super) async fn read(&self, body: Body) -> Result<Bytes, ErrorResponse> {
+        in_utf8(self.read_raw(body).await?).await
+    }
+
+    /// Returns the bytes of the body as they are.
+    pub(super) async fn read_raw(&self, body: Body) -> Result<Bytes, ErrorResponse> {
         let size = body.size_hint();
         let mut stream = body.into_data_stream();
         if size.lower() > MAX_BODY as u64 {
@@ -51,7 +56,7 @@ impl Bodies {
             return Err(ErrorResponse::new(429, code::OVERLOADED, text).retry_after(200));
         };
         match timeout(BODY_TIMEOUT, collect(&mut stream)).await {
-            Ok(Ok(Some(bytes))) => in_utf8(bytes).await,
+            Ok(Ok(Some(bytes))) => Ok(bytes),
             Ok(Ok(None)) => {
                 discard(stream);
                 Err(too_large())

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tower::ServiceExt as _;
 
 use super::options::{self, StringInts};
-use super::{App, gateway, query};
+use super::{App, gateway, local, query};
 use crate::pipeline::Afterwards;
 
 /// The maximum. It is lower if the system allows few open files
@@ -136,7 +136,7 @@ impl Connection {
         if strings { options::with_string_ints(response).await } else { response }
     }
 
-    /// Passes commands and queries directly to their handlers, and all other requests to the router.
+    /// Passes commands, queries and local calls directly to their handlers, and all other requests to the router.
     async fn route(&self, caller: Caller, mut request: Request<Body>) -> Response {
         let (app, uri) = (&*self.app, request.uri().clone());
         if let Err(problem) =
@@ -151,6 +151,7 @@ impl Connection {
             (&Method::GET, Some((service, name))) => {
                 query::ask(app, &caller, service.name(), name, uri.query()).await
             }
+            _ if local::name(&uri).is_some() => Box::pin(local::call(app, &caller, request)).await,
             _ => {
                 // An HTTP/2 connection stays counted, because it can have other requests besides a
                 // watch.

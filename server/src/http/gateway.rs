@@ -19,11 +19,11 @@ use quorate_machine::{BadRequest, ErasedService};
 use quorate_ports::{Caller, ErrorResponse};
 use serde::de::{Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::body::Bodies;
-use super::{Answer, App, Shared, json};
+use super::copies::{self, Awaited};
+use super::{Answer, App, Shared};
 use crate::pipeline::{MAX_SEQUENCE, RequestError, find_service, push_reply};
 
 /// A batch with a larger body, in bytes, is converted on a blocking thread.
@@ -106,6 +106,7 @@ pub(super) async fn run(
         return Err(Bodies::refuse(request.into_body(), error.into()));
     }
     let session = SessionHeaders::read(request.headers())?;
+    let copies = copies::read(request.headers())?;
     // Only called for errors, because `has_query` has to parse the name.
     let query = || {
         let text = format!("{name} is a query, not a command: send it with GET, its fields in the URL");
@@ -121,6 +122,7 @@ pub(super) async fn run(
         BadRequest::UnknownName(_) => query().unwrap_or_else(|| bad(service.name(), e)),
         BadRequest::Fields(_) => bad(service.name(), e),
     })?;
+    let mut awaited = Awaited::begin(app, copies).await?;
     let outcome = app.pipeline.run(caller, command_of(session, service.name(), encoded.into())).await?;
     if let Some(error) = RequestError::of_result(&outcome.result) {
         return Err(error.into());
@@ -128,46 +130,40 @@ pub(super) async fn run(
     let mut reply = Vec::with_capacity(96);
     push_outcome(&**service, &outcome, &mut reply)?;
     if app.options.transcript.on {
-        transcribe(app, session, name, &fields, &reply);
+        transcribe(app, session, &reply);
     }
-    Ok(json(reply))
+    awaited.note([&outcome]);
+    awaited.respond(reply).await
 }
 
 /// Prints what a command did to the transcript.
-pub(super) fn transcribe(app: &App, session: SessionHeaders, command: &str, fields: &[u8], reply: &[u8]) {
+pub(super) fn transcribe(app: &App, session: SessionHeaders, reply: &[u8]) {
     let name = app.node.state().read(|machine| machine.session_name(session.session));
     let client = match name {
         Ok(Ok(Some(name))) => name,
         _ => session.session.to_string(),
     };
     let (own, number) = (app.node.name(), session.sequence);
-    app.options.transcript.processed(own, reply, || {
-        let fields: Value = serde_json::from_slice(fields).unwrap_or_default();
-        // If the command has only one field, print its value without the JSON object.
-        let rest = fields.as_object().and_then(|fields| match fields.iter().collect::<Vec<_>>()[..] {
-            [(_, only)] => Some(only.clone()),
-            _ => None,
-        });
-        let rest = rest.unwrap_or(fields);
-        let rest = rest.as_str().map_or_else(|| rest.to_string(), str::to_owned);
-        format!("<{client}, {own}, {number}, {command} {rest}, request>")
-    });
+    app.options.transcript.processed(own, reply, || format!("<{client}, {own}, {number}, request>"));
 }
 
 /// Runs a batch. `Quorate-Sequence` is the number of its first command.
 pub(super) async fn batch(app: &App, caller: &Caller, request: Request) -> Answer {
     let session = SessionHeaders::read(request.headers())?;
+    let copies = copies::read(request.headers())?;
     let body = app.bodies.read(request.into_body()).await?;
     let large = body.len() > LARGE;
     let node = app.node.clone();
     let (commands, services) = aside(large, move || parse_batch(&node, session, &body)).await?;
+    let mut awaited = Awaited::begin(app, copies).await?;
     let outcomes = app.pipeline.run_all(caller, commands).await?;
+    awaited.note(&outcomes);
     if let Some(problem) = of_session(session, &outcomes) {
         return Err(problem);
     }
     let node = app.node.clone();
     let replies = aside(large, move || replies_json(&node, &services, &outcomes)).await;
-    replies.map_err(ErrorResponse::unknown).map(json)
+    awaited.respond(replies.map_err(ErrorResponse::unknown)?).await
 }
 
 /// If the session refused every command of a batch for the same reason, returns that error as the

@@ -16,9 +16,9 @@ use quorate_machine::registry::EncodedCommands;
 use quorate_ports::{Caller, ErrorResponse};
 
 use super::body::Bodies;
+use super::copies::{self, Awaited};
 use super::gateway::{self, Item, LARGE, SessionHeaders};
-use super::{Answer, App, Shared, json};
-use crate::hooks::Call;
+use super::{Answer, App, Shared};
 use crate::pipeline::{MAX_SEQUENCE, RequestError, find_service};
 
 /// `POST /v1/batch`, also for other batches.
@@ -73,6 +73,7 @@ type Parsed = Result<Command, ErrorResponse>;
 
 /// Runs the commands in one log entry. Each gets its own answer.
 async fn run(app: &App, caller: &Caller, numbers: Numbers, request: Request) -> Answer {
+    let copies = copies::read(request.headers())?;
     let body = app.bodies.read(request.into_body()).await?;
     let large = body.len() > LARGE;
     let node = app.node.clone();
@@ -80,7 +81,9 @@ async fn run(app: &App, caller: &Caller, numbers: Numbers, request: Request) -> 
     let shown = app.options.transcript.on.then(|| commands.clone());
     let services = commands.iter().map(|command| command.as_ref().map_or("".into(), |c| c.service.clone()));
     let services: Vec<Cow<'static, str>> = services.collect();
+    let mut awaited = Awaited::begin(app, copies).await?;
     let outcomes = app.pipeline.run_each(caller, commands).await?;
+    awaited.note(outcomes.iter().flatten());
     for (command, outcome) in shown.iter().flatten().zip(&outcomes) {
         if let (Ok(command), Ok(outcome)) = (command, outcome) {
             transcribe(app, command, outcome);
@@ -88,7 +91,7 @@ async fn run(app: &App, caller: &Caller, numbers: Numbers, request: Request) -> 
     }
     let node = app.node.clone();
     let answers = gateway::aside(large, move || Ok(to_json(&node, &services, outcomes))).await;
-    answers.map_err(ErrorResponse::unknown).map(json)
+    awaited.respond(answers.map_err(ErrorResponse::unknown)?).await
 }
 
 fn parse(node: &Node, numbers: &Numbers, body: &Bytes) -> Result<Vec<Parsed>, ErrorResponse> {
@@ -160,11 +163,9 @@ fn transcribe(app: &App, command: &Command, outcome: &Outcome) {
     let written = registry
         .get(&command.service)
         .is_some_and(|service| gateway::push_outcome(&**service, outcome, &mut reply).is_ok());
-    if let Some(call) = Call::decode(registry, command).filter(|_| written) {
+    if written {
         let Command { session, sequence, acked, .. } = *command;
-        let fields = call.fields.to_string();
-        let headers = SessionHeaders { session, sequence, acked };
-        gateway::transcribe(app, headers, &call.command, fields.as_bytes(), &reply);
+        gateway::transcribe(app, SessionHeaders { session, sequence, acked }, &reply);
     }
 }
 

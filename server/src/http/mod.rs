@@ -6,9 +6,11 @@
 mod body;
 mod cluster;
 mod connections;
+mod copies;
 mod errors;
 mod gateway;
 mod independent;
+mod local;
 mod metrics;
 mod nodes;
 mod operations;
@@ -30,7 +32,8 @@ use std::time::{Duration, Instant};
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, Uri};
-use axum::response::Response;
+use axum::response::{AppendHeaders, IntoResponse as _, Response};
+use quorate_api::headers;
 use quorate_api::problem::code;
 use quorate_api::view::Heartbeat;
 use quorate_cluster::node::Node;
@@ -52,6 +55,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch as watch_channel;
 
 use self::body::Bodies;
+pub use self::local::LocalCall;
 use self::view::ViewSource;
 use self::watch::Hub;
 use crate::backups::Backups;
@@ -90,6 +94,10 @@ pub struct HttpOptions {
     pub metrics_open: bool,
     /// Whether other machines can connect although the cluster is not secured.
     pub insecure: bool,
+    /// The address of the text port, if there is one.
+    pub text: Option<String>,
+    /// The embedding program's own routes.
+    pub routes: Router,
 }
 
 impl HttpOptions {
@@ -109,7 +117,8 @@ impl HttpOptions {
             self.transcript.heartbeat_received(number, &self.name, &from);
         }
         let (name, pid, incarnation) = (self.name.clone(), std::process::id(), self.incarnation);
-        ServerIdentity { name, pid, incarnation, replica }.alive()
+        let text = AppendHeaders(self.text.clone().map(|address| (headers::TEXT, address)));
+        (text, ServerIdentity { name, pid, incarnation, replica }.alive()).into_response()
     }
 }
 
@@ -120,6 +129,8 @@ struct App {
     backups: Arc<Backups>,
     cluster: ClusterHeader,
     options: HttpOptions,
+    /// The routes of local calls, with their full paths.
+    local: Router,
     bodies: Bodies,
     hub: Arc<Hub>,
     watches: Arc<Quota>,
@@ -165,6 +176,7 @@ pub(crate) async fn serve(
         node,
         pipeline,
         backups,
+        local: local::router(options.routes.clone()),
         options,
         bodies: Bodies::new(),
         hub: Arc::clone(&hub),

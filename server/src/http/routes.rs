@@ -2,7 +2,8 @@
 //! cluster.
 //!
 //! Most requests are commands and queries. To save time, they do not use this table
-//! (`connections::route`), so the pipeline checks their permissions ([`Needs::Checked`]).
+//! (`connections::route`), so the pipeline checks their permissions ([`Needs::Checked`]). The routes
+//! of an embedding program are in `local`.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,8 +18,8 @@ use quorate_ports::{Caller, ErrorResponse, input};
 use quorate_tls::Role;
 
 use super::{
-    App, cluster, gateway, independent, metrics, nodes, operations, query, session_admin, sessions, tokens,
-    watch,
+    App, cluster, copies, gateway, independent, metrics, nodes, operations, query, session_admin, sessions,
+    tokens, watch,
 };
 
 /// What a route needs from its caller.
@@ -140,6 +141,9 @@ impl Route {
         }
         if self.refuses == Refuses::Both {
             handler = handler.route_layer(from_fn(input::no_session));
+        }
+        if self.needs == Needs::Cluster(Level::Admin) {
+            handler = handler.route_layer(from_fn(copies::refuse));
         }
         match self.needs {
             Needs::Nothing | Needs::Checked => handler,

@@ -117,6 +117,8 @@ mod tests {
             certificate: None,
             metrics_open: false,
             insecure: false,
+            text: None,
+            routes: axum::Router::new(),
         };
         let client = async {
             let open = move || OpenOptions::new().write(true).open(pipe);

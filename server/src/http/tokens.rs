@@ -3,6 +3,7 @@
 use axum::body::Body;
 use axum::extract::{Extension, State};
 use quorate_api::authority::{AuthorityChange, AuthorityChanged, Step};
+use quorate_api::local;
 use quorate_api::problem::code;
 use quorate_api::tokens::{
     Act, Audit, Hash, JoinToken, JoinTokens, Token, TokenChange, TokenChanged, Tokens,
@@ -165,10 +166,13 @@ pub(super) async fn audit(State(app): Shared, Extension(caller): Extension<Calle
 fn grant(app: &App, text: &str) -> Result<Grant, ErrorResponse> {
     secrets::refuse("a permission", text).map_err(ErrorResponse::bad_request)?;
     let grant: Grant = text.parse().map_err(ErrorResponse::bad_request)?;
-    let registry = app.node.state().registry();
+    let mut names = app.node.state().registry().names();
+    if app.options.routes.has_routes() {
+        names.push(local::PERMISSION.to_owned());
+    }
     match &grant.service {
-        Some(name) if name != CLUSTER && registry.get(name).is_none() => {
-            let names = registry.names().join(", ");
+        Some(name) if name != CLUSTER && !names.contains(name) => {
+            let names = names.join(", ");
             let text = format!(
                 "{text:?} is not a permission: there is no service {name}; there are: {names}, {CLUSTER}"
             );

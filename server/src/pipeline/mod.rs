@@ -14,6 +14,7 @@
 //! | `auth_failures` | counts and slows down requests without a valid token |
 //! | `lookups` | checks permissions for objects that a request names by id |
 //! | `commands` | checks and proposes the commands of services |
+//! | `copies` | waits until more servers than a majority have a command |
 //! | `sessions` | opens, extends and closes sessions |
 //! | `admin` | changes tokens, and records administrative acts |
 //! | `reads` | waits until the state is fresh enough for a query |
@@ -22,6 +23,7 @@ mod admin;
 mod auth;
 mod auth_failures;
 mod commands;
+mod copies;
 mod error;
 pub(crate) mod lookups;
 mod reads;
@@ -39,6 +41,7 @@ use quorate_service::tables::Damage;
 pub(crate) use self::auth_failures::Afterwards;
 use self::auth_failures::AuthFailures;
 pub(crate) use self::commands::push_reply;
+pub(crate) use self::copies::PendingCopies;
 pub(crate) use self::error::{ErrorKind, RequestError};
 pub(crate) use self::sessions::{MAX_SEQUENCE, check_session_name};
 use crate::access::Known;

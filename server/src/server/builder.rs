@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use axum::Router;
 use quorate_backup::Credentials;
 use quorate_cluster::node::{LOG_KEEP, Timing};
 use quorate_machine::{ErasedService, Registry};
@@ -33,6 +34,7 @@ impl Server {
             data: data.into(),
             registry: Registry::new(),
             hooks: None,
+            routes: Router::new(),
             listen: "127.0.0.1:0".to_owned(),
             peer_listen: "127.0.0.1:0".to_owned(),
             text_listen: None,
@@ -69,6 +71,7 @@ pub struct Builder {
     pub(super) data: PathBuf,
     pub(super) registry: Registry,
     pub(super) hooks: Option<Arc<dyn Hooks>>,
+    pub(super) routes: Router,
     pub(super) listen: String,
     pub(super) peer_listen: String,
     pub(super) text_listen: Option<String>,
@@ -115,6 +118,29 @@ impl Builder {
     /// Calls `hooks` before and after each command that clients send to this server.
     pub fn hooks(mut self, hooks: Arc<dyn Hooks>) -> Self {
         self.hooks = Some(hooks);
+        self
+    }
+
+    /// Adds *local calls*: your own HTTP routes, which are not replicated. The route `/load` is served
+    /// at `/local/load`, after the server's checks of origins, tokens and body sizes. In a secured
+    /// cluster, `GET` and `HEAD` need the permission `local=read`, and other methods `local=write`.
+    ///
+    /// ```
+    /// use quorate_server::axum::routing::get;
+    /// use quorate_server::axum::{Extension, Router};
+    /// use quorate_server::{LocalCall, Server};
+    ///
+    /// async fn hello(Extension(call): Extension<LocalCall>) -> String {
+    ///     format!("hello from {}", call.server)
+    /// }
+    ///
+    /// let builder = Server::builder("S1", "data/S1").routes(Router::new().route("/hello", get(hello)));
+    /// ```
+    ///
+    /// # Panics
+    /// As [`Router::merge`], if a route or a fallback was already added.
+    pub fn routes(mut self, routes: Router) -> Self {
+        self.routes = self.routes.merge(routes);
         self
     }
 

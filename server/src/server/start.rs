@@ -57,7 +57,8 @@ impl Bound {
         };
         let is_secured = options.keyring()?.is_some();
         let (keys, aliases) = (Keys::default(), options.allowed.hosts());
-        let http_options = options.http_options(&info, &keys, insecure)?;
+        let text = text_listener.as_ref().map(|(_, address)| address.clone());
+        let http_options = options.http_options(&info, &keys, insecure, text)?;
         let (url, peer, own) = (info.url.clone(), info.peer.clone(), info.clone());
         let starting = Node::start(options.node_options(info, peer_listener));
         let node = tokio::select! {
@@ -134,8 +135,14 @@ impl Builder {
         }
     }
 
-    /// `keys` are set when the node has started.
-    fn http_options(&self, info: &NodeInfo, keys: &Keys, insecure: bool) -> Result<HttpOptions, ServerError> {
+    /// `keys` are set when the node has started. `text` is the address of the text port.
+    fn http_options(
+        &self,
+        info: &NodeInfo,
+        keys: &Keys,
+        insecure: bool,
+        text: Option<String>,
+    ) -> Result<HttpOptions, ServerError> {
         Ok(HttpOptions {
             name: info.name.clone(),
             incarnation: self.incarnation,
@@ -147,6 +154,8 @@ impl Builder {
             certificate: self.http_certificate.clone(),
             metrics_open: self.metrics_open,
             insecure,
+            text,
+            routes: self.routes.clone(),
         })
     }
 }

@@ -46,6 +46,8 @@ impl SmallPort {
             certificate: None,
             metrics_open: false,
             insecure: false,
+            text: None,
+            routes: axum::Router::new(),
         };
         let backups = Backups::start(pipeline.clone(), Credentials::default(), stopped.clone());
         tokio::spawn(http::serve(listener, pipeline, backups, None, options, stopped));
