@@ -47,7 +47,7 @@ pub(super) struct RmFlags {
     /// Change nothing. `quorate rm explain` shows what the manager would do
     #[arg(long)]
     dry_run: bool,
-    /// No effect: the manager always prints the live and ready servers on stdout
+    /// Print the manager's changes on stdout. It always prints the live and ready servers
     #[arg(long)]
     transcript: bool,
     /// Log level on stderr: error, warn, info, debug, trace, off, or directives such as

@@ -66,6 +66,13 @@ async fn the_manager_promotes_learners_and_keeps_a_restarted_server() {
     // On a busy machine, a restart can take more than a second.
     watched.set("stabilization", "10s").await;
     for server in [1, 0] {
+        watched
+            .until("the manager lists all servers", async || {
+                let log = watched.rm.log();
+                let last = log.lines().rfind(|line| line.starts_with("RM: "));
+                if last == Some("RM: 3 members: S1, S2, S3") { Ok(()) } else { Err(log) }
+            })
+            .await;
         let before = watched.member(server).await.expect("the server in the view");
         watched.signal(server, "KILL");
         watched
@@ -84,6 +91,8 @@ async fn the_manager_promotes_learners_and_keeps_a_restarted_server() {
     }
     let lines = ["RM: 0 members", "RM: 3 members: S1, S2, S3", "RM: 2 members: S1, S3", "S2 is ready"];
     watched.until_printed(&watched.rm, &lines).await;
+    // This is the primary, which may be back before the others have elected a new one.
+    watched.until_printed(&watched.rm, &["RM: 2 members: S2, S3"]).await;
     let log = watched.rm.log();
     // A new primary does not know the state of all members at once. That must not count as a loss.
     assert_eq!(log.lines().filter(|line| *line == "RM: 0 members").count(), 1, "only at the start:\n{log}");

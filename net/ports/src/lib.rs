@@ -5,6 +5,7 @@
 //!
 //! - [`Port`] serves an HTTP connection, [`origin`] decides which requests it accepts, and [`input`]
 //!   reads them strictly. [`ErrorResponse`] reports an error to the [`Caller`].
+//! - [`line`](mod@line) reads the messages of the line protocol.
 //! - [`slots`] limits the connections, and [`shares`] divides such limits among the callers.
 //! - [`tls`] secures the connections, if the cluster has a certificate authority (CA).
 //! - [`ClusterHeader`] and [`identity`] name the cluster and the process that answer. Another process
@@ -19,6 +20,7 @@ mod deprecated;
 mod http2;
 pub mod identity;
 pub mod input;
+pub mod line;
 pub mod origin;
 pub mod outlet;
 mod parse_errors;

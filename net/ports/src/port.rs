@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::header::{CONNECTION, HeaderValue};
@@ -12,18 +13,20 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate_api::problem::code;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use crate::caller::Caller;
 use crate::close::{hang_up, last_answer};
 use crate::cluster_header::{ClusterHeader, OwnCluster};
 use crate::http2;
+use crate::line::Greeter;
 use crate::origin::{self, Allowed, Verdict};
 use crate::parse_errors::ErrorExplainer;
 use crate::problem::ErrorResponse;
 use crate::response::{ConnectionClosed, TrackedBody};
 use crate::slots::{ConnectionSlot, InFlight, Kind};
 use crate::stream::Stream;
-use crate::tls::{Secured, Tls};
+use crate::tls::{self, Secured, Tls};
 
 /// After how many milliseconds a rejected client may retry.
 pub const RETRY_MS: u64 = 1000;
@@ -39,6 +42,8 @@ pub struct Port {
     http2: Arc<()>,
     /// `None` if the cluster is not secured.
     tls: Option<Tls>,
+    /// Serves the connections that use the line protocol.
+    greeter: Option<Greeter>,
 }
 
 /// Why a port has no room for a request.
@@ -73,7 +78,13 @@ impl Port {
         urgent: fn(&Method, &Uri) -> bool,
         cluster: impl Fn() -> Option<ClusterHeader> + Send + Sync + 'static,
     ) -> Self {
-        Self { allowed, urgent, cluster: Box::new(cluster), http2: Arc::default(), tls: None }
+        Self { allowed, urgent, cluster: Box::new(cluster), http2: Arc::default(), tls: None, greeter: None }
+    }
+
+    /// Also answers `<C1, client>` of the line protocol.
+    #[must_use]
+    pub fn greeting(self, greeter: Greeter) -> Self {
+        Self { greeter: Some(greeter), ..self }
     }
 
     /// Serves only connections with TLS, if there is some.
@@ -117,6 +128,14 @@ impl Port {
         F: Future<Output = Response> + Send,
     {
         let _ = stream.set_nodelay(true);
+        if let Some(greeter) = &self.greeter {
+            let limit = if self.is_secured() { tls::LIMIT } else { Duration::MAX };
+            let Ok(is_line) = timeout(limit, Greeter::begins(&stream)).await else { return };
+            if is_line {
+                // Boxed, so that it takes no memory in HTTP connections.
+                return Box::pin(greeter.serve(stream, slot, self.is_secured())).await;
+            }
+        }
         let stall = Arc::clone(&slot.activity.stall);
         // Created first, so that a replacement during the handshake also ends the connection.
         let distrust = self.tls.as_ref().map(|tls| Box::pin(tls.distrust()));

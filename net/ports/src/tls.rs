@@ -29,7 +29,7 @@ use crate::stalls::Stall;
 use crate::stream::{Socket, Stream};
 
 /// The time limit for a handshake, from the connection's beginning.
-const LIMIT: Duration = Duration::from_secs(10);
+pub(crate) const LIMIT: Duration = Duration::from_secs(10);
 /// Maximum number of handshakes in progress. Each can hold about 64 KiB of an unknown client. For
 /// another one, the oldest ends, so clients that only begin handshakes cannot lock out others.
 const MAX_HANDSHAKES: usize = 1024;

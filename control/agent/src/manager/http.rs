@@ -13,6 +13,7 @@ use quorate_control::policy::{Plan, Seen};
 use quorate_ports::ClusterHeader;
 use quorate_ports::identity::{Kind, alive};
 use quorate_ports::input;
+use quorate_ports::line::Offer;
 use quorate_ports::views::health;
 use tokio::sync::watch;
 
@@ -24,12 +25,14 @@ pub(super) struct Published {
     /// The answer to `GET /v1/rm`. Its `cluster_id` stays while no server answers.
     pub(super) status: ManagerStatus,
     servers: Vec<HelloServer>,
+    /// For `<C1, client>` of the line protocol.
+    pub(super) offer: Offer,
 }
 
 impl Published {
     /// Creates the data before the first observation.
     pub(super) fn new(dry_run: bool) -> Self {
-        Self { status: ManagerStatus { dry_run, ..ManagerStatus::default() }, servers: Vec::new() }
+        Self { status: ManagerStatus { dry_run, ..ManagerStatus::default() }, ..Self::default() }
     }
 
     /// Returns the managed cluster, if a server has reported its id.
@@ -92,6 +95,7 @@ impl Published {
             doing: before.doing,
             last: before.last,
         };
+        self.offer = cluster.map(Cluster::offer).unwrap_or_default();
         self.servers = servers
             .map(|server| HelloServer {
                 name: server.name.clone(),
@@ -122,7 +126,7 @@ async fn show(State(shared): State<Arc<Shared>>) -> Json<ManagerStatus> {
 
 /// `GET /v1/hello`: the servers, for clients.
 async fn hello(State(shared): State<Arc<Shared>>) -> Json<Hello> {
-    let Published { status, servers } = shared.published.borrow().clone();
+    let Published { status, servers, .. } = shared.published.borrow().clone();
     let primary = servers.iter().find(|server| Some(&server.name) == status.primary.as_ref()).cloned();
     let ready = primary.as_ref().is_some_and(|primary| primary.ready);
     Json(Hello { mode: status.mode, ready, primary, servers })

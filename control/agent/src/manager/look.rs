@@ -20,11 +20,11 @@ use quorate_control::policy::{
 use quorate_machine::Settings;
 use quorate_ports::client::{Client, chain};
 use quorate_ports::identity::{Kind, signed};
+use quorate_ports::line::Offer;
 use quorate_ports::probe::mistaken;
 use quorate_ports::views::read_view;
 use reqwest::Url;
 use reqwest::header::CONTENT_TYPE;
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::detectors::gfd::MANAGER;
@@ -134,6 +134,16 @@ impl Cluster {
         missing
     }
 
+    /// Returns what clients of the line protocol may use.
+    pub(super) fn offer(&self) -> Offer {
+        let ready = self.servers.iter().filter(|server| server.ready && server.role != Role::Witness);
+        Offer {
+            is_passive: self.settings.passive(),
+            primary: self.primary.clone(),
+            ready: ready.map(|server| server.name.clone()).collect(),
+        }
+    }
+
     fn leads_as_witness(&self, server: &Server) -> bool {
         server.role == Role::Witness && Some(&server.name) == self.primary.as_ref() && server.ready
     }
@@ -185,10 +195,10 @@ async fn ask(client: &Client, url: &str) -> Option<Cluster> {
     cluster.inspect_err(|error| tracing::debug!(error, url, "no cluster status from server")).ok()
 }
 
-/// Subscribes to the view, and updates `view`; it is `None` while the global detector does not
-/// answer. Returns only if another process uses the global detector's address at the start, because
-/// then waiting does not help.
-pub(super) async fn follow(client: Client, gfd: Url, view: watch::Sender<Option<View>>) -> DetectorError {
+/// Subscribes to the view, and passes each one to `viewed`, or `None` while the global detector does
+/// not answer. Returns only if another process uses the global detector's address at the start,
+/// because then waiting does not help.
+pub(super) async fn follow(client: Client, gfd: Url, viewed: impl Fn(Option<View>)) -> DetectorError {
     let url = format!("{gfd}v1/view/watch?from={MANAGER}");
     let mut followed = false;
     let mut problem = LastingProblem::default();
@@ -211,7 +221,7 @@ pub(super) async fn follow(client: Client, gfd: Url, view: watch::Sender<Option<
                     let data = event.data.unwrap_or_default();
                     let now = serde_json::from_str(&data).map_err(|error| error.to_string());
                     match now.and_then(read_view) {
-                        Ok(now) => drop(view.send_replace(Some(now))),
+                        Ok(now) => viewed(Some(now)),
                         Err(error) => tracing::warn!(error, "invalid view received"),
                     }
                 }
@@ -229,7 +239,7 @@ pub(super) async fn follow(client: Client, gfd: Url, view: watch::Sender<Option<
                 }
             }
         }
-        view.send_if_modified(|view| view.take().is_some());
+        viewed(None);
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -333,14 +343,14 @@ pub(super) fn present<'a>(
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use serde_json::json;
 
     use super::*;
 
     /// Returns the status of a cluster whose primary is S2. `silent` and `heard` are the fields
     /// `silent_ms` and `heard` of S1 and S3.
-    fn cluster(silent: [Option<u64>; 2], heard: [bool; 2]) -> Cluster {
+    pub(in crate::manager) fn cluster(silent: [Option<u64>; 2], heard: [bool; 2]) -> Cluster {
         let server = |id: u64, role: &str, heard: bool, silent_ms: Option<u64>| {
             json!({"name": format!("S{id}"), "node_id": id, "url": "", "role": role, "voter": true, "ready": true,
                    "lag": 0, "heard": heard, "silent_ms": silent_ms})

@@ -9,11 +9,12 @@
 mod act;
 mod http;
 mod look;
+mod roster;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_control::detect::view::View;
@@ -22,6 +23,7 @@ use quorate_machine::Settings;
 use quorate_ports::Port;
 use quorate_ports::client::Client;
 use quorate_ports::identity::Kind;
+use quorate_ports::line::Greeter;
 use quorate_ports::origin::Allowed;
 use quorate_ports::transcript::Transcript;
 use quorate_tls::Keyring;
@@ -34,6 +36,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use self::act::{Act, Failed};
 use self::http::Published;
 use self::look::{Cluster, Server};
+use self::roster::Roster;
 use crate::detectors::guard::{Guard, Servers};
 use crate::detectors::{DetectorError, keys, listen, terminated, web};
 
@@ -56,7 +59,7 @@ pub struct RmArgs {
     pub mode: Option<String>,
     /// Whether to change nothing, and only show the plan.
     pub dry_run: bool,
-    /// Prints the live and ready servers on stdout.
+    /// Prints the live and ready servers on stdout, and if it is on, the changes that the manager makes.
     pub transcript: Transcript,
     /// The origins and host names that requests may have.
     pub allowed: Allowed,
@@ -94,8 +97,7 @@ struct Manager {
     /// By server name: the dead incarnation for which a launch was requested, and when.
     asked: BTreeMap<String, (u64, Instant)>,
     published: watch::Sender<Published>,
-    printed: Option<Vec<String>>,
-    ready: BTreeSet<String>,
+    roster: Arc<Mutex<Roster>>,
 }
 
 /// A change in progress.
@@ -162,10 +164,17 @@ pub(crate) async fn serve(
     };
     let published = watch::Sender::new(Published::new(args.dry_run));
     let (view, views) = watch::channel(None);
-    let following = look::follow(client.clone(), args.gfd.clone(), view);
+    let roster = Arc::new(Mutex::new(Roster::new(args.transcript)));
+    let printed = Arc::clone(&roster);
+    let following = look::follow(client.clone(), args.gfd.clone(), move |now| {
+        lock(&printed).viewed(now.clone());
+        view.send_if_modified(|view| std::mem::replace(view, now).is_some() || view.is_some());
+    });
     let router = http::router(Arc::new(http::Shared { published: published.subscribe() }));
     let known = published.subscribe();
     let port = Port::new(args.allowed.clone(), |_, _| true, move || known.borrow().cluster());
+    let known = published.subscribe();
+    let port = port.greeting(Greeter::new(NAME, move || known.borrow().offer.clone()));
     let known = published.subscribe();
     let servers: Servers = Box::new(move || Box::pin(std::future::ready(known.borrow().urls())));
     let secured = keyring.map(|keyring| (keyring.clone(), Guard::new(keyring, servers)));
@@ -184,8 +193,7 @@ pub(crate) async fn serve(
         refused: Vec::new(),
         asked: BTreeMap::new(),
         published,
-        printed: None,
-        ready: BTreeSet::new(),
+        roster,
     };
     tokio::select! {
         never = serving => match never {},
@@ -198,7 +206,6 @@ impl Manager {
     async fn run(mut self, mut views: watch::Receiver<Option<View>>) -> std::convert::Infallible {
         let mut looks = interval(LOOK);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        self.print_members(Vec::new());
         loop {
             tokio::select! {
                 _ = looks.tick() => {}
@@ -256,7 +263,7 @@ impl Manager {
         if stands_by {
             plan.notes.push("this manager stands by: only the one in the primary's node acts".to_owned());
         }
-        self.print(&seen, cluster.as_ref(), view);
+        lock(&self.roster).observed(&seen, cluster.as_ref());
         self.publish(cluster.as_ref(), view, &seen, &plan);
         if self.args.dry_run {
             return;
@@ -301,7 +308,10 @@ impl Manager {
             .send_modify(|published| (published.status.doing, published.status.last) = (None, Some(last)));
         let texts = LogTexts::of(&change);
         match result {
-            Ok(()) => tracing::info!(what, "{}", texts.done),
+            Ok(()) => {
+                self.args.transcript.event(NAME, format_args!("{}: {what}", texts.done));
+                tracing::info!(what, "{}", texts.done);
+            }
             Err(why) => {
                 if !why.outdated {
                     self.refused.push((Instant::now(), change, why.to_string()));
@@ -348,30 +358,13 @@ impl Manager {
         }
     }
 
-    /// Prints the live servers, and those that have become ready, when they change.
-    fn print(&mut self, seen: &Seen, cluster: Option<&Cluster>, view: Option<&View>) {
-        let present = look::present(seen, cluster, view);
-        if seen.primary.is_some() {
-            self.print_members(present.keys().map(|name| (*name).to_owned()).collect());
-        }
-        for (name, _) in present.iter().filter(|(_, ready)| **ready) {
-            if self.ready.insert((*name).to_owned()) {
-                self.args.transcript.ready(name);
-            }
-        }
-        self.ready.retain(|name| present.contains_key(name.as_str()));
-    }
-
-    fn print_members(&mut self, names: Vec<String>) {
-        if self.printed.as_ref() != Some(&names) {
-            self.printed = Some(names.clone());
-            self.args.transcript.members(NAME, &names);
-        }
-    }
-
     fn publish(&self, cluster: Option<&Cluster>, view: Option<&View>, seen: &Seen, plan: &Plan) {
         self.published.send_modify(|published| published.update(cluster, view, seen, plan));
     }
+}
+
+fn lock(roster: &Mutex<Roster>) -> MutexGuard<'_, Roster> {
+    roster.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn done(doing: &mut Option<Doing>) -> Result<(), Failed> {
