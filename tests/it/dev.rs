@@ -16,6 +16,8 @@ use crate::support::PATIENCE;
 const HTTP: i16 = 1;
 const REDIS: i16 = 6379 - 8000;
 const TEXT: i16 = 7001 - 8000;
+/// The distance of the manager's port.
+const RM: i16 = 102;
 
 /// A base port that no other test uses, and with which all ports are free.
 #[derive(Clone, Copy)]
@@ -132,6 +134,8 @@ fn two_commands_at_once_start_one_secured_cluster_and_the_printed_commands_work(
     says(&printed[0], &["logged in"]);
     assert_eq!(printed[1..], ["5\n", "5\n"]);
     assert_eq!(base.ask(TEXT, "<C1, S1, 1, add 2, request>"), "<C1, S1, 1, 7, reply>");
+    says(&base.ask(TEXT, "<C1, client>"), &["<C1, active, S1", ", ready>"]);
+    says(&base.ask(RM, "<C1, client>"), &["<-, RM, 0, this cluster is secured", ", refused>"]);
     // The commands now have flags, and leave the saved login alone.
     assert_eq!(user.follow(&user.dev("up", 0)), ["12\n", "12\n"]);
 

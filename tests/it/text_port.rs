@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::cli::{Run, quorate};
 use crate::support::{Cluster, PATIENCE, Setup};
+use regex::Regex;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
@@ -30,7 +31,12 @@ impl Nc {
     }
 
     async fn say(&mut self, line: &str) -> String {
-        self.0.write_all(format!("{line}\n").as_bytes()).await.expect("the server reads the line");
+        self.send(&format!("{line}\n")).await
+    }
+
+    /// Sends `text` as it is, and returns the next answer.
+    async fn send(&mut self, text: &str) -> String {
+        self.0.write_all(text.as_bytes()).await.expect("the server reads the line");
         let mut answer = String::new();
         timeout(PATIENCE, self.0.read_line(&mut answer)).await.expect("an answer in time").expect("a line");
         answer.trim_end().to_owned()
@@ -68,6 +74,14 @@ async fn the_text_port_applies_a_number_once_even_after_a_failover() {
     let mut nc = Nc::to(&cluster, &other).await;
     let again = |what: &str, kind: &str| format!("<C1, {other}, 9, {what}, {kind}>");
     assert_eq!(nc.say(&again("minus 2", "request")).await, again("3", "reply"), "after a failover");
+    let survivors: Vec<_> = cluster.names().into_iter().filter(|name| *name != primary).collect();
+    let hello = format!("<C1, active, {}, ready>", survivors.join(";"));
+    let offered = async || {
+        let answer = Nc::to(&cluster, &other).await.send("<C1,client>").await;
+        if answer == hello { Ok(()) } else { Err(answer) }
+    };
+    cluster.until("the survivors are offered", offered).await;
+    assert_eq!(nc.send(&format!("<C1,{other},9,minus 2,request>")).await, again("3", "reply"));
     let text = format!("<C1, {other}, 11, set a, b, request>");
     assert_eq!(nc.say(&text).await, format!("<C1, {other}, 11, a, b, reply>"));
     let held = cluster.http.json(&format!("{}/v1/counter/get", cluster.url(&other))).await.expect("a value");
@@ -113,12 +127,13 @@ async fn the_transcript_shows_requests_states_roles_and_checkpoints() {
     let mut nc = Nc::to(&cluster, &primary).await;
     nc.say(&format!("<C1, {primary}, 7, add 7, request>")).await;
     nc.say(&format!("<C1, {primary}, 8, add 5, request>")).await;
-    let request = format!("processing <C1, {primary}, 8, add 5, request>");
+    let request = format!("processing <C1, {primary}, 8, request>");
     for line in [
         format!("my_state_{primary} = 7 before {request}"),
         format!("my_state_{primary} = 12 after {request}"),
     ] {
-        line_of(&cluster, &primary, |printed| printed == line).await;
+        let timed = Regex::new(&format!(r"^\[\d\d:\d\d:\d\d\] {line}$")).expect("a pattern");
+        line_of(&cluster, &primary, |printed| timed.is_match(printed)).await;
     }
     line_of(&cluster, &primary, |line| line.ends_with(&format!("[active] [primary] {primary}"))).await;
     let backup = cluster.backup().await;
