@@ -167,6 +167,14 @@ impl Cache {
         }
     }
 
+    pub(super) fn stocks(&self) -> Vec<Stock> {
+        let stock =
+            |entry: &Entry| Some(Stock { row: entry.stock.as_ref()?.0.clone(), revision: entry.revision });
+        let mut stocks: Vec<Stock> = self.kept().entries.values().filter_map(stock).collect();
+        stocks.sort_unstable_by(|one, other| one.row.name.cmp(&other.row.name));
+        stocks
+    }
+
     pub(super) fn stats(&self) -> CacheStats {
         let count = |count: &AtomicU64| count.load(Ordering::Relaxed);
         CacheStats { hits: count(&self.hits), misses: count(&self.misses), pushes: count(&self.pushes) }
@@ -227,6 +235,8 @@ mod tests {
         assert_eq!(cache.get("A"), Some(stock(7, 6)), "a late push is ignored");
         fill(&cache, &stock(6, 7));
         assert_eq!(cache.get("A"), Some(stock(6, 7)));
+        assert!(cache.ask("B"));
+        assert_eq!(cache.stocks(), [stock(6, 7)], "a look-up in progress is not listed");
         assert_eq!(cache.stats(), CacheStats { hits: 3, misses: 1, pushes: 1 });
     }
 

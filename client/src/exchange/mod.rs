@@ -74,7 +74,7 @@ struct Catalog {
 }
 
 /// The statistics of a cache.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct CacheStats {
     /// Number of look-ups that the cache answered.
     pub hits: u64,
@@ -147,6 +147,12 @@ impl Exchange {
     /// The statistics of the cache. All values are 0 if there is none.
     pub fn cache_stats(&self) -> CacheStats {
         self.cache.as_ref().map_or_else(CacheStats::default, |cache| cache.stats())
+    }
+
+    /// The stocks in the cache, sorted by name. The list is empty if there is no cache. It includes
+    /// entries that are too old to answer a look-up.
+    pub fn cached_stocks(&self) -> Vec<Stock> {
+        self.cache.as_ref().map_or_else(Vec::new, |cache| cache.stocks())
     }
 
     /// Reads all stocks, sorted by name.
