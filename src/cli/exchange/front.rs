@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::get;
 use axum::{Json, Router};
 use quorate_api::headers::PROBLEM_JSON;
 use quorate_api::problem::{Outcome, Problem, code};
-use quorate_client::{CacheStats, Client, Error, Exchange, OrdersQuery};
+use quorate_api::status::Role;
+use quorate_client::{CacheStats, Client, ClusterStatus, Error, Exchange, MemberStatus, OrdersQuery};
 use quorate_machine::number::whole;
 use quorate_machine::registry::strict;
 use quorate_ports::ClusterHeader;
@@ -23,23 +24,32 @@ use quorate_ports::identity::{Kind, alive};
 use quorate_ports::input;
 use quorate_ports::origin::Allowed;
 use quorate_ports::outlet;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::net::TcpListener;
+use tokio::time::{Instant, sleep};
 
 use super::Caching;
 use crate::cli::output::{CliError, Exit, Output};
-use crate::services::exchange::Side;
+use crate::services::exchange::{Side, StockRow, Wanted};
 use quorate_agent::detectors::{terminated, web};
 
 /// Error detail for an unknown path or method.
-const ADDRESSES: &str = "unknown path or method; this front end has GET /stocks/{name}, POST /orders, \
-                         GET /orders/{number}, GET /cache, GET /metrics and GET /healthz";
+const ADDRESSES: &str = "unknown path or method; this front end has GET /stocks, GET /stocks/{name}, \
+                         POST /orders, GET /orders, GET /orders/{numbers}, GET /leader, GET /cache, \
+                         GET /metrics and GET /healthz";
 /// Maximum time to look for a server at the start.
 const LOOK: Duration = Duration::from_secs(1);
+/// The pause before the cluster is asked again for its leader.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Maximum number of order numbers in a request. The service has the same limit.
+const MAX_NUMBERS: u32 = 1_000;
 
 #[derive(Clone)]
 struct Front {
+    client: Client,
+    /// How long a request waits for a leader.
+    timeout: Duration,
     exchange: Exchange,
     legacy_codes: bool,
 }
@@ -47,6 +57,7 @@ struct Front {
 /// Serves requests until SIGTERM, SIGINT or SIGQUIT.
 pub(super) async fn serve(
     client: &Client,
+    timeout: Duration,
     listen: SocketAddr,
     cache: Caching,
     legacy_codes: bool,
@@ -58,12 +69,14 @@ pub(super) async fn serve(
     };
     let listener = TcpListener::bind(listen).await.map_err(cannot)?;
     let address = listener.local_addr().map_err(cannot)?;
-    let front = Front { exchange: cache.exchange(client), legacy_codes };
+    let front = Front { client: client.clone(), timeout, exchange: cache.exchange(client), legacy_codes };
     let router = Router::new()
+        .route("/stocks", get(catalog))
         .route("/stocks/{name}", get(stock))
-        .route("/orders", post(order))
-        .route("/orders/{number}", get(one_order))
-        .route("/cache", get(hits))
+        .route("/orders", get(orders).post(order))
+        .route("/orders/{numbers}", get(numbered))
+        .route("/leader", get(leader))
+        .route("/cache", get(cached))
         .route("/healthz", get(async || alive(Kind::Front, None)))
         .route_layer(from_fn(input::no_params))
         .fallback(async || problem(StatusCode::NOT_FOUND, code::NOT_FOUND, ADDRESSES))
@@ -87,6 +100,20 @@ pub(super) async fn serve(
     Ok(Exit::Done)
 }
 
+/// The answer to `GET /stocks`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Catalog {
+    pub(super) stocks: Vec<StockRow>,
+}
+
+/// `GET /stocks`
+async fn catalog(State(front): State<Front>) -> Response {
+    match front.exchange.catalog().await {
+        Ok(stocks) => Json(Catalog { stocks }).into_response(),
+        Err(error) => front.problem(&error),
+    }
+}
+
 /// `GET /stocks/{name}`
 async fn stock(State(front): State<Front>, name: Result<Path<String>, PathRejection>) -> Response {
     let name = match name {
@@ -99,14 +126,15 @@ async fn stock(State(front): State<Front>, name: Result<Path<String>, PathReject
     }
 }
 
-#[derive(Deserialize)]
+/// The body of `POST /orders`.
+#[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct NewOrder {
-    stock: String,
-    side: Side,
-    quantity: u64,
+pub(super) struct NewOrder {
+    pub(super) stock: String,
+    pub(super) side: Side,
+    pub(super) quantity: u64,
     #[serde(default)]
-    client: String,
+    pub(super) client: String,
 }
 
 /// `POST /orders`
@@ -127,16 +155,28 @@ async fn order(State(front): State<Front>, body: axum::body::Bytes) -> Response 
     }
 }
 
-/// `GET /orders/{number}`
-async fn one_order(State(front): State<Front>, number: Result<Path<String>, PathRejection>) -> Response {
-    let number = match number.ok().and_then(|Path(text)| whole(&text)) {
-        Some(number) => number,
+/// Parses order numbers, such as `0,1,5`.
+fn numbers(text: &str) -> Result<Vec<u64>, String> {
+    let numbers: Option<Vec<u64>> = text.split(',').map(|number| whole(number.trim())).collect();
+    match numbers {
+        Some(numbers) if numbers.len() <= MAX_NUMBERS as usize => Ok(numbers),
+        Some(numbers) => Err(format!(
+            "the request has {} order numbers, but the limit is {MAX_NUMBERS}; send several requests",
+            numbers.len()
+        )),
         None => {
-            let text = "the path needs the number of an order, such as /orders/0";
-            return problem(StatusCode::BAD_REQUEST, code::BAD_REQUEST, text);
+            Err("invalid order numbers; give one, or several with commas, such as /orders/0,1,5".to_owned())
         }
+    }
+}
+
+/// `GET /orders/{numbers}`: one order, or a list if there are several numbers.
+async fn numbered(State(front): State<Front>, path: Result<Path<String>, PathRejection>) -> Response {
+    let query = match numbers(&path.map(|Path(text)| text).unwrap_or_default()) {
+        Ok(numbers) => OrdersQuery { numbers, ..OrdersQuery::default() },
+        Err(text) => return problem(StatusCode::BAD_REQUEST, code::BAD_REQUEST, &text),
     };
-    let query = OrdersQuery { numbers: vec![number], ..OrdersQuery::default() };
+    let [number] = query.numbers[..] else { return front.list(query).await };
     match front.exchange.orders(&query).await {
         Ok(page) => match page.data.orders.into_iter().next() {
             Some(order) => Json(order).into_response(),
@@ -146,12 +186,75 @@ async fn one_order(State(front): State<Front>, number: Result<Path<String>, Path
     }
 }
 
-/// `GET /cache`: the statistics of the cache.
-async fn hits(State(front): State<Front>) -> Json<CacheStats> {
-    Json(front.exchange.cache_stats())
+/// `GET /orders`, with the parameters of the service's query `orders`.
+async fn orders(State(front): State<Front>, uri: Uri) -> Response {
+    let Wanted { numbers: listed, since, stock, client, from_ms, until_ms, limit } = match input::params(&uri)
+    {
+        Ok(wanted) => wanted,
+        Err(problem) => return problem.into_response(),
+    };
+    let numbers = match listed.as_deref().map(numbers).transpose() {
+        Ok(numbers) => numbers.unwrap_or_default(),
+        Err(text) => return problem(StatusCode::BAD_REQUEST, code::BAD_REQUEST, &text),
+    };
+    front.list(OrdersQuery { numbers, since, stock, client, from_ms, until_ms, limit: Some(limit) }).await
+}
+
+/// `GET /leader`. During an election, it waits for the result.
+async fn leader(State(front): State<Front>) -> Response {
+    let end = Instant::now() + front.timeout;
+    loop {
+        let status = match front.client.cluster().await {
+            Ok(status) => status.data,
+            Err(error) => return front.problem(&error),
+        };
+        if let Some(leader) = confirmed_leader(&status) {
+            return Json(json!({ "leader": leader.name, "url": leader.url, "term": leader.term }))
+                .into_response();
+        }
+        if Instant::now() >= end {
+            let text = "the cluster has no leader; see `quorate cluster status`, or retry";
+            return problem(StatusCode::SERVICE_UNAVAILABLE, code::NO_PRIMARY, text);
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Returns the server that says it leads, if a majority of the voters is in its term. Followers name a
+/// dead leader until the next election, and a leader may not know yet that it has lost its majority.
+fn confirmed_leader(status: &ClusterStatus) -> Option<&MemberStatus> {
+    let voters = &status.membership.voters;
+    status.servers.iter().filter(|member| member.role == Some(Role::Primary)).find(|leader| {
+        let follows = |member: &&MemberStatus| member.term == leader.term && voters.contains(&member.name);
+        leader.term.is_some() && status.servers.iter().filter(follows).count() > voters.len() / 2
+    })
+}
+
+/// `GET /cache`: the statistics and the entries of the cache.
+async fn cached(State(front): State<Front>) -> Response {
+    let CacheStats { hits, misses, pushes } = front.exchange.cache_stats();
+    let stocks = front.exchange.cached_stocks();
+    let entries: Vec<_> =
+        stocks.iter().map(|stock| json!({ "name": stock.row.name, "revision": stock.revision })).collect();
+    Json(json!({ "hits": hits, "misses": misses, "pushes": pushes, "entries": entries })).into_response()
 }
 
 impl Front {
+    /// Answers with a page of orders, and with the requested numbers that are not in it.
+    async fn list(&self, mut query: OrdersQuery) -> Response {
+        if !query.numbers.is_empty() {
+            query.limit = Some(MAX_NUMBERS);
+        }
+        let page = match self.exchange.orders(&query).await {
+            Ok(page) => page.data,
+            Err(error) => return self.problem(&error),
+        };
+        let mut missing = query.numbers;
+        missing.retain(|number| page.orders.iter().all(|order| order.number != *number));
+        Json(json!({ "orders": page.orders, "missing": missing, "next": page.next, "revision": page.revision }))
+            .into_response()
+    }
+
     fn problem(&self, error: &Error) -> Response {
         let (status, code) = match error {
             Error::Refused(refused) => {
@@ -182,4 +285,25 @@ fn problem(status: StatusCode, code: &str, detail: &str) -> Response {
     let (code, detail) = (code.to_owned().into(), detail.to_owned());
     let body = json!(Problem { code, detail, outcome, ..Problem::default() }).to_string();
     (status, [(header::CONTENT_TYPE, PROBLEM_JSON)], body).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_needs_a_majority_in_its_term() {
+        let leader = |servers: [(&str, Option<u64>); 3]| {
+            let servers: Vec<_> = (1..)
+                .zip(servers)
+                .map(|(n, (role, term))| json!({"name": format!("S{n}"), "role": role, "term": term}))
+                .collect();
+            let status = json!({"servers": servers, "membership": {"voters": ["S1", "S2", "S3"]}});
+            confirmed_leader(&serde_json::from_value(status).unwrap()).map(|leader| leader.name.clone())
+        };
+        let replaced = [("primary", Some(1)), ("primary", Some(2)), ("backup", Some(2))];
+        assert_eq!(leader(replaced).as_deref(), Some("S2"));
+        assert_eq!(leader([("primary", Some(1)), ("backup", None), ("backup", None)]), None);
+        assert_eq!(leader([("primary", None), ("backup", Some(1)), ("backup", Some(1))]), None);
+    }
 }

@@ -1,9 +1,14 @@
-//! `quorate exchange`: shows and changes the catalog, places orders, serves a front end, and trades
-//! at random.
+//! `quorate exchange`: shows and changes the catalog, places orders, serves a front end, trades at
+//! random, and checks a trader's log.
 
 mod cents;
+mod compare;
 mod front;
 mod ledger;
+mod log_file;
+mod market;
+mod numbers;
+mod sheet;
 mod stocks;
 mod trade;
 
@@ -29,10 +34,15 @@ Examples:
   quorate exchange orders --account ada
   quorate exchange trade --seconds 30 --probability 0.7";
 const LOAD_EXAMPLE: &str = "\
-Example:
+Examples:
+  quorate exchange load stocks.csv
   quorate exchange load stocks.toml
 
-Format of the file:
+A CSV file, as a spreadsheet saves it:
+  name,price,quantity
+  TurtleCo,12.50,40
+
+A TOML file:
   [[stocks]]
   name = \"TurtleCo\"
   price = 12.50
@@ -42,13 +52,22 @@ Example:
   quorate exchange front --listen 127.0.0.1:8300
   curl http://127.0.0.1:8300/stocks/GameStart
   curl -d '{\"stock\":\"GameStart\",\"side\":\"buy\",\"quantity\":3}' http://127.0.0.1:8300/orders
-  curl http://127.0.0.1:8300/orders/0";
+  curl http://127.0.0.1:8300/orders/0,1,5
+  curl http://127.0.0.1:8300/leader
+  curl http://127.0.0.1:8300/cache";
 const TRADE_EXAMPLE: &str = "\
-Example:
+Examples:
   quorate exchange trade --seconds 30 --probability 0.7
+  quorate exchange trade --front http://127.0.0.1:8300 --log ada.jsonl
 
-At the end, the command compares its orders with the cluster's log. Exit code 1: they differ. Exit
-code 3: it could not read the log.";
+At the end, or after Ctrl-C, the command compares its orders with the cluster's log. Exit code 1:
+they differ. Exit code 3: it could not read the cluster's log.";
+const COMPARE_EXAMPLE: &str = "\
+Example:
+  quorate exchange compare ada.jsonl
+
+Exit code 1: the file and the cluster's log differ. Exit code 3: the command could not read the
+cluster's log.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -111,6 +130,9 @@ enum Action {
     /// Send random look-ups and orders, then check the cluster's log of orders
     #[command(after_help = TRADE_EXAMPLE)]
     Trade(trade::TradeArgs),
+    /// Check a trader's log file against the cluster's log of orders
+    #[command(after_help = COMPARE_EXAMPLE)]
+    Compare(compare::CompareArgs),
 }
 
 /// A command that sends a single request.
@@ -170,7 +192,7 @@ enum Request {
     /// Replace the whole catalog, which is possible only before the first order
     #[command(after_help = LOAD_EXAMPLE)]
     Load {
-        /// TOML file with up to 256 stocks
+        /// CSV or TOML file with up to 256 stocks
         file: PathBuf,
         /// Read the prices as whole cents: `price = 1250` is 12.50
         #[arg(long)]
@@ -212,11 +234,19 @@ pub(crate) fn run(arguments: ExchangeArgs, config: &Config) -> Result<Exit, CliE
             let insecure = config.pick("insecure", insecure.then_some(true), config::truth)?;
             addresses::check_open("--listen", listen, insecure == Some(true))?;
             let allowed = allow.resolve(config)?;
-            background_runtime()?.block_on(front::serve(&client, listen, cache, legacy_codes, allowed))
+            background_runtime()?.block_on(front::serve(
+                &client,
+                connection.timeout,
+                listen,
+                cache,
+                legacy_codes,
+                allowed,
+            ))
         }
         Action::Trade(arguments) => {
-            background_runtime()?.block_on(trade::run(&client, &arguments, connection.json))
+            background_runtime()?.block_on(trade::run(&client, &arguments, &connection))
         }
+        Action::Compare(arguments) => runtime()?.block_on(compare::run(&client, &arguments, &connection)),
         Action::Request(request) => runtime()?.block_on(async {
             let result = perform(&client.exchange(), &request).await;
             let ended = finish(&connection, result, request.changes());

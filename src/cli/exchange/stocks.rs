@@ -1,11 +1,12 @@
-//! Reads the file of `quorate exchange load`.
+//! Reads the file of `quorate exchange load`, which is CSV or TOML.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use quorate_text::FILE_LIMIT;
 use serde::Deserialize;
 
-use super::cents;
+use super::{cents, sheet};
 use crate::cli::output::{CliError, Output};
 use crate::services::exchange::NewStock;
 
@@ -23,13 +24,26 @@ struct Listed {
     quantity: u64,
 }
 
-/// Reads the stocks. Their prices are in cents if `in_cents`, and otherwise as for `add`: 12.50, 13 or
-/// "12.50".
+/// Reads the stocks. Their prices are in cents if `in_cents`, and otherwise as for `add`: 12.50 or 13.
 pub(super) fn read(file: &Path, in_cents: bool) -> Result<Vec<NewStock>, CliError> {
     let wrong = |cause: String| CliError::usage(format!("{}: {cause}", file.display()));
-    let text = quorate_text::read(file, FILE_LIMIT)
-        .map_err(|error| CliError::usage(format!("cannot read {}: {error}", file.display())))?;
-    let listed: Stocks = toml::from_str(&text).map_err(|error| wrong(error.to_string()))?;
+    let ending = file.extension().unwrap_or_default().to_string_lossy().to_lowercase();
+    let text = quorate_text::read(file, FILE_LIMIT).map_err(|error| match ending.as_str() {
+        "xlsx" | "xls" | "ods" | "numbers" if error.kind() == ErrorKind::InvalidData => {
+            wrong("cannot read a workbook; save its sheet as CSV in UTF-8".to_owned())
+        }
+        _ => CliError::usage(format!("cannot read {}: {error}", file.display())),
+    })?;
+    // The name may say nothing, as with /dev/stdin.
+    let is_toml = ending == "toml"
+        || text.parse::<toml::Table>().is_ok_and(|table| !table.is_empty())
+        || text.lines().any(|line| line.trim_start().starts_with("[["));
+    let stocks = if is_toml { from_toml(file, &text, in_cents) } else { sheet::stocks(&text, in_cents) };
+    stocks.map_err(wrong)
+}
+
+fn from_toml(file: &Path, text: &str, in_cents: bool) -> Result<Vec<NewStock>, String> {
+    let listed: Stocks = toml::from_str(text).map_err(|error| error.to_string())?;
     let (mut stocks, mut warning) = (Vec::new(), None);
     for Listed { name, price, quantity } in listed.stocks {
         let text = match price {
@@ -54,11 +68,7 @@ pub(super) fn read(file: &Path, in_cents: bool) -> Result<Vec<NewStock>, CliErro
             }
             Err(_) => cents::parse(&text),
         };
-        stocks.push(NewStock {
-            price: price.map_err(|error| wrong(format!("{name}: {error}")))?,
-            name,
-            quantity,
-        });
+        stocks.push(NewStock { price: price.map_err(|error| format!("{name}: {error}"))?, name, quantity });
     }
     if let Some(warning) = warning {
         Output::note(&format!("quorate: warning: {}: {warning}", file.display()));

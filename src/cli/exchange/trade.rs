@@ -1,26 +1,33 @@
 //! `quorate exchange trade`: trades at random, and compares its own record of orders with the
 //! cluster's log.
 
+use std::cell::Cell;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use hdrhistogram::Histogram;
-use quorate_client::{CacheStats, Client, Error, Exchange, OrdersQuery};
+use quorate_client::{CacheStats, Client};
+use quorate_text::shell;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
-use super::Caching;
 use super::ledger::Ledger;
+use super::log_file::{LogFile, Record, Start};
+use super::market::{Fault, FaultKind, Market};
+use super::{Caching, compare};
+use crate::cli::connect::Connection;
 use crate::cli::output::{CliError, Exit, Output};
 use crate::config;
-use crate::services::exchange::{Order, Side};
+use crate::services::exchange::Side;
 
-/// Number of orders in a page of the cluster's log.
-const PAGE: u32 = 1_000;
 /// Maximum quantity of an order.
 const MOST: u64 = 5;
+/// Maximum number of characters of an error in the log file.
+const MAX_CAUSE: usize = 1_000;
 
 #[derive(Debug, Args)]
 pub(super) struct TradeArgs {
@@ -31,8 +38,15 @@ pub(super) struct TradeArgs {
     #[arg(long, value_name = "0..1", default_value_t = 0.7, value_parser = probability)]
     probability: f64,
     /// Whether to cache look-ups
-    #[arg(long, default_value = "on")]
+    #[arg(long, default_value = "on", conflicts_with = "front")]
     cache: Caching,
+    /// Send all requests to this front end, and none to the servers
+    #[arg(long, value_name = "URL")]
+    front: Option<String>,
+    /// Record the orders in this new file, for `exchange compare` [default: with --front,
+    /// trader-ID.jsonl; otherwise no file]
+    #[arg(long, value_name = "FILE")]
+    log: Option<PathBuf>,
     /// Account of the orders [default: a new name]
     #[arg(long, value_name = "NAME")]
     account: Option<String>,
@@ -53,62 +67,101 @@ fn probability(text: &str) -> Result<f64, String> {
 
 /// The trading client, with its record and its statistics.
 struct Trader {
-    exchange: Exchange,
+    market: Market,
     account: String,
     random: StdRng,
     ledger: Ledger,
+    log: Option<LogFile>,
     refused: u64,
     failed: u64,
     lookups: Histogram<u64>,
     orders: Histogram<u64>,
 }
 
-pub(super) async fn run(client: &Client, arguments: &TradeArgs, json: bool) -> Result<Exit, CliError> {
+pub(super) async fn run(
+    client: &Client,
+    arguments: &TradeArgs,
+    connection: &Connection,
+) -> Result<Exit, CliError> {
+    let mut interrupts = signal(SignalKind::interrupt())
+        .map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))?;
+    let interrupted = Cell::new(false);
+    let twice = async {
+        interrupts.recv().await;
+        interrupted.set(true);
+        Output::note("comparing the orders; press Ctrl-C again to quit at once");
+        interrupts.recv().await;
+    };
+    tokio::select! {
+        ended = trade(client, arguments, connection, &interrupted) => ended,
+        () = twice => Err(CliError::new(Exit::Unknown, "interrupted before the orders were compared")),
+    }
+}
+
+async fn trade(
+    client: &Client,
+    arguments: &TradeArgs,
+    connection: &Connection,
+    interrupted: &Cell<bool>,
+) -> Result<Exit, CliError> {
     // 1 us to 5 minutes, with three significant digits.
     let histogram = || Histogram::new_with_bounds(1, 300_000_000, 3).map_err(CliError::failed);
     let seed = arguments.seed.unwrap_or_else(rand::random);
-    let account =
-        arguments.account.clone().unwrap_or_else(|| format!("trader-{:08x}", rand::random::<u32>()));
+    let name = format!("trader-{:08x}", rand::random::<u32>());
+    let default_log = arguments.front.as_ref().map(|_| PathBuf::from(format!("{name}.jsonl")));
+    let account = arguments.account.clone().unwrap_or(name);
+    let market = Market::new(client, arguments.cache, arguments.front.as_deref(), connection.timeout)?;
+    let stocks: Vec<String> = market.catalog().await?.into_iter().map(|stock| stock.name).collect();
+    if stocks.is_empty() {
+        return Err(CliError::failed("the catalog is empty; add a stock with `quorate exchange add`"));
+    }
+    // Earlier orders of this account are not part of the comparison.
+    let since = market.next_number(&account).await?;
+    let path = arguments.log.clone().or(default_log);
+    let start = Start { account: account.clone(), since, cluster: market.cluster_id() };
+    let log = path.as_ref().map(|path| LogFile::create(path, start)).transpose()?;
+    if let Some(path) = path {
+        Output::note(&format!(
+            "to check the log file later, run `quorate exchange compare {}`",
+            shell::path(path)
+        ));
+    }
+    let before = market.cache_stats().await;
     let mut trader = Trader {
-        exchange: arguments.cache.exchange(client),
+        market,
         account,
         random: StdRng::seed_from_u64(seed),
         ledger: Ledger::default(),
+        log,
         refused: 0,
         failed: 0,
         lookups: histogram()?,
         orders: histogram()?,
     };
-    let stocks: Vec<String> = trader.exchange.catalog().await?.into_iter().map(|stock| stock.name).collect();
-    if stocks.is_empty() {
-        return Err(CliError::failed("the catalog is empty; add a stock with `quorate exchange add`"));
-    }
-    // Earlier orders of this account are not part of the comparison.
-    let since = trader.newest().await?;
     let end = Instant::now() + Duration::from_secs(arguments.seconds);
-    while Instant::now() < end {
-        if trader.turn(&stocks, arguments.probability).await.is_err() {
-            // The comparison below reports the reason.
-            break;
-        }
+    // If another cluster has replaced this one, the comparison below reports it.
+    while Instant::now() < end && !interrupted.get() && trader.turn(&stocks, arguments.probability).await? {
+        // Look-ups from the cache never wait, so they alone would keep Ctrl-C from being noticed.
+        tokio::task::coop::consume_budget().await;
     }
-    let logged = match trader.logged(since).await {
+    let after = trader.market.cache_stats().await;
+    // A front end that was restarted counts from 0 again.
+    let cache = CacheStats {
+        hits: after.hits.saturating_sub(before.hits),
+        misses: after.misses.saturating_sub(before.misses),
+        pushes: after.pushes.saturating_sub(before.pushes),
+    };
+    let logged = match trader.market.orders(&trader.account, since..u64::MAX).await {
         Ok(logged) => logged,
-        Err(error) => {
-            Output::raw(format!("{}\n", trader.summary(None, json)).as_bytes())?;
-            let text = format!("cannot compare the orders with the cluster's log: {error}");
-            return Err(CliError::new(Exit::Unknown, text));
+        Err(fault) => {
+            Output::line(&trader.summary(None, cache, connection.json))?;
+            return Err(compare::impossible(fault));
         }
     };
-    let verdicts = trader.ledger.compare(&logged);
+    trader.record(&Record::End { until: logged.last().map_or(since, |order| order.number + 1) })?;
     let _ = client.close().await;
-    let wrong = verdicts.iter().filter(|verdict| verdict.wrong).count();
-    if !arguments.quiet && !json {
-        for verdict in &verdicts {
-            Output::raw(format!("{}\n", verdict.text).as_bytes())?;
-        }
-    }
-    Output::raw(format!("{}\n", trader.summary(Some(wrong), json)).as_bytes())?;
+    let wrong = compare::differences(&mut trader.ledger, &logged, !arguments.quiet && !connection.json)?;
+    Output::line(&trader.summary(Some(wrong), cache, connection.json))?;
     if wrong > 0 {
         Output::note(&format!("{wrong} orders differ from the cluster's log (--seed {seed})"));
         return Ok(Exit::Failed);
@@ -117,41 +170,26 @@ pub(super) async fn run(client: &Client, arguments: &TradeArgs, json: bool) -> R
 }
 
 impl Trader {
-    /// Returns a lower bound for the number of the next order of this account.
-    async fn newest(&self) -> Result<u64, Error> {
-        let (mut since, mut last) = (0, 0);
-        loop {
-            let page = self.exchange.orders(&self.all(since)).await?;
-            if let Some(order) = page.orders.last() {
-                last = order.number + 1;
-            }
-            match page.next {
-                Some(next) => since = next,
-                None => return Ok(last),
-            }
-        }
+    fn record(&mut self, record: &Record) -> Result<(), CliError> {
+        self.log.as_mut().map_or(Ok(()), |log| log.write(record))
     }
 
-    fn all(&self, since: u64) -> OrdersQuery {
-        OrdersQuery { since, client: Some(self.account.clone()), limit: Some(PAGE), ..OrdersQuery::default() }
-    }
-
-    /// Looks a stock up, and may order it. Returns an error only if another cluster has replaced
-    /// this one.
-    async fn turn(&mut self, stocks: &[String], probability: f64) -> Result<(), Error> {
+    /// Looks a stock up, and may order it. Returns false if another cluster has replaced this one,
+    /// and an error if the log file cannot be written.
+    async fn turn(&mut self, stocks: &[String], probability: f64) -> Result<bool, CliError> {
         let name = &stocks[self.random.random_range(0..stocks.len())];
         let begun = Instant::now();
-        let looked = self.exchange.lookup(name).await;
+        let looked = self.market.lookup(name).await;
         self.lookups.saturating_record(begun.elapsed().as_micros() as u64);
         let stock = match looked {
             Ok(stock) => stock,
-            Err(error) => {
+            Err(fault) => {
                 self.failed += 1;
-                return if error.is_wrong_cluster() { Err(error) } else { Ok(()) };
+                return Ok(fault.kind != FaultKind::WrongCluster);
             }
         };
         if !self.random.random_bool(probability) {
-            return Ok(());
+            return Ok(true);
         }
         let quantity = self.random.random_range(1..=MOST);
         // Buys only what is on offer.
@@ -159,35 +197,38 @@ impl Trader {
             true => Side::Buy,
             false => Side::Sell,
         };
+        self.record(&Record::Sent { stock: name.clone(), side, quantity })?;
         let begun = Instant::now();
-        let result = self.exchange.order(side, name, quantity, &self.account).await;
+        let result = self.market.order(side, name, quantity, &self.account).await;
         self.orders.saturating_record(begun.elapsed().as_micros() as u64);
-        match result {
-            Ok(reply) => self.ledger.carried_out(reply.data.order),
-            Err(Error::Unknown(_)) => self.ledger.maybe_carried_out(side, name, quantity),
-            Err(Error::Refused(refused)) if refused.is_by_service() => self.refused += 1,
-            Err(error) if error.is_wrong_cluster() => {
-                self.failed += 1;
-                return Err(error);
+        let Fault { kind, error } = match result {
+            Ok(order) => {
+                self.ledger.carried_out(order.clone());
+                return self.record(&Record::Done(order)).map(|()| true);
             }
-            Err(_) => self.failed += 1,
-        }
-        Ok(())
+            Err(fault) => fault,
+        };
+        let cause = error.message.chars().take(MAX_CAUSE).collect();
+        let record = match kind {
+            FaultKind::Unknown => {
+                self.ledger.maybe_carried_out(side, name, quantity);
+                Record::Unknown { cause }
+            }
+            FaultKind::Refused => {
+                self.refused += 1;
+                Record::Refused { cause }
+            }
+            FaultKind::NotApplied | FaultKind::WrongCluster => {
+                self.failed += 1;
+                Record::Failed { cause }
+            }
+        };
+        self.record(&record)?;
+        Ok(kind != FaultKind::WrongCluster)
     }
 
-    /// Returns this account's orders in the cluster's log, from the number `since`.
-    async fn logged(&self, since: u64) -> Result<Vec<Order>, Error> {
-        let (mut orders, mut from) = (Vec::new(), Some(since));
-        while let Some(since) = from {
-            let page = self.exchange.orders(&self.all(since)).await?.data;
-            orders.extend(page.orders);
-            from = page.next;
-        }
-        Ok(orders)
-    }
-
-    fn summary(&self, wrong: Option<usize>, as_json: bool) -> String {
-        let CacheStats { hits, misses, pushes } = self.exchange.cache_stats();
+    fn summary(&self, wrong: Option<usize>, cache: CacheStats, as_json: bool) -> String {
+        let CacheStats { hits, misses, pushes } = cache;
         let (lookups, orders) = (&self.lookups, &self.orders);
         let p = |of: &Histogram<u64>, percentile| of.value_at_percentile(percentile);
         if as_json {
