@@ -3,6 +3,8 @@
 #
 #   docker compose -f deploy/compose.yaml up -d
 #   docker compose -f deploy/compose.yaml exec node1 quorate cluster status
+#
+# `--profile front` before `up` adds the front end of the exchange.
 
 name: quorate
 
@@ -61,7 +63,49 @@ services:
     volumes: [node3:/var/lib/quorate, join:/var/lib/quorate-join]
     ports: ["127.0.0.1:8003:8001"]
 
+  # Creates the front end's token with node1's keys, which the front end itself never sees. The name
+  # may be taken by an earlier token whose file was lost.
+  front-init:
+    profiles: [front]
+    image: quorate
+    pull_policy: never
+    depends_on: [node1, node2, node3]
+    healthcheck:
+      disable: true
+    environment:
+      QUORATE_SERVERS: &servers https://node1:8001,https://node2:8001,https://node3:8001
+      QUORATE_TIMEOUT: 60s
+    entrypoint: [sh, -ec]
+    command:
+      - |
+        cd /var/lib
+        if [ -s quorate-front/token ]; then exit 0; fi
+        quorate token revoke front --data quorate 2>/dev/null || true
+        quorate token create front --data quorate --allow exchange=write >quorate-front/token.new
+        cp quorate/ca.pem quorate-front/
+        mv quorate-front/token.new quorate-front/token
+        sync quorate-front/* quorate-front
+    volumes: [node1:/var/lib/quorate, front:/var/lib/quorate-front]
+
+  # Everybody who reaches this port can place orders.
+  front:
+    <<: *node
+    profiles: [front]
+    depends_on:
+      front-init:
+        condition: service_completed_successfully
+    environment:
+      QUORATE_SERVERS: *servers
+      # For the health check.
+      QUORATE_LISTEN: 0.0.0.0:8300
+    command: >-
+      exchange front --listen 0.0.0.0:8300 --insecure --allow-host front
+      --ca /var/lib/quorate-front/ca.pem --token-file /var/lib/quorate-front/token
+    volumes: [front:/var/lib/quorate-front]
+    ports: ["127.0.0.1:8300:8300"]
+
 volumes:
+  front:
   join:
   node1:
   node2:

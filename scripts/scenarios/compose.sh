@@ -4,7 +4,7 @@
 # Usage: scripts/scenarios/compose.sh BINARY
 #
 # `docker-compose config` checks the file, and gives each service's command, host name and volumes.
-# The user, the variables and the health check come from deploy/Containerfile. Each service runs as
+# The user, most variables and the health check come from deploy/Containerfile. Each service runs as
 # process 1 in its own namespaces. The image is not built, and no port is published.
 #
 # Needs root, docker-compose (or docker compose), jq, ip, ps and curl. Exit code 0: all checks passed.
@@ -14,7 +14,7 @@ ok() { echo "  ok  $* (after $SECONDS s)"; }
 die() { tail -n 20 /run/*.log >&2 2>/dev/null || true; echo "compose.sh: $*" >&2 && exit 1; }
 
 # setting SERVICE FILTER: prints a part of the service's definition.
-setting() { jq -r ".services.$1 | $2" <<<"$CONFIG"; }
+setting() { jq -r ".services[\"$1\"] | $2" <<<"$CONFIG"; }
 # image INSTRUCTION: prints the arguments of an instruction in the Containerfile.
 image() { sed -n "s/^$1 //p" <<<"$CONTAINERFILE"; }
 
@@ -22,7 +22,7 @@ image() { sed -n "s/^$1 //p" <<<"$CONTAINERFILE"; }
 inside() {
     local user variables
     user=$(image USER)
-    read -ra variables <<<"$(image ENV)"
+    read -ra variables <<<"$(image ENV) $(setting "$1" '.environment // {} | to_entries | map("\(.key)=\(.value)") | join(" ")')"
     # shellcheck disable=SC2016 # The inner shell expands them.
     exec ip netns exec "$1" unshare --mount --uts --pid --fork --mount-proc --kill-child bash -ec '
         hostname "$1"
@@ -36,9 +36,9 @@ run() { (inside "$@"); }
 start() {
     local command
     mapfile -d '' command < <(jq -j --argjson image "$(image ENTRYPOINT)" \
-        ".services.$1 | ((.entrypoint // \$image) + .command)[] + \"\\u0000\"" <<<"$CONFIG")
+        ".services[\"$1\"] | ((.entrypoint // \$image) + .command)[] + \"\\u0000\"" <<<"$CONFIG")
     # As with Docker, a name does not resolve before its service has started.
-    grep -qw "$1" /run/hosts || echo "${ADDRESSES[$1]} $1" >>/run/hosts
+    grep -q " $1\$" /run/hosts || echo "${ADDRESSES[$1]} $1" >>/run/hosts
     inside "$1" "${command[@]}" >>"/run/$1.log" 2>&1 &
     PIDS[$1]=$!
 }
@@ -65,10 +65,28 @@ client() {
         --timeout 60s "${@:2}"
 }
 
+healthy() { run "$1" sh -c "$(image HEALTHCHECK | sed 's/.* CMD //')" >/dev/null; }
+
+# complete_once SERVICE: runs a service that ends by itself.
+complete_once() {
+    start "$1"
+    wait "${PIDS[$1]}" || die "the service $1 failed"
+}
+
+# front_sells NUMBER: starts the front end, and checks that an order through it gets this number.
+front_sells() {
+    complete_once front-init
+    start front
+    soon "a healthy front end" healthy front
+    soon "the front end reaches the cluster" run node2 curl -fsS http://front:8300/leader
+    [[ $(run node2 curl -sS -d '{"stock":"FishCo","side":"sell","quantity":1}' http://front:8300/orders) == "{\"number\":$1,"* ]] ||
+        die "the order through the front end failed"
+    stop front
+}
+
 up() {
     local node
-    start init
-    wait "${PIDS[init]}" || die "the service init failed"
+    complete_once init
     for node in "$@"; do start "$node"; done
 }
 
@@ -104,13 +122,20 @@ check() {
     prepare "$1"
 
     up "${nodes[@]}"
+    # As Compose does, this does not wait for the nodes.
+    complete_once front-init
     for node in "${nodes[@]}"; do
         soon "three voters, as $node sees it" settled "$node"
-        run "$node" sh -c "$(image HEALTHCHECK | sed 's/.* CMD //')" >/dev/null || die "the health check of $node failed"
+        healthy "$node" || die "the health check of $node failed"
     done
     run node1 quorate token create app --allow '*=write' >/run/app.token
     [[ $(client node2 add 5) == 5 ]] || die "the add failed"
     ok "up: three healthy voters"
+
+    front_sells 0
+    new_volume front
+    front_sells 1
+    ok "the front end takes orders, also after it lost its volume"
 
     for node in "${nodes[@]}"; do stop "$node"; done
     up "${nodes[@]}"
@@ -134,7 +159,9 @@ check() {
 ((EUID == 0)) || { echo "compose.sh: the namespaces need root" >&2 && exit 1; }
 deploy=$(dirname "${BASH_SOURCE[0]}")/../../deploy
 if command -v docker-compose >/dev/null; then compose=(docker-compose); else compose=(docker compose); fi
-CONFIG=$("${compose[@]}" -f "$deploy/compose.yaml" config --format json)
+compose+=(-f "$deploy/compose.yaml")
+[[ $("${compose[@]}" config --services) != *front* ]] || die "the front end starts without its profile"
+CONFIG=$("${compose[@]}" --profile front config --format json)
 # With its continued lines joined.
 CONTAINERFILE=$(sed -z 's/\\\n//g' "$deploy/Containerfile")
 export CONFIG CONTAINERFILE
