@@ -1,13 +1,14 @@
 //! The exchange on real processes: traders that place random orders while each server is killed in
 //! turn, and the front end.
 
-use std::cell::Cell;
-
 use serde_json::{Value, json};
 
+use crate::operations::run_scenario;
 use crate::support::Cluster;
 use crate::support::cli::{Run, quorate};
 use crate::support::front::Front;
+use crate::support::proxy::Proxy;
+use crate::support::running::Running;
 
 async fn exchange(cluster: &Cluster, words: &[&str]) -> Run {
     let servers = cluster.urls().join(",");
@@ -15,89 +16,22 @@ async fn exchange(cluster: &Cluster, words: &[&str]) -> Run {
     quorate(words).await
 }
 
-/// Waits until 200 more commands are applied, or a trader has ended.
-async fn until_traded(cluster: &Cluster, trading: &Cell<bool>) {
-    let mut begin = None;
-    cluster
-        .until("the traders have placed more orders", async || {
-            if !trading.get() {
-                return Ok(());
-            }
-            let status = cluster.status(&cluster.primary().await).await?;
-            let now = status["revision"].as_u64().ok_or_else(|| status.to_string())?;
-            let begin = *begin.get_or_insert(now);
-            if now >= begin + 200 { Ok(()) } else { Err(format!("from revision {begin} to {now}")) }
-        })
-        .await;
+#[test]
+fn traders_agree_with_the_log_while_servers_are_killed() {
+    run_scenario("trading");
 }
 
-/// Runs two traders for 20 seconds, and kills each server in turn. Returns how many orders each
-/// trader has placed.
-async fn trade_while_servers_are_killed(cluster: &Cluster) -> [u64; 2] {
-    let trading = Cell::new(true);
-    let traders = ["on", "off"].map(|cache| {
-        let words = ["trade", "--seconds", "20", "--json", "--cache", cache];
-        let trading = &trading;
-        async move {
-            let report = exchange(cluster, &words).await;
-            trading.set(false);
-            report
-        }
-    });
-    let [first, second] = traders;
-    let kills = async {
-        for name in cluster.names() {
-            until_traded(cluster, &trading).await;
-            cluster.kill9(&name);
-            until_traded(cluster, &trading).await;
-            cluster.restart(&name).await;
-        }
+/// Returns how many lines of a trader's log file have this event.
+fn events(log: &str, event: &str) -> usize {
+    std::fs::read_to_string(log).unwrap_or_default().matches(&format!(r#""event":"{event}""#)).count()
+}
+
+async fn until_logged(cluster: &Cluster, log: &str, event: &str, count: usize) {
+    let check = async || match events(log, event) {
+        found if found >= count => Ok(()),
+        found => Err(format!("it has {found}")),
     };
-    let (first, second, ()) = tokio::join!(first, second, kills);
-    [first, second].map(|trader| {
-        let report = trader.expect(0).json();
-        assert_eq!(report["differences"], 0, "{report}");
-        report["orders"].as_u64().expect("a number")
-    })
-}
-
-#[tokio::test]
-async fn traders_agree_with_the_log_while_servers_are_killed() {
-    let cluster = Cluster::start(3).await;
-    // A few orders would prove little. A slow machine may need several rounds for enough of them.
-    let (mut placed, mut rounds) = ([0, 0], 0);
-    while placed.iter().any(|orders| *orders <= 100) {
-        assert!(rounds < 3, "the traders placed only {placed:?} orders in {rounds} rounds");
-        let [first, second] = trade_while_servers_are_killed(&cluster).await;
-        placed = [placed[0] + first, placed[1] + second];
-        rounds += 1;
-    }
-    let carried_out: u64 = placed.iter().sum();
-    cluster.equal_hashes().await;
-
-    // The order numbers have no gap, and the quantities add up.
-    let (mut orders, mut since) = (Vec::new(), Some(0));
-    while let Some(from) = since {
-        let page =
-            exchange(&cluster, &["orders", "--json", "--limit", "1000", "--since", &from.to_string()]).await;
-        let page = page.expect(0).json();
-        orders.extend(page["orders"].as_array().unwrap().clone());
-        since = page["next"].as_u64();
-    }
-    assert!(orders.len() as u64 >= carried_out);
-    assert!(
-        orders.iter().zip(0..).all(|(order, number)| order["number"] == number),
-        "the order numbers have a gap"
-    );
-    let catalog = exchange(&cluster, &["catalog", "--json"]).await.expect(0).json();
-    for stock in catalog["stocks"].as_array().unwrap() {
-        let of = |side: &str| -> u64 {
-            let own = |order: &&Value| order["stock"] == stock["name"] && order["side"] == side;
-            orders.iter().filter(own).map(|order| order["quantity"].as_u64().unwrap()).sum()
-        };
-        assert_eq!(100 + of("sell") - of("buy"), stock["quantity"].as_u64().unwrap(), "{stock}");
-        assert_eq!(of("sell") + of("buy"), stock["volume"].as_u64().unwrap(), "{stock}");
-    }
+    cluster.until(&format!("the log has {count} events `{event}`"), check).await;
 }
 
 #[tokio::test]
@@ -139,6 +73,26 @@ async fn the_front_end_caches_stocks_and_receives_their_changes() {
     );
     let logged = cluster.http.json(&format!("{}/orders/1", front.url)).await.unwrap();
     assert_eq!((&logged["client"], &logged["quantity"]), (&json!("bob"), &json!(7)));
+    for path in ["orders/1,99,0", "orders?numbers=1,99,0"] {
+        let page = cluster.http.json(&format!("{}/{path}", front.url)).await.unwrap();
+        assert_eq!((&page["orders"][0], &page["orders"][1]["client"]), (&logged, &json!("ada")), "{page}");
+        assert_eq!(page["missing"], json!([99]));
+    }
+    let numbers = |count| (0..count).map(|number: u32| number.to_string()).collect::<Vec<_>>().join(",");
+    let page = cluster.http.json(&format!("{}/orders?numbers={}", front.url, numbers(1000))).await.unwrap();
+    assert_eq!(page["missing"].as_array().unwrap().len(), 998);
+    cluster
+        .until("the cache lists the stock, and the front end names the leader", async || {
+            let revision = cluster.http.json(&stock).await?["revision"].clone();
+            let entries = cluster.http.json(&cache).await?["entries"].clone();
+            let leader = cluster.http.json(&format!("{}/leader", front.url)).await?;
+            let primary = cluster.primary().await;
+            let is_named = leader["leader"] == primary && leader["url"] == cluster.url(&primary);
+            let is_listed = entries == json!([{"name": "GameStart", "revision": revision}]);
+            if is_named && is_listed { Ok(()) } else { Err(format!("{entries}, {leader}")) }
+        })
+        .await;
+    assert_eq!(cluster.http.json(&format!("{}/cache", legacy.url)).await.unwrap()["entries"], json!([]));
     // Refusals, with the current and with the legacy status codes.
     let too_many = json!({"stock": "GameStart", "side": "buy", "quantity": 91});
     let unknown = json!({"stock": "NoCo", "side": "buy", "quantity": 1});
@@ -155,6 +109,9 @@ async fn the_front_end_caches_stocks_and_receives_their_changes() {
             ("GET", "/", 404),
             ("DELETE", "/orders", 405),
             ("GET", "/orders/abc", 400),
+            ("GET", "/orders/0,,1", 400),
+            ("GET", "/orders?number=1", 400),
+            ("GET", &format!("/orders/{}", numbers(1001)), 400),
             ("GET", "/stocks/%ff", 400),
         ] {
             let request = client.request(method.parse().unwrap(), format!("{}{path}", front.url));
@@ -187,6 +144,14 @@ async fn the_command_line_can_change_the_catalog() {
         let refused = exchange(&cluster, &["load", &file]).await.expect(2);
         assert!(refused.stderr.contains("TurtleCo") && refused.stderr.contains("12.50"), "{refused:?}");
     }
+    // What Excel saves as "Unicode text".
+    let sheet = dir.path().join("stocks.txt").display().to_string();
+    let text = "\u{feff}Name\tPrice\tQuantity\r\nGrün\t1.234,50\t2.000\r\n\t\t\r\n";
+    std::fs::write(&sheet, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>())
+        .expect("a file");
+    exchange(&cluster, &["load", &sheet]).await.expect(0);
+    let green = exchange(&cluster, &["lookup", "Grün", "--json"]).await.expect(0).json();
+    assert_eq!((&green["price"], &green["quantity"]), (&json!(123_450), &json!(2000)), "{green}");
     exchange(&cluster, &["add", "FrogCo", "0.5", "7"]).await.expect(0);
     exchange(&cluster, &["reprice", "FrogCo", "2"]).await.expect(0);
     let frog = exchange(&cluster, &["lookup", "FrogCo", "--json"]).await.expect(0).json();
@@ -204,18 +169,45 @@ async fn the_command_line_can_change_the_catalog() {
 #[tokio::test]
 async fn a_trader_reports_differences_from_the_log() {
     let cluster = Cluster::start(1).await;
-    let trade = exchange(&cluster, &["trade", "--seconds", "10", "--account", "ada"]);
-    let meddle = async {
-        cluster
-            .until("the trader has placed an order", async || {
-                let orders = exchange(&cluster, &["orders", "--account", "ada"]).await.expect(0).stdout;
-                if orders.lines().count() > 1 { Ok(()) } else { Err(orders) }
-            })
-            .await;
-        exchange(&cluster, &["order", "sell", "GameStart", "99", "--account", "ada"]).await.expect(0);
-    };
-    let (trade, ()) = tokio::join!(trade, meddle);
-    let trade = trade.expect(1);
-    assert!(trade.stdout.contains("not sent by this trader"), "{trade:?}");
-    assert!(trade.stdout.contains("1 differences") && trade.stderr.contains("1 orders differ"), "{trade:?}");
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let (log, url) = (dir.path().join("ada.jsonl").display().to_string(), cluster.url("S1"));
+    let words = ["exchange", "trade", "--seconds", "600", "--account", "ada", "--timeout", "20s"];
+    let trader = Running::start("the trader", &[&words[..], &["--log", &log, "--servers", &url]].concat());
+    until_logged(&cluster, &log, "done", 1).await;
+    let meddle = ["order", "sell", "GameStart", "99", "--account", "ada"];
+    exchange(&cluster, &meddle).await.expect(0);
+    let trade = trader.interrupt().await;
+    // An order after the trader's end is no difference.
+    exchange(&cluster, &meddle).await.expect(0);
+    for run in [trade.expect(1), exchange(&cluster, &["compare", &log]).await.expect(1)] {
+        assert!(run.stdout.contains("not sent by this trader"), "{run:?}");
+        assert!(run.stdout.contains("; 1 differences") && run.stderr.contains("1 orders differ"), "{run:?}");
+    }
+    let again = exchange(&cluster, &["trade", "--log", &log]).await.expect(2);
+    assert!(again.stderr.contains("exists already") && events(&log, "start") == 1, "{again:?}");
+}
+
+#[tokio::test]
+async fn a_trader_sends_no_order_again_whose_reply_from_the_front_end_was_lost() {
+    let cluster = Cluster::start(1).await;
+    let front = Front::start(&cluster, &["--timeout", "20s"]).await;
+    let proxy = Proxy::start(front.url.replace("http://", "")).await;
+    // Look-ups and orders alternate, so this hits orders.
+    proxy.lose_every(4);
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let (log, url) = (dir.path().join("log").display().to_string(), proxy.url());
+    let words = ["exchange", "trade", "--seconds", "600", "--probability", "1", "--json", "--timeout", "20s"];
+    // The trader needs no server.
+    let flags = ["--front", &url, "--log", &log, "--servers", "127.0.0.1:1"];
+    let trader = Running::start("the trader", &[&words[..], &flags[..]].concat());
+    until_logged(&cluster, &log, "unknown", 5).await;
+    assert_eq!(trader.interrupt().await.expect(0).json()["differences"], 0);
+    for flags in [&[][..], &["--front", &url]] {
+        let compared = exchange(&cluster, &[&["compare", &log], flags].concat()).await.expect(0).stdout;
+        let orders = compared.lines().filter(|line| line.starts_with("order ")).count();
+        assert_eq!(orders + events(&log, "refused"), events(&log, "sent"), "{compared}");
+        assert!(compared.contains("ok; its reply was lost"), "{compared}");
+    }
+    let server = exchange(&cluster, &["trade", "--front", &cluster.url("S1")]).await.expect(1);
+    assert!(server.stderr.contains("needs the address of `quorate exchange front`"), "{server:?}");
 }
