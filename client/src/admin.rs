@@ -25,6 +25,6 @@ impl Client {
     pub async fn close_sessions(&self, close: &CloseSessions) -> Result<Reply<SessionsClosed>> {
         // A session that was closed is unknown the second time.
         let request = Request::post(vec!["v1", "cluster", "sessions"], body(close), Repeat::Harmful);
-        decode(self.inner.transport.call(&request, self.deadline()).await?, true)
+        decode(self.call(&request, self.deadline()).await?, true)
     }
 }

@@ -106,7 +106,8 @@ impl Default for ClientBuilder {
 
 impl ClientBuilder {
     /// The addresses of the servers, as `http://HOST:PORT`, `https://HOST:PORT` or `HOST:PORT`. One
-    /// address that answers is enough: the client gets the others from the cluster. The default is
+    /// address that answers is enough: the client gets the others from the cluster. An address may
+    /// also be that of a global fault detector or a manager, which lists the servers. The default is
     /// [`DEFAULT_SERVERS`].
     pub fn servers<I>(mut self, servers: I) -> Self
     where
@@ -226,6 +227,8 @@ impl ClientBuilder {
             }),
             timeout: self.timeout,
             group: None,
+            node: None,
+            copies: None,
         })
     }
 }

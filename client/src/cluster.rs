@@ -245,6 +245,6 @@ impl Client {
     }
 
     async fn administer<T: DeserializeOwned>(&self, request: &Request<'_>) -> Result<Reply<T>> {
-        decode(self.inner.transport.call(request, self.deadline()).await?, true)
+        decode(self.call(request, self.deadline()).await?, true)
     }
 }

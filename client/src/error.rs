@@ -99,6 +99,17 @@ impl Error {
         }
     }
 
+    /// Corrects the failure of a request for one named server: the other servers may be up.
+    pub(crate) fn at_named_server(mut self, name: &str) -> Self {
+        if let Self::NotApplied(failure) = &mut self
+            && [NEXT_NOBODY, NEXT_NOBODY_HERE].contains(&failure.next)
+        {
+            failure.cause = format!("{name} cannot be reached");
+            (failure.next, failure.reached) = (NEXT_OTHER_SERVER, true);
+        }
+        self
+    }
+
     /// Marks the failure as "not applied", for a step before the command itself was sent.
     pub(crate) fn before_sending(self) -> Self {
         match self {
@@ -291,6 +302,9 @@ const NEXT_REPLACED: &str = "only the old cluster's data can show the outcome; s
                              work with the new cluster, or check --servers";
 const NEXT_WRONG_CLUSTER: &str = "if the cluster was replaced, start this program again to work with the new \
                                   one; otherwise check --servers";
+const NEXT_TOO_FEW_COPIES: &str =
+    "do not send the command again as a new one; `quorate cluster status` shows which servers lag";
+const NEXT_OTHER_SERVER: &str = "see `quorate cluster status`, or send the request to another server";
 /// The HTTP library's error for a connection that was closed before the answer.
 const CLOSED: &str = "connection closed before message completed";
 /// A hint for such an error: a peer port closes connections of clients.
@@ -428,6 +442,12 @@ impl History {
         } else {
             Error::NotApplied(self.failure(cause, true, NEXT_NOT_APPLIED))
         }
+    }
+
+    /// The error for a command that was applied, but has too few copies.
+    pub(crate) fn fail_copies(mut self, cause: String) -> Error {
+        self.code = Some(code::TOO_FEW_COPIES.to_owned());
+        Error::Unknown(self.failure(cause, true, NEXT_TOO_FEW_COPIES))
     }
 
     /// The error for a query.

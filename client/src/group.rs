@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_api::problem::code;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -73,15 +72,13 @@ impl Duplicates {
 pub(super) async fn call(
     inner: &Arc<Inner>,
     group: Group,
-    path: Vec<&str>,
-    body: Bytes,
+    command: Request<'_>,
     ticket: &Arc<Ticket>,
     deadline: Instant,
 ) -> Result<Answer, Error> {
     if group == Group::First && inner.transport.servers.is_passive() {
         // The backups would only refuse the command.
-        let request = Request { ticket: Some(ticket), ..Request::post(path, body, Repeat::Harmless) };
-        return inner.transport.call(&request, deadline).await;
+        return inner.transport.call(&command, deadline).await;
     }
     // While all known members reply, nothing else shows that new ones have joined.
     inner.transport.moved.notify_one();
@@ -97,12 +94,16 @@ pub(super) async fn call(
         for server in servers {
             if asked.is_empty() || (!asked.contains(&server) && Instant::now() < deadline) {
                 asked.push(server.clone());
-                let (inner, ticket, body) = (Arc::clone(inner), Arc::clone(ticket), body.clone());
-                let path: Vec<String> = path.iter().map(ToString::to_string).collect();
+                let (inner, ticket) = (Arc::clone(inner), Arc::clone(ticket));
+                let (body, copies) = (command.body.clone().unwrap_or_default(), command.copies);
+                let path: Vec<String> = command.path.iter().map(ToString::to_string).collect();
                 attempts.spawn(async move {
                     let path = path.iter().map(String::as_str).collect();
-                    let request =
-                        Request { ticket: Some(&ticket), ..Request::post(path, body, Repeat::Harmless) };
+                    let request = Request {
+                        ticket: Some(&ticket),
+                        copies,
+                        ..Request::post(path, body, Repeat::Harmless)
+                    };
                     inner.transport.call_on(&request, deadline, Route::only(server)).await
                 });
             }

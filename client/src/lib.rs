@@ -43,11 +43,14 @@ mod bare;
 mod builder;
 mod chat;
 mod cluster;
+mod directory;
 mod error;
 mod exchange;
 mod group;
 mod hooks;
 mod jobs;
+mod local;
+mod members;
 mod membership;
 mod pin;
 mod problem;
@@ -84,6 +87,7 @@ use tokio::time::Instant;
 pub use quorate_api as api;
 pub use quorate_api::batch::Command as BatchCommand;
 pub use quorate_api::cluster::{ClusterStatus, MemberStatus, Membership};
+pub use quorate_api::copies::Copies;
 pub use quorate_api::log::{LogPage, LoggedDelta};
 pub use quorate_api::watch::{Event, Position};
 
@@ -96,6 +100,8 @@ pub use exchange::{CacheStats, Exchange, Ordered, Orders, OrdersQuery, Stock};
 pub use group::Group;
 pub use hooks::{Call, Hooks};
 pub use jobs::{JobList, JobResult, JobState, Jobs, NewJob, Purged, RingView, Submitted};
+pub use local::{LocalReply, LocalRequest};
+pub use members::{MemberChange, MemberEvent, MemberWatch};
 pub use services::{
     Counter, CounterReply, CounterRow, CounterRows, CounterValue, ListQuery, Register, RegisterReply,
     RegisterRow, RegisterRows, RegisterText,
@@ -110,6 +116,7 @@ use error::History;
 use group::Duplicates;
 use problem::Received;
 use request::{Answer, Repeat, Request};
+use servers::Route;
 use session::Sessions;
 use ticket::Ticket;
 use transport::Transport;
@@ -138,6 +145,9 @@ pub struct Client {
     inner: Arc<Inner>,
     timeout: Duration,
     group: Option<Group>,
+    /// The name of the only server that gets requests. Never set together with `group`.
+    node: Option<Arc<str>>,
+    copies: Option<Copies>,
 }
 
 #[derive(Debug)]
@@ -238,7 +248,45 @@ impl Client {
     /// ```
     #[must_use]
     pub fn group(&self, group: Group) -> Self {
-        Self { group: Some(group), ..self.clone() }
+        Self { group: Some(group), node: None, ..self.clone() }
+    }
+
+    /// Returns a handle on the same client that sends its requests to the server with this name, and to
+    /// no other. If that server is down or serves no clients, they fail. The cluster still replicates
+    /// each command. The client may ask any server for the address, and for its session.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::ReadLevel;
+    ///
+    /// let own = client.node("S2").counter("hits").get(ReadLevel::Stale { max_age: None }).await?;
+    /// println!("S2 has {} at revision {}", own.value, own.revision);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn node(&self, name: &str) -> Self {
+        Self { node: Some(name.into()), group: None, ..self.clone() }
+    }
+
+    /// Returns a handle on the same client whose commands and batches succeed only when this many voters
+    /// have them on disk, instead of a majority.
+    ///
+    /// If there are too few copies at the time limit, the error is [`Error::Unknown`] with the code
+    /// `too_few_copies`, although the command was applied. The cluster refuses a number below a majority
+    /// or above the number of voters.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::Copies;
+    ///
+    /// client.with_copies(Copies::All).counter("hits").add(1).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn with_copies(&self, copies: Copies) -> Self {
+        Self { copies: Some(copies), ..self.clone() }
     }
 
     /// The number of duplicate replies to commands that were sent through [`Client::group`].
@@ -375,18 +423,36 @@ impl Client {
     async fn send(&self, path: Vec<&str>, body: Bytes, count: u32) -> Result<(Option<Arc<Ticket>>, Answer)> {
         let deadline = self.deadline();
         let ticket = self.inner.sessions.ticket(&self.inner.transport, count, deadline).await?.map(Arc::new);
-        if let Some(group) = self.group {
-            let Some(ticket) = ticket else {
-                return Err(bad_request("a command to a group of servers needs a session".to_owned()));
-            };
-            let answer = group::call(&self.inner, group, path, body, &ticket, deadline).await?;
-            return Ok((Some(ticket), answer));
-        }
         let repeat = if ticket.is_some() { Repeat::Harmless } else { Repeat::Harmful };
         let request =
-            Request { ticket: ticket.as_deref(), combine: true, ..Request::post(path, body, repeat) };
-        let answer = self.inner.transport.call(&request, deadline).await?;
+            Request { ticket: ticket.as_deref(), copies: self.copies, ..Request::post(path, body, repeat) };
+        let answer = match (self.group, &ticket) {
+            (None, _) => self.call(&Request { combine: true, ..request }, deadline).await?,
+            (Some(group), Some(ticket)) => group::call(&self.inner, group, request, ticket, deadline).await?,
+            (Some(_), None) => {
+                return Err(bad_request("a command to a group of servers needs a session".to_owned()));
+            }
+        };
         Ok((ticket, answer))
+    }
+
+    /// Returns the servers that a request through this handle may use.
+    async fn route(&self, deadline: Instant) -> Result<Route> {
+        let transport = &self.inner.transport;
+        match &self.node {
+            // Boxed, so that it takes no memory in other requests.
+            Some(name) => Ok(Route::named(Box::pin(transport.address_of(name, deadline)).await?)),
+            None => Ok(transport.servers.route()),
+        }
+    }
+
+    async fn call(&self, request: &Request<'_>, deadline: Instant) -> Result<Answer> {
+        let route = self.route(deadline).await?;
+        let result = self.inner.transport.call_along(request, deadline, route).await;
+        match &self.node {
+            Some(name) => result.map_err(|error| error.at_named_server(name)),
+            None => result,
+        }
     }
 
     async fn get<T: DeserializeOwned>(
@@ -394,7 +460,7 @@ impl Client {
         path: Vec<&str>,
         query: Vec<(&str, String)>,
     ) -> Result<Reply<T>> {
-        let answer = self.inner.transport.call(&Request::get(path, query), self.deadline()).await?;
+        let answer = self.call(&Request::get(path, query), self.deadline()).await?;
         decode(answer, false)
     }
 }

@@ -3,7 +3,7 @@
 //! A task fetches the cluster's status after the first request, when a request had to leave its
 //! server, and periodically. It also tries addresses that have not answered yet. So if a client was
 //! configured with only one server and that server dies, the client knows the addresses of the
-//! others, and which of them it can reach.
+//! others, and which of them it can reach. The task also refreshes the lists of directories.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -15,10 +15,11 @@ use reqwest::Url;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::error::Error;
 use super::request::Request;
 use super::servers::{self, Member};
-use super::task;
 use super::transport::{Attempt, Transport};
+use super::{bad_request, task};
 
 /// The interval at which the client fetches the membership. It varies a little, so that many
 /// clients do not send their requests at the same time.
@@ -70,16 +71,40 @@ impl Transport {
         let _ = timeout_at(deadline, looked.wait_for(|looked| *looked)).await;
     }
 
-    /// Fetches the membership, prefers the primary, and tries addresses that have not answered yet.
-    async fn look(&self) {
-        let request = Request::get(vec!["v1", "cluster"], Vec::new());
-        let Ok(answer) = self.call(&request, Instant::now() + LOOK_LIMIT).await else { return };
+    /// Returns the address of the member with this name.
+    pub(super) async fn address_of(&self, name: &str, deadline: Instant) -> Result<Url, Error> {
+        if self.servers.address_of(name).is_none() {
+            self.fetch_members(deadline).await?;
+        }
+        match self.servers.address_of(name) {
+            Some((url, None)) => Ok(url),
+            Some((url, Some(twin))) => Err(bad_request(format!(
+                "cannot send a request to {name} alone, because {twin} also advertises {}; give each server \
+                 its own --advertise",
+                servers::name(&url)
+            ))),
+            None => {
+                let names = Vec::from_iter(self.servers.names()).join(", ");
+                Err(bad_request(format!("the cluster has no server {name:?}; its servers are: {names}")))
+            }
+        }
+    }
+
+    /// Fetches the membership from any server. Returns the primary's address, if it serves clients.
+    pub(super) async fn fetch_members(&self, deadline: Instant) -> Result<Option<Url>, Error> {
+        let answer = self.call(&Request::get(vec!["v1", "cluster"], Vec::new()), deadline).await?;
         let status: ClusterStatus = serde_json::from_slice(&answer.body).unwrap_or_default();
         let members = members(&status);
         let primary = members.iter().find(|member| Some(&member.name) == status.primary.as_ref());
         let primary = primary.filter(|primary| !primary.witness).map(|primary| primary.url.clone());
         self.servers.note_members(members, log_id(&status));
         self.servers.note_mode(status.mode.as_deref() == Some("passive"));
+        Ok(primary)
+    }
+
+    /// Fetches the membership, prefers the primary, and tries addresses that have not answered yet.
+    async fn look(&self) {
+        let Ok(primary) = self.fetch_members(Instant::now() + LOOK_LIMIT).await else { return };
         let mut urls = self.servers.unproven();
         urls.extend(primary.clone().filter(|url| !urls.contains(url) && !self.servers.prefers(url)));
         join_all(urls.iter().map(|url| self.try_server(url, Some(url) == primary.as_ref()))).await;
@@ -102,8 +127,11 @@ impl Transport {
 async fn follow(transport: Weak<Transport>, looked: watch::Sender<bool>) {
     loop {
         let Some(now) = transport.upgrade() else { return };
-        now.look().await;
-        looked.send_replace(true);
+        let look = async {
+            now.look().await;
+            looked.send_replace(true);
+        };
+        tokio::join!(look, now.consult_all());
         let (moved, mut gone) = (now.moved.clone(), now.gone.subscribe());
         drop(now);
         let refresh = REFRESH.mul_f64(rand::random_range(0.75..1.25));

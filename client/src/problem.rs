@@ -37,6 +37,11 @@ impl Received {
         received
     }
 
+    /// Wraps an error whose body is not at hand.
+    pub(crate) fn of(problem: Problem) -> Self {
+        Self { body: serde_json::to_value(&problem).unwrap_or_default(), problem }
+    }
+
     /// Parses an error from a JSON value.
     pub fn from_json(body: Value) -> Self {
         // serde would also accept a list of values as the fields.
@@ -70,9 +75,7 @@ pub(crate) fn wrong_cluster(ours: &str, cluster: &str) -> Received {
          fencing tokens of the old cluster are no longer valid"
     );
     let (code, outcome) = (code::WRONG_CLUSTER.into(), Some(Outcome::NotApplied));
-    let problem = Problem { code, detail, outcome, ..Problem::default() };
-    let body = serde_json::to_value(&problem).unwrap_or_default();
-    Received { problem, body }
+    Received::of(Problem { code, detail, outcome, ..Problem::default() })
 }
 
 /// Whether an error's code means that the address is not usable for any request: it belongs to

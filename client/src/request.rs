@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_api::copies::Copies;
 use quorate_api::headers;
 use reqwest::{Method, RequestBuilder, Url};
 use serde::Serialize;
@@ -48,6 +49,8 @@ pub(crate) struct Request<'a> {
     pub(crate) numbers: Option<Numbers>,
     /// Whether the request may be combined with others, if it is a single command in a session.
     pub(crate) combine: bool,
+    /// The copies that the reply to a command waits for. `None`: a majority.
+    pub(crate) copies: Option<Copies>,
     pub(crate) repeat: Repeat,
     /// How long to look for a server that accepts the request. `None`: until the deadline.
     pub(crate) patience: Option<Duration>,
@@ -64,6 +67,7 @@ impl<'a> Request<'a> {
             ticket: None,
             numbers: None,
             combine: false,
+            copies: None,
             repeat: Repeat::Read,
             patience: None,
         }
@@ -79,8 +83,11 @@ impl<'a> Request<'a> {
         Self { method, repeat: Repeat::Harmless, ..Self::get(path, Vec::new()) }
     }
 
-    /// Adds the body and the session headers.
+    /// Adds the body, and the headers for copies and for the session.
     pub(super) fn fill(&self, mut builder: RequestBuilder) -> RequestBuilder {
+        if let Some(copies) = self.copies {
+            builder = builder.header(headers::COPIES, copies.to_string());
+        }
         if let Some(body) = &self.body {
             builder = builder.header("content-type", "application/json").body(body.clone());
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_api::copies;
 use quorate_api::problem::{Problem, code};
 use reqwest::Url;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -40,7 +41,11 @@ pub(super) struct Retries<'a> {
     /// No attempt begins after this time.
     last_start: Instant,
     attempt_timeout: Duration,
+    /// How long a server may wait for copies before it answers. Each attempt gets this time in addition.
+    copies_wait: Duration,
     maybe_applied: bool,
+    /// The last report that the command has too few copies. It says more than any later failure.
+    too_few_copies: Option<String>,
     backoff: Duration,
 }
 
@@ -61,7 +66,9 @@ impl<'a> Retries<'a> {
             deadline,
             last_start: last_start(request, deadline, attempt_timeout),
             attempt_timeout,
+            copies_wait: request.copies.map_or(Duration::ZERO, |_| copies::MAX_WAIT),
             maybe_applied: false,
+            too_few_copies: None,
             backoff: BACKOFF_FIRST,
         }
     }
@@ -136,7 +143,7 @@ impl<'a> Retries<'a> {
         if self.repeat == Repeat::Harmful {
             return self.deadline;
         }
-        self.deadline.min(Instant::now() + self.attempt_timeout)
+        self.deadline.min(Instant::now() + self.attempt_timeout + self.copies_wait)
     }
 
     /// The error after a final refusal.
@@ -176,8 +183,15 @@ impl<'a> Retries<'a> {
             true => problem.detail.split(". ").next().unwrap_or_default(),
             false => problem.detail.as_str(),
         };
-        let cause = format!("{}: {detail}", problem.code);
-        let overloaded = problem.code == code::OVERLOADED;
+        let lacks_copies = problem.code == code::TOO_FEW_COPIES;
+        let cause = if lacks_copies {
+            self.too_few_copies = Some(format!("{}: {}", problem.code, detail.trim_end_matches('.')));
+            problem.code.to_string()
+        } else {
+            format!("{}: {detail}", problem.code)
+        };
+        // Another server would not do better, and may be the one that lacks the command.
+        let stays = lacks_copies || problem.code == code::OVERLOADED;
         let name = servers::name(server);
         debug!(server = %name, %cause, maybe_applied, "attempt failed");
         self.history.add(&name, cause, Some(problem.code.into_owned()));
@@ -186,7 +200,7 @@ impl<'a> Retries<'a> {
         }
         let at_once = match &problem.primary {
             Some(primary) => self.route.follow(primary),
-            None if overloaded => false,
+            None if stays => false,
             None => {
                 self.route.next();
                 false
@@ -260,11 +274,18 @@ impl<'a> Retries<'a> {
         if self.last_start < self.deadline {
             return Err(self.give_up("no server accepted the request".to_owned()));
         }
-        Err(self.give_up("no reply before the deadline".to_owned()))
+        let mut cause = "no reply before the deadline".to_owned();
+        if self.maybe_applied && !self.copies_wait.is_zero() {
+            cause += &format!(" (a server waits {:?} before it reports missing copies)", self.copies_wait);
+        }
+        Err(self.give_up(cause))
     }
 
     pub(super) fn give_up(&mut self, cause: String) -> Error {
         let history = std::mem::take(&mut self.history);
+        if let Some(report) = self.too_few_copies.take() {
+            return history.fail_copies(report);
+        }
         match self.repeat {
             Repeat::Read => history.fail_query(cause),
             Repeat::Harmless | Repeat::Harmful => history.fail(self.maybe_applied, cause),

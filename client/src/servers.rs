@@ -1,10 +1,14 @@
 //! The addresses that a client can use, and the order in which a request tries them.
 
-use std::collections::HashMap;
+mod route;
+
+use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use reqwest::Url;
+
+pub(crate) use self::route::Route;
 
 /// The maximum number of members that a client remembers. A cluster has a dozen at most.
 const MEMBERS_MAX: usize = 64;
@@ -21,8 +25,17 @@ pub(crate) struct Member {
     pub(crate) witness: bool,
 }
 
-/// All servers that a client can use: the configured ones, and the members that the cluster
-/// reports.
+/// A configured address at which a global fault detector (GFD) or a manager lists the servers.
+#[derive(Debug, Clone)]
+pub(crate) struct Directory {
+    pub(crate) url: Url,
+    pub(crate) is_gfd: bool,
+    /// Never empty.
+    pub(crate) listed: Vec<Url>,
+}
+
+/// All servers that a client can use: the configured ones, those that a [`Directory`] lists, and the
+/// members that the cluster reports.
 ///
 /// The configured addresses always stay in use, because the client may be unable to reach the
 /// advertised ones, for example through a port forward. A request tries the servers in this order:
@@ -40,6 +53,7 @@ pub(crate) struct Servers {
 #[derive(Debug)]
 struct Known {
     given: Vec<Url>,
+    directories: Vec<Directory>,
     members: Vec<Member>,
     /// The log id (term, index) of the membership. An older membership does not replace it.
     membership: (u64, u64),
@@ -63,12 +77,22 @@ enum Contact {
 }
 
 impl Known {
+    /// The configured addresses without those of directories, and the servers that these list.
+    fn configured(&self) -> impl Iterator<Item = &Url> {
+        let is_server = |url: &&Url| self.directories.iter().all(|directory| directory.url != **url);
+        self.given.iter().filter(is_server).chain(self.listed())
+    }
+
+    fn listed(&self) -> impl Iterator<Item = &Url> {
+        self.directories.iter().flat_map(|directory| &directory.listed)
+    }
+
     /// All addresses without duplicates: first the configured ones, then those of members, then the
     /// hinted ones.
     fn urls(&self) -> Vec<Url> {
         let members = self.members.iter().filter(|member| !member.witness).map(|member| &member.url);
         let mut urls: Vec<Url> = Vec::with_capacity(self.given.len() + self.members.len());
-        for url in self.given.iter().chain(members).chain(&self.hinted) {
+        for url in self.configured().chain(members).chain(&self.hinted) {
             if !urls.contains(url) {
                 urls.push(url.clone());
             }
@@ -116,6 +140,7 @@ impl Servers {
         Self {
             known: Mutex::new(Known {
                 given: urls,
+                directories: Vec::new(),
                 members: Vec::new(),
                 membership: (0, 0),
                 hinted: Vec::new(),
@@ -137,7 +162,7 @@ impl Servers {
                 Arc::clone(known.ordered.insert(order))
             }
         };
-        Route { urls, at: 0, hints: 0, pinned: false, failed: Vec::new() }
+        Route::new(urls)
     }
 
     /// Returns the servers that get each command of [`Client::group`](crate::Client::group): the
@@ -148,7 +173,8 @@ impl Servers {
         let members = known.members.iter().filter(|member| !member.witness).map(|member| member.url.clone());
         let mut urls: Vec<Url> = members.collect();
         if !urls.iter().any(|url| known.contacts.get(url) == Some(&Contact::Answered)) {
-            urls.clone_from(&known.given);
+            urls = known.urls();
+            urls.retain(|url| known.configured().any(|configured| configured == url));
         }
         let ours: Vec<Url> = urls.iter().filter(|url| !known.is_foreign(url)).cloned().collect();
         if ours.is_empty() { urls } else { ours }
@@ -174,6 +200,49 @@ impl Servers {
         let hinted = std::mem::take(&mut known.hinted);
         known.hinted = hinted.into_iter().filter(|url| !known.is_member(url)).collect();
         known.tidy();
+    }
+
+    /// Records what a directory lists. Requests no longer go to the directory itself.
+    pub(crate) fn note_directory(&self, mut directory: Directory) {
+        debug_assert!(!directory.listed.is_empty(), "a route needs a server");
+        directory.listed.truncate(MEMBERS_MAX);
+        let mut known = self.change();
+        known.directories.retain(|other| other.url != directory.url);
+        known.directories.push(directory);
+        known.tidy();
+    }
+
+    /// Returns the known directories in the order of the configured addresses.
+    pub(crate) fn directories(&self) -> Vec<Directory> {
+        let known = self.lock();
+        let at = |url: &Url| known.directories.iter().find(|directory| directory.url == *url).cloned();
+        known.given.iter().filter_map(at).collect()
+    }
+
+    pub(crate) fn listed(&self) -> Vec<Url> {
+        self.lock().listed().cloned().collect()
+    }
+
+    pub(crate) fn is_given(&self, url: &Url) -> bool {
+        self.lock().given.contains(url)
+    }
+
+    pub(crate) fn is_member(&self, url: &Url) -> bool {
+        self.lock().is_member(url)
+    }
+
+    /// Returns the names of the members.
+    pub(crate) fn names(&self) -> BTreeSet<String> {
+        self.lock().members.iter().map(|member| member.name.clone()).collect()
+    }
+
+    /// Returns the address of the member with this name, and another member that has it too, if any.
+    pub(crate) fn address_of(&self, name: &str) -> Option<(Url, Option<String>)> {
+        let known = self.lock();
+        // While a replica is replaced, its name is listed twice. The newer one comes last.
+        let url = &known.members.iter().rfind(|member| member.name == name)?.url;
+        let twin = known.members.iter().find(|member| member.url == *url && member.name != name);
+        Some((url.clone(), twin.map(|twin| twin.name.clone())))
     }
 
     /// Records whether only the primary serves clients.
@@ -268,88 +337,6 @@ impl Servers {
         // No code panics in the middle of a change, so the data is valid even if the lock is
         // poisoned.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The servers that one request tries, in order.
-#[derive(Debug)]
-pub(crate) struct Route {
-    urls: Arc<Vec<Url>>,
-    at: usize,
-    hints: u32,
-    /// Whether the request may only use the current server.
-    pinned: bool,
-    /// The servers that this request could not reach. The next hint to one of them is ignored.
-    failed: Vec<Url>,
-}
-
-/// How many hints one request follows without a pause. So two servers that send hints to each other
-/// cannot keep a client busy.
-const HINTS_AT_ONCE: u32 = 3;
-
-impl Route {
-    /// Returns a route with only one server.
-    pub(crate) fn only(url: Url) -> Self {
-        Self { urls: Arc::new(vec![url]), at: 0, hints: 0, pinned: true, failed: Vec::new() }
-    }
-
-    pub(crate) fn is_pinned(&self) -> bool {
-        self.pinned
-    }
-
-    pub(crate) fn current(&self) -> &Url {
-        &self.urls[self.at]
-    }
-
-    pub(crate) fn urls(&self) -> &[Url] {
-        &self.urls
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.urls.len()
-    }
-
-    /// Records that the current server cannot be reached, and moves to the next one.
-    pub(crate) fn leave(&mut self) {
-        let current = self.current().clone();
-        if !self.failed.contains(&current) {
-            self.failed.push(current);
-        }
-        self.next();
-    }
-
-    pub(crate) fn next(&mut self) {
-        self.at = (self.at + 1) % self.urls.len();
-    }
-
-    /// Moves to the address in a server's hint. Returns whether the request may try it without a
-    /// pause.
-    pub(crate) fn follow(&mut self, hint: &str) -> bool {
-        let Ok(url) = parse(hint) else {
-            self.next();
-            return false;
-        };
-        if self.pinned {
-            return false;
-        }
-        // The client may be unable to reach the address that the primary advertises. Another
-        // address of the same server may work.
-        let failed = self.failed.iter().position(|failed| *failed == url).map(|at| self.failed.remove(at));
-        if self.current() == &url || failed.is_some() {
-            self.next();
-            return false;
-        }
-        match self.urls.iter().position(|other| other == &url) {
-            Some(at) => self.at = at,
-            None => {
-                let urls = Arc::make_mut(&mut self.urls);
-                urls.truncate(MEMBERS_MAX - 1);
-                urls.push(url);
-                self.at = urls.len() - 1;
-            }
-        }
-        self.hints += 1;
-        self.hints <= HINTS_AT_ONCE
     }
 }
 

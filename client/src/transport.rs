@@ -4,28 +4,31 @@
 //! changes nothing or has a session and sequence. Otherwise, it fails at once with an unknown
 //! outcome.
 
+mod attempt;
 mod combine;
 mod http2;
 
-use std::io::ErrorKind;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use quorate_api::headers;
-use reqwest::Url;
-use reqwest::header::{CONTENT_TYPE, HeaderValue};
+use quorate_api::problem::code;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Method, Url};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
+pub(crate) use self::attempt::Attempt;
+use self::attempt::{has_type, read_answer, read_body, unconfirmed};
 use self::combine::{Combiner, Turn};
 use self::http2::Http2;
 use super::access::{self, Access};
 use super::error::{AttemptEnd, Error};
 use super::hooks::{Call, Hooks};
 use super::pin::Pin;
-use super::problem::{Verdict, judge, means_wrong_address};
+use super::problem::{Received, Verdict, means_wrong_address};
 use super::request::{Answer, Request};
 use super::retry::Retries;
 use super::servers::{self, Route, Servers};
@@ -37,8 +40,6 @@ const CONNECTIONS_MAX: usize = 256;
 /// How long an idle connection is kept. Servers keep it longer, so no request uses a connection
 /// that is being closed.
 const IDLE_MAX: Duration = Duration::from_secs(30);
-/// The maximum number of bytes in a reply. Replies of servers are much smaller.
-const BODY_MAX: usize = 64 << 20;
 
 /// The connections to all servers. All requests of a client share them.
 #[derive(Debug)]
@@ -60,57 +61,6 @@ pub(crate) struct Transport {
     pub(super) gone: watch::Sender<()>,
     /// Whether that task has fetched the membership once. Set when the task starts.
     pub(super) looked: OnceLock<watch::Receiver<bool>>,
-}
-
-/// The result of one attempt.
-#[derive(Debug, Clone)]
-pub(super) enum Attempt {
-    Reply(Bytes),
-    /// An error response, with its HTTP status.
-    Verdict(u16, Verdict),
-    /// The answer was not HTTP.
-    NotHttp(String),
-    /// The server's certificate is not accepted, or the server does not use TLS. Nothing was sent.
-    Distrusted(String),
-    /// A server of another cluster answered. It may only have applied the request if that did not
-    /// name a cluster.
-    WrongCluster {
-        cluster: String,
-        maybe_applied: bool,
-    },
-    /// There was no answer, or it could not be read.
-    Broken {
-        cause: String,
-        sent: bool,
-        how: AttemptEnd,
-    },
-}
-
-impl Attempt {
-    fn broken(error: &reqwest::Error) -> Self {
-        if causes(error).filter_map(|cause| cause.downcast_ref::<hyper::Error>()).any(hyper::Error::is_parse)
-        {
-            return Self::NotHttp(describe(error));
-        }
-        if let Some(cause) = io_errors(error).find_map(access::distrust) {
-            return Self::Distrusted(cause);
-        }
-        // Only if the connection failed is it certain that the request was not sent.
-        Self::Broken { cause: describe(error), sent: !error.is_connect(), how: how_ended(error) }
-    }
-
-    /// Whether a server that is no longer a member could be the cause.
-    fn may_have_left(&self) -> bool {
-        match self {
-            Self::Verdict(_, Verdict::Final(received)) => means_wrong_address(&received.problem.code),
-            Self::Reply(_) | Self::Verdict(_, Verdict::SessionLost(_)) => false,
-            _ => true,
-        }
-    }
-
-    fn timed_out() -> Self {
-        Self::Broken { cause: "no answer in time".to_owned(), sent: true, how: AttemptEnd::NetworkTimeout }
-    }
 }
 
 impl Transport {
@@ -155,7 +105,17 @@ impl Transport {
 
     /// Sends a request, and retries it until it is answered or refused, or its deadline has passed.
     pub(crate) async fn call(&self, request: &Request<'_>, deadline: Instant) -> Result<Answer, Error> {
-        let result = self.call_on(request, deadline, self.servers.route()).await;
+        self.call_along(request, deadline, self.servers.route()).await
+    }
+
+    /// Like [`Transport::call`], but only uses the servers of `route`.
+    pub(crate) async fn call_along(
+        &self,
+        request: &Request<'_>,
+        deadline: Instant,
+        route: Route,
+    ) -> Result<Answer, Error> {
+        let result = self.call_on(request, deadline, route).await;
         if let Some(ticket) = request.ticket {
             self.report_reply(ticket, &result);
         }
@@ -173,7 +133,7 @@ impl Transport {
         self.call_hooks(ticket, server, |hooks, call| hooks.after_reply(call));
     }
 
-    /// Like [`Transport::call`], but only uses the servers of `route`.
+    /// Like [`Transport::call_along`], but does not report the reply to the hooks.
     pub(crate) async fn call_on(
         &self,
         request: &Request<'_>,
@@ -187,6 +147,9 @@ impl Transport {
             if retries.history.attempts() > 0 && request.ticket.is_some_and(Ticket::is_settled) {
                 return Err(retries.give_up("another server has replied".to_owned()));
             }
+            if retries.history.attempts() > 0 {
+                self.extend_route(&mut retries.route);
+            }
             let server = retries.route.current().clone();
             if let Some(ticket) = request.ticket.filter(|_| self.hooks.is_some()) {
                 self.call_hooks(ticket, &servers::name(&server), |hooks, call| hooks.before_call(call));
@@ -197,6 +160,14 @@ impl Transport {
                     let cause = "no connection was free before the deadline".to_owned();
                     return Err(retries.give_up(cause));
                 }
+            };
+            let attempt = match attempt {
+                Attempt::Reply(_) => attempt,
+                // Boxed, so that it takes no memory in requests that succeed.
+                _ => match Box::pin(self.unless_directory(attempt, &mut retries.route, deadline)).await {
+                    Some(attempt) => attempt,
+                    None => continue,
+                },
             };
             // A request for one server cannot move, but that server may have been replaced.
             if retries.route.is_pinned() && attempt.may_have_left() {
@@ -231,6 +202,12 @@ impl Transport {
                         ticket.session_lost();
                     }
                     return Err(retries.session_lost(&server, received.problem));
+                }
+                // The caller wants this server, and not the one that it points to.
+                Attempt::Verdict(status, Verdict::Retry { problem, .. })
+                    if retries.route.is_named() && problem.code == code::NOT_PRIMARY =>
+                {
+                    return Err(retries.refused(&server, status, Box::new(Received::of(*problem))));
                 }
                 Attempt::Verdict(_, Verdict::Retry { problem, maybe_applied, wait }) => {
                     retries.problem(&server, problem, maybe_applied, wait).await?;
@@ -284,6 +261,7 @@ impl Transport {
 
     pub(super) async fn attempt(&self, request: &Request<'_>, server: &Url, until: Instant) -> Attempt {
         if let Some(cause) = self.access.objection(server) {
+            // The check for HTTP/2 must not use the address either.
             return Attempt::Distrusted(cause);
         }
         let http2 = self.http2.client(self, server);
@@ -298,24 +276,62 @@ impl Transport {
 
     async fn exchange(&self, http: &reqwest::Client, request: &Request<'_>, server: &Url) -> Attempt {
         let builder = request.fill(http.request(request.method.clone(), request.url(server)));
-        let (builder, named) = self.identify(builder, server);
-        match builder.send().await {
-            Ok(response) => match self.pin.check(response.status(), response.headers()) {
-                Ok(()) => read_answer(response).await,
-                Err(cluster) => Attempt::WrongCluster { cluster, maybe_applied: !named },
-            },
-            Err(error) => Attempt::broken(&error),
+        match self.send(builder, server).await {
+            Ok(response) if request.copies.is_some() && !response.headers().contains_key(headers::COPIES) => {
+                unconfirmed(read_answer(response).await)
+            }
+            Ok(response) => read_answer(response).await,
+            Err(failed) => failed,
         }
     }
 
-    /// Adds the client's token to a request, and the cluster's id, if it is known. Returns whether
-    /// it is.
-    fn identify(&self, builder: reqwest::RequestBuilder, server: &Url) -> (reqwest::RequestBuilder, bool) {
-        let builder = self.access.authorize(builder, server);
-        match self.pin.id() {
-            Some(id) => (builder.header(headers::CLUSTER, id), true),
-            None => (builder, false),
+    /// Sends a request with the client's token and the cluster's id, if it is known. Returns the head of
+    /// the response, unless that comes from another cluster.
+    async fn send(
+        &self,
+        builder: reqwest::RequestBuilder,
+        server: &Url,
+    ) -> Result<reqwest::Response, Attempt> {
+        if let Some(cause) = self.access.objection(server) {
+            return Err(Attempt::Distrusted(cause));
         }
+        let (mut builder, id) = (self.access.authorize(builder, server), self.pin.id());
+        if let Some(id) = id {
+            builder = builder.header(headers::CLUSTER, id);
+        }
+        let response = builder.send().await.map_err(|error| Attempt::broken(&error))?;
+        match self.pin.check(response.status(), response.headers()) {
+            Ok(()) => Ok(response),
+            Err(cluster) => Err(Attempt::WrongCluster { cluster, maybe_applied: id.is_none() }),
+        }
+    }
+
+    /// Sends a request that is not part of the API. Returns the status and the body of any response,
+    /// except for an error of the API.
+    pub(super) async fn send_once(
+        &self,
+        (method, url): (Method, Url),
+        body: Option<Bytes>,
+        server: &Url,
+        deadline: Instant,
+    ) -> Result<(u16, Bytes), Attempt> {
+        let Ok(_connection) = timeout_at(deadline, self.connections.acquire()).await else {
+            let cause = "no connection was free before the deadline".to_owned();
+            return Err(Attempt::Broken { cause, sent: false, how: AttemptEnd::NetworkTimeout });
+        };
+        let mut builder = self.http.request(method, url);
+        if let Some(body) = body {
+            builder = builder.header(CONTENT_TYPE, "application/json").body(body);
+        }
+        let exchange = async {
+            let response = self.send(builder, server).await?;
+            let status = response.status();
+            if !status.is_success() && has_type(&response, headers::PROBLEM_JSON) {
+                return Err(read_answer(response).await);
+            }
+            Ok((status.as_u16(), read_body(response).await?))
+        };
+        timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(Attempt::timed_out()))
     }
 
     /// Opens a stream of server-sent events on one server. Any other response is an error.
@@ -325,30 +341,19 @@ impl Transport {
         server: &Url,
         last_event_id: Option<String>,
     ) -> Result<reqwest::Response, Attempt> {
-        if let Some(cause) = self.access.objection(server) {
-            return Err(Attempt::Distrusted(cause));
-        }
         let mut builder = self.http.get(request.url(server)).header("accept", "text/event-stream");
         if let Some(id) = last_event_id {
             builder = builder.header("last-event-id", id);
         }
-        let (builder, named) = self.identify(builder, server);
         let until = Instant::now() + self.attempt_timeout;
-        let response = match timeout_at(until, builder.send()).await {
-            Ok(Ok(response)) => response,
-            Ok(Err(error)) => return Err(Attempt::broken(&error)),
-            Err(_) => return Err(Attempt::timed_out()),
-        };
-        if let Err(cluster) = self.pin.check(response.status(), response.headers()) {
-            return Err(Attempt::WrongCluster { cluster, maybe_applied: !named });
-        }
-        let is_stream = |value: &HeaderValue| value.as_bytes().starts_with(b"text/event-stream");
+        let response =
+            timeout_at(until, self.send(builder, server)).await.map_err(|_| Attempt::timed_out())??;
         if !response.status().is_success() {
             return Err(timeout_at(until, read_answer(response))
                 .await
                 .unwrap_or_else(|_| Attempt::timed_out()));
         }
-        if !response.headers().get(CONTENT_TYPE).is_some_and(is_stream) {
+        if !has_type(&response, "text/event-stream") {
             return Err(Attempt::Reply(Bytes::new()));
         }
         Ok(response)
@@ -368,57 +373,4 @@ fn http_client(attempt_timeout: Duration) -> reqwest::ClientBuilder {
         .connect_timeout(attempt_timeout.mul_f64(0.8))
         .pool_max_idle_per_host(CONNECTIONS_MAX)
         .pool_idle_timeout(IDLE_MAX)
-}
-
-async fn read_answer(mut response: reqwest::Response) -> Attempt {
-    let status = response.status();
-    let mut body = BytesMut::new();
-    loop {
-        match response.chunk().await {
-            Ok(Some(chunk)) if body.len() + chunk.len() <= BODY_MAX => body.extend_from_slice(&chunk),
-            Ok(Some(_)) => {
-                let cause = format!("its answer is larger than {BODY_MAX} bytes");
-                return Attempt::Broken { cause, sent: true, how: AttemptEnd::Answered };
-            }
-            Ok(None) => break,
-            Err(error) => {
-                return Attempt::Broken { cause: describe(&error), sent: true, how: how_ended(&error) };
-            }
-        }
-    }
-    if status.is_success() {
-        return Attempt::Reply(body.freeze());
-    }
-    Attempt::Verdict(status.as_u16(), judge(status.as_u16(), &body))
-}
-
-/// The error and all its causes.
-fn causes(error: &reqwest::Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
-    std::iter::successors(Some(error as &(dyn std::error::Error + 'static)), |error| error.source())
-}
-
-fn io_errors(error: &reqwest::Error) -> impl Iterator<Item = &std::io::Error> {
-    causes(error).filter_map(|cause| cause.downcast_ref())
-}
-
-fn how_ended(error: &reqwest::Error) -> AttemptEnd {
-    let refused = |error: &std::io::Error| error.kind() == ErrorKind::ConnectionRefused;
-    match error.is_timeout() {
-        true => AttemptEnd::NetworkTimeout,
-        false if io_errors(error).any(refused) => AttemptEnd::ConnectionRefused,
-        false => AttemptEnd::Broken,
-    }
-}
-
-/// The text of the innermost cause. The other layers of the error only repeat the address.
-fn describe(error: &reqwest::Error) -> String {
-    if error.is_timeout() && error.is_connect() {
-        return "no connection in time".to_owned();
-    }
-    let Some(cause) = causes(error).last() else { return error.to_string() };
-    match cause.downcast_ref::<std::io::Error>().map(std::io::Error::kind) {
-        // Without the system's error number.
-        Some(kind @ ErrorKind::ConnectionRefused) => kind.to_string(),
-        _ => cause.to_string(),
-    }
 }

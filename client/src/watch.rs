@@ -16,7 +16,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::error::{Error, History, NONE_TRUSTED, Refused};
-use super::problem::{Verdict, means_wrong_address, wrong_cluster};
+use super::problem::{Received, Verdict, means_wrong_address, wrong_cluster};
 use super::request::Request;
 use super::servers::{self, Route};
 use super::sse::{ServerSent, events};
@@ -123,7 +123,8 @@ impl Watch {
                     if Some(route.current()) == last.as_ref() {
                         route.next();
                     }
-                    self.route = Some(route);
+                    // A named server stays the only one.
+                    self.route = Some(route).filter(|_| self.client.node.is_none());
                     transport.moved.notify_one();
                 }
             }
@@ -174,11 +175,14 @@ impl Watch {
         }
         let deadline = self.client.deadline();
         let transport = Arc::clone(&self.client.inner.transport);
-        let mut route = self.route.take().unwrap_or_else(|| transport.servers.route());
+        let mut route = match self.route.take() {
+            Some(route) => route,
+            None => self.client.route(deadline).await?,
+        };
         let mut history = History::default();
         let mut pause = PAUSE_FIRST;
         loop {
-            let connected = self.connect_to_current(&mut route, &mut history).await;
+            let connected = self.connect_to_current(&mut route, &mut history, deadline).await;
             match connected {
                 Ok(events) => {
                     transport.servers.answered(route.current());
@@ -194,8 +198,13 @@ impl Watch {
             if Instant::now() >= deadline {
                 history.time_is_up();
                 let cause = "no server answered with an event stream".to_owned();
-                return Err(history.fail_query(cause));
+                let error = history.fail_query(cause);
+                return Err(match &self.client.node {
+                    Some(name) => error.at_named_server(name),
+                    None => error,
+                });
             }
+            transport.extend_route(&mut route);
             if history.attempts() as usize >= route.len() {
                 sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
                 pause = (pause * 2).min(PAUSE_MAX);
@@ -208,6 +217,7 @@ impl Watch {
         &mut self,
         route: &mut Route,
         history: &mut History,
+        deadline: Instant,
     ) -> Result<Events, Option<Error>> {
         let mut query = vec![("service", self.service.clone())];
         query.extend(self.topics.iter().map(|topic| ("topic", topic.clone())));
@@ -223,6 +233,7 @@ impl Watch {
             Ok(response) => return Ok(events(response)),
             Err(failed) => failed,
         };
+        let failed = transport.unless_directory(failed, route, deadline).await.ok_or(None)?;
         let name = servers::name(&server);
         match failed {
             Attempt::Verdict(_, Verdict::Final(received))
@@ -258,6 +269,15 @@ impl Watch {
             }
             Attempt::Verdict(status, Verdict::Final(received) | Verdict::SessionLost(received)) => {
                 return Err(Some(Error::Refused(Box::new(Refused::by(&name, status, *received)))));
+            }
+            Attempt::Verdict(status, Verdict::Retry { problem, .. })
+                if route.is_named() && problem.code == code::NOT_PRIMARY =>
+            {
+                return Err(Some(Error::Refused(Box::new(Refused::by(
+                    &name,
+                    status,
+                    Received::of(*problem),
+                )))));
             }
             Attempt::Verdict(_, Verdict::Retry { problem, .. }) => {
                 let cause = format!("{}: {}", problem.code, problem.detail);

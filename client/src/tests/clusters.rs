@@ -1,9 +1,6 @@
 //! Tests with servers of several clusters, and of how the client learns the members of its cluster.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-
-use quorate_testkit::Seen;
 
 use super::*;
 

@@ -1,11 +1,7 @@
 //! Tests of commands that the client combines into batches.
 
-use std::sync::Arc;
-
 use futures_util::future::join_all;
 use quorate_api::batch::Sequences;
-use quorate_testkit::Seen;
-use serde_json::Value;
 use tokio::sync::oneshot::Sender;
 
 use super::*;

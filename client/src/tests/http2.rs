@@ -1,7 +1,6 @@
 //! Tests of clients that have many requests in flight, and may use HTTP/2 for them.
 
 use futures_util::future::join_all;
-use quorate_testkit::Seen;
 
 use super::*;
 

@@ -2,18 +2,22 @@
 
 mod clusters;
 mod combined;
+mod copies;
+mod directories;
 mod groups;
 mod http2;
+mod members;
+mod nodes;
 mod sessions;
 mod watches;
 mod workers;
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_testkit::{Act, Stub, counter_reply, nobody, problem, steady_clock, usual};
-use serde_json::json;
+use quorate_testkit::{Act, Seen, Stub, counter_reply, nobody, problem, steady_clock, usual};
+use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -86,6 +90,36 @@ async fn always(act: impl Fn() -> Act + Send + Sync + 'static) -> Stub {
         if seen.method == "POST" && seen.path.starts_with("/v1/counter/") { act() } else { usual(seen) }
     })
     .await
+}
+
+/// A JSON document that a stub serves, and that the test changes.
+#[derive(Clone, Default)]
+struct Document(Arc<Mutex<Value>>);
+
+impl Document {
+    fn set(&self, value: Value) {
+        *self.0.lock().unwrap() = value;
+    }
+
+    /// Starts a stub that serves the document at `path`, and follows `script` otherwise.
+    async fn serve(&self, path: &'static str, script: impl Fn(&Seen) -> Act + Send + Sync + 'static) -> Stub {
+        let document = Arc::clone(&self.0);
+        Stub::start(move |seen| {
+            if seen.path == path { Act::Reply(200, document.lock().unwrap().clone()) } else { script(seen) }
+        })
+        .await
+    }
+}
+
+/// What a detector or a manager answers to a request for a server.
+fn not_a_server(_: &Seen) -> Act {
+    problem(404, "not_a_server", "not_applied")
+}
+
+/// A server in the view of a GFD.
+fn viewed(name: &str, url: &str, state: &str, incarnation: u64) -> Value {
+    json!({"name": name, "lfd": "", "lfd_url": "", "url": url, "state": state, "incarnation": incarnation,
+           "held": false, "lfd_silent": false, "since_ms": 0})
 }
 
 #[tokio::test]

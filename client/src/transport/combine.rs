@@ -193,8 +193,10 @@ impl Combiner {
 }
 
 /// The parts of a request that can be combined with others: a single command in a session.
+/// Copies would hold for the whole batch.
 fn parts<'r>(request: &'r Request<'_>) -> Option<(&'r Arc<Session>, u64, [&'r str; 2], &'r Bytes)> {
-    let (session, sequence) = request.ticket.filter(|_| request.combine)?.single()?;
+    let (session, sequence) =
+        request.ticket.filter(|_| request.combine && request.copies.is_none())?.single()?;
     let [_, service, command] = request.path[..] else { return None };
     // The server only accepts an object, but in a batch it would also accept a list.
     let fields = request.body.as_ref().filter(|body| body.starts_with(b"{"))?;

@@ -33,6 +33,7 @@ pub struct Seen {
     pub acked: Option<u64>,
     pub last_event_id: Option<String>,
     pub cluster: Option<String>,
+    pub copies: Option<String>,
     pub is_http2: bool,
     pub body: Value,
 }
@@ -53,6 +54,8 @@ pub enum Act {
     Events(Vec<&'static str>),
     /// Does the same as a server of the cluster with this id, which the answer contains.
     In(&'static str, Box<Act>),
+    /// Performs the inner act, and sets this header of the answer to this value.
+    With(&'static str, &'static str, Box<Act>),
 }
 
 type Script = dyn Fn(&Seen) -> Act + Send + Sync;
@@ -185,6 +188,7 @@ async fn answer(State(inner): State<Arc<Inner>>, request: Request) -> Response<B
         acked: number(&parts.headers, "quorate-acked"),
         last_event_id: text(&parts.headers, "last-event-id"),
         cluster: text(&parts.headers, "quorate-cluster"),
+        copies: text(&parts.headers, "quorate-copies"),
         is_http2: parts.version == Version::HTTP_2,
         body: serde_json::from_slice(&body).unwrap_or_default(),
     };
@@ -194,9 +198,10 @@ async fn answer(State(inner): State<Arc<Inner>>, request: Request) -> Response<B
 
 async fn act_out(act: Act) -> Response<Body> {
     match act {
-        Act::In(cluster, act) => {
+        Act::In(cluster, act) => Box::pin(act_out(Act::With("quorate-cluster", cluster, act))).await,
+        Act::With(header, value, act) => {
             let mut response = Box::pin(act_out(*act)).await;
-            response.headers_mut().insert("quorate-cluster", cluster.parse().unwrap());
+            response.headers_mut().insert(header, value.parse().unwrap());
             response
         }
         Act::After(delay, act) => {
