@@ -40,6 +40,7 @@ const KEYS: &[&str] = &[
     "allow-host",
     "allow-origin",
     "ca",
+    "copies",
     "counter",
     "data",
     "detector-heartbeat",
@@ -111,6 +112,7 @@ const OF_SECTION: &[(&str, &[&str])] = &[
         "client",
         &[
             "ca",
+            "copies",
             "counter",
             "fanout",
             "read",
@@ -123,9 +125,9 @@ const OF_SECTION: &[(&str, &[&str])] = &[
         ],
     ),
     ("cluster", &["ca", "servers", "timeout", "token-file"]),
-    ("chat", &["ca", "name", "servers", "timeout", "token-file"]),
-    ("exchange", &["ca", "insecure", "servers", "timeout", "token-file"]),
-    ("jobs", &["ca", "name", "queue", "servers", "timeout", "token-file"]),
+    ("chat", &["ca", "copies", "name", "servers", "timeout", "token-file"]),
+    ("exchange", &["ca", "copies", "insecure", "servers", "timeout", "token-file"]),
+    ("jobs", &["ca", "copies", "name", "queue", "servers", "timeout", "token-file"]),
     ("bench", &["ca", "servers", "token-file"]),
     (
         "lfd",

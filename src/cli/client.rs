@@ -6,6 +6,7 @@ use quorate_ports::transcript::Transcript;
 
 use super::common::{CommonFlags, Defaults, Uses};
 use super::connect::{CONNECTION, ConnectFlags, background_runtime, close, runtime};
+use super::delivery::DeliveryFlags;
 use super::output::{CliError, Exit, Output};
 use super::single::{Single, print_single};
 use super::{console, register, repeat, watch};
@@ -24,6 +25,8 @@ Examples:
 pub(crate) struct ClientArgs {
     #[command(flatten)]
     connect: ConnectFlags,
+    #[command(flatten)]
+    delivery: DeliveryFlags,
     #[command(flatten)]
     common: CommonFlags,
     /// Use the session with this name. Only one client may use it at a time; otherwise the servers
@@ -98,7 +101,9 @@ enum Action {
     #[command(flatten)]
     Single(Single),
     /// Print events, such as changes of a counter, as they happen
-    #[command(after_help = "Example:\n  quorate client watch hits --from 42")]
+    #[command(
+        after_help = "Examples:\n  quorate client watch hits --from 42\n  quorate client watch --members"
+    )]
     Watch(watch::WatchArgs),
     /// Type commands interactively, with history and completion
     #[command(after_help = "Example:\n  quorate client console")]
@@ -118,10 +123,24 @@ impl Action {
             Self::Loop(_) => Uses::default(),
         }
     }
+
+    fn changes(&self) -> bool {
+        match self {
+            Self::Single(single) => single.changes(),
+            Self::Watch(_) => false,
+            Self::Console | Self::Loop(_) => true,
+        }
+    }
 }
 
 pub(crate) fn run(mut arguments: ClientArgs, config: &Config) -> Result<Exit, CliError> {
     arguments.common.check(arguments.action.uses())?;
+    arguments.delivery.check(arguments.action.changes())?;
+    if arguments.delivery.to.is_some() && arguments.fanout == Some(Fanout::All) {
+        return Err(CliError::usage(
+            "--to names one server, and --fanout all uses all; leave out one of them",
+        ));
+    }
     match &mut arguments.action {
         Action::Single(Single::Register(register)) => register.complete(register::read_stdin)?,
         Action::Single(single) => arguments.common.name_counter(single.counter())?,
@@ -152,6 +171,7 @@ pub(crate) fn run(mut arguments: ClientArgs, config: &Config) -> Result<Exit, Cl
     };
     let client = connection.builder().session(session).hooks(hooks).build()?;
     let client = if fanout == Fanout::All { client.group(Group::First) } else { client };
+    let client = arguments.delivery.resolve(config)?.apply(&client);
     super::log_to_stderr("warn")?;
     if matches!(arguments.action, Action::Console) {
         return console::run(&background_runtime()?, &client, &defaults, &connection);

@@ -25,7 +25,7 @@ const SURVEY_TIMEOUT: Duration = Duration::from_millis(500);
 /// The flags that say which cluster to use, and how to prove who the user is.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct TargetFlags {
-    /// URLs of the servers; one that answers is enough [default: http://127.0.0.1:8001,…8002,…8003]
+    /// URLs of servers, or of a GFD or manager; one that answers is enough [default: http://127.0.0.1:8001,…8002,…8003]
     #[arg(long, global = true, value_name = "URL,…", value_delimiter = ',', help_heading = CONNECTION)]
     servers: Vec<String>,
     #[command(flatten)]
@@ -289,6 +289,20 @@ impl Connection {
             Some(id) => builder.cluster(id),
             None => builder,
         }
+    }
+
+    /// Returns the same settings for another address, `HOST:PORT`.
+    pub(crate) fn moved_to(&self, address: &str) -> Result<Self, ConfigError> {
+        let mut access = self.target.access.clone();
+        let server = format!("{}://{address}", if access.ca.is_some() { "https" } else { "http" });
+        if access.ca.is_some()
+            && Profile::load()?
+                .is_some_and(|login| Some(&login.ca) == access.ca.as_ref() && !login.covers(&server))
+        {
+            // The CA of a proxy may also vouch for strangers.
+            access.token = None;
+        }
+        Ok(Self { target: Target { servers: vec![server], access, is_saved: false }, ..self.clone() })
     }
 
     pub(crate) fn output(&self) -> Output {

@@ -2,22 +2,27 @@
 //! completion.
 
 use std::collections::VecDeque;
-use std::io::{BufRead, IsTerminal as _};
+use std::io::{self, BufRead, IsTerminal as _};
+use std::net::Ipv6Addr;
 
 use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
-use quorate_client::Client;
+use quorate_client::{Background, Client};
 use quorate_text::Reader;
 use rustyline::completion::{Completer, Pair};
 use rustyline::error::ReadlineError;
 use rustyline::hint::HistoryHinter;
 use rustyline::history::FileHistory;
-use rustyline::{CompletionType, Config, Context, Editor, Helper, Highlighter, Hinter, Validator};
+use rustyline::{
+    CompletionType, Config, Context, Editor, ExternalPrinter as _, Helper, Highlighter, Hinter, Validator,
+};
+use tokio::task::block_in_place;
 
 use super::common::{CommonFlags, Defaults, Uses};
 use super::connect::{Connection, close};
+use super::delivery::DeliveryFlags;
 use super::output::{CliError, Exit, Output};
 use super::single::{Single, print_single};
-use super::{status, tips, words};
+use super::{members, status, tips, words};
 use crate::config;
 use quorate_agent::process::runtime::Runtime;
 
@@ -34,6 +39,8 @@ const MAX_LINE_BYTES: usize = 2 << 20;
 struct Line {
     #[command(flatten)]
     common: CommonFlags,
+    #[command(flatten)]
+    delivery: DeliveryFlags,
     #[command(subcommand)]
     action: LineAction,
 }
@@ -44,9 +51,30 @@ enum LineAction {
     Single(Single),
     /// Show the servers, their roles and their progress
     Status,
+    /// Print each server that joins or leaves, while you type other commands
+    Sub {
+        /// Host of a GFD, a manager or a server to ask [default: the console's servers]
+        #[arg(requires = "port")]
+        host: Option<String>,
+        /// Its port
+        #[arg(value_parser = config::whole(1..=u16::MAX))]
+        port: Option<u16>,
+    },
+    /// Stop printing the servers that join or leave
+    Unsub,
     /// Leave the console
     #[command(alias = "exit")]
     Quit,
+}
+
+/// What the lines of a console share.
+struct Console<'a> {
+    editor: Editor<Assistant, FileHistory>,
+    client: &'a Client,
+    defaults: &'a Defaults,
+    connection: &'a Connection,
+    /// The task of `sub`.
+    subscription: Option<Background>,
 }
 
 pub(crate) fn run(
@@ -66,38 +94,34 @@ pub(crate) fn run(
         // The file does not exist before the first use.
         let _ = editor.load_history(file);
     }
-    if std::io::stdin().is_terminal() {
+    if io::stdin().is_terminal() {
         Output::note(WELCOME);
     }
-    let result = read_lines(&mut editor, runtime, client, defaults, connection);
+    let mut console = Console { editor, client, defaults, connection, subscription: None };
+    let result = read_lines(&mut console, runtime);
+    console.subscription = None;
     runtime.block_on(close(client));
     if let Some(file) = &history
-        && let Err(error) = editor.append_history(file)
+        && let Err(error) = console.editor.append_history(file)
     {
         Output::note(&format!("cannot write the history to {}: {error}", file.display()));
     }
     result
 }
 
-fn read_lines(
-    editor: &mut Editor<Assistant, FileHistory>,
-    runtime: &Runtime,
-    client: &Client,
-    defaults: &Defaults,
-    connection: &Connection,
-) -> Result<Exit, CliError> {
-    let script = !std::io::stdin().is_terminal();
+fn read_lines(console: &mut Console<'_>, runtime: &Runtime) -> Result<Exit, CliError> {
+    let script = !io::stdin().is_terminal();
     // If the input comes from a script, the exit code is that of the first line that fails.
     let mut ended = Exit::Done;
     // A terminal with bracketed paste sends several pasted lines as one.
     let mut waiting: VecDeque<String> = VecDeque::new();
-    let mut stdin = script.then(|| Reader::new(std::io::stdin().lock()));
+    let mut stdin = script.then(|| Reader::new(io::stdin().lock()));
     for number in 1_u64.. {
         let line = match (waiting.pop_front(), &mut stdin) {
             (Some(line), _) => line,
             (None, Some(stdin)) => match read_script(stdin) {
                 Ok(Some(line)) => {
-                    let _ = editor.add_history_entry(&line);
+                    let _ = console.editor.add_history_entry(&line);
                     line
                 }
                 Ok(None) => break,
@@ -109,7 +133,7 @@ fn read_lines(
                     ));
                 }
             },
-            (None, None) => match editor.readline("quorate> ") {
+            (None, None) => match console.editor.readline("quorate> ") {
                 Ok(lines) => {
                     waiting = lines.split(['\n', '\r']).map(str::to_owned).collect();
                     waiting.pop_front().unwrap_or_default()
@@ -120,7 +144,7 @@ fn read_lines(
                 Err(error) => return Err(CliError::failed(format!("cannot read the next line: {error}"))),
             },
         };
-        let error = match carry_out(&line, runtime, client, defaults, connection) {
+        let error = match carry_out(console, &line, runtime) {
             Ok(Next::Line) => continue,
             Ok(Next::End) => break,
             Err(error) => error,
@@ -170,20 +194,14 @@ enum Next {
     End,
 }
 
-fn carry_out(
-    line: &str,
-    runtime: &Runtime,
-    client: &Client,
-    defaults: &Defaults,
-    connection: &Connection,
-) -> Result<Next, CliError> {
+fn carry_out(console: &mut Console<'_>, line: &str, runtime: &Runtime) -> Result<Next, CliError> {
     let words = words::split(line).map_err(CliError::usage)?;
     if words.is_empty() {
         return Ok(Next::Line);
     }
     match parse(words) {
         Ok(Line { action: LineAction::Quit, .. }) => return Ok(Next::End),
-        Ok(line) => drop(runtime.block_on(interruptible(client, line, defaults, connection))?),
+        Ok(line) => drop(runtime.block_on(interruptible(console, line))?),
         // clap returns both errors and help texts as errors.
         Err(error) if error.use_stderr() => {
             return Err(CliError::usage(error.render().to_string().trim_end()));
@@ -194,33 +212,26 @@ fn carry_out(
 }
 
 /// Runs a command until it ends or the user presses Ctrl-C, which does not exit the console.
-async fn interruptible(
-    client: &Client,
-    line: Line,
-    defaults: &Defaults,
-    connection: &Connection,
-) -> Result<Exit, CliError> {
+async fn interruptible(console: &mut Console<'_>, line: Line) -> Result<Exit, CliError> {
     tokio::select! {
         // The handler must be registered before the command is sent.
         biased;
         _ = tokio::signal::ctrl_c() => {
             Err(CliError::new(Exit::Unknown, "interrupted; if this was a change, its outcome is unknown"))
         }
-        done = perform(client, line, defaults, connection) => done,
+        done = perform(console, line) => done,
     }
 }
 
-async fn perform(
-    client: &Client,
-    mut line: Line,
-    defaults: &Defaults,
-    connection: &Connection,
-) -> Result<Exit, CliError> {
-    let uses = match &line.action {
-        LineAction::Single(single) => single.uses(),
-        LineAction::Status | LineAction::Quit => Uses::default(),
+async fn perform(console: &mut Console<'_>, mut line: Line) -> Result<Exit, CliError> {
+    let (uses, changes) = match &line.action {
+        LineAction::Single(single) => (single.uses(), single.changes()),
+        _ => (Uses::default(), false),
     };
     line.common.check(uses)?;
+    line.delivery.check(changes)?;
+    let (client, defaults, connection) =
+        (&line.delivery.apply(console.client), console.defaults, console.connection);
     match line.action {
         LineAction::Single(mut single) => {
             if let Single::Register(register) = &mut single {
@@ -238,8 +249,47 @@ async fn perform(
             Output::line(&status::render(&reply))?;
             Ok(Exit::Done)
         }
+        LineAction::Sub { host: Some(host), port: Some(port) } => {
+            let is_ipv6 = host.parse::<Ipv6Addr>().is_ok();
+            let address = if is_ipv6 { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+            let mut builder = connection.moved_to(&address)?.builder();
+            if let Some(id) = client.cluster_id() {
+                builder = builder.cluster(id);
+            }
+            // The console's own servers may be up.
+            let subscribed = subscribe(console, &builder.build()?).await;
+            subscribed.map_err(|error| CliError { no_server: false, ..error })
+        }
+        LineAction::Sub { .. } => subscribe(console, client).await,
+        LineAction::Unsub => {
+            if console.subscription.take().is_none() {
+                Output::note("there is no subscription; `sub` starts one");
+            }
+            Ok(Exit::Done)
+        }
         LineAction::Quit => Ok(Exit::Done),
     }
+}
+
+/// Starts a task that prints the servers that join or leave. It replaces an earlier one.
+async fn subscribe(console: &mut Console<'_>, client: &Client) -> Result<Exit, CliError> {
+    let watch = members::begin(client).await?;
+    // This prints above the line that the user is typing. It exists only for a terminal.
+    let mut above = console.editor.create_external_printer().ok();
+    let print = move |line: &str| match &mut above {
+        // This waits while the editor has not taken the previous line.
+        Some(above) => {
+            block_in_place(|| above.print(format!("{line}\n"))).map(|()| true).map_err(io::Error::other)
+        }
+        None => Output::is_wanted(line),
+    };
+    let json = console.connection.json;
+    console.subscription = Some(client.in_background(async move {
+        if let Err(error) = members::follow(watch, u64::MAX, json, print).await {
+            Output::note(&format!("the subscription has ended: {}", error.message));
+        }
+    }));
+    Ok(Exit::Done)
 }
 
 /// Completion and hints while the user types.
@@ -282,6 +332,7 @@ impl Words {
         }
         let flags = command
             .get_arguments()
+            .filter(|argument| !argument.is_hide_set())
             .filter_map(|argument| argument.get_long())
             .map(|long| format!("--{long}"));
         let mut words: Vec<String> =
@@ -303,6 +354,7 @@ mod tests {
     fn completes_commands_and_flags() {
         let words = Words::new();
         assert_eq!(words.complete("de"), (0, vec!["delete".to_owned()]));
+        assert_eq!(words.complete("uns"), (0, vec!["unsub".to_owned()]));
         assert_eq!(words.complete("register ap"), (9, vec!["append".to_owned()]));
         assert_eq!(words.complete("get --co"), (4, vec!["--counter".to_owned()]));
         assert!(words.complete("").1.contains(&"status".to_owned()));
@@ -313,6 +365,9 @@ mod tests {
         let line = Line::try_parse_from(["add", "-5", "--counter", "hits"]).unwrap();
         assert!(matches!(line.action, LineAction::Single(Single::Add(add)) if add.numbers == [-5]));
         assert!(matches!(Line::try_parse_from(["exit"]).unwrap().action, LineAction::Quit));
+        for (line, is_valid) in [("sub", true), ("sub h 8101", true), ("sub h", false), ("sub h 0", false)] {
+            assert_eq!(Line::try_parse_from(line.split(' ')).is_ok(), is_valid, "{line}");
+        }
         assert!(Line::try_parse_from(["ad", "5"]).unwrap_err().to_string().contains("add"));
         let help = Line::try_parse_from(["help"]).unwrap_err().to_string();
         assert!(help.contains("register") && help.contains("status"), "{help}");

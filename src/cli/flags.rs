@@ -22,11 +22,17 @@ pub(super) fn hide_in_client(mut command: Command) -> Command {
     for name in ["add", "minus", "set", "cas", "delete", "watch"] {
         command = hide(command, &[name], &READS);
     }
-    for name in ["list", "loop", "register", "status", "quit"] {
+    for name in ["list", "loop", "register", "status", "sub", "unsub", "quit"] {
         command = hide(command, &[name], &["counter"]);
     }
-    for name in ["loop", "status", "quit"] {
+    for name in ["loop", "status", "sub", "unsub", "quit"] {
         command = hide(command, &[name], &READS);
+    }
+    for name in ["get", "list", "watch", "status", "sub", "unsub", "quit"] {
+        command = hide(command, &[name], &["copies"]);
+    }
+    for name in ["get", "list"] {
+        command = hide(command, &["register", name], &["copies"]);
     }
     for name in ["set", "append", "cas", "delete"] {
         command = hide(command, &["register", name], &READS);

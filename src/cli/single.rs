@@ -58,7 +58,7 @@ impl Single {
         }
     }
 
-    fn changes(&self) -> bool {
+    pub(crate) fn changes(&self) -> bool {
         match self {
             Self::Add(_) | Self::Minus(_) | Self::Set(_) | Self::Cas(_) | Self::Delete(_) => true,
             Self::Get(_) | Self::List(_) => false,

@@ -49,6 +49,9 @@ fn parses_documented_commands() {
         "quorate client register delete",
         "quorate client list --prefix a --after b --limit 10",
         "quorate client watch hits --from 42.1 --count 3",
+        "quorate client watch --members --count 1",
+        "quorate client --to S2 add 5 --copies all",
+        "quorate client register set hello --copies 3",
         "quorate client console",
         "quorate client loop --every 1s --text hello_world",
         "quorate bench --clients 64 --secs 10 --batch 1000 --op add --json",
@@ -79,6 +82,9 @@ fn rejects_invalid_commands() {
         "quorate client get --timeout 5",
         "quorate client get --timeout 0s",
         "quorate client list --limit 1001",
+        "quorate client add 5 --copies 0",
+        "quorate client add 5 --copies most",
+        "quorate client watch hits --members",
         "quorate bench --clients 0",
         "quorate bench --op put",
         "quorate server --listen 8001",
@@ -222,6 +228,13 @@ async fn exit_codes_distinguish_success_failure_and_unknown_outcome() {
     assert_eq!(error.exit, Exit::Failed, "the command was never sent, so the outcome is known");
     assert_eq!(run("client add 5", "ws://x").await.unwrap_err().exit, Exit::Usage);
     assert_eq!(run("client register cas a", "http://127.0.0.1:1").await.unwrap_err().exit, Exit::Usage);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn flags_without_an_effect_are_usage_errors() {
+    for line in ["get --copies all", "add 5 --to S2 --fanout all", "watch --members --counter hits"] {
+        assert_eq!(exit_of(&format!("client {line}"), usual).await, Exit::Usage, "{line}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,6 +7,7 @@ use quorate_client::{Client, Position};
 use serde_json::{Value, json};
 
 use super::connect::Connection;
+use super::members;
 use super::output::{CliError, Exit, Output};
 use super::terminal::cell;
 use crate::config;
@@ -24,6 +25,9 @@ pub(crate) struct WatchArgs {
     /// event [default: print only new events]
     #[arg(long, value_name = "POSITION")]
     from: Option<Position>,
+    /// Print each server that joins or leaves, instead of the events of a service
+    #[arg(long, conflicts_with_all = ["topic", "service", "from"])]
+    members: bool,
     /// Exit after this number of events [default: never]
     #[arg(long, value_name = "N", value_parser = config::whole(0..=u64::MAX))]
     count: Option<u64>,
@@ -33,6 +37,7 @@ impl WatchArgs {
     /// Checks the topic. `--counter NAME` is another way to give the topic of a counter.
     pub(crate) fn check(&self, counter: Option<&str>) -> Result<(), CliError> {
         match (counter, &self.topic) {
+            (Some(_), _) if self.members => Err(CliError::usage("--counter has no effect with --members")),
             (Some(_), _) if self.service != "counter" => Err(CliError::usage(format!(
                 "--counter is only for --service counter; give the topic of {} without a flag",
                 self.service
@@ -53,10 +58,20 @@ pub(crate) async fn run(
     counter: Option<&str>,
     connection: &Connection,
 ) -> Result<Exit, CliError> {
-    let topic = arguments.topic.as_deref().or(counter);
-    let mut watch = client.watch(&arguments.service, topic.as_slice(), arguments.from);
     let mut ended = pin!(signals::ended());
     let mut left = arguments.count.unwrap_or(u64::MAX);
+    if arguments.members {
+        let printing = async {
+            members::follow(members::begin(client).await?, left, connection.json, Output::is_wanted).await
+        };
+        tokio::select! {
+            printed = printing => printed?,
+            () = &mut ended => {}
+        }
+        return Ok(Exit::Done);
+    }
+    let topic = arguments.topic.as_deref().or(counter);
+    let mut watch = client.watch(&arguments.service, topic.as_slice(), arguments.from);
     let mut received = false;
     let from_oldest = arguments.from.is_some_and(|from| from.revision == 0);
     while left > 0 {

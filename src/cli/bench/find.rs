@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_api::headers;
+use quorate_api::problem::code;
 use quorate_api::status::Role;
 use quorate_client::ClusterStatus;
 use quorate_client::internals::{PEER_PORT, Pin, Received, is_loopback, means_wrong_address, parse_server};
@@ -27,6 +28,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(super) struct Finder {
     network: Network,
     given: Vec<String>,
+    /// The given addresses at which a GFD or a manager listens. They get no load.
+    directories: OnceLock<Vec<String>>,
     /// The measured cluster, which is the first one that answered.
     pin: Pin,
     /// How another cluster has replaced the measured one, if it has.
@@ -78,7 +81,8 @@ impl Finder {
         }
         let found = Found { turn: 0, address: String::new(), at: None, members: Vec::new() };
         let (pin, replaced) = (Pin::default(), OnceLock::new());
-        Ok(Self { network, given, pin, replaced, reached: AtomicBool::new(false), found: Mutex::new(found) })
+        let (directories, reached) = (OnceLock::new(), AtomicBool::new(false));
+        Ok(Self { network, given, directories, pin, replaced, reached, found: Mutex::new(found) })
     }
 
     pub(super) fn network(&self) -> &Network {
@@ -101,7 +105,10 @@ impl Finder {
 
     /// Returns the addresses of all known servers.
     pub(super) async fn servers(&self) -> Vec<String> {
-        self.candidates(&*self.found.lock().await)
+        let mut servers = self.candidates(&*self.found.lock().await);
+        servers
+            .retain(|server| self.directories.get().is_none_or(|directories| !directories.contains(server)));
+        servers
     }
 
     fn candidates(&self, found: &Found) -> Vec<String> {
@@ -166,8 +173,12 @@ impl Finder {
     pub(super) async fn reach(&self) -> Result<(), String> {
         let asked = self.given.iter().map(|server| async move { (server, self.ask_status(server).await) });
         let answers = join_all(asked).await;
-        let (mut causes, mut reached) = (Vec::new(), false);
+        let (mut causes, mut directories, mut reached) = (Vec::new(), Vec::new(), false);
         for (server, answer) in answers {
+            let answer = answer.map(|(status, is_directory)| {
+                directories.extend(is_directory.then(|| server.clone()));
+                status
+            });
             match answer {
                 Ok(None) => reached = true,
                 Ok(Some(status)) => match self.read(&status) {
@@ -185,6 +196,7 @@ impl Finder {
             }
         }
         if reached {
+            self.directories.get_or_init(|| directories);
             self.reached.store(true, Ordering::Relaxed);
             return Ok(());
         }
@@ -198,7 +210,7 @@ impl Finder {
 
     /// Asks one server for the addresses of the primary and the members.
     async fn ask(&self, server: &str) -> Result<Answer, Unusable> {
-        let (status, body) = fetch(&self.network, server).await.map_err(Unusable::Cause)?;
+        let Fetched { status, body, .. } = fetch(&self.network, server).await.map_err(Unusable::Cause)?;
         if status != 200 {
             return Err(Unusable::Cause(cause_of(status, &body)));
         }
@@ -206,10 +218,11 @@ impl Finder {
         self.read(&status)
     }
 
-    /// Asks one server for the cluster's status. Returns `None` if it answers with an error.
-    async fn ask_status(&self, server: &str) -> Result<Option<ClusterStatus>, String> {
-        let (status, body) = fetch(&self.network, server).await?;
-        Ok((status == 200).then(|| serde_json::from_slice(&body).unwrap_or_default()))
+    /// Asks one server for the cluster's status. Returns `None` if it answers with an error, and
+    /// [`Fetched::is_directory`].
+    async fn ask_status(&self, server: &str) -> Result<(Option<ClusterStatus>, bool), String> {
+        let Fetched { status, body, is_directory } = fetch(&self.network, server).await?;
+        Ok(((status == 200).then(|| serde_json::from_slice(&body).unwrap_or_default()), is_directory))
     }
 
     /// Reads the addresses in a status. Fails if it is the status of another cluster.
@@ -229,9 +242,16 @@ impl Finder {
     }
 }
 
-/// Sends `GET /v1/cluster`, and returns the HTTP status and the body. Fails if the process is not a
-/// Quorate server.
-async fn fetch(network: &Network, server: &str) -> Result<(u16, Vec<u8>), String> {
+/// A response to `GET /v1/cluster`.
+struct Fetched {
+    status: u16,
+    body: Vec<u8>,
+    /// Whether the address is that of a GFD or a manager, and one of its servers has answered.
+    is_directory: bool,
+}
+
+/// Sends `GET /v1/cluster`. Fails if the process is not a Quorate server, and lists none.
+async fn fetch(network: &Network, server: &str) -> Result<Fetched, String> {
     let mut wire = Wire::open(network, server).await.map_err(|error| plain_cause(&error))?;
     let request = plain("GET", "/v1/cluster", server, &network.token_line(), "");
     let answer = wire.exchange(&request, Instant::now()).await.map_err(|error| match error.kind() {
@@ -241,11 +261,17 @@ async fn fetch(network: &Network, server: &str) -> Result<(u16, Vec<u8>), String
     let body = wire.body(&answer).to_vec();
     if answer.status != 200 {
         let problem = Received::read(answer.status, &body).problem;
+        if problem.code == code::NOT_A_SERVER {
+            let client =
+                network.client(vec![server.to_owned()]).build().map_err(|error| error.to_string())?;
+            let reply = client.cluster().await.map_err(|error| error.to_string())?;
+            return Ok(Fetched { status: 200, body: reply.body.into_bytes(), is_directory: true });
+        }
         if means_wrong_address(&problem.code) {
             return Err(problem.detail);
         }
     }
-    Ok((answer.status, body))
+    Ok(Fetched { status: answer.status, body, is_directory: false })
 }
 
 /// Describes an error response.

@@ -1,6 +1,7 @@
 //! Clients and cluster ids. A client works with one cluster only, whatever answers at its
 //! addresses. The address of one server is enough to find the others.
 
+mod directories;
 mod header;
 mod one_address;
 mod replaced;

@@ -65,6 +65,18 @@ async fn the_keys_of_a_node_replace_a_login_but_no_explicit_setting() {
     on(&node, &format!("token list --data {data}")).await.expect(0);
     on(&node, &format!("token list --data {data} --servers {url}")).await.expect(0);
 
+    // The node's GFD and manager refuse a command from anybody but an administrator. They still list
+    // the servers.
+    let writer = node.data.with_file_name("writer.token");
+    let create = format!("token create writer --allow counter=write --data {data}");
+    fs::write(&writer, on(&node, &create).await.expect(0).stdout).unwrap();
+    for (port, sum) in node.ports[3..].iter().zip(["1\n", "2\n"]) {
+        let add = format!("client add 1 --servers {} {ca} --timeout 30s", port.address());
+        fails(on(&node, &add).await, 1, "token");
+        let add = format!("{add} --token-file {} --to a --copies all", writer.display());
+        assert_eq!(on(&node, &add).await.expect(0).stdout, sum);
+    }
+
     fails(on(&node, &format!("doctor --data {data} {token}")).await, 2, "leave out one");
     fails(on(&node, &format!("doctor --data {data}/log")).await, 2, "not the data directory of a node");
 }
