@@ -8,14 +8,15 @@ use std::io::{Read as _, Seek as _};
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use crate::support::process::port_lock;
 
 /// The ports that the script uses.
 const PORTS: [u16; 14] = [8000, 8001, 8002, 8003, 9000, 9001, 9002, 9003, 8101, 8102, 8200, 8201, 8202, 8203];
 
 /// Holds the ports for a test.
-pub(crate) type Ports = MutexGuard<'static, ()>;
+pub(crate) type Ports = File;
 
 struct Script {
     dir: tempfile::TempDir,
@@ -24,8 +25,8 @@ struct Script {
 
 /// Waits until no other test uses the script's ports. Fails the test if another program uses one.
 pub(crate) fn ports() -> Ports {
-    static TAKEN: Mutex<()> = Mutex::new(());
-    let ports = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let ports = port_lock(PORTS[0]);
+    ports.lock().expect("a lock on the ports");
     let taken: Vec<&u16> = PORTS.iter().filter(|port| !is_free(**port)).collect();
     assert!(
         taken.is_empty(),

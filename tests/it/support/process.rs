@@ -14,6 +14,13 @@ const TAIL: usize = 25;
 /// take the port of a server that is down.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 
+/// Opens the file that a test locks while it uses a port. Tests may run in separate processes.
+pub(crate) fn port_lock(number: u16) -> File {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("ports");
+    fs::create_dir_all(&dir).expect("a directory for the ports' locks");
+    File::create(dir.join(number.to_string())).expect("a port's lock file")
+}
+
 /// A port that only this test uses. A lock on a file keeps other tests from using it.
 #[derive(Debug)]
 pub(crate) struct Port {
@@ -25,11 +32,9 @@ pub(crate) struct Port {
 
 impl Port {
     pub(crate) fn reserve() -> Self {
-        let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("ports");
-        fs::create_dir_all(&dir).expect("a directory for the ports' locks");
         for _ in 0..1_000 {
             let number = rand::random_range(PORTS);
-            let lock = File::create(dir.join(number.to_string())).expect("a port's lock file");
+            let lock = port_lock(number);
             if lock.try_lock().is_ok() && TcpListener::bind(("127.0.0.1", number)).is_ok() {
                 return Self { number, host: "127.0.0.1".to_owned(), _lock: lock };
             }
