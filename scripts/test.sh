@@ -5,8 +5,8 @@
 # and mkfs.ext4, Chromium, openssl, or Redis and its clients. `cargo test` reports them as ignored.
 # This script runs them if possible, and otherwise prints that it skips them.
 #
-# Needs cargo, rustfmt and clippy. Uses mdbook, cargo-deny, shellcheck, systemd-analyze and python3
-# if they are installed. Exit code 0: all checks passed.
+# Needs cargo, rustfmt and clippy. Uses cargo-nextest, mdbook, cargo-deny, shellcheck,
+# systemd-analyze and python3 if they are installed. Exit code 0: all checks passed.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -74,8 +74,27 @@ fi
 # Most tests wait for servers, so more of them than cores can run at once.
 export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(($(nproc) * 2))}
 
-# The timeout ends a run that hangs before CI does, so that the output shows which test it was.
-run_tests() { timeout --foreground 60m cargo test --workspace --locked "$@"; }
+scratch=$(mktemp -d) linter=
+trap '[[ -z $linter ]] || kill -- "-$linter" 2>/dev/null || true; rm -rf "$scratch"' EXIT
+
+step "cargo test --no-run"
+cargo test --workspace --locked --no-run --quiet
+
+# run_tests ARGUMENT...: runs the tests that these arguments of libtest select.
+if command -v cargo-nextest >/dev/null; then
+    # nextest runs the tests of all crates side by side. With these two files it needs no lock on the
+    # target directory, so the lints can run while the tests wait.
+    cargo metadata --locked --format-version 1 >"$scratch/crates.json"
+    cargo nextest list --workspace --locked --cargo-quiet --list-type binaries-only --message-format json >"$scratch/tests.json"
+    run_tests() {
+        cargo nextest run --cargo-metadata "$scratch/crates.json" --binaries-metadata "$scratch/tests.json" \
+            --test-threads "$RUST_TEST_THREADS" -- "$@"
+    }
+else
+    echo "cargo-nextest is not in the PATH; \`cargo install --locked cargo-nextest\` makes the next steps faster."
+    # The timeout ends a run that hangs, so that the output shows which test it was.
+    run_tests() { timeout --foreground 60m cargo test --workspace --locked --tests -- "$@"; }
+fi
 
 # can_mount: succeeds if this user can mount a file as a disk. Some containers forbid that even to
 # root.
@@ -89,37 +108,24 @@ can_mount() {
     return "$status"
 }
 
-# begin_lint COMMAND...: starts a lint at the lowest priority, so that it uses the time in which the
-# next tests wait. Those get a head start, because `cargo test` needs the lock on the target directory
-# for a moment. If it loses that race, it only begins later.
-begin_lint() {
-    { sleep 5 && exec nice -n 19 "$@"; } >"$findings" 2>&1 &
-    linter=$!
+lint() {
+    cargo test --workspace --locked --doc --quiet
+    nice -n 19 cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
+    # In the workspace, other crates turn the client's feature `tls` on.
+    nice -n 19 cargo clippy --package quorate-client --no-default-features --locked --quiet -- -D warnings
+    RUSTDOCFLAGS='-D warnings' nice -n 19 cargo doc --workspace --no-deps --locked --quiet
 }
-# end_lint: waits for that lint, and fails if it has failed.
-end_lint() {
-    local status=0
-    wait "$linter" || status=$?
-    linter=
-    ((status == 0)) || { cat "$findings" >&2 && exit 1; }
-}
-findings=$(mktemp) linter=
-trap '[[ -z $linter ]] || kill "$linter" 2>/dev/null || true; rm -f "$findings"' EXIT
+# In a process group of its own, so that the trap can end all of it.
+set -m
+lint </dev/null >"$scratch/findings" 2>&1 &
+linter=$!
+set +m
 
-step "cargo test --no-run"
-run_tests --no-run --quiet
-
-step "cargo test, and cargo clippy"
-begin_lint cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
+step "tests"
 run_tests
-end_lint
 
-step "cargo clippy: the client without TLS"
-# In the workspace, other crates turn the client's feature `tls` on.
-cargo clippy --package quorate-client --no-default-features --locked --quiet -- -D warnings
-
-step "cargo test, with TLS: kills, partitions, replacements and forged requests"
-QUORATE_TEST_TLS=1 run_tests --test it --test cluster -- kills:: partitions:: members:: removals:: forgeries::
+step "tests with TLS: kills, partitions, replacements and forged requests"
+QUORATE_TEST_TLS=1 run_tests kills:: partitions:: members:: removals:: forgeries::
 
 # Parts of the names of ignored tests to run.
 ignored=()
@@ -153,9 +159,11 @@ add_test redis_benchmark_works redis-benchmark redis-benchmark --version
 add_test redis_py_works "redis-py 5 for python3" python3 -c 'import redis; redis.Redis(protocol=3)'
 add_test ioredis_works "ioredis for node, in NODE_PATH" node -e 'require("ioredis")'
 
-step "cargo doc, and cargo test: ${ignored[*]}"
-begin_lint env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked --quiet
-if ((${#ignored[@]})); then run_tests --tests -- --ignored "${ignored[@]}"; fi
-end_lint
+step "tests that need other programs or root: ${ignored[*]}"
+if ((${#ignored[@]})); then run_tests --ignored "${ignored[@]}"; fi
+
+step "examples in the documentation, cargo clippy and cargo doc"
+wait "$linter" || { cat "$scratch/findings" >&2 && exit 1; }
+linter=
 
 step "All checks passed"
