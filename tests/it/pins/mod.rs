@@ -290,7 +290,7 @@ pub(crate) async fn help(path: Vec<String>) -> String {
 
 /// Replaces everything that differs from run to run: addresses, hashes, times and random numbers.
 fn without_random_parts(text: &str) -> String {
-    static RANDOM_PARTS: LazyLock<[(Regex, &str); 11]> = LazyLock::new(|| {
+    static RANDOM_PARTS: LazyLock<[(Regex, &str); 12]> = LazyLock::new(|| {
         [
             (r"127\.0\.0\.1:\d{4,5}", "ADDRESS"),
             (r"\b[0-9a-f]{32}\b", "HASH"),
@@ -312,6 +312,8 @@ fn without_random_parts(text: &str) -> String {
             // The number of changes of the view, in its JSON and as the id of its event.
             (r#""revision":\d+,"members""#, r#""revision":_,"members""#),
             (r"(?m)^id: \d+$", "id: _"),
+            // Whether the front end has cached a stock depends on the order of a request and an event.
+            (r#""pushes":_,"entries":\[[^\]]*\]"#, r#""pushes":_,"entries":_"#),
         ]
         .map(|(pattern, with)| (Regex::new(pattern).expect("a pattern"), with))
     });
