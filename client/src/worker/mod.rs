@@ -178,6 +178,8 @@ pub struct Worker {
 
 impl Client {
     /// Configures a worker for a queue. Its name must be unique in the queue.
+    ///
+    /// A worker ignores [`Client::with_copies`]: it must keep its lease while a server is down.
     pub fn worker(&self, queue: &str, name: &str) -> Worker {
         Worker {
             client: self.clone(),

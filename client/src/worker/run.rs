@@ -93,7 +93,7 @@ where
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Half of the lease leaves time for a second attempt.
         let limit = worker.client.timeout.min(worker.lease / 2);
-        let client = worker.client.with_timeout(limit);
+        let client = Client { copies: None, ..worker.client.with_timeout(limit) };
         Self {
             worker,
             client,

@@ -19,6 +19,7 @@ use serde_json::json;
 use self::clear::Selection;
 use self::show::{counted, describe, job_table, queue_table, word};
 use super::connect::{ConnectFlags, background_runtime, runtime};
+use super::delivery::DeliveryFlags;
 use super::output::{CliError, Exit, Output, Printed};
 use crate::config::{self, Config};
 use crate::services::jobs::{DEFAULT_QUEUE, JobRow, State};
@@ -73,6 +74,8 @@ Examples:
 
 /// Added to the error if there is no queue of that name.
 const QUEUES_HINT: &str = ". `quorate jobs queues` lists the queues";
+const WORK_COPIES: &str = "a worker does not take --copies, because it would lose its lease and its job \
+                           whenever a server is down. Use it with `quorate jobs submit`";
 
 /// Number of jobs in a page of a list.
 const PAGE: u32 = 1_000;
@@ -82,6 +85,8 @@ const PAGE: u32 = 1_000;
 pub(crate) struct JobsArgs {
     #[command(flatten)]
     connect: ConnectFlags,
+    #[command(flatten)]
+    delivery: DeliveryFlags,
     #[command(subcommand)]
     action: Action,
 }
@@ -227,12 +232,18 @@ impl From<StateName> for State {
 }
 
 pub(crate) fn run(arguments: JobsArgs, config: &Config) -> Result<Exit, CliError> {
+    match &arguments.action {
+        Action::Work(_) => arguments.delivery.check(false).map_err(|_| CliError::usage(WORK_COPIES))?,
+        Action::Ring(_) => arguments.delivery.check(false)?,
+        Action::Request(request) => arguments.delivery.check(request.changes())?,
+    }
     let connection = arguments.connect.resolve(config)?;
     let set = config.pick("queue", None, config::parsed)?;
     // The queue of commands that name none.
     let queue: String = set.clone().unwrap_or_else(|| DEFAULT_QUEUE.to_owned());
     super::log_to_stderr("warn")?;
-    let (client, output) = (connection.builder().build()?, connection.output());
+    let client = arguments.delivery.resolve(config)?.apply(&connection.builder().build()?);
+    let output = connection.output();
     match arguments.action {
         Action::Work(arguments) => {
             let name: String = config.require("name", arguments.name.clone(), config::parsed)?;
@@ -249,6 +260,10 @@ pub(crate) fn run(arguments: JobsArgs, config: &Config) -> Result<Exit, CliError
 }
 
 impl Request {
+    fn changes(&self) -> bool {
+        matches!(self, Self::Submit(_) | Self::Cancel { .. } | Self::Retry { .. } | Self::Purge { .. })
+    }
+
     /// Applies the configured queue to the commands that otherwise list the jobs of all queues.
     fn of_queue(mut self, set: Option<String>) -> Self {
         if let Self::List(ListArgs { queue, .. }) | Self::Dead { queue } = &mut self {

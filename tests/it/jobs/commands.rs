@@ -288,6 +288,13 @@ async fn exit_codes_report_the_state_of_a_job() {
     let refused = jobs(&cluster, &["submit", "--attempts", "-1", "x"]).await.expect(2);
     assert!(refused.stderr.contains("`-1` is not a whole number from 1 to 1000"), "{refused:?}");
 
+    // `--copies` applies to changes, but not to workers.
+    let refused = jobs(&cluster, &["submit", "--copies", "2", "x"]).await.expect(1);
+    assert!(refused.stderr.contains("bad_request"), "{refused:?}");
+    jobs(&cluster, &["queues", "--copies", "all"]).await.expect(2);
+    let refused = work(&cluster, &["--copies", "all"], &["cat"]).await.expect(2);
+    assert!(refused.stderr.contains("a worker does not take --copies"), "{refused:?}");
+
     // With `--json`, each answer is one line of JSON.
     let lines = |run: Run| -> Vec<Value> {
         run.stdout.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()

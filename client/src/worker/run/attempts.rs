@@ -150,7 +150,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::Client;
+    use crate::{Client, Copies};
 
     /// An attempt that began without the progress would repeat the work, and overwrite the record.
     #[tokio::test(start_paused = true)]
@@ -182,6 +182,8 @@ mod tests {
         .await;
         let client =
             Client::builder().servers([stub.url()]).timeout(Duration::from_millis(500)).build().unwrap();
+        // The stub confirms no copies, so the worker could not even join if it asked for them.
+        let client = client.with_copies(Copies::All);
         let work = async |task: Task| Ok(format!("{:?}", task.last_progress()));
         let (_stop, stopped) = watch::channel(Stop::No);
         tokio::select! {
