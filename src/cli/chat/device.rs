@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Settings;
 use super::cursor::Cursor;
+use crate::cli::delivery::DeliveryFlags;
 use crate::cli::output::CliError;
 use crate::config;
 use crate::services::chat::{self, check_name};
@@ -34,7 +35,11 @@ pub(super) struct Device {
 
 impl Device {
     /// Locks the cursor file. This changes nothing in the cluster.
-    pub(super) async fn lock(mut builder: ClientBuilder, settings: &Settings) -> Result<Self, CliError> {
+    pub(super) async fn lock(
+        mut builder: ClientBuilder,
+        delivery: &DeliveryFlags,
+        settings: &Settings,
+    ) -> Result<Self, CliError> {
         let Settings { name, device, .. } = settings;
         // Checked first, because the names become part of a path.
         for (what, name) in [("account", name), ("device", device)] {
@@ -54,7 +59,7 @@ impl Device {
         if let Some(lock) = cursor.lock_id() {
             builder = builder.session(SessionMode::Named(format!("chat:{name}@{device}:{lock}")));
         }
-        Ok(Self { client: builder.build()?, cursor, file })
+        Ok(Self { client: delivery.apply(&builder.build()?), cursor, file })
     }
 
     pub(super) async fn log_in(mut self, settings: &Settings) -> Result<(Chat, ChatLogin, Cursor), CliError> {

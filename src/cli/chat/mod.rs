@@ -25,6 +25,7 @@ use self::input::{Input, Terminal};
 use self::printer::{Printer, plain};
 use self::words::{Command, HELP};
 use super::connect::{ConnectFlags, background_runtime};
+use super::delivery::DeliveryFlags;
 use super::lines::{Lines, Typed};
 use super::output::{CliError, Exit, Output};
 use super::terminal::cell;
@@ -60,6 +61,8 @@ Each line that you type goes to everyone, and `>> bob: text` only to bob. /help 
 pub(crate) struct ChatArgs {
     #[command(flatten)]
     connect: ConnectFlags,
+    #[command(flatten)]
+    delivery: DeliveryFlags,
     /// Account to log in to; a new name creates an account (required)
     #[arg(long, value_parser = config::name)]
     name: Option<String>,
@@ -89,6 +92,7 @@ fn session_ttl(text: &str) -> Result<Duration, String> {
 
 pub(crate) fn run(arguments: ChatArgs, config: &Config) -> Result<Exit, CliError> {
     let connection = arguments.connect.resolve(config)?;
+    let delivery = arguments.delivery.resolve(config)?;
     let name: String = config.require("name", arguments.name, config::parsed)?;
     let device = arguments.device.unwrap_or_else(|| DEFAULT_DEVICE.to_owned());
     let ttl = arguments.session_ttl.unwrap_or(SESSION_TTL);
@@ -102,7 +106,7 @@ pub(crate) fn run(arguments: ChatArgs, config: &Config) -> Result<Exit, CliError
         let mut signals = Signals::listen()?;
         let interrupted = || CliError::failed("interrupted during the login; no message was sent");
         let device = tokio::select! {
-            device = Device::lock(builder, &settings) => device?,
+            device = Device::lock(builder, &delivery, &settings) => device?,
             _ = signals.next() => return Err(interrupted()),
         };
         let client = device.client.clone();
