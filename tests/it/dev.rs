@@ -6,11 +6,11 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
 
 use crate::example::example;
 use crate::local_cluster::output_of;
 use crate::support::PATIENCE;
+use crate::support::process::port_lock;
 
 /// The distances of S1's ports from the base port.
 const HTTP: i16 = 1;
@@ -25,15 +25,15 @@ struct Base(u16);
 
 impl Base {
     fn reserve() -> Self {
-        static NEXT: AtomicU16 = AtomicU16::new(3000);
-        loop {
-            let base = Self(NEXT.fetch_add(10, Ordering::Relaxed));
-            assert!(base.0 < 3100, "other programs use the ports around 3000");
-            let firsts = [REDIS, TEXT, 0, 100, 200, 1000];
-            if firsts.iter().all(|first| (0..4).all(|n| base.is_free(first + n))) {
+        for base in (3000..3100).step_by(10).map(Self) {
+            let (lock, firsts) = (port_lock(base.0), [REDIS, TEXT, 0, 100, 200, 1000]);
+            if lock.try_lock().is_ok() && firsts.iter().all(|first| (0..4).all(|n| base.is_free(first + n))) {
+                // The lock lasts until the test's process exits.
+                std::mem::forget(lock);
                 return base;
             }
         }
+        panic!("other programs use the ports around 3000");
     }
 
     fn address(self, distance: i16) -> String {
