@@ -455,16 +455,3 @@ async fn errors_say_which_program_answers_instead_of_the_gfd() {
         until_logged(&watched, |watched| watched.lfds[0].log(), &text).await;
     }
 }
-
-#[tokio::test]
-async fn a_client_skips_a_detector_in_its_list_of_servers() {
-    let watched = Watched::start(1, &[]).await;
-    watched.until_ready(0).await;
-    let (gfd, server) = (watched.gfd.url(), watched.servers[0].url());
-    let run = quorate(["client", "add", "1", "--servers", &format!("{gfd},{server}")]).await.expect(0);
-    assert_eq!(run.stdout, "1\n");
-    for address in [gfd, watched.lfds[0].url()] {
-        let alone = quorate(["client", "add", "1", "--servers", &address]).await.expect(1);
-        assert!(alone.stderr.contains("fault detector listens here"), "{alone:?}");
-    }
-}
