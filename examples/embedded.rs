@@ -1,12 +1,15 @@
-//! Runs three servers in one program: creates a cluster, adds two servers, and stops one of them.
+//! Runs three servers in one program: creates a cluster, adds two servers, calls a route of its own on
+//! each, and stops one of them.
 //!
 //! Run it with `cargo run --example embedded`.
 
 use std::error::Error;
 use std::time::Duration;
 
-use quorate_client::{Client, MembershipChange};
-use quorate_server::{Handle, Server};
+use quorate_client::{Client, LocalRequest, MembershipChange};
+use quorate_server::axum::routing::get;
+use quorate_server::axum::{Extension, Router};
+use quorate_server::{Handle, LocalCall, Server};
 use quorate_services::counter::Counter;
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -14,7 +17,9 @@ const LIMIT: Duration = Duration::from_secs(30);
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
-    let builder = |name: &str| Server::builder(name, dir.path().join(name)).service(Counter);
+    let routes = Router::new().route("/role", get(role));
+    let builder =
+        |name: &str| Server::builder(name, dir.path().join(name)).service(Counter).routes(routes.clone());
 
     let first = builder("S1").bind().await?;
     first.init_cluster().await?;
@@ -31,6 +36,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let client = Client::builder().servers(servers.iter().map(Handle::url)).build()?;
     let counter = client.counter("visits");
     println!("with three servers: {}", counter.add(1).await?.value);
+    for reply in client.call_local_all(&LocalRequest::new("GET", "/role")).await?.into_values() {
+        println!("{}", reply?.text());
+    }
     servers.remove(0).shutdown(LIMIT).await?;
     println!("with two: {}", counter.add(1).await?.value);
 
@@ -39,6 +47,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
         server.shutdown(LIMIT).await?;
     }
     Ok(())
+}
+
+/// A local call. It is not replicated, so each server gives its own answer.
+async fn role(Extension(call): Extension<LocalCall>) -> String {
+    format!("{} is {}", call.server, if call.is_primary { "the primary" } else { "a follower" })
 }
 
 /// Waits until the learner has caught up, then makes it a voter.

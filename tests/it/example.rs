@@ -1,9 +1,13 @@
-//! `examples/guard.rs`, a server with hooks.
+//! Programs that extend a server: `examples/guard.rs` with hooks, and routes of their own.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::client::{BatchCommand, ReadLevel};
+use quorate::client::{BatchCommand, Client, LocalRequest, ReadLevel};
+use quorate_server::axum::routing::post;
+use quorate_server::axum::{Extension, Router};
+use quorate_server::{LocalCall, Server};
 use serde_json::json;
 
 use crate::support::{Cluster, Setup};
@@ -73,4 +77,36 @@ async fn a_hook_does_not_refuse_commands_of_other_callers() {
     }
     let log = cluster.server("S1").log();
     assert_eq!(log.matches("counter add: {\"previous\":0,").count(), 75, "a hook did not see a reply: {log}");
+}
+
+#[tokio::test]
+async fn a_group_call_returns_the_reply_of_each_embedded_server() {
+    let patience = Duration::from_secs(60);
+    let dir = tempfile::tempdir().expect("a directory");
+    let echo = async |Extension(call): Extension<LocalCall>, body: String| format!("{}: {body}", call.server);
+    let routes = Router::new().route("/echo", post(echo));
+    let builder = |name: &str| Server::builder(name, dir.path().join(name)).routes(routes.clone());
+    let first = builder("S1").bind().await.expect("free ports");
+    first.init_cluster().await.expect("a cluster");
+    let first = first.start().await.expect("S1 starts");
+    let witness = builder("W").witness(true).join([first.peer()]).bind().await.expect("free ports");
+    let witness = witness.start().await.expect("W joins");
+    let ready = async {
+        while !witness.is_ready() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(patience, ready).await.expect("W becomes ready");
+
+    let client = Client::builder().servers([first.url()]).timeout(patience).build().expect("a client");
+    let request = LocalRequest::new("POST", "/echo").json(&7).expect("JSON");
+    let replies = async || {
+        let replies = client.call_local_all(&request).await.expect("the members").into_values();
+        replies.map(|reply| reply.ok().map(|reply| reply.text())).collect::<Vec<_>>()
+    };
+    assert_eq!(replies().await, [Some("S1: 7".to_owned()), Some("W: 7".to_owned())]);
+    assert_eq!(client.node("W").call_local(&request).await.expect("a reply").text(), "W: 7");
+    witness.shutdown(patience).await.expect("W stops");
+    assert_eq!(replies().await, [Some("S1: 7".to_owned()), None]);
+    first.shutdown(patience).await.expect("S1 stops");
 }
