@@ -208,6 +208,7 @@ async fn a_trader_sends_no_order_again_whose_reply_from_the_front_end_was_lost()
         assert_eq!(orders + events(&log, "refused"), events(&log, "sent"), "{compared}");
         assert!(compared.contains("ok; its reply was lost"), "{compared}");
     }
+    exchange(&cluster, &["trade", "--front", &url, "--copies", "all"]).await.expect(2);
     let server = exchange(&cluster, &["trade", "--front", &cluster.url("S1")]).await.expect(1);
     assert!(server.stderr.contains("needs the address of `quorate exchange front`"), "{server:?}");
 }

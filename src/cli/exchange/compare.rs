@@ -21,7 +21,7 @@ pub(super) struct CompareArgs {
     file: PathBuf,
     /// Read the cluster's log through this front end
     #[arg(long, value_name = "URL")]
-    front: Option<String>,
+    pub(super) front: Option<String>,
     /// Print only the summary
     #[arg(long)]
     quiet: bool,

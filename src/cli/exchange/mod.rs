@@ -21,6 +21,7 @@ use serde_json::json;
 
 use super::allow::AllowFlags;
 use super::connect::{ConnectFlags, Connection, background_runtime, runtime};
+use super::delivery::DeliveryFlags;
 use super::output::{CliError, Exit, Printed};
 use super::terminal::cell;
 use super::{addresses, status};
@@ -74,6 +75,8 @@ cluster's log.";
 pub(crate) struct ExchangeArgs {
     #[command(flatten)]
     connect: ConnectFlags,
+    #[command(flatten)]
+    delivery: DeliveryFlags,
     #[command(subcommand)]
     action: Action,
 }
@@ -226,8 +229,21 @@ struct OrdersArgs {
 }
 
 pub(crate) fn run(arguments: ExchangeArgs, config: &Config) -> Result<Exit, CliError> {
+    let delivery = arguments.delivery;
+    let (changes, front) = match &arguments.action {
+        Action::Request(request) => (request.changes(), None),
+        Action::Front { .. } => (true, None),
+        Action::Trade(arguments) => (true, arguments.front.as_ref()),
+        Action::Compare(arguments) => (false, arguments.front.as_ref()),
+    };
+    delivery.check(changes)?;
+    if front.is_some() && (delivery.to.is_some() || delivery.check(false).is_err()) {
+        return Err(CliError::usage(
+            "--to and --copies have no effect with --front; give them to `quorate exchange front`",
+        ));
+    }
     let connection = arguments.connect.resolve(config)?;
-    let client = connection.builder().build()?;
+    let client = delivery.resolve(config)?.apply(&connection.builder().build()?);
     super::log_to_stderr("warn")?;
     match arguments.action {
         Action::Front { listen, cache, legacy_codes, insecure, allow } => {

@@ -42,7 +42,7 @@ pub(super) struct TradeArgs {
     cache: Caching,
     /// Send all requests to this front end, and none to the servers
     #[arg(long, value_name = "URL")]
-    front: Option<String>,
+    pub(super) front: Option<String>,
     /// Record the orders in this new file, for `exchange compare` [default: with --front,
     /// trader-ID.jsonl; otherwise no file]
     #[arg(long, value_name = "FILE")]
