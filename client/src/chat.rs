@@ -175,7 +175,7 @@ impl Chat {
     /// # Errors
     /// As any command.
     pub async fn mark(&self, delivered: u64, read: u64) -> Result<()> {
-        self.command::<Value>(&Command::Mark { delivered, read }).await.map(drop)
+        self.without_copies().command::<Value>(&Command::Mark { delivered, read }).await.map(drop)
     }
 
     /// Logs out. The account continues to exist.
@@ -183,7 +183,7 @@ impl Chat {
     /// # Errors
     /// As any command.
     pub async fn logout(&self) -> Result<()> {
-        self.client.service::<Service>().call::<Value>(&Command::Logout {}).await.map(drop)
+        self.without_copies().client.service::<Service>().call::<Value>(&Command::Logout {}).await.map(drop)
     }
 
     /// Deletes the record of another device of this account.
@@ -265,6 +265,11 @@ impl Chat {
             }
             result => result,
         }
+    }
+
+    /// For commands that carry nothing of the user's. They must not wait while a voter is down.
+    fn without_copies(&self) -> Self {
+        Self { client: Client { copies: None, ..self.client.clone() }, ..self.clone() }
     }
 
     async fn login_again(&self) -> Result<Reply<ChatLogin>> {

@@ -24,6 +24,28 @@ async fn each_command_asks_for_its_copies_and_is_not_combined() {
     assert!(server.seen("/v1/batch").is_empty());
 }
 
+#[tokio::test]
+async fn only_the_login_and_the_messages_of_a_chat_wait_for_copies() {
+    let server = Stub::start(|seen| {
+        if !seen.path.starts_with("/v1/chat/") {
+            return usual(seen);
+        }
+        let reply = json!({
+            "name": "ada", "device": "phone", "created": true, "delivered": 0, "dropped": 0, "newest": 0,
+            "number": 1, "time_ms": 1, "revision": 1,
+        });
+        Act::With("quorate-copies", "3", Box::new(Act::Reply(200, reply)))
+    })
+    .await;
+    let client = client(&[server.url()]).build().unwrap().with_copies(Copies::All);
+    let (chat, _) = client.chat("ada", "phone").await.unwrap();
+    chat.say(None, "hello").await.unwrap();
+    chat.mark(1, 1).await.unwrap();
+    chat.logout().await.unwrap();
+    let waited: Vec<bool> = server.seen("/chat/").iter().map(|seen| seen.copies.is_some()).collect();
+    assert_eq!(waited, [true, true, false, false]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_retry_waits_again_on_the_same_server() {
     steady_clock();
