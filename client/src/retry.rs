@@ -178,12 +178,12 @@ impl<'a> Retries<'a> {
         maybe_applied: bool,
         wait: Option<Duration>,
     ) -> Result<(), Error> {
+        let lacks_copies = problem.code == code::TOO_FEW_COPIES;
         // The first sentence says what is wrong. The others advise, as the client's own error does.
-        let detail = match problem.code == code::NO_PRIMARY {
+        let detail = match lacks_copies || problem.code == code::NO_PRIMARY {
             true => problem.detail.split(". ").next().unwrap_or_default(),
             false => problem.detail.as_str(),
         };
-        let lacks_copies = problem.code == code::TOO_FEW_COPIES;
         let cause = if lacks_copies {
             self.too_few_copies = Some(format!("{}: {}", problem.code, detail.trim_end_matches('.')));
             problem.code.to_string()
