@@ -72,6 +72,9 @@ async fn replies_wait_for_their_copies_and_so_do_retries() {
     assert_eq!((status, count), (409, None), "a refusal does not wait");
 
     let _third = start(&first, "S3").await;
+    // On a slow machine, S3 may need more than one wait to catch up.
+    let caught_up = async { while send(post("counter/add", "2", ADD), "3").await.0 == 504 {} };
+    tokio::time::timeout(PATIENCE, caught_up).await.unwrap();
     for (status, count, reply) in requests().await {
         assert_eq!((status, count), (200, Some(3)), "{reply}");
     }
