@@ -7,6 +7,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quorate_service::Millis;
 use tokio::time::Instant;
 
+use crate::sometimes;
+
 /// A wall clock that is this far ahead of the logged time is not trusted until a majority of the
 /// servers shows the same time.
 const MAX_AHEAD: Millis = 3_600_000;
@@ -65,6 +67,7 @@ impl LoggedClock {
         };
         drop(anchor);
         if let Some(ahead) = doubted {
+            sometimes::CLOCK_IGNORED.reach();
             tracing::warn!(
                 ahead_ms = ahead,
                 hint = "it is used once a majority of servers agrees; if the cluster was not stopped for \

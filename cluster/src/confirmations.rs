@@ -69,6 +69,10 @@ impl Confirmations {
     /// Records that `id` accepted this server as the primary of `term`, in its reply to the request
     /// with the stamp `sent`.
     pub(crate) fn note(&self, id: NodeId, term: u64, sent: SendStamp) {
+        assert!(
+            sent.round <= self.round.load(Ordering::SeqCst),
+            "a reply confirms a round that has not begun"
+        );
         self.answered.send_modify(|answered| {
             if term > answered.term {
                 *answered = Answered { term, latest: BTreeMap::new() };

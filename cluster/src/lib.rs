@@ -32,6 +32,7 @@ pub mod message;
 pub mod node;
 pub mod open_files;
 pub mod repeated;
+pub mod sometimes;
 pub mod transport;
 
 mod acknowledged;

@@ -381,6 +381,12 @@ where
             },
         };
         let (vote, stamp) = (request.vote, confirmations.stamp());
+        assert!(vote.is_committed(), "entries are sent with the vote {vote}, which has not won");
+        debug_assert!(
+            is_contiguous(&request),
+            "the entries after {:?} are sent with a gap",
+            request.prev_log_id
+        );
         let pending = lane.send(Kind::Ordered, &Request::StreamAppend(request.into()));
         let failed = pending.is_err();
         if sent.send(Sent { vote, stamp, pending }).await.is_err() || failed {
@@ -388,6 +394,12 @@ where
         }
         next = input.next().await;
     }
+}
+
+/// Whether the entries follow `prev_log_id` and each other.
+fn is_contiguous(request: &AppendEntriesRequest<TypeConfig>) -> bool {
+    let first = request.prev_log_id.map_or(0, |id| id.index + 1);
+    request.entries.iter().zip(first..).all(|(entry, index)| entry.log_id.index == index)
 }
 
 fn streaming(error: Rpc) -> StreamingError<TypeConfig> {

@@ -47,6 +47,7 @@ pub mod secrets;
 mod session_row;
 mod sessions;
 mod settings;
+pub mod sometimes;
 pub mod span;
 mod state_size;
 mod succession;

@@ -20,6 +20,7 @@ use super::reply_index::{Kept, ReplyIndex};
 use super::reply_rows::{ByNumber, ReplyRows, retain, size};
 use super::session_row::{SESSIONS, Session};
 use crate::delta::{Delta, DeltaResult, Outcome};
+use crate::sometimes;
 
 /// Maximum number of unacknowledged replies that a session keeps.
 pub const MAX_REPLIES: u32 = 1024;
@@ -78,9 +79,11 @@ impl Live {
             self.open = session.map(|session| (delta.session, session));
         }
         let Some((_, session)) = &mut self.open else {
+            sometimes::UNKNOWN_SESSION.reach();
             return answer(DeltaResult::SessionExpired);
         };
         if delta.sequence <= session.acked {
+            sometimes::LATE_COPY.reach();
             return answer(DeltaResult::SequenceAcked);
         }
         let body_hash = xxh3_64_with_seed(delta.body, service_hash);
@@ -98,6 +101,7 @@ impl Live {
             }
             match kept {
                 Some((_, hash, outcome)) if hash == body_hash => {
+                    sometimes::RETRY.reach();
                     return decode_outcome(outcome).map(Admission::Answer);
                 }
                 Some(_) => return answer(DeltaResult::SequenceReused),

@@ -34,7 +34,7 @@ mod start;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -343,6 +343,12 @@ impl Node {
         self.parts.core.working_leader() == Some(self.node_id())
     }
 
+    /// Waits until this server leads in a term after `term`, and returns that term. The simulator
+    /// checks with it that no term has two primaries.
+    pub async fn elected_after(&self, term: u64) -> u64 {
+        self.parts.core.elected_after(term).await
+    }
+
     /// Returns the name of the primary, if known.
     pub fn primary_name(&self) -> Option<String> {
         let core = &self.parts.core;
@@ -408,6 +414,12 @@ impl Node {
     /// Returns the members in this server's latest membership, by node id.
     pub fn members(&self) -> BTreeMap<NodeId, NodeInfo> {
         self.parts.core.members()
+    }
+
+    /// Returns each set of voters whose majority a commit may need: those of the latest membership,
+    /// then those of the committed one. A joint membership has two.
+    pub fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
+        self.parts.core.voter_sets()
     }
 
     /// Returns the names of all members.

@@ -39,7 +39,7 @@ impl Default for Timing {
 
 impl Timing {
     /// A server that was heard within this time counts as alive.
-    pub(super) fn recent(&self) -> Duration {
+    pub fn recent(&self) -> Duration {
         (self.election.1 * 3).max(Duration::from_secs(1))
     }
 }

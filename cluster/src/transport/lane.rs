@@ -308,7 +308,8 @@ fn enqueue(outgoing: Outgoing, pending: &Pending, buffer: &mut BytesMut) {
         // Callers that stopped waiting leave their entries behind until a reply arrives.
         waiting.retain(|_, reply| !reply.is_closed());
     }
-    waiting.insert(outgoing.frame.id, outgoing.reply);
+    let earlier = waiting.insert(outgoing.frame.id, outgoing.reply);
+    assert!(earlier.is_none(), "two requests have the same id, so one would get the other's reply");
     drop(waiting);
     outgoing.frame.encode_into(buffer);
 }

@@ -32,6 +32,7 @@ use crate::node::shared::core::{Core, POLL};
 use crate::node::shared::lanes::{ASK, Lanes};
 use crate::node::shared::lifecycle::Lifecycle;
 use crate::node::shared::log_ids::show_log_id;
+use crate::sometimes;
 use crate::transport::frame::ClusterId;
 use crate::transport::server::hex;
 
@@ -126,6 +127,12 @@ impl Fencing {
     }
 
     async fn mark_fenced(&self, evidence: Evidence) -> Fence {
+        assert!(self.lifecycle.check_fence().is_err(), "a server reports that it is fenced, but still votes");
+        assert!(
+            evidence.lacks.index <= evidence.acknowledged.index,
+            "a server is fenced for an entry that it never acknowledged"
+        );
+        sometimes::FENCED.reach();
         let core = &self.core;
         let id = leader_of(&evidence.vote);
         let cause = describe(&evidence, &format!("{} (node {})", core.info.name, core.id), &core.name_of(id));

@@ -5,6 +5,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::FutureExt as _;
 use futures_util::stream::StreamExt as _;
@@ -26,6 +27,7 @@ use crate::message::{Reply, SnapshotChunk};
 use crate::node::requests::admission::Admission;
 use crate::node::shared::core::Core;
 use crate::node::shared::lifecycle::Lifecycle;
+use crate::sometimes;
 
 /// Maximum number of append requests of one connection that wait for the disk.
 const PIPELINE: usize = 128;
@@ -40,6 +42,8 @@ pub(crate) struct Follower {
     state: State,
     admission: Arc<Admission>,
     fencing: Arc<Fencing>,
+    /// The number of transfers of leadership that this server was told about.
+    transfers: AtomicU64,
 }
 
 /// Passes the append requests of one connection to openraft, in order.
@@ -55,7 +59,7 @@ impl Follower {
         admission: Arc<Admission>,
         fencing: Arc<Fencing>,
     ) -> Self {
-        Self { core, lifecycle, state, admission, fencing }
+        Self { core, lifecycle, state, admission, fencing, transfers: AtomicU64::new(0) }
     }
 
     pub(crate) async fn vote(&self, request: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {
@@ -64,7 +68,9 @@ impl Follower {
         if !request.leadership_transfer {
             self.check_may_vote()?;
         }
-        self.core.raft.vote(request).await.map_err(|e| self.lifecycle.fatal(e))
+        let reply = self.core.raft.vote(request).await.map_err(|e| self.lifecycle.fatal(e))?;
+        sometimes::VOTE.reach_if(reply.vote_granted);
+        Ok(reply)
     }
 
     pub(crate) async fn pre_vote(
@@ -82,6 +88,7 @@ impl Follower {
         if self.core.started.elapsed() >= self.core.timing.election.1 {
             return Ok(());
         }
+        sometimes::VOTE_AFTER_START.reach();
         Err(NodeError::not_applied(Code::NotReady, "this server has just started and does not vote yet"))
     }
 
@@ -91,6 +98,7 @@ impl Follower {
         request: TransferLeaderRequest<TypeConfig>,
     ) -> Result<TransferLeaderResponse<TypeConfig>> {
         self.lifecycle.check_fence()?;
+        self.transfers.fetch_add(1, Ordering::Relaxed);
         self.core.raft.handle_transfer_leader(request).await.map_err(|e| self.lifecycle.fatal(e))
     }
 
@@ -143,6 +151,7 @@ impl Follower {
             answer = &mut answer => return answer,
             follows = follows => follows.map_err(|e| self.lifecycle.fatal(e))?,
         };
+        sometimes::HEARTBEAT_DURING_SYNC.reach_if(follows);
         match follows {
             true => answer.as_mut().now_or_never().unwrap_or(Ok(AppendEntriesResponse::Success)),
             false => answer.await,
@@ -182,10 +191,11 @@ impl Follower {
         let last = self.core.metrics.borrow_watched().last_log_index;
         let adds =
             |entry: &Entry| matches!(entry.payload, Payload::Normal(_)) && Some(entry.log_id.index) > last;
-        match request.entries.iter().any(adds) {
-            true => Err(self.admission.disk.error()),
-            false => Ok(()),
+        if request.entries.iter().any(adds) {
+            sometimes::NO_ROOM_FOR_ENTRIES.reach();
+            return Err(self.admission.disk.error());
         }
+        Ok(())
     }
 
     /// Passes entries to openraft, in the order of their connection. `pipe` belongs to that
@@ -237,6 +247,7 @@ impl Follower {
                     if !matches!(result, Ok(Err(StreamAppendError::HigherVote(_))) | Err(_)) {
                         core.hear(true);
                     }
+                    sometimes::ACKNOWLEDGEMENT.reach_if(matches!(result, Ok(Ok(Some(_)))));
                     let _ = reply.send(result.map(|result| Reply::StreamAppend(result.into())));
                 }
             };
@@ -257,6 +268,7 @@ impl Follower {
     /// Receives a piece of a snapshot. After the last piece, it passes the snapshot to openraft.
     pub(crate) async fn take_snapshot(&self, chunk: SnapshotChunk) -> Result<Option<Vote>> {
         let vote = chunk.vote;
+        let transfers = self.transfers.load(Ordering::Relaxed);
         let Some(built) = snapshot_receiver::take_piece(&self.state, INCOMING, chunk).await? else {
             return Ok(None);
         };
@@ -269,6 +281,7 @@ impl Follower {
             openraft::storage::Snapshot { meta, snapshot: SnapshotHandle::Received(built) };
         let installed = self.core.raft.install_full_snapshot(vote, snapshot).await;
         let SnapshotResponse { vote } = installed.map_err(|e| self.lifecycle.fatal(e))?;
+        sometimes::INSTALL_DURING_TRANSFER.reach_if(self.transfers.load(Ordering::Relaxed) > transfers);
         Ok(Some(vote))
     }
 

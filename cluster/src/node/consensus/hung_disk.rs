@@ -16,6 +16,7 @@ use crate::node::requests::admission::{Admission, HANG_LIMIT};
 use crate::node::requests::proposer::Proposer;
 use crate::node::shared::core::Core;
 use crate::node::shared::lanes::Lanes;
+use crate::sometimes;
 
 /// The part that watches this server's log syncs and flushes.
 #[derive(Clone)]
@@ -48,6 +49,7 @@ impl HungDisk {
                 }
                 (Some(_), Some(_)) if !self.core.is_leader() => {}
                 (Some(_), Some(before)) if self.committed() > before => {
+                    sometimes::HUNG_SYNC_LEFT.reach();
                     self.leadership.hand_over(HAND_OVER_LIMIT).await;
                 }
                 (Some(_), Some(_)) => self.probe().await,
@@ -62,9 +64,11 @@ impl HungDisk {
     /// Gives the others an entry to commit, unless one is waiting already.
     async fn probe(&self) {
         let last = self.core.metrics.borrow_watched().last_log_index.unwrap_or(0);
-        if self.committed() >= last
-            && let Ok(Err(error)) = timeout(DISK_POLL, self.proposer.probe()).await
-        {
+        if self.committed() < last {
+            return;
+        }
+        sometimes::HUNG_SYNC_PROBED.reach();
+        if let Ok(Err(error)) = timeout(DISK_POLL, self.proposer.probe()).await {
             tracing::debug!(%error, "probe of the other disks not logged");
         }
     }
@@ -83,6 +87,7 @@ impl HungDisk {
                 && progress.1.elapsed() >= HANG_LIMIT
                 && self.another_has_flushed(revision).await
             {
+                sometimes::HUNG_FLUSH_LEFT.reach();
                 tracing::warn!(time = ?progress.1.elapsed(), "flush stalled");
                 self.leadership.hand_over(HAND_OVER_LIMIT).await;
             }

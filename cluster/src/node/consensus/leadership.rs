@@ -21,6 +21,7 @@ use crate::node::requests::admission::Admission;
 use crate::node::shared::core::{CAUGHT_UP, Core, POLL, RETRY_PAUSE, Raft};
 use crate::node::shared::lanes::Lanes;
 use crate::node::shared::lifecycle::Lifecycle;
+use crate::sometimes;
 
 /// Time limit for a transfer of leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -75,6 +76,7 @@ impl Leadership {
             return Err(NodeError::not_applied(Code::Refused, text));
         }
         let target = self.target(name, &named).await?;
+        assert_ne!(target, core.id, "the primary transfers leadership to itself");
         self.let_change_finish().await;
         // Without a majority, the entries in flight never finish, so the wait for them is limited.
         let _quiet = timeout(QUIET_TIMEOUT, self.admission.close()).await;
@@ -83,6 +85,7 @@ impl Leadership {
             self.lifecycle.fail(&e);
             return Err(NodeError::not_applied(Code::Failed, e.to_string()));
         }
+        sometimes::TRANSFER.reach();
         // This runs in the background, because it must finish even if the caller stops waiting.
         // Otherwise the primary would stay in the transfer and do nothing more.
         tokio::spawn(end_transfer(core.raft.clone(), core.id, target, term));
@@ -222,6 +225,7 @@ impl Leadership {
         if !leaving.contains(&self.core.id) {
             return Ok(());
         }
+        sometimes::PRIMARY_LEAVES.reach();
         self.transfer("").await?;
         Err(self.core.not_primary())
     }
@@ -242,6 +246,7 @@ async fn end_transfer(raft: Raft, own: NodeId, target: NodeId, term: u64) {
     if over.is_ok() {
         return;
     }
+    sometimes::TRANSFER_FAILS.reach();
     // To step down, vote for the target in the next term. Only the term matters here, so the
     // request claims that the target has all entries.
     let request = VoteRequest {
@@ -303,6 +308,7 @@ pub(crate) async fn avoid_leading(leadership: Arc<Leadership>) {
             None => leaderless.get_or_insert_with(Instant::now).elapsed() >= core.timing.election.1 * 3,
         };
         core.raft.runtime_config().elect(stands);
+        sometimes::WITNESS_LEADS.reach_if(core.info.witness && core.is_leader());
         if !core.is_leader() {
             logged = false;
         } else if let Err(error) = leadership.transfer("").await {

@@ -12,6 +12,7 @@ use quorate_storage::state_machine::{Built, INCOMING, State};
 
 use crate::error::{Code, NodeError};
 use crate::message::SnapshotChunk;
+use crate::sometimes;
 
 type Result<T> = std::result::Result<T, NodeError>;
 
@@ -92,6 +93,7 @@ pub(crate) async fn take_piece(
 /// because they may be what fills the disk.
 fn refuse(state: &State, kind: &str, error: io::Error) -> NodeError {
     if error.kind() == io::ErrorKind::StorageFull {
+        sometimes::NO_ROOM_FOR_SNAPSHOT.reach();
         let removed = remove_received(kind, Some(&state.snapshots_dir()), None);
         tracing::warn!(%error, "snapshot rejected");
         if let Err(e) = removed

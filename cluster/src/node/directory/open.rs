@@ -12,6 +12,7 @@ use quorate_tls::KeyError;
 use super::join::{self, JoinError};
 use crate::error::NodeError;
 use crate::node::options::NodeOptions;
+use crate::sometimes;
 
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
@@ -94,6 +95,7 @@ pub(crate) async fn open<L>(options: &mut NodeOptions<L>) -> Result<NodeDisk, St
 /// Joins as a new replica. The old replica is moved aside only after the cluster has accepted the
 /// new one: while too many servers are down, the old one may have the only copy of its entries.
 async fn rejoin<L>(options: &mut NodeOptions<L>, fence: &Fence) -> Result<(), StartError> {
+    assert!(!fence.only_copy, "the only copy of committed entries would be moved aside");
     also_join(options, &fence.peers);
     let dir = options.dir.display().to_string();
     if options.join.iter().all(|peer| *peer == options.info.peer) {
@@ -107,6 +109,7 @@ async fn rejoin<L>(options: &mut NodeOptions<L>, fence: &Fence) -> Result<(), St
         cause = %fence.cause, kept = %kept.display(),
         "old replica moved aside, joining as a new one"
     );
+    sometimes::REJOIN.reach();
     join::create(options, admitted).await?;
     Ok(())
 }

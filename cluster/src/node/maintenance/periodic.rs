@@ -92,7 +92,13 @@ pub(crate) async fn flush(periodic: Arc<Periodic>) {
             () = state.flush_wanted() => true,
             () = core.pace(POLL) => false,
         };
+        // In this order, because both only grow.
+        let purged = state.log().purged().map_or(0, |id| id.index);
         let flushed = state.last_flush().applied.map_or(0, |id| id.index);
+        debug_assert!(
+            purged <= flushed,
+            "the log is purged up to entry {purged}, but flushed only up to {flushed}"
+        );
         if let Some(upto) = periodic.excess(flushed)
             && let Err(e) = core.raft.trigger().purge_log(upto).await
         {

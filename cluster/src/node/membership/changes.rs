@@ -18,6 +18,7 @@ use crate::node::requests::proposer::Proposer;
 use crate::node::shared::core::Core;
 use crate::node::shared::lifecycle::Lifecycle;
 use crate::node::shared::log_ids::show_log_id;
+use crate::sometimes;
 
 /// Time limit for both steps of a change.
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,6 +61,7 @@ impl Changes {
             .map(|id| Precondition::LastMembershipLogId { last_membership_log_id: Some(id) })
             .into_iter()
             .collect();
+        sometimes::CHANGE.reach();
         let raft = self.core.raft.clone();
         // This task waits for the first step and then sends the second. It is spawned so that the
         // change is finished even if the caller stops waiting.
@@ -82,7 +84,11 @@ impl Changes {
             result
         });
         match timeout(CHANGE_TIMEOUT, making).await {
-            Ok(Ok(Ok(done))) => Ok(done.log_id),
+            Ok(Ok(Ok(done))) => {
+                let is_joint = done.membership.is_some_and(|new| new.get_joint_config().len() > 1);
+                assert!(!is_joint, "a change is reported as done after its first step");
+                Ok(done.log_id)
+            }
             Ok(Ok(Err(e))) => Err(self.change_error(e, condition)),
             Ok(Err(e)) => {
                 let text = format!(

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quorate_storage::raft_types::{LogId, NodeId, NodeInfo};
+use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, term_of};
 use quorate_storage::state_machine::State;
 use tokio::time::Instant;
 
@@ -23,6 +23,7 @@ use crate::node::requests::mode::settings;
 use crate::node::shared::core::{CAUGHT_UP, Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
 use crate::node::shared::log_ids::{parse_log_id, show_log_id};
+use crate::sometimes;
 use crate::transport::lane::CallError;
 
 /// Time limit for a learner to catch up before it is promoted.
@@ -212,6 +213,8 @@ impl Membership {
         let name = |id: &NodeId| membership.get_node(id).map(|info| &info.name);
         let replaced = leaving.into_iter().filter(|old| target.iter().any(|new| name(new) == name(old)));
         let finish = vec![Change::ReplaceAllVoters(target.clone()), Change::RemoveNodes(replaced.collect())];
+        let term = self.core.metrics.borrow_watched().current_term;
+        sometimes::JOINT_WITHOUT_ITS_PRIMARY.reach_if(term_of(&joint) < term);
         self.changes.submit(Change::Batch(finish), true, Some(joint)).await
     }
 

@@ -28,6 +28,7 @@ use crate::message::{Found, Reply, Request};
 use crate::node::shared::core::Core;
 use crate::node::shared::lanes::{ASK, Lanes};
 use crate::repeated::Repeated;
+use crate::sometimes;
 use crate::terms;
 
 /// A term that is at most this far ahead is believed without asking the other servers.
@@ -150,6 +151,7 @@ impl Senders {
 pub(crate) async fn run(senders: Arc<Senders>) {
     loop {
         senders.doubt.notified().await;
+        sometimes::SENDER_IN_DOUBT.reach();
         let answers = senders.ask().await;
         let survey = Survey { ended: Some(Instant::now()), answers };
         *senders.survey.lock().unwrap_or_else(PoisonError::into_inner) = survey;

@@ -17,6 +17,7 @@ use super::disk_space::DiskSpace;
 use crate::error::{Code, NodeError};
 use crate::node::shared::core::{Core, POLL};
 use crate::node::shared::lifecycle::Lifecycle;
+use crate::sometimes;
 
 /// Maximum time for which entries may wait for the disks of a majority. A sync on a busy disk takes
 /// about a second.
@@ -138,6 +139,7 @@ pub(crate) async fn watch_commits(admission: Arc<Admission>) {
         if admission.stalled.swap(stalled, Ordering::Relaxed) == stalled {
             continue;
         }
+        sometimes::COMMITS_STALL.reach_if(stalled);
         match stalled {
             true => tracing::warn!(
                 committed,

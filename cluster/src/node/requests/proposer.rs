@@ -32,6 +32,7 @@ use crate::message::{Reply, Request};
 use crate::node::shared::core::{Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
 use crate::node::shared::lifecycle::Lifecycle;
+use crate::sometimes;
 use crate::transport::lane::CallError;
 
 /// Maximum number of entries, or of messages to the primary, in flight.
@@ -240,6 +241,10 @@ impl Proposer {
     /// Writes a batch to the log if this server leads; otherwise forwards it to the primary.
     async fn send(&self, batch: &[Waiting]) -> Result<Vec<Outcome>> {
         let forwarded = batch.first().is_some_and(|waiting| waiting.forwarded);
+        debug_assert!(
+            batch.iter().all(|waiting| waiting.forwarded == forwarded),
+            "a batch mixes forwarded and own commands"
+        );
         // Enter the gate before checking who leads. After a transfer of leadership, waiting
         // commands then go to the new primary.
         let writing = self.admission.enter().await;
@@ -274,6 +279,7 @@ impl Proposer {
         self.caught_up_with(term).await?;
         let last = self.state.read(|machine| machine.time()).map_err(|e| self.lifecycle.broken(&e))?;
         let time = self.clock.now(term, last);
+        assert!(time >= last, "the logged time goes back from {last} to {time}");
         let entry = delta::encode_entry(time, commands);
         match self.core.raft.client_write(Deltas(entry)).await {
             Ok(written) => Ok(written.data.0),
@@ -294,6 +300,7 @@ impl Proposer {
             Err(RaftError::APIError(
                 ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_),
             )) => {
+                sometimes::DEPOSED_WITH_ENTRY.reach();
                 let text = "this server lost leadership before the command was committed. To find out its \
                             outcome, retry with the same session and sequence";
                 let error = NodeError::unknown(Code::NoPrimary, text).with_primary(self.core.leader_url());
@@ -321,6 +328,7 @@ impl Proposer {
             // otherwise block the few slots in flight, and commands for its successor could not be
             // sent.
             () = self.core.succeeded(id) => {
+                sometimes::DEPOSED_WITH_FORWARDED.reach();
                 let text = format!("the primary {} was replaced before it answered. To find out the outcome \
                                     of the command, retry with the same session and sequence", info.name);
                 let error = NodeError::unknown(Code::NoPrimary, text).with_primary(self.core.leader_url());
@@ -370,6 +378,7 @@ pub(crate) async fn run(proposer: Arc<Proposer>, Inbox(mut inbox): Inbox) {
                 proposer.dispatch(batch).await;
                 requests
             }));
+            assert!(in_flight.len() <= IN_FLIGHT, "too many batches are in flight");
             // Poll the new future once, so that the batch is sent before the loop waits.
             if let Some(Some(requests)) = in_flight.next().now_or_never() {
                 queue.done(requests);

@@ -121,6 +121,7 @@ impl Queue {
 
     /// Records that `requests` requests that were in flight together are done.
     pub(super) fn done(&mut self, requests: usize) {
+        assert!(requests <= self.in_flight, "more requests are done than were in flight");
         self.crowd = (self.in_flight + self.waiting.len()).max(self.crowd * 7 / 8);
         self.in_flight -= requests;
     }
@@ -184,6 +185,11 @@ impl Queue {
         let batch: Vec<Waiting> = self.waiting.drain(..count).collect();
         let taken: usize = batch.iter().map(|waiting| waiting.commands.len()).sum();
         self.commands -= taken;
+        debug_assert_eq!(
+            self.commands,
+            self.waiting.iter().map(|waiting| waiting.commands.len()).sum::<usize>(),
+            "the queue has miscounted its commands"
+        );
         self.in_flight += batch.len();
         self.expected = taken.max(self.expected * 7 / 8);
         batch

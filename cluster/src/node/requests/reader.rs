@@ -24,6 +24,7 @@ use crate::message::{Reply, Request};
 use crate::node::shared::core::{Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
 use crate::node::shared::lifecycle::Lifecycle;
+use crate::sometimes;
 use crate::transport::lane::CallError;
 
 /// Maximum number of reads that wait for a round.
@@ -188,14 +189,20 @@ impl Reader {
     async fn local_round(&self, lease: bool) -> Result<Option<LogId>> {
         let policy = if lease { ReadPolicy::LeaseRead } else { ReadPolicy::ReadIndex };
         let round = self.core.confirmations.begin_round();
+        let applied = self.state.applied().borrow().log_id;
         match self.core.raft.get_read_linearizer(policy).await {
             Ok(linearizer) => {
                 // It is at least the primary's first entry, so it has the primary's term.
                 let index = *linearizer.read_log_id().log_id();
-                match self.is_confirmed(term_of(&index), lease, round).await {
-                    true => Ok(Some(index)),
-                    false => Err(self.core.no_primary()),
+                debug_assert!(
+                    Some(index) >= applied,
+                    "a read waits for {index}, but {applied:?} was applied before it"
+                );
+                if !self.is_confirmed(term_of(&index), lease, round).await {
+                    sometimes::READ_NOT_CONFIRMED.reach();
+                    return Err(self.core.no_primary());
                 }
+                Ok(Some(index))
             }
             Err(RaftError::Fatal(e)) => {
                 self.lifecycle.fail(&e);

@@ -183,6 +183,12 @@ impl Core {
         self.metrics.borrow_watched().membership_config.membership().voter_ids().collect()
     }
 
+    pub(crate) fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
+        let metrics = self.metrics.borrow_watched();
+        let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
+        memberships.iter().flat_map(|stored| stored.membership().get_joint_config()).cloned().collect()
+    }
+
     /// Returns the members called `name`. After a wipe there may be two, the old and the new one.
     pub(crate) fn named(&self, name: &str) -> BTreeSet<NodeId> {
         self.members().into_iter().filter(|(_, info)| info.name == name).map(|(id, _)| id).collect()
@@ -230,6 +236,24 @@ impl Core {
             }
             if metrics.changed().await.is_err() {
                 // The Raft core has ended. All callers have a time limit.
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Waits until this server leads in a term after `term`, and returns that term.
+    pub(crate) async fn elected_after(&self, term: u64) -> u64 {
+        let mut metrics = self.raft.server_metrics();
+        loop {
+            let (vote, leader) = {
+                let now = metrics.borrow_watched();
+                (now.vote, now.current_leader)
+            };
+            if leader == Some(self.id) && vote.leader_id.term > term {
+                return vote.leader_id.term;
+            }
+            if metrics.changed().await.is_err() {
+                // The Raft core has ended.
                 return std::future::pending().await;
             }
         }

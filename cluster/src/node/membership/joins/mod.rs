@@ -41,6 +41,7 @@ use crate::node::security::keys::subject_of;
 use crate::node::shared::core::{Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
 use crate::node::shared::log_ids::show_log_id;
+use crate::sometimes;
 use crate::transport::server::note_refused;
 
 /// A server that was just removed asks about its membership within this time.
@@ -351,6 +352,7 @@ impl Joins {
         let back = Change::AddNodes(BTreeMap::from([(id, info.clone())]));
         let taken = self.changes.submit(back, true, Some(seen)).await?;
         tracing::info!(node_id = id, %name, peer = %info.peer, "learner added");
+        sometimes::TAKEN_BACK.reach();
         self.removed.forget(id);
         Ok(taken)
     }
