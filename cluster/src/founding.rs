@@ -3,6 +3,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_machine::FIRST_NODE_ID;
@@ -10,12 +11,16 @@ use quorate_machine::access::{AccessCommand, Authority, Grant};
 use quorate_machine::delta::{ACCESS_SERVICE, Command};
 use quorate_service::codec;
 use quorate_storage::fence::{ADMIN_TOKEN, AUTHORITY};
+use quorate_storage::fs::FileSystem;
 use quorate_storage::identity::Identity;
+use quorate_storage::medium::Medium;
 use quorate_storage::raft_types::NodeInfo;
 use quorate_tls::rustls::pki_types::UnixTime;
-use quorate_tls::{Joining, KeyError, Keyring, SealingKey, Secret, write_private};
+use quorate_tls::rustls::time_provider::DefaultTimeProvider;
+use quorate_tls::{Joining, KeyError, KeyFiles as _, Keyring, SealingKey, Secret};
 
 use crate::clock::Clock;
+use crate::key_files::KeysOn;
 use crate::node::{subject_of, write_authority};
 
 /// The name of the first administrator's token.
@@ -33,6 +38,21 @@ pub fn secure(
     info: &NodeInfo,
     clock: &dyn Clock,
 ) -> Result<Vec<Command>, KeyError> {
+    secure_on(&Medium::default().fs, data, identity, info, clock)
+}
+
+/// [`secure`] on the file system `fs`.
+///
+/// # Errors
+/// As [`secure`].
+pub fn secure_on(
+    fs: &Arc<dyn FileSystem>,
+    data: &Path,
+    identity: &Identity,
+    info: &NodeInfo,
+    clock: &dyn Clock,
+) -> Result<Vec<Command>, KeyError> {
+    let files = Arc::new(KeysOn(Arc::clone(fs)));
     let Identity { cluster_id: cluster, node_id, .. } = identity;
     let now = UnixTime::since_unix_epoch(Duration::from_millis(clock.wall()));
     let authority = quorate_tls::Authority::create(cluster, now)?;
@@ -40,12 +60,12 @@ pub fn secure(
     let subject = subject_of(cluster.clone(), *node_id, info);
     let issued = authority.admit(&sealing_key, &subject, server.public_key(), now)?;
     let (certificates, sealed_key) = (issued.keys.authorities.clone(), issued.keys.sealed_key.clone());
-    server.secrets(issued)?.store(data)?;
-    if let Some(keyring) = Keyring::open(data)? {
+    server.secrets(issued)?.store_in(&*files, data)?;
+    if let Some(keyring) = Keyring::open_in(files.clone(), data, Arc::new(DefaultTimeProvider))? {
         write_authority(&keyring)?;
     }
     let secret = Secret::new()?;
-    write_private(&data.join(ADMIN_TOKEN), format!("{}\n", secret.to_token().as_str()).as_bytes())?;
+    files.write_private(&data.join(ADMIN_TOKEN), format!("{}\n", secret.to_token().as_str()).as_bytes())?;
     let commands = [
         AccessCommand::SetAuthority(Authority { certificates, sealed_key }),
         AccessCommand::CreateToken {
@@ -68,9 +88,17 @@ pub fn secure(
 /// # Errors
 /// When they exist and cannot be removed.
 pub fn remove_keys(data: &Path) -> Result<(), KeyError> {
+    remove_keys_on(&Medium::default().fs, data)
+}
+
+/// [`remove_keys`] on the file system `fs`.
+///
+/// # Errors
+/// As [`remove_keys`].
+pub fn remove_keys_on(fs: &Arc<dyn FileSystem>, data: &Path) -> Result<(), KeyError> {
     for name in [quorate_tls::FILE, ADMIN_TOKEN, AUTHORITY] {
         let path = data.join(name);
-        match std::fs::remove_file(&path) {
+        match fs.remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(KeyError::Io { path, error });
             }

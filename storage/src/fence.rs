@@ -8,13 +8,13 @@
 //! ([`Fence::only_copy`]). Such a directory is never set aside automatically: a person must decide.
 
 use std::ffi::OsStr;
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use crate::files;
+use crate::fs::{FileSystem, Os};
 use crate::raft_types::NodeId;
 
 /// The name of the fence file, in a server's directory.
@@ -70,11 +70,19 @@ impl Fence {
     /// # Errors
     /// I/O errors.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
+        self.write_on(&Os, dir)
+    }
+
+    /// [`Self::write`] on the file system `fs`.
+    ///
+    /// # Errors
+    /// I/O errors.
+    pub fn write_on(&self, fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
         let path = dir.join(FILE);
-        if path.try_exists()? {
+        if fs.exists(&path)? {
             return Ok(());
         }
-        files::write_atomically(&path, &serde_json::to_vec_pretty(self).map_err(io::Error::other)?)
+        files::write_atomically(fs, &path, &serde_json::to_vec_pretty(self).map_err(io::Error::other)?)
     }
 
     /// Reads the fence in `dir`; `None` if the directory is not fenced. A damaged file also fences
@@ -83,6 +91,14 @@ impl Fence {
     /// # Errors
     /// If the file exists but cannot be read.
     pub fn read(dir: &Path) -> io::Result<Option<Self>> {
+        Self::read_on(&Os, dir)
+    }
+
+    /// [`Self::read`] on the file system `fs`.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn read_on(fs: &dyn FileSystem, dir: &Path) -> io::Result<Option<Self>> {
         let unreadable = |e: &dyn std::error::Error| Self {
             node_id: 0,
             cause: format!("{FILE} is damaged: {e}"),
@@ -90,7 +106,7 @@ impl Fence {
             only_copy: true,
             superseded: false,
         };
-        match quorate_text::read(dir.join(FILE), quorate_text::FILE_LIMIT) {
+        match fs.read_text(&dir.join(FILE)) {
             Ok(text) => Ok(Some(serde_json::from_str(&text).unwrap_or_else(|e| unreadable(&e)))),
             Err(e) if e.kind() == io::ErrorKind::InvalidData => Ok(Some(unreadable(&e))),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -103,10 +119,10 @@ impl Fence {
     ///
     /// # Errors
     /// If a file exists but cannot be read.
-    pub fn of_set_aside(dir: &Path) -> io::Result<Option<Self>> {
-        let marked = |kept: PathBuf| Some((kept.join(FILE).metadata().ok()?.modified().ok()?, kept));
-        match kept(dir)?.into_iter().filter_map(marked).max() {
-            Some((_, last)) => Self::read(&last),
+    pub fn of_set_aside(fs: &dyn FileSystem, dir: &Path) -> io::Result<Option<Self>> {
+        let marked = |kept: PathBuf| Some((fs.metadata(&kept.join(FILE)).ok()?.modified, kept));
+        match kept(fs, dir)?.into_iter().filter_map(marked).max() {
+            Some((_, last)) => Self::read_on(fs, &last),
             None => Ok(None),
         }
     }
@@ -117,9 +133,9 @@ impl Fence {
     ///
     /// # Errors
     /// I/O errors. No data is lost, and the caller can retry.
-    pub fn set_aside(&self, dir: &Path) -> io::Result<PathBuf> {
-        let destination = self.destination(dir)?;
-        let earlier = kept(dir)?.iter().filter(|kept| **kept != destination).count();
+    pub fn set_aside(&self, fs: &dyn FileSystem, dir: &Path) -> io::Result<PathBuf> {
+        let destination = self.destination(fs, dir)?;
+        let earlier = kept(fs, dir)?.iter().filter(|kept| **kept != destination).count();
         if earlier > 0 {
             tracing::warn!(
                 earlier,
@@ -127,29 +143,29 @@ impl Fence {
                 "replicas set aside earlier still use disk space"
             );
         }
-        fs::create_dir_all(&destination)?;
-        files::sync_dir(&dir.join(SET_ASIDE))?;
-        for entry in fs::read_dir(dir)? {
-            let name = entry?.file_name();
+        fs.create_dir_all(&destination)?;
+        files::sync_dir(fs, &dir.join(SET_ASIDE))?;
+        for name in fs.names(dir)? {
+            let name = name?;
             if name != FILE && is_of_replica(&name) {
-                fs::rename(dir.join(&name), destination.join(&name))?;
+                fs.rename(&dir.join(&name), &destination.join(&name))?;
             }
         }
-        files::sync_dir(&destination)?;
-        files::sync_dir(dir)?;
-        fs::rename(dir.join(FILE), destination.join(FILE))?;
-        files::sync_dir(&destination)?;
-        files::sync_dir(dir)?;
+        files::sync_dir(fs, &destination)?;
+        files::sync_dir(fs, dir)?;
+        fs.rename(&dir.join(FILE), &destination.join(FILE))?;
+        files::sync_dir(fs, &destination)?;
+        files::sync_dir(fs, dir)?;
         Ok(destination)
     }
 
     /// The path for the replica: an unused one, or one that an interrupted call has begun to fill.
-    fn destination(&self, dir: &Path) -> io::Result<PathBuf> {
+    fn destination(&self, fs: &dyn FileSystem, dir: &Path) -> io::Result<PathBuf> {
         let name = format!("node-{}", self.node_id);
         let mut destination = dir.join(SET_ASIDE).join(&name);
         let mut number = 1;
         // Used by a node of another cluster with the same id, or by one with a damaged fence.
-        while destination.join(FILE).try_exists()? {
+        while fs.exists(&destination.join(FILE))? {
             number += 1;
             destination = dir.join(SET_ASIDE).join(format!("{name}-{number}"));
         }
@@ -158,15 +174,18 @@ impl Fence {
 }
 
 /// The directories of the replicas that were set aside in `dir`. One may be incomplete.
-fn kept(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    match fs::read_dir(dir.join(SET_ASIDE)) {
+fn kept(fs: &dyn FileSystem, dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let aside = dir.join(SET_ASIDE);
+    match fs.names(&aside) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        entries => entries?.map(|entry| entry.map(|entry| entry.path())).collect(),
+        names => names?.map(|name| Ok(aside.join(name?))).collect(),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn fence(node_id: NodeId) -> Fence {
@@ -210,7 +229,7 @@ mod tests {
             fs::rename(dir.path().join("log"), destination.join("log")).unwrap();
             fs::write(dir.path().join(HELD), "").unwrap();
             fs::create_dir_all(dir.path().join(NODE)).unwrap();
-            assert_eq!(fence(id).set_aside(dir.path()).unwrap(), destination);
+            assert_eq!(fence(id).set_aside(&Os, dir.path()).unwrap(), destination);
             assert_eq!(names(dir.path()), [HELD, NODE, SET_ASIDE], "only the replica has moved");
             all.push(name.to_owned());
             all.sort();
@@ -218,7 +237,7 @@ mod tests {
             for kept in &all {
                 assert_eq!(names(&dir.path().join(SET_ASIDE).join(kept)), [FILE, "identity.json", "log"]);
             }
-            assert_eq!(Fence::of_set_aside(dir.path()).unwrap(), Some(fence(id)));
+            assert_eq!(Fence::of_set_aside(&Os, dir.path()).unwrap(), Some(fence(id)));
         }
     }
 }

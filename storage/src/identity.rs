@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use crate::fs::{FileSystem, Os};
 use crate::raft_types::NodeId;
 use crate::{NEWEST_FORMAT_VERSION, OLDEST_FORMAT_VERSION, files};
 
@@ -64,8 +65,8 @@ pub enum IdentityError {
 
 impl Stored {
     /// Reads the file in `dir`; `None` if it does not exist.
-    pub(crate) fn read(dir: &Path) -> Result<Option<Self>, IdentityError> {
-        let text = match quorate_text::read(dir.join(FILE), quorate_text::FILE_LIMIT) {
+    pub(crate) fn read(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Self>, IdentityError> {
+        let text = match fs.read_text(&dir.join(FILE)) {
             Ok(text) => text,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(e) if e.kind() == io::ErrorKind::InvalidData => {
@@ -104,7 +105,15 @@ impl Identity {
     /// # Errors
     /// [`IdentityError`].
     pub fn read(dir: &Path) -> Result<Option<Self>, IdentityError> {
-        Ok(Stored::read(dir)?.map(|stored| stored.identity))
+        Self::read_on(&Os, dir)
+    }
+
+    /// [`Self::read`] on the file system `fs`.
+    ///
+    /// # Errors
+    /// [`IdentityError`].
+    pub fn read_on(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Self>, IdentityError> {
+        Ok(Stored::read(fs, dir)?.map(|stored| stored.identity))
     }
 
     /// Writes the identity to `dir`, atomically and durably. The log mark must exist already,
@@ -113,7 +122,11 @@ impl Identity {
     /// # Errors
     /// I/O errors.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
-        files::write_atomically(&dir.join(FILE), &self.encode()?)
+        self.write_on(&Os, dir)
+    }
+
+    pub(crate) fn write_on(&self, fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
+        files::write_atomically(fs, &dir.join(FILE), &self.encode()?)
     }
 
     fn encode(&self) -> io::Result<Vec<u8>> {
@@ -123,14 +136,14 @@ impl Identity {
 
     /// Gives the directory `dir` the newest format version, so that older builds refuse it. Call it
     /// before the directory gets anything that they cannot read.
-    pub(crate) fn raise_format(dir: &Path) -> io::Result<()> {
-        files::write_atomically(&dir.join(FILE), &Self::raised(dir)?)
+    pub(crate) fn raise_format(fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
+        files::write_atomically(fs, &dir.join(FILE), &Self::raised(fs, dir)?)
     }
 
     /// The contents of the file after [`Self::raise_format`].
-    pub(crate) fn raised(dir: &Path) -> io::Result<Vec<u8>> {
+    pub(crate) fn raised(fs: &dyn FileSystem, dir: &Path) -> io::Result<Vec<u8>> {
         let missing = || io::Error::new(io::ErrorKind::NotFound, format!("{FILE} is missing"));
-        let identity = Self::read(dir).map_err(io::Error::other)?.ok_or_else(missing)?;
+        let identity = Self::read_on(fs, dir).map_err(io::Error::other)?.ok_or_else(missing)?;
         Self { format_version: NEWEST_FORMAT_VERSION, ..identity }.encode()
     }
 

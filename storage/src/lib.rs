@@ -24,10 +24,11 @@
 //! ```
 
 pub mod fence;
+pub mod files;
+pub mod fs;
 pub mod identity;
 pub mod log;
 pub mod medium;
-pub mod memory;
 pub mod node_disk;
 pub mod offline;
 pub mod presence;
@@ -35,12 +36,11 @@ pub mod raft_types;
 pub mod ram;
 pub mod rows;
 pub mod runtime;
+pub mod simulated;
 pub mod snapshot;
 pub mod state_machine;
 pub mod store;
 pub mod task;
-
-mod files;
 
 /// The format version of a new directory. Release 0.2.0 can open it.
 pub const FORMAT_VERSION: u32 = 6;

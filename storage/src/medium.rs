@@ -1,28 +1,40 @@
-//! Selects files or memory for the storage of a server, so that simulations run without disks and
-//! threads.
+//! What a server stores its data on: the real disk, or a simulated one.
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
+use crate::fs::{FileSystem, Os};
 use crate::log::{DeltaLog, LogMark, LogOptions, TornTail};
-use crate::memory::MemDisk;
-use crate::store::{SledStore, Store};
+use crate::store::{FlatStore, SledStore, Store};
 use crate::task::Blocking;
 
-/// Where a server keeps its log and tables. The default is files, with blocking operations on
-/// tokio's thread pool.
-#[derive(Debug, Clone, Default)]
+/// Where a server keeps its files. The default is the real disk, with the tables in sled, and with
+/// blocking operations on tokio's thread pool.
+#[derive(Debug, Clone)]
 pub struct Medium {
-    /// The disk in memory for the log and the tables. `None` means files.
-    pub memory: Option<MemDisk>,
+    /// The file system of the server's directory.
+    pub fs: Arc<dyn FileSystem>,
     /// Where blocking disk operations run.
     pub blocking: Blocking,
 }
 
+impl Default for Medium {
+    fn default() -> Self {
+        Self::new(Arc::new(Os))
+    }
+}
+
 impl Medium {
-    /// For simulations: the log and the tables in `memory`, and no threads.
-    pub fn simulated(memory: MemDisk) -> Self {
-        Self { memory: Some(memory), blocking: Blocking::Inline }
+    /// Keeps the files on `fs`.
+    pub fn new(fs: Arc<dyn FileSystem>) -> Self {
+        let blocking = if fs.is_simulated() { Blocking::Inline } else { Blocking::Pool };
+        Self { fs, blocking }
+    }
+
+    /// Whether the disk is simulated. sled cannot use such a disk.
+    pub fn is_simulated(&self) -> bool {
+        self.fs.is_simulated()
     }
 
     /// Opens or creates the tables in `dir`.
@@ -30,18 +42,15 @@ impl Medium {
     /// # Errors
     /// As [`SledStore::open`].
     pub fn open_store(&self, dir: &Path) -> io::Result<Box<dyn Store>> {
-        Ok(match &self.memory {
-            None => Box::new(SledStore::open(dir)?),
-            Some(memory) => Box::new(memory.open_store(dir)?),
-        })
+        if self.is_simulated() {
+            return Ok(Box::new(FlatStore::open(Arc::clone(&self.fs), dir)?));
+        }
+        Ok(Box::new(SledStore::open(dir)?))
     }
 
     /// Whether `dir` contains a store.
     pub(crate) fn has_store(&self, dir: &Path) -> io::Result<bool> {
-        match &self.memory {
-            None => SledStore::exists(dir),
-            Some(_) => MemDisk::is_used(dir),
-        }
+        if self.is_simulated() { FlatStore::exists(&*self.fs, dir) } else { SledStore::exists(dir) }
     }
 
     /// Opens or creates the log of the server whose directory is `dir`.
@@ -54,17 +63,6 @@ impl Medium {
         options: &LogOptions,
         flushed: &LogMark,
     ) -> io::Result<(DeltaLog, Vec<TornTail>)> {
-        match &self.memory {
-            None => DeltaLog::open_after(dir, options, flushed),
-            Some(memory) => Ok((memory.open_log(dir, flushed)?, Vec::new())),
-        }
-    }
-
-    /// Whether the server's directory `dir` has a log.
-    pub(crate) fn has_log(&self, dir: &Path) -> io::Result<bool> {
-        match &self.memory {
-            None => DeltaLog::exists(dir),
-            Some(_) => MemDisk::is_used(&dir.join(crate::log::DIR)),
-        }
+        DeltaLog::open_on(Arc::clone(&self.fs), dir, options, flushed)
     }
 }

@@ -8,25 +8,19 @@
 //! The server also replaces some of its own files. No check depends on how long that takes.
 
 use std::collections::BTreeMap;
-use std::fs::Metadata;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use crate::fs::{FileId, FileSystem};
 use crate::identity::{self, Identity};
 use crate::log;
 use crate::state_machine::State;
 use crate::store::Store;
 
-/// Device and inode of a file. They identify it independently of its name.
-type FileId = (u64, u64);
-
-fn id_of(metadata: &Metadata) -> FileId {
-    (metadata.dev(), metadata.ino())
-}
-
 /// The files of a running server, as of the first check.
 pub struct Presence {
+    fs: Arc<dyn FileSystem>,
     dir: PathBuf,
     state: State,
     root: FileId,
@@ -51,13 +45,15 @@ impl Presence {
     /// # Errors
     /// I/O errors.
     pub fn new(dir: &Path, state: State) -> io::Result<Self> {
-        let id = |path: &Path| path.metadata().map(|metadata| id_of(&metadata));
+        let fs = Arc::clone(state.fs());
+        let id = |path: &Path| fs.metadata(path).map(|metadata| metadata.id);
         let mut presence = Self {
             root: id(dir)?,
-            identity: [std::fs::read(dir.join(identity::FILE))?, Identity::raised(dir)?],
+            identity: [fs.read(&dir.join(identity::FILE))?, Identity::raised(&*fs, dir)?],
             log_dir: id(&dir.join("log"))?,
             mark: id(&dir.join(log::MARK_FILE))?,
             dir: dir.to_owned(),
+            fs,
             state,
             log: BTreeMap::new(),
             tables: Tables::default(),
@@ -87,11 +83,11 @@ impl Presence {
 
     fn look(&mut self) -> Option<String> {
         let dir = self.dir.display().to_string();
-        if let Some(change) = changed(&self.dir, self.root) {
+        if let Some(change) = changed(&*self.fs, &self.dir, self.root) {
             return Some(format!("its directory {dir} {change}"));
         }
         let identity = self.dir.join(identity::FILE);
-        match std::fs::read(&identity) {
+        match self.fs.read(&identity) {
             Ok(now) if !self.identity.contains(&now) => {
                 return Some(format!("{} was replaced by another one", identity.display()));
             }
@@ -100,7 +96,7 @@ impl Presence {
         }
         // Without the mark, a later loss of the end of the log would go undetected.
         let mark = self.dir.join(log::MARK_FILE);
-        if let Some(change) = changed(&mark, self.mark) {
+        if let Some(change) = changed(&*self.fs, &mark, self.mark) {
             return Some(format!("{} {change}", mark.display()));
         }
         self.look_at_log().or_else(|| self.state.clone().unless_switching(|| self.look_at_tables()))
@@ -108,12 +104,12 @@ impl Presence {
 
     fn look_at_log(&mut self) -> Option<String> {
         let dir = self.dir.join("log");
-        if let Some(change) = changed(&dir, self.log_dir) {
+        if let Some(change) = changed(&*self.fs, &dir, self.log_dir) {
             return Some(format!("{} {change}", dir.display()));
         }
         let files: Vec<PathBuf> = self.state.log().files().into_iter().map(|name| dir.join(name)).collect();
         self.log.retain(|file, _| files.contains(file));
-        files.iter().find_map(|file| check_file(&mut self.log, file))
+        files.iter().find_map(|file| check_file(&*self.fs, &mut self.log, file))
     }
 
     fn look_at_tables(&mut self) -> Option<String> {
@@ -121,7 +117,7 @@ impl Presence {
         let store = self.state.store().ok()?;
         let tables = store.dir();
         if self.tables.dir != tables {
-            match Tables::new(&*store) {
+            match Tables::new(&*self.fs, &*store) {
                 Ok(first) => self.tables = first,
                 Err(e) if is_absence(&e) => {
                     return Some(format!("a part of {} was deleted: {e}", tables.display()));
@@ -131,15 +127,16 @@ impl Presence {
         }
         let files = &self.tables.files;
         let link = self.dir.join("state");
-        match link.metadata() {
-            Ok(now) if Some(&id_of(&now)) != files.get(tables) => {
+        match self.fs.metadata(&link) {
+            Ok(now) if Some(&now.id) != files.get(tables) => {
                 return Some(format!("{} no longer points to the current tables", link.display()));
             }
             Err(e) if is_absence(&e) => return Some(format!("{} was deleted", link.display())),
             _ => {}
         }
-        let gone =
-            files.iter().find_map(|(path, id)| Some(format!("{} {}", path.display(), changed(path, *id)?)));
+        let gone = files
+            .iter()
+            .find_map(|(path, id)| Some(format!("{} {}", path.display(), changed(&*self.fs, path, *id)?)));
         gone.or_else(|| match store.missing() {
             Ok(missing) => missing.map(|path| format!("{} was deleted", path.display())),
             Err(e) if is_absence(&e) => Some(format!("a part of {} was deleted: {e}", tables.display())),
@@ -149,21 +146,21 @@ impl Presence {
 }
 
 impl Tables {
-    fn new(store: &dyn Store) -> io::Result<Self> {
+    fn new(fs: &dyn FileSystem, store: &dyn Store) -> io::Result<Self> {
         let dir = store.dir();
         let paths = store.files()?.into_iter().chain([dir.to_owned()]);
-        let files = paths.map(|path| path.metadata().map(|metadata| (path, id_of(&metadata))));
+        let files = paths.map(|path| fs.metadata(&path).map(|metadata| (path, metadata.id)));
         Ok(Self { dir: dir.to_owned(), files: files.collect::<io::Result<_>>()? })
     }
 }
 
 /// Records a new file, or describes what happened to a known one; `None` if it is unchanged.
-fn check_file(seen: &mut BTreeMap<PathBuf, FileId>, path: &Path) -> Option<String> {
+fn check_file(fs: &dyn FileSystem, seen: &mut BTreeMap<PathBuf, FileId>, path: &Path) -> Option<String> {
     match seen.get(path) {
-        Some(&id) => changed(path, id).map(|change| format!("{} {change}", path.display())),
-        None => match path.metadata() {
+        Some(&id) => changed(fs, path, id).map(|change| format!("{} {change}", path.display())),
+        None => match fs.metadata(path) {
             Ok(metadata) => {
-                seen.insert(path.to_owned(), id_of(&metadata));
+                seen.insert(path.to_owned(), metadata.id);
                 None
             }
             Err(e) if is_absence(&e) => Some(format!("{} was deleted", path.display())),
@@ -173,10 +170,10 @@ fn check_file(seen: &mut BTreeMap<PathBuf, FileId>, path: &Path) -> Option<Strin
 }
 
 /// Describes what happened to the file at `path`; `None` if it is unchanged.
-fn changed(path: &Path, was: FileId) -> Option<&'static str> {
-    match path.metadata() {
-        Ok(now) if id_of(&now) == was => None,
-        Ok(now) if now.dev() != was.0 => {
+fn changed(fs: &dyn FileSystem, path: &Path, was: FileId) -> Option<&'static str> {
+    match fs.metadata(path) {
+        Ok(now) if now.id == was => None,
+        Ok(now) if now.id.device != was.device => {
             Some("is on another file system: one was mounted or unmounted there")
         }
         Ok(_) => Some("was replaced by another one with the same name"),

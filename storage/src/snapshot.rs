@@ -19,6 +19,7 @@ use quorate_service::codec;
 use quorate_service::tables::{Table, row_hash};
 
 use crate::files;
+use crate::fs::{FileSystem, Open, Os};
 use crate::store::{FlushMeta, Store};
 
 const MAGIC: &[u8; 8] = b"QRSNAP\x00\x01";
@@ -38,14 +39,24 @@ const VERSIONS: Table<(), Versions> = Table::new("versions");
 /// I/O errors; `InvalidData` if the hash of the rows differs from the one in `meta`. No file
 /// remains.
 pub fn write(path: &Path, store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
+    write_on(&Os, path, store, meta)
+}
+
+/// [`write()`] on the file system `fs`.
+pub(crate) fn write_on(
+    fs: &dyn FileSystem,
+    path: &Path,
+    store: &dyn Store,
+    meta: &FlushMeta,
+) -> io::Result<()> {
     let temp = path.with_extension("tmp");
-    let written = write_rows(&temp, store, meta).and_then(|()| std::fs::rename(&temp, path));
+    let written = write_rows(fs, &temp, store, meta).and_then(|()| fs.rename(&temp, path));
     if written.is_err() {
         // Free the disk space. An error here is less useful than the first one.
-        let _ = std::fs::remove_file(&temp);
+        let _ = fs.remove_file(&temp);
     }
     written?;
-    files::sync_parent(path)
+    files::sync_parent(fs, path)
 }
 
 /// The approximate size of the file that [`write()`] would create, in bytes. Reads all rows,
@@ -60,8 +71,8 @@ pub fn size(store: &dyn Store) -> io::Result<u64> {
     })
 }
 
-fn write_rows(path: &Path, store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
-    let mut out = BufWriter::with_capacity(1 << 20, File::create(path)?);
+fn write_rows(fs: &dyn FileSystem, path: &Path, store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
+    let mut out = BufWriter::with_capacity(1 << 20, fs.open(path, Open::REPLACE)?);
     out.write_all(MAGIC)?;
     write_frame(&mut out, &codec::encode(meta))?;
     let mut frame = Vec::with_capacity(FRAME_BYTES * 2);
@@ -120,11 +131,12 @@ pub fn open_verified(path: &Path) -> io::Result<File> {
 /// # Errors
 /// `InvalidData` if the snapshot is damaged or incomplete. The caller must then discard the store.
 pub fn load(path: &Path, store: &dyn Store) -> io::Result<FlushMeta> {
-    Verified::new(path)?.load(store)
+    Verified::new(&Os, path)?.load(store)
 }
 
 /// A snapshot file that is intact.
 pub(crate) struct Verified<'a> {
+    fs: &'a dyn FileSystem,
     path: &'a Path,
     pub(crate) meta: FlushMeta,
     /// Its cluster has finalized version 3, so its tables keep large values apart.
@@ -133,15 +145,15 @@ pub(crate) struct Verified<'a> {
 
 impl<'a> Verified<'a> {
     /// Checks the file, as [`verify`] does.
-    pub(crate) fn new(path: &'a Path) -> io::Result<Self> {
+    pub(crate) fn new(fs: &'a dyn FileSystem, path: &'a Path) -> io::Result<Self> {
         let (wanted, mut separates_values) = (VERSIONS.prefix(SYSTEM_SERVICE), false);
-        let meta = read_rows(File::open(path)?, |rows| {
+        let meta = read_rows(fs.open(path, Open::READ)?, |rows| {
             if let Some((_, row)) = rows.iter().find(|(key, _)| *key == wanted) {
                 separates_values = codec::decode(row).is_ok_and(|own: Versions| own.cluster >= VERSION_3);
             }
             Ok(())
         })?;
-        Ok(Self { path, meta, separates_values })
+        Ok(Self { fs, path, meta, separates_values })
     }
 
     /// Fills the empty `store`, as [`load`] does.
@@ -149,12 +161,12 @@ impl<'a> Verified<'a> {
         if self.separates_values {
             store.separate_values()?;
         }
-        read_rows(File::open(self.path)?, |rows| store.fill(&rows))
+        read_rows(self.fs.open(self.path, Open::READ)?, |rows| store.fill(&rows))
     }
 }
 
 fn read_rows(
-    file: File,
+    file: impl Read,
     mut each: impl FnMut(Vec<(&[u8], &[u8])>) -> io::Result<()>,
 ) -> io::Result<FlushMeta> {
     let mut reader = Reader::new(file)?;
@@ -176,13 +188,13 @@ fn read_rows(
     Ok(reader.meta)
 }
 
-struct Reader {
-    file: BufReader<File>,
+struct Reader<R> {
+    file: BufReader<R>,
     meta: FlushMeta,
 }
 
-impl Reader {
-    fn new(file: File) -> io::Result<Self> {
+impl<R: Read> Reader<R> {
+    fn new(file: R) -> io::Result<Self> {
         let mut file = BufReader::with_capacity(1 << 20, file);
         let mut magic = [0; 8];
         file.read_exact(&mut magic).map_err(short)?;

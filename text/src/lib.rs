@@ -11,7 +11,7 @@ mod reader;
 pub mod shell;
 
 use std::fs::File;
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, Read};
 use std::path::Path;
 
 pub use reader::{Line, Reader};
@@ -26,7 +26,15 @@ pub const FILE_LIMIT: usize = 1 << 20;
 /// The system's error, or [`io::ErrorKind::InvalidData`] if the file is too large or is not text.
 /// The message names the cause, but neither the file nor its content.
 pub fn read(path: impl AsRef<Path>, limit: usize) -> io::Result<String> {
-    let text = Reader::new(BufReader::new(File::open(path)?)).rest(limit)?;
+    read_from(File::open(path)?, limit)
+}
+
+/// [`read`], for a file that is open.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_from(file: impl Read, limit: usize) -> io::Result<String> {
+    let text = Reader::new(BufReader::new(file)).rest(limit)?;
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     Ok(text.split_inclusive('\n').map(|line| line.trim_start_matches(reader::MARK)).collect())
 }

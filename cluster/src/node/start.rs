@@ -66,7 +66,7 @@ impl Node {
         let id = disk.identity.node_id;
         let predecessor = Predecessor::find(&options);
         let blocking = options.medium.blocking;
-        let keyring = keys::open(&options.dir, &options.info, &options.clock, blocking).await?;
+        let keyring = keys::open(&options.dir, &options.info, &options.clock, &options.medium).await?;
         let mut dial = options.dial.clone();
         if let Some(keyring) = &keyring {
             keys::check(keyring, &disk.identity)?;
@@ -100,7 +100,7 @@ impl Node {
             lifecycle.run("stopping the old cluster", predecessor.stop_servers(core.clone(), cluster));
         }
         let clock = Arc::new(LeaderClock::new(core.clone(), lanes.clone(), options.clock));
-        let space = DiskSpace::new(options.dir.clone(), options.disk_reserve);
+        let space = DiskSpace::new(state.fs().clone(), options.dir.clone(), options.disk_reserve);
         let admission = Arc::new(Admission::new(core.clone(), lifecycle.clone(), state.clone(), space));
         let (proposer, commands) = Proposer::new(
             core.clone(),

@@ -1,7 +1,6 @@
 //! Sends a snapshot file over a link, in pieces.
 
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,6 +9,7 @@ use bytes::Bytes;
 use openraft::errors::{StreamingError, Unreachable};
 use openraft::network::RPCTypes;
 use openraft::raft::SnapshotResponse;
+use quorate_storage::fs::Open;
 use quorate_storage::raft_types::{TypeConfig, Vote};
 use quorate_storage::state_machine::State;
 
@@ -64,23 +64,23 @@ impl Link {
         }
         let (path, meta) = written.map_err(unreadable)?;
         let blocking = state.blocking();
-        let opened = path.clone();
+        let (fs, opened) = (Arc::clone(state.fs()), path.clone());
         let opening =
-            blocking.run(move || File::open(opened).and_then(|file| Ok((file.metadata()?.len(), file))));
-        let (size, file) = opening.await.flatten().map_err(unreadable)?;
-        let file = Arc::new(file);
+            blocking.run(move || fs.open(&opened, Open::READ).and_then(|file| Ok((file.size()?, file))));
+        let (size, mut file) = opening.await.flatten().map_err(unreadable)?;
         self.offer(size).await?;
         tracing::info!(to = self.target, revision = meta.revision, bytes = size, "sending snapshot");
         // The node id keeps transfers from different primaries apart.
         let transfer = self.node << 32 | TRANSFERS.fetch_add(1, Ordering::Relaxed) & u64::from(u32::MAX);
         let mut offset = 0;
         loop {
-            let piece_of = Arc::clone(&file);
             let reading = blocking.run(move || {
                 let mut bytes = Vec::with_capacity(SNAPSHOT_CHUNK);
-                (&*piece_of).take(SNAPSHOT_CHUNK as u64).read_to_end(&mut bytes).map(|_| bytes)
+                Read::take(&mut file, SNAPSHOT_CHUNK as u64).read_to_end(&mut bytes)?;
+                Ok((file, bytes))
             });
-            let bytes = reading.await.flatten().map_err(unreadable)?;
+            let bytes;
+            (file, bytes) = reading.await.flatten().map_err(unreadable)?;
             let next = offset + bytes.len() as u64;
             let last = next >= size;
             let chunk = SnapshotChunk { transfer, vote, offset, bytes: Bytes::from(bytes), last };
@@ -97,8 +97,8 @@ impl Link {
             if last && matches!(&reply, Err(CallError::Peer(e)) if e.code != Code::DiskFull) {
                 // The receiver has checked the file. In case it is damaged here, remove it, so that
                 // the next attempt writes a new one.
-                let removed = path.clone();
-                let _ = blocking.run(move || std::fs::remove_file(removed)).await;
+                let (fs, removed) = (Arc::clone(state.fs()), path.clone());
+                let _ = blocking.run(move || fs.remove_file(&removed)).await;
             }
             match reply.map_err(|e| streaming(self.error(RPCTypes::InstallSnapshot, e)))? {
                 Reply::Snapshot(Some(vote)) => return Ok(SnapshotResponse::new(vote)),

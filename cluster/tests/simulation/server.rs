@@ -16,10 +16,9 @@ use quorate_service::Millis;
 use quorate_storage::FORMAT_VERSION;
 use quorate_storage::identity::Identity;
 use quorate_storage::log::LogOptions;
-use quorate_storage::medium::Medium;
-use quorate_storage::memory::MemDisk;
 use quorate_storage::node_disk;
 use quorate_storage::raft_types::NodeInfo;
+use quorate_storage::simulated::{Part, SimDisk};
 use turmoil::net::{TcpListener, TcpStream};
 
 use crate::run::{SERVERS, Seen};
@@ -43,14 +42,14 @@ pub(crate) struct Server {
     name: &'static str,
     dir: PathBuf,
     /// Survives crashes of the server.
-    disk: MemDisk,
+    disk: SimDisk,
     seen: Seen,
 }
 
 impl Server {
     pub(crate) fn new(name: &'static str, dir: PathBuf, seen: Seen) -> Self {
-        let disk = MemDisk::default();
-        disk.set_sync_time(SYNC);
+        let disk = SimDisk::new(1);
+        disk.set_sync_time(Part::Log, SYNC);
         Self { name, dir, disk, seen }
     }
 
@@ -91,9 +90,10 @@ impl Server {
     async fn start(&self) -> turmoil::Result<Node> {
         let name = self.name.to_owned();
         let info = NodeInfo { url: format!("http://{name}"), peer: address(&name), name, witness: false };
-        let medium = Medium::simulated(self.disk.clone());
+        self.disk.power_cut();
+        let medium = self.disk.boot();
         let founds = self.name == SERVERS[0];
-        if founds && !node_disk::inhabited(&self.dir)? {
+        if founds && !node_disk::inhabited_on(&*medium.fs, &self.dir)? {
             let identity = Identity {
                 cluster_id: quorate_cluster::transport::server::hex(&CLUSTER),
                 node_id: FIRST_NODE_ID,

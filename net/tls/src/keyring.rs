@@ -17,6 +17,7 @@ use crate::authority::{BACKDATED, ClusterKeys, Issued, LIFETIME};
 use crate::config::{
     ALPN_HTTP1, ALPN_HTTP2, ALPN_PEER, ClusterVerifier, Own, fingerprint, of_client, of_server,
 };
+use crate::files::{KeyFiles, RealFiles};
 use crate::secrets::{FILE, Joining, Secrets};
 use crate::subject::{Role, Subject, certified, cluster_name, subject_of, validity};
 use crate::token::sha256;
@@ -29,6 +30,7 @@ const RENEW_AT: u64 = 3;
 pub struct Keyring(Arc<Shared>);
 
 struct Shared {
+    files: Arc<dyn KeyFiles>,
     path: PathBuf,
     time: Arc<dyn TimeProvider>,
     keys: RwLock<Arc<Keys>>,
@@ -65,18 +67,35 @@ impl Keyring {
     /// # Errors
     /// As [`Self::open`].
     pub fn open_with_clock(dir: &Path, time: Arc<dyn TimeProvider>) -> Result<Option<Self>, KeyError> {
+        Self::open_in(Arc::new(RealFiles), dir, time)
+    }
+
+    /// [`Self::open_with_clock`], with other files than the real ones.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_in(
+        files: Arc<dyn KeyFiles>,
+        dir: &Path,
+        time: Arc<dyn TimeProvider>,
+    ) -> Result<Option<Self>, KeyError> {
         let path = dir.join(FILE);
-        let Some(secrets) = Secrets::read(&path)? else { return Ok(None) };
+        let Some(secrets) = Secrets::read(&*files, &path)? else { return Ok(None) };
         let keys = Keys::new(secrets, &time);
         let keys =
             keys.map_err(|error| KeyError::Damaged { path: path.clone(), cause: error.to_string() })?;
         let (keys, renewing) = (RwLock::new(Arc::new(keys)), Mutex::default());
-        Ok(Some(Self(Arc::new(Shared { path, time, keys, renewing, aliases: RwLock::default() }))))
+        Ok(Some(Self(Arc::new(Shared { files, path, time, keys, renewing, aliases: RwLock::default() }))))
     }
 
     /// The file with the keys.
     pub fn path(&self) -> &Path {
         &self.0.path
+    }
+
+    /// The files in which the keys are kept.
+    pub fn files(&self) -> &dyn KeyFiles {
+        &*self.0.files
     }
 
     /// The server that the certificate names.
@@ -251,7 +270,7 @@ impl Keyring {
     /// As [`Self::open`]. The old keys stay in use.
     pub fn reload(&self) -> Result<bool, KeyError> {
         let _renewing = self.0.renewing.lock().unwrap_or_else(PoisonError::into_inner);
-        let secrets = Secrets::read(&self.0.path)?;
+        let secrets = Secrets::read(&*self.0.files, &self.0.path)?;
         let Some(secrets) = secrets.filter(|secrets| secrets.issued != self.keys().secrets.issued) else {
             return Ok(false);
         };
@@ -262,7 +281,7 @@ impl Keyring {
     /// Stores new keys, and then uses them.
     fn replace(&self, secrets: Secrets) -> Result<(), KeyError> {
         let keys = Keys::new(secrets, &self.0.time)?;
-        keys.secrets.write(&self.0.path)?;
+        keys.secrets.write(&*self.0.files, &self.0.path)?;
         self.set(keys);
         Ok(())
     }

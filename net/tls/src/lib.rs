@@ -36,6 +36,7 @@
 mod authority;
 mod causes;
 mod config;
+mod files;
 mod http_certificate;
 mod introduction;
 mod keyring;
@@ -55,11 +56,12 @@ pub use causes::{cause, error_of};
 pub use config::{
     ALPN_HTTP1, ALPN_HTTP2, ALPN_PEER, distrusting_config, fingerprint, joining_config, provider,
 };
+pub use files::{KeyFiles, write_private};
 pub use http_certificate::HttpCertificate;
 pub use introduction::Introduction;
 pub use keyring::Keyring;
 pub use rustls;
-pub use secrets::{FILE, Joining, Secrets, write_private};
+pub use secrets::{FILE, Joining, Secrets};
 pub use subject::{Role, Subject, cluster_name, subject_of};
 pub use token::{JoinToken, Secret, TokenError, show_fingerprint};
 pub use trusted::{client_config, is_cluster_authority};

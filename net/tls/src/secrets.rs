@@ -1,8 +1,6 @@
 //! The keys of one server, as the file `DIR/secrets` stores them.
 
-use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::io::ErrorKind;
 use std::path::Path;
 
 use base64::Engine as _;
@@ -13,6 +11,7 @@ use zeroize::Zeroizing;
 
 use crate::KeyError;
 use crate::authority::{Authority, ClusterKeys, Issued};
+use crate::files::{KeyFiles, RealFiles};
 
 /// The name of the file with a server's keys, in its data directory.
 pub const FILE: &str = "secrets";
@@ -127,9 +126,9 @@ impl Secrets {
     }
 
     /// Reads the file `path`; `None` if it does not exist.
-    pub(crate) fn read(path: &Path) -> Result<Option<Self>, KeyError> {
+    pub(crate) fn read(files: &dyn KeyFiles, path: &Path) -> Result<Option<Self>, KeyError> {
         let damaged = |cause| KeyError::Damaged { path: path.to_owned(), cause };
-        match quorate_text::read(path, quorate_text::FILE_LIMIT).map(Zeroizing::new) {
+        match files.read_text(path).map(Zeroizing::new) {
             Ok(text) => Self::parse(text.as_bytes()).map(Some).map_err(damaged),
             Err(error) if error.kind() == ErrorKind::InvalidData => Err(damaged(error.to_string())),
             // The path of the directory may name a file; others report that.
@@ -143,32 +142,20 @@ impl Secrets {
     /// # Errors
     /// When the file cannot be written.
     pub fn store(&self, dir: &Path) -> Result<(), KeyError> {
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-        created.map_err(|error| KeyError::Io { path: dir.to_owned(), error })?;
-        self.write(&dir.join(FILE))
+        self.store_in(&RealFiles, dir)
+    }
+
+    /// [`Self::store`], with other files than the real ones.
+    ///
+    /// # Errors
+    /// As [`Self::store`].
+    pub fn store_in(&self, files: &dyn KeyFiles, dir: &Path) -> Result<(), KeyError> {
+        files.create_dir(dir).map_err(|error| KeyError::Io { path: dir.to_owned(), error })?;
+        self.write(files, &dir.join(FILE))
     }
 
     /// Replaces the file `path`.
-    pub(crate) fn write(&self, path: &Path) -> Result<(), KeyError> {
-        write_private(path, &self.to_bytes())
+    pub(crate) fn write(&self, files: &dyn KeyFiles, path: &Path) -> Result<(), KeyError> {
+        files.write_private(path, &self.to_bytes())
     }
-}
-
-/// Replaces the file `path` atomically and durably. Only the user of this process can read it.
-///
-/// # Errors
-/// When it cannot be written.
-pub fn write_private(path: &Path, content: &[u8]) -> Result<(), KeyError> {
-    let temp = path.with_extension("tmp");
-    let writing = || {
-        let mut file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&temp)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        std::fs::rename(&temp, path)?;
-        match path.parent() {
-            Some(dir) => File::open(dir)?.sync_all(),
-            None => Ok(()),
-        }
-    };
-    writing().map_err(|error| KeyError::Io { path: path.to_owned(), error })
 }

@@ -12,18 +12,18 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use openraft::vote::RaftLeaderId;
 use quorate_service::codec;
 
+use super::extent::Extent;
 use super::renewal::replace;
 use super::segments::{self, LOCK};
 use super::tail::{Tail, TornTail, check_mark, damaged};
-use super::wal::Extent;
 use super::{DIR, LogMark};
+use crate::fs::FileSystem;
 use crate::raft_types::{Deltas, Entry, LogId, Payload, Vote, log_id};
 
 /// The new log before it takes the place of the old one, and the old one afterwards. In the
@@ -33,8 +33,8 @@ const BESIDE: &str = "log-new";
 const SECTOR: usize = 512;
 
 /// Whether the log in `dir` is an old one.
-pub(super) fn is_needed(dir: &Path) -> io::Result<bool> {
-    Ok(!old_files(dir)?.is_empty())
+pub(super) fn is_needed(fs: &dyn FileSystem, dir: &Path) -> io::Result<bool> {
+    Ok(!old_files(fs, dir)?.is_empty())
 }
 
 /// Converts the log in the server's directory `dir` if it is an old one. The caller must have locked
@@ -43,35 +43,35 @@ pub(super) fn is_needed(dir: &Path) -> io::Result<bool> {
 /// # Errors
 /// `InvalidData` if the log is damaged, as for [`DeltaLog::open_after`](super::DeltaLog::open_after).
 /// The old log is then unchanged.
-pub(super) fn convert(dir: &Path, flushed: &LogMark) -> io::Result<Option<TornTail>> {
+pub(super) fn convert(fs: &dyn FileSystem, dir: &Path, flushed: &LogMark) -> io::Result<Option<TornTail>> {
     let log = dir.join(DIR);
     let mut torn = None;
-    if is_needed(&log)? {
-        let old = OldLog::read(&log)?;
-        check_mark(dir, &old.tail, flushed)?;
+    if is_needed(fs, &log)? {
+        let old = OldLog::read(fs, &log)?;
+        check_mark(fs, dir, &old.tail, flushed)?;
         old.check_complete()?;
         let OldLog { extent, entries, tail, .. } = old;
         // The log marks are positions, so the new log begins where the old one ends.
-        replace(dir, BESIDE, |new| {
-            segments::create(new, tail.reached.end, &extent, entries.into_values())?;
+        replace(fs, dir, BESIDE, |new| {
+            segments::create(fs, new, tail.reached.end, &extent, entries.into_values())?;
             // The lock applies to the file, so the new log is locked too.
-            fs::hard_link(log.join(LOCK), new.join(LOCK))
+            fs.hard_link(&log.join(LOCK), &new.join(LOCK))
         })?;
         tracing::info!(dir = %log.display(), "log converted to the current disk format");
         let bytes = tail.written - tail.reached.end;
         torn = (bytes > 0).then_some(TornTail { file: tail.file, bytes });
     }
-    match fs::remove_dir_all(dir.join(BESIDE)) {
+    match fs.remove_dir_all(&dir.join(BESIDE)) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
         _ => Ok(torn),
     }
 }
 
 /// The old log's files, by their positions.
-fn old_files(dir: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
+fn old_files(fs: &dyn FileSystem, dir: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
     let mut found = BTreeMap::new();
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
+    for name in fs.names(dir)? {
+        let path = dir.join(name?);
         let name = path.file_name().and_then(|name| name.to_str());
         let digits = name.and_then(|name| name.strip_prefix("r-")?.strip_suffix(".wal"));
         if let Some(position) = digits.and_then(|digits| digits.replace('_', "").parse().ok()) {
@@ -89,12 +89,12 @@ struct OldLog {
 }
 
 impl OldLog {
-    fn read(dir: &Path) -> io::Result<Self> {
+    fn read(fs: &dyn FileSystem, dir: &Path) -> io::Result<Self> {
         let tail = Tail::whole(dir.to_owned(), LogMark::default());
         let mut log = Self { extent: Extent::default(), entries: BTreeMap::new(), tail };
         let mut is_whole = true;
-        for (position, file) in old_files(dir)? {
-            let bytes = fs::read(&file)?;
+        for (position, file) in old_files(fs, dir)? {
+            let bytes = fs.read(&file)?;
             let first = log.tail.reached == LogMark::default();
             let joined = first || log.tail.reached.end == position;
             let (length, error) = match joined && is_whole {

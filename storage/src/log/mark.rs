@@ -14,15 +14,15 @@
 //! A slot contains a checksum of the rest (4 bytes), the length of the record (2 bytes), and the
 //! record: an increasing number and the [`LogMark`]. All integers are little-endian.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use quorate_service::codec;
+use rustix::fs::OFlags;
 
 use super::LogMark;
 use crate::files;
+use crate::fs::{File, FileSystem, Open};
 
 /// The name of the file, in the server's directory.
 pub(crate) const FILE: &str = "log-mark";
@@ -37,7 +37,7 @@ const MAX_RECORD: usize = 512 - HEADER;
 /// The open file. One writer at a time.
 #[derive(Debug)]
 pub(super) struct MarkFile {
-    file: File,
+    file: Box<dyn File>,
     /// The number of the last written mark. Its parity selects the slot.
     number: u64,
     record: Vec<u8>,
@@ -50,31 +50,29 @@ impl MarkFile {
     /// Reads the newest intact mark in `dir`, and its number. `None` if the file is missing or
     /// damaged, or if a crash interrupted its creation. `identity.json` distinguishes these cases
     /// ([`crate::identity::Stored`]).
-    pub(super) fn read(dir: &Path) -> io::Result<Option<(u64, LogMark)>> {
-        let file = match File::open(dir.join(FILE)) {
+    pub(super) fn read(fs: &dyn FileSystem, dir: &Path) -> io::Result<Option<(u64, LogMark)>> {
+        let file = match fs.open(&dir.join(FILE), Open::READ) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened?,
         };
-        let slots = (0..SLOTS).map(|slot| read_slot(&file, slot)).collect::<io::Result<Vec<_>>>()?;
+        let slots = (0..SLOTS).map(|slot| read_slot(&*file, slot)).collect::<io::Result<Vec<_>>>()?;
         Ok(slots.into_iter().flatten().max_by_key(|(number, _)| *number))
     }
 
     /// Opens or creates the file in `dir`, writes `mark` to both slots and syncs them. `number` is
     /// that of the newest mark so far.
-    pub(super) fn begin(dir: &Path, number: u64, mark: &LogMark) -> io::Result<Self> {
-        let path = dir.join(FILE);
-        let file =
-            File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path)?;
+    pub(super) fn begin(fs: &dyn FileSystem, dir: &Path, number: u64, mark: &LogMark) -> io::Result<Self> {
+        let file = fs.open(&dir.join(FILE), Open { flags: OFlags::RDWR | OFlags::CREATE, mode: 0o600 })?;
         // Allocates the blocks, so that later writes need no free space. A file that was cut keeps
         // its contents: they may have the only intact mark.
-        let length = file.metadata()?.len();
+        let length = file.size()?;
         file.write_all_at(&vec![0; (SLOTS * SLOT_BYTES).saturating_sub(length) as usize], length)?;
         let mut begun = Self { file, number, record: Vec::new(), failed: false };
         for _ in 0..SLOTS {
             begun.write(mark)?;
         }
         begun.file.sync_all()?;
-        files::sync_dir(dir)?;
+        files::sync_dir(fs, dir)?;
         Ok(begun)
     }
 
@@ -105,7 +103,7 @@ impl MarkFile {
 }
 
 /// Reads the number and the mark in a slot; `None` if they are damaged.
-fn read_slot(file: &File, slot: u64) -> io::Result<Option<(u64, LogMark)>> {
+fn read_slot(file: &dyn File, slot: u64) -> io::Result<Option<(u64, LogMark)>> {
     let mut bytes = [0; HEADER + MAX_RECORD];
     match file.read_exact_at(&mut bytes, slot * SLOT_BYTES) {
         Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
@@ -122,6 +120,7 @@ fn read_slot(file: &File, slot: u64) -> io::Result<Option<(u64, LogMark)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fs::Os;
     use crate::raft_types::log_id;
 
     fn mark(end: u64) -> LogMark {
@@ -129,14 +128,14 @@ mod tests {
     }
 
     fn found(dir: &Path) -> Option<LogMark> {
-        MarkFile::read(dir).unwrap().map(|(_, mark)| mark)
+        MarkFile::read(&Os, dir).unwrap().map(|(_, mark)| mark)
     }
 
     #[test]
     fn the_newest_intact_mark_is_found() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(found(dir.path()), None);
-        let mut file = MarkFile::begin(dir.path(), 0, &mark(10)).unwrap();
+        let mut file = MarkFile::begin(&Os, dir.path(), 0, &mark(10)).unwrap();
         for end in [20, 30, 40] {
             file.note(&mark(end));
             assert_eq!(found(dir.path()), Some(mark(end)));

@@ -10,13 +10,13 @@
 
 mod committed;
 mod conversion;
+mod extent;
 mod group_commit;
 mod mark;
 mod open;
 mod renewal;
 mod segments;
 mod tail;
-mod wal;
 
 #[cfg(test)]
 mod tests;
@@ -32,14 +32,14 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::group_commit::SyncCallback;
-use self::group_commit::{SyncProgress, failed};
+use self::extent::{Extent, payload_size};
+use self::group_commit::{SyncCallback, SyncProgress, failed};
 pub(crate) use self::mark::FILE as MARK_FILE;
 use self::mark::MarkFile;
 pub(crate) use self::renewal::{DAMAGED as DAMAGED_DIR, begin_after};
-use self::segments::WriterThread;
+use self::segments::{SegmentLog, Writer};
+pub(crate) use self::segments::{intact_batches, segment_number};
 pub use self::tail::{LostTail, TornTail};
-pub(crate) use self::wal::{Extent, Wal, payload_size};
 use crate::raft_types::{Entry, LogId, TypeConfig, Vote, term_of};
 
 /// Approximate maximum of payload bytes that one read returns. Messages to lagging peers are built
@@ -97,8 +97,8 @@ pub(crate) fn describe(id: Option<&LogId>) -> String {
 #[derive(Clone)]
 pub struct DeltaLog {
     inner: Arc<Inner>,
-    /// Declared last: the thread ends once the log is dropped.
-    _thread: Option<Arc<WriterThread>>,
+    /// Declared last: the writer ends once the log is dropped.
+    _writer: Arc<Writer>,
 }
 
 struct Inner {
@@ -111,7 +111,7 @@ struct Inner {
 }
 
 struct State {
-    log: Box<dyn Wal>,
+    log: SegmentLog,
     /// The end of the log in bytes, synced or not.
     end: u64,
     /// The number of writes so far. [`SyncProgress::durable`] is the number of those that are on
@@ -129,15 +129,15 @@ impl State {
 }
 
 impl DeltaLog {
-    /// Wraps the records of `log`, which ends at byte `end`. `thread` writes them, if a thread does.
-    fn from_parts(log: Box<dyn Wal>, end: u64, mark: MarkFile, thread: Option<WriterThread>) -> Self {
+    /// Wraps the records of `log`, which ends at byte `end`.
+    fn from_parts(log: SegmentLog, end: u64, mark: MarkFile, writer: Writer) -> Self {
         let inner = Arc::new(Inner {
             state: Mutex::new(State { log, end, written: 0, waiters: Vec::new() }),
             progress: SyncProgress::new(mark),
             applied: Mutex::default(),
             overwritten: OnceLock::new(),
         });
-        Self { inner, _thread: thread.map(Arc::new) }
+        Self { inner, _writer: Arc::new(writer) }
     }
 
     /// Waits until all earlier writes are on disk. Returns the end of the log as of the call.
@@ -221,7 +221,7 @@ impl DeltaLog {
     fn read_bounded(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut bytes = 0;
-        self.inner.lock().log.read(from, to, &mut |entry| {
+        self.inner.lock().log.read(from, to, |entry| {
             bytes += payload_size(&entry.payload);
             if bytes > max_bytes && !entries.is_empty() {
                 return ControlFlow::Break(());
@@ -373,7 +373,7 @@ impl RaftLogStorage<TypeConfig> for DeltaLog {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        self.write(Some(callback), |state| state.log.append(&mut entries.into_iter()).map(Some))
+        self.write(Some(callback), |state| state.log.append(entries).map(Some))
     }
 
     /// Fails if it would remove an entry that this server knows to be committed: see

@@ -2,13 +2,14 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use super::mark::MarkFile;
 use super::segments::{self, Lock};
-use super::tail::{Tail, TornTail, check_mark};
-use super::wal::{Extent, Wal};
+use super::tail::{TornTail, check_mark};
 use super::{DIR, DeltaLog, LogMark, LogOptions, conversion};
 use crate::files;
+use crate::fs::{FileSystem, Os};
 
 impl DeltaLog {
     /// Opens or creates the log of the server's directory `dir`: the files in `dir/log/`, and the
@@ -31,48 +32,45 @@ impl DeltaLog {
         options: &LogOptions,
         flushed: &LogMark,
     ) -> io::Result<(Self, Vec<TornTail>)> {
+        Self::open_on(Arc::new(Os), dir, options, flushed)
+    }
+
+    /// [`Self::open_after`] on the file system `fs`. A simulated one needs a tokio runtime.
+    pub(crate) fn open_on(
+        fs: Arc<dyn FileSystem>,
+        dir: &Path,
+        options: &LogOptions,
+        flushed: &LogMark,
+    ) -> io::Result<(Self, Vec<TornTail>)> {
         let files_dir = dir.join(DIR);
-        std::fs::create_dir_all(&files_dir)?;
-        let lock = files::when_unlocked(|| Lock::take(&files_dir))?;
-        let converted = conversion::convert(dir, flushed)?;
-        let found = segments::find(&files_dir, options, lock)?;
-        let number = check_mark(dir, found.tail(), flushed)?;
+        fs.create_dir_all(&files_dir)?;
+        let lock = files::when_unlocked(|| Lock::take(&*fs, &files_dir))?;
+        let converted = conversion::convert(&*fs, dir, flushed)?;
+        let found = segments::find(Arc::clone(&fs), &files_dir, options, lock)?;
+        let number = check_mark(&*fs, dir, found.tail(), flushed)?;
         let reached = found.tail().reached.clone();
         // Syncs the log. After a kill or a copy, it may only be in the page cache, but openraft
         // treats everything that it reads at start as durable, and acknowledges it.
-        let (log, thread, torn) = found.open()?;
-        let mark = MarkFile::begin(dir, number, &reached)?;
-        let log = Self::from_parts(Box::new(log), reached.end, mark, Some(thread));
+        let (log, writer, torn) = found.open()?;
+        let mark = MarkFile::begin(&*fs, dir, number, &reached)?;
+        let log = Self::from_parts(log, reached.end, mark, writer);
         Ok((log, converted.into_iter().chain(torn).collect()))
-    }
-
-    /// Opens a log whose records are in memory and end at byte `end`. The mark is in a file as
-    /// usual.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
-    pub(crate) fn over(dir: &Path, log: Box<dyn Wal>, end: u64, flushed: &LogMark) -> io::Result<Self> {
-        let Extent { last, vote, .. } = log.extent();
-        let tail = Tail::whole(dir.join(DIR), LogMark { last, vote, end });
-        let number = check_mark(dir, &tail, flushed)?;
-        let mark = MarkFile::begin(dir, number, &tail.reached)?;
-        Ok(Self::from_parts(log, end, mark, None))
     }
 
     /// Whether the server's directory `dir` has log files. An empty log directory does not count.
     ///
     /// # Errors
     /// I/O errors.
-    pub fn exists(dir: &Path) -> io::Result<bool> {
+    pub(crate) fn exists(fs: &dyn FileSystem, dir: &Path) -> io::Result<bool> {
         let dir = dir.join(DIR);
-        Ok(dir.try_exists()? && (segments::exist(&dir)? || conversion::is_needed(&dir)?))
+        Ok(fs.exists(&dir)? && (segments::exist(fs, &dir)? || conversion::is_needed(fs, &dir)?))
     }
 
     /// Whether the server's directory `dir` has a readable log mark.
     ///
     /// # Errors
     /// I/O errors.
-    pub(crate) fn has_mark(dir: &Path) -> io::Result<bool> {
-        Ok(MarkFile::read(dir)?.is_some())
+    pub(crate) fn has_mark(fs: &dyn FileSystem, dir: &Path) -> io::Result<bool> {
+        Ok(MarkFile::read(fs, dir)?.is_some())
     }
 }

@@ -4,17 +4,15 @@
 //! cluster cannot. If its tables contain every entry that the log lost, no data is lost, and the
 //! server continues with an empty log after the last flush.
 
-use std::fs;
 use std::io;
 use std::path::Path;
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-
 use super::DIR;
+use super::extent::Extent;
 use super::segments;
 use super::tail::LostTail;
-use super::wal::Extent;
 use crate::files;
+use crate::fs::FileSystem;
 use crate::raft_types::LogId;
 
 /// Where the damaged log is kept, in a server's directory.
@@ -28,27 +26,33 @@ pub(crate) const DAMAGED: &str = "log-damaged";
 ///
 /// # Errors
 /// I/O errors. The log is then unchanged.
-pub(crate) fn begin_after(dir: &Path, lost: &LostTail, applied: LogId) -> io::Result<()> {
+pub(crate) fn begin_after(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    lost: &LostTail,
+    applied: LogId,
+) -> io::Result<()> {
     let mut extent = Extent { vote: lost.wanted.vote, ..Extent::default() };
     extent.purge(applied);
-    replace(dir, DAMAGED, |new| segments::create(new, lost.wanted.end, &extent, std::iter::empty()))
+    replace(fs, dir, DAMAGED, |new| segments::create(fs, new, lost.wanted.end, &extent, std::iter::empty()))
 }
 
 /// Replaces the log in the server's directory `dir` with the one that `write` creates. The old files
 /// are then in the directory `aside`.
 pub(super) fn replace(
+    fs: &dyn FileSystem,
     dir: &Path,
     aside: &str,
     write: impl FnOnce(&Path) -> io::Result<()>,
 ) -> io::Result<()> {
     let (log, new) = (dir.join(DIR), dir.join(aside));
-    if new.try_exists()? {
-        fs::remove_dir_all(&new)?;
+    if fs.exists(&new)? {
+        fs.remove_dir_all(&new)?;
     }
-    fs::create_dir(&new)?;
+    fs.create_dir(&new)?;
     write(&new)?;
-    files::sync_dir(&new)?;
+    files::sync_dir(fs, &new)?;
     // The two directories swap their names in one step, so a crash leaves a whole log.
-    renameat_with(CWD, &new, CWD, &log, RenameFlags::EXCHANGE)?;
-    files::sync_dir(dir)
+    fs.exchange(&new, &log)?;
+    files::sync_dir(fs, dir)
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::LogMark;
 use super::mark::MarkFile;
+use crate::fs::FileSystem;
 use crate::raft_types::LogId;
 
 /// An incomplete write at the end of the log, which a crash interrupted. It is ignored and
@@ -111,8 +112,8 @@ impl fmt::Display for LostTail {
 }
 
 /// Checks that the log reaches the newest known mark. Returns the number of the mark in `dir`.
-pub(super) fn check_mark(dir: &Path, tail: &Tail, flushed: &LogMark) -> io::Result<u64> {
-    let (number, noted) = MarkFile::read(dir)?.unwrap_or_default();
+pub(super) fn check_mark(fs: &dyn FileSystem, dir: &Path, tail: &Tail, flushed: &LogMark) -> io::Result<u64> {
+    let (number, noted) = MarkFile::read(fs, dir)?.unwrap_or_default();
     check_end(tail, if noted.end > flushed.end { &noted } else { flushed })?;
     Ok(number)
 }

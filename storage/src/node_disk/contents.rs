@@ -4,9 +4,8 @@
 use std::io;
 use std::path::Path;
 
-use rustix::fs::{Access, access};
-
 use super::error::{DiskError, unreadable};
+use crate::fs::{FileSystem, Os};
 use crate::identity::Identity;
 use crate::log::MARK_FILE;
 use crate::{fence, files};
@@ -19,7 +18,15 @@ pub(super) const INCOMPLETE: &str = "incomplete";
 /// # Errors
 /// [`DiskError`].
 pub fn check_new(dir: &Path) -> Result<(), DiskError> {
-    if inhabited(dir)? { Err(occupied(dir)) } else { Ok(()) }
+    check_new_on(&Os, dir)
+}
+
+/// [`check_new`] on the file system `fs`.
+///
+/// # Errors
+/// [`DiskError`].
+pub fn check_new_on(fs: &dyn FileSystem, dir: &Path) -> Result<(), DiskError> {
+    if inhabited_on(fs, dir)? { Err(occupied(fs, dir)) } else { Ok(()) }
 }
 
 /// Whether `dir` belongs to a server, that is, has an identity or a fence. False if `dir` is
@@ -28,38 +35,46 @@ pub fn check_new(dir: &Path) -> Result<(), DiskError> {
 /// # Errors
 /// [`DiskError`] if the directory contains other files.
 pub fn inhabited(dir: &Path) -> Result<bool, DiskError> {
+    inhabited_on(&Os, dir)
+}
+
+/// [`inhabited`] on the file system `fs`.
+///
+/// # Errors
+/// As [`inhabited`].
+pub fn inhabited_on(fs: &dyn FileSystem, dir: &Path) -> Result<bool, DiskError> {
     let io = |error| DiskError::Io { path: dir.to_owned(), error };
-    if !dir.try_exists().map_err(io)? {
+    if !fs.exists(dir).map_err(io)? {
         // Fail before the server joins a cluster, not when it creates the directory.
-        let parent = dir.ancestors().skip(1).find(|parent| parent.exists());
-        return parent.map_or(Ok(()), check_access).map(|()| false);
+        let parent = dir.ancestors().skip(1).find(|parent| fs.metadata(parent).is_ok());
+        return parent.map_or(Ok(()), |parent| check_access(fs, parent)).map(|()| false);
     }
-    check_access(dir)?;
+    check_access(fs, dir)?;
     // Setting a replica aside moves the fence last, so a crash can leave a fence without an
     // identity.
     for file in [crate::identity::FILE, fence::FILE] {
-        if dir.join(file).try_exists().map_err(io)? {
+        if fs.exists(&dir.join(file)).map_err(io)? {
             return Ok(true);
         }
     }
-    sweep_incomplete(dir).map_err(io)?;
-    if is_empty(dir).map_err(io)? { Ok(false) } else { Err(occupied(dir)) }
+    sweep_incomplete(fs, dir).map_err(io)?;
+    if is_empty(fs, dir).map_err(io)? { Ok(false) } else { Err(occupied(fs, dir)) }
 }
 
 /// Removes the files of an interrupted creation. Without an identity, the server never joined a
 /// cluster.
-pub(super) fn sweep_incomplete(dir: &Path) -> io::Result<()> {
+pub(super) fn sweep_incomplete(fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
     let marker = dir.join(INCOMPLETE);
-    if !marker.try_exists()? || dir.join(crate::identity::FILE).try_exists()? {
+    if !fs.exists(&marker)? || fs.exists(&dir.join(crate::identity::FILE))? {
         return Ok(());
     }
     for name in ["log", "state-1"] {
-        ignore_absent(std::fs::remove_dir_all(dir.join(name)))?;
+        ignore_absent(fs.remove_dir_all(&dir.join(name)))?;
     }
     for name in ["state", "state.tmp", "identity.tmp", MARK_FILE, INCOMPLETE] {
-        ignore_absent(std::fs::remove_file(dir.join(name)))?;
+        ignore_absent(fs.remove_file(&dir.join(name)))?;
     }
-    files::sync_dir(dir)
+    files::sync_dir(fs, dir)
 }
 
 pub(super) fn ignore_absent(result: io::Result<()>) -> io::Result<()> {
@@ -70,18 +85,17 @@ pub(super) fn ignore_absent(result: io::Result<()>) -> io::Result<()> {
 }
 
 /// Checks that `dir` is a directory that this process can read and write.
-pub(super) fn check_access(dir: &Path) -> Result<(), DiskError> {
+pub(super) fn check_access(fs: &dyn FileSystem, dir: &Path) -> Result<(), DiskError> {
     let io = |error| DiskError::Io { path: dir.to_owned(), error };
-    if !dir.metadata().map_err(io)?.is_dir() {
+    if !fs.metadata(dir).map_err(io)?.is_dir {
         return Err(DiskError::NotADirectory(dir.to_owned()));
     }
-    let all = Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK;
-    access(dir, all).map_err(|e| io(e.into()))
+    fs.check_access(dir).map_err(io)
 }
 
 /// Explains why the non-empty `dir` cannot be used for a new server, or cannot be opened.
-pub(super) fn occupied(dir: &Path) -> DiskError {
-    match Identity::read(dir) {
+pub(super) fn occupied(fs: &dyn FileSystem, dir: &Path) -> DiskError {
+    match Identity::read_on(fs, dir) {
         Ok(Some(identity)) => {
             return DiskError::Inhabited {
                 dir: dir.to_owned(),
@@ -92,10 +106,8 @@ pub(super) fn occupied(dir: &Path) -> DiskError {
         Ok(None) => {}
         Err(error) => return unreadable(dir, error),
     }
-    let mut names: Vec<String> = match std::fs::read_dir(dir) {
-        Ok(entries) => {
-            entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
-        }
+    let mut names: Vec<String> = match fs.names(dir) {
+        Ok(names) => names.flatten().map(|name| name.to_string_lossy().into_owned()).collect(),
         Err(error) => return DiskError::Io { path: dir.to_owned(), error },
     };
     names.sort();
@@ -114,9 +126,9 @@ pub(super) fn occupied(dir: &Path) -> DiskError {
 
 /// Whether `dir` can be used for a new server. It may contain files that are not part of a replica,
 /// such as `lost+found` and replicas that were set aside.
-pub(super) fn is_empty(dir: &Path) -> io::Result<bool> {
-    for entry in std::fs::read_dir(dir)? {
-        if fence::is_of_replica(&entry?.file_name()) {
+pub(super) fn is_empty(fs: &dyn FileSystem, dir: &Path) -> io::Result<bool> {
+    for name in fs.names(dir)? {
+        if fence::is_of_replica(&name?) {
             return Ok(false);
         }
     }

@@ -2,9 +2,7 @@
 //! a complete directory or one that the next start empties.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{DirBuilder, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -13,6 +11,7 @@ use quorate_machine::delta::{Command, encode_entry};
 use super::contents::{INCOMPLETE, check_access, is_empty, occupied, sweep_incomplete};
 use super::error::{DiskError, io_at};
 use crate::files;
+use crate::fs::{FileSystem, Open};
 use crate::identity::Identity;
 use crate::log::{LogMark, LogOptions};
 use crate::medium::Medium;
@@ -43,7 +42,7 @@ pub async fn create(dir: &Path, identity: &Identity, founding: Option<Founding>)
     create_on(&Medium::default(), dir, identity, founding).await
 }
 
-/// [`create`], with the log and the tables on `medium`.
+/// [`create`], with all files on `medium`.
 ///
 /// # Errors
 /// As [`create`].
@@ -55,41 +54,43 @@ pub async fn create_on(
 ) -> Result<(), DiskError> {
     drop(begin(medium, dir)?);
     write_first_entries(medium, dir, identity, founding).await.map_err(io_at(&dir.join("log")))?;
-    complete(dir, identity)
+    complete(&*medium.fs, dir, identity)
 }
 
 /// Creates a directory with empty tables. Until [`complete`], the next start removes its files.
 pub(crate) fn begin(medium: &Medium, dir: &Path) -> Result<Box<dyn Store>, DiskError> {
-    if !dir.try_exists().map_err(io_at(dir))? {
-        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io_at(dir))?;
+    let fs = &*medium.fs;
+    if !fs.exists(dir).map_err(io_at(dir))? {
+        fs.create_dirs(dir, 0o700).map_err(io_at(dir))?;
     }
-    check_access(dir)?;
-    sweep_incomplete(dir).map_err(io_at(dir))?;
-    if !is_empty(dir).map_err(io_at(dir))? {
-        return Err(occupied(dir));
+    check_access(fs, dir)?;
+    sweep_incomplete(fs, dir).map_err(io_at(dir))?;
+    if !is_empty(fs, dir).map_err(io_at(dir))? {
+        return Err(occupied(fs, dir));
     }
-    files::make_private(dir).map_err(io_at(dir))?;
-    files::sync_parent(dir).map_err(io_at(dir))?;
+    // The files contain data of clients, such as chats.
+    fs.make_private(dir).map_err(io_at(dir))?;
+    files::sync_parent(fs, dir).map_err(io_at(dir))?;
     // Written in place: only its existence matters, and it must exist before any other file.
     let marker = dir.join(INCOMPLETE);
-    File::create(&marker).and_then(|file| file.sync_all()).map_err(io_at(&marker))?;
-    files::sync_dir(dir).map_err(io_at(dir))?;
+    fs.open(&marker, Open::REPLACE).and_then(|file| file.sync_all()).map_err(io_at(&marker))?;
+    files::sync_dir(fs, dir).map_err(io_at(dir))?;
 
     let state = dir.join("state-1");
     let store = medium.open_store(&state).map_err(io_at(&state))?;
     store.sync().map_err(io_at(&state))?;
-    files::point(&dir.join("state"), "state-1").map_err(io_at(&dir.join("state")))?;
+    files::point(fs, &dir.join("state"), "state-1").map_err(io_at(&dir.join("state")))?;
 
     Ok(store)
 }
 
 /// Makes the directory from [`begin`] that of a server.
-pub(crate) fn complete(dir: &Path, identity: &Identity) -> Result<(), DiskError> {
+pub(crate) fn complete(fs: &dyn FileSystem, dir: &Path, identity: &Identity) -> Result<(), DiskError> {
     let marker = dir.join(INCOMPLETE);
 
-    identity.write(dir).map_err(io_at(dir))?;
-    std::fs::remove_file(&marker).map_err(io_at(&marker))?;
-    files::sync_dir(dir).map_err(io_at(dir))
+    identity.write_on(fs, dir).map_err(io_at(dir))?;
+    fs.remove_file(&marker).map_err(io_at(&marker))?;
+    files::sync_dir(fs, dir).map_err(io_at(dir))
 }
 
 /// The membership of a cluster with one server.

@@ -8,7 +8,7 @@ use quorate_machine::{Reader, Registry};
 use super::contents::{INCOMPLETE, check_access, ignore_absent, occupied};
 use super::error::{DiskError, io_at, unreadable};
 use crate::fence::{self, Fence};
-use crate::files;
+use crate::fs::FileSystem;
 use crate::identity::{Identity, Stored};
 use crate::log::{DAMAGED_DIR, DeltaLog, LogOptions, LostTail, MARK_FILE, TornTail, begin_after};
 use crate::medium::Medium;
@@ -40,7 +40,7 @@ pub fn open(dir: &Path, registry: Registry, options: &LogOptions) -> Result<Node
     open_on(&Medium::default(), dir, registry, options)
 }
 
-/// [`open`], with the log and the tables on `medium`, on which they were created.
+/// [`open`], with all files on `medium`, on which they were created.
 ///
 /// # Errors
 /// As [`open`].
@@ -50,7 +50,9 @@ pub fn open_on(
     registry: Registry,
     options: &LogOptions,
 ) -> Result<NodeDisk, DiskError> {
-    let fenced = Fence::read(dir).map_err(|error| DiskError::Io { path: dir.join(fence::FILE), error })?;
+    let fs = &*medium.fs;
+    let fenced =
+        Fence::read_on(fs, dir).map_err(|error| DiskError::Io { path: dir.join(fence::FILE), error })?;
     if let Some(Fence { cause, only_copy, .. }) = fenced {
         let dir = dir.to_owned();
         return Err(match only_copy {
@@ -60,25 +62,25 @@ pub fn open_on(
         });
     }
     let Stored { identity, log_mark, .. } =
-        Stored::read(dir).map_err(|error| unreadable(dir, error))?.ok_or_else(|| occupied(dir))?;
+        Stored::read(fs, dir).map_err(|error| unreadable(dir, error))?.ok_or_else(|| occupied(fs, dir))?;
     // A start raises the format only to that of the first release, so that a downgrade stays possible.
     let format_version = identity.format_version.max(FIRST_RELEASED_FORMAT);
     let is_current = log_mark && identity.format_version == format_version;
     let identity = Identity { format_version, ..identity };
-    check_access(dir)?;
+    check_access(fs, dir)?;
     let state_dir = dir.join("state");
     if !medium.has_store(&state_dir).map_err(|error| DiskError::Io { path: state_dir.clone(), error })? {
         return Err(incomplete(dir, &identity, &StoredMembership::default(), "state/"));
     }
-    ignore_absent(std::fs::remove_file(dir.join(INCOMPLETE)))
+    ignore_absent(fs.remove_file(&dir.join(INCOMPLETE)))
         .map_err(|error| DiskError::Io { path: dir.join(INCOMPLETE), error })?;
     for part in ["log", "snapshots"] {
         let path = dir.join(part);
-        if path.metadata().is_ok_and(|metadata| !metadata.is_dir()) {
+        if fs.metadata(&path).is_ok_and(|metadata| !metadata.is_dir) {
             return Err(DiskError::NotADirectory(path));
         }
     }
-    if let Err(error) = files::make_private(dir) {
+    if let Err(error) = fs.make_private(dir) {
         tracing::warn!(dir = %dir.display(), %error, "data directory may be readable by other users");
     }
     // The tables come first: their last flush recorded how far the log must reach.
@@ -95,16 +97,16 @@ pub fn open_on(
     let membership = flushed.meta().membership.clone();
     let log_dir = dir.join("log");
     let io = |path: PathBuf| |error| DiskError::Io { path, error };
-    if !medium.has_log(dir).map_err(io(log_dir.clone()))? {
+    if !DeltaLog::exists(fs, dir).map_err(io(log_dir.clone()))? {
         return Err(incomplete(dir, &identity, &membership, "log/"));
     }
-    if log_mark && !DeltaLog::has_mark(dir).map_err(io(dir.join(MARK_FILE)))? {
+    if log_mark && !DeltaLog::has_mark(fs, dir).map_err(io(dir.join(MARK_FILE)))? {
         let missing = format!("readable {MARK_FILE}, which records where the log ended");
         return Err(incomplete(dir, &identity, &membership, &missing));
     }
     let open_log = || medium.open_log(dir, options, &flushed.meta().mark);
     let opened = match open_log() {
-        Err(error) if renew_log(&identity, flushed.meta(), dir, &error) => open_log(),
+        Err(error) if renew_log(fs, &identity, flushed.meta(), dir, &error) => open_log(),
         opened => opened,
     };
     let (log, torn) = opened.map_err(|error| match lost_tail(&error) {
@@ -116,7 +118,7 @@ pub fn open_on(
     })?;
     if !is_current {
         // An older version created the directory. The log has the current format now, and a mark.
-        identity.write(dir).map_err(io(dir.join(crate::identity::FILE)))?;
+        identity.write_on(fs, dir).map_err(io(dir.join(crate::identity::FILE)))?;
     }
     for tail in &torn {
         // After a power cut, the mark can be outdated or missing, so a loss cannot be ruled out.
@@ -171,13 +173,19 @@ fn lost_tail(error: &io::Error) -> Option<&LostTail> {
 
 /// Replaces a log that lost its end with a new one, if this server is the only voter and its tables
 /// contain everything that is lost. Returns whether it did.
-fn renew_log(identity: &Identity, flush: &FlushMeta, dir: &Path, error: &io::Error) -> bool {
+fn renew_log(
+    fs: &dyn FileSystem,
+    identity: &Identity,
+    flush: &FlushMeta,
+    dir: &Path,
+    error: &io::Error,
+) -> bool {
     let Some((lost, applied)) = lost_tail(error).zip(flush.applied) else { return false };
     let is_only_voter = flush.membership.membership().voter_ids().eq([identity.node_id]);
     if !is_only_voter || !lost.is_covered_by(Some(&applied)) {
         return false;
     }
-    match begin_after(dir, lost, applied) {
+    match begin_after(fs, dir, lost, applied) {
         Ok(()) => {
             tracing::error!(
                 cause = %lost,

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::fence::{self, Fence, HELD, INTERRUPTED, NODE, SET_ASIDE};
 use crate::files;
+use crate::fs::{FileSystem, Os};
 use crate::raft_types::NodeId;
 
 const FILE: &str = "predecessor.json";
@@ -40,7 +41,15 @@ impl OldCluster {
     /// # Errors
     /// If the file is damaged or cannot be read.
     pub fn read(dir: &Path) -> io::Result<Option<Self>> {
-        match quorate_text::read(dir.join(FILE), quorate_text::FILE_LIMIT) {
+        Self::read_on(&Os, dir)
+    }
+
+    /// [`Self::read`] on the file system `fs`.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn read_on(fs: &dyn FileSystem, dir: &Path) -> io::Result<Option<Self>> {
+        match fs.read_text(&dir.join(FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             text => Ok(Some(serde_json::from_str(&text?)?)),
         }
@@ -81,21 +90,21 @@ impl Exchange {
 
     /// Decides for the successor.
     pub fn commit(&self, old: &OldCluster) -> io::Result<()> {
-        files::write_atomically(&self.successor.join(FILE), &serde_json::to_vec_pretty(old)?)?;
+        files::write_atomically(&Os, &self.successor.join(FILE), &serde_json::to_vec_pretty(old)?)?;
         fs::create_dir_all(&self.leaving)?;
         let cause = Fence::read(&self.dir)?
             .map_or("a recovery has replaced its cluster".to_owned(), |fence| fence.cause);
         let kept =
             Fence { node_id: old.node_id, cause, peers: Vec::new(), only_copy: true, superseded: true };
         kept.write(&self.leaving)?;
-        files::sync_parent(&self.leaving)?;
+        files::sync_parent(&Os, &self.leaving)?;
         let fence = Fence { cause: INTERRUPTED.to_owned(), superseded: false, ..kept };
-        files::write_atomically(&self.dir.join(fence::FILE), &serde_json::to_vec_pretty(&fence)?)
+        files::write_atomically(&Os, &self.dir.join(fence::FILE), &serde_json::to_vec_pretty(&fence)?)
     }
 
     /// Moves the files. After a crash, call it again.
     pub fn finish(&self) -> io::Result<()> {
-        let _lock = files::lock(&self.dir)?;
+        let _lock = files::lock(&Os, &self.dir)?;
         while self.step()? {}
         Ok(())
     }
@@ -106,7 +115,7 @@ impl Exchange {
             if !move_one(&self.dir, &self.leaving)? {
                 let old = OldCluster::read(&self.successor)?.ok_or(io::ErrorKind::NotFound)?;
                 fs::rename(&self.leaving, old.kept_in(&self.dir))?;
-                files::sync_parent(&self.leaving)?;
+                files::sync_parent(&Os, &self.leaving)?;
             }
         } else if self.successor.try_exists()? {
             if !move_one(&self.successor, &self.dir)? {
@@ -114,7 +123,7 @@ impl Exchange {
             }
         } else {
             fs::remove_file(self.dir.join(fence::FILE))?;
-            return files::sync_dir(&self.dir).map(|()| false);
+            return files::sync_dir(&Os, &self.dir).map(|()| false);
         }
         Ok(true)
     }
@@ -126,8 +135,8 @@ fn move_one(from: &Path, to: &Path) -> io::Result<bool> {
         let name = entry?.file_name();
         if [SET_ASIDE, HELD, NODE, "lost+found", fence::FILE].iter().all(|stays| name != *stays) {
             fs::rename(from.join(&name), to.join(&name))?;
-            files::sync_dir(to)?;
-            return files::sync_dir(from).map(|()| true);
+            files::sync_dir(&Os, to)?;
+            return files::sync_dir(&Os, from).map(|()| true);
         }
     }
     Ok(false)

@@ -3,7 +3,7 @@
 //! sled and the log write to their files when they are opened. So this opens a temporary copy, with
 //! all checks of a normal start.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use crate::fence::Fence;
 use crate::files;
+use crate::fs::{File, FileSystem as _, Os};
 use crate::identity::{self, Identity};
 use crate::log::{self, LogOptions};
 use crate::node_disk::{self, DiskError, NodeDisk, io_at};
@@ -39,7 +40,7 @@ pub struct Inspection {
     pub checkpoints: Vec<Checkpoint>,
     state: State,
     _copy: TempDir,
-    _lock: File,
+    _lock: Box<dyn File>,
 }
 
 impl Inspection {
@@ -49,7 +50,7 @@ impl Inspection {
     /// # Errors
     /// [`DiskError::InUse`] if the server is running. Otherwise, why it could not start.
     pub async fn of(dir: &Path, registry: Registry) -> Result<Self, DiskError> {
-        let lock = files::lock(dir).map_err(|error| match error.kind() {
+        let lock = files::lock(&Os, dir).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => DiskError::InUse(dir.to_owned()),
             _ => io_at(dir)(error),
         })?;
@@ -106,16 +107,16 @@ impl Inspection {
 /// Copies the parts of a replica that exist.
 fn copy(dir: &Path) -> io::Result<TempDir> {
     let copy = tempfile::tempdir()?;
-    files::make_private(copy.path())?;
+    Os.make_private(copy.path())?;
     for part in [identity::FILE, log::DIR, log::MARK_FILE] {
         copy_tree(&dir.join(part), &copy.path().join(part))?;
     }
     if dir.join("state").try_exists()? {
-        let tables = link(dir)?;
+        let tables = link(&Os, dir)?;
         // Only the name: an absolute link would lead back to the original.
         let name = tables.file_name().unwrap_or_default().to_string_lossy();
         copy_tree(&dir.join(&tables), &copy.path().join(&*name))?;
-        files::point(&copy.path().join("state"), &name)?;
+        files::point(&Os, &copy.path().join("state"), &name)?;
     }
     Ok(copy)
 }
@@ -129,7 +130,7 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
         }
     } else if from.try_exists()? {
         // Not `fs::copy`, which would keep a file read-only.
-        io::copy(&mut File::open(from)?, &mut File::create(to)?)?;
+        io::copy(&mut fs::File::open(from)?, &mut fs::File::create(to)?)?;
     }
     Ok(())
 }

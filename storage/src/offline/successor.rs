@@ -9,6 +9,7 @@ use quorate_machine::{ApplyError, Machine, Registry, Succession};
 use quorate_service::Millis;
 use quorate_service::tables::Rows as _;
 
+use crate::fs::Os;
 use crate::identity::Identity;
 use crate::log::{DeltaLog, LogOptions};
 use crate::medium::Medium;
@@ -96,7 +97,7 @@ impl Successor {
         if rows.store().separates_values() {
             identity.format_version = NEWEST_FORMAT_VERSION;
         }
-        node_disk::complete(&dir, &identity)
+        node_disk::complete(&Os, &dir, &identity)
     }
 }
 

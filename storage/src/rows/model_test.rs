@@ -10,7 +10,7 @@ use quorate_service::tables::{Key as _, Scratch, Table, Tables, View};
 
 use super::*;
 use crate::medium::Medium;
-use crate::memory::MemDisk;
+use crate::simulated::SimDisk;
 use crate::store::{FlushMeta, Store};
 
 type Key = (String, u64);
@@ -234,7 +234,7 @@ proptest! {
 
     #[test]
     fn tables_behave_like_a_map_through_flushes_and_restarts(steps in steps()) {
-        for medium in [Medium::default(), Medium::simulated(MemDisk::default())] {
+        for medium in [Medium::default(), SimDisk::new(1).boot()] {
             let dir = tempfile::tempdir().unwrap();
             let mut run = Run::new(&medium, dir.path());
             for step in steps.clone() {

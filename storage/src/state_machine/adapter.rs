@@ -1,12 +1,14 @@
 //! Implements openraft's state machine and snapshot builder on [`State`].
 
 use std::io;
+use std::sync::Arc;
 
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 
 use super::{Built, State};
+use crate::fs::Open;
 use crate::raft_types::{LogId, Outcomes, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::store::FlushMeta;
 use crate::task::panic_to_error;
@@ -97,8 +99,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             SnapshotHandle::Flush(other) => {
                 let (file, _) = other.snapshot_file().await?;
                 let copy = self.state.incoming_file(0)?;
-                let to = copy.clone();
-                self.state.run(move || std::fs::copy(file, to)).await?;
+                let (to, fs) = (copy.clone(), Arc::clone(self.state.fs()));
+                let copying = move || {
+                    io::copy(&mut other.fs().open(&file, Open::READ)?, &mut fs.open(&to, Open::REPLACE)?)
+                };
+                self.state.run(copying).await?;
                 let built = self.state.build(copy).await?;
                 self.state.install(built).await.map(|_| ())
             }

@@ -4,13 +4,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::{Applied, Positions, Replica, State, damaged, to_the_end};
-use crate::files::{self, free_bytes};
+use crate::files;
+use crate::fs::FileSystem;
 use crate::identity::Identity;
 use crate::log::LogMark;
 use crate::raft_types::{Entry, LogId};
@@ -47,13 +48,14 @@ impl State {
         let store = self.store()?;
         let state = self.clone();
         self.run(move || {
-            std::fs::create_dir_all(&dir)?;
-            if path.try_exists()? {
+            let fs = &**state.fs();
+            fs.create_dir_all(&dir)?;
+            if fs.exists(&path)? {
                 return Ok((path, meta));
             }
-            remove_all_but(&dir, &path)?;
+            remove_all_but(fs, &dir, &path)?;
             state.check_room(snapshot::size(&*store)?)?;
-            snapshot::write(&path, &*store, &meta)?;
+            snapshot::write_on(fs, &path, &*store, &meta)?;
             Ok((path, meta))
         })
         .await
@@ -75,7 +77,7 @@ impl State {
     /// `StorageFull`, with the remedy, if it does not.
     pub fn check_room(&self, bytes: u64) -> io::Result<()> {
         let (dir, reserve) = (self.dir(), self.reserve());
-        let free = free_bytes(dir)?;
+        let free = self.fs().free_bytes(dir)?;
         if free >= reserve.saturating_add(bytes) {
             return Ok(());
         }
@@ -105,7 +107,7 @@ impl State {
     /// I/O errors.
     pub fn received_file(&self, prefix: &str, transfer: u64) -> io::Result<PathBuf> {
         let dir = self.snapshots_dir();
-        std::fs::create_dir_all(&dir)?;
+        self.fs().create_dir_all(&dir)?;
         Ok(dir.join(format!("{prefix}{transfer}.tmp")))
     }
 
@@ -124,7 +126,7 @@ impl State {
             state
                 .run(move || {
                     let built = building.build_now(&file);
-                    let _ = std::fs::remove_file(&file);
+                    let _ = building.fs().remove_file(&file);
                     built
                 })
                 .await
@@ -133,15 +135,20 @@ impl State {
     }
 
     fn build_now(&self, file: &Path) -> io::Result<Built> {
+        let fs = &**self.fs();
         // The tables need about as much space as the file: they are compressed, but stored in slots
         // with unused space.
-        self.check_room(file.metadata()?.len())?;
-        let dir = self.shared.dir.join(format!("state.new-{}", next_number(&self.shared.dir)?));
+        self.check_room(fs.metadata(file)?.len)?;
+        let dir = self.shared.dir.join(format!("state.new-{}", next_number(fs, &self.shared.dir)?));
         // From here on, dropping `built` removes the tables after an error. The snapshot has been
         // verified, so only the disk can still fail.
-        let verified = Verified::new(file)?;
-        let built =
-            Built { meta: Box::new(verified.meta.clone()), dir, separates_values: verified.separates_values };
+        let verified = Verified::new(fs, file)?;
+        let built = Built {
+            fs: Arc::clone(self.fs()),
+            meta: Box::new(verified.meta.clone()),
+            dir,
+            separates_values: verified.separates_values,
+        };
         let store = self.shared.medium.open_store(&built.dir)?;
         let filled = verified.load(&*store).and_then(|meta| store.flush(&mut std::iter::empty(), &meta));
         match filled {
@@ -239,7 +246,7 @@ impl State {
         // than the applied one. openraft refuses to start with it.
         let mark = self.shared.log.sync().await?;
         let dir = &self.shared.dir;
-        let old_dir = dir.join(std::fs::read_link(dir.join("state"))?);
+        let old_dir = dir.join(self.fs().read_link(&dir.join("state"))?);
         let state = self.clone();
         self.shared.switches.fetch_add(1, Ordering::SeqCst);
         let (store, meta) = self.run(move || state.switch(&built, mark)).await?;
@@ -262,11 +269,12 @@ impl State {
         self.shared.applied.send_replace(applied);
         self.shared.checkpoints.send_replace(checkpoints);
         self.shared.room.notify_waiters();
+        let fs = Arc::clone(self.fs());
         self.run(move || {
             old.rows().store().handle().close();
             drop(old);
             // Remove only this directory: another snapshot may have been built meanwhile.
-            std::fs::remove_dir_all(old_dir)
+            fs.remove_dir_all(&old_dir)
         })
         .await?;
         Ok(meta)
@@ -283,11 +291,11 @@ impl State {
     /// Points the link at the built tables. If the server crashes before the link is durable, the
     /// old state stays current.
     fn switch(&self, built: &Built, mark: LogMark) -> io::Result<(Box<dyn Store>, FlushMeta)> {
-        let dir = &self.shared.dir;
+        let (fs, dir) = (&**self.fs(), &self.shared.dir);
         let name =
             built.dir.file_name().unwrap_or_default().to_string_lossy().replace("state.new-", "state-");
         let new = dir.join(&name);
-        std::fs::rename(&built.dir, &new)?;
+        fs.rename(&built.dir, &new)?;
         let store = loop {
             match self.shared.medium.open_store(&new) {
                 // This process has locked the server's directory, so no other server has the
@@ -301,10 +309,10 @@ impl State {
         let meta = FlushMeta { mark, ..FlushMeta::clone(&built.meta) };
         store.flush(&mut std::iter::empty(), &meta)?;
         if built.separates_values {
-            Identity::raise_format(dir)?;
+            Identity::raise_format(fs, dir)?;
         }
-        files::sync_dir(dir)?;
-        files::point(&dir.join("state"), &name)?;
+        files::sync_dir(fs, dir)?;
+        files::point(fs, &dir.join("state"), &name)?;
         Ok((store, meta))
     }
 }
@@ -339,6 +347,7 @@ pub enum NotReplaced {
 
 /// The tables of a snapshot, ready to be installed. Dropping them without an install removes them.
 pub struct Built {
+    fs: Arc<dyn FileSystem>,
     dir: PathBuf,
     meta: Box<FlushMeta>,
     separates_values: bool,
@@ -354,14 +363,14 @@ impl Built {
 impl Drop for Built {
     fn drop(&mut self) {
         // After an install, the directory has another name. The next start removes any leftovers.
-        let _ = std::fs::remove_dir_all(&self.dir);
+        let _ = self.fs.remove_dir_all(&self.dir);
     }
 }
 
-fn next_number(dir: &Path) -> io::Result<u64> {
+fn next_number(fs: &dyn FileSystem, dir: &Path) -> io::Result<u64> {
     let mut last = 0;
-    for entry in std::fs::read_dir(dir)? {
-        let name = entry?.file_name();
+    for name in fs.names(dir)? {
+        let name = name?;
         let name = name.to_string_lossy();
         let number = name.strip_prefix("state-").or_else(|| name.strip_prefix("state.new-"));
         last = last.max(number.and_then(|n| n.parse().ok()).unwrap_or(0));
@@ -370,41 +379,41 @@ fn next_number(dir: &Path) -> io::Result<u64> {
 }
 
 /// Removes directories of tables that a crash left, except the current one.
-pub(super) fn remove_leftovers(dir: &Path) -> io::Result<()> {
-    let current = super::link(dir)?;
-    for entry in std::fs::read_dir(dir)? {
-        let entry = entry?;
-        let name = entry.file_name();
+pub(super) fn remove_leftovers(fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
+    let current = super::link(fs, dir)?;
+    for name in fs.names(dir)? {
+        let name = name?;
         let text = name.to_string_lossy();
         let ours = text.starts_with("state-") || text.starts_with("state.new-");
         if ours && name != current.as_os_str() {
-            std::fs::remove_dir_all(entry.path())?;
+            fs.remove_dir_all(&dir.join(&name))?;
         }
     }
     Ok(())
 }
 
-fn remove_all_but(dir: &Path, keep: &Path) -> io::Result<()> {
-    for entry in std::fs::read_dir(dir)? {
-        let path = entry?.path();
+fn remove_all_but(fs: &dyn FileSystem, dir: &Path, keep: &Path) -> io::Result<()> {
+    for name in fs.names(dir)? {
+        let path = dir.join(name?);
         let finished = path.extension().is_some_and(|extension| extension == "snapshot");
         if finished && path != keep {
-            std::fs::remove_file(path)?;
+            fs.remove_file(&path)?;
         }
     }
     Ok(())
 }
 
 /// Removes incomplete files that a crash left in `dir/snapshots`, to free disk space.
-pub(super) fn sweep_snapshots(dir: &Path) -> io::Result<()> {
-    let entries = match std::fs::read_dir(dir.join("snapshots")) {
+pub(super) fn sweep_snapshots(fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
+    let dir = dir.join("snapshots");
+    let names = match fs.names(&dir) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
+        names => names?,
     };
-    for entry in entries {
-        let path = entry?.path();
+    for name in names {
+        let path = dir.join(name?);
         if path.extension().is_some_and(|extension| extension == "tmp") {
-            std::fs::remove_file(path)?;
+            fs.remove_file(&path)?;
         }
     }
     Ok(())

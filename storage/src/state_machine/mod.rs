@@ -17,7 +17,6 @@ mod replica;
 #[cfg(test)]
 mod tests;
 
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -38,6 +37,7 @@ use self::positions::Positions;
 pub use self::positions::RevisionLocation;
 use self::replica::Replica;
 use crate::files;
+use crate::fs::{File, FileSystem, Part};
 use crate::identity::Identity;
 use crate::log::DeltaLog;
 use crate::medium::Medium;
@@ -97,12 +97,12 @@ pub struct Flushed {
     medium: Medium,
     store: Box<dyn Store>,
     meta: FlushMeta,
-    lock: File,
+    lock: Box<dyn File>,
 }
 
 /// The target of the symbolic link `state`.
-pub(crate) fn link(dir: &Path) -> io::Result<PathBuf> {
-    std::fs::read_link(dir.join("state")).map_err(|e| match e.kind() {
+pub(crate) fn link(fs: &dyn FileSystem, dir: &Path) -> io::Result<PathBuf> {
+    fs.read_link(&dir.join("state")).map_err(|e| match e.kind() {
         io::ErrorKind::InvalidInput => damaged(
             "state is not a link to state-N/: the directory was copied without its links. Copy it again \
              with cp -a",
@@ -118,14 +118,15 @@ impl Flushed {
     /// # Errors
     /// `InvalidData` if they are damaged; `WouldBlock` if another process has the directory open.
     pub fn open(medium: &Medium, dir: &Path) -> io::Result<Self> {
+        let fs = &*medium.fs;
         // Lock first: files that look like leftovers may belong to a running install.
-        let lock = files::lock(dir)?;
+        let lock = files::lock(fs, dir)?;
         // A killed process, or a copy, may have left files that are not on disk yet.
-        files::sync_files(dir)?;
-        install::remove_leftovers(dir)?;
-        install::sweep_snapshots(dir)?;
+        files::sync_files(fs, dir)?;
+        install::remove_leftovers(fs, dir)?;
+        install::sweep_snapshots(fs, dir)?;
         // Opened by its real name, because a later install points the link at another directory.
-        let store = medium.open_store(&dir.join(link(dir)?))?;
+        let store = medium.open_store(&dir.join(link(fs, dir)?))?;
         let meta = store.meta()?.unwrap_or_default();
         check_hash(&*store, &meta)?;
         Ok(Self { medium: medium.clone(), store, meta, lock })
@@ -146,7 +147,7 @@ pub struct State {
 struct Shared {
     dir: PathBuf,
     medium: Medium,
-    _lock: File,
+    _lock: Box<dyn File>,
     log: DeltaLog,
     registry: Registry,
     replica: Mutex<Replica>,
@@ -305,16 +306,22 @@ impl State {
         &self.shared.log
     }
 
+    /// The file system of the server's directory.
+    pub fn fs(&self) -> &Arc<dyn FileSystem> {
+        &self.shared.medium.fs
+    }
+
     /// Where blocking disk operations run.
     pub fn blocking(&self) -> Blocking {
         self.shared.medium.blocking
     }
 
-    /// Runs a blocking disk operation.
+    /// Runs a blocking operation that writes tables or snapshots.
     async fn run<R: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<R> + Send + 'static,
     ) -> io::Result<R> {
+        self.fs().wait(Part::Tables).await;
         self.blocking().run(work).await?
     }
 
@@ -540,9 +547,10 @@ impl State {
         // Safety: the log on disk must contain all entries that the flush covers.
         meta.mark = self.shared.log.sync().await?;
         let (dir, version) = (self.shared.dir.clone(), self.read(|reader| reader.versions().cluster)?);
+        let fs = Arc::clone(self.fs());
         let writing = move || {
             if version >= VERSION_3 && !store.separates_values() {
-                Identity::raise_format(&dir)?;
+                Identity::raise_format(&*fs, &dir)?;
                 store.separate_values()?;
             }
             store.flush(&mut frozen.changes(), &meta).map(|()| meta)

@@ -12,6 +12,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use crate::files;
+use crate::fs::Os;
 
 /// The file with the [`Position`], in the directory of the store.
 const FILE: &str = "position";
@@ -51,7 +52,7 @@ pub(super) fn record(dir: &Path) -> io::Result<()> {
         return Err(io::Error::other("the table store has no journal"));
     };
     let position = Position { log, bytes: file.metadata()?.len() };
-    files::write_atomically(&dir.join(FILE), &position.encode())
+    files::write_atomically(&Os, &dir.join(FILE), &position.encode())
 }
 
 /// Whether `dir` holds a store.
@@ -145,7 +146,7 @@ impl Journal {
         };
         let log = dir.join(DIR).join(format!("log_{:016x}", number + 1));
         File::create(&log)?.sync_all()?;
-        files::sync_parent(&log)
+        files::sync_parent(&Os, &log)
     }
 
     fn check(&self, position: Position) -> io::Result<()> {

@@ -1,5 +1,6 @@
 //! The store: the rows on disk, as the last flush wrote them. Only this folder uses sled.
 
+mod flat;
 mod journal;
 mod sled_store;
 mod space;
@@ -16,6 +17,7 @@ use std::path::{Path, PathBuf};
 use quorate_service::Millis;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::flat::FlatStore;
 pub use self::sled_store::{SledStore, catches_panics};
 use crate::log::LogMark;
 use crate::raft_types::{LogId, StoredMembership};

@@ -22,6 +22,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::space::Space;
 use crate::files;
+use crate::fs::Os;
 
 /// The name of the file, in the directory of the store.
 pub(super) const FILE: &str = "values";
@@ -91,7 +92,7 @@ impl ValueFile {
         let path = dir.join(FILE);
         let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
         file.sync_all()?;
-        files::sync_dir(dir)?;
+        files::sync_dir(&Os, dir)?;
         Ok(Self { path, file })
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::values::{Pointer, Survey, ValueFile, ValueWriter, is_large};
 use super::{Change, Db, META_ROW};
-use crate::files;
+use crate::fs::free_bytes;
 
 /// Number of changes that are written at once. sled reads and locks all pages of a batch before it
 /// writes any, and a read of such a page waits.
@@ -70,7 +70,7 @@ pub(super) fn begin(db: &Db, dir: &Path, file: &ValueFile) -> io::Result<ValueWr
     }
     let mut values = ValueWriter::new(file, survey)?;
     for (moved, key) in to_move.iter().enumerate() {
-        if files::free_bytes(dir)? < ROOM_TO_MOVE {
+        if free_bytes(dir)? < ROOM_TO_MOVE {
             tracing::warn!(
                 values = to_move.len() - moved,
                 dir = %dir.display(),

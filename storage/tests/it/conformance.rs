@@ -5,8 +5,8 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use quorate_machine::Registry;
 use quorate_storage::log::{DeltaLog, LogMark, LogOptions};
 use quorate_storage::medium::Medium;
-use quorate_storage::memory::MemDisk;
 use quorate_storage::raft_types::TypeConfig;
+use quorate_storage::simulated::SimDisk;
 use quorate_storage::state_machine::{Flushed, State, StateMachine};
 use tempfile::TempDir;
 
@@ -16,9 +16,9 @@ struct Builder(fn() -> Medium);
 impl StoreBuilder<TypeConfig, DeltaLog, StateMachine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, DeltaLog, StateMachine), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::create_dir(dir.path().join("state-1")).unwrap();
-        std::os::unix::fs::symlink("state-1", dir.path().join("state")).unwrap();
         let medium = self.0();
+        medium.fs.create_dir_all(&dir.path().join("state-1")).unwrap();
+        medium.fs.symlink("state-1".as_ref(), &dir.path().join("state")).unwrap();
         let (log, torn) = medium.open_log(dir.path(), &LogOptions::default(), &LogMark::default()).unwrap();
         assert!(torn.is_empty());
         let flushed = Flushed::open(&medium, dir.path()).unwrap();
@@ -44,6 +44,6 @@ fn openrafts_test_suite_passes_with_files() {
 }
 
 #[test]
-fn openrafts_test_suite_passes_in_memory() {
-    test_all(|| Medium::simulated(MemDisk::default()));
+fn openrafts_test_suite_passes_on_a_simulated_disk() {
+    test_all(|| SimDisk::new(1).boot());
 }

@@ -201,8 +201,8 @@ impl Fencing {
     }
 
     async fn write(&self, fence: Fence) -> Fence {
-        let (mark, dir) = (fence.clone(), self.dir.clone());
-        let written = self.state.blocking().run(move || mark.write(&dir)).await;
+        let (mark, fs, dir) = (fence.clone(), Arc::clone(self.state.fs()), self.dir.clone());
+        let written = self.state.blocking().run(move || mark.write_on(&*fs, &dir)).await;
         if let Err(error) = written.flatten() {
             tracing::error!(
                 %error, file = fence::FILE,

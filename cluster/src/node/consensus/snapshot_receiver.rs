@@ -8,6 +8,7 @@
 use std::io::{self, Seek as _, SeekFrom, Write as _};
 use std::path::Path;
 
+use quorate_storage::fs::{FileSystem, Open};
 use quorate_storage::state_machine::{Built, INCOMING, State};
 
 use crate::error::{Code, NodeError};
@@ -26,11 +27,11 @@ pub(crate) const SENT_STATE: &str = "sent-state-";
 
 /// Appends a piece to `file`. The first piece starts the file anew and deletes the files of earlier
 /// transfers; the last one syncs it.
-fn store(kind: &str, file: &Path, chunk: &SnapshotChunk) -> io::Result<()> {
-    let mut out = std::fs::OpenOptions::new().create(true).truncate(false).write(true).open(file)?;
+fn store(fs: &dyn FileSystem, kind: &str, file: &Path, chunk: &SnapshotChunk) -> io::Result<()> {
+    let mut out = fs.open(file, Open::CREATE)?;
     if chunk.offset == 0 {
         out.set_len(0)?;
-        remove_received(kind, file.parent(), Some(file))?;
+        remove_received(fs, kind, file.parent(), Some(file))?;
     }
     if out.seek(SeekFrom::End(0))? != chunk.offset {
         return Err(io::Error::other("a piece of the snapshot is missing"));
@@ -41,13 +42,18 @@ fn store(kind: &str, file: &Path, chunk: &SnapshotChunk) -> io::Result<()> {
 
 /// Deletes the files that interrupted or rejected transfers of one kind have left, because they
 /// would fill the disk. If one of the transfers is still in progress, it starts again.
-fn remove_received(kind: &str, dir: Option<&Path>, keep: Option<&Path>) -> io::Result<()> {
+fn remove_received(
+    fs: &dyn FileSystem,
+    kind: &str,
+    dir: Option<&Path>,
+    keep: Option<&Path>,
+) -> io::Result<()> {
     let Some(dir) = dir else { return Ok(()) };
-    for entry in std::fs::read_dir(dir)? {
-        let path = entry?.path();
+    for name in fs.names(dir)? {
+        let path = dir.join(name?);
         let received = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(kind));
         if received && Some(&*path) != keep {
-            std::fs::remove_file(path)?;
+            fs.remove_file(&path)?;
         }
     }
     Ok(())
@@ -80,7 +86,7 @@ pub(crate) async fn take_piece(
     let stored = state.blocking().run(move || {
         // The disk may have filled up since the offer.
         checked.check_room(chunk.bytes.len() as u64)?;
-        store(kind, &file, &chunk)
+        store(&**checked.fs(), kind, &file, &chunk)
     });
     stored.await.flatten().map_err(|e| refuse(state, kind, e))?;
     if !last {
@@ -94,7 +100,7 @@ pub(crate) async fn take_piece(
 fn refuse(state: &State, kind: &str, error: io::Error) -> NodeError {
     if error.kind() == io::ErrorKind::StorageFull {
         sometimes::NO_ROOM_FOR_SNAPSHOT.reach();
-        let removed = remove_received(kind, Some(&state.snapshots_dir()), None);
+        let removed = remove_received(&**state.fs(), kind, Some(&state.snapshots_dir()), None);
         tracing::warn!(%error, "snapshot rejected");
         if let Err(e) = removed
             && e.kind() != io::ErrorKind::NotFound
@@ -108,6 +114,7 @@ fn refuse(state: &State, kind: &str, error: io::Error) -> NodeError {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorate_storage::fs::Os;
     use quorate_storage::raft_types::Vote;
 
     use super::*;
@@ -125,16 +132,16 @@ mod tests {
         std::fs::write(&backup, "kept").unwrap();
         // A requested state uses its own kind of transfer.
         let state = dir.path().join("sent-state-1.tmp");
-        store(SENT_STATE, &state, &piece(b"half a state", false)).unwrap();
-        store(INCOMING, &interrupted, &piece(b"half", false)).unwrap();
-        store(INCOMING, &new, &piece(b"a piece", false)).unwrap();
+        store(&Os, SENT_STATE, &state, &piece(b"half a state", false)).unwrap();
+        store(&Os, INCOMING, &interrupted, &piece(b"half", false)).unwrap();
+        store(&Os, INCOMING, &new, &piece(b"a piece", false)).unwrap();
         assert!(!interrupted.exists() && backup.exists() && state.exists());
-        store(SENT_STATE, &state, &piece(b"half a state", false)).unwrap();
+        store(&Os, SENT_STATE, &state, &piece(b"half a state", false)).unwrap();
         assert!(new.exists(), "a requested state does not delete the files of Raft snapshots");
         // A restarted primary may use the same transfer number again: the file then starts anew.
-        store(INCOMING, &new, &piece(b"another", true)).unwrap();
+        store(&Os, INCOMING, &new, &piece(b"another", true)).unwrap();
         assert_eq!(std::fs::read(&new).unwrap(), b"another");
-        remove_received(INCOMING, Some(dir.path()), None).unwrap();
+        remove_received(&Os, INCOMING, Some(dir.path()), None).unwrap();
         assert!(!new.exists() && backup.exists() && state.exists());
     }
 }

@@ -17,6 +17,7 @@ use quorate_tls::{JoinToken, Joining, KeyError, Keyring, Secrets, joining_config
 use tokio::time::Instant;
 
 use crate::error::{Code, NodeError};
+use crate::key_files::KeysOn;
 use crate::message::{JoinReply, JoinRequest, JoinWithToken, Reply, Request};
 use crate::node::options::NodeOptions;
 use crate::node::security::keys;
@@ -121,7 +122,7 @@ impl Proof {
     /// authority, and the keys are refused if their replica was removed.
     async fn all<L>(options: &NodeOptions<L>) -> Result<Vec<Self>, KeyError> {
         let NodeOptions { dir, info, clock, medium, token, .. } = options;
-        let mut proofs = Vec::from_iter(keys::open(dir, info, clock, medium.blocking).await?.map(Self::Keys));
+        let mut proofs = Vec::from_iter(keys::open(dir, info, clock, medium).await?.map(Self::Keys));
         if let Some(token) = token {
             proofs.push(Self::Token(token.clone(), Box::new(Joining::new()?)));
         }
@@ -244,7 +245,7 @@ pub(crate) async fn create<L>(options: &NodeOptions<L>, admission: Admission) ->
     let Admission { reply, secrets } = admission;
     if let Some(secrets) = secrets {
         // The keys come first. If the server stops now, it can join again without another token.
-        secrets.store(&options.dir)?;
+        secrets.store_in(&KeysOn(Arc::clone(&options.medium.fs)), &options.dir)?;
     }
     let mut seeds = reply.peers;
     seeds.extend(options.join.iter().cloned());

@@ -66,13 +66,13 @@ pub(crate) async fn open<L>(options: &mut NodeOptions<L>) -> Result<NodeDisk, St
         let path = path.join(fence::FILE);
         move |error| DiskError::Io { path, error }
     };
-    let dir = options.dir.clone();
-    match Fence::read(&dir).map_err(io(&dir))? {
+    let (fs, dir) = (options.medium.fs.clone(), options.dir.clone());
+    match Fence::read_on(&*fs, &dir).map_err(io(&dir))? {
         Some(fence) if options.rejoin && !fence.only_copy => rejoin(options, &fence).await?,
-        None if !node_disk::inhabited(&dir)? => {
+        None if !node_disk::inhabited_on(&*fs, &dir)? => {
             // A crash may have interrupted an earlier rejoin after the old replica was moved aside.
             if options.rejoin
-                && let Some(fence) = Fence::of_set_aside(&dir).map_err(io(&dir))?
+                && let Some(fence) = Fence::of_set_aside(&*fs, &dir).map_err(io(&dir))?
             {
                 also_join(options, &fence.peers);
             }
@@ -103,8 +103,8 @@ async fn rejoin<L>(options: &mut NodeOptions<L>, fence: &Fence) -> Result<(), St
     }
     let admitted = join::admission(options).await?;
     let io = |error| DiskError::Io { path: options.dir.join(fence::FILE), error };
-    fence.write(&options.dir).map_err(io)?;
-    let kept = fence.set_aside(&options.dir).map_err(io)?;
+    fence.write_on(&*options.medium.fs, &options.dir).map_err(io)?;
+    let kept = fence.set_aside(&*options.medium.fs, &options.dir).map_err(io)?;
     tracing::warn!(
         cause = %fence.cause, kept = %kept.display(),
         "old replica moved aside, joining as a new one"

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_storage::medium::Medium;
 use quorate_storage::offline::OldCluster;
-use quorate_storage::task::Blocking;
 use quorate_tls::KeyError;
 
 use super::join::parse_cluster_id;
@@ -39,16 +39,16 @@ pub(crate) struct Predecessor {
     dial: Arc<dyn Dial>,
     handshakes: Handshakes,
     clock: Arc<dyn Clock>,
-    blocking: Blocking,
+    medium: Medium,
 }
 
 impl Predecessor {
     /// Returns `None` unless this server is the survivor of a recent recovery.
     pub(crate) fn find<L>(options: &NodeOptions<L>) -> Option<Self> {
         let NodeOptions { dir, dial, handshakes, clock, medium, .. } = options;
-        let old = OldCluster::read(dir).inspect_err(|error| warn(dir, error)).ok()??;
+        let old = OldCluster::read_on(&*medium.fs, dir).inspect_err(|error| warn(dir, error)).ok()??;
         let (dial, handshakes, clock) = (dial.clone(), handshakes.clone(), clock.clone());
-        Some(Self { kept: old.kept_in(dir), old, dial, handshakes, clock, blocking: medium.blocking })
+        Some(Self { kept: old.kept_in(dir), old, dial, handshakes, clock, medium: medium.clone() })
             .filter(Self::is_recent)
     }
 
@@ -58,7 +58,7 @@ impl Predecessor {
 
     async fn lanes(&self, core: &Core) -> Result<Vec<Lane>, KeyError> {
         let mut dial = self.dial.clone();
-        if let Some(keyring) = keys::open(&self.kept, &core.info, &self.clock, self.blocking).await? {
+        if let Some(keyring) = keys::open(&self.kept, &core.info, &self.clock, &self.medium).await? {
             dial = Arc::new(TlsDial::new(dial, keyring, self.handshakes.clone()));
         }
         let (cluster, from) = (parse_cluster_id(&self.old.cluster_id).unwrap_or_default(), self.old.node_id);

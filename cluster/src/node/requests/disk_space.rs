@@ -3,15 +3,16 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_storage::node_disk::free_bytes;
+use quorate_storage::fs::FileSystem;
 use quorate_storage::raft_types::NodeId;
 
 use crate::error::{Code, NodeError};
 
 /// The free disk space here, and whether it is low on the other servers.
 pub(crate) struct DiskSpace {
+    fs: Arc<dyn FileSystem>,
     dir: PathBuf,
     /// Minimum free space in bytes.
     reserve: u64,
@@ -23,8 +24,9 @@ pub(crate) struct DiskSpace {
 }
 
 impl DiskSpace {
-    pub(crate) fn new(dir: PathBuf, reserve: u64) -> Self {
+    pub(crate) fn new(fs: Arc<dyn FileSystem>, dir: PathBuf, reserve: u64) -> Self {
         let space = Self {
+            fs,
             dir,
             reserve,
             free: AtomicU64::new(u64::MAX),
@@ -37,7 +39,7 @@ impl DiskSpace {
 
     /// Checks the free space, and logs when it falls below the reserve or recovers.
     pub(crate) fn look(&self) {
-        match free_bytes(&self.dir) {
+        match self.fs.free_bytes(&self.dir) {
             Ok(free) => {
                 self.free.store(free, Ordering::Relaxed);
                 let low = free < self.reserve;
@@ -105,12 +107,14 @@ impl DiskSpace {
 
 #[cfg(test)]
 mod tests {
+    use quorate_storage::fs::Os;
+
     use super::*;
 
     #[test]
     fn the_state_of_other_disks_is_forgotten_when_this_disk_has_space_again() {
         let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-        let mut disk = DiskSpace::new(dir, u64::MAX);
+        let mut disk = DiskSpace::new(Arc::new(Os), dir, u64::MAX);
         assert!(disk.is_low());
         disk.note_peers(HashMap::from([(2, true)]));
         disk.look();

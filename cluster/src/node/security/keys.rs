@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use quorate_storage::fence::AUTHORITY;
 use quorate_storage::identity::Identity;
+use quorate_storage::medium::Medium;
 use quorate_storage::raft_types::NodeInfo;
 use quorate_storage::task::Blocking;
 use quorate_tls::rustls::pki_types::UnixTime;
 use quorate_tls::rustls::time_provider::TimeProvider;
-use quorate_tls::{KeyError, Keyring, Role, Subject, write_private};
+use quorate_tls::{KeyError, Keyring, Role, Subject};
 
 use crate::clock::Clock;
+use crate::key_files::KeysOn;
 use crate::node::shared::core::Core;
 
 /// Interval at which a server checks whether its certificate is due for renewal. It is short,
@@ -49,10 +51,11 @@ pub(crate) async fn open(
     dir: &Path,
     info: &NodeInfo,
     clock: &Arc<dyn Clock>,
-    blocking: Blocking,
+    medium: &Medium,
 ) -> Result<Option<Keyring>, KeyError> {
-    let Some(keyring) = Keyring::open_with_clock(dir, time_of(clock))? else { return Ok(None) };
-    renew(&keyring, info, blocking).await;
+    let files = Arc::new(KeysOn(Arc::clone(&medium.fs)));
+    let Some(keyring) = Keyring::open_in(files, dir, time_of(clock))? else { return Ok(None) };
+    renew(&keyring, info, medium.blocking).await;
     Ok(Some(keyring))
 }
 
@@ -63,9 +66,9 @@ pub(crate) async fn open(
 /// When the file cannot be written.
 pub fn write_authority(keyring: &Keyring) -> Result<(), KeyError> {
     let (path, pem) = (keyring.path().with_file_name(AUTHORITY), keyring.authority_pem());
-    match std::fs::read(&path) {
+    match keyring.files().read(&path) {
         Ok(current) if current == pem.as_bytes() => Ok(()),
-        _ => write_private(&path, pem.as_bytes()),
+        _ => keyring.files().write_private(&path, pem.as_bytes()),
     }
 }
 

@@ -5,6 +5,7 @@ mod membership;
 mod proposer;
 mod reader;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,24 +16,21 @@ use quorate_service::codec;
 use quorate_storage::FORMAT_VERSION;
 use quorate_storage::identity::Identity;
 use quorate_storage::log::LogOptions;
-use quorate_storage::medium::Medium;
-use quorate_storage::memory::MemDisk;
 use quorate_storage::node_disk::{self, Founding};
 use quorate_storage::raft_types::NodeInfo;
-use tempfile::TempDir;
+use quorate_storage::simulated::SimDisk;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 use super::{LOG_KEEP, Node, NodeOptions, Timing};
 use crate::clock::SystemClock;
-use crate::founding::secure;
+use crate::founding::secure_on;
 use crate::transport::TcpDial;
 use crate::transport::tls::Handshakes;
 
 /// The only server of a cluster, S1.
 struct Single {
     node: Node,
-    _dir: TempDir,
 }
 
 impl Single {
@@ -52,7 +50,6 @@ impl Single {
     }
 
     async fn start_with(disk_reserve: u64, secured: bool) -> Self {
-        let dir = tempfile::tempdir().unwrap();
         let peer_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let info = info("S1", &peer_listener.local_addr().unwrap().to_string());
         let identity = Identity {
@@ -63,10 +60,10 @@ impl Single {
             seeds: Vec::new(),
             services: Vec::new(),
         };
-        let path = dir.path().join("S1");
-        let medium = Medium::simulated(MemDisk::default());
+        let path = PathBuf::from("/data");
+        let medium = SimDisk::new(1).boot();
         let commands = match secured {
-            true => secure(&path, &identity, &info, &SystemClock).unwrap(),
+            true => secure_on(&medium.fs, &path, &identity, &info, &SystemClock).unwrap(),
             false => Vec::new(),
         };
         let founding = Founding { info: info.clone(), commands };
@@ -94,7 +91,7 @@ impl Single {
             assert!(Instant::now() < deadline, "the server is not ready: {error}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        Self { node, _dir: dir }
+        Self { node }
     }
 
     async fn end(self) {

@@ -24,7 +24,7 @@ use openraft::EntryPayload;
 use quorate_service::codec;
 use serde::{Deserialize, Serialize};
 
-use crate::log::wal::Extent;
+use crate::log::extent::Extent;
 use crate::raft_types::{Deltas, Entry, Payload, log_id, term_of};
 
 /// The unit of writes. Disks write at least this much without touching other data, and accept it as

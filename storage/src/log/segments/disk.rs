@@ -4,15 +4,16 @@
 //! before. So a write only replaces bytes, and its sync does not also have to write metadata, such
 //! as the length of the file.
 
-use std::fs::File;
+use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rustix::fs::OFlags;
 
 use super::batch::{BLOCK, padded};
 use crate::files;
+use crate::fs::{File, FileSystem, Open};
 
 const SUFFIX: &str = ".wal";
 /// Maximum size of one write to a file, in bytes.
@@ -23,13 +24,16 @@ pub(super) fn name(number: u64) -> String {
     format!("{number:020}{SUFFIX}")
 }
 
+/// The number of the file with this name; `None` if it is not a file of the log.
+pub(crate) fn segment_number(name: &OsStr) -> Option<u64> {
+    name.to_str()?.strip_suffix(SUFFIX)?.parse().ok()
+}
+
 /// The numbers of the files in `dir`, sorted.
-pub(super) fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
+pub(super) fn numbers(fs: &dyn FileSystem, dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
-    for entry in std::fs::read_dir(dir)? {
-        let name = entry?.file_name();
-        let number = name.to_str().and_then(|name| name.strip_suffix(SUFFIX)?.parse::<u64>().ok());
-        numbers.extend(number);
+    for name in fs.names(dir)? {
+        numbers.extend(segment_number(&name?));
     }
     numbers.sort_unstable();
     Ok(numbers)
@@ -37,9 +41,9 @@ pub(super) fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
 
 /// Syncs the file `number`, whose batches end at byte `used`. If the file was cut before that,
 /// restores the zeros at its end.
-pub(super) fn settle(dir: &Path, number: u64, used: u64) -> io::Result<()> {
-    let file = File::options().write(true).open(dir.join(name(number)))?;
-    if file.metadata()?.len() < used {
+pub(super) fn settle(fs: &dyn FileSystem, dir: &Path, number: u64, used: u64) -> io::Result<()> {
+    let file = fs.open(&dir.join(name(number)), Open::WRITE)?;
+    if file.size()? < used {
         file.set_len(used)?;
     }
     file.sync_all()
@@ -47,14 +51,15 @@ pub(super) fn settle(dir: &Path, number: u64, used: u64) -> io::Result<()> {
 
 /// Erases the header of the incomplete batch at `offset` in the file `number`. Otherwise the batch
 /// could be complete again at the next start, if it lacks only zeros and the file is extended.
-pub(super) fn erase_header(dir: &Path, number: u64, offset: u64) -> io::Result<()> {
-    SegmentFile::open(dir.join(name(number)), OFlags::DSYNC)?.write(&[0], offset, &mut Buffer::default())
+pub(super) fn erase_header(fs: &Arc<dyn FileSystem>, dir: &Path, number: u64, offset: u64) -> io::Result<()> {
+    SegmentFile::open(fs, dir.join(name(number)), OFlags::DSYNC)?.write(&[0], offset, &mut Buffer::default())
 }
 
 /// Opens the file `number` for writes. Creates it if necessary, and fills it with zeros up to
 /// `size`. If the file does not exist, it can replace the file `old`, which is no longer needed.
 /// Everything is on disk afterwards. Calls `pause` between the writes.
 pub(super) fn prepare(
+    fs: &Arc<dyn FileSystem>,
     dir: &Path,
     number: u64,
     size: u64,
@@ -63,21 +68,22 @@ pub(super) fn prepare(
 ) -> io::Result<SegmentFile> {
     let path = dir.join(name(number));
     if let Some(old) = old {
-        std::fs::rename(dir.join(name(old)), &path)?;
+        fs.rename(&dir.join(name(old)), &path)?;
     }
     // Without DSYNC, so that the zeros need one sync in all.
-    let mut segment = SegmentFile::open(path.clone(), OFlags::empty())?;
+    let mut segment = SegmentFile::open(fs, path.clone(), OFlags::empty())?;
     segment.extend(size, pause)?;
     segment.file.sync_all()?;
-    files::sync_dir(dir)?;
-    SegmentFile::open(path, OFlags::DSYNC)
+    files::sync_dir(&**fs, dir)?;
+    SegmentFile::open(fs, path, OFlags::DSYNC)
 }
 
 /// A file that is open for writes.
 #[derive(Debug)]
 pub(super) struct SegmentFile {
+    fs: Arc<dyn FileSystem>,
     path: PathBuf,
-    file: File,
+    file: Box<dyn File>,
     /// Writes bypass the page cache. This halves the slowest syncs when several servers share a
     /// disk. Not all file systems support it.
     direct: bool,
@@ -85,11 +91,12 @@ pub(super) struct SegmentFile {
 }
 
 impl SegmentFile {
-    fn open(path: PathBuf, flags: OFlags) -> io::Result<Self> {
-        match open(&path, flags | OFlags::DIRECT) {
-            Ok(file) => Ok(Self { path, file, direct: true, flags }),
+    fn open(fs: &Arc<dyn FileSystem>, path: PathBuf, flags: OFlags) -> io::Result<Self> {
+        let fs = Arc::clone(fs);
+        match open(&*fs, &path, flags | OFlags::DIRECT) {
+            Ok(file) => Ok(Self { fs, path, file, direct: true, flags }),
             Err(e) if e.kind() == ErrorKind::InvalidInput => {
-                Ok(Self { file: open(&path, flags)?, path, direct: false, flags })
+                Ok(Self { file: open(&*fs, &path, flags)?, fs, path, direct: false, flags })
             }
             Err(e) => Err(e),
         }
@@ -99,7 +106,7 @@ impl SegmentFile {
     /// and grows with the writes.
     fn extend(&mut self, size: u64, pause: impl Fn()) -> io::Result<()> {
         // An incomplete last block can contain the end of a batch.
-        let length = padded(self.file.metadata()?.len());
+        let length = padded(self.file.size()?);
         match self.fill(length, size, pause) {
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                 tracing::warn!(%error, file = %self.path.display(), "no room to prepare a file for the log");
@@ -135,7 +142,7 @@ impl SegmentFile {
         match self.file.write_all_at(bytes, offset) {
             // Some file systems open the file for direct writes, but then reject them.
             Err(e) if self.direct && e.kind() == ErrorKind::InvalidInput => {
-                self.file = open(&self.path, self.flags)?;
+                self.file = open(&*self.fs, &self.path, self.flags)?;
                 self.direct = false;
                 self.file.write_all_at(bytes, offset)
             }
@@ -144,14 +151,8 @@ impl SegmentFile {
     }
 }
 
-fn open(path: &Path, flags: OFlags) -> io::Result<File> {
-    File::options()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .custom_flags(flags.bits() as i32)
-        .open(path)
+fn open(fs: &dyn FileSystem, path: &Path, flags: OFlags) -> io::Result<Box<dyn File>> {
+    fs.open(path, Open::CREATE.with(flags).private())
 }
 
 /// A copy of the bytes to write, aligned as direct writes need it.

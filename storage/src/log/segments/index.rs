@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::batch::Span;
-use crate::log::wal::{Extent, payload_size};
+use crate::log::extent::{Extent, payload_size};
 use crate::raft_types::{Entry, LogId, Payload, log_id, term_of};
 
 /// Maximum number of payloads in memory.

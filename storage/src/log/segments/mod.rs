@@ -18,23 +18,29 @@ mod writer;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::fs::File;
 use std::io;
 use std::ops::ControlFlow;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use openraft::AsyncRuntime as _;
+use rand::RngExt as _;
 
 use self::batch::{HEADER, Header, padded, push_entry, read_entry};
+pub(crate) use self::disk::segment_number;
 use self::index::{Index, Location};
 use self::recovery::Recovered;
-pub(super) use self::writer::WriterThread;
+pub(crate) use self::recovery::intact_batches;
+pub(super) use self::writer::Writer;
 use self::writer::{Job, Jobs, Position};
 use super::LogOptions;
+use super::extent::Extent;
 use super::group_commit::SyncCallback;
 use super::tail::{Tail, TornTail, damaged};
-use super::wal::{Extent, Wal};
 use crate::files;
+use crate::fs::{File, FileSystem, Open};
 use crate::raft_types::{Entry, LogId, Vote};
+use crate::runtime::Runtime;
 
 /// The size of the first file, in bytes. Each further one is twice as large, up to
 /// [`LogOptions::chunk_bytes`].
@@ -50,26 +56,27 @@ const STEP: u64 = 1;
 /// The lock of the log's directory. It ends when the file is closed. The local fault detector looks
 /// for it, to find the process that uses the directory.
 pub(super) struct Lock {
-    _file: File,
+    _file: Box<dyn File>,
 }
 
 impl Lock {
     /// # Errors
     /// `WouldBlock` if another process, or another log in this one, has the lock.
-    pub(super) fn take(dir: &Path) -> io::Result<Self> {
-        let file = File::options().write(true).create(true).truncate(false).open(dir.join(LOCK))?;
+    pub(super) fn take(fs: &dyn FileSystem, dir: &Path) -> io::Result<Self> {
+        let file = fs.open(&dir.join(LOCK), Open::CREATE)?;
         file.try_lock()?;
         Ok(Self { _file: file })
     }
 }
 
 /// Whether `dir` has log files.
-pub(super) fn exist(dir: &Path) -> io::Result<bool> {
-    Ok(!disk::numbers(dir)?.is_empty())
+pub(super) fn exist(fs: &dyn FileSystem, dir: &Path) -> io::Result<bool> {
+    Ok(!disk::numbers(fs, dir)?.is_empty())
 }
 
 /// Log files that have been read, but not changed.
 pub(super) struct Found {
+    fs: Arc<dyn FileSystem>,
     dir: PathBuf,
     lock: Lock,
     numbers: Vec<u64>,
@@ -81,25 +88,31 @@ pub(super) struct Found {
 ///
 /// # Errors
 /// `InvalidData` if the files are damaged.
-pub(super) fn find(dir: &Path, options: &LogOptions, lock: Lock) -> io::Result<Found> {
+pub(super) fn find(
+    fs: Arc<dyn FileSystem>,
+    dir: &Path,
+    options: &LogOptions,
+    lock: Lock,
+) -> io::Result<Found> {
     let max_size = padded(options.chunk_bytes.min(1 << 30) as u64);
-    if !exist(dir)? {
-        create(dir, 0, &Extent::default(), std::iter::empty())?;
+    if !exist(&*fs, dir)? {
+        create(&*fs, dir, 0, &Extent::default(), std::iter::empty())?;
     }
-    let numbers = disk::numbers(dir)?;
-    let recovered = recovery::recover(dir, &numbers, options.cache_bytes)?;
-    Ok(Found { dir: dir.to_owned(), lock, numbers, recovered, max_size })
+    let numbers = disk::numbers(&*fs, dir)?;
+    let recovered = recovery::recover(&*fs, dir, &numbers, options.cache_bytes)?;
+    Ok(Found { fs, dir: dir.to_owned(), lock, numbers, recovered, max_size })
 }
 
 /// Writes the files of a log that begins at the position `from`, with the bounds `extent`. `entries`
 /// are all entries after the last purged one.
 pub(super) fn create(
+    fs: &dyn FileSystem,
     dir: &Path,
     mut from: u64,
     extent: &Extent,
     entries: impl Iterator<Item = Entry>,
 ) -> io::Result<()> {
-    let (log, mut segment, mut last) = (rand::random(), 1, extent.purged);
+    let (log, mut segment, mut last) = (Runtime::thread_rng().random(), 1, extent.purged);
     let mut entries = entries.peekable();
     // Each file has one batch. The first one can be empty.
     while segment == 1 || entries.peek().is_some() {
@@ -115,7 +128,7 @@ pub(super) fn create(
         let extent = Extent { last, committed: extent.committed.min(last), ..extent.clone() };
         Header { log, segment, from, to, length, digest, extent }.write(&mut batch);
         batch.resize(padded(batch.len() as u64) as usize, 0);
-        files::write_atomically(&dir.join(disk::name(segment)), &batch)?;
+        files::write_atomically(fs, &dir.join(disk::name(segment)), &batch)?;
         (from, segment) = (to, segment + 1);
     }
     Ok(())
@@ -127,13 +140,13 @@ impl Found {
         &self.recovered.tail
     }
 
-    /// Starts the log and its thread. Also returns the incomplete batch at its end, which is
+    /// Starts the log and its writer. Also returns the incomplete batch at its end, which is
     /// removed.
     ///
     /// # Errors
     /// `InvalidData` if entries are missing. Other kinds are I/O errors.
-    pub(super) fn open(self) -> io::Result<(SegmentLog, WriterThread, Option<TornTail>)> {
-        let Self { dir, lock, numbers, recovered, max_size } = self;
+    pub(super) fn open(self) -> io::Result<(SegmentLog, Writer, Option<TornTail>)> {
+        let Self { fs, dir, lock, numbers, recovered, max_size } = self;
         let (Some(last), Some(&(oldest, _)), Some(&(segment, offset))) =
             (&recovered.last, recovered.files.front(), recovered.files.back())
         else {
@@ -143,20 +156,21 @@ impl Found {
         recovered.check_complete()?;
         // Files that were prepared for later, and those that a power cut has restored.
         for number in numbers.into_iter().filter(|number| !(oldest..=segment).contains(number)) {
-            std::fs::remove_file(dir.join(disk::name(number)))?;
+            fs.remove_file(&dir.join(disk::name(number)))?;
         }
         for &(number, used) in &recovered.files {
-            disk::settle(&dir, number, used)?;
+            disk::settle(&*fs, &dir, number, used)?;
         }
         if recovered.torn.as_ref().is_some_and(|torn| torn.file == recovered.tail.file) {
-            disk::erase_header(&dir, segment, offset)?;
+            disk::erase_header(&fs, &dir, segment, offset)?;
         }
-        let length = padded(dir.join(disk::name(segment)).metadata()?.len());
+        let length = padded(fs.metadata(&dir.join(disk::name(segment)))?.len);
         let at = Position { segment, offset, size: length.max(FIRST_FILE.min(max_size)) };
-        let (thread, jobs) = WriterThread::start(dir.clone(), at, oldest, max_size, lock)?;
+        let (writer, jobs) = Writer::start(Arc::clone(&fs), dir.clone(), at, oldest, max_size, lock)?;
         let Recovered { index, files, torn, .. } = recovered;
         let log = SegmentLog {
             jobs,
+            fs,
             dir,
             log,
             extent,
@@ -171,13 +185,15 @@ impl Found {
             begun: segment,
             reader: RefCell::new(None),
         };
-        Ok((log, thread, torn))
+        Ok((log, writer, torn))
     }
 }
 
-/// The open log.
+/// The open log. Each write returns the new end of the log. Written records are durable once the
+/// callback of a later sync reports success.
 pub(super) struct SegmentLog {
     jobs: Jobs,
+    fs: Arc<dyn FileSystem>,
     dir: PathBuf,
     /// The random number of the log.
     log: u64,
@@ -198,7 +214,7 @@ pub(super) struct SegmentLog {
     /// The number of the newest file that exists for certain.
     begun: u64,
     /// The file from which the last entry was read.
-    reader: RefCell<Option<(u64, File)>>,
+    reader: RefCell<Option<(u64, Box<dyn File>)>>,
 }
 
 impl SegmentLog {
@@ -240,7 +256,7 @@ impl SegmentLog {
         let file = match &mut *reader {
             Some((segment, file)) if *segment == location.segment => file,
             other => {
-                let file = File::open(self.dir.join(disk::name(location.segment)))?;
+                let file = self.fs.open(&self.dir.join(disk::name(location.segment)), Open::READ)?;
                 &mut other.insert((location.segment, file)).1
             }
         };
@@ -248,14 +264,18 @@ impl SegmentLog {
         file.read_exact_at(&mut record, u64::from(location.span.offset))?;
         read_entry(&record)
     }
-}
 
-impl Wal for SegmentLog {
-    fn extent(&self) -> Extent {
+    pub(super) fn extent(&self) -> Extent {
         self.extent.clone()
     }
 
-    fn read(&self, from: u64, to: u64, each: &mut dyn FnMut(Entry) -> ControlFlow<()>) -> io::Result<()> {
+    /// Passes the entries `from..to` to `each` in order, until it breaks.
+    pub(super) fn read(
+        &self,
+        from: u64,
+        to: u64,
+        mut each: impl FnMut(Entry) -> ControlFlow<()>,
+    ) -> io::Result<()> {
         let range = self.index.range();
         for index in from.max(range.start)..to.min(range.end) {
             let Some((log_id, (location, payload))) = self.index.log_id(index).zip(self.index.get(index))
@@ -276,7 +296,7 @@ impl Wal for SegmentLog {
         Ok(())
     }
 
-    fn append(&mut self, entries: &mut dyn Iterator<Item = Entry>) -> io::Result<u64> {
+    pub(super) fn append(&mut self, entries: impl IntoIterator<Item = Entry>) -> io::Result<u64> {
         if self.batch.is_empty() {
             self.batch.resize(HEADER, 0);
         }
@@ -289,24 +309,26 @@ impl Wal for SegmentLog {
         Ok(self.end)
     }
 
-    fn save_vote(&mut self, vote: Vote) -> io::Result<u64> {
+    pub(super) fn save_vote(&mut self, vote: Vote) -> io::Result<u64> {
         self.extent.save_vote(vote)?;
         Ok(self.step())
     }
 
-    fn commit(&mut self, id: LogId) -> io::Result<u64> {
+    pub(super) fn commit(&mut self, id: LogId) -> io::Result<u64> {
         self.extent.committed = Some(id);
         Ok(self.step())
     }
 
-    fn truncate(&mut self, index: u64) -> io::Result<u64> {
+    /// Removes the entries from `index` on.
+    pub(super) fn truncate(&mut self, index: u64) -> io::Result<u64> {
         self.index.truncate(index);
         self.extent.last =
             index.checked_sub(1).and_then(|last| self.index.log_id(last)).or(self.extent.purged);
         Ok(self.step())
     }
 
-    fn purge(&mut self, upto: LogId) -> io::Result<u64> {
+    /// Removes the entries up to `upto`, which may be after the last one.
+    pub(super) fn purge(&mut self, upto: LogId) -> io::Result<u64> {
         if Some(upto) > self.extent.purged {
             self.extent.purge(upto);
             self.index.purge(upto.index);
@@ -315,7 +337,8 @@ impl Wal for SegmentLog {
         Ok(self.end)
     }
 
-    fn sync(&mut self, callback: SyncCallback) -> io::Result<()> {
+    /// Starts a sync of all earlier writes. Only one may run at a time.
+    pub(super) fn sync(&mut self, callback: SyncCallback) -> io::Result<()> {
         // The last sync has ended, so its file exists.
         self.begun = self.at.segment;
         let bytes = self.take_batch();
@@ -327,16 +350,16 @@ impl Wal for SegmentLog {
             Some((number, used)) if *number == at.segment => *used = self.at.offset,
             _ => self.files.push_back((at.segment, self.at.offset)),
         }
-        let job = Job { bytes, at, keep, callback };
-        self.jobs.send(Some(job)).map_err(|_| io::Error::other("the log's writer thread has ended"))
+        self.jobs.send(Job { bytes, at, keep, callback })
     }
 
-    fn files(&self) -> Vec<String> {
+    /// The names of the log's files, oldest first.
+    pub(super) fn files(&self) -> Vec<String> {
         let numbers = self.files.iter().map(|(number, _)| *number);
         numbers.filter(|number| *number <= self.begun).map(disk::name).collect()
     }
 
-    fn disk_bytes(&self) -> u64 {
+    pub(super) fn disk_bytes(&self) -> u64 {
         self.files.iter().map(|(_, used)| used).sum()
     }
 }

@@ -6,14 +6,16 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use super::batch::{BLOCK, Header, padded};
+use super::batch::{BLOCK, HEADER, Header, padded};
 use super::disk;
 use super::index::Index;
+use crate::fs::FileSystem;
 use crate::log::LogMark;
+use crate::log::extent::Extent;
 use crate::log::tail::{Tail, TornTail, damaged};
-use crate::log::wal::Extent;
 use crate::raft_types::LogId;
 
 /// The contents of the log's files.
@@ -29,16 +31,21 @@ pub(super) struct Recovered {
 }
 
 /// Reads the files `numbers` in `dir`. Changes nothing.
-pub(super) fn recover(dir: &Path, numbers: &[u64], cache_bytes: usize) -> io::Result<Recovered> {
+pub(super) fn recover(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    numbers: &[u64],
+    cache_bytes: usize,
+) -> io::Result<Recovered> {
     // Files before a gap are not needed: they are deleted in order, but after a power cut, a
     // deleted one can be there again.
     let gap = numbers.windows(2).rposition(|pair| pair[0] + 1 != pair[1]).map_or(0, |at| at + 1);
     let numbers = &numbers[gap..];
-    let found = read(dir, numbers, cache_bytes)?;
+    let found = read(fs, dir, numbers, cache_bytes)?;
     if found.tail.damage.is_some() {
         // Damage to a file whose entries are purged does no harm.
         for from in 1..numbers.len() {
-            let later = read(dir, &numbers[from..], cache_bytes)?;
+            let later = read(fs, dir, &numbers[from..], cache_bytes)?;
             if later.tail.damage.is_none() && later.check_complete().is_ok() {
                 return Ok(later);
             }
@@ -47,11 +54,11 @@ pub(super) fn recover(dir: &Path, numbers: &[u64], cache_bytes: usize) -> io::Re
     Ok(found)
 }
 
-fn read(dir: &Path, numbers: &[u64], cache_bytes: usize) -> io::Result<Recovered> {
+fn read(fs: &dyn FileSystem, dir: &Path, numbers: &[u64], cache_bytes: usize) -> io::Result<Recovered> {
     let mut reader = Reader { dir, last: None, torn: None, later: None, index: Index::new(cache_bytes) };
     let mut files = VecDeque::new();
     for &number in numbers {
-        let mut bytes = std::fs::read(dir.join(disk::name(number)))?;
+        let mut bytes = fs.read(&dir.join(disk::name(number)))?;
         // A file that ends within a block has the same batches before and after it is extended.
         bytes.resize(padded(bytes.len() as u64) as usize, 0);
         let used = reader.follow(number, &bytes);
@@ -74,6 +81,17 @@ fn read(dir: &Path, numbers: &[u64], cache_bytes: usize) -> io::Result<Recovered
     let tail = Tail { reached, file, offset, written, damage };
     let torn = torn.map(|torn| TornTail { file: torn.file, bytes: torn.bytes });
     Ok(Recovered { last, index, files, tail, torn })
+}
+
+/// The bytes of all intact batches in the file `number`, whether they continue the log or not. For
+/// the checks of the simulated disk.
+pub(crate) fn intact_batches(number: u64, mut file: Vec<u8>) -> Vec<Range<u64>> {
+    file.resize(padded(file.len() as u64) as usize, 0);
+    let batch_at = |at: usize| {
+        let header = Header::read(&file[at..]).filter(|header| header.segment == number)?;
+        header.entries(&file[at..]).map(|_| at as u64..(at + HEADER) as u64 + header.length)
+    };
+    (0..file.len()).step_by(BLOCK).filter_map(batch_at).collect()
 }
 
 impl Recovered {

@@ -1,16 +1,23 @@
 //! The thread that writes and syncs the log.
 //!
-//! It has its own thread because a sync can hang for a second, and heartbeats must continue.
+//! It has its own thread because a sync can hang for a second, and heartbeats must continue. On
+//! a simulated disk, it is a task instead.
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::AbortHandle;
+
 use super::Lock;
 use super::disk::{self, Buffer, SegmentFile};
+use crate::fs::{FileSystem, Part};
 use crate::log::group_commit::SyncCallback;
 
 /// Number of files that are kept for later use although their entries are purged. It is cheaper to
@@ -55,29 +62,48 @@ impl Position {
     }
 }
 
-/// Hands batches to the thread. `None` ends it.
-pub(super) type Jobs = Sender<Option<Job>>;
+/// Hands batches to the writer.
+pub(super) enum Jobs {
+    /// `None` ends the thread.
+    Thread(Sender<Option<Job>>),
+    Task(UnboundedSender<Job>),
+}
 
-/// The running thread. Dropping this value ends the thread, after the batches that it already has,
-/// and unlocks the directory.
-pub(in crate::log) struct WriterThread {
-    jobs: Jobs,
-    thread: Option<JoinHandle<()>>,
+impl Jobs {
+    pub(super) fn send(&self, job: Job) -> io::Result<()> {
+        let is_sent = match self {
+            Self::Thread(jobs) => jobs.send(Some(job)).is_ok(),
+            Self::Task(jobs) => jobs.send(job).is_ok(),
+        };
+        if is_sent { Ok(()) } else { Err(io::Error::other("the log's writer thread has ended")) }
+    }
+}
+
+/// The running writer. Dropping this value ends it, and unlocks the directory. A thread first writes
+/// the batches that it already has.
+pub(in crate::log) struct Writer {
+    running: Running,
     _lock: Lock,
 }
 
-impl WriterThread {
-    /// Starts the thread. `at` is the end of the log, and `oldest` the number of its first file.
+enum Running {
+    Thread(Sender<Option<Job>>, Option<JoinHandle<()>>),
+    Task(AbortHandle),
+}
+
+impl Writer {
+    /// Starts the writer. `at` is the end of the log, and `oldest` the number of its first file.
     pub(super) fn start(
+        fs: Arc<dyn FileSystem>,
         dir: PathBuf,
         at: Position,
         oldest: u64,
         max_size: u64,
         lock: Lock,
     ) -> io::Result<(Self, Jobs)> {
-        let file = disk::prepare(&dir, at.segment, at.size, None, || ())?;
-        let (jobs, queue) = channel();
+        let file = disk::prepare(&fs, &dir, at.segment, at.size, None, || ())?;
         let work = Work {
+            fs,
             dir,
             segment: at.segment,
             file,
@@ -88,30 +114,58 @@ impl WriterThread {
             max_size,
             buffer: Buffer::default(),
         };
-        let thread = std::thread::Builder::new().name("delta-log".to_owned()).spawn(|| work.run(queue))?;
-        Ok((Self { jobs: jobs.clone(), thread: Some(thread), _lock: lock }, jobs))
+        let (running, jobs) = if work.fs.is_simulated() {
+            let (jobs, queue) = unbounded_channel();
+            (Running::Task(tokio::spawn(work.run_as_task(queue)).abort_handle()), Jobs::Task(jobs))
+        } else {
+            let (jobs, queue) = channel();
+            let thread =
+                std::thread::Builder::new().name("delta-log".to_owned()).spawn(|| work.run(queue))?;
+            (Running::Thread(jobs.clone(), Some(thread)), Jobs::Thread(jobs))
+        };
+        Ok((Self { running, _lock: lock }, jobs))
     }
 }
 
-impl Drop for WriterThread {
+impl Drop for Writer {
     fn drop(&mut self) {
-        // Fails if the thread has ended already.
-        let _ = self.jobs.send(None);
-        if let Some(thread) = self.thread.take()
-            && thread.join().is_err()
-        {
-            tracing::error!("the log's writer thread panicked");
+        match &mut self.running {
+            Running::Thread(jobs, thread) => {
+                // Fails if the thread has ended already.
+                let _ = jobs.send(None);
+                if thread.take().is_some_and(|thread| thread.join().is_err()) {
+                    tracing::error!("the log's writer thread panicked");
+                }
+            }
+            Running::Task(task) => task.abort(),
         }
     }
 }
 
-/// The state of the thread.
+/// The file after the current one.
+enum NextFile {
+    Preparing(JoinHandle<io::Result<SegmentFile>>),
+    /// A simulated disk prepares it at once.
+    Prepared(io::Result<SegmentFile>),
+}
+
+impl NextFile {
+    /// Waits until the file is ready. `None` if its thread panicked.
+    fn wait(self) -> Option<io::Result<SegmentFile>> {
+        match self {
+            Self::Preparing(thread) => thread.join().ok(),
+            Self::Prepared(file) => Some(file),
+        }
+    }
+}
+
+/// The state of the writer.
 struct Work {
+    fs: Arc<dyn FileSystem>,
     dir: PathBuf,
     segment: u64,
     file: SegmentFile,
-    /// Prepares the next file.
-    next: Option<JoinHandle<io::Result<SegmentFile>>>,
+    next: Option<NextFile>,
     /// While this exists, the next file is filled with pauses.
     leisure: Option<Sender<()>>,
     /// The number of the first file that is needed.
@@ -124,28 +178,41 @@ struct Work {
 
 impl Work {
     fn run(mut self, queue: Receiver<Option<Job>>) {
-        for Job { bytes, at, keep, callback } in queue.iter().map_while(|job| job) {
-            let written = self.write(&bytes, at);
-            let failed = written.is_err();
-            callback.send(written);
-            if failed {
-                // The kernel may have dropped what it could not write, so nothing is retried.
+        let _ = queue.iter().map_while(|job| job).try_for_each(|job| self.perform(job));
+        self.leisure = None;
+        // Nobody else may use the directory before this thread has ended.
+        let _ = self.next.take().map(NextFile::wait);
+    }
+
+    async fn run_as_task(mut self, mut queue: UnboundedReceiver<Job>) {
+        while let Some(job) = queue.recv().await {
+            if !job.bytes.is_empty() {
+                self.fs.wait(Part::Log).await;
+            }
+            if self.perform(job).is_break() {
                 break;
             }
-            self.release(keep);
-            let used = at.offset + bytes.len() as u64;
-            if self.next.is_none() && used > at.size / 4 {
-                self.prepare_next(at);
-            }
-            if used > at.size / 4 * 3 {
-                self.leisure = None;
-            }
         }
-        self.leisure = None;
-        if let Some(next) = self.next.take() {
-            // Nobody else may use the directory before this thread has ended.
-            let _ = next.join();
+    }
+
+    /// Writes a batch, and reports the result. Breaks after an error: the kernel may have dropped what
+    /// it could not write, so nothing is retried.
+    fn perform(&mut self, Job { bytes, at, keep, callback }: Job) -> ControlFlow<()> {
+        let written = self.write(&bytes, at);
+        let failed = written.is_err();
+        callback.send(written);
+        if failed {
+            return ControlFlow::Break(());
         }
+        self.release(keep);
+        let used = at.offset + bytes.len() as u64;
+        if self.next.is_none() && used > at.size / 4 {
+            self.prepare_next(at);
+        }
+        if used > at.size / 4 * 3 {
+            self.leisure = None;
+        }
+        ControlFlow::Continue(())
     }
 
     fn write(&mut self, bytes: &[u8], at: Position) -> io::Result<()> {
@@ -162,25 +229,30 @@ impl Work {
     /// Returns the next file. Waits until it is ready.
     fn next_file(&mut self, at: Position) -> io::Result<SegmentFile> {
         self.leisure = None;
-        match self.next.take().map(JoinHandle::join) {
-            Some(Ok(Ok(file))) => return Ok(file),
-            Some(Ok(Err(error))) => {
+        match self.next.take().and_then(NextFile::wait) {
+            Some(Ok(file)) => return Ok(file),
+            Some(Err(error)) => {
                 tracing::warn!(%error, "cannot prepare a file for the log, so writes are slower");
             }
-            Some(Err(_)) | None => {}
+            None => {}
         }
-        disk::prepare(&self.dir, at.segment, 0, None, || ())
+        disk::prepare(&self.fs, &self.dir, at.segment, 0, None, || ())
     }
 
     fn prepare_next(&mut self, at: Position) {
         let Position { segment, size, .. } = at.next_file(self.max_size);
-        let (dir, old) = (self.dir.clone(), self.spare.pop_front());
+        let (fs, dir, old) = (Arc::clone(&self.fs), self.dir.clone(), self.spare.pop_front());
+        if fs.is_simulated() {
+            self.next = Some(NextFile::Prepared(disk::prepare(&fs, &dir, segment, size, old, || ())));
+            return;
+        }
         let (leisure, hurry) = channel();
         self.leisure = Some(leisure);
         let pause = move || hurry.recv_timeout(FILL_PAUSE).unwrap_or(());
-        let prepare = move || disk::prepare(&dir, segment, size, old, pause);
+        let prepare = move || disk::prepare(&fs, &dir, segment, size, old, pause);
         // Without a thread, the file is created when it is needed.
-        self.next = std::thread::Builder::new().name("delta-log-next".to_owned()).spawn(prepare).ok();
+        let thread = std::thread::Builder::new().name("delta-log-next".to_owned()).spawn(prepare);
+        self.next = thread.ok().map(NextFile::Preparing);
     }
 
     /// Deletes the files before `keep`, except for some that can be used again. The purge of their
@@ -191,7 +263,7 @@ impl Work {
         while self.spare.len() > SPARE_FILES
             && let Some(number) = self.spare.pop_front()
         {
-            if let Err(error) = std::fs::remove_file(self.dir.join(disk::name(number))) {
+            if let Err(error) = self.fs.remove_file(&self.dir.join(disk::name(number))) {
                 tracing::warn!(%error, number, "cannot delete a purged file of the log");
             }
         }

@@ -1,18 +1,26 @@
-//! Tests that run both with files and in memory.
+//! Tests that run on both the real and a simulated disk.
 
 use super::*;
 use crate::medium::Medium;
-use crate::memory::MemDisk;
+use crate::simulated::SimDisk;
 
 /// A server's directory, and the medium of its log.
 struct Fixture {
     dir: TempDir,
     medium: Medium,
+    simulated: Option<SimDisk>,
 }
 
 impl Fixture {
-    fn on(medium: Medium) -> Self {
-        Self { dir: tempfile::tempdir().unwrap(), medium }
+    fn on(simulated: Option<SimDisk>) -> Self {
+        let medium = simulated.as_ref().map_or_else(Medium::default, SimDisk::boot);
+        Self { dir: tempfile::tempdir().unwrap(), medium, simulated }
+    }
+
+    /// The number of the log's files.
+    fn files(&self) -> usize {
+        let names = self.medium.fs.names(&self.dir.path().join(DIR)).unwrap();
+        names.filter_map(|name| segment_number(&name.unwrap())).count()
     }
 
     fn try_open(&self) -> io::Result<DeltaLog> {
@@ -25,10 +33,11 @@ impl Fixture {
         self.try_open().unwrap()
     }
 
-    /// Simulates a kill: copies the files before the log closes, and opens the copy.
+    /// Opens the files as they were before the log closed. Real files are copied for that.
     fn kill(mut self, log: DeltaLog) -> (Self, DeltaLog) {
-        if self.medium.memory.is_none() {
-            self.dir = copy_of(&self.dir);
+        match &self.simulated {
+            Some(disk) => self.medium = disk.boot(),
+            None => self.dir = copy_of(&self.dir),
         }
         drop(log);
         let log = self.open();
@@ -43,12 +52,12 @@ macro_rules! on_each_medium {
 
             #[tokio::test]
             async fn in_files() {
-                super::$test(Fixture::on(Medium::default())).await;
+                super::$test(Fixture::on(None)).await;
             }
 
             #[tokio::test]
-            async fn in_memory() {
-                super::$test(Fixture::on(Medium::simulated(MemDisk::default()))).await;
+            async fn simulated() {
+                super::$test(Fixture::on(Some(SimDisk::new(1)))).await;
             }
         }
     )+};
@@ -165,8 +174,7 @@ async fn every_acknowledged_append_survives_a_kill(mut fixture: Fixture) {
         (fixture, log) = fixture.kill(log);
         assert_eq!(ids(&log), expected(1, 0..index + 1));
     }
-    let several = fixture.medium.memory.is_some() || files(&fixture.dir).len() > 3;
-    assert!(several, "the test should go through several files");
+    assert!(fixture.files() > 3, "the test should go through several files");
 }
 
 async fn purge_then_reopen(fixture: Fixture) {
@@ -174,13 +182,13 @@ async fn purge_then_reopen(fixture: Fixture) {
     for index in 0..100 {
         append(&mut log, vec![entry_of(1, index, 300)]).await;
     }
-    let before = files(&fixture.dir).len();
+    let before = fixture.files();
     log.purge(log_id(1, 79)).await.unwrap();
     assert_eq!(log.range(), Some((80, 99)));
     log.sync().await.unwrap();
     // Some files are kept, to be used again.
     let deadline = Instant::now() + Duration::from_secs(10);
-    while files(&fixture.dir).len() > before / 2 {
+    while fixture.files() > before / 2 {
         assert!(Instant::now() < deadline, "purged files were not removed");
         tokio::task::yield_now().await;
     }

@@ -90,7 +90,7 @@ fn check(dir: &TempDir, mark: &LogMark) -> DeltaLog {
 async fn a_log_of_the_old_format_is_converted() {
     let dir = tempfile::tempdir().unwrap();
     let mark = write_old_log(dir.path());
-    assert!(DeltaLog::exists(dir.path()).unwrap());
+    assert!(DeltaLog::exists(&crate::fs::Os, dir.path()).unwrap());
     let mut log = check(&dir, &mark);
     let entry = log.read(20, 21).unwrap();
     assert_eq!(entry, [entry_of(2, 20, 40)]);

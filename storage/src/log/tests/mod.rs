@@ -1,5 +1,5 @@
 //! Tests of the delta log: group commit, syncs, purges, truncations, marks and torn tails. Tests
-//! that do not depend on files also run in memory (`both.rs`).
+//! that do not change files also run on a simulated disk (`both.rs`).
 
 mod both;
 mod conversion;
