@@ -41,7 +41,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_machine::delta::{Command, Delta, DeltaResult, Outcome, SYSTEM_SERVICE};
 use quorate_machine::{Checkpoint, SystemCommand};
-use quorate_service::codec;
+use quorate_service::{Millis, codec};
 use quorate_storage::fence::Fence;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
 use quorate_storage::state_machine::State;
@@ -363,6 +363,11 @@ impl Node {
     /// Returns the heartbeat interval and the election timeouts.
     pub fn timing(&self) -> Timing {
         self.parts.core.timing
+    }
+
+    /// Reads this server's wall clock.
+    pub fn wall(&self) -> Millis {
+        self.parts.clock.wall()
     }
 
     /// Returns the server's name.
