@@ -8,14 +8,14 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_cluster::node::{JoinError, StartError};
+use quorate_cluster::node::StartError;
 use quorate_cluster::open_files::Budget;
 use quorate_machine::Registry;
 use quorate_ports::outlet;
 use quorate_server::{Builder, Failure, FailureKind, Server, Timing};
 pub use quorate_server::{Call, Hooks};
 use quorate_storage::fence::{self, Fence};
-use quorate_storage::identity::{self, IdentityError};
+use quorate_storage::identity;
 use quorate_storage::node_disk::DiskError;
 use quorate_text::shell;
 use quorate_tls::{HttpCertificate, JoinToken, KeyError, TokenError};
@@ -113,27 +113,22 @@ pub enum ServerError {
 impl ServerError {
     /// Returns the exit code of the process.
     pub(crate) fn exit(&self) -> Exit {
-        use quorate_server::ServerError::{Disk, Start};
-        match self {
-            Self::MustRejoin { .. } | Self::Server(Start(StartError::Join(JoinError::Alone { .. }))) => {
-                Exit::MustRejoin
+        let kind = match self {
+            Self::MustRejoin { .. } => FailureKind::MustRejoin,
+            Self::OnlyCopy { .. } | Self::Superseded { .. } => FailureKind::OnlyCopy,
+            Self::Failed(failure) => failure.kind,
+            Self::Server(error) => error.failure_kind(),
+            Self::TooFewFiles(_) | Self::Token { .. } | Self::Certificate(_) | Self::System { .. } => {
+                FailureKind::Other
             }
-            Self::OnlyCopy { .. } | Self::Superseded { .. } => Exit::OnlyCopy,
-            Self::Failed(failure) => match failure.kind {
-                FailureKind::Other => Exit::Failed,
-                FailureKind::DiskFull => Exit::DiskFull,
-                FailureKind::Damaged => Exit::Damaged,
-                FailureKind::DirectoryLost => Exit::DirectoryLost,
-                FailureKind::MustRejoin => Exit::MustRejoin,
-                FailureKind::OnlyCopy => Exit::OnlyCopy,
-            },
-            Self::Server(Disk(error) | Start(StartError::Disk(error))) => disk_exit(error),
-            Self::Server(Start(StartError::Replay(error))) => io_exit(error),
-            Self::Server(_)
-            | Self::TooFewFiles(_)
-            | Self::Token { .. }
-            | Self::Certificate(_)
-            | Self::System { .. } => Exit::Failed,
+        };
+        match kind {
+            FailureKind::Other => Exit::Failed,
+            FailureKind::DiskFull => Exit::DiskFull,
+            FailureKind::Damaged => Exit::Damaged,
+            FailureKind::DirectoryLost => Exit::DirectoryLost,
+            FailureKind::MustRejoin => Exit::MustRejoin,
+            FailureKind::OnlyCopy => Exit::OnlyCopy,
         }
     }
 }
@@ -202,23 +197,6 @@ fn first_step(kind: FailureKind) -> &'static str {
         }
         FailureKind::DirectoryLost => "Keep what is left of its directory",
         _ => "Keep its directory",
-    }
-}
-
-fn disk_exit(error: &DiskError) -> Exit {
-    match error {
-        DiskError::Io { error, .. } => io_exit(error),
-        DiskError::Damaged { .. } | DiskError::Identity { error: IdentityError::Damaged(_), .. } => {
-            Exit::Damaged
-        }
-        _ => Exit::Failed,
-    }
-}
-
-fn io_exit(error: &io::Error) -> Exit {
-    match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Exit::DiskFull,
-        _ => Exit::Failed,
     }
 }
 

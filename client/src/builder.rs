@@ -9,7 +9,7 @@ use super::group::Duplicates;
 use super::hooks::Hooks;
 use super::pin::{Pin, is_cluster_id};
 use super::session::{SessionMode, Sessions};
-use super::transport::Transport;
+use super::transport::{Execute, Transport, connect_timeout};
 use super::{Client, Inner, servers};
 
 /// The default addresses: those of the servers that `quorate dev up` starts.
@@ -196,6 +196,18 @@ impl ClientBuilder {
 
     /// Creates the client. It connects to a server with the first request.
     pub fn build(self) -> Result<Client, BuildError> {
+        self.build_with(None)
+    }
+
+    /// Creates a client on a simulated network. `network` gets the time limit for a connection. This
+    /// method is not stable.
+    #[doc(hidden)]
+    pub fn build_simulated(self, network: impl FnOnce(Duration) -> Execute) -> Result<Client, BuildError> {
+        let execute = network(connect_timeout(self.attempt_timeout));
+        self.build_with(Some(execute))
+    }
+
+    fn build_with(self, simulated: Option<Execute>) -> Result<Client, BuildError> {
         let mut urls = Vec::with_capacity(self.servers.len());
         for text in &self.servers {
             let mut url = servers::parse(text).map_err(BuildError::Address)?;
@@ -221,7 +233,7 @@ impl ClientBuilder {
         let pin = Pin::to(self.cluster);
         Ok(Client {
             inner: Arc::new(Inner {
-                transport: Transport::new(urls, self.attempt_timeout, self.hooks, pin, access)?,
+                transport: Transport::new(urls, self.attempt_timeout, self.hooks, pin, access, simulated)?,
                 sessions: Sessions::new(self.session, self.session_ttl),
                 duplicates: Duplicates::default(),
             }),

@@ -130,6 +130,7 @@ pub mod internals {
     pub use crate::servers::{is_loopback, parse as parse_server};
     pub use crate::sse::events;
     pub use crate::survey::mixed_clusters;
+    pub use crate::transport::Execute;
 }
 
 /// The former name of [`MemberStatus`].

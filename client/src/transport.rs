@@ -7,6 +7,7 @@
 mod attempt;
 mod combine;
 mod http2;
+mod simulated;
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -24,6 +25,8 @@ pub(crate) use self::attempt::Attempt;
 use self::attempt::{has_type, read_answer, read_body, unconfirmed};
 use self::combine::{Combiner, Turn};
 use self::http2::Http2;
+pub use self::simulated::Execute;
+use self::simulated::Simulated;
 use super::access::{self, Access};
 use super::error::{AttemptEnd, Error};
 use super::hooks::{Call, Hooks};
@@ -46,6 +49,8 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct Transport {
     http: reqwest::Client,
     http2: Http2,
+    /// If it is set, `http` only builds the requests.
+    simulated: Option<Simulated>,
     pub(crate) servers: Servers,
     connections: Semaphore,
     combiner: Combiner,
@@ -70,11 +75,13 @@ impl Transport {
         hooks: Option<Arc<dyn Hooks>>,
         pin: Pin,
         access: Access,
+        simulated: Option<Execute>,
     ) -> Result<Arc<Self>, reqwest::Error> {
         let http = access.secure(http_client(attempt_timeout), access::HTTP1).build()?;
         Ok(Arc::new_cyclic(|me| Self {
             http,
             http2: Http2::default(),
+            simulated: simulated.map(Simulated),
             servers: Servers::new(urls),
             connections: Semaphore::new(CONNECTIONS_MAX),
             combiner: Combiner::default(),
@@ -299,7 +306,14 @@ impl Transport {
         if let Some(id) = id {
             builder = builder.header(headers::CLUSTER, id);
         }
-        let response = builder.send().await.map_err(|error| Attempt::broken(&error))?;
+        let response = match &self.simulated {
+            None => builder.send().await,
+            Some(Simulated(execute)) => {
+                let request = builder.build().map_err(|error| Attempt::broken(&error))?;
+                execute(request).await
+            }
+        };
+        let response = response.map_err(|error| Attempt::broken(&error))?;
         match self.pin.check(response.status(), response.headers()) {
             Ok(()) => Ok(response),
             Err(cluster) => Err(Attempt::WrongCluster { cluster, maybe_applied: id.is_none() }),
@@ -360,6 +374,12 @@ impl Transport {
     }
 }
 
+/// The time limit for a connection. It is shorter than an attempt, so that a failed connection is
+/// reported as such. That is the only proof that the request was not sent.
+pub(crate) fn connect_timeout(attempt_timeout: Duration) -> Duration {
+    attempt_timeout.mul_f64(0.8)
+}
+
 /// The settings for HTTP/1.1 and HTTP/2.
 fn http_client(attempt_timeout: Duration) -> reqwest::ClientBuilder {
     reqwest::Client::builder()
@@ -368,9 +388,7 @@ fn http_client(attempt_timeout: Duration) -> reqwest::ClientBuilder {
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
         .tcp_nodelay(true)
-        // Shorter than an attempt, so that a failed connection is reported as such. It is the only
-        // proof that the request was not sent.
-        .connect_timeout(attempt_timeout.mul_f64(0.8))
+        .connect_timeout(connect_timeout(attempt_timeout))
         .pool_max_idle_per_host(CONNECTIONS_MAX)
         .pool_idle_timeout(IDLE_MAX)
 }

@@ -12,7 +12,6 @@ use std::time::Duration;
 use quorate_api::backup::{Backup, BackupStatus, Created, Manifest};
 use quorate_api::problem::code;
 use quorate_backup::{BackupError, Credentials, FORMAT, Location, Upload};
-use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::node::{Node, ReadLevel};
 use quorate_machine::backups::{Record, Run, Schedule};
 use quorate_machine::versions::FIRST_RELEASE;
@@ -133,7 +132,7 @@ impl Backups {
         Ok(BackupStatus {
             every_ms: schedule.as_ref().map(|schedule| schedule.every.as_millis() as u64),
             // A backup from a clock that was ahead must not count as new until that time.
-            age_ms: last.as_ref().map(|last| SystemClock.wall().abs_diff(last.time)),
+            age_ms: last.as_ref().map(|last| self.node.wall().abs_diff(last.time)),
             to: schedule.map(|schedule| schedule.to).or(last.map(|last| last.to)),
         })
     }
@@ -195,7 +194,7 @@ impl Backups {
     async fn run_if_due(&self) -> Result<(), ErrorResponse> {
         let (schedule, last) =
             self.pipeline.look(|reader| Ok((reader.settings()?.backup_schedule(), reader.backup_run()?)))?;
-        let (holder, begun, number) = (self.node.node_id(), SystemClock.wall(), last.number + 1);
+        let (holder, begun, number) = (self.node.node_id(), self.node.wall(), last.number + 1);
         let Some(schedule) = schedule.filter(|schedule| schedule.is_due(&last, holder, begun)) else {
             return Ok(());
         };
@@ -228,7 +227,7 @@ impl Backups {
 
     async fn write(&self, destination: &Location, run: Option<u64>) -> Result<Backup, ErrorResponse> {
         let _alone = self.writing.lock().await;
-        let time_ms = SystemClock.wall();
+        let time_ms = self.node.wall();
         let (mut file, meta) = self.spool().await?;
         let spooled = file.metadata().await.map_err(BackupError::Local).map_err(failed)?;
         if limited(STEP_LIMIT, destination, existing_part(destination))

@@ -3,15 +3,15 @@
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_api::checkup::{Checkup, Link, Report};
-use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::node::Node;
 use quorate_cluster::open_files::Budget;
 use quorate_ports::ErrorResponse;
 use quorate_storage::ram::Ram;
 use quorate_tls::HttpCertificate;
+use tokio::time::Instant;
 
 use crate::backups::Backups;
 use crate::pipeline::{Pipeline, RequestError};
@@ -36,7 +36,7 @@ pub(crate) async fn report(
         Ok(missing_in) => report.backup_missing_in = missing_in,
         Err(problem) => report.checkup.backup_error = Some(problem.detail()),
     }
-    let now = (SystemClock.wall() / 1000).cast_signed();
+    let now = (node.wall() / 1000).cast_signed();
     report.http_certificate_secs = certificate.map(|it| it.expires().as_secs().cast_signed() - now);
     report.no_majority_at = node.no_majority_at();
     (report.memory_bytes, report.memory_limit_bytes) = Ram::read().map(|ram| (ram.used, ram.limit)).unzip();
@@ -70,7 +70,7 @@ async fn measure(node: &Node) -> Checkup {
         election_timeout_ms: node.timing().election.0.as_millis() as u64,
         certificate_secs: node
             .keyring()
-            .map(|keys| keys.expires().as_secs().saturating_sub(SystemClock.wall() / 1000)),
+            .map(|keys| keys.expires().as_secs().saturating_sub(node.wall() / 1000)),
         ..disk.unwrap_or_else(|error| Checkup { disk_error: Some(error.to_string()), ..Checkup::default() })
     }
 }

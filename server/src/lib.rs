@@ -52,4 +52,6 @@ pub use quorate_tls::HttpCertificate;
 
 pub use self::hooks::{Call, Hooks};
 pub use self::http::LocalCall;
+#[doc(hidden)]
+pub use self::server::Host;
 pub use self::server::{Bound, Builder, DISK_RESERVE, Handle, Server, ServerError};

@@ -11,7 +11,12 @@ use quorate_storage::raft_types::term_of;
 ///
 /// # Errors
 /// If the server cannot read its state. It then stops.
-pub(crate) fn own_status(node: &Node, incarnation: u64, insecure: bool) -> Result<OwnStatus, NodeError> {
+pub(crate) fn own_status(
+    node: &Node,
+    pid: u32,
+    incarnation: u64,
+    insecure: bool,
+) -> Result<OwnStatus, NodeError> {
     let status = node.status()?;
     let services = node.state().registry().iter();
     // To openraft, a leader without a majority is still the leader. It is not the primary, however.
@@ -30,7 +35,7 @@ pub(crate) fn own_status(node: &Node, incarnation: u64, insecure: bool) -> Resul
         version: env!("CARGO_PKG_VERSION").to_owned(),
         clock_ahead_ms: status.clock_ahead_ms,
         time_ms: status.time,
-        pid: std::process::id(),
+        pid,
         incarnation,
         services: services.map(|service| (service.name().to_owned(), service.version())).collect(),
         seeking: seeking(node),

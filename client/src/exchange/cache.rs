@@ -6,9 +6,10 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_services::exchange::StockRow;
+use tokio::time::Instant;
 
 use super::{CacheStats, Stock};
 use crate::{Background, Client, Position};

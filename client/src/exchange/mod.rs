@@ -3,11 +3,11 @@
 mod cache;
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use quorate_services::exchange::{self as service, Command, NewStock, Order, Side, StockRow};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use self::cache::Cache;
 use super::{Client, ReadLevel, Reply, Result};

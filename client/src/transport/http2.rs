@@ -8,7 +8,7 @@
 //! only proof that a request was not sent, and a broken HTTP/2 connection may look open for
 //! minutes.
 //!
-//! Watches always have connections of their own.
+//! Watches always have connections of their own. A simulated network has no HTTP/2.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -52,7 +52,7 @@ impl Http2 {
         match servers.get(server) {
             Some(Version::Http2(client)) => return Some(Arc::clone(client)),
             Some(Version::Http1(until)) if Instant::now() < *until => return None,
-            _ if transport.in_flight() < MANY => return None,
+            _ if transport.in_flight() < MANY || transport.simulated.is_some() => return None,
             _ => {}
         }
         if servers.len() >= SERVERS_MAX {

@@ -4,9 +4,10 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use std::{fmt, io};
 
+use futures_util::future::BoxFuture;
 use quorate_tls::rustls::ClientConfig;
 use quorate_tls::{ALPN_HTTP1, Keyring, distrusting_config};
-use reqwest::{Method, RequestBuilder};
+use reqwest::{Method, Request, RequestBuilder, Response};
 
 /// The text of an error with its causes, which the text of a `reqwest` error alone does not contain.
 /// If the last cause is an error of the system, such as `Connection refused`, the text is only that:
@@ -29,6 +30,9 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 /// is not secured.
 pub type Keys = Arc<OnceLock<Keyring>>;
 
+/// Replaces [`reqwest::Client::execute`] on a simulated network.
+pub type Execute = Arc<dyn Fn(Request) -> BoxFuture<'static, reqwest::Result<Response>> + Send + Sync>;
+
 /// An HTTP client for requests between our processes.
 ///
 /// If this host's server has keys, the client uses TLS for all URLs, and presents the server's
@@ -39,6 +43,7 @@ pub struct Client {
     plain: reqwest::Client,
     /// The client with the current certificate.
     secured: Arc<Mutex<Option<Secured>>>,
+    simulated: Option<Execute>,
 }
 
 /// A client with TLS, and the configuration that it was made from.
@@ -69,7 +74,40 @@ impl Client {
     }
 
     fn with(trust: Trust) -> reqwest::Result<Self> {
-        Ok(Self { trust, plain: with_config(&distrusting_config())?, secured: Arc::default() })
+        let plain = configured(&distrusting_config()).build()?;
+        Ok(Self { trust, plain, secured: Arc::default(), simulated: None })
+    }
+
+    /// Creates a client without TLS, whose requests [`Self::send`] passes to `execute`.
+    ///
+    /// # Errors
+    /// If the HTTP client cannot be initialised.
+    pub fn simulated(execute: Execute) -> reqwest::Result<Self> {
+        // A request that bypasses `send` fails because of its `http://`, and opens no socket.
+        let plain = configured(&distrusting_config()).https_only(true).build()?;
+        Ok(Self {
+            trust: Trust::Keys(Keys::default()),
+            plain,
+            secured: Arc::default(),
+            simulated: Some(execute),
+        })
+    }
+
+    /// Whether this client is on a simulated network.
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.simulated.is_some()
+    }
+
+    /// Sends a request of this client. Unlike [`RequestBuilder::send`], this also works on a
+    /// simulated network.
+    pub fn send(&self, request: RequestBuilder) -> impl Future<Output = reqwest::Result<Response>> + use<> {
+        let simulated = self.simulated.clone();
+        async move {
+            match simulated {
+                None => request.send().await,
+                Some(execute) => execute(request.build()?).await,
+            }
+        }
     }
 
     /// The configuration of TLS. `None`: the client does not use it.
@@ -108,7 +146,7 @@ impl Client {
         {
             return Ok(client.clone());
         }
-        let client = with_config(config)?;
+        let client = configured(config).build()?;
         *secured = Some((Arc::clone(config), client.clone()));
         Ok(client)
     }
@@ -120,7 +158,7 @@ impl fmt::Debug for Client {
     }
 }
 
-fn with_config(config: &ClientConfig) -> reqwest::Result<reqwest::Client> {
+fn configured(config: &ClientConfig) -> reqwest::ClientBuilder {
     let mut config = config.clone();
     // The requests are few, so HTTP/2 has no advantage.
     config.alpn_protocols = vec![ALPN_HTTP1.to_vec()];
@@ -131,5 +169,4 @@ fn with_config(config: &ClientConfig) -> reqwest::Result<reqwest::Client> {
         .pool_idle_timeout(IDLE_MAX)
         .tcp_nodelay(true)
         .tls_backend_preconfigured(config)
-        .build()
 }

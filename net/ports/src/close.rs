@@ -71,7 +71,7 @@ pub fn hang_up(stream: TcpStream, message: &[u8]) {
 pub fn hang_up_stream(stream: Stream, message: Vec<u8>) {
     let mut stream = match stream {
         Stream::Plain(plain) => return hang_up(plain.stream, &message),
-        Stream::Secured(secured) => secured,
+        other => other,
     };
     let Ok(permit) = LINGERING.try_acquire() else { return };
     tokio::spawn(async move {

@@ -5,6 +5,7 @@
 //!
 //! - [`Port`] serves an HTTP connection, [`origin`] decides which requests it accepts, and [`input`]
 //!   reads them strictly. [`ErrorResponse`] reports an error to the [`Caller`].
+//! - [`socket`] takes the connections from the system, or from a simulated network.
 //! - [`line`](mod@line) reads the messages of the line protocol.
 //! - [`slots`] limits the connections, and [`shares`] divides such limits among the callers.
 //! - [`tls`] secures the connections, if the cluster has a certificate authority (CA).
@@ -31,6 +32,7 @@ mod problem;
 mod response;
 pub mod shares;
 pub mod slots;
+pub mod socket;
 pub mod sse;
 pub mod stalls;
 pub mod stream;

@@ -12,7 +12,6 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate_api::problem::code;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::caller::Caller;
@@ -25,6 +24,8 @@ use crate::parse_errors::ErrorExplainer;
 use crate::problem::ErrorResponse;
 use crate::response::{ConnectionClosed, TrackedBody};
 use crate::slots::{ConnectionSlot, InFlight, Kind};
+use crate::socket::Connection;
+use crate::stalls::StallDetector;
 use crate::stream::Stream;
 use crate::tls::{self, Secured, Tls};
 
@@ -102,7 +103,7 @@ impl Port {
     /// Serves one connection until it ends. `answer` handles the accepted requests.
     pub async fn serve<F>(
         self: Arc<Self>,
-        stream: TcpStream,
+        connection: impl Into<Connection>,
         slot: ConnectionSlot,
         answer: impl Fn(Request<Body>) -> F + Sync,
     ) where
@@ -115,18 +116,28 @@ impl Port {
                 None => answer(request).await,
             }
         };
-        self.serve_all(stream, Arc::new(slot), unless_full).await;
+        self.serve_all(connection.into(), Arc::new(slot), unless_full).await;
     }
 
     /// Like [`Self::serve`], but `answer` also gets the requests for which there is no room.
     pub async fn serve_all<F>(
         &self,
-        stream: TcpStream,
+        connection: Connection,
         slot: Arc<ConnectionSlot>,
         answer: impl Fn(Request<Body>, Option<Full>) -> F + Sync,
     ) where
         F: Future<Output = Response> + Send,
     {
+        let stall = Arc::clone(&slot.activity.stall);
+        let stream = match connection {
+            Connection::Tcp(stream) => stream,
+            Connection::Simulated(stream) => {
+                let stream = Stream::Simulated(StallDetector { stream, stall });
+                let plain = Secured { stream, is_http2: false, member: None };
+                // Boxed, so that it takes no memory in real connections.
+                return Box::pin(self.serve_requests(plain, slot, answer)).await;
+            }
+        };
         let _ = stream.set_nodelay(true);
         if let Some(greeter) = &self.greeter {
             let limit = if self.is_secured() { tls::LIMIT } else { Duration::MAX };
@@ -136,7 +147,6 @@ impl Port {
                 return Box::pin(greeter.serve(stream, slot, self.is_secured())).await;
             }
         }
-        let stall = Arc::clone(&slot.activity.stall);
         // Created first, so that a replacement during the handshake also ends the connection.
         let distrust = self.tls.as_ref().map(|tls| Box::pin(tls.distrust()));
         let secured = match &self.tls {
@@ -244,7 +254,8 @@ impl Port {
     }
 
     /// Closes a connection for which there is no slot, after an error response.
-    pub fn reject(&self, stream: TcpStream) {
+    pub fn reject(&self, connection: impl Into<Connection>) {
+        let Connection::Tcp(stream) = connection.into() else { return };
         if self.is_secured() {
             // A client that waits for the handshake could not read an answer.
             return;

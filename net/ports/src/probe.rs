@@ -64,9 +64,10 @@ impl fmt::Display for Responder {
 
 /// Asks the process at `url` what it is. Returns `None` if it does not answer within `limit`.
 async fn identify(client: &Client, url: &Url, limit: Duration) -> Option<Responder> {
-    let mut answer = match client.get(url.join("healthz").ok()?).timeout(limit).send().await {
+    let mut answer = match client.send(client.get(url.join("healthz").ok()?).timeout(limit)).await {
         Ok(answer) => answer,
-        Err(error) if error.is_timeout() => return None,
+        // A simulated network has no foreign programs.
+        Err(error) if error.is_timeout() || client.is_simulated() => return None,
         Err(_) => {
             let speaks = timeout(limit, speaks_http(url)).await.ok()?.ok()?;
             return (!speaks).then_some(Responder { kind: None, name: None, foreign: Some(NO_HTTP) });

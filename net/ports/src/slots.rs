@@ -26,12 +26,13 @@ use std::time::Duration;
 
 use quorate_cluster::open_files::Budget;
 use quorate_cluster::repeated::Repeated;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::{Interval, timeout};
 
 use crate::shares::{self, Claimant, Exhausted, Permit, Quota, TokenHash};
+use crate::socket::Accept;
 use crate::stalls::{Stall, Unsent};
 
 /// How often the accepting task looks for silent connections.
@@ -384,36 +385,36 @@ pub fn bind_hint(error: &io::Error) -> &'static str {
 }
 
 /// Accepts the connections of a port.
-pub struct Acceptor<'a> {
+pub struct Acceptor<'a, L: Accept = TcpListener> {
     slots: Arc<Slots>,
-    listener: &'a TcpListener,
+    listener: &'a L,
     /// Handles a connection for which there is no slot.
-    reject: &'a (dyn Fn(TcpStream) + Send + Sync),
+    reject: &'a (dyn Fn(L::Connection) + Send + Sync),
     ticks: Interval,
 }
 
-impl<'a> Acceptor<'a> {
+impl<'a, L: Accept> Acceptor<'a, L> {
     /// Accepts from `listener`, and passes a connection that gets no slot to `reject`.
     pub fn new(
         slots: &Arc<Slots>,
-        listener: &'a TcpListener,
-        reject: &'a (dyn Fn(TcpStream) + Send + Sync),
+        listener: &'a L,
+        reject: &'a (dyn Fn(L::Connection) + Send + Sync),
     ) -> Self {
         Self { slots: Arc::clone(slots), listener, reject, ticks: tokio::time::interval(TICK) }
     }
 
     /// Returns the next connection that has a slot. While it waits, it closes silent connections.
-    pub async fn next(&mut self) -> (TcpStream, FreeSlot) {
+    pub async fn next(&mut self) -> (L::Connection, FreeSlot) {
         loop {
             let accepted = tokio::select! {
-                accepted = self.listener.accept() => accepted,
+                accepted = self.listener.connection() => accepted,
                 _ = self.ticks.tick() => {
                     self.slots.end_silent();
                     continue;
                 }
             };
             let stream = match accepted {
-                Ok((stream, _)) => stream,
+                Ok(stream) => stream,
                 Err(error) => {
                     self.failed(&error).await;
                     continue;

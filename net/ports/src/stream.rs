@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt as _;
+use quorate_cluster::transport;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
@@ -18,6 +19,8 @@ pub enum Stream {
     Plain(StallDetector<TcpStream>),
     /// Boxed, so that it takes no memory in plain connections.
     Secured(Box<TlsStream<Socket>>),
+    /// On a simulated network.
+    Simulated(StallDetector<Box<dyn transport::Stream>>),
 }
 
 impl Stream {
@@ -30,7 +33,7 @@ impl Stream {
     pub fn read_arrived(&mut self, buffer: &mut Vec<u8>) -> usize {
         let read = match self {
             Self::Plain(plain) => plain.stream.try_read_buf(buffer).ok(),
-            Self::Secured(secured) => secured.read_buf(buffer).now_or_never().and_then(Result::ok),
+            other => other.read_buf(buffer).now_or_never().and_then(Result::ok),
         };
         read.unwrap_or(0)
     }
@@ -42,6 +45,7 @@ macro_rules! of_stream {
         match $stream.get_mut() {
             Stream::Plain(plain) => Pin::new(plain).$method($($argument),*),
             Stream::Secured(secured) => Pin::new(&mut **secured).$method($($argument),*),
+            Stream::Simulated(simulated) => Pin::new(simulated).$method($($argument),*),
         }
     };
 }

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
+
+use crate::socket::Movable;
 
 /// If the node's own runtime serves this many connections, new ones go to the second runtime while
 /// that has fewer.
@@ -46,10 +47,10 @@ impl Threads {
     }
 
     /// Serves a connection in a new task.
-    pub fn spawn<F>(
+    pub fn spawn<S: Movable, F>(
         &self,
-        stream: TcpStream,
-        serve: impl FnOnce(TcpStream, Load) -> F + Send + 'static,
+        stream: S,
+        serve: impl FnOnce(S, Load) -> F + Send + 'static,
     ) -> AbortHandle
     where
         F: Future<Output = ()> + Send + 'static,
@@ -68,8 +69,7 @@ impl Threads {
             return task.abort_handle();
         };
         let task = second.spawn(async move {
-            // A tokio stream is bound to the runtime that created it, so it must be converted.
-            match stream.into_std().and_then(TcpStream::from_std) {
+            match stream.move_here() {
                 Ok(stream) => serve(stream, load).await,
                 Err(e) => {
                     tracing::warn!(error = %e, "connection dropped: cannot move it to the second runtime")

@@ -2,6 +2,7 @@
 //! stderr. Times are UTC, as in the log.
 
 use std::fmt::{Arguments, Display};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_cluster::clock::{Clock as _, SystemClock};
@@ -169,9 +170,21 @@ const LINE_MAX: usize = 1_000;
 /// Maximum number of characters in a value. This leaves room for the longest name of a client.
 const VALUE_MAX: usize = 500;
 
+/// Whether the transcript goes to the log instead of stdout.
+static TO_LOG: AtomicBool = AtomicBool::new(false);
+
+/// Logs the lines of the transcript from now on, instead of printing them. This is for simulations:
+/// printing needs a thread.
+pub fn print_to_log() {
+    TO_LOG.store(true, Ordering::Relaxed);
+}
+
 /// Prints a line without waiting for stdout: a paused terminal or a pipe that nobody reads must not
 /// block a server.
 fn print(line: Arguments<'_>) {
+    if TO_LOG.load(Ordering::Relaxed) {
+        return tracing::info!("{}", one_line(line));
+    }
     outlet::stdout().write(format!("{}\n", one_line(line)).into_bytes());
 }
 

@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt as _;
 use quorate_api::problem::code;
 use quorate_ports::{ErrorResponse, input};
+use quorate_storage::task::Blocking;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -30,16 +31,17 @@ const DISCARD: (usize, Duration) = (64 << 20, Duration::from_secs(3));
 /// Reads bodies within the common memory limit.
 pub(super) struct Bodies {
     room: Arc<Semaphore>,
+    blocking: Blocking,
 }
 
 impl Bodies {
-    pub(super) fn new() -> Self {
-        Self { room: Arc::new(Semaphore::new(MAX_BODIES)) }
+    pub(super) fn new(blocking: Blocking) -> Self {
+        Self { room: Arc::new(Semaphore::new(MAX_BODIES)), blocking }
     }
 
     /// Returns the body in UTF-8, without a byte order mark.
     pub(super) async fn read(&self, body: Body) -> Result<Bytes, ErrorResponse> {
-        in_utf8(self.read_raw(body).await?).await
+        in_utf8(self.read_raw(body).await?, self.blocking).await
     }
 
     /// Returns the bytes of the body as they are.
@@ -88,11 +90,11 @@ impl Bodies {
 }
 
 /// [`input::in_utf8`]. A long conversion on the node's own thread would delay its heartbeats.
-async fn in_utf8(body: Bytes) -> Result<Bytes, ErrorResponse> {
+async fn in_utf8(body: Bytes, blocking: Blocking) -> Result<Bytes, ErrorResponse> {
     if input::is_plain(&body) {
         return Ok(body);
     }
-    let converted = tokio::task::spawn_blocking(move || input::in_utf8(&body).map(Cow::into_owned)).await;
+    let converted = blocking.run(move || input::in_utf8(&body).map(Cow::into_owned)).await;
     converted.map_err(|error| ErrorResponse::new(500, code::FAILED, error.to_string()))?.map(Bytes::from)
 }
 

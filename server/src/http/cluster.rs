@@ -1,8 +1,6 @@
 //! Handles the requests for the status, the membership, the settings, the log and snapshots, and
 //! the health probes.
 
-use std::time::Instant;
-
 use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::Uri;
@@ -27,7 +25,7 @@ use quorate_ports::{Caller, ErrorResponse};
 use quorate_storage::identity::valid_name;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use super::{Answer, App, CHANGE_TIMEOUT, Shared, to_json};
 use crate::backups::snapshot_file;
@@ -65,7 +63,7 @@ pub(super) async fn log(State(app): Shared, Extension(caller): Extension<Caller>
 
 /// `GET /v1/status`
 pub(super) async fn status(State(app): Shared) -> Answer {
-    to_json(&own_status(&app.node, app.options.incarnation, app.options.insecure)?)
+    to_json(&own_status(&app.node, app.options.pid, app.options.incarnation, app.options.insecure)?)
 }
 
 /// `GET /v1/cluster`
@@ -247,7 +245,7 @@ async fn change(app: &App, caller: &Caller, act: &str, request: MembersRequest) 
     app.pipeline.note(caller, act, &request.name).await?;
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     // The steps of a change have their own time limits, whose sum is larger.
-    match timeout_at(deadline.into(), app.node.change_members(request, deadline)).await {
+    match timeout_at(deadline, app.node.change_members(request, deadline)).await {
         Ok(reply) => {
             let MembersReply { membership, voters, learners, primary } = reply?;
             to_json(&Members { membership, voters, learners, primary })

@@ -12,9 +12,9 @@ use axum::http::{Method, Request, StatusCode, Uri, Version};
 use axum::response::{IntoResponse as _, Response};
 use quorate_api::problem::code;
 use quorate_ports::slots::{Acceptor, ConnectionSlot, Kind, Limits};
+use quorate_ports::socket::Listener;
 use quorate_ports::threads::{Load, Threads};
 use quorate_ports::{Caller, ErrorResponse, Full, Port, RETRY_MS, closing, input, unify};
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tower::ServiceExt as _;
 
@@ -36,7 +36,7 @@ pub(super) fn urgent(_: &Method, uri: &Uri) -> bool {
 /// Serves `router` on `listener` until `stop` becomes true, and then finishes the requests in
 /// progress.
 pub(super) async fn serve(
-    listener: TcpListener,
+    listener: Listener,
     app: Arc<App>,
     router: Router,
     port: Arc<Port>,
@@ -56,7 +56,7 @@ pub(super) async fn serve(
             let slot = Arc::new(slot);
             threads.spawn(stream, async move |stream, load| {
                 // Only needed for requests without a valid token.
-                let address = app.pipeline.is_secured().then(|| stream.peer_addr().ok()).flatten();
+                let address = app.pipeline.is_secured().then(|| stream.peer_addr()).flatten();
                 let connection = Connection { app, router, load, address, slot: Arc::clone(&slot) };
                 port.serve_all(stream, slot, |request, full| connection.handle(request, full)).await;
             })

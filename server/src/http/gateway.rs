@@ -154,7 +154,7 @@ pub(super) async fn batch(app: &App, caller: &Caller, request: Request) -> Answe
     let body = app.bodies.read(request.into_body()).await?;
     let large = body.len() > LARGE;
     let node = app.node.clone();
-    let (commands, services) = aside(large, move || parse_batch(&node, session, &body)).await?;
+    let (commands, services) = aside(app, large, move || parse_batch(&node, session, &body)).await?;
     let mut awaited = Awaited::begin(app, copies).await?;
     let outcomes = app.pipeline.run_all(caller, commands).await?;
     awaited.note(&outcomes);
@@ -162,7 +162,7 @@ pub(super) async fn batch(app: &App, caller: &Caller, request: Request) -> Answe
         return Err(problem);
     }
     let node = app.node.clone();
-    let replies = aside(large, move || replies_json(&node, &services, &outcomes)).await;
+    let replies = aside(app, large, move || replies_json(&node, &services, &outcomes)).await;
     awaited.respond(replies.map_err(ErrorResponse::unknown)?).await
 }
 
@@ -184,13 +184,14 @@ fn of_session(session: SessionHeaders, outcomes: &[Outcome]) -> Option<ErrorResp
 /// Runs `work` on a blocking thread if it is `large`: long work on the node's own thread would
 /// delay its heartbeats.
 pub(super) async fn aside<R: Send + 'static>(
+    app: &App,
     large: bool,
     work: impl FnOnce() -> Result<R, ErrorResponse> + Send + 'static,
 ) -> Result<R, ErrorResponse> {
     if !large {
         return work();
     }
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = app.node.state().blocking().run(work).await;
     done.unwrap_or_else(|e| Err(ErrorResponse::new(500, code::FAILED, e.to_string())))
 }
 

@@ -77,7 +77,7 @@ async fn run(app: &App, caller: &Caller, numbers: Numbers, request: Request) -> 
     let body = app.bodies.read(request.into_body()).await?;
     let large = body.len() > LARGE;
     let node = app.node.clone();
-    let commands = gateway::aside(large, move || parse(&node, &numbers, &body)).await?;
+    let commands = gateway::aside(app, large, move || parse(&node, &numbers, &body)).await?;
     let shown = app.options.transcript.on.then(|| commands.clone());
     let services = commands.iter().map(|command| command.as_ref().map_or("".into(), |c| c.service.clone()));
     let services: Vec<Cow<'static, str>> = services.collect();
@@ -90,7 +90,7 @@ async fn run(app: &App, caller: &Caller, numbers: Numbers, request: Request) -> 
         }
     }
     let node = app.node.clone();
-    let answers = gateway::aside(large, move || Ok(to_json(&node, &services, outcomes))).await;
+    let answers = gateway::aside(app, large, move || Ok(to_json(&node, &services, outcomes))).await;
     awaited.respond(answers.map_err(ErrorResponse::unknown)?).await
 }
 

@@ -7,7 +7,6 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
-use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_ports::outlet;
 use quorate_storage::ram::Ram;
 
@@ -99,7 +98,7 @@ pub(super) async fn metrics(State(app): Shared) -> Answer {
         "gauge",
         "Age of the newest verified backup; the time since 1970 if there is none",
         // A backup from a clock that was ahead must not count as new until that time.
-        SystemClock.wall().abs_diff(backup.time) / 1000,
+        app.node.wall().abs_diff(backup.time) / 1000,
     );
     metric("backup_size_bytes", "gauge", "Compressed size of the newest verified backup", backup.bytes);
     metric("http_requests_total", "counter", "HTTP requests", app.requests.load(Ordering::Relaxed));

@@ -27,7 +27,7 @@ mod watch;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
@@ -43,6 +43,7 @@ pub use quorate_ports::input;
 use quorate_ports::origin::Allowed;
 use quorate_ports::shares::Quota;
 use quorate_ports::slots::Slots;
+use quorate_ports::socket::Listener;
 pub use quorate_ports::sse::{Events, UNBUFFERED};
 use quorate_ports::tls::{self, Tls};
 use quorate_ports::transcript::Transcript;
@@ -50,9 +51,9 @@ use quorate_ports::{ClusterHeader, ErrorResponse, Port};
 use quorate_storage::identity::valid_name;
 use quorate_storage::state_machine::EventSink;
 use quorate_tls::{HttpCertificate, Keyring};
-use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::watch as watch_channel;
+use tokio::time::Instant;
 
 use self::body::Bodies;
 pub use self::local::LocalCall;
@@ -76,6 +77,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct HttpOptions {
     /// The server's name.
     pub name: String,
+    /// The id of the server's process.
+    pub pid: u32,
     /// The number of this launch by a local fault detector; 0 if no detector launched the server.
     pub incarnation: u64,
     /// Prints heartbeats and requests, if it is on.
@@ -116,7 +119,7 @@ impl HttpOptions {
         {
             self.transcript.heartbeat_received(number, &self.name, &from);
         }
-        let (name, pid, incarnation) = (self.name.clone(), std::process::id(), self.incarnation);
+        let (name, pid, incarnation) = (self.name.clone(), self.pid, self.incarnation);
         let text = AppendHeaders(self.text.clone().map(|address| (headers::TEXT, address)));
         (text, ServerIdentity { name, pid, incarnation, replica }.alive()).into_response()
     }
@@ -149,7 +152,7 @@ type Answer = Result<Response, ErrorResponse>;
 /// # Errors
 /// If the node's cluster id is invalid.
 pub(crate) async fn serve(
-    listener: TcpListener,
+    listener: Listener,
     pipeline: Pipeline,
     backups: Arc<Backups>,
     keyring: Option<Keyring>,
@@ -173,12 +176,12 @@ pub(crate) async fn serve(
     let slots = Slots::with_reserve(limits, pipeline.is_secured());
     let app = Arc::new(App {
         cluster,
+        bodies: Bodies::new(node.state().blocking()),
         node,
         pipeline,
         backups,
         local: local::router(options.routes.clone()),
         options,
-        bodies: Bodies::new(),
         hub: Arc::clone(&hub),
         watches: Quota::new(max_watches),
         slots: Arc::clone(&slots),

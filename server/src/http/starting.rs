@@ -5,17 +5,17 @@
 use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::http::Uri;
 use axum::response::{IntoResponse as _, Response};
 use quorate_api::problem::code;
 use quorate_ports::slots::{Acceptor, Limits, Slots};
+use quorate_ports::socket::Listener;
 use quorate_ports::{ClusterHeader, ErrorResponse, Port, closing};
-use quorate_storage::task::Blocking;
+use quorate_storage::medium::Medium;
 use quorate_tls::Keyring;
-use tokio::net::TcpListener;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::HttpOptions;
 
@@ -28,12 +28,13 @@ const RETRY_MS: u64 = 500;
 const KEYS_PERIOD: Duration = Duration::from_secs(1);
 
 /// Serves `listener` while the server is starting. `doing` describes that, such as
-/// `is replaying its log`, and `dir` is the data directory.
+/// `is replaying its log`, and `dir` is the data directory on `medium`.
 ///
 /// Connections need TLS if the directory has keys.
 pub async fn answer(
-    listener: &TcpListener,
+    listener: &Listener,
     doing: &'static str,
+    medium: &Medium,
     dir: &Path,
     options: &HttpOptions,
 ) -> Infallible {
@@ -54,7 +55,7 @@ pub async fn answer(
         // it starts.
         if read.is_none_or(|at| at.elapsed() >= KEYS_PERIOD) {
             let data = dir.to_owned();
-            let keyring = Blocking::Pool.run(move || Keyring::open(&data)).await;
+            let keyring = medium.blocking.run(move || Keyring::open(&data)).await;
             // The start reports an error.
             current = port(keyring.ok().and_then(Result::ok).flatten());
             read = Some(Instant::now());
@@ -92,7 +93,7 @@ mod tests {
     use quorate_ports::origin::Allowed;
     use quorate_ports::transcript::Transcript;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::net::TcpStream;
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::http::QUARTERS;
@@ -108,6 +109,7 @@ mod tests {
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let options = HttpOptions {
             name: "S1".to_owned(),
+            pid: std::process::id(),
             incarnation: 0,
             transcript: Transcript::default(),
             view: None,
@@ -120,16 +122,17 @@ mod tests {
             text: None,
             routes: axum::Router::new(),
         };
+        let (listener, medium) = (listener.into(), Medium::default());
         let client = async {
             let open = move || OpenOptions::new().write(true).open(pipe);
-            drop(Blocking::Pool.run(open).await.unwrap().unwrap());
+            drop(medium.blocking.run(open).await.unwrap().unwrap());
             client.write_all(b"GET /healthz HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n").await.unwrap();
             let mut answer = String::new();
             client.read_to_string(&mut answer).await.unwrap();
             assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
         };
         tokio::select! {
-            never = answer(&listener, "is replaying its log", dir.path(), &options) => match never {},
+            never = answer(&listener, "is replaying its log", &medium, dir.path(), &options) => match never {},
             () = client => {}
         }
     }

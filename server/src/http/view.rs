@@ -56,6 +56,6 @@ impl ViewSource {
 
     async fn ask<T: DeserializeOwned>(&self, path: &str) -> reqwest::Result<T> {
         let url = format!("{}v1/{path}", self.url);
-        self.client.get(url).send().await?.error_for_status()?.json().await
+        self.client.send(self.client.get(url)).await?.error_for_status()?.json().await
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_cluster::error::Code;
 use quorate_cluster::node::ReadLevel;
@@ -13,6 +13,7 @@ use quorate_ports::Caller;
 use quorate_ports::shares::{Claimant, TokenHash};
 use quorate_service::Names;
 use quorate_service::tables::Damage;
+use tokio::time::Instant;
 
 use super::{ErrorKind, NO_PRIMARY_PATIENCE, Pipeline, RequestError};
 use crate::access::User;

@@ -177,7 +177,7 @@ impl Pipeline {
             let mut applied = self.node.state().applied();
             let reached = applied.wait_for(|applied| applied.revision >= revision);
             // If this server does not get there in time, the next proposal is refused as well.
-            let _ = tokio::time::timeout_at(deadline.into(), reached).await;
+            let _ = tokio::time::timeout_at(deadline, reached).await;
             let now = self.identify(caller).await?;
             // The permissions of a principal never change, so they need no other check.
             if now.author().principal != user.author().principal {

@@ -1,11 +1,10 @@
 //! Holds back the replies of commands until as many servers have them on disk as the caller asks for.
 
-use std::time::Instant;
-
 use quorate_api::copies::{Copies, MAX_WAIT};
 use quorate_cluster::error::Code;
 use quorate_cluster::node::{CopyWait, TooFewCopies};
 use quorate_machine::delta::{DeltaResult, Outcome};
+use tokio::time::Instant;
 
 use super::lookups::catch_up;
 use super::{Pipeline, RequestError, deadline};

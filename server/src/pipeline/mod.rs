@@ -31,12 +31,13 @@ mod sessions;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_cluster::error::Code;
 use quorate_cluster::node::Node;
 use quorate_machine::{ErasedService, Reader};
 use quorate_service::tables::Damage;
+use tokio::time::Instant;
 
 pub(crate) use self::auth_failures::Afterwards;
 use self::auth_failures::AuthFailures;

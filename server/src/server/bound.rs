@@ -1,5 +1,6 @@
 //! Binds a server's addresses, and checks that only a secured cluster is open to other machines.
 
+use quorate_ports::socket::Listener;
 use quorate_service::Service as _;
 use quorate_services::redis::Redis;
 use quorate_storage::node_disk;
@@ -8,6 +9,7 @@ use tokio::net::TcpListener;
 
 use super::builder::Builder;
 use super::error::ServerError;
+use super::host::Host;
 
 impl Builder {
     /// Binds the server's addresses. They are known from then on.
@@ -27,13 +29,35 @@ impl Builder {
             Some(address) => Some(listen(address).await?),
             None => None,
         };
-        let url = self.url(&address)?;
-        let peer = self.peer_advertise.clone().unwrap_or(peer_address);
-        let info = NodeInfo { name: self.name.clone(), url, peer, witness: self.witness };
+        let info = self.info(&address, &peer_address)?;
+        let (listener, peer_listener) = (listener.into(), peer_listener.into());
         let bound =
             Bound { options: self, info, listener, address, peer_listener, text_listener, redis_listener };
         bound.check_security()?;
         Ok(bound)
+    }
+
+    /// Like [`Self::bind`], on a simulated `host`. The listeners are at the addresses of
+    /// [`Self::listen`] and [`Self::peer_listen`]. The server has no text port and no Redis port. This
+    /// method is not stable.
+    #[doc(hidden)]
+    pub fn bind_simulated(
+        self,
+        host: Host,
+        listener: Listener,
+        peer_listener: Listener,
+    ) -> Result<Bound, ServerError> {
+        let options = Self { host, ..self };
+        let (info, address) = (options.info(&options.listen, &options.peer_listen)?, options.listen.clone());
+        Ok(Bound {
+            options,
+            info,
+            listener,
+            address,
+            peer_listener,
+            text_listener: None,
+            redis_listener: None,
+        })
     }
 }
 
@@ -41,9 +65,9 @@ impl Builder {
 pub struct Bound {
     pub(super) options: Builder,
     pub(super) info: NodeInfo,
-    pub(super) listener: TcpListener,
+    pub(super) listener: Listener,
     pub(super) address: String,
-    pub(super) peer_listener: TcpListener,
+    pub(super) peer_listener: Listener,
     pub(super) text_listener: Option<(TcpListener, String)>,
     pub(super) redis_listener: Option<(TcpListener, String)>,
 }
@@ -97,7 +121,7 @@ impl Bound {
             return Ok(None);
         }
         let redis = self.redis_listener.as_ref().map(|(listener, _)| listener);
-        Ok([&self.listener, &self.peer_listener].into_iter().chain(redis).find_map(exposed))
+        Ok([self.listener.tcp(), self.peer_listener.tcp(), redis].into_iter().flatten().find_map(exposed))
     }
 }
 

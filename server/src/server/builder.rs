@@ -11,9 +11,11 @@ use quorate_ports::Caller;
 use quorate_ports::origin::Allowed;
 use quorate_ports::transcript::Transcript;
 use quorate_storage::identity;
+use quorate_storage::raft_types::NodeInfo;
 use quorate_tls::{HttpCertificate, JoinToken, Keyring, Secret};
 
 use super::error::ServerError;
+use super::host::Host;
 #[cfg(doc)]
 use crate::Bound;
 use crate::hooks::Hooks;
@@ -59,6 +61,7 @@ impl Server {
             transcript: Transcript::default(),
             allowed: Allowed::default(),
             second_runtime: None,
+            host: Host::default(),
         }
     }
 }
@@ -96,6 +99,7 @@ pub struct Builder {
     pub(super) transcript: Transcript,
     pub(super) allowed: Allowed,
     pub(super) second_runtime: Option<tokio::runtime::Handle>,
+    pub(super) host: Host,
 }
 
 impl Builder {
@@ -316,9 +320,15 @@ impl Builder {
 
     /// The URL for clients, if the server listens on `address`. In a secured cluster, it always
     /// begins with `https://`.
-    pub(super) fn url(&self, address: &str) -> Result<String, ServerError> {
+    fn url(&self, address: &str) -> Result<String, ServerError> {
         let url = self.advertise.clone().unwrap_or_else(|| format!("http://{address}"));
         Ok(if self.is_secured()? { url.replacen("http://", "https://", 1) } else { url })
+    }
+
+    /// The name and the addresses of a server that listens at `address` and `peer_address`.
+    pub(super) fn info(&self, address: &str, peer_address: &str) -> Result<NodeInfo, ServerError> {
+        let peer = self.peer_advertise.as_deref().unwrap_or(peer_address).to_owned();
+        Ok(NodeInfo { name: self.name.clone(), url: self.url(address)?, peer, witness: self.witness })
     }
 
     /// Reads the server's keys from its data directory. `None` if its cluster is not secured.

@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fmt, io};
 
-use quorate_cluster::failure::Failure;
-use quorate_cluster::node::StartError;
+use quorate_cluster::failure::{Failure, FailureKind};
+use quorate_cluster::node::{JoinError, StartError};
 use quorate_ports::bind_hint;
+use quorate_storage::identity::IdentityError;
 use quorate_storage::node_disk::DiskError;
 use quorate_tls::KeyError;
 
@@ -77,6 +78,41 @@ pub enum ServerError {
         /// The reason.
         cause: String,
     },
+}
+
+impl ServerError {
+    /// What a supervisor should do about this error. This method is not stable.
+    #[doc(hidden)]
+    pub fn failure_kind(&self) -> FailureKind {
+        match self {
+            Self::Failed(failure) => failure.kind,
+            Self::Start(StartError::Join(JoinError::Alone { .. })) => FailureKind::MustRejoin,
+            Self::Start(StartError::Replay(error)) => kind_of_io(error),
+            Self::Disk(error) | Self::Start(StartError::Disk(error)) => kind_of_disk(error),
+            _ => FailureKind::Other,
+        }
+    }
+}
+
+fn kind_of_disk(error: &DiskError) -> FailureKind {
+    match error {
+        DiskError::Io { error, .. } => kind_of_io(error),
+        DiskError::Damaged { .. } | DiskError::Identity { error: IdentityError::Damaged(_), .. } => {
+            FailureKind::Damaged
+        }
+        DiskError::Fenced { .. } | DiskError::TailLost { .. } | DiskError::Incomplete { .. } => {
+            FailureKind::MustRejoin
+        }
+        DiskError::OnlyCopy { .. } => FailureKind::OnlyCopy,
+        _ => FailureKind::Other,
+    }
+}
+
+fn kind_of_io(error: &io::Error) -> FailureKind {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => FailureKind::DiskFull,
+        _ => FailureKind::Other,
+    }
 }
 
 /// Prints the message, because Rust prints an error that `main` returns with `Debug`.

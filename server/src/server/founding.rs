@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::founding::{remove_keys, secure};
 use quorate_machine::delta::{Command, SYSTEM_SERVICE};
 use quorate_machine::{FIRST_NODE_ID, Succession, SystemCommand, id_base};
@@ -48,7 +47,7 @@ impl Builder {
     ) -> Result<String, ServerError> {
         node_disk::check_new(&self.data)?;
         let successor =
-            Successor::load(&self.data, self.registry.clone(), snapshot, succession, SystemClock.wall())?;
+            Successor::load(&self.data, self.registry.clone(), snapshot, succession, self.host.clock.wall())?;
         let secured = self.secured || successor.was_secured;
         let info = self.clone().secured(secured).fixed_info()?;
         let (identity, founding) = self.found(successor.node_id, info, secured)?;
@@ -58,8 +57,7 @@ impl Builder {
 
     /// The name and the addresses of a server that is not bound yet.
     fn fixed_info(&self) -> Result<NodeInfo, ServerError> {
-        let peer = self.peer_advertise.clone().unwrap_or_else(|| self.peer_listen.clone());
-        Ok(NodeInfo { name: self.name.clone(), url: self.url(&self.listen)?, peer, witness: false })
+        Ok(NodeInfo { witness: false, ..self.info(&self.listen, &self.peer_listen)? })
     }
 
     /// Creates an empty cluster whose only member is `info`. `commands` follow its initialization.
@@ -74,7 +72,7 @@ impl Builder {
         let init = SystemCommand::Init { base: id_base(rand::random()), versions };
         founding.commands.insert(0, Command::sessionless(SYSTEM_SERVICE, codec::encode(&init)));
         founding.commands.extend(commands);
-        Ok(node_disk::create(&self.data, &identity, Some(founding)).await?)
+        Ok(node_disk::create_on(&self.host.medium, &self.data, &identity, Some(founding)).await?)
     }
 
     /// Chooses the id of a new cluster, and writes its keys if it is secured.
@@ -93,7 +91,7 @@ impl Builder {
             services: self.registry.names(),
         };
         let commands = match secured {
-            true => secure(&self.data, &identity, &info, &SystemClock),
+            true => secure(&self.data, &identity, &info, &*self.host.clock),
             false => remove_keys(&self.data).map(|()| Vec::new()),
         };
         let commands = commands.map_err(|error| ServerError::Keys { dir: self.data.clone(), error })?;

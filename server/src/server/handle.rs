@@ -21,6 +21,7 @@ const HAND_OVER: Duration = Duration::from_secs(2);
 /// The node and the tasks of a server that has not been shut down.
 pub(super) struct Running {
     pub(super) node: Node,
+    pub(super) pid: u32,
     /// The number of this launch by a local fault detector.
     pub(super) incarnation: u64,
     /// Whether other machines can connect although the cluster is not secured.
@@ -68,7 +69,7 @@ impl Handle {
         let Some(running) = &self.running else {
             return Err(ServerError::Failed(Failure::of("the server was shut down")));
         };
-        own_status(&running.node, running.incarnation, running.insecure)
+        own_status(&running.node, running.pid, running.incarnation, running.insecure)
             .map_err(|error| ServerError::Failed(Failure::of(error)))
     }
 
@@ -105,13 +106,11 @@ impl Handle {
         let stopped = timeout(limit, stopping).await;
         stopped.map_err(|_| ServerError::Hangs { limit, waited_for: *waited_for.borrow() })
     }
-}
 
-#[cfg(test)]
-impl Handle {
-    /// The node, for tests that change its state directly.
-    pub(crate) fn node(&self) -> &Node {
-        &self.running.as_ref().expect("the server runs").node
+    /// The node, for tests and simulations. This method is not stable.
+    #[doc(hidden)]
+    pub fn node(&self) -> &Node {
+        &self.running.as_ref().expect("only `shutdown` ends the server, and it consumes the handle").node
     }
 }
 

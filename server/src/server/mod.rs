@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `builder` | holds the configuration |
+//! | `host` | provides the network, the clock and the disk |
 //! | `founding` | creates a new cluster, empty or from a snapshot |
 //! | `bound` | binds the addresses, and rejects insecure ones |
 //! | `start` | starts the node and the ports |
@@ -13,6 +14,7 @@ mod builder;
 mod error;
 mod founding;
 mod handle;
+mod host;
 mod start;
 
 #[cfg(test)]
@@ -22,6 +24,7 @@ pub use self::bound::Bound;
 pub use self::builder::{Builder, DISK_RESERVE, Server};
 pub use self::error::ServerError;
 pub use self::handle::Handle;
+pub use self::host::Host;
 
 /// The target of the log lines about the start and the shutdown. Operators search logs for it.
 const LOG_TARGET: &str = module_path!();

@@ -2,19 +2,15 @@
 
 use std::sync::Arc;
 
-use quorate_cluster::clock::SystemClock;
 use quorate_cluster::node::{Node, NodeOptions, subject_of};
 use quorate_cluster::open_files::Budget;
-use quorate_cluster::transport::TcpDial;
 use quorate_cluster::transport::tls::Handshakes;
 use quorate_ports::client::{Client, Keys};
-use quorate_storage::log::LogOptions;
-use quorate_storage::medium::Medium;
+use quorate_ports::socket::Listener;
 use quorate_storage::raft_types::NodeInfo;
 use quorate_storage::{node_disk, task};
 use quorate_tls::Keyring;
 use reqwest::Url;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::LOG_TARGET;
@@ -63,7 +59,7 @@ impl Bound {
         let starting = Node::start(options.node_options(info, peer_listener));
         let node = tokio::select! {
             node = starting => node?,
-            never = http::starting::answer(&listener, doing, &options.data, &http_options) => match never {},
+            never = http::starting::answer(&listener, doing, &options.host.medium, &options.data, &http_options) => match never {},
             never = redis::refuse(redis_listener.as_ref().map(|(listener, _)| listener), is_secured) => {
                 match never {}
             }
@@ -109,13 +105,13 @@ impl Bound {
         let served = node.clone();
         let http_port = task::spawn_vital("HTTP port", serving, move |cause| served.fail(cause));
         let ports = redis_port.into_iter().chain([http_port]).collect();
-        let incarnation = options.incarnation;
-        Ok(Handle::new(Running { node, incarnation, insecure, stop, ports }, url, peer))
+        let (pid, incarnation) = (options.host.pid, options.incarnation);
+        Ok(Handle::new(Running { node, pid, incarnation, insecure, stop, ports }, url, peer))
     }
 }
 
 impl Builder {
-    fn node_options(&self, info: NodeInfo, peer_listener: TcpListener) -> NodeOptions<TcpListener> {
+    fn node_options(&self, info: NodeInfo, peer_listener: Listener) -> NodeOptions<Listener> {
         NodeOptions {
             dir: self.data.clone(),
             info,
@@ -124,13 +120,13 @@ impl Builder {
             rejoin: self.rejoin,
             registry: self.registry.clone(),
             peer_listener,
-            dial: Arc::new(TcpDial),
+            dial: Arc::clone(&self.host.dial),
             handshakes: self.second_runtime.clone().map(Handshakes::on).unwrap_or_default(),
-            clock: Arc::new(SystemClock),
+            clock: Arc::clone(&self.host.clock),
             timing: self.timing,
             disk_reserve: self.disk_reserve,
-            medium: Medium::default(),
-            log: LogOptions::default(),
+            medium: self.host.medium.clone(),
+            log: self.host.log.clone(),
             log_keep: self.log_keep,
         }
     }
@@ -145,9 +141,10 @@ impl Builder {
     ) -> Result<HttpOptions, ServerError> {
         Ok(HttpOptions {
             name: info.name.clone(),
+            pid: self.host.pid,
             incarnation: self.incarnation,
             transcript: self.transcript,
-            view: self.detector.as_deref().map(|url| view_source(url, keys)).transpose()?,
+            view: self.detector.as_deref().map(|url| self.view_source(url, keys)).transpose()?,
             allowed: self.allowed.clone().with_advertised([&*info.url, &*info.peer]),
             quarters: http::QUARTERS - self.redis_listen.as_ref().map_or(0, |_| redis::QUARTERS),
             second_runtime: self.second_runtime.clone(),
@@ -157,6 +154,14 @@ impl Builder {
             text,
             routes: self.routes.clone(),
         })
+    }
+
+    /// Returns the source of the view: the global fault detector at `url`. `keys` are set later.
+    fn view_source(&self, url: &str, keys: &Keys) -> Result<ViewSource, ServerError> {
+        let unusable = |cause: String| ServerError::Detector { url: url.to_owned(), cause };
+        let parsed = Url::parse(url).map_err(|error| unusable(error.to_string()))?;
+        let client = self.host.http.clone().map_or_else(|| Client::new(Arc::clone(keys)), Ok);
+        Ok(ViewSource::new(client.map_err(|error| unusable(error.to_string()))?, parsed))
     }
 }
 
@@ -174,12 +179,4 @@ async fn confirm(pipeline: Pipeline, mut stop: watch::Receiver<bool>) {
         _ = stop.wait_for(|stop| *stop) => {}
         never = pipeline.keep_recent() => match never {},
     }
-}
-
-/// Returns the source of the view: the global fault detector at `url`. `keys` are set later.
-fn view_source(url: &str, keys: &Keys) -> Result<ViewSource, ServerError> {
-    let unusable = |cause: String| ServerError::Detector { url: url.to_owned(), cause };
-    let parsed = Url::parse(url).map_err(|error| unusable(error.to_string()))?;
-    let client = Client::new(Arc::clone(keys)).map_err(|error| unusable(error.to_string()))?;
-    Ok(ViewSource::new(client, parsed))
 }

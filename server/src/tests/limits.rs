@@ -37,6 +37,7 @@ impl SmallPort {
         let (address, (stop, stopped)) = (listener.local_addr().unwrap().to_string(), watch::channel(false));
         let options = HttpOptions {
             name: "S1".to_owned(),
+            pid: std::process::id(),
             incarnation: 0,
             transcript: Transcript::default(),
             view: None,
@@ -50,7 +51,7 @@ impl SmallPort {
             routes: axum::Router::new(),
         };
         let backups = Backups::start(pipeline.clone(), Credentials::default(), stopped.clone());
-        tokio::spawn(http::serve(listener, pipeline, backups, None, options, stopped));
+        tokio::spawn(http::serve(listener.into(), pipeline, backups, None, options, stopped));
         (secured, Self { address, _stop: stop })
     }
 

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use foldhash::fast::RandomState;
+use foldhash::fast::{FixedState, RandomState};
 use quorate_machine::{EventFilter, Position};
 use quorate_service::Event;
 use quorate_service::events::stored;
@@ -102,7 +102,10 @@ impl Bell {
     }
 }
 
-type Watches = HashMap<u64, Arc<Bell>, RandomState>;
+/// The hub chooses the numbers, so they need no random hash. The order of the entries is then the
+/// same in each run of a simulation.
+type ByNumber<V> = HashMap<u64, V, FixedState>;
+type Watches = ByNumber<Arc<Bell>>;
 
 struct Feed {
     since: Position,
@@ -119,7 +122,7 @@ struct Feeds {
     /// The revision up to which the events have been published.
     revision: u64,
     by_key: HashMap<String, u64, RandomState>,
-    feeds: HashMap<u64, Feed, RandomState>,
+    feeds: ByNumber<Feed>,
     /// The feed and the size of each recent event, oldest first. The feed may be gone.
     recent: VecDeque<(u64, usize)>,
     bytes: usize,

@@ -8,7 +8,7 @@ mod hub;
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::extract::{Extension, State};
@@ -27,6 +27,7 @@ use quorate_ports::threads::{Load, Uncounted};
 use quorate_ports::{Caller, ErrorResponse, Missing, input};
 use quorate_service::tables::Damage;
 use quorate_service::{Event, Names};
+use tokio::time::Instant;
 
 use self::format::Format;
 pub(super) use self::hub::Hub;

@@ -1,0 +1,128 @@
+//! The listeners and connections of an HTTP port: those of the system, or those of a simulated
+//! network.
+//!
+//! TCP is a variant of its own, so real connections need no dynamic dispatch. A simulated
+//! connection carries only HTTP/1.1, without TLS.
+
+use std::io;
+use std::net::SocketAddr;
+
+use futures_util::future::BoxFuture;
+use quorate_cluster::transport::{Listen, Stream};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Mutex;
+
+/// Where the connections of a port come from.
+pub enum Listener {
+    /// A socket of the system.
+    Tcp(TcpListener),
+    /// See [`Listener::simulated`].
+    Simulated(Mutex<Box<dyn Listen>>),
+}
+
+impl Listener {
+    /// Takes the connections from a simulated network.
+    pub fn simulated(listener: impl Listen) -> Self {
+        Self::Simulated(Mutex::new(Box::new(listener)))
+    }
+
+    /// The socket of the system, if this is one.
+    pub fn tcp(&self) -> Option<&TcpListener> {
+        match self {
+            Self::Tcp(listener) => Some(listener),
+            Self::Simulated(_) => None,
+        }
+    }
+}
+
+impl From<TcpListener> for Listener {
+    fn from(listener: TcpListener) -> Self {
+        Self::Tcp(listener)
+    }
+}
+
+impl Listen for Listener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, SocketAddr)>> {
+        match self {
+            Self::Tcp(listener) => Listen::accept(listener),
+            Self::Simulated(listener) => listener.get_mut().accept(),
+        }
+    }
+}
+
+/// A connection that a [`Listener`] has accepted.
+pub enum Connection {
+    /// A socket of the system.
+    Tcp(TcpStream),
+    /// A connection of a simulated network.
+    Simulated(Box<dyn Stream>),
+}
+
+impl Connection {
+    /// The address of the client, if the system knows it.
+    pub fn peer_addr(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Tcp(stream) => stream.peer_addr().ok(),
+            Self::Simulated(_) => None,
+        }
+    }
+}
+
+impl From<TcpStream> for Connection {
+    fn from(stream: TcpStream) -> Self {
+        Self::Tcp(stream)
+    }
+}
+
+/// A listener for an [`Acceptor`](crate::slots::Acceptor). Ports that are never simulated use
+/// [`TcpListener`] directly.
+pub trait Accept {
+    /// What the listener accepts.
+    type Connection;
+
+    /// Waits for the next connection. Dropping the future loses no connection.
+    fn connection(&self) -> impl Future<Output = io::Result<Self::Connection>> + Send;
+}
+
+impl Accept for TcpListener {
+    type Connection = TcpStream;
+
+    async fn connection(&self) -> io::Result<TcpStream> {
+        Ok(self.accept().await?.0)
+    }
+}
+
+impl Accept for Listener {
+    type Connection = Connection;
+
+    async fn connection(&self) -> io::Result<Connection> {
+        Ok(match self {
+            Self::Tcp(listener) => Connection::Tcp(listener.connection().await?),
+            Self::Simulated(listener) => Connection::Simulated(listener.lock().await.accept().await?.0),
+        })
+    }
+}
+
+/// A connection that can move to another runtime.
+pub trait Movable: Sized + Send + 'static {
+    /// Binds the connection to the current runtime, instead of the one that created it.
+    ///
+    /// # Errors
+    /// If the runtime cannot register the socket.
+    fn move_here(self) -> io::Result<Self>;
+}
+
+impl Movable for TcpStream {
+    fn move_here(self) -> io::Result<Self> {
+        Self::from_std(self.into_std()?)
+    }
+}
+
+impl Movable for Connection {
+    fn move_here(self) -> io::Result<Self> {
+        match self {
+            Self::Tcp(stream) => stream.move_here().map(Self::Tcp),
+            Self::Simulated(_) => Ok(self),
+        }
+    }
+}
