@@ -1,0 +1,29 @@
+//! The rules that a run must keep, one in each file.
+//!
+//! `hashes` and `primaries` get reports from the servers while they run, through [`Observer`]. The
+//! others read the [`History`] at the end.
+
+mod durable;
+mod exactly_once;
+mod hashes;
+mod linearizable;
+mod not_applied;
+mod observer;
+mod primaries;
+mod stale_reads;
+mod watches;
+
+pub(crate) use self::observer::Observer;
+use crate::history::History;
+use crate::world::Broken;
+
+/// Checks a history. The speed of each server's clock was within `drift` of the true speed.
+pub(crate) fn check(history: &History, drift: f64) -> Result<(), Broken> {
+    // The first three show that the journal fits the replies. The others rely on that.
+    exactly_once::check(history)?;
+    durable::check(history)?;
+    not_applied::check(history)?;
+    linearizable::check(history, drift)?;
+    stale_reads::check(history, drift)?;
+    watches::check(history)
+}

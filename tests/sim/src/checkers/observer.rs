@@ -1,0 +1,93 @@
+//! Looks into the running servers, and reports their elections and state hashes to the checkers.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use quorate_cluster::node::Node;
+use rand::RngExt as _;
+use tokio::sync::Notify;
+
+use super::hashes::Hashes;
+use super::primaries::Primaries;
+use crate::cluster::Cluster;
+use crate::world::{self, Broken, Process};
+
+pub(crate) struct Observer {
+    cluster: &'static Cluster,
+    /// The hash is compared at revisions that are a multiple of this. To compute it, a server writes
+    /// its cached sessions to their rows. At every revision, that would hide the bugs of this cache.
+    stride: u64,
+    checkers: Mutex<Checkers>,
+    elections: Notify,
+}
+
+#[derive(Default)]
+struct Checkers {
+    hashes: Hashes,
+    primaries: Primaries,
+}
+
+impl Observer {
+    /// Observes each server that starts from now on.
+    pub(crate) fn start(cluster: &'static Cluster) -> Arc<Self> {
+        let stride = 1 << world::rng("observer").random_range(0..7);
+        let observer =
+            Arc::new(Self { cluster, stride, checkers: Mutex::default(), elections: Notify::new() });
+        let shared = Arc::clone(&observer);
+        cluster.on_start(move |machine, node| {
+            tokio::spawn(Arc::clone(&shared).follow_terms(machine.name(), node.clone()));
+            tokio::spawn(Arc::clone(&shared).follow_state(machine.name(), node.clone()));
+        });
+        observer
+    }
+
+    /// Waits until a server wins an election.
+    pub(crate) async fn election(&self) {
+        self.elections.notified().await;
+    }
+
+    /// Compares the hashes of the primary's members now. Returns whether all are at one revision.
+    pub(crate) fn compare_members(&self) -> bool {
+        let Some(primary) = self.cluster.primary().and_then(|machine| machine.node()) else { return false };
+        let revision_of = |name: &String| {
+            let machine = self.cluster.machine(name)?;
+            machine.inspect(|node| self.note_hash(machine.name(), node))?
+        };
+        let revisions: Option<BTreeSet<u64>> = primary.member_names().iter().map(revision_of).collect();
+        revisions.is_some_and(|revisions| revisions.len() == 1)
+    }
+
+    async fn follow_terms(self: Arc<Self>, server: &'static str, node: Node) {
+        let mut term = 0;
+        loop {
+            term = node.elected_after(term).await;
+            self.report(|checkers| checkers.primaries.note(server, node.node_id(), term));
+            self.elections.notify_waiters();
+        }
+    }
+
+    async fn follow_state(self: Arc<Self>, server: &'static str, node: Node) {
+        let mut applied = node.state().applied();
+        while applied.changed().await.is_ok() {
+            if applied.borrow_and_update().revision.is_multiple_of(self.stride) {
+                self.note_hash(server, &node);
+            }
+        }
+    }
+
+    /// Returns the revision of the hash; `None` if the server has failed.
+    fn note_hash(&self, server: &'static str, node: &Node) -> Option<u64> {
+        let standing = node.state().standing().ok()?;
+        self.report(|checkers| checkers.hashes.note(server, standing.revision, standing.hash));
+        Some(standing.revision)
+    }
+
+    fn report(&self, note: impl FnOnce(&mut Checkers) -> Result<(), Broken>) {
+        // A process that dies runs on until the end of its step. What it does then has not happened.
+        if Process::current().is_alive()
+            && let Err(broken) = note(&mut self.checkers.lock().unwrap_or_else(PoisonError::into_inner))
+        {
+            world::fail(broken);
+        }
+    }
+}

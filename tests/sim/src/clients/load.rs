@@ -1,0 +1,117 @@
+//! The load: starts operations at random times on random clients, without waiting for earlier ones.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_client::{Client, Copies, Group, SessionMode};
+use rand::seq::SliceRandom as _;
+use rand::{random_bool, random_range};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::mix::{Operation, pick};
+use super::recorder::Recorder;
+use super::repeater::Repeater;
+use crate::checkers::Observer;
+use crate::cluster::Cluster;
+use crate::http;
+use crate::world::trace;
+
+/// While so many operations are waiting, no more begin. Their retries would only cost time.
+const MAX_WAITING: usize = 24;
+/// The mean time between two operations after an election.
+const RUSH_PAUSE: Duration = Duration::from_millis(10);
+const MAX_SILENCE: Duration = Duration::from_secs(8);
+
+struct Load {
+    cluster: &'static Cluster,
+    recorder: Rc<Recorder>,
+    clients: Vec<Client>,
+    repeater: Repeater,
+}
+
+/// The process of the clients that write and read. It runs until it is killed.
+pub(super) async fn run(cluster: &'static Cluster, recorder: Rc<Recorder>, observer: Arc<Observer>) {
+    let clients = (0..recorder.mix.clients).map(|number| draw_client(cluster, number)).collect();
+    let load = Rc::new(Load { cluster, recorder, clients, repeater: Repeater::new(cluster) });
+    let mix = &load.recorder.mix;
+    let (mut waiting, mut rush) = (JoinSet::new(), 0);
+    loop {
+        while waiting.try_join_next().is_some() {}
+        if waiting.len() < MAX_WAITING {
+            waiting.spawn_local(Rc::clone(&load).perform(*pick(&mix.operations)));
+        }
+        if rush > 0 {
+            rush -= 1;
+            sleep(RUSH_PAUSE.mul_f64(random_range(0.0..2.0))).await;
+        } else if random_bool(mix.silence) {
+            sleep(random_range(Duration::ZERO..MAX_SILENCE)).await;
+        } else if timeout(mix.pause.mul_f64(random_range(0.0..2.0)), observer.election()).await.is_ok() {
+            // Most bugs need requests at the moment at which the primary changes.
+            rush = mix.rush;
+        }
+    }
+}
+
+impl Load {
+    async fn perform(self: Rc<Self>, operation: Operation) {
+        let (recorder, mix) = (&self.recorder, &self.recorder.mix);
+        match operation {
+            Operation::Write => {
+                let reply = recorder.write(&self.writer()).await;
+                if let Some(reply) = reply.filter(|_| random_bool(mix.read_back)) {
+                    let (client, level) = (pick(&self.clients), *pick(&mix.levels));
+                    let pinned: Vec<_> =
+                        self.cluster.machines.iter().map(|at| client.node(at.name())).collect();
+                    join_all(pinned.iter().map(|client| recorder.read(client, reply.change.key, level)))
+                        .await;
+                }
+            }
+            Operation::Read => recorder.read(&self.client(), mix.key(), *pick(&mix.levels)).await,
+            Operation::Batch => recorder.batch(&self.writer(), random_range(1..20)).await,
+            Operation::Burst => {
+                let client = self.writer();
+                join_all((0..random_range(10..16)).map(|_| recorder.write(&client))).await;
+            }
+            Operation::Repeat => self.repeater.attempt(recorder).await,
+        }
+    }
+
+    fn client(&self) -> Client {
+        let client = pick(&self.clients);
+        if random_bool(self.recorder.mix.pinned) {
+            return client.node(pick(&self.cluster.machines).name());
+        }
+        client.clone()
+    }
+
+    fn writer(&self) -> Client {
+        let (mut client, mix) = (self.client(), &self.recorder.mix);
+        if random_bool(mix.group) {
+            client = client.group(*pick(&[Group::First, Group::Majority, Group::All]));
+        }
+        if random_bool(mix.copies) {
+            let servers = self.cluster.config.servers as u32;
+            client = client
+                .with_copies(*pick(&[Copies::All, Copies::AtLeast(random_range(servers / 2..servers) + 1)]));
+        }
+        client
+    }
+}
+
+/// Creates a client with its own order of the servers, kind of session, and time limits.
+fn draw_client(cluster: &Cluster, number: usize) -> Client {
+    let mut urls = cluster.urls();
+    urls.shuffle(&mut rand::rng());
+    let sessions = [SessionMode::Anonymous, SessionMode::Named(format!("client-{number}")), SessionMode::Off];
+    let builder = Client::builder()
+        .servers(urls)
+        .session(pick(&sessions).clone())
+        .session_ttl(Duration::from_secs(*pick(&[2, 60, 60])))
+        .timeout(Duration::from_millis(*pick(&[300, 1500, 6000])))
+        .attempt_timeout(Duration::from_millis(*pick(&[60, 250, 1000])));
+    trace!("client {number}: {builder:?}");
+    http::client(builder)
+}

@@ -1,0 +1,126 @@
+//! The simulated clients. They use the service [`Journal`] over HTTP, and record a history.
+//!
+//! `mix` says what they do in this seed. `load` starts the writes and reads, which `recorder` sends
+//! through the Rust client. `repeater` repeats writes on purpose, and `watcher` follows the events.
+
+mod load;
+mod mix;
+mod recorder;
+mod repeater;
+mod watcher;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use quorate_client::{Client, ReadLevel, SessionMode};
+use tokio::time::{Instant, sleep};
+
+use self::mix::Mix;
+use self::recorder::Recorder;
+use crate::checkers::{self, Observer};
+use crate::cluster::Cluster;
+use crate::http;
+use crate::journal::{Entry, Journal, Query};
+use crate::world::{self, Broken, Host, Process, trace};
+
+/// Time limit for one write of [`Clients::commit`].
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time after which [`Clients::commit`] also tries the next server.
+const PROBE_PAUSE: Duration = Duration::from_millis(200);
+/// Time limit for the watches, and for the replicas, to catch up after all faults have ended.
+const CATCH_UP: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_millis(20);
+
+pub(crate) struct Clients {
+    cluster: &'static Cluster,
+    host: Host,
+    recorder: Rc<Recorder>,
+    observer: Arc<Observer>,
+    load: Cell<Option<Process>>,
+}
+
+impl Clients {
+    /// Call this before the first server starts, so that all servers are observed.
+    pub(crate) fn new(cluster: &'static Cluster) -> Self {
+        let mix = if cluster.config.quiet { Mix::light() } else { Mix::draw(&mut world::rng("clients")) };
+        trace!("{mix:?}");
+        let recorder = Rc::new(Recorder { mix, history: RefCell::default() });
+        Self {
+            cluster,
+            host: Host::new("C1"),
+            recorder,
+            observer: Observer::start(cluster),
+            load: Cell::default(),
+        }
+    }
+
+    pub(crate) fn start(&self) {
+        let load = load::run(self.cluster, Rc::clone(&self.recorder), Arc::clone(&self.observer));
+        self.load.set(Some(self.host.spawn("load", load)));
+        for _ in 0..self.recorder.mix.watches {
+            self.host.spawn("watcher", watcher::run(self.cluster, Rc::clone(&self.recorder)));
+        }
+    }
+
+    /// Returns when any server has acknowledged a new write. It has no time limit.
+    pub(crate) async fn commit(&self) {
+        let probes = self.cluster.urls().into_iter().zip(0..).map(|(url, place)| async move {
+            sleep(PROBE_PAUSE * place).await;
+            let builder = Client::builder().servers([url]).session(SessionMode::Off).timeout(PROBE_TIMEOUT);
+            let client = http::client(builder);
+            while self.recorder.write(&client).await.is_none() {
+                sleep(PROBE_PAUSE).await;
+            }
+        });
+        probes.collect::<FuturesUnordered<_>>().next().await;
+    }
+
+    /// Stops the clients, and checks their history. All faults must have ended.
+    pub(crate) async fn finish(self) -> Result<(), Broken> {
+        self.load.get().into_iter().for_each(Process::kill);
+        let history = &self.recorder.history;
+        // If a watch does not catch up, its checker names the missing event.
+        catches_up(|| {
+            let history = history.borrow();
+            history.watches.iter().all(|watch| watch.position >= history.goal_of(watch))
+        })
+        .await;
+        self.host.processes().into_iter().for_each(Process::kill);
+        let journal = self.read_journal().await;
+        history.borrow_mut().journal = journal;
+        checkers::check(&history.borrow(), self.cluster.config.drift)?;
+        if catches_up(|| self.observer.compare_members()).await {
+            return Ok(());
+        }
+        Err(Broken::new(
+            "all replicas catch up",
+            format!("the members' revisions still differ after {CATCH_UP:?}"),
+        ))
+    }
+
+    async fn read_journal(&self) -> Vec<Entry> {
+        let journal = http::client(Client::builder().servers(self.cluster.urls())).service::<Journal>();
+        loop {
+            match journal.ask(&Query::Entries {}, ReadLevel::Linearizable).await {
+                Ok(entries) => return entries.data,
+                Err(error) => trace!("the journal cannot be read: {error}"),
+            }
+            sleep(POLL).await;
+        }
+    }
+}
+
+/// Returns whether `done` becomes true within [`CATCH_UP`].
+async fn catches_up(done: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + CATCH_UP;
+    while !done() {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        sleep(POLL).await;
+    }
+    true
+}
