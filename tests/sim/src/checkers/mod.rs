@@ -1,15 +1,18 @@
 //! The rules that a run must keep, one in each file.
 //!
-//! `hashes` and `primaries` get reports from the servers while they run, through [`Observer`]. The
-//! others read the [`History`] at the end.
+//! `hashes` and `primaries` get reports from the servers while they run, through [`Observer`].
+//! `live_majority` and `settled` judge the detectors and the manager. The others read the [`History`]
+//! at the end.
 
 mod durable;
 mod exactly_once;
 mod hashes;
 mod linearizable;
+pub(crate) mod live_majority;
 mod not_applied;
 mod observer;
 mod primaries;
+pub(crate) mod settled;
 mod stale_reads;
 mod watches;
 
