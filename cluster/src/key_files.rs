@@ -9,7 +9,7 @@ use quorate_storage::fs::{FileSystem, Open};
 use quorate_tls::KeyFiles;
 
 /// The files of keys on a real or simulated file system.
-pub(crate) struct KeysOn(pub(crate) Arc<dyn FileSystem>);
+pub struct KeysOn(pub Arc<dyn FileSystem>);
 
 impl KeyFiles for KeysOn {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {

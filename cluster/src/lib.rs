@@ -37,7 +37,7 @@ pub mod transport;
 
 mod acknowledged;
 mod confirmations;
-mod key_files;
+pub mod key_files;
 mod raft_network;
 mod terms;
 

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use quorate_agent::node::members;
 use quorate_api::nodes::Node;
 use quorate_storage::fence::NODE;
+use quorate_storage::fs::Os;
 use quorate_tls::write_private;
 use serde::{Deserialize, Serialize};
 
@@ -101,7 +102,7 @@ impl Store {
 
     /// The last known members; empty if there is no readable copy.
     pub(crate) fn members(&self) -> Vec<Node> {
-        members::read(&self.members_file())
+        members::read(&Os, &self.members_file())
     }
 }
 

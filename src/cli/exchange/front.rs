@@ -33,6 +33,7 @@ use super::Caching;
 use crate::cli::output::{CliError, Exit, Output};
 use crate::services::exchange::{Side, StockRow, Wanted};
 use quorate_agent::detectors::{terminated, web};
+use quorate_agent::host::Os;
 
 /// Error detail for an unknown path or method.
 const ADDRESSES: &str = "unknown path or method; this front end has GET /stocks, GET /stocks/{name}, \
@@ -84,7 +85,7 @@ pub(super) async fn serve(
             problem(StatusCode::METHOD_NOT_ALLOWED, code::BAD_REQUEST, ADDRESSES)
         })
         .with_state(front);
-    let stopped = terminated().map_err(CliError::failed)?;
+    let stopped = terminated(&Os).map_err(CliError::failed)?;
     Output::note(&format!("the front end listens on http://{address}"));
     if let Err(error) = client.with_timeout(LOOK).cluster().await {
         Output::note(&format!("waiting for the cluster: {error}"));
@@ -93,7 +94,7 @@ pub(super) async fn serve(
     let cluster = move || known.cluster_id().and_then(ClusterHeader::new);
     let port = Port::new(allowed, |_, uri| uri.path() == "/healthz", cluster);
     tokio::select! {
-        never = web::serve(listener, Kind::Front, router, port, None) => match never {},
+        never = web::serve(listener.into(), Kind::Front, router, port, None) => match never {},
         () = stopped => {}
     }
     let _ = client.close().await;

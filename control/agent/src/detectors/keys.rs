@@ -2,15 +2,20 @@
 
 use std::convert::Infallible;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_cluster::key_files::KeysOn;
 use quorate_ports::client::{Client, Keys};
 use quorate_storage::identity::Identity;
+use quorate_storage::medium::Medium;
 use quorate_storage::task::Blocking;
+use quorate_tls::rustls::time_provider::DefaultTimeProvider;
 use quorate_tls::{KeyError, Keyring};
 use tokio::time::sleep;
 
 use super::DetectorError;
+use crate::host::Host;
 
 /// How often to look whether a server that joins has got its keys.
 const JOINING: Duration = Duration::from_millis(200);
@@ -26,10 +31,14 @@ enum Found {
     Nothing,
 }
 
-fn look(dir: &Path) -> Result<Found, KeyError> {
+fn read(medium: &Medium, dir: &Path) -> Result<Option<Keyring>, KeyError> {
+    Keyring::open_in(Arc::new(KeysOn(Arc::clone(&medium.fs))), dir, Arc::new(DefaultTimeProvider))
+}
+
+fn look(medium: &Medium, dir: &Path) -> Result<Found, KeyError> {
     // Read first, because a server that joins gets its keys before its identity.
-    let has_joined = !matches!(Identity::read(dir), Ok(None));
-    Ok(match Keyring::open(dir)? {
+    let has_joined = !matches!(Identity::read_on(&*medium.fs, dir), Ok(None));
+    Ok(match read(medium, dir)? {
         Some(keyring) => Found::Secured(keyring),
         None if has_joined => Found::NotSecured,
         None => Found::Nothing,
@@ -45,8 +54,8 @@ fn unusable(dir: &Path) -> impl FnOnce(KeyError) -> DetectorError {
 ///
 /// # Errors
 /// [`DetectorError::Keys`] if the keys are damaged.
-pub(crate) fn open(dir: &Path) -> Result<Option<Keyring>, DetectorError> {
-    Keyring::open(dir).map_err(unusable(dir))
+pub(crate) fn open(medium: &Medium, dir: &Path) -> Result<Option<Keyring>, DetectorError> {
+    read(medium, dir).map_err(unusable(dir))
 }
 
 /// Reads the keys of the server with the directory `dir`. Returns `None` if the cluster is not
@@ -54,12 +63,12 @@ pub(crate) fn open(dir: &Path) -> Result<Option<Keyring>, DetectorError> {
 ///
 /// # Errors
 /// [`DetectorError::Keys`] if the keys are damaged.
-pub(crate) async fn find(dir: &Path, waits: bool) -> Result<Option<Keyring>, DetectorError> {
+pub(crate) async fn find(medium: &Medium, dir: &Path, waits: bool) -> Result<Option<Keyring>, DetectorError> {
     let mut is_waiting = false;
     loop {
-        let path = dir.to_owned();
+        let (looking, path) = (medium.clone(), dir.to_owned());
         // The disk may hang, and this process must go on.
-        let found = Blocking::Pool.run(move || look(&path)).await;
+        let found = medium.blocking.run(move || look(&looking, &path)).await;
         let found = found.map_err(|error| DetectorError::System { what: "cannot read keys", error })?;
         match found.map_err(unusable(dir))? {
             Found::Secured(keyring) => return Ok(Some(keyring)),
@@ -92,12 +101,12 @@ pub(crate) async fn follow(keyring: Option<Keyring>) -> Infallible {
 
 /// Creates an HTTP client for requests to the other processes. It uses `keys` from when they are
 /// set.
-pub(crate) fn client(keys: &Keys) -> Result<Client, DetectorError> {
+pub(crate) fn client(host: &impl Host, keys: &Keys) -> Result<Client, DetectorError> {
     let failed = |error| DetectorError::System {
         what: "cannot make an HTTP client",
         error: std::io::Error::other(error),
     };
-    Client::new(keys.clone()).map_err(failed)
+    host.client(keys.clone()).map_err(failed)
 }
 
 /// Returns keys that are set already, if there are some.

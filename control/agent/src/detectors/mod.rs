@@ -21,12 +21,12 @@ use quorate_api::view::Heartbeat;
 use quorate_ports::bind_hint;
 use quorate_ports::client::Client;
 use quorate_ports::identity::{self, Kind};
+use quorate_ports::socket::Listener;
 use quorate_tls::KeyError;
 use reqwest::Url;
-use tokio::net::TcpListener;
 
+use crate::host::Host;
 use crate::process::runtime::Runtime;
-use crate::process::signals::Signals;
 
 /// Number of times per heartbeat interval that a detector checks whether its peer is dead.
 const LOOKS: u32 = 5;
@@ -92,7 +92,8 @@ async fn beat(
 ) -> Result<(HeaderMap, Bytes), BeatError> {
     let mut url = url.join(path)?;
     url.set_query(Some(&serde_urlencoded::to_string(beat)?));
-    let answer = identity::signed(client.get(url), from).timeout(limit).send().await?.error_for_status()?;
+    let answer =
+        client.send(identity::signed(client.get(url), from).timeout(limit)).await?.error_for_status()?;
     Ok((answer.headers().clone(), answer.bytes().await?))
 }
 
@@ -115,17 +116,15 @@ pub(crate) async fn detail(answer: reqwest::Response) -> String {
     }
 }
 
-pub(crate) async fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), DetectorError> {
-    let failed = |error| DetectorError::Listen { address, error };
-    let listener = TcpListener::bind(address).await.map_err(failed)?;
-    let bound = listener.local_addr().map_err(failed)?;
-    Ok((listener, bound))
+pub(crate) async fn listen(
+    host: &impl Host,
+    address: SocketAddr,
+) -> Result<(Listener, SocketAddr), DetectorError> {
+    host.listen(address).await.map_err(|error| DetectorError::Listen { address, error })
 }
 
 /// Waits for a signal to stop. The handlers are registered when this function is called. A program
 /// calls it before it reports its start, because a signal may follow that report at once.
-pub fn terminated() -> Result<impl Future<Output = ()>, DetectorError> {
-    let failed = |error| DetectorError::System { what: "cannot listen for signals", error };
-    let mut signals = Signals::listen().map_err(failed)?;
-    Ok(async move { signals.stop().await })
+pub fn terminated<H: Host>(host: &H) -> Result<impl Future<Output = ()> + use<H>, DetectorError> {
+    host.terminated().map_err(|error| DetectorError::System { what: "cannot listen for signals", error })
 }

@@ -16,10 +16,10 @@ use quorate_api::problem::code;
 use quorate_ports::identity::Kind;
 use quorate_ports::input;
 use quorate_ports::slots::{Acceptor, Limits, Slots};
+use quorate_ports::socket::Listener;
 use quorate_ports::tls::Tls;
 use quorate_ports::{ErrorResponse, Port, unify};
 use quorate_tls::Keyring;
-use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::time::timeout;
 use tower::ServiceExt as _;
@@ -67,7 +67,7 @@ impl Drop for Handshakes {
 /// Serves `router` until the future is dropped. `kind` is the kind of this process. In a secured
 /// cluster, `secured` has the keys for TLS, and decides who may use the port.
 pub async fn serve(
-    listener: TcpListener,
+    listener: Listener,
     kind: Kind,
     router: Router,
     port: Port,

@@ -144,7 +144,7 @@ async fn post(
     if let Some(id) = cluster {
         request = request.header(headers::CLUSTER, id);
     }
-    let answer = match request.send().await {
+    let answer = match client.send(request).await {
         Ok(answer) => answer,
         Err(error) if error.is_connect() => {
             return Err(Failed::outdated(format!("not done: {}", chain(&error))));

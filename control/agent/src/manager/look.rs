@@ -185,8 +185,8 @@ pub(super) async fn cluster(
 
 async fn ask(client: &Client, url: &str) -> Option<Cluster> {
     let answer = async {
-        let answer = client.get(format!("{url}/v1/cluster")).timeout(ASK).send().await?.error_for_status()?;
-        answer.json::<ClusterStatus>().await
+        let answer = client.send(client.get(format!("{url}/v1/cluster")).timeout(ASK)).await?;
+        answer.error_for_status()?.json::<ClusterStatus>().await
     };
     let status: reqwest::Result<ClusterStatus> = answer.await;
     let cluster = status.map_err(|error| error.to_string()).and_then(|status| {
@@ -203,7 +203,7 @@ pub(super) async fn follow(client: Client, gfd: Url, viewed: impl Fn(Option<View
     let mut followed = false;
     let mut problem = LastingProblem::default();
     loop {
-        let answer = match timeout(ASK, signed(client.get(&url), Kind::Rm).send()).await {
+        let answer = match timeout(ASK, client.send(signed(client.get(&url), Kind::Rm))).await {
             Ok(Ok(answer)) if is_stream(&answer) => Ok(answer),
             Ok(Ok(answer)) => Err(timeout(ASK, refused(answer))
                 .await

@@ -25,10 +25,10 @@ use quorate_ports::client::Client;
 use quorate_ports::identity::Kind;
 use quorate_ports::line::Greeter;
 use quorate_ports::origin::Allowed;
+use quorate_ports::socket::Listener;
 use quorate_ports::transcript::Transcript;
 use quorate_tls::Keyring;
 use reqwest::Url;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
@@ -39,6 +39,7 @@ use self::look::{Cluster, Server};
 use self::roster::Roster;
 use crate::detectors::guard::{Guard, Servers};
 use crate::detectors::{DetectorError, keys, listen, terminated, web};
+use crate::host::{Host, Os};
 
 const NAME: &str = "RM";
 /// Maximum time between two observations of the cluster. A change of the view causes one at once.
@@ -138,14 +139,22 @@ impl LogTexts {
 /// # Errors
 /// [`DetectorError`].
 pub async fn run(args: RmArgs) -> Result<(), DetectorError> {
-    let listener = listen(args.listen).await?;
+    run_on(&Os, args).await
+}
+
+/// Like [`run`], on `host`.
+///
+/// # Errors
+/// [`DetectorError`].
+pub async fn run_on(host: &impl Host, args: RmArgs) -> Result<(), DetectorError> {
+    let listener = listen(host, args.listen).await?;
     let keyring = match &args.identity {
-        Some(dir) => keys::find(dir, true).await?,
+        Some(dir) => keys::find(&host.medium(), dir, true).await?,
         None => None,
     };
-    let stopped = terminated()?;
+    let stopped = terminated(host)?;
     tokio::select! {
-        failed = serve(args, listener, keyring.clone(), None) => Err(failed),
+        failed = serve(host, args, listener, keyring.clone(), None) => Err(failed),
         never = keys::follow(keyring) => match never {},
         () = stopped => Ok(()),
     }
@@ -153,12 +162,13 @@ pub async fn run(args: RmArgs) -> Result<(), DetectorError> {
 
 /// Runs the manager. Returns only if it cannot start.
 pub(crate) async fn serve(
+    host: &impl Host,
     args: RmArgs,
-    (listener, address): (TcpListener, SocketAddr),
+    (listener, address): (Listener, SocketAddr),
     keyring: Option<Keyring>,
     in_node: Option<InNode>,
 ) -> DetectorError {
-    let client = match keys::client(&keys::known(keyring.as_ref())) {
+    let client = match keys::client(host, &keys::known(keyring.as_ref())) {
         Ok(client) => client,
         Err(error) => return error,
     };

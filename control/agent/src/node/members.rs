@@ -7,12 +7,15 @@
 use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_api::nodes::{Detectors, Node, Nodes, PATH, Publish};
+use quorate_cluster::key_files::KeysOn;
 use quorate_ports::client::Client;
-use quorate_storage::task::Blocking;
-use quorate_tls::write_private;
+use quorate_storage::fs::FileSystem;
+use quorate_storage::medium::Medium;
+use quorate_tls::KeyFiles as _;
 use reqwest::StatusCode;
 use tokio::sync::watch;
 
@@ -25,13 +28,15 @@ const PAUSE: Duration = Duration::from_millis(500);
 const ASK: Duration = Duration::from_secs(2);
 
 /// Reads the local copy. It is only a cache, so a file that is missing or damaged counts as empty.
-pub fn read(file: &Path) -> Vec<Node> {
-    let text = quorate_text::read(file, quorate_text::FILE_LIMIT).unwrap_or_default();
+pub fn read(fs: &dyn FileSystem, file: &Path) -> Vec<Node> {
+    let text = fs.read_text(file).unwrap_or_default();
     serde_json::from_str(&text).unwrap_or_default()
 }
 
-fn write(file: &Path, members: &[Node]) -> io::Result<()> {
-    write_private(file, (serde_json::to_string_pretty(members)? + "\n").as_bytes()).map_err(io::Error::other)
+fn write(files: &KeysOn, file: &Path, members: &[Node]) -> io::Result<()> {
+    files
+        .write_private(file, (serde_json::to_string_pretty(members)? + "\n").as_bytes())
+        .map_err(io::Error::other)
 }
 
 pub(super) struct Members {
@@ -46,8 +51,8 @@ pub(super) struct Members {
 
 impl Members {
     /// Sends the list to `listed` after each attempt to update it, even if it is the same.
-    pub(super) async fn follow(self, listed: watch::Sender<Vec<Node>>) -> Infallible {
-        let mut stored = read(&self.file);
+    pub(super) async fn follow(self, medium: &Medium, listed: watch::Sender<Vec<Node>>) -> Infallible {
+        let mut stored = read(&*medium.fs, &self.file);
         listed.send_replace(stored.clone());
         let (mut unpublished, mut unwritten) = (LastingProblem::default(), LastingProblem::default());
         loop {
@@ -61,8 +66,9 @@ impl Members {
             };
             listed.send_replace(members.clone());
             if members != stored {
-                let (file, copy) = (self.file.clone(), members.clone());
-                match Blocking::Pool.run(move || write(&file, &copy)).await.flatten() {
+                let (files, file, copy) =
+                    (KeysOn(Arc::clone(&medium.fs)), self.file.clone(), members.clone());
+                match medium.blocking.run(move || write(&files, &file, &copy)).await.flatten() {
                     Ok(()) => stored = members,
                     Err(error) if unwritten.found(&error.to_string(), Instant::now()) => {
                         tracing::warn!(%error, "cannot store the addresses of the members, retrying");
@@ -76,7 +82,7 @@ impl Members {
 
     /// Returns `None` if the server does not answer, or knows no membership yet.
     async fn ask(&self, url: &str) -> Option<Vec<Node>> {
-        let answer = self.client.get(endpoint(url)).timeout(ASK).send().await.ok()?;
+        let answer = self.client.send(self.client.get(endpoint(url)).timeout(ASK)).await.ok()?;
         let Nodes { nodes, .. } = answer.error_for_status().ok()?.json().await.ok()?;
         (!nodes.is_empty()).then_some(nodes)
     }
@@ -97,9 +103,9 @@ impl Members {
             return;
         }
         let body = Publish::new(self.name.clone(), self.detectors.clone());
+        let request = self.client.post(endpoint(&self.own_url)).json(&body).timeout(ASK);
         // Without an answer, or without a primary, the next update tries again.
-        let Ok(answer) = self.client.post(endpoint(&self.own_url)).json(&body).timeout(ASK).send().await
-        else {
+        let Ok(answer) = self.client.send(request).await else {
             return;
         };
         if answer.status() == StatusCode::CONFLICT {

@@ -19,6 +19,7 @@ use crate::detectors::gfd::{self, GfdArgs};
 pub use crate::detectors::lfd::in_node::{NodeError, Stage};
 use crate::detectors::lfd::{self, LfdArgs};
 use crate::detectors::{DetectorError, keys, listen, terminated};
+use crate::host::{Host, Os};
 use crate::manager::{self, RmArgs};
 
 /// The arguments of a node's parts. Its server must have joined the cluster already.
@@ -42,20 +43,31 @@ pub struct NodeArgs {
 /// # Errors
 /// [`NodeError`].
 pub async fn run(args: NodeArgs, stage: watch::Sender<Stage>) -> Result<(), NodeError> {
+    run_on(&Os, args, stage).await
+}
+
+/// Like [`run`], on `host`.
+///
+/// # Errors
+/// [`NodeError`].
+pub async fn run_on(host: &impl Host, args: NodeArgs, stage: watch::Sender<Stage>) -> Result<(), NodeError> {
     let NodeArgs { lfd, gfd, rm, detectors, members_file } = args;
     // Everything that can fail comes before the server's launch.
-    let listeners = (listen(lfd.listen).await?, listen(gfd.listen).await?, listen(rm.listen).await?);
-    let keyring = keys::open(&lfd.data)?;
-    let client = keys::client(&keys::known(keyring.as_ref()))?;
-    let signalled = terminated()?;
+    let listeners =
+        (listen(host, lfd.listen).await?, listen(host, gfd.listen).await?, listen(host, rm.listen).await?);
+    let medium = host.medium();
+    let keyring = keys::open(&medium, &lfd.data)?;
+    let client = keys::client(host, &keys::known(keyring.as_ref()))?;
+    let signalled = terminated(host)?;
 
     let name = lfd.server.clone();
     let (relaunch, may_relaunch) = watch::channel(true);
     let (members, listed) = watch::channel(Vec::new());
     let own_url = lfd.heartbeat_url.to_string();
-    let following =
-        Members { name: name.clone(), own_url, detectors, file: members_file, client }.follow(members);
-    let cluster_id = Identity::read(&lfd.data).ok().flatten().map(|identity| identity.cluster_id);
+    let following = Members { name: name.clone(), own_url, detectors, file: members_file, client }
+        .follow(&medium, members);
+    let identity = Identity::read_on(&*medium.fs, &lfd.data).ok().flatten();
+    let cluster_id = identity.map(|identity| identity.cluster_id);
     let gfd_in_node = gfd::InNode { name: name.clone(), members: listed };
     let rm_in_node = manager::InNode { name, cluster_id, relaunch };
     let (stop, stopped) = oneshot::channel::<Infallible>();
@@ -63,8 +75,8 @@ pub async fn run(args: NodeArgs, stage: watch::Sender<Stage>) -> Result<(), Node
         // The local detector stops the server when this is dropped.
         let _stop = stop;
         tokio::select! {
-            failed = gfd::serve(gfd, listeners.1, keyring.clone(), Some(gfd_in_node)) => Err(failed),
-            failed = manager::serve(rm, listeners.2, keyring.clone(), Some(rm_in_node)) => Err(failed),
+            failed = gfd::serve(host, gfd, listeners.1, keyring.clone(), Some(gfd_in_node)) => Err(failed),
+            failed = manager::serve(host, rm, listeners.2, keyring.clone(), Some(rm_in_node)) => Err(failed),
             never = following => match never {},
             never = keys::follow(keyring.clone()) => match never {},
             () = signalled => Ok::<(), DetectorError>(()),
@@ -74,7 +86,7 @@ pub async fn run(args: NodeArgs, stage: watch::Sender<Stage>) -> Result<(), Node
         let Err(_dropped) = stopped.await;
     };
     let in_node = lfd::in_node::InNode::new(may_relaunch, stage);
-    let mut supervising = std::pin::pin!(lfd::serve(lfd, listeners.0, stopped, Some(in_node)));
+    let mut supervising = std::pin::pin!(lfd::serve(host, lfd, listeners.0, stopped, Some(in_node)));
     let watched = tokio::select! {
         ended = &mut supervising => return ended?.map_or(Ok(()), Err),
         watched = watching => watched,

@@ -33,6 +33,7 @@ use quorate_ports::identity::{Kind, ServerIdentity, alive, check_signed};
 use quorate_ports::input;
 use quorate_ports::origin::Allowed;
 use quorate_ports::probe::Responder;
+use quorate_ports::socket::Listener;
 use quorate_ports::sse::{Events, UNBUFFERED};
 use quorate_ports::transcript::Transcript;
 use quorate_ports::views;
@@ -42,7 +43,6 @@ use quorate_storage::task;
 use quorate_tls::Keyring;
 use reqwest::Url;
 use serde::Deserialize;
-use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
@@ -52,6 +52,7 @@ use super::guard::{Guard, Servers};
 use super::lasting::{LOG_AGAIN, LastingProblem};
 use super::watchers::{Watcher, Watchers};
 use super::{DetectorError, LOOKS, beat, keys, listen, terminated, web};
+use crate::host::{Host, Os};
 
 /// Maximum number of local detectors. Reports of others are rejected.
 const MAX_LFDS: usize = 64;
@@ -110,14 +111,22 @@ struct Gfd {
 /// # Errors
 /// [`DetectorError`].
 pub async fn run(args: GfdArgs) -> Result<(), DetectorError> {
-    let listener = listen(args.listen).await?;
+    run_on(&Os, args).await
+}
+
+/// Like [`run`], on `host`.
+///
+/// # Errors
+/// [`DetectorError`].
+pub async fn run_on(host: &impl Host, args: GfdArgs) -> Result<(), DetectorError> {
+    let listener = listen(host, args.listen).await?;
     let keyring = match &args.identity {
-        Some(dir) => keys::find(dir, true).await?,
+        Some(dir) => keys::find(&host.medium(), dir, true).await?,
         None => None,
     };
-    let stopped = terminated()?;
+    let stopped = terminated(host)?;
     tokio::select! {
-        failed = serve(args, listener, keyring.clone(), None) => Err(failed),
+        failed = serve(host, args, listener, keyring.clone(), None) => Err(failed),
         never = keys::follow(keyring) => match never {},
         () = stopped => Ok(()),
     }
@@ -125,13 +134,14 @@ pub async fn run(args: GfdArgs) -> Result<(), DetectorError> {
 
 /// Runs the detector. Returns only if it cannot start.
 pub(crate) async fn serve(
+    host: &impl Host,
     args: GfdArgs,
-    (listener, address): (TcpListener, SocketAddr),
+    (listener, address): (Listener, SocketAddr),
     keyring: Option<Keyring>,
     in_node: Option<InNode>,
 ) -> DetectorError {
     let transcript = args.transcript;
-    let client = match keys::client(&keys::known(keyring.as_ref())) {
+    let client = match keys::client(host, &keys::known(keyring.as_ref())) {
         Ok(client) => client,
         Err(error) => return error,
     };

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate_storage::fence::NODE;
+use quorate_storage::fs::FileSystem;
 use tokio::sync::watch;
 
 use crate::detectors::DetectorError;
@@ -98,8 +99,8 @@ impl InNode {
 
     /// Returns why the node must end after its server has exited with `code`, if it must. A new server
     /// on a directory that is only unmounted would join as a new replica.
-    pub(super) fn gives_up(&self, code: Option<i32>, data: &Path) -> Option<NodeError> {
-        if code == Some(DIRECTORY_LOST) || matches!(data.join(NODE).try_exists(), Ok(false)) {
+    pub(super) fn gives_up(&self, code: Option<i32>, fs: &dyn FileSystem, data: &Path) -> Option<NodeError> {
+        if code == Some(DIRECTORY_LOST) || matches!(fs.exists(&data.join(NODE)), Ok(false)) {
             return Some(NodeError::DirectoryLost);
         }
         let is_starting = !self.has_run || Instant::now() < self.starting_until;
@@ -109,6 +110,8 @@ impl InNode {
 
 #[cfg(test)]
 mod tests {
+    use quorate_storage::fs::Os;
+
     use super::*;
 
     fn in_node(relaunch: bool) -> InNode {
@@ -130,16 +133,16 @@ mod tests {
     fn a_node_gives_up_only_if_a_relaunch_cannot_help() {
         let data = tempfile::tempdir().unwrap();
         let (data, mut node) = (data.path(), in_node(true));
-        assert!(matches!(node.gives_up(None, data), Some(NodeError::DirectoryLost)));
+        assert!(matches!(node.gives_up(None, &Os, data), Some(NodeError::DirectoryLost)));
         std::fs::create_dir(data.join(NODE)).unwrap();
-        assert!(matches!(node.gives_up(Some(1), data), Some(NodeError::ServerFailed(1))));
+        assert!(matches!(node.gives_up(Some(1), &Os, data), Some(NodeError::ServerFailed(1))));
         // Killed, fenced, or with a full disk.
-        assert!([None, Some(4), Some(5)].into_iter().all(|code| node.gives_up(code, data).is_none()));
+        assert!([None, Some(4), Some(5)].into_iter().all(|code| node.gives_up(code, &Os, data).is_none()));
         node.turned(true, false);
         node.starting_until = Instant::now() + HUNG * 60;
-        assert!(matches!(node.gives_up(Some(1), data), Some(NodeError::ServerFailed(1))));
+        assert!(matches!(node.gives_up(Some(1), &Os, data), Some(NodeError::ServerFailed(1))));
         node.starting_until = Instant::now();
-        assert!(node.gives_up(Some(1), data).is_none());
-        assert!(matches!(node.gives_up(Some(7), data), Some(NodeError::DirectoryLost)));
+        assert!(node.gives_up(Some(1), &Os, data).is_none());
+        assert!(matches!(node.gives_up(Some(7), &Os, data), Some(NodeError::DirectoryLost)));
     }
 }

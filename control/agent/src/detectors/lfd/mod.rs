@@ -4,10 +4,9 @@
 //! With `--adopt-only`, a service manager runs the server. The detector then launches no process,
 //! sends no signal, and writes nothing to the server's directory.
 
-mod directory;
+mod held;
 mod http;
 pub(crate) mod in_node;
-mod process;
 mod reports;
 
 use std::convert::Infallible;
@@ -29,23 +28,22 @@ use quorate_ports::client::Client;
 use quorate_ports::identity::{Kind, ServerIdentity};
 use quorate_ports::origin::Allowed;
 use quorate_ports::probe::Responder;
+use quorate_ports::socket::Listener;
 use quorate_ports::transcript::Transcript;
 use quorate_ports::{ClusterHeader, Port};
 use quorate_storage::fence::Fence;
-use quorate_storage::task::Blocking;
+use quorate_storage::identity::Identity;
+use quorate_storage::medium::Medium;
 use reqwest::Url;
-use rustix::process::Signal;
-use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
 
-use self::directory::Directory;
 use self::http::{Call, Published, Request, Shared, router};
 use self::in_node::{InNode, NodeError};
-use self::process::{Ended, Process};
 use super::guard::{Guard, Servers};
 use super::lasting::LastingProblem;
 use super::{DetectorError, LOOKS, beat, keys, listen, over_tls, terminated, web};
+use crate::host::{Ended, Host, Launcher, Os, Process};
 
 /// After SIGTERM, the server has this much time to hand over leadership and flush. Then the
 /// detector kills it.
@@ -96,12 +94,13 @@ pub struct LfdArgs {
     pub command: Vec<OsString>,
 }
 
-struct Lfd {
+struct Lfd<L: Launcher> {
     args: LfdArgs,
-    directory: Directory,
+    launcher: L,
+    medium: Medium,
     client: Client,
     supervisor: Supervisor,
-    process: Option<Process>,
+    process: Option<L::Process>,
     /// Keeps an adoption that fails at each heartbeat from filling the log.
     adoption_failure: LastingProblem,
     /// The health of the running process; `None` until it answers a heartbeat.
@@ -128,25 +127,32 @@ struct Answered {
 /// # Errors
 /// [`DetectorError`].
 pub async fn run(args: LfdArgs) -> Result<(), DetectorError> {
-    let listener = listen(args.listen).await?;
-    serve(args, listener, terminated()?, None).await.map(drop)
+    run_on(&Os, args).await
+}
+
+/// Like [`run`], on `host`.
+///
+/// # Errors
+/// [`DetectorError`].
+pub async fn run_on(host: &impl Host, args: LfdArgs) -> Result<(), DetectorError> {
+    let listener = listen(host, args.listen).await?;
+    serve(host, args, listener, terminated(host)?, None).await.map(drop)
 }
 
 /// Runs the detector until `stopped`. In a node, it may end earlier, and then returns why.
 pub(crate) async fn serve(
+    host: &impl Host,
     args: LfdArgs,
-    (listener, address): (TcpListener, SocketAddr),
+    (listener, address): (Listener, SocketAddr),
     stopped: impl Future<Output = ()>,
     in_node: Option<InNode>,
 ) -> Result<Option<NodeError>, DetectorError> {
     let failed = |error| DetectorError::System { what: "cannot use the server's directory", error };
-    let directory = Directory::new(&args.data).map_err(failed)?;
-    // The claim lasts until this process exits.
-    let claim = directory.claim().map_err(failed)?;
-    if claim.is_none() {
-        return Err(DetectorError::Claimed(directory.path().display().to_string()));
+    let (mut launcher, medium) = (host.launcher(&args.data).map_err(failed)?, host.medium());
+    if !launcher.claim().map_err(failed)? {
+        return Err(DetectorError::Claimed(launcher.dir().display().to_string()));
     }
-    let held = !args.adopt_only && directory.is_held();
+    let held = !args.adopt_only && held::read(&*medium.fs, launcher.dir());
     let server = Report {
         lfd: args.name.clone(),
         lfd_url: args.url.clone().unwrap_or(format!("http://{address}")),
@@ -157,7 +163,7 @@ pub(crate) async fn serve(
         state: Health::Dead,
         incarnation: 0,
         held,
-        origin: directory.origin(),
+        origin: launcher.origin(),
         replica: None,
     };
     let published = watch::Sender::new(Published {
@@ -174,8 +180,8 @@ pub(crate) async fn serve(
     let (answers, answered) = mpsc::channel(MAX_CALLS);
     let gfd_heard = watch::Sender::new(None);
     // Known from the start, so that a running server can be adopted.
-    let keys = keys::known(keys::open(&args.data)?.as_ref());
-    let client = keys::client(&keys)?;
+    let keys = keys::known(keys::open(&medium, &args.data)?.as_ref());
+    let client = keys::client(host, &keys)?;
     let reporting = reports::run(args.clone(), client.clone(), published.clone(), gfd_heard.subscribe());
     let shared = Shared { calls, published: published.subscribe(), gfd_heard, transcript: args.transcript };
     let allowed = args.allowed.clone().with_advertised(args.url.as_deref());
@@ -188,7 +194,7 @@ pub(crate) async fn serve(
     let serving = async move {
         let keyring = match keys.get() {
             Some(keyring) => Some(keyring.clone()),
-            None => keys::find(&data, joins_secured).await?,
+            None => keys::find(&host.medium(), &data, joins_secured).await?,
         };
         if let Some(keyring) = &keyring {
             // They may be set already.
@@ -211,7 +217,8 @@ pub(crate) async fn serve(
     }
     let lfd = Lfd {
         args,
-        directory,
+        launcher,
+        medium,
         client,
         supervisor,
         process: None,
@@ -235,7 +242,7 @@ fn servers(client: &Client, args: &LfdArgs) -> Servers {
     let (client, own, limit) = (client.clone(), args.heartbeat_url.to_string(), args.timeout);
     let view = format!("{}v1/view", args.gfd);
     Box::new(move || {
-        let asking = client.get(&view).timeout(limit).send();
+        let asking = client.send(client.get(&view).timeout(limit));
         let mut servers = vec![own.clone()];
         Box::pin(async move {
             if let Ok(answer) = asking.await
@@ -248,7 +255,7 @@ fn servers(client: &Client, args: &LfdArgs) -> Servers {
     })
 }
 
-impl Lfd {
+impl<L: Launcher> Lfd<L> {
     async fn run(
         mut self,
         mut calls: mpsc::Receiver<Call>,
@@ -269,7 +276,8 @@ impl Lfd {
             tokio::select! {
                 Ended { how, code } = ended(&mut self.process) => {
                     self.print(format_args!("{} has died ({how})", self.args.server));
-                    let gave_up = self.in_node.as_ref().and_then(|node| node.gives_up(code, &self.args.data));
+                    let (fs, data) = (&*self.medium.fs, &self.args.data);
+                    let gave_up = self.in_node.as_ref().and_then(|node| node.gives_up(code, fs, data));
                     if gave_up.is_some() {
                         return gave_up;
                     }
@@ -301,7 +309,8 @@ impl Lfd {
     /// Launches the server, unless it is held down or a service manager runs it. If it already runs,
     /// adopts it instead: a second process could not use the same directory.
     async fn launch(&mut self) {
-        let cluster = ClusterHeader::of_directory(&self.args.data);
+        let identity = Identity::read_on(&*self.medium.fs, &self.args.data).ok().flatten();
+        let cluster = identity.and_then(|identity| ClusterHeader::new(&identity.cluster_id));
         self.published.send_if_modified(|published| {
             published.cluster = cluster;
             // The global detector does not need this change.
@@ -338,10 +347,8 @@ impl Lfd {
             None => {
                 let incarnation = self.supervisor.launched(now, SystemClock.wall());
                 self.accrual = None;
-                let mut command = self.args.command.clone();
-                command.extend(["--incarnation".into(), incarnation.to_string().into(), "--rejoin".into()]);
                 self.print(format_args!("launching {}", self.args.server));
-                match Process::launch(&command) {
+                match self.launcher.launch(&self.args.command, incarnation) {
                     Ok(process) => {
                         let pid = process.pid();
                         self.process = Some(process);
@@ -359,15 +366,15 @@ impl Lfd {
 
     /// Finds the server's process if it already runs on this machine. A server that hangs does not
     /// answer, so it is found by its directory.
-    async fn find(&self) -> Option<Found> {
+    async fn find(&self) -> Option<Found<L::Process>> {
         let (pid, incarnation, answers) = match self.ask().await {
             Some(says) => (says.pid, says.incarnation, true),
             None => {
-                let pid = self.directory.user()?;
-                (pid, directory::incarnation(pid), false)
+                let (pid, incarnation) = self.launcher.running()?;
+                (pid, incarnation, false)
             }
         };
-        match Process::adopt(pid) {
+        match self.launcher.adopt(pid) {
             Ok(process) => Some(Found { process, incarnation, answers }),
             Err(error) => {
                 tracing::warn!(%error, pid, server = self.args.server, "cannot adopt running server");
@@ -380,18 +387,17 @@ impl Lfd {
     /// detector's server.
     async fn ask(&self) -> Option<ServerIdentity> {
         let url = self.args.heartbeat_url.join("healthz").ok()?;
-        let answer = self.client.get(url).timeout(self.args.timeout).send().await.ok()?;
+        let answer = self.client.send(self.client.get(url).timeout(self.args.timeout)).await.ok()?;
         let who = Responder::read(answer.headers());
         let says = ServerIdentity::read(answer.headers()).filter(|says| says.name == self.args.server);
-        let (at, server, dir) =
-            (&self.args.heartbeat_url, &self.args.server, self.directory.path().display());
+        let (at, server, dir) = (&self.args.heartbeat_url, &self.args.server, self.launcher.dir().display());
         match says {
             None => tracing::error!(
                 process = %who, address = %at, server,
                 hint = "stop that process, or give the server another --listen address",
                 "another process uses the server's address"
             ),
-            Some(says) if self.directory.is_of(says.pid) == Some(false) => tracing::error!(
+            Some(says) if self.launcher.is_server(says.pid) == Some(false) => tracing::error!(
                 pid = says.pid, address = %at, server, %dir,
                 hint = "stop that server, or give this one another --name and --listen address",
                 "a server of the same name but with another directory uses the server's address"
@@ -409,7 +415,7 @@ impl Lfd {
             tracing::warn!(server = self.args.server, "server exited, waiting for it to be started again");
             return;
         }
-        let fence = Fence::read(&self.args.data);
+        let fence = Fence::read_on(&*self.medium.fs, &self.args.data);
         match &fence {
             Ok(Some(Fence { only_copy: true, .. })) => self.supervisor.hold(),
             Ok(Some(_)) => self.supervisor.relaunch(Instant::now()),
@@ -456,7 +462,7 @@ impl Lfd {
             && node.is_hung_after(self.args.heartbeat)
         {
             // The signal fails if the process has just exited.
-            let _ = process.signal(Signal::KILL);
+            let _ = process.kill();
             tracing::error!(pid = process.pid(), server = self.args.server, "server hangs, killing it");
         }
     }
@@ -485,10 +491,10 @@ impl Lfd {
     /// alive only after its next answer, because it may have exited since this one.
     fn adopt(&mut self, says: &ServerIdentity) {
         let (pid, now) = (says.pid, Instant::now());
-        if says.name != self.args.server || self.directory.is_of(pid) == Some(false) {
+        if says.name != self.args.server || self.launcher.is_server(pid) == Some(false) {
             return;
         }
-        match Process::adopt(pid) {
+        match self.launcher.adopt(pid) {
             Ok(process) => {
                 self.supervisor.adopted(says.incarnation, now, SystemClock.wall());
                 self.process = Some(process);
@@ -545,9 +551,7 @@ impl Lfd {
                 self.supervisor.hold();
                 match &self.process {
                     None => Ok("held; nothing runs"),
-                    Some(process) => {
-                        process.signal(Signal::TERM).map(|()| "stopping").map_err(|e| e.to_string())
-                    }
+                    Some(process) => process.terminate().map(|()| "stopping").map_err(|e| e.to_string()),
                 }
             }
         };
@@ -557,7 +561,7 @@ impl Lfd {
                 %error,
                 server = self.args.server,
                 held = self.supervisor.held(),
-                dir = %self.directory.path().display(),
+                dir = %self.launcher.dir().display(),
                 "cannot record whether the server is held down; repeat the request if this detector restarts"
             );
         }
@@ -566,8 +570,9 @@ impl Lfd {
 
     /// Records on disk whether the server is held down, for the next detector.
     async fn record_hold(&self) -> io::Result<()> {
-        let (directory, held) = (self.directory.clone(), self.supervisor.held());
-        timeout(RECORD_LIMIT, Blocking::Pool.run(move || directory.set_held(held))).await??
+        let (fs, dir, held) =
+            (Arc::clone(&self.medium.fs), self.launcher.dir().to_owned(), self.supervisor.held());
+        timeout(RECORD_LIMIT, self.medium.blocking.run(move || held::write(&*fs, &dir, held))).await??
     }
 
     /// Publishes the server's current state. Wakes subscribers only when it has changed.
@@ -627,10 +632,10 @@ impl Lfd {
     async fn take_down(&mut self) {
         let Some(process) = &mut self.process else { return };
         // The signal fails if the process has just exited.
-        let _ = process.signal(Signal::TERM);
+        let _ = process.terminate();
         tracing::info!(pid = process.pid(), "stopping server");
         if timeout(END_LIMIT, process.ended()).await.is_err() {
-            let _ = process.signal(Signal::KILL);
+            let _ = process.kill();
             tracing::warn!(pid = process.pid(), "server did not stop in time, killing it");
             process.ended().await;
         }
@@ -638,14 +643,14 @@ impl Lfd {
 }
 
 /// A server that already ran when this detector started.
-struct Found {
-    process: Process,
+struct Found<P> {
+    process: P,
     incarnation: u64,
     /// Whether it answers requests.
     answers: bool,
 }
 
-async fn ended(process: &mut Option<Process>) -> Ended {
+async fn ended(process: &mut Option<impl Process>) -> Ended {
     match process {
         Some(process) => process.ended().await,
         None => pending().await,

@@ -96,7 +96,7 @@ async fn send(
         let what = mistaken(client, &args.gfd, Kind::Gfd, args.timeout).await;
         what.map(|what| NotDelivered::Refused(format!("--gfd: {what}")))
     };
-    let answer = match client.post(&url).json(&report).timeout(args.timeout).send().await {
+    let answer = match client.send(client.post(&url).json(&report).timeout(args.timeout)).await {
         Ok(answer) => answer,
         Err(error) => {
             let away = NotDelivered::Away(chain(&error));

@@ -1,7 +1,8 @@
 //! The data directory of a local fault detector's server. Finds the process that uses it, even if
 //! the server hangs.
 
-use std::fs::{self, File, Metadata};
+use std::ffi::OsString;
+use std::fs::{self, Metadata};
 use std::io;
 use std::os::linux::fs::MetadataExt as _;
 use std::os::linux::net::SocketAddrExt as _;
@@ -9,7 +10,9 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 
 use quorate_control::detect::view::Origin;
-use quorate_storage::fence::HELD;
+
+use super::Launcher;
+use super::process::OsProcess;
 
 /// The file that a running server locks (`storage/src/log/segments/mod.rs`).
 const LOCK: &str = "log/LOCK";
@@ -17,24 +20,24 @@ const LOCK: &str = "log/LOCK";
 /// name may have 107 bytes.
 const SOCKET_NAME: usize = 60;
 
-/// A server's data directory.
-#[derive(Debug, Clone)]
-pub(super) struct Directory {
+/// A server's data directory on the real machine.
+#[derive(Debug)]
+pub struct Directory {
     /// Absolute, with links resolved.
     path: PathBuf,
+    /// The claim is an abstract socket, not a file: it ends with the process, and the directory can
+    /// be empty.
+    claim: Option<UnixListener>,
 }
 
-impl Directory {
-    pub(super) fn new(path: &Path) -> io::Result<Self> {
-        Ok(Self { path: resolved(path)? })
-    }
+impl Launcher for Directory {
+    type Process = OsProcess;
 
-    pub(super) fn path(&self) -> &Path {
+    fn dir(&self) -> &Path {
         &self.path
     }
 
-    /// Returns this host and the directory, for reports to the global detector.
-    pub(super) fn origin(&self) -> Origin {
+    fn origin(&self) -> Origin {
         let read = |file: &str| {
             let text = fs::read_to_string(Path::new("/proc/sys/kernel").join(file)).unwrap_or_default();
             text.trim().to_owned()
@@ -43,32 +46,7 @@ impl Directory {
         Origin { host: read("hostname"), boot: read("random/boot_id"), dir }
     }
 
-    /// Returns whether an operator holds the server down.
-    pub(super) fn is_held(&self) -> bool {
-        self.path.join(HELD).exists()
-    }
-
-    /// Records durably whether an operator holds the server down. Succeeds without a directory if
-    /// there is nothing to record.
-    pub(super) fn set_held(&self, held: bool) -> io::Result<()> {
-        let file = self.path.join(HELD);
-        if held {
-            File::create(file)?.sync_all()?;
-        } else {
-            match fs::remove_file(file) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-                removed => removed?,
-            }
-        }
-        File::open(&self.path)?.sync_all()
-    }
-
-    /// Claims the directory, so that no second detector launches the same server. Returns `None` if
-    /// another detector has it.
-    ///
-    /// The claim is an abstract socket, not a file: it ends with the process, and the directory can
-    /// be empty.
-    pub(super) fn claim(&self) -> io::Result<Option<UnixListener>> {
+    fn claim(&mut self) -> io::Result<bool> {
         let path = self.path.display().to_string();
         let tail =
             path.char_indices().rev().map(|(at, _)| &path[at..]).take_while(|t| t.len() <= SOCKET_NAME);
@@ -78,19 +56,46 @@ impl Directory {
             tail.last().unwrap_or_default()
         );
         match UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?) {
-            Ok(claim) => Ok(Some(claim)),
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => Ok(None),
-            Err(error) => Err(error),
+            Ok(claim) => self.claim = Some(claim),
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            Err(error) => return Err(error),
         }
+        Ok(self.claim.is_some())
+    }
+
+    fn launch(&self, command: &[OsString], incarnation: u64) -> io::Result<OsProcess> {
+        let flags = ["--incarnation".into(), incarnation.to_string().into(), "--rejoin".into()];
+        OsProcess::launch(&[command, &flags].concat())
+    }
+
+    fn adopt(&self, pid: u32) -> io::Result<OsProcess> {
+        OsProcess::adopt(pid)
+    }
+
+    fn running(&self) -> Option<(u32, u64)> {
+        self.user().map(|pid| (pid, incarnation(pid)))
+    }
+
+    fn is_server(&self, pid: u32) -> Option<bool> {
+        match self.holder() {
+            Some(holder) => Some(holder == pid),
+            None => self.is_named_by(pid),
+        }
+    }
+}
+
+impl Directory {
+    pub(super) fn new(path: &Path) -> io::Result<Self> {
+        Ok(Self { path: resolved(path)?, claim: None })
     }
 
     /// Returns the process of the directory's server, even if it hangs.
-    pub(super) fn user(&self) -> Option<u32> {
+    fn user(&self) -> Option<u32> {
         self.holder().or_else(|| {
             // A server that is still joining has no lock yet.
             let processes = fs::read_dir("/proc").ok()?.flatten();
             let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-            pids.into_iter().find(|pid| is_server(*pid) && self.is_named_by(*pid) == Some(true))
+            pids.into_iter().find(|pid| runs_a_server(*pid) && self.is_named_by(*pid) == Some(true))
         })
     }
 
@@ -107,14 +112,6 @@ impl Directory {
         });
         // Files on different file systems can have the same inode number.
         holders.into_iter().find(|pid| has_open(*pid, &lock))
-    }
-
-    /// Returns whether this process is the directory's server, or `None` if that is unknown.
-    pub(super) fn is_of(&self, pid: u32) -> Option<bool> {
-        match self.holder() {
-            Some(holder) => Some(holder == pid),
-            None => self.is_named_by(pid),
-        }
     }
 
     /// Returns whether the process's command line names this directory, or `None` if it names none.
@@ -134,12 +131,12 @@ impl Directory {
 }
 
 /// Returns the `--incarnation` in the process's command line, or 0 if no detector launched it.
-pub(super) fn incarnation(pid: u32) -> u64 {
+fn incarnation(pid: u32) -> u64 {
     argument(pid, "--incarnation").and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
 /// Returns whether the process's command line is `quorate server …`.
-fn is_server(pid: u32) -> bool {
+fn runs_a_server(pid: u32) -> bool {
     let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     line.split(|byte| *byte == 0).nth(1) == Some(b"server")
 }
@@ -184,16 +181,15 @@ mod tests {
     fn only_one_detector_can_claim_a_directory() {
         let place = tempfile::tempdir().unwrap();
         let data = place.path().join("data");
-        let first = Directory::new(&data).unwrap();
-        let claim = first.claim().unwrap();
-        assert!(claim.is_some());
+        let mut first = Directory::new(&data).unwrap();
+        assert!(first.claim().unwrap());
         std::os::unix::fs::symlink(place.path(), place.path().join("link")).unwrap();
-        let again = Directory::new(&place.path().join("link/data")).unwrap();
-        assert!(again.claim().unwrap().is_none());
-        let other = Directory::new(&place.path().join("other")).unwrap();
-        assert!(other.claim().unwrap().is_some());
-        drop(claim);
-        assert!(again.claim().unwrap().is_some(), "the claim ends with its process");
+        let mut again = Directory::new(&place.path().join("link/data")).unwrap();
+        assert!(!again.claim().unwrap());
+        let mut other = Directory::new(&place.path().join("other")).unwrap();
+        assert!(other.claim().unwrap());
+        drop(first);
+        assert!(again.claim().unwrap(), "the claim ends with its process");
     }
 
     #[test]
@@ -206,7 +202,7 @@ mod tests {
         assert_eq!(directory.holder(), None, "nobody has the lock");
         lock.lock().unwrap();
         assert_eq!(directory.holder(), Some(std::process::id()));
-        assert_eq!(directory.is_of(std::process::id()), Some(true));
-        assert_eq!(directory.is_of(1), Some(false));
+        assert_eq!(directory.is_server(std::process::id()), Some(true));
+        assert_eq!(directory.is_server(1), Some(false));
     }
 }

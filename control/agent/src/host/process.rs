@@ -1,4 +1,4 @@
-//! The process of a server that a local fault detector launched or adopted.
+//! A server's process on the real machine.
 
 use std::ffi::{OsStr, OsString};
 use std::future::pending;
@@ -12,12 +12,13 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::process::{Child, Command};
 use tokio::sync::oneshot;
 
+use super::{Ended, Process};
 use crate::process::children::{self, Own};
 
 /// A process with its file descriptor (pidfd). Signals go to the descriptor, because the system can
 /// reuse the pid for another process.
 #[derive(Debug)]
-pub(super) struct Process {
+pub struct OsProcess {
     pid: u32,
     descriptor: OwnedFd,
     end: End,
@@ -41,15 +42,7 @@ enum End {
     Adopted(oneshot::Receiver<()>),
 }
 
-/// How a process has ended.
-pub(super) struct Ended {
-    /// For the log.
-    pub(super) how: String,
-    /// `None` after a signal, and for an adopted process.
-    pub(super) code: Option<i32>,
-}
-
-impl Process {
+impl OsProcess {
     /// Launches this program with `arguments`. The new process survives if its parent is killed.
     pub(super) fn launch(arguments: &[OsString]) -> io::Result<Self> {
         let mut command = Command::new(current(std::env::current_exe()?));
@@ -81,17 +74,18 @@ impl Process {
         })?;
         Ok(Self { pid, descriptor, end: End::Adopted(end) })
     }
+}
 
-    pub(super) fn pid(&self) -> u32 {
+impl Process for OsProcess {
+    fn pid(&self) -> u32 {
         self.pid
     }
 
-    pub(super) fn is_adopted(&self) -> bool {
+    fn is_adopted(&self) -> bool {
         matches!(self.end, End::Adopted(_))
     }
 
-    /// Waits until the process exits. Cancel safe.
-    pub(super) async fn ended(&mut self) -> Ended {
+    async fn ended(&mut self) -> Ended {
         match &mut self.end {
             End::Child { child, .. } => match child.wait().await {
                 Ok(status) => Ended { how: status.to_string(), code: status.code() },
@@ -105,8 +99,12 @@ impl Process {
         }
     }
 
-    pub(super) fn signal(&self, signal: Signal) -> io::Result<()> {
-        Ok(pidfd_send_signal(&self.descriptor, signal)?)
+    fn terminate(&self) -> io::Result<()> {
+        Ok(pidfd_send_signal(&self.descriptor, Signal::TERM)?)
+    }
+
+    fn kill(&self) -> io::Result<()> {
+        Ok(pidfd_send_signal(&self.descriptor, Signal::KILL)?)
     }
 }
 
