@@ -5,15 +5,15 @@ use std::time::Duration;
 use quorate_cluster::error::{Attempt, Code};
 use quorate_cluster::message::{MemberOp, MembersRequest};
 use quorate_cluster::node::{Node, Timing};
+use quorate_storage::simulated::Part;
 
 use crate::members::change;
 use crate::support::client::Client;
 use crate::support::tally::held;
 use crate::support::{Cluster, Options, eventually, within};
-use crate::syncs::Hang;
 
 /// Each change is based on the voters that it saw, so neither may undo the other.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn two_concurrent_changes_are_both_made() {
     let mut cluster = Cluster::single(Options::default()).await;
     for name in ["S2", "S3"] {
@@ -43,7 +43,7 @@ async fn two_concurrent_changes_are_both_made() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_reply_to_a_change_shows_its_result() {
     let mut cluster = Cluster::single(Options::default()).await;
     cluster.join("S2").await;
@@ -63,7 +63,7 @@ async fn begin(cluster: &Cluster, primary: &str, op: MemberOp, name: &str) {
 async fn begin_request(cluster: &Cluster, primary: &str, request: MembersRequest) {
     // The others cannot acknowledge the first step while their disks hang, but they answer heartbeats.
     let others = cluster.others(primary);
-    let _hang = Hang::of(cluster, &others, "log");
+    let _hangs: Vec<_> = others.iter().map(|other| cluster.disk(other).hang(Part::Log)).collect();
     let before = cluster.status(primary).last_log;
     let node = cluster.node(primary);
     let if_membership = Some(node.cluster_status().await.unwrap().membership);
@@ -80,7 +80,7 @@ async fn begin_request(cluster: &Cluster, primary: &str, request: MembersRequest
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_change_is_finished_even_if_its_client_disconnects() {
     let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
@@ -110,7 +110,7 @@ async fn leave_half_done(cluster: &Cluster, op: MemberOp, name: &str) -> Node {
     node
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_next_change_finishes_one_that_was_left_half_done() {
     let cluster = Cluster::start_three().await;
     let name = cluster.others(&cluster.primary().await).remove(1);
@@ -133,7 +133,7 @@ async fn the_next_change_finishes_one_that_was_left_half_done() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_wiped_server_replaces_its_old_replica_after_a_half_done_change() {
     let ms = Duration::from_millis;
     // The timeouts are long, but short enough that the old replica counts as dead before the new
@@ -155,7 +155,7 @@ async fn a_wiped_server_replaces_its_old_replica_after_a_half_done_change() {
 }
 
 /// A learner replaces a dead voter, and the primary dies between the two steps of that change.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_replacement_is_finished_after_the_primary_died_half_way() {
     let mut cluster = Cluster::start_three().await;
     cluster.join("S4").await;

@@ -41,7 +41,7 @@ async fn pass_a_checkpoint(cluster: &Cluster) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn at_a_checkpoint_all_servers_flush_the_same_state_and_an_idle_cluster_sets_none() {
     let cluster = three_at_a_checkpoint().await;
     cluster.converge().await;
@@ -68,7 +68,7 @@ async fn at_a_checkpoint_all_servers_flush_the_same_state_and_an_idle_cluster_se
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_backup_with_a_damaged_state_rejects_requests_until_it_is_repaired() {
     let cluster = three_at_a_checkpoint().await;
     let primary = cluster.primary().await;
@@ -117,7 +117,7 @@ async fn a_backup_with_a_damaged_state_rejects_requests_until_it_is_repaired() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_primary_with_a_damaged_state_transfers_leadership_and_is_repaired() {
     let cluster = three_at_a_checkpoint().await;
     let damaged = cluster.primary().await;

@@ -5,9 +5,9 @@ use quorate_cluster::message::MemberOp;
 use quorate_cluster::node::{Node, TooFewCopies};
 use quorate_machine::SystemCommand;
 use quorate_machine::versions::VERSION_3;
+use quorate_storage::simulated::Part;
 
 use crate::support::{Cluster, Options, eventually, tally, within};
-use crate::syncs::Hang;
 
 const PATIENT_MS: u64 = 30_000;
 
@@ -28,16 +28,16 @@ async fn wait(node: &Node, voters: Option<usize>, revision: u64, ms: u64) -> Res
     node.expect_copies(voters).unwrap().until(revision, within(ms)).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_counts_only_after_its_sync() {
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     finalize(&cluster).await;
     let primary = cluster.primary().await;
     let [slow, follower] = <[String; 2]>::try_from(cluster.others(&primary)).unwrap();
     let before = add(&cluster.node(&follower)).await;
     assert_eq!(wait(&cluster.node(&follower), None, before, PATIENT_MS).await, Ok(3));
 
-    let hang = Hang::of(&cluster, std::slice::from_ref(&slow), "log");
+    let hang = cluster.disk(&slow).hang(Part::Log);
     let revision = add(&cluster.node(&follower)).await;
     for node in [&primary, &follower, &slow].map(|name| cluster.node(name)) {
         eventually("the error names the slow server", async || {
@@ -54,7 +54,7 @@ async fn a_server_counts_only_after_its_sync() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_wait_continues_with_the_next_primary() {
     let cluster = Cluster::start_three().await;
     finalize(&cluster).await;
@@ -73,9 +73,9 @@ async fn a_wait_continues_with_the_next_primary() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_witness_counts_while_it_votes_and_waiters_are_limited() {
-    let mut cluster = Cluster::start_with(Options { servers: 2, ..Options::patient() }).await;
+    let mut cluster = Cluster::start_with(Options { servers: 2, ..Options::default() }).await;
     cluster.join("W").await;
     let node = cluster.node("S1");
     let refusal = |voters| node.expect_copies(voters).err().map(|error| (error.code, error.attempt));

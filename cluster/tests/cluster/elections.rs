@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::support::client::{Client, Load};
 use crate::support::{Cluster, Options, eventually, tally, throughout, within};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_killed_primary_is_replaced_and_comes_back_as_a_backup() {
     let cluster = Cluster::start_three().await;
     let load = Load::start(&cluster.nodes, 3).await;
@@ -31,7 +31,7 @@ async fn a_killed_primary_is_replaced_and_comes_back_as_a_backup() {
 
 /// The server asks for votes before it raises its term (pre-vote), and servers that hear the
 /// primary refuse.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_returns_from_a_partition_causes_no_election() {
     let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
@@ -48,7 +48,7 @@ async fn a_server_that_returns_from_a_partition_causes_no_election() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_backup_that_can_only_send_does_not_depose_the_primary() {
     let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
@@ -69,7 +69,7 @@ async fn a_backup_that_can_only_send_does_not_depose_the_primary() {
 
 /// The primary can send but not receive. It must not stay the primary, because the cluster could
 /// not commit.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_primary_that_can_only_send_is_replaced() {
     let cluster = Cluster::start_three().await;
     let deaf = cluster.primary().await;
@@ -83,13 +83,12 @@ async fn a_primary_that_can_only_send_is_replaced() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_unstable_link_to_a_backup_causes_no_series_of_elections() {
-    let mut cluster = Cluster::start_with(Options::patient()).await;
+    let mut cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
     let flapping = cluster.others(&primary).remove(0);
-    // Only this follower has short timeouts. So it misses the primary and asks for votes, but a busy
-    // machine does not make the others give up on the primary.
+    // Only this follower has short timeouts. So it misses the primary and asks for votes.
     cluster.restart_with(&flapping, Options::quick().timing).await;
     let term = cluster.status(&primary).term;
     let load = Load::start(&cluster.nodes, 2).await;
@@ -110,16 +109,14 @@ async fn an_unstable_link_to_a_backup_causes_no_series_of_elections() {
     let summary = load.stop().await;
     cluster.converge().await;
     summary.check(&cluster.nodes);
-    let now = cluster.primary().await;
-    // A bad link to one follower is no reason to replace the primary. A primary whose disk stalls
-    // may transfer leadership once.
-    assert!(cluster.status(&now).term <= term + 1, "from term {term} to {}", cluster.status(&now).term);
+    // A bad link to one follower is no reason to replace the primary.
+    assert_eq!(cluster.status(&cluster.primary().await).term, term);
     cluster.finish().await;
 }
 
 /// Before it was killed, the server may have granted the primary a lease, and the primary answers
 /// reads with it. So the server must not vote for one election timeout after its start.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_does_not_vote_right_after_its_start() {
     let options = Options::default();
     let cluster = Cluster::start_with(options).await;
@@ -147,25 +144,21 @@ async fn a_server_does_not_vote_right_after_its_start() {
 
 /// Sending an entry takes longer than an election timeout here, because each connection is limited
 /// to 3 MB/s.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn heartbeats_do_not_wait_behind_large_entries() {
     let cluster = Cluster::start_with(Options::quick()).await;
     let slow = Duration::from_millis(1500);
     assert!(slow > Options::quick().timing.election.1 * 2);
-    // A busy machine may cause an election in one round. Heartbeats that wait would cause one in each.
-    eventually("a large entry causes no election", async || {
-        cluster.converge().await;
-        let primary = cluster.primary().await;
-        let term = cluster.status(&primary).term;
-        for backup in cluster.others(&primary) {
-            cluster.net.limit(&primary, &backup, 3_000_000);
-        }
-        let begun = Instant::now();
-        let done = cluster.node(&primary).propose(tally::put("text", 4_500_000), within(10_000)).await;
-        done.is_ok()
-            && begun.elapsed() >= slow
-            && cluster.names().iter().all(|name| cluster.status(name).term == term)
-    })
-    .await;
+    let primary = cluster.primary().await;
+    let term = cluster.status(&primary).term;
+    for backup in cluster.others(&primary) {
+        cluster.net.limit(&primary, &backup, 3_000_000);
+    }
+    let begun = Instant::now();
+    cluster.node(&primary).propose(tally::put("text", 4_500_000), within(10_000)).await.unwrap();
+    assert!(begun.elapsed() >= slow, "the link is too fast for this test");
+    for name in cluster.names() {
+        assert_eq!(cluster.status(&name).term, term, "{name}");
+    }
     cluster.finish().await;
 }

@@ -7,7 +7,7 @@ use quorate_cluster::message::raft::{Append, Transfer, VoteRequest};
 use quorate_cluster::message::{MemberOp, MembersRequest, Reply, Request, SnapshotChunk};
 use quorate_cluster::node::parse_cluster_id;
 use quorate_cluster::transport::frame::{Frame, Kind, MAX_CONTENT, Route};
-use quorate_cluster::transport::lane::{CallError, Lane};
+use quorate_cluster::transport::lane::CallError;
 use quorate_storage::raft_types::{Entry, NodeId, Payload, Vote, log_id};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
@@ -25,9 +25,7 @@ pub(crate) async fn forge(
     from: NodeId,
     request: Request,
 ) -> Result<Reply, CallError> {
-    let id = parse_cluster_id(cluster.node(name).cluster_id()).unwrap();
-    let route = Route { cluster: id, from, to: cluster.status(name).node_id };
-    let lane = Lane::new(cluster.dial_as(name, from), cluster.address(name), route);
+    let lane = cluster.lane(name, from);
     let kind = if matches!(request, Request::StreamAppend(_)) { Kind::Ordered } else { Kind::Request };
     lane.send(kind, &request)?.within(LIMIT).await
 }
@@ -53,7 +51,7 @@ fn takeovers(node: NodeId, term: u64) -> Vec<Request> {
 }
 
 /// Neither a server outside the cluster nor a term that cannot exist changes anything.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn forged_votes_and_appends_do_not_depose_the_primary() {
     let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
@@ -84,7 +82,7 @@ async fn forged_votes_and_appends_do_not_depose_the_primary() {
 
 /// Large requests that never arrive completely. They name a member as the sender, so the server
 /// accepts them at first.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn half_requests_in_the_name_of_a_member_use_limited_memory() {
     let cluster = Cluster::single(Options::default()).await;
     let cluster_id = parse_cluster_id(cluster.node("S1").cluster_id()).unwrap();
@@ -111,7 +109,7 @@ async fn half_requests_in_the_name_of_a_member_use_limited_memory() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_primary_serves_only_members() {
     let cluster = Cluster::single(Options::default()).await;
     let before = cluster.status("S1").revision;
@@ -125,7 +123,7 @@ async fn the_primary_serves_only_members() {
 }
 
 /// The only servers that know the candidate are the candidate itself and servers that are down.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_voter_that_lags_behind_elects_a_server_that_it_does_not_know() {
     let mut cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;

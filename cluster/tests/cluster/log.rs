@@ -18,7 +18,7 @@ async fn pages(node: &Node, limit: usize) -> Vec<Vec<LoggedDelta>> {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_page_of_long_commands_ends_early_and_the_next_page_continues() {
     let cluster = Cluster::single(Options::default()).await;
     let node = cluster.node("S1");
@@ -40,7 +40,7 @@ async fn a_page_of_long_commands_ends_early_and_the_next_page_continues() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_restarted_server_shows_the_same_log() {
     let cluster = Cluster::single(Options::default()).await;
     let node = cluster.node("S1");

@@ -1,8 +1,5 @@
 //! A majority loses committed entries, and one server still has them.
 
-use std::path::Path;
-use std::process::Command;
-
 use quorate_cluster::error::Code;
 use quorate_cluster::failure::FailureKind;
 use quorate_cluster::node::{ReadLevel, StartError};
@@ -13,7 +10,7 @@ use crate::support::{Cluster, PATIENCE, eventually, tally, within};
 /// Two of three servers return to an earlier state of their disks and elect one of them. The third
 /// server has applied the entries that they lost. It must not overwrite them, and must not answer
 /// from a state that no other server has.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_stops_when_a_new_primary_lacks_entries_that_it_has_applied() {
     let cluster = Cluster::start_three().await;
     let first = cluster.primary().await;
@@ -22,9 +19,8 @@ async fn a_server_stops_when_a_new_primary_lacks_entries_that_it_has_applied() {
     cluster.converge().await;
     let witness = cluster.others(&first).pop().unwrap();
     let losers: Vec<String> = cluster.names().into_iter().filter(|name| *name != witness).collect();
-    let copies = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     for name in &losers {
-        copy(&cluster.dir(name), &copies.path().join(name));
+        cluster.disk(name).keep_copy();
     }
     any.propose(tally::add("hits"), within(10_000)).await.unwrap();
     cluster.converge().await;
@@ -36,7 +32,8 @@ async fn a_server_stops_when_a_new_primary_lacks_entries_that_it_has_applied() {
         cluster.kill(name).await;
     }
     for name in &losers {
-        cluster.restore(name, &copies.path().join(name));
+        cluster.watch.exempt(name);
+        cluster.disk(name).restore_copy();
         cluster.start(name).await;
     }
     let second = cluster.primary_among(&losers).await;
@@ -74,14 +71,9 @@ async fn a_server_stops_when_a_new_primary_lacks_entries_that_it_has_applied() {
             other => panic!("it starts although it has the only copy: {:?}", other.err()),
         }
     }
-    assert!(cluster.dir(&witness).join("log").is_dir(), "its log stays in place");
+    assert!(!cluster.disk(&witness).list("log").is_empty(), "its log stays in place");
     eventually("the other servers continue", async || {
         any.propose(tally::add("other"), within(2_000)).await.is_ok()
     })
     .await;
-}
-
-fn copy(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap();
-    assert!(copied.success());
 }

@@ -1,4 +1,7 @@
-//! Whole clusters in one process, over a network that the tests control.
+//! Whole clusters in one process, in scripted scenarios.
+//!
+//! The network, the disks and the time are simulated, so the speed of the machine changes nothing.
+//! Only [`real_disks`] uses real files, threads and time. Random scenarios are in tests/sim/.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -9,6 +12,7 @@ mod checkpoints;
 mod copies;
 mod elections;
 mod forgeries;
+mod late_replies;
 mod log;
 mod losses;
 mod members;
@@ -16,10 +20,10 @@ mod panics;
 mod partitions;
 mod proposer;
 mod reads;
+mod real_disks;
 mod removals;
 mod reversions;
 mod reworded;
-mod scenarios;
 mod secured;
 mod slow_links;
 mod snapshots;

@@ -1,15 +1,14 @@
 //! The membership operations: join, move, wipe, promote, demote, remove and transfer, each with its
 //! compare-and-set.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::error::{Attempt, Code, NodeError};
 use quorate_cluster::message::{JoinRequest, MemberOp, MembersReply, MembersRequest, Request};
 use quorate_cluster::node::{Node, parse_cluster_id};
-use quorate_cluster::transport::TcpDial;
 use quorate_cluster::transport::frame::Route;
 use quorate_cluster::transport::lane::{CallError, Lane};
+use tokio::time::Instant;
 
 use crate::support::client::{Client, Load};
 use crate::support::{Cluster, Options, PATIENCE, eventually, tally, throughout, within};
@@ -25,21 +24,24 @@ pub(crate) async fn change(
     node.change_members(request, within(10_000)).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_transfer_of_leadership_needs_no_election_timeout() {
-    // A transfer that waited for one of these timeouts would exceed its own time limit.
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     let load = Load::start(&cluster.nodes, 2).await;
     for target in ["S2", "S3", "S1"] {
         // Read the term from the primary, because a follower may not know it yet.
         let term = cluster.status(&cluster.primary().await).term;
+        let begun = Instant::now();
         let reply = cluster.change(MemberOp::Transfer, target).await;
+        assert!(begun.elapsed() < Options::default().timing.election.0, "{:?}", begun.elapsed());
         assert_eq!(reply.primary.as_deref(), Some(target));
         assert_eq!(cluster.primary().await, target);
         assert_eq!(cluster.status(target).term, term + 1);
     }
     // Without a name, leadership goes to any server that can take it.
+    let begun = Instant::now();
     cluster.change(MemberOp::Transfer, "").await;
+    assert!(begun.elapsed() < Options::default().timing.election.0, "{:?}", begun.elapsed());
     assert_ne!(cluster.primary().await, "S1");
     let summary = load.stop().await;
     cluster.converge().await;
@@ -47,7 +49,7 @@ async fn a_transfer_of_leadership_needs_no_election_timeout() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_change_that_is_based_on_an_old_membership_fails() {
     let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
@@ -81,7 +83,7 @@ async fn a_change_that_is_based_on_an_old_membership_fails() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_learner_replaces_a_voter_in_one_change() {
     let mut cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
@@ -109,7 +111,7 @@ async fn a_learner_replaces_a_voter_in_one_change() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_restarts_with_a_new_address_is_found_there() {
     let mut cluster = Cluster::start_three().await;
     let moved = cluster.others(&cluster.primary().await).remove(0);
@@ -136,7 +138,7 @@ async fn a_server_that_restarts_with_a_new_address_is_found_there() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_wiped_server_comes_back_with_a_new_node_id_and_replaces_its_old_replica() {
     let mut cluster = Cluster::start_three().await;
     let wiped = cluster.others(&cluster.primary().await).remove(0);
@@ -162,7 +164,7 @@ async fn a_wiped_server_comes_back_with_a_new_node_id_and_replaces_its_old_repli
 
 /// After a wipe, a server is a member twice: with its old replica, which never comes back, and with
 /// the new one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn removing_a_wiped_server_that_has_joined_again_removes_its_old_replica() {
     let mut cluster = Cluster::start_three().await;
     let wiped = cluster.others(&cluster.primary().await).remove(0);
@@ -179,7 +181,7 @@ async fn removing_a_wiped_server_that_has_joined_again_removes_its_old_replica()
 }
 
 /// Invariant 8, as far as the primary can see.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn no_change_leaves_fewer_live_voters_than_a_quorum() {
     let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
@@ -215,7 +217,7 @@ async fn no_change_leaves_fewer_live_voters_than_a_quorum() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_primary_transfers_leadership_before_it_is_removed() {
     let cluster = Cluster::start_three().await;
     let load = Load::start(&cluster.nodes, 2).await;
@@ -236,12 +238,12 @@ async fn a_primary_transfers_leadership_before_it_is_removed() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_with_a_used_name_or_address_or_without_a_service_cannot_join() {
     let cluster = Cluster::start_with(Options::plain()).await;
     let route = Route { cluster: [0; 16], from: 0, to: 0 };
     let before = cluster.node("S1").cluster_status().await.unwrap().membership;
-    let free = || "127.0.0.1:1".to_owned();
+    let free = || cluster.net.new_address();
     for (name, address, service, cause) in [
         ("S3", free(), "tally", "already a live member"),
         ("S9", cluster.address("S3"), "tally", "already a live member"),
@@ -251,7 +253,7 @@ async fn a_server_with_a_used_name_or_address_or_without_a_service_cannot_join()
         (info.name, info.peer) = (name.to_owned(), address);
         // The request may go to any server.
         for asked in cluster.names() {
-            let lane = Lane::new(Arc::new(TcpDial), cluster.address(&asked), route);
+            let lane = Lane::new(cluster.dial_as(&asked, 0), cluster.address(&asked), route);
             let request =
                 Request::Join(JoinRequest { info: info.clone(), services: vec![service.to_owned()] });
             match lane.call(&request, Duration::from_secs(5)).await {
@@ -267,14 +269,13 @@ async fn a_server_with_a_used_name_or_address_or_without_a_service_cannot_join()
 }
 
 /// A server of one cluster listens at the address of another cluster's server.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn two_clusters_with_mixed_up_addresses_do_not_affect_each_other() {
     let ours = Cluster::start_with(Options::plain()).await;
     let primary = ours.primary().await;
     let gone = ours.others(&primary).remove(0);
     ours.kill(&gone).await;
-    let theirs = Cluster::single_on(ours.listener(&gone), Options::plain()).await;
-    ours.net.place(&gone, &ours.address(&gone));
+    let theirs = Cluster::single_at(&ours.net, ours.address(&gone), Options::plain()).await;
 
     // The foreign server rejects our primary's requests and names the cause.
     let id = parse_cluster_id(ours.node(&primary).cluster_id()).unwrap();
@@ -283,7 +284,7 @@ async fn two_clusters_with_mixed_up_addresses_do_not_affect_each_other() {
         [(id, 1, "two clusters' addresses are mixed up"), (id, 3, "two clusters' addresses are mixed up")]
     {
         let route = Route { cluster, from: node_id, to };
-        let lane = Lane::new(Arc::new(TcpDial), theirs.address("S1"), route);
+        let lane = Lane::new(ours.dial_as(&primary, node_id), theirs.address("S1"), route);
         let error = lane.call(&Request::Status, Duration::from_secs(5)).await.unwrap_err();
         assert!(matches!(&error, CallError::Peer(e) if e.code == Code::Misdirected), "{error:?}");
         assert!(error.to_string().contains(cause), "{error}");
@@ -302,12 +303,11 @@ async fn two_clusters_with_mixed_up_addresses_do_not_affect_each_other() {
     ours.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_joins_although_one_address_belongs_to_another_cluster_now() {
-    let mut clusters = [Cluster::single(Options::default()).await, Cluster::single(Options::default()).await];
-    // Peers are tried in the order of their addresses.
-    clusters.sort_by_key(|cluster| cluster.address("S1"));
-    let [theirs, mut ours] = clusters;
+    // Peers are tried in the order of their addresses, so the other cluster comes first.
+    let theirs = Cluster::single(Options::default()).await;
+    let mut ours = Cluster::single_at(&theirs.net, theirs.net.new_address(), Options::default()).await;
     ours.join_misled("S2", &theirs.address("S1")).await;
     let reply = ours.change(MemberOp::Promote, "S2").await;
     assert_eq!(reply.voters, ["S1", "S2"]);
@@ -316,15 +316,14 @@ async fn a_server_joins_although_one_address_belongs_to_another_cluster_now() {
     ours.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_finds_only_another_cluster_fails_with_the_cause() {
     let mut ours = Cluster::start_with(Options { servers: 2, ..Options::plain() }).await;
     ours.kill("S1").await;
     ours.kill("S2").await;
-    let theirs = Cluster::single_on(ours.listener("S1"), Options::plain()).await;
+    let theirs = Cluster::single_at(&ours.net, ours.address("S1"), Options::plain()).await;
     ours.move_server("S2");
     ours.start("S2").await;
-    ours.net.place("S1", &ours.address("S1"));
     let cause = tokio::time::timeout(PATIENCE, ours.node("S2").failed()).await.unwrap();
     assert!(cause.cause.contains("two clusters' addresses are mixed up"), "{cause}");
     assert!(cause.cause.contains(&ours.address("S1")), "{cause}");
@@ -337,7 +336,7 @@ async fn a_server_that_finds_only_another_cluster_fails_with_the_cause() {
 }
 
 /// The manager decides by the members, and makes its change depend on the log id.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_members_in_a_status_belong_to_its_log_id_even_if_they_change_meanwhile() {
     let mut cluster = Cluster::single(Options::default()).await;
     cluster.join("S2").await;
@@ -353,7 +352,7 @@ async fn the_members_in_a_status_belong_to_its_log_id_even_if_they_change_meanwh
 }
 
 /// A DNS name for all servers, as a container platform provides it, includes those that are joining.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_joins_through_a_name_whose_first_address_is_its_own() {
     let mut cluster = Cluster::single(Options::default()).await;
     cluster.join_by_shared_name("S2").await;

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::support::tally::{Tally, TallyCommand};
 use crate::support::{Cluster, Options, PATIENCE, within};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_panic_in_a_service_stops_the_server_with_the_cause() {
     let cluster = Cluster::single(Options::default()).await;
     let node = cluster.node(&cluster.primary().await);
@@ -38,7 +38,7 @@ impl io::Write for Broken {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_server_stops_even_if_logging_panics() {
     let cluster = Cluster::single(Options::default()).await;
     let node = cluster.node(&cluster.primary().await);

@@ -9,7 +9,7 @@ use quorate_cluster::node::{Node, ReadLevel};
 use crate::support::client::{Attempts, Client, Load};
 use crate::support::{Cluster, Options, eventually, tally, throughout, within};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_partitioned_primary_acknowledges_no_write_and_answers_only_stale_reads() {
     let cluster = Cluster::start_three().await;
     let load = Load::start(&cluster.nodes, 3).await;
@@ -54,7 +54,7 @@ async fn a_partitioned_primary_acknowledges_no_write_and_answers_only_stale_read
 }
 
 /// The remaining follower still gets heartbeats from the old leader.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_without_a_majority_does_not_count_as_primary() {
     let cluster = Cluster::start_with(Options { servers: 5, ..Options::quick() }).await;
     let old = cluster.primary().await;
@@ -87,11 +87,9 @@ async fn a_leader_without_a_majority_does_not_count_as_primary() {
 
 /// The primary appends an entry, and is then cut off before a majority has it, or before it can
 /// report that.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_outcome_of_an_appended_command_is_unknown_and_never_not_applied() {
-    // The primary appends a queued command only while its lease lasts. Long timeouts keep the lease
-    // valid on a busy machine.
-    let cluster = Cluster::start_with(Options::patient()).await;
+    let cluster = Cluster::start_three().await;
     let mut attempts = Attempts::default();
     for round in 0..3 {
         let primary = cluster.primary().await;
@@ -120,7 +118,7 @@ async fn the_outcome_of_an_appended_command_is_unknown_and_never_not_applied() {
 /// The followers' answers arrive after the primary's lease has ended, for example because their disks
 /// stall. The primary then appends nothing, and commands wait instead of failing with an unknown
 /// outcome.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn commands_wait_while_the_primary_has_no_lease() {
     let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
@@ -145,7 +143,7 @@ async fn commands_wait_while_the_primary_has_no_lease() {
 }
 
 /// The reply is lost after the commit. A retry with the same sequence gets it through any server.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_retry_through_any_server_gets_the_lost_reply() {
     let cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
@@ -172,7 +170,7 @@ async fn a_retry_through_any_server_gets_the_lost_reply() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn without_a_majority_requests_fail_because_there_is_no_primary() {
     let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
@@ -184,23 +182,15 @@ async fn without_a_majority_requests_fail_because_there_is_no_primary() {
     }
     let node = cluster.node(left);
     eventually("it knows no primary", async || node.primary_name().is_none()).await;
-    // On a busy machine the deadline may pass in the middle of an attempt, whose outcome is then
-    // unknown.
-    eventually("a command fails because there is no primary", async || {
-        let error = node.propose(tally::add("hits"), within(300)).await.unwrap_err();
-        let known = (error.code, error.attempt) == (Code::NoPrimary, Attempt::NotApplied);
-        known && error.retry_after_ms.is_some()
-    })
-    .await;
+    let error = node.propose(tally::add("hits"), within(300)).await.unwrap_err();
+    assert_eq!((error.code, error.attempt), (Code::NoPrimary, Attempt::NotApplied), "{error:?}");
+    assert!(error.retry_after_ms.is_some(), "{error:?}");
     eventually("it reports which servers it cannot find", async || {
         node.check_ready().is_err_and(|error| error.detail.contains("cannot find"))
     })
     .await;
-    eventually("a read fails because there is no primary", async || {
-        let error = node.read_point(ReadLevel::Linearizable, within(300)).await.unwrap_err();
-        error.code == Code::NoPrimary
-    })
-    .await;
+    let error = node.read_point(ReadLevel::Linearizable, within(300)).await.unwrap_err();
+    assert_eq!(error.code, Code::NoPrimary, "{error:?}");
     // The cluster recovers when the others are back.
     for name in cluster.names().iter().filter(|name| *name != left) {
         cluster.start(name).await;

@@ -23,7 +23,7 @@ fn entry_sizes(cluster: &Cluster, name: &str) -> Vec<usize> {
     sizes
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn commands_beyond_the_queue_limit_fail_at_once_and_are_not_applied() {
     let cluster = Cluster::start_three().await;
     // The proposer's queue holds 64 MiB. The commands are built first, so that they arrive together.
@@ -55,7 +55,7 @@ async fn commands_beyond_the_queue_limit_fail_at_once_and_are_not_applied() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_batch_stays_in_one_log_entry_through_every_server() {
     let cluster = Cluster::start_three().await;
     let load = Load::start(&cluster.nodes, 3).await;
@@ -82,7 +82,7 @@ async fn a_batch_stays_in_one_log_entry_through_every_server() {
 
 /// This happens in a rolling upgrade. A logged command that the other servers do not support would
 /// stop them. The other commands of the batch are applied.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_command_that_the_primary_does_not_support_is_not_logged() {
     let cluster = Cluster::start_three().await;
     let backup = cluster.node(&cluster.others(&cluster.primary().await)[0]);
@@ -105,7 +105,7 @@ async fn a_command_that_the_primary_does_not_support_is_not_logged() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_sequence_that_is_twice_in_one_entry_is_applied_once() {
     let cluster = Cluster::start_three().await;
     let client = Client::open(&cluster.nodes, "hits").await;
@@ -120,7 +120,7 @@ async fn a_sequence_that_is_twice_in_one_entry_is_applied_once() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn concurrent_commands_share_log_entries_on_every_server() {
     let cluster = Cluster::start_three().await;
     let before = entry_sizes(&cluster, "S1").len();

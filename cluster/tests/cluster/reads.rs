@@ -14,7 +14,7 @@ async fn age(node: &Node, level: ReadLevel) -> Option<Duration> {
     node.read_point(level, within(5000)).await.unwrap().age
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_age_of_a_stale_read_counts_from_when_the_read_index_was_sent() {
     let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
@@ -45,7 +45,7 @@ async fn the_age_of_a_stale_read_counts_from_when_the_read_index_was_sent() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_without_the_primary_answers_stale_reads_and_no_others() {
     let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
@@ -84,30 +84,24 @@ async fn a_server_without_the_primary_answers_stale_reads_and_no_others() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_lease_read_does_not_contact_the_voters() {
     let cluster = Cluster::start_three().await;
-    // Without the voters, the lease expires soon. A busy machine may miss it, so the test retries.
-    eventually("the primary answers a lease read without the voters", async || {
-        let primary = cluster.primary().await;
-        let node = cluster.node(&primary);
-        cluster.net.isolate(&primary);
-        let lease = node.read_point(ReadLevel::Lease, within(100)).await;
-        let confirmed = node.read_point(ReadLevel::Linearizable, within(100)).await;
-        cluster.net.heal();
-        assert!(confirmed.is_err(), "no voter could confirm it");
-        lease.is_ok()
-    })
-    .await;
-    // A follower uses the primary's lease and answers the read itself.
     let primary = cluster.primary().await;
+    let node = cluster.node(&primary);
+    cluster.net.isolate(&primary);
+    node.read_point(ReadLevel::Lease, within(100)).await.unwrap();
+    let confirmed = node.read_point(ReadLevel::Linearizable, within(100)).await;
+    assert!(confirmed.is_err(), "no voter could confirm it");
+    cluster.net.heal();
+    // A follower uses the primary's lease and answers the read itself.
     let backup = cluster.node(&cluster.others(&primary)[0]);
-    cluster.node(&primary).propose(tally::add("hits"), within(5000)).await.unwrap();
+    node.propose(tally::add("hits"), within(5000)).await.unwrap();
     assert_eq!(tally::read(&backup, "hits", ReadLevel::Lease, within(5000)).await.unwrap(), 1);
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_has_not_caught_up_answers_no_reads() {
     let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;

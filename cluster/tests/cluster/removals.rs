@@ -57,7 +57,7 @@ async fn check_all_requests_fail(cluster: &Cluster, name: &str) {
     removed("readiness", node.check_ready().unwrap_err());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_removed_server_knows_it_after_a_restart_and_can_be_added_again_with_its_data() {
     let mut cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
@@ -94,7 +94,7 @@ async fn a_removed_server_knows_it_after_a_restart_and_can_be_added_again_with_i
 
 /// The primary notifies the server. By itself the server would ask only after three of the longest
 /// election timeouts without a primary, which are ten minutes here.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_reachable_server_is_notified_of_its_removal_at_once() {
     let mut cluster = Cluster::start_three().await;
     let name = cluster.others(&cluster.primary().await).pop().unwrap();
@@ -112,7 +112,7 @@ async fn a_reachable_server_is_notified_of_its_removal_at_once() {
 
 /// The server does not consider itself a member again after three of the longest election timeouts
 /// without a primary.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_removed_server_does_not_forget_its_removal() {
     let cluster = Cluster::start_three().await;
     let name = cluster.others(&cluster.primary().await).pop().unwrap();
@@ -126,7 +126,7 @@ async fn a_removed_server_does_not_forget_its_removal() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_can_be_added_again_right_after_its_removal() {
     let cluster = Cluster::start_three().await;
     let name = cluster.others(&cluster.primary().await).pop().unwrap();
@@ -137,7 +137,7 @@ async fn a_server_can_be_added_again_right_after_its_removal() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_primary_that_was_removed_while_partitioned_learns_of_it_later() {
     let cluster = Cluster::start_three().await;
     let old = cluster.primary().await;
@@ -156,7 +156,7 @@ async fn a_primary_that_was_removed_while_partitioned_learns_of_it_later() {
 
 /// The latest membership that the server knows will never be committed. It must learn of its
 /// removal without a further membership change.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_removed_server_whose_return_was_not_committed_learns_that_it_is_still_removed() {
     let cluster = Cluster::start_with(Options { servers: 4, ..Options::default() }).await;
     let old = cluster.primary().await;
@@ -182,9 +182,9 @@ async fn a_removed_server_whose_return_was_not_committed_learns_that_it_is_still
 }
 
 /// A server without a primary must not conclude that it was removed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_partitioned_server_still_considers_itself_a_member() {
-    let cluster = Cluster::start_with(Options::default()).await;
+    let cluster = Cluster::start_three().await;
     let name = cluster.others(&cluster.primary().await).pop().unwrap();
     cluster.net.isolate(&name);
     let node = cluster.node(&name);
@@ -198,7 +198,7 @@ async fn a_partitioned_server_still_considers_itself_a_member() {
 
 /// A server that has just started fails immediately instead of waiting for a primary, because
 /// another server may have one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_started_server_without_a_primary_fails_requests_at_once() {
     let cluster = Cluster::start_three().await;
     let name = cluster.others(&cluster.primary().await).pop().unwrap();

@@ -1,9 +1,7 @@
 //! Servers that lost log entries which they had acknowledged. They are detected and fenced, and
 //! come back as new replicas without an operator. No acknowledged write is lost.
 
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -12,22 +10,22 @@ use quorate_cluster::message::{MemberOp, MembersRequest, NodeStatus, Reply, Requ
 use quorate_cluster::node::{StartError, parse_cluster_id};
 use quorate_cluster::transport::server::{self, Handler, Local, Ordered};
 use quorate_storage::fence::SET_ASIDE;
+use quorate_storage::fs::Open;
 use quorate_storage::node_disk::DiskError;
 use quorate_storage::raft_types::NodeId;
-use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
 use crate::support::client::{Client, Load};
-use crate::support::{Cluster, Options, PATIENCE, eventually, tally, within};
+use crate::support::disk::Disk;
+use crate::support::{Cluster, PATIENCE, eventually, tally, within};
 
 const LOST: &str = "lost log entries that it had acknowledged";
 
 /// Restarts `name` with an older copy of its directory, which lacks everything that it acknowledged
-/// during `between`. Returns false if there was an election in the meantime: a new primary does not
-/// know what was acknowledged to its predecessor.
-async fn revert(cluster: &Cluster, name: &str, between: impl AsyncFnOnce()) -> bool {
+/// during `between`.
+async fn revert(cluster: &Cluster, name: &str, between: impl AsyncFnOnce()) {
     cluster.kill(name).await;
-    let copy = cluster.copy_dir(name);
+    cluster.disk(name).keep_copy();
     cluster.start(name).await;
     eventually("it is ready", async || cluster.node(name).ready()).await;
     let primary = cluster.primary().await;
@@ -35,9 +33,10 @@ async fn revert(cluster: &Cluster, name: &str, between: impl AsyncFnOnce()) -> b
     between().await;
     until_acknowledged(cluster, &primary, name).await;
     cluster.kill(name).await;
-    cluster.restore_dir(name, &copy);
+    cluster.disk(name).restore_copy();
     cluster.start(name).await;
-    cluster.status(&primary).term == term
+    // A new primary would not know what was acknowledged to its predecessor.
+    assert_eq!(cluster.status(&primary).term, term, "there was an election");
 }
 
 /// Waits until the voter `name` has acknowledged all entries. To have them in its log is not enough:
@@ -88,10 +87,8 @@ async fn check_fenced(cluster: &Cluster, name: &str, node_id: NodeId) {
 async fn rejoin(cluster: &Cluster, name: &str, node_id: NodeId) {
     cluster.rejoin(name).await;
     assert!(cluster.status(name).node_id > node_id, "node ids are never reused");
-    assert!(
-        cluster.dir(name).join(SET_ASIDE).join(format!("node-{node_id}/log")).is_dir(),
-        "the old replica is kept"
-    );
+    let old_log = cluster.disk(name).list(&format!("{SET_ASIDE}/node-{node_id}/log"));
+    assert!(!old_log.is_empty(), "the old replica is kept");
     let reply = cluster.change(MemberOp::Promote, name).await;
     assert_eq!((reply.voters.len(), reply.learners.len()), (3, 0), "{reply:?}");
     eventually("it is ready", async || cluster.node(name).ready()).await;
@@ -102,17 +99,13 @@ async fn rejoin(cluster: &Cluster, name: &str, node_id: NodeId) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_backup_with_an_older_copy_of_its_directory_is_fenced_and_rejoins_under_load() {
     let cluster = Cluster::start_three().await;
     let load = Load::start(&cluster.nodes, 2).await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
-    let mut name = String::new();
-    eventually("a directory is replaced within one term", async || {
-        name = cluster.others(&cluster.primary().await).pop().unwrap();
-        revert(&cluster, &name, async || add_some(&mut client).await).await
-    })
-    .await;
+    let name = cluster.others(&cluster.primary().await).pop().unwrap();
+    revert(&cluster, &name, async || add_some(&mut client).await).await;
     let node_id = cluster.status(&name).node_id;
     check_fenced(&cluster, &name, node_id).await;
     client.add().await;
@@ -126,24 +119,15 @@ async fn a_backup_with_an_older_copy_of_its_directory_is_fenced_and_rejoins_unde
 /// Two of three servers have an acknowledged write, and one of them loses it. The primary must no
 /// longer count that server, and reports that it cannot commit. It accepts writes again when the
 /// third server is back.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_primary_does_not_count_a_fenced_backup_towards_its_majority() {
     let cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
-    let (mut primary, mut name, mut down) = Default::default();
-    eventually("a directory is replaced within one term", async || {
-        primary = cluster.primary().await;
-        let mut others = cluster.others(&primary);
-        (name, down) = (others.pop().unwrap(), others.pop().unwrap());
-        let reverted = revert(&cluster, &name, async || {
-            cluster.kill(&down).await;
-            add_some(&mut client).await;
-        })
-        .await;
-        if !reverted {
-            cluster.start(&down).await;
-        }
-        reverted
+    let primary = cluster.primary().await;
+    let [down, name] = <[String; 2]>::try_from(cluster.others(&primary)).unwrap();
+    revert(&cluster, &name, async || {
+        cluster.kill(&down).await;
+        add_some(&mut client).await;
     })
     .await;
     let node_id = cluster.status(&name).node_id;
@@ -165,16 +149,12 @@ async fn the_primary_does_not_count_a_fenced_backup_towards_its_majority() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leadership_does_not_move_to_a_server_that_lost_entries() {
     let cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
-    let mut name = String::new();
-    eventually("a directory is replaced within one term", async || {
-        name = cluster.others(&cluster.primary().await).pop().unwrap();
-        revert(&cluster, &name, async || add_some(&mut client).await).await
-    })
-    .await;
+    let name = cluster.others(&cluster.primary().await).pop().unwrap();
+    revert(&cluster, &name, async || add_some(&mut client).await).await;
     let primary = cluster.primary_among(&cluster.others(&name)).await;
     let node = cluster.node(&primary);
     let request = MembersRequest::new(MemberOp::Transfer, name.clone());
@@ -224,7 +204,7 @@ impl Handler for Behind {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leadership_does_not_move_to_a_server_that_lacks_entries_before_it_is_fenced() {
     let cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
@@ -236,8 +216,7 @@ async fn leadership_does_not_move_to_a_server_that_lacks_entries_before_it_is_fe
     let status = NodeStatus { last_log: 1, ..cluster.status(&name) };
     let local = Local { cluster: parse_cluster_id(node.cluster_id()).unwrap(), node: status.node_id };
     cluster.kill(&name).await;
-    cluster.net.place(&name, &cluster.address(&name));
-    let listener = TcpListener::from_std(cluster.listener(&name)).unwrap();
+    let listener = cluster.net.listen(&name, &cluster.address(&name));
     let stop = watch::Sender::new(false);
     let behind =
         tokio::spawn(server::serve(listener, None, local, Arc::new(Behind(status)), stop.subscribe()));
@@ -258,24 +237,19 @@ async fn leadership_does_not_move_to_a_server_that_lacks_entries_before_it_is_fe
 
 /// Either the server itself or the primary notices that the log ends too early. In both cases no
 /// data is lost.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_backup_whose_log_was_cut_off_must_rejoin() {
-    let mut cluster = Cluster::start_three().await;
+    let cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     let primary = cluster.primary().await;
-    let mut others = cluster.others(&primary);
-    let (name, other) = (others.pop().unwrap(), others.pop().unwrap());
-    // A new primary would not know what the follower had acknowledged. With these timeouts, the other
-    // backup neither starts an election nor votes in one.
-    cluster.restart_with(&other, Options::patient().timing).await;
+    let name = cluster.others(&primary).pop().unwrap();
     for _ in 0..20 {
         client.add().await;
     }
     until_acknowledged(&cluster, &primary, &name).await;
     let (node_id, term) = (cluster.status(&name).node_id, cluster.status(&primary).term);
     cluster.kill(&name).await;
-    cluster.wait_until_closed(&name);
-    lose_last_batches(&cluster.dir(&name).join("log"));
+    lose_last_batches(cluster.disk(&name));
     match cluster.try_start(&name).await {
         Ok(()) => {
             assert_eq!(cluster.status(&primary).term, term, "there was an election");
@@ -283,7 +257,10 @@ async fn a_backup_whose_log_was_cut_off_must_rejoin() {
             rejoin(&cluster, &name, node_id).await;
         }
         Err(StartError::Disk(DiskError::TailLost { .. })) => {
-            assert!(!cluster.dir(&name).join(SET_ASIDE).exists(), "nothing was changed");
+            assert!(
+                !cluster.disk(&name).fs().exists(&cluster.dir(&name).join(SET_ASIDE)).unwrap(),
+                "nothing was changed"
+            );
             rejoin(&cluster, &name, node_id).await;
         }
         Err(error) => panic!("{error}"),
@@ -295,19 +272,18 @@ async fn a_backup_whose_log_was_cut_off_must_rejoin() {
 }
 
 /// Overwrites the end of the log with zeros, as if its last two syncs had not happened.
-fn lose_last_batches(log: &Path) {
-    let files = fs::read_dir(log).unwrap().map(|file| file.unwrap().path());
-    let mut files: Vec<_> = files.filter(|file| file.extension().is_some_and(|kind| kind == "wal")).collect();
-    files.sort();
-    let used = |file: &PathBuf| fs::read(file).unwrap().iter().rposition(|byte| *byte != 0);
-    let (file, last) = files.iter().rev().find_map(|file| Some((file, used(file)?))).unwrap();
+fn lose_last_batches(disk: &Disk) {
+    let files =
+        disk.list("log").into_iter().filter(|file| file.extension().is_some_and(|kind| kind == "wal"));
+    let used = |file: &Path| disk.fs().read(file).unwrap().iter().rposition(|byte| *byte != 0);
+    let (last, file) = files.rev().find_map(|file| Some((used(&file)?, file))).unwrap();
     let from = (last / 4096 - 1) * 4096;
-    File::options().write(true).open(file).unwrap().write_all_at(&[0; 8192], from as u64).unwrap();
+    disk.fs().open(&file, Open::WRITE).unwrap().write_all_at(&[0; 8192], from as u64).unwrap();
 }
 
 /// openraft's leader does nothing more once it has started a transfer. Here the target cannot take
 /// over, because it cannot connect to the primary.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_cluster_still_works_after_a_failed_transfer() {
     let cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;

@@ -37,7 +37,7 @@ async fn three_states(key: &str) -> Cluster {
     cluster
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn three_servers_that_differ_only_in_their_sessions_converge() {
     let cluster = three_states("desk").await;
     eventually("all have one state, and serve clients", async || {
@@ -49,7 +49,7 @@ async fn three_servers_that_differ_only_in_their_sessions_converge() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn three_servers_with_different_data_keep_it() {
     let cluster = three_states("hits").await;
     throughout("no server gives up its data", Duration::from_secs(3), || {

@@ -4,7 +4,7 @@ use quorate_cluster::message::{JoinRequest, MemberOp, Request};
 use quorate_cluster::node::{JoinError, StartError, parse_cluster_id};
 use quorate_cluster::transport::frame::Route;
 use quorate_cluster::transport::lane::Lane;
-use quorate_tls::{JoinToken, Keyring, Secret};
+use quorate_tls::{JoinToken, Secret};
 
 use crate::support::client::Client;
 use crate::support::{Cluster, Options, PATIENCE, eventually, tally, within};
@@ -22,7 +22,7 @@ async fn until_recorded(cluster: &Cluster, node_id: u64) {
     eventually("the new member is recorded", has_joined).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_secured_cluster_survives_the_loss_of_its_primary_and_a_wiped_server() {
     let mut cluster = Cluster::start_with(secured()).await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
@@ -38,7 +38,7 @@ async fn a_secured_cluster_survives_the_loss_of_its_primary_and_a_wiped_server()
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_token_for_one_server_is_refused_afterwards() {
     let mut cluster = Cluster::single(secured()).await;
     cluster.place_new("S2").await;
@@ -62,7 +62,7 @@ async fn a_token_for_one_server_is_refused_afterwards() {
 }
 
 /// All certificates have expired while the servers were down.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_servers_renew_their_certificates_after_a_long_outage() {
     let cluster = Cluster::start_with(secured()).await;
     let before = cluster.node("S1").keyring().unwrap().expires();
@@ -80,7 +80,7 @@ async fn the_servers_renew_their_certificates_after_a_long_outage() {
 }
 
 /// The replica is lost, but the server still has its keys, so it needs no token.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_lost_its_replica_joins_with_its_keys() {
     let mut cluster = Cluster::start_with(secured()).await;
     let name = cluster.others(&cluster.primary().await).pop().unwrap();
@@ -88,31 +88,30 @@ async fn a_server_that_lost_its_replica_joins_with_its_keys() {
     cluster.kill(&name).await;
     // Its configuration still has a token from before the authority was replaced.
     cluster.give_token(&name, Some(JoinToken { authority: [0; 32], secret: Secret::new().unwrap() }));
-    let dir = cluster.dir(&name);
-    eventually("the directory is free", async || std::fs::remove_dir_all(dir.join("log")).is_ok()).await;
+    cluster.disk(&name).fs().remove_dir_all(&cluster.dir(&name).join("log")).unwrap();
     cluster.rejoin(&name).await;
-    let keyring = Keyring::open(&dir).unwrap().unwrap();
-    assert!(keyring.subject().node_id > node_id, "{:?}", keyring.subject());
+    let subject = cluster.node(&name).keyring().unwrap().subject();
+    assert!(subject.node_id > node_id, "{subject:?}");
     cluster.change(MemberOp::Promote, &name).await;
     cluster.finish().await;
 }
 
 /// Without the keys, the server would serve without TLS.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_whose_keys_are_missing_does_not_start() {
     let cluster = Cluster::single(secured()).await;
     cluster.node("S1").shutdown().await;
     cluster.kill("S1").await;
     let (secrets, aside) = (cluster.dir("S1").join("secrets"), cluster.dir("S1").join("held"));
-    std::fs::rename(&secrets, &aside).unwrap();
+    cluster.disk("S1").fs().rename(&secrets, &aside).unwrap();
     assert!(matches!(cluster.try_start("S1").await, Err(StartError::NoSecrets(_))));
-    std::fs::rename(&aside, &secrets).unwrap();
+    cluster.disk("S1").fs().rename(&aside, &secrets).unwrap();
     cluster.start("S1").await;
     cluster.finish().await;
 }
 
 /// Somebody may have a copy of a server's disk, so the cluster gets a new authority under load.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_authority_is_replaced_while_the_cluster_works() {
     let mut cluster = Cluster::start_with(secured()).await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
@@ -139,7 +138,7 @@ async fn the_authority_is_replaced_while_the_cluster_works() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_removed_server_may_only_ask_whether_it_is_a_member_and_needs_a_token_to_rejoin() {
     let mut cluster = Cluster::single(secured()).await;
     cluster.join("S2").await;
@@ -169,15 +168,15 @@ async fn a_removed_server_may_only_ask_whether_it_is_a_member_and_needs_a_token_
         }
     }
     assert_eq!(cluster.node("S1").member_names(), ["S1"]);
-    let (token, log) = (cluster.token().await, cluster.dir("S2").join("log"));
-    eventually("the directory is free", async || std::fs::remove_dir_all(&log).is_ok()).await;
+    cluster.disk("S2").fs().remove_dir_all(&cluster.dir("S2").join("log")).unwrap();
+    let token = cluster.token().await;
     cluster.give_token("S2", token);
     cluster.rejoin("S2").await;
     cluster.finish().await;
 }
 
 /// The follower's clock is also an hour behind the one that signed the new certificate.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_backup_accepts_a_new_server_before_it_has_applied_its_addition() {
     let mut cluster = Cluster::start_with(secured()).await;
     let backup = cluster.others(&cluster.primary().await).pop().unwrap();
@@ -195,7 +194,7 @@ async fn a_backup_accepts_a_new_server_before_it_has_applied_its_addition() {
 }
 
 /// The clocks advance so fast that each certificate lives for about a second.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn certificates_are_renewed_under_load_without_a_failed_command() {
     let cluster = Cluster::start_with(secured()).await;
     let backup = cluster.others(&cluster.primary().await).pop().unwrap();

@@ -21,13 +21,10 @@ async fn restarted_on_slow_links(round_trip: Duration, timing: Timing) -> Cluste
 }
 
 /// The round trip is half of the heartbeat interval, as 50 ms is by default. A vote over a new
-/// connection would take longer than the election timeout. The test is four times slower than that,
-/// for busy machines.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// connection would take longer than the election timeout.
+#[tokio::test(start_paused = true)]
 async fn a_secured_cluster_elects_although_a_handshake_takes_longer_than_a_vote_may() {
-    let ms = Duration::from_millis;
-    let timing = Timing { heartbeat: ms(400), election: (ms(600), ms(1200)) };
-    let cluster = restarted_on_slow_links(ms(200), timing).await;
+    let cluster = restarted_on_slow_links(Duration::from_millis(50), Timing::default()).await;
     let first = cluster.primary().await;
     cluster.kill(&first).await;
     let second = cluster.node(&cluster.primary().await);
@@ -36,7 +33,7 @@ async fn a_secured_cluster_elects_although_a_handshake_takes_longer_than_a_vote_
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_cluster_whose_links_are_too_slow_says_which_timeouts_to_raise() {
     let mut cluster = restarted_on_slow_links(Duration::from_millis(160), Timing::default()).await;
     let node = cluster.node("S1");

@@ -1,18 +1,13 @@
 //! Snapshots for followers that lag too far behind the log, including interrupted and damaged ones.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_cluster::message::{Request, SnapshotChunk};
-use quorate_cluster::node::parse_cluster_id;
-use quorate_cluster::transport::TcpDial;
-use quorate_cluster::transport::frame::Route;
-use quorate_cluster::transport::lane::Lane;
 use quorate_storage::raft_types::Vote;
 
 use crate::support::client::Client;
+use crate::support::disk::Disk;
 use crate::support::{Cluster, Options, eventually, tally, within};
 
 const KEEP: u64 = 20;
@@ -36,18 +31,14 @@ async fn leave_a_backup_behind(cluster: &Cluster, work: impl AsyncFnOnce()) -> S
     behind
 }
 
-/// The snapshot files that a server is receiving, with their sizes.
-fn incoming(dir: &Path) -> Vec<(PathBuf, u64)> {
-    let Ok(files) = std::fs::read_dir(dir.join("snapshots")) else { return Vec::new() };
-    let files = files.filter_map(|file| {
-        let file = file.ok()?;
-        let name = file.file_name().to_string_lossy().starts_with("incoming-");
-        name.then_some((file.path(), file.metadata().ok()?.len()))
-    });
-    files.collect()
+/// The sizes of the snapshot files that a server is receiving.
+fn incoming(disk: &Disk) -> Vec<u64> {
+    let files = disk.list("snapshots").into_iter();
+    let files = files.filter(|file| file.file_name().unwrap().to_string_lossy().starts_with("incoming-"));
+    files.map(|file| disk.fs().metadata(&file).unwrap().len).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_lacks_purged_entries_gets_a_snapshot_with_the_sessions() {
     let cluster = Cluster::start_with(Options { log_keep: KEEP, ..Options::default() }).await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
@@ -74,7 +65,7 @@ async fn a_server_that_lacks_purged_entries_gets_a_snapshot_with_the_sessions() 
     assert_eq!(tally::value(&outcome), 101);
     cluster.converge().await;
     assert_eq!(tally::held(&cluster.node(&behind), "hits"), 101);
-    assert_eq!(incoming(&cluster.dir(&behind)), [], "received files are left over");
+    assert!(incoming(cluster.disk(&behind)).is_empty(), "received files are left over");
     // The server can restart from the installed snapshot.
     cluster.kill(&behind).await;
     cluster.start(&behind).await;
@@ -82,7 +73,7 @@ async fn a_server_that_lacks_purged_entries_gets_a_snapshot_with_the_sessions() 
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_interrupted_snapshot_is_sent_again() {
     let cluster = Cluster::start_with(Options { log_keep: KEEP, ..Options::default() }).await;
     let behind = leave_a_backup_behind(&cluster, async || {
@@ -93,15 +84,12 @@ async fn an_interrupted_snapshot_is_sent_again() {
         }
     })
     .await;
-    // Slow down every possible sender: on a busy machine, leadership may have moved.
-    let senders = cluster.others(&behind);
-    for sender in &senders {
-        cluster.net.limit(sender, &behind, 1_500_000);
-    }
+    let primary = cluster.primary().await;
+    cluster.net.limit(&primary, &behind, 1_500_000);
     cluster.start(&behind).await;
-    let dir = cluster.dir(&behind);
+    let disk = cluster.disk(&behind);
     // The snapshot has 6 MB and is sent in pieces of 1 MiB.
-    let largest = || incoming(&dir).into_iter().map(|(_, bytes)| bytes).max();
+    let largest = || incoming(disk).into_iter().max();
     let half_way = async || largest().is_some_and(|bytes| (1_500_000..6_000_000).contains(&bytes));
     eventually("the snapshot is half there", half_way).await;
     let mut interrupted_at = 0;
@@ -111,7 +99,7 @@ async fn an_interrupted_snapshot_is_sent_again() {
         // connection. So repeat it.
         if bytes > interrupted_at.max(1_500_000) {
             interrupted_at = bytes;
-            senders.iter().for_each(|sender| cluster.net.reset(sender, &behind));
+            cluster.net.reset(&primary, &behind);
         }
         bytes < 1_500_000
     })
@@ -121,30 +109,22 @@ async fn an_interrupted_snapshot_is_sent_again() {
     cluster.start(&behind).await;
     eventually("it is ready", async || cluster.node(&behind).ready()).await;
     cluster.converge().await;
-    eventually("no received files are left over", async || incoming(&dir).is_empty()).await;
+    eventually("no received files are left over", async || incoming(disk).is_empty()).await;
     cluster.finish().await;
 }
 
 /// A server rejects damaged snapshots and is not affected by them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_damaged_snapshot_is_rejected_and_the_server_keeps_running() {
     let cluster = Cluster::start_three().await;
     let primary = cluster.primary().await;
     let node = cluster.node(&primary);
     node.propose(tally::put("text", 300_000), within(5000)).await.unwrap();
     let (file, _) = node.state().snapshot_file().await.unwrap();
-    let good = std::fs::read(file).unwrap();
+    let good = cluster.disk(&primary).fs().read(&file).unwrap();
     let target = cluster.others(&primary).remove(0);
     let before = cluster.status(&target);
-    let lane = Lane::new(
-        Arc::new(TcpDial),
-        cluster.address(&target),
-        Route {
-            cluster: parse_cluster_id(node.cluster_id()).unwrap(),
-            from: cluster.status(&primary).node_id,
-            to: before.node_id,
-        },
-    );
+    let lane = cluster.lane(&target, node.node_id());
     let vote = Vote::new_committed(before.term, cluster.status(&primary).node_id);
     let half = good.len() / 2;
     let flipped = [&good[..half], &[good[half] ^ 1], &good[half + 1..]].concat();
@@ -168,7 +148,7 @@ async fn a_damaged_snapshot_is_rejected_and_the_server_keeps_running() {
 
 /// The primary's snapshot file is damaged on disk. The receiver notices, and the primary writes a
 /// new file.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_file_that_is_damaged_on_the_primary_is_replaced() {
     let cluster = Cluster::start_with(Options { log_keep: KEEP, ..Options::default() }).await;
     let behind = leave_a_backup_behind(&cluster, async || {
@@ -181,26 +161,12 @@ async fn a_snapshot_file_that_is_damaged_on_the_primary_is_replaced() {
     .await;
     let primary = cluster.primary().await;
     let (file, _) = cluster.node(&primary).state().snapshot_file().await.unwrap();
-    let mut bytes = std::fs::read(&file).unwrap();
+    let mut bytes = cluster.disk(&primary).fs().read(&file).unwrap();
     let half = bytes.len() / 2;
     bytes[half] ^= 1;
-    std::fs::write(&file, &bytes).unwrap();
+    cluster.disk(&primary).write(&file, &bytes);
     cluster.start(&behind).await;
     eventually("it is ready", async || cluster.node(&behind).ready()).await;
     cluster.converge().await;
-    cluster.finish().await;
-}
-
-/// A few large entries must not fill the disk, so the size of the log is limited as well as the
-/// number of its entries.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_size_of_the_log_is_limited() {
-    let cluster = Cluster::start_with(Options { servers: 1, ..Options::default() }).await;
-    let node = cluster.node("S1");
-    for n in 0..360 {
-        node.propose(tally::put(&format!("text{}", n % 4), 1 << 20), within(20_000)).await.unwrap();
-    }
-    eventually("the oldest entries are gone", async || node.state().log().disk_bytes() <= 256 << 20).await;
-    assert!(node.state().log().range().unwrap().0 > 1);
     cluster.finish().await;
 }

@@ -24,7 +24,7 @@ async fn check_log(node: &Node) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn logged_time_does_not_go_back_when_a_server_with_a_slow_clock_takes_over() {
     let cluster = Cluster::start_three().await;
     for name in ["S2", "S3"] {
@@ -52,7 +52,7 @@ async fn logged_time_does_not_go_back_when_a_server_with_a_slow_clock_takes_over
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_clock_that_is_more_than_an_hour_ahead_is_ignored_and_reported() {
     let cluster = Cluster::start_three().await;
     cluster.change(MemberOp::Transfer, "S1").await;
@@ -74,7 +74,7 @@ async fn a_clock_that_is_more_than_an_hour_ahead_is_ignored_and_reported() {
 }
 
 /// All servers were stopped for a weekend. Their clocks are right, and the logged time is old.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn clocks_that_are_ahead_are_used_if_a_majority_agrees() {
     for (servers, wrong) in [(3, Some("S2")), (1, None)] {
         let cluster = Cluster::start_with(Options { servers, ..Options::default() }).await;

@@ -16,7 +16,7 @@ async fn two_and_a_witness() -> Cluster {
     cluster
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn one_data_server_and_the_witness_continue_and_the_witness_serves_no_clients() {
     let cluster = two_and_a_witness().await;
     let refused = cluster.node("W").check_serves(Duration::ZERO).await.unwrap_err();
@@ -37,7 +37,7 @@ async fn one_data_server_and_the_witness_continue_and_the_witness_serves_no_clie
 }
 
 /// A witness serves no clients, so an operator must not make it the primary.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leadership_cannot_be_transferred_to_a_witness() {
     let cluster = two_and_a_witness().await;
     let (primary, term) = (cluster.primary().await, cluster.status("W").term);
@@ -52,7 +52,7 @@ async fn leadership_cannot_be_transferred_to_a_witness() {
 }
 
 /// A cluster of witnesses would be unusable.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_last_data_server_cannot_be_removed_and_a_witness_alone_reports_it() {
     let mut cluster = Cluster::start_with(Options { servers: 1, ..Options::default() }).await;
     cluster.join("W").await;
@@ -81,7 +81,7 @@ async fn the_last_data_server_cannot_be_removed_and_a_witness_alone_reports_it()
 
 /// One data server and the witness commit entries, and then the data server fails. The entries are
 /// not lost: the witness leads for a moment and brings the other data server up to date.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_witness_that_alone_has_all_entries_leads_until_a_data_server_has_them() {
     let cluster = two_and_a_witness().await;
     let first = cluster.primary_among(&["S1", "S2"]).await;

@@ -17,6 +17,9 @@ use super::{Nodes, PATIENCE};
 
 /// Time limit for one attempt through one server.
 const ATTEMPT: Duration = Duration::from_millis(700);
+/// The pause between two adds or reads of a [`Load`]. Simulated time passes only in pauses, so shorter
+/// ones cost more CPU.
+const PAUSE: Duration = Duration::from_millis(15);
 
 /// A client that increments its own number. It sends one add after the other and retries each until
 /// it is acknowledged. So the n-th reply must be n: no add is lost or applied twice (invariants 1
@@ -147,7 +150,7 @@ impl Load {
             tasks.push(tokio::spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
                     client.add().await;
-                    tokio::time::sleep(Duration::from_millis(2)).await;
+                    tokio::time::sleep(PAUSE).await;
                 }
                 client
             }));
@@ -191,7 +194,7 @@ async fn read(nodes: Nodes, key: String, history: Arc<History>, stop: Arc<Atomic
     let mut turn = 0;
     let mut newest = 0;
     while !stop.load(Ordering::Relaxed) {
-        tokio::time::sleep(Duration::from_millis(3)).await;
+        tokio::time::sleep(PAUSE).await;
         turn += 1;
         let running = nodes.all();
         let Some(node) = running.get(turn % running.len().max(1)) else { continue };

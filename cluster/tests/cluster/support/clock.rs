@@ -1,17 +1,29 @@
-//! A wall clock that a test can set.
+//! Wall clocks that follow tokio's time, and that a test can set.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use quorate_cluster::clock::{Clock, SystemClock};
 use quorate_service::Millis;
+use tokio::time::Instant;
 
-/// The machine's wall clock with an offset.
-#[derive(Default)]
+/// The true time of one cluster, with an offset.
 pub(crate) struct ManualClock {
+    /// The wall time of an instant.
+    origin: (Millis, Instant),
     offset: AtomicI64,
 }
 
 impl ManualClock {
+    /// Starts at the machine's time, by which a joining server checks certificates.
+    pub(crate) fn new() -> Self {
+        Self { origin: (SystemClock.wall(), Instant::now()), offset: AtomicI64::new(0) }
+    }
+
+    /// Returns a clock with the same true time and an offset of its own.
+    pub(crate) fn fork(&self) -> Self {
+        Self { origin: self.origin, offset: AtomicI64::new(0) }
+    }
+
     /// Sets the offset in milliseconds. The clock jumps, possibly backwards.
     pub(crate) fn set_offset(&self, ms: i64) {
         self.offset.store(ms, Ordering::Relaxed);
@@ -20,6 +32,7 @@ impl ManualClock {
 
 impl Clock for ManualClock {
     fn wall(&self) -> Millis {
-        SystemClock.wall().saturating_add_signed(self.offset.load(Ordering::Relaxed))
+        let (wall, at) = self.origin;
+        (wall + at.elapsed().as_millis() as Millis).saturating_add_signed(self.offset.load(Ordering::Relaxed))
     }
 }

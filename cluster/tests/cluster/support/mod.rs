@@ -4,43 +4,40 @@
 
 pub(crate) mod client;
 pub(crate) mod clock;
+pub(crate) mod disk;
 pub(crate) mod net;
 pub(crate) mod tally;
 pub(crate) mod watch;
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
-use std::ops::Bound;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_cluster::error::NodeError;
-use quorate_cluster::founding::secure;
+use quorate_cluster::founding::secure_on;
 use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest, NodeStatus};
-use quorate_cluster::node::{LOG_KEEP, Node, NodeOptions, StartError, Timing};
+use quorate_cluster::node::{LOG_KEEP, Node, NodeOptions, StartError, Timing, parse_cluster_id};
+use quorate_cluster::transport::Dial;
+use quorate_cluster::transport::frame::Route;
+use quorate_cluster::transport::lane::Lane;
 use quorate_cluster::transport::tls::{Handshakes, TlsDial};
-use quorate_cluster::transport::{Dial, TcpDial};
 use quorate_machine::FIRST_NODE_ID;
 use quorate_machine::Registry;
 use quorate_machine::access::AccessCommand;
 use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult};
 use quorate_service::codec;
-use quorate_service::tables::row_hash;
 use quorate_storage::FORMAT_VERSION;
 use quorate_storage::identity::Identity;
 use quorate_storage::log::LogOptions;
-use quorate_storage::medium::Medium;
 use quorate_storage::node_disk::{self, DiskError, Founding};
 use quorate_storage::raft_types::NodeInfo;
-use quorate_storage::store::{SledStore, Store as _};
-use quorate_tls::{JoinToken, Keyring, Secret};
-use tempfile::TempDir;
+use quorate_tls::{JoinToken, Secret};
 use tokio::time::Instant;
 use tracing_subscriber::EnvFilter;
 
 use self::clock::ManualClock;
-use self::net::Net;
+use self::disk::Disk;
+use self::net::{Listener, Net};
 use self::tally::Tally;
 use self::watch::Watch;
 
@@ -55,16 +52,18 @@ pub(crate) struct Options {
     pub(crate) log_keep: u64,
     /// Whether the servers use TLS, and need tokens to join.
     pub(crate) secured: bool,
+    /// Whether the servers use real files. The test must then run on real time.
+    pub(crate) real_disks: bool,
 }
 
 impl Default for Options {
-    /// Three servers. The timeouts are long enough to avoid elections on a busy machine.
+    /// Three servers. The timeouts leave a test a second for a fault that must cause no election.
     fn default() -> Self {
         let ms = Duration::from_millis;
         let timing = Timing { heartbeat: ms(100), election: (ms(1000), ms(1500)) };
         // To run all tests with TLS: QUORATE_TEST_TLS=1 cargo test …
         let secured = std::env::var_os("QUORATE_TEST_TLS").is_some();
-        Self { servers: 3, timing, log_keep: LOG_KEEP, secured }
+        Self { servers: 3, timing, log_keep: LOG_KEEP, secured, real_disks: false }
     }
 }
 
@@ -74,19 +73,11 @@ impl Options {
         Self { secured: false, ..Self::default() }
     }
 
-    /// Uses short timeouts. The test must tolerate elections that a busy machine causes.
+    /// Uses short timeouts.
     pub(crate) fn quick() -> Self {
         let ms = Duration::from_millis;
         let timing = Timing { heartbeat: ms(50), election: (ms(300), ms(600)) };
         Self { timing, ..Self::default() }
-    }
-
-    /// Uses timeouts that even a stalled machine does not reach. Use them if an election would
-    /// disturb the test. With these timeouts, the primary counts a killed server as alive for 45 s.
-    pub(crate) fn patient() -> Self {
-        let election = (Duration::from_secs(10), Duration::from_secs(15));
-        let options = Self::default();
-        Self { timing: Timing { election, ..options.timing }, ..options }
     }
 }
 
@@ -105,9 +96,8 @@ impl Nodes {
 }
 
 struct Server {
-    dir: PathBuf,
-    /// Kept open while the server is down, so that no other process takes its port.
-    listener: TcpListener,
+    disk: Disk,
+    address: String,
     clock: Arc<ManualClock>,
     join: Vec<String>,
     token: Option<JoinToken>,
@@ -117,39 +107,41 @@ struct Server {
 pub(crate) struct Cluster {
     pub(crate) net: Net,
     pub(crate) nodes: Nodes,
+    pub(crate) watch: Watch,
     servers: BTreeMap<String, Server>,
     options: Options,
-    watch: Watch,
-    dir: TempDir,
+    true_time: ManualClock,
 }
 
 impl Cluster {
     /// Starts a cluster of one server, S1.
     pub(crate) async fn single(options: Options) -> Self {
-        Self::single_on(free_listener(), options).await
+        let net = Net::default();
+        Self::single_at(&net, net.new_address(), options).await
     }
 
-    /// Starts a cluster of one server on an existing listener.
-    pub(crate) async fn single_on(listener: TcpListener, options: Options) -> Self {
-        let cluster = Self::alone("S1", listener, options).await;
+    /// Starts a cluster of one server on an existing network.
+    pub(crate) async fn single_at(net: &Net, address: String, options: Options) -> Self {
+        let cluster = Self::alone("S1", net, address, options).await;
         cluster.primary().await;
         cluster
     }
 
     /// Starts a cluster that consists of one witness. That is a misconfiguration.
     pub(crate) async fn of_a_witness(options: Options) -> Self {
-        Self::alone("W", free_listener(), options).await
+        let net = Net::default();
+        Self::alone("W", &net, net.new_address(), options).await
     }
 
-    async fn alone(name: &str, listener: TcpListener, options: Options) -> Self {
+    async fn alone(name: &str, net: &Net, address: String, options: Options) -> Self {
         // To see the nodes' logs: RUST_LOG=info cargo test … -- --nocapture
         let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("off"));
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let nodes = Nodes::default();
         let watch = Watch::start(nodes.clone());
-        let mut cluster = Self { net: Net::new(), nodes, servers: BTreeMap::new(), options, watch, dir };
-        cluster.add_server(name, listener);
+        let (net, true_time) = (net.clone(), ManualClock::new());
+        let mut cluster = Self { net, nodes, watch, servers: BTreeMap::new(), options, true_time };
+        cluster.add_server(name, address);
         let identity = Identity {
             cluster_id: format!("{:032x}", rand::random::<u128>()),
             node_id: FIRST_NODE_ID,
@@ -158,13 +150,13 @@ impl Cluster {
             seeds: Vec::new(),
             services: Vec::new(),
         };
-        let (first, dir) = (cluster.info(name), &cluster.servers[name].dir);
+        let (first, dir, medium) = (cluster.info(name), cluster.dir(name), cluster.disk(name).boot());
         let commands = match options.secured {
-            true => secure(dir, &identity, &first, cluster.clock(name)).unwrap(),
+            true => secure_on(&medium.fs, &dir, &identity, &first, cluster.clock(name)).unwrap(),
             false => Vec::new(),
         };
         let founding = Founding { info: first, commands };
-        node_disk::create(dir, &identity, Some(founding)).await.unwrap();
+        node_disk::create_on(&medium, &dir, &identity, Some(founding)).await.unwrap();
         cluster.start(name).await;
         cluster
     }
@@ -189,11 +181,11 @@ impl Cluster {
         Self::start_with(Options::default()).await
     }
 
-    fn add_server(&mut self, name: &str, listener: TcpListener) {
-        let dir = self.dir.path().join(name);
+    fn add_server(&mut self, name: &str, address: String) {
+        let disk = if self.options.real_disks { Disk::real() } else { Disk::simulated() };
         let join = self.servers.keys().map(|name| self.address(name)).collect();
-        let clock = Arc::new(ManualClock::default());
-        self.servers.insert(name.to_owned(), Server { dir, listener, clock, join, token: None });
+        let clock = Arc::new(self.true_time.fork());
+        self.servers.insert(name.to_owned(), Server { disk, address, clock, join, token: None });
     }
 
     /// Creates a token with which one server can join; `None` if the cluster is not secured.
@@ -212,11 +204,16 @@ impl Cluster {
     /// Connects in the name of any node. In a secured cluster, this presents a valid certificate with that
     /// node id and the name of the server `like`.
     pub(crate) fn dial_as(&self, like: &str, node_id: u64) -> Arc<dyn Dial> {
-        let Some(keyring) = Keyring::open(&self.dir(like)).unwrap() else { return Arc::new(TcpDial) };
-        let dir = tempfile::tempdir_in(self.dir.path()).unwrap();
-        keyring.under(node_id).unwrap().store(dir.path()).unwrap();
-        let keyring = Keyring::open(dir.path()).unwrap().unwrap();
-        Arc::new(TlsDial::new(Arc::new(TcpDial), keyring, Handshakes::default()))
+        let dial = self.net.dial_from("the test");
+        let Some(keyring) = self.disk(like).keyring_as(node_id) else { return dial };
+        Arc::new(TlsDial::new(dial, keyring, Handshakes::default()))
+    }
+
+    /// Opens a lane to the server `name` in the name of node `from`.
+    pub(crate) fn lane(&self, name: &str, from: u64) -> Lane {
+        let node = self.node(name);
+        let route = Route { cluster: parse_cluster_id(node.cluster_id()).unwrap(), from, to: node.node_id() };
+        Lane::new(self.dial_as(name, from), self.address(name), route)
     }
 
     /// Sets the token with which a server joins.
@@ -242,13 +239,12 @@ impl Cluster {
     /// Adds a new server, which the test starts later.
     pub(crate) async fn place_new(&mut self, name: &str) {
         let token = self.token().await;
-        self.add_server(name, free_listener());
+        self.add_server(name, self.net.new_address());
         self.give_token(name, token);
     }
 
     /// Starts a new server whose join addresses include one that now belongs to another cluster.
     pub(crate) async fn join_misled(&mut self, name: &str, stranger: &str) {
-        self.net.place("stranger", stranger);
         self.place_new(name).await;
         self.servers.get_mut(name).unwrap().join.push(stranger.to_owned());
         self.start(name).await;
@@ -280,44 +276,16 @@ impl Cluster {
 
     /// Gives a stopped server another address.
     pub(crate) fn move_server(&mut self, name: &str) {
-        self.servers.get_mut(name).unwrap().listener = free_listener();
-    }
-
-    /// Blocks until a killed server has unlocked its directory. Until then, its tasks may still
-    /// write files. The test must not hold a [`Node`] of that server.
-    pub(crate) fn wait_until_closed(&self, name: &str) {
-        let dir = std::fs::File::open(self.dir(name)).unwrap();
-        let deadline = Instant::now() + PATIENCE;
-        while dir.try_lock().is_err() {
-            assert!(Instant::now() < deadline, "{name} still uses its directory");
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        dir.unlock().unwrap();
+        self.servers.get_mut(name).unwrap().address = self.net.new_address();
     }
 
     /// Deletes the directory of a stopped server.
     pub(crate) async fn wipe(&mut self, name: &str) {
-        self.wait_until_closed(name);
-        std::fs::remove_dir_all(&self.servers[name].dir).unwrap();
+        self.disk(name).sim().wipe();
         let join = self.servers.keys().filter(|other| *other != name).map(|other| self.address(other));
         self.servers.get_mut(name).unwrap().join = join.collect();
         let token = self.token().await;
         self.give_token(name, token);
-    }
-
-    /// Copies the directory of a stopped server.
-    pub(crate) fn copy_dir(&self, name: &str) -> TempDir {
-        self.wait_until_closed(name);
-        let copy = tempfile::tempdir_in(self.dir.path()).unwrap();
-        copy_tree(&self.dir(name), &copy.path().join("dir"));
-        copy
-    }
-
-    /// Replaces the directory of a stopped server with a copy.
-    pub(crate) fn restore_dir(&self, name: &str, copy: &TempDir) {
-        self.wait_until_closed(name);
-        std::fs::remove_dir_all(self.dir(name)).unwrap();
-        copy_tree(&copy.path().join("dir"), &self.dir(name));
     }
 
     /// Starts a server with its current directory.
@@ -338,7 +306,6 @@ impl Cluster {
     /// Like [`Self::try_start`], optionally with `--rejoin`.
     pub(crate) async fn try_start_as(&self, name: &str, rejoin: bool) -> Result<(), StartError> {
         let options = || NodeOptions { rejoin, ..self.node_options(name) };
-        self.net.place(name, &self.address(name));
         let deadline = Instant::now() + PATIENCE;
         loop {
             // In a task of its own, because unoptimised futures of this size overflow the stack of
@@ -348,7 +315,7 @@ impl Cluster {
                     self.nodes.0.lock().unwrap().insert(name.to_owned(), node);
                     return Ok(());
                 }
-                // Tasks of the abandoned node may keep the files open for a moment.
+                // Tasks of the abandoned node may keep real files open for a moment.
                 Err(StartError::Disk(DiskError::InUse(_))) if Instant::now() < deadline => {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
@@ -357,22 +324,22 @@ impl Cluster {
         }
     }
 
-    fn node_options(&self, name: &str) -> NodeOptions {
-        let (server, listener) = (&self.servers[name], self.listener(name));
+    fn node_options(&self, name: &str) -> NodeOptions<Listener> {
+        let server = &self.servers[name];
         NodeOptions {
-            dir: server.dir.clone(),
+            dir: server.disk.dir(),
             info: self.info(name),
             join: server.join.clone(),
             token: server.token.clone(),
             rejoin: false,
             registry: Registry::new().with(Tally),
-            peer_listener: tokio::net::TcpListener::from_std(listener).unwrap(),
+            peer_listener: self.net.listen(name, &server.address),
             dial: self.net.dial_from(name),
             handshakes: Handshakes::default(),
             clock: Arc::clone(&server.clock) as _,
             timing: self.options.timing,
             disk_reserve: 0,
-            medium: Medium::default(),
+            medium: server.disk.boot(),
             log: LogOptions { chunk_bytes: 1 << 20, cache_bytes: 16 << 20 },
             log_keep: self.options.log_keep,
         }
@@ -381,30 +348,17 @@ impl Cluster {
     /// Kills a server without a flush.
     pub(crate) async fn kill(&self, name: &str) {
         let node = self.nodes.0.lock().unwrap().remove(name);
-        self.net.place(name, "nowhere");
+        self.disk(name).kill();
         if let Some(node) = node {
             node.abandon().await;
         }
-    }
-
-    /// Replaces the directory of a stopped server with a copy, and excludes its state hashes from
-    /// the watch.
-    pub(crate) fn restore(&self, name: &str, copy: &Path) {
-        self.watch.exempt(name);
-        let dir = self.dir(name);
-        // Tasks of the abandoned node may still write for a moment. Rename the directory, so that
-        // they do not write into the copy.
-        std::fs::rename(&dir, dir.with_extension("lost")).unwrap();
-        std::fs::rename(copy, &dir).unwrap();
     }
 
     /// Changes a number in the tables of a stopped server, so that only a comparison with other
     /// servers reveals it. Excludes its state hashes from the watch.
     pub(crate) fn damage(&self, name: &str, key: &str, value: u64) {
         self.watch.exempt(name);
-        self.wait_until_closed(name);
-        let state = self.dir(name).join("state");
-        damage(&state, key.as_bytes(), value);
+        self.disk(name).set_row(key.as_bytes(), value);
     }
 
     pub(crate) fn names(&self) -> Vec<String> {
@@ -412,7 +366,11 @@ impl Cluster {
     }
 
     pub(crate) fn dir(&self, name: &str) -> PathBuf {
-        self.servers[name].dir.clone()
+        self.disk(name).dir()
+    }
+
+    pub(crate) fn disk(&self, name: &str) -> &Disk {
+        &self.servers[name].disk
     }
 
     pub(crate) fn clock(&self, name: &str) -> &ManualClock {
@@ -420,12 +378,7 @@ impl Cluster {
     }
 
     pub(crate) fn address(&self, name: &str) -> String {
-        self.servers[name].listener.local_addr().unwrap().to_string()
-    }
-
-    /// Returns a server's listener, so that another server can use it.
-    pub(crate) fn listener(&self, name: &str) -> TcpListener {
-        self.servers[name].listener.try_clone().unwrap()
+        self.servers[name].address.clone()
     }
 
     pub(crate) fn info(&self, name: &str) -> NodeInfo {
@@ -477,16 +430,11 @@ impl Cluster {
     pub(crate) async fn change(&self, op: MemberOp, name: &str) -> MembersReply {
         let request = MembersRequest::new(op, name.to_owned());
         let deadline = Instant::now() + PATIENCE;
-        // On a busy machine, a member may answer too late to count as alive.
-        let is_transient = |e: &NodeError| {
-            e.retry_after_ms.is_some()
-                || ["future voters answer", "alive and caught up"].iter().any(|text| e.detail.contains(text))
-        };
         loop {
             let any = self.nodes.all().remove(0);
             match any.change_members(request.clone(), deadline).await {
                 Ok(reply) => return reply,
-                Err(e) if Instant::now() < deadline && is_transient(&e) => {
+                Err(e) if Instant::now() < deadline && e.retry_after_ms.is_some() => {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
                 Err(e) => panic!("{op:?} {name}: {e}"),
@@ -531,30 +479,6 @@ impl Cluster {
             node.abandon().await;
         }
     }
-}
-
-fn copy_tree(from: &Path, to: &Path) {
-    let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap();
-    assert!(copied.success());
-}
-
-fn damage(state: &Path, key: &[u8], value: u64) {
-    let store = SledStore::open(state).unwrap();
-    let mut meta = store.meta().unwrap().unwrap();
-    let mut rows = store.range(Bound::Unbounded, Bound::Unbounded).map(Result::unwrap);
-    let of_key = |row: &[u8]| row.windows(key.len()).any(|part| part == key);
-    let (row, old) = rows.find(|(row, _)| of_key(row)).expect("the row is flushed");
-    drop(rows);
-    let new = codec::encode(&value);
-    meta.hash = meta.hash.wrapping_sub(row_hash(&row, &old)).wrapping_add(row_hash(&row, &new));
-    store.flush(&mut [(row, Some(&new[..]))].into_iter(), &meta).unwrap();
-    Box::new(store).close();
-}
-
-fn free_listener() -> TcpListener {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.set_nonblocking(true).unwrap();
-    listener
 }
 
 /// Polls until `test` returns true. Fails after [`PATIENCE`].

@@ -1,21 +1,23 @@
-//! A network between nodes that the test controls: TCP over loopback, with links that can be cut,
-//! slowed and broken, separately in each direction. Changes also affect existing connections.
+//! A network in memory that the test controls. Its links can be cut, slowed and broken, separately in
+//! each direction. Changes also affect existing connections.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use quorate_cluster::transport::{Dial, Stream};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use quorate_cluster::transport::{Dial, Listen, Stream};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex, split};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 /// The same as for plain TCP.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The least time that data takes. Without it, simulated time would stand still while servers talk.
+const LATENCY: Duration = Duration::from_millis(1);
 const CHUNK: usize = 16 << 10;
 
 /// The link from one server to another, in one direction.
@@ -23,6 +25,8 @@ const CHUNK: usize = 16 << 10;
 struct Link {
     /// Data is held back and arrives after the link is healed, as with TCP.
     cut: bool,
+    /// The connection whose data passes although the link is cut.
+    spared: Option<u64>,
     /// Connections are refused.
     refused: bool,
     delay: Duration,
@@ -35,35 +39,64 @@ struct Link {
 type Links = HashMap<(String, String), Link>;
 
 /// The network. Clones refer to the same one.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Net {
     links: Arc<watch::Sender<Links>>,
-    /// The name of the server at each address.
-    names: Arc<Mutex<BTreeMap<String, String>>>,
+    tables: Arc<Mutex<Tables>>,
+}
+
+#[derive(Default)]
+struct Tables {
+    /// The last number that an address or a connection got.
+    number: u64,
+    /// The name and the backlog of the last server that listened at each address.
+    listeners: BTreeMap<String, (String, mpsc::UnboundedSender<DuplexStream>)>,
     /// The addresses of host names.
-    hosts: Arc<Mutex<BTreeMap<String, Vec<String>>>>,
+    hosts: BTreeMap<String, Vec<String>>,
+    /// The directions of connections whose data waits at a cut.
+    held: BTreeSet<Flow>,
+}
+
+/// One direction of a connection.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Flow {
+    /// The names of the sender and the receiver.
+    link: (String, String),
+    connection: u64,
+    /// Whether the receiver has opened the connection.
+    has_replies: bool,
 }
 
 impl Net {
-    pub(crate) fn new() -> Self {
-        let links = Arc::new(watch::Sender::new(Links::new()));
-        Self { links, names: Arc::default(), hosts: Arc::default() }
+    fn tables(&self) -> MutexGuard<'_, Tables> {
+        self.tables.lock().unwrap()
+    }
+
+    fn next_number(&self) -> u64 {
+        let mut tables = self.tables();
+        tables.number += 1;
+        tables.number
+    }
+
+    /// Returns an address that nobody had before. It sorts after all earlier ones.
+    pub(crate) fn new_address(&self) -> String {
+        format!("host{:06}:9000", self.next_number())
     }
 
     /// Gives a `host:port` several addresses. As with TCP, a connection goes to the first one.
     pub(crate) fn share_name(&self, host: &str, addresses: Vec<String>) {
-        self.hosts.lock().unwrap().insert(host.to_owned(), addresses);
+        self.tables().hosts.insert(host.to_owned(), addresses);
     }
 
     fn addresses(&self, peer: &str) -> Vec<String> {
-        self.hosts.lock().unwrap().get(peer).cloned().unwrap_or_else(|| vec![peer.to_owned()])
+        self.tables().hosts.get(peer).cloned().unwrap_or_else(|| vec![peer.to_owned()])
     }
 
-    /// Records that `name` is now at `address`.
-    pub(crate) fn place(&self, name: &str, address: &str) {
-        let mut names = self.names.lock().unwrap();
-        names.retain(|_, known| known != name);
-        names.insert(address.to_owned(), name.to_owned());
+    /// Lets `name` accept the connections to `address`, until the listener is dropped.
+    pub(crate) fn listen(&self, name: &str, address: &str) -> Listener {
+        let (backlog, listener) = mpsc::unbounded_channel();
+        self.tables().listeners.insert(address.to_owned(), (name.to_owned(), backlog));
+        Listener(listener)
     }
 
     /// Returns a dialer for `name`, whose connections go through this network.
@@ -132,14 +165,40 @@ impl Net {
         self.change(from, to, |link| link.delay = delay);
     }
 
+    /// Returns the connections whose replies to `name` wait at a cut.
+    pub(crate) fn held_replies(&self, name: &str) -> Vec<Flow> {
+        self.tables().held.iter().filter(|flow| flow.has_replies && flow.link.1 == name).cloned().collect()
+    }
+
+    /// Lets the data of `flow` pass its cut link, instead of the flow that was spared before.
+    pub(crate) fn spare(&self, flow: &Flow) {
+        self.change(&flow.link.0, &flow.link.1, |link| link.spared = Some(flow.connection));
+    }
+
     fn others(&self, name: &str) -> Vec<String> {
-        let names = self.names.lock().unwrap();
-        names.values().filter(|other| *other != name).cloned().collect()
+        self.tables()
+            .listeners
+            .values()
+            .map(|(other, _)| other.clone())
+            .filter(|other| other != name)
+            .collect()
     }
 
     fn change(&self, from: &str, to: &str, change: impl FnOnce(&mut Link)) {
         let key = (from.to_owned(), to.to_owned());
         self.links.send_modify(|links| change(links.entry(key).or_default()));
+    }
+}
+
+/// The connections to one address.
+pub(crate) struct Listener(mpsc::UnboundedReceiver<DuplexStream>);
+
+impl Listen for Listener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, SocketAddr)>> {
+        Box::pin(async move {
+            let stream = self.0.recv().await.ok_or(io::ErrorKind::AddrInUse)?;
+            Ok((Box::new(stream) as Box<dyn Stream>, (Ipv4Addr::LOCALHOST, 0).into()))
+        })
     }
 }
 
@@ -156,58 +215,58 @@ impl Dial for NetDial {
     fn dial<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             let peer = &self.net.addresses(peer)[0];
-            let to = self.net.names.lock().unwrap().get(peer).cloned();
-            // No server has this address any more.
-            let to = to.ok_or(io::ErrorKind::ConnectionRefused)?;
-            let view = |from: &str, to: &str| View {
-                key: (from.to_owned(), to.to_owned()),
-                links: self.net.links.subscribe(),
+            let listener = self.net.tables().listeners.get(peer).cloned();
+            let (to, backlog) = listener.ok_or(io::ErrorKind::ConnectionRefused)?;
+            let connection = self.net.next_number();
+            let view = |from: &str, to: &str, has_replies| View {
+                net: self.net.clone(),
+                flow: Flow { link: (from.to_owned(), to.to_owned()), connection, has_replies },
             };
-            let (mut there, mut back) = (view(&self.from, &to), view(&to, &self.from));
-            if there.now().refused {
+            let (there, back) = (view(&self.from, &to, false), view(&to, &self.from, true));
+            if there.now().refused || backlog.is_closed() {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
             let open = async {
-                there.passable().await;
-                back.passable().await;
+                there.until(|link| !link.cut).await;
+                back.until(|link| !link.cut).await;
             };
             timeout(CONNECT_TIMEOUT, open).await.map_err(|_| io::ErrorKind::TimedOut)?;
-            let stream = TcpStream::connect(peer).await?;
-            stream.set_nodelay(true)?;
-            let (near, far) = tokio::io::duplex(4 * CHUNK);
-            let (far_reader, far_writer) = tokio::io::split(far);
-            let (reader, writer) = stream.into_split();
-            tokio::spawn(pump(far_reader, writer, there));
-            tokio::spawn(pump(reader, far_writer, back));
-            Ok(Box::new(near) as Box<dyn Stream>)
+            let ((client, near), (server, far)) = (duplex(4 * CHUNK), duplex(4 * CHUNK));
+            backlog.send(server).map_err(|_| io::ErrorKind::ConnectionRefused)?;
+            let ((near_reader, near_writer), (far_reader, far_writer)) = (split(near), split(far));
+            tokio::spawn(pump(near_reader, far_writer, there));
+            tokio::spawn(pump(far_reader, near_writer, back));
+            Ok(Box::new(client) as Box<dyn Stream>)
         })
     }
 }
 
-/// One direction of a link, as seen by one connection.
-#[derive(Clone)]
+/// A link, as one connection sees it.
 struct View {
-    key: (String, String),
-    links: watch::Receiver<Links>,
+    net: Net,
+    flow: Flow,
 }
 
 impl View {
+    fn find(&self, links: &Links) -> Link {
+        links.get(&self.flow.link).copied().unwrap_or_default()
+    }
+
     fn now(&self) -> Link {
-        self.links.borrow().get(&self.key).copied().unwrap_or_default()
+        self.find(&self.net.links.borrow())
     }
 
-    async fn until(&mut self, mut test: impl FnMut(Link) -> bool) {
-        let key = self.key.clone();
-        let state = |links: &Links| links.get(&key).copied().unwrap_or_default();
-        let gone = self.links.wait_for(|links| test(state(links))).await.is_err();
-        if gone {
-            // The test has ended.
-            std::future::pending::<()>().await;
+    async fn until(&self, test: impl Fn(Link) -> bool) {
+        self.net.links.subscribe().wait_for(|links| test(self.find(links))).await.unwrap();
+    }
+
+    async fn passable(&self) {
+        let is_open = |link: Link| !link.cut || link.spared == Some(self.flow.connection);
+        if !is_open(self.now()) {
+            self.net.tables().held.insert(self.flow.clone());
+            self.until(is_open).await;
+            self.net.tables().held.remove(&self.flow);
         }
-    }
-
-    async fn passable(&mut self) {
-        self.until(|link| !link.cut).await;
     }
 }
 
@@ -218,8 +277,7 @@ where
     W: AsyncWrite + Unpin,
 {
     let (queue, mut queued) = mpsc::channel::<(Instant, Bytes)>(64);
-    let (mut watched, mut passing) = (link.clone(), link.clone());
-    let breaks = link.now().breaks;
+    let (link, breaks) = (&link, link.now().breaks);
     let reading = async move {
         loop {
             let mut chunk = BytesMut::with_capacity(CHUNK);
@@ -234,25 +292,23 @@ where
         let mut free = Instant::now();
         while let Some((sent, chunk)) = queued.recv().await {
             let Link { delay, rate, .. } = link.now();
-            if !delay.is_zero() {
-                sleep_until(sent + delay).await;
-            }
+            sleep_until(sent + delay.max(LATENCY)).await;
             if let Some(rate) = rate {
                 // Compute each time from the previous one, so that rounding errors do not add up.
                 let cost = Duration::from_micros(chunk.len() as u64 * 1_000_000 / rate);
                 free = free.max(sent) + cost;
                 sleep_until(free).await;
             }
-            passing.passable().await;
+            link.passable().await;
             if to.write_all(&chunk).await.is_err() {
                 return;
             }
         }
-        passing.passable().await;
+        link.passable().await;
         let _ = to.shutdown().await;
     };
     tokio::select! {
         _ = futures_util::future::join(reading, delivering) => {}
-        () = watched.until(|link| link.breaks != breaks) => {}
+        () = link.until(|link| link.breaks != breaks) => {}
     }
 }
