@@ -23,7 +23,7 @@ struct Layer {
 const PURE: &[&str] = &["tokio", "sled", "openraft", "rand"];
 
 /// The crates from the bottom up.
-const LAYERS: [Layer; 18] = [
+const LAYERS: [Layer; 19] = [
     Layer { name: "text", below: &[], without: PURE },
     Layer { name: "service", below: &[], without: PURE },
     Layer { name: "machine", below: &["service"], without: PURE },
@@ -43,7 +43,8 @@ const LAYERS: [Layer; 18] = [
     Layer { name: "ports", below: &["cluster", "control", "api"], without: &["clap"] },
     Layer { name: "agent", below: &["client", "ports"], without: &["clap"] },
     Layer { name: "server", below: &["backup", "ports", "services"], without: &["clap"] },
-    // A test stub and an example.
+    // The simulator, a test stub and an example.
+    Layer { name: "sim", below: &["agent", "server"], without: &[] },
     Layer { name: "testkit", below: &[], without: &[] },
     Layer { name: "tickets", below: &["server"], without: &[] },
     Layer { name: "quorate", below: &["testing", "agent", "server"], without: &[] },
@@ -146,8 +147,9 @@ fn sibling_modules_form_no_cycles() {
     let (mut found, mut reasons) = (Vec::new(), String::new());
     for package in packages() {
         let targets = package["targets"].as_array().expect("a list").iter();
-        let library = targets.clone().find(|target| target["kind"][0] == "lib").expect("a library");
-        let root = Path::new(library["src_path"].as_str().expect("a path"));
+        let of_kind = |kind: &str| targets.clone().find(|target| target["kind"][0] == kind);
+        let main = of_kind("lib").or_else(|| of_kind("bin")).expect("a library or a program");
+        let root = Path::new(main["src_path"].as_str().expect("a path"));
         let mut modules = Modules::default();
         modules.read(root, &root.with_file_name(""), Vec::new());
         for (parent, uses) in modules.uses() {

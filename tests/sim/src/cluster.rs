@@ -1,0 +1,214 @@
+//! The machines of the simulated cluster, and the truth about them that no server knows.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_cluster::node::Node;
+use quorate_storage::raft_types::NodeId;
+use quorate_storage::simulated::{Fault, Part, SimDisk};
+use rand::RngExt as _;
+
+use crate::config::Config;
+use crate::world::{self, Host, Process, Rng, trace};
+
+pub(crate) const PEER_PORT: u16 = 9000;
+pub(crate) const HTTP_PORT: u16 = 8000;
+/// The data directory on each machine.
+pub(crate) const DATA: &str = "/data";
+
+type Observer = Box<dyn Fn(&'static Machine, &Node) + Send + Sync>;
+
+pub(crate) struct Cluster {
+    pub(crate) config: Config,
+    /// The first one founds the cluster. The spares come last.
+    pub(crate) machines: Vec<&'static Machine>,
+}
+
+impl Cluster {
+    /// Creates the machines. Nothing runs on them yet.
+    pub(crate) fn new(config: Config) -> &'static Self {
+        let rng = &mut world::rng("machines");
+        let machines = (1..=config.servers + config.spares).map(|n| Machine::new(n, &config, rng)).collect();
+        Box::leak(Box::new(Self { config, machines }))
+    }
+
+    pub(crate) fn machine(&self, name: &str) -> Option<&'static Machine> {
+        self.machines.iter().copied().find(|machine| machine.name() == name)
+    }
+
+    pub(crate) fn urls(&self) -> Vec<String> {
+        self.machines.iter().map(|machine| machine.url()).collect()
+    }
+
+    pub(crate) fn peers(&self) -> Vec<String> {
+        self.machines.iter().map(|machine| machine.peer()).collect()
+    }
+
+    /// The machine whose server leads in the highest term.
+    pub(crate) fn primary(&self) -> Option<&'static Machine> {
+        let term = |node: &Node| node.status().ok().filter(|_| node.is_primary()).map(|status| status.term);
+        let leaders = self.machines.iter().filter_map(|machine| Some((machine.inspect(term)??, *machine)));
+        leaders.max_by_key(|(term, _)| *term).map(|(_, machine)| machine)
+    }
+
+    /// Lets each server process call `observer` when its node has started.
+    pub(crate) fn on_start(
+        &self,
+        observer: impl Fn(&'static Machine, &Node) + Clone + Send + Sync + 'static,
+    ) {
+        for machine in &self.machines {
+            machine.state().observers.push(Box::new(observer.clone()));
+        }
+    }
+
+    /// Whether the replicas on `machines` can commit without the others, in every membership that
+    /// some replica may still follow.
+    pub(crate) fn is_quorum(&self, machines: &[&Machine]) -> bool {
+        let replicas: Vec<Node> = machines.iter().filter_map(|machine| machine.replica()).collect();
+        let suffice = |voters: BTreeSet<NodeId>| {
+            let mut present = replicas.iter().filter(|node| voters.contains(&node.node_id()));
+            2 * present.clone().count() > voters.len() && present.any(|node| !node.is_witness())
+        };
+        let all = self.machines.iter().filter_map(|machine| machine.replica());
+        !replicas.is_empty() && all.flat_map(|node| node.voter_sets()).all(suffice)
+    }
+}
+
+pub(crate) struct Machine {
+    pub(crate) host: Host,
+    pub(crate) disk: SimDisk,
+    pub(crate) witness: bool,
+    pub(crate) spare: bool,
+    sync_time: Duration,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The last server process.
+    server: Option<Process>,
+    /// The last node that has started, and its process.
+    node: Option<(Process, Node)>,
+    lost_disk: bool,
+    disk_fault: bool,
+    observers: Vec<Observer>,
+}
+
+impl Machine {
+    fn new(number: usize, config: &Config, rng: &mut Rng) -> &'static Self {
+        let machine: &Self = Box::leak(Box::new(Self {
+            host: Host::new(&format!("S{number}")),
+            disk: SimDisk::new(rng.random()),
+            witness: config.witness && number == config.servers,
+            spare: number > config.servers,
+            sync_time: Duration::from_millis(rng.random_range(config.sync_time.clone())),
+            state: Mutex::default(),
+        }));
+        machine.heal_disk();
+        machine.disk.on_crash(move |fault| {
+            trace!("{} crashes in an operation of its disk: {fault:?}", machine.name());
+            match fault {
+                Fault::PowerCut => machine.host.power_off(),
+                _ => machine.server().into_iter().for_each(Process::kill),
+            }
+        });
+        machine
+    }
+
+    pub(crate) fn name(&self) -> &'static str {
+        self.host.name()
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("http://{}:{HTTP_PORT}", self.name())
+    }
+
+    pub(crate) fn peer(&self) -> String {
+        format!("{}:{PEER_PORT}", self.name())
+    }
+
+    /// Starts the process of the server.
+    pub(crate) fn spawn_server(&'static self, main: impl Future<Output = ()> + 'static) -> Process {
+        let server = self.host.spawn("server", main);
+        if server.is_alive() {
+            assert_eq!(self.server(), None, "{} starts a second server", self.name());
+            self.state().server = Some(server);
+            server.on_exit(|| self.disk.kill());
+        }
+        server
+    }
+
+    /// The server's process calls this when its node has started.
+    pub(crate) fn started(&'static self, node: Node) {
+        if !Process::current().is_alive() {
+            return;
+        }
+        let observers = std::mem::take(&mut self.state().observers);
+        observers.iter().for_each(|observer| observer(self, &node));
+        let mut state = self.state();
+        (state.observers, state.lost_disk) = (observers, false);
+        // The destructors of a killed process must not run.
+        std::mem::forget(state.node.replace((Process::current(), node)));
+    }
+
+    /// The server's process, also if it is paused or still starts.
+    pub(crate) fn server(&self) -> Option<Process> {
+        self.state().server.filter(|server| server.is_alive())
+    }
+
+    /// The running node, also if it is paused.
+    pub(crate) fn node(&self) -> Option<Node> {
+        self.inspect(Node::clone)
+    }
+
+    /// Looks at the running node, with the clocks of its own process.
+    pub(crate) fn inspect<R>(&self, look: impl FnOnce(&Node) -> R) -> Option<R> {
+        let (process, node) = self.state().node.clone().filter(|(process, _)| process.is_alive())?;
+        Some(process.enter(|| look(&node)))
+    }
+
+    /// The last node that ran on the data that is now on the disk.
+    fn replica(&self) -> Option<Node> {
+        let state = self.state();
+        state.node.as_ref().filter(|_| !state.lost_disk).map(|(_, node)| node.clone())
+    }
+
+    pub(crate) fn cut_power(&self) {
+        self.host.power_off();
+        self.disk.power_cut();
+    }
+
+    /// Kills the server, and returns the disk to a fault that may cost it its data.
+    pub(crate) fn lose_disk(&self) -> &SimDisk {
+        self.server().into_iter().for_each(Process::kill);
+        self.state().lost_disk = true;
+        &self.disk
+    }
+
+    /// Whether the disk was wiped or damaged, and no node has started on it since.
+    pub(crate) fn has_lost_disk(&self) -> bool {
+        self.state().lost_disk
+    }
+
+    /// Returns the disk to a fault that lasts until [`Self::heal_disk`].
+    pub(crate) fn impair_disk(&self) -> &SimDisk {
+        self.state().disk_fault = true;
+        &self.disk
+    }
+
+    pub(crate) fn has_disk_fault(&self) -> bool {
+        self.state().disk_fault
+    }
+
+    pub(crate) fn heal_disk(&self) {
+        self.state().disk_fault = false;
+        self.disk.heal();
+        self.disk.set_sync_time(Part::Log, self.sync_time);
+        self.disk.set_sync_time(Part::Tables, 4 * self.sync_time);
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

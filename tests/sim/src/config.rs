@@ -1,0 +1,94 @@
+//! What a seed draws for the cluster as a whole. The clients, the detectors and the faults draw
+//! their own parts.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use quorate_cluster::node::{LOG_KEEP, Timing};
+use quorate_storage::log::LogOptions;
+use rand::RngExt as _;
+
+use crate::world::{self, pick};
+
+#[derive(Debug)]
+pub(crate) struct Config {
+    /// The number of servers at the start, including the witness.
+    pub(crate) servers: usize,
+    /// The number of further machines, whose servers begin without a vote.
+    pub(crate) spares: usize,
+    /// Whether the last of the `servers` is a witness.
+    pub(crate) witness: bool,
+    pub(crate) passive: bool,
+    pub(crate) timing: Timing,
+    pub(crate) log_keep: u64,
+    pub(crate) log: LogOptions,
+    /// The longest time of a packet on a healthy link, in milliseconds.
+    pub(crate) latency: u64,
+    /// The time of a sync on a healthy disk, in milliseconds. Each machine draws its own.
+    pub(crate) sync_time: RangeInclusive<u64>,
+    /// How far the rate of a clock may be from 1.
+    pub(crate) drift: f64,
+    /// How far a wall clock may jump from the true time.
+    pub(crate) jump: Duration,
+    /// A light load and no faults, to measure the simulator's speed.
+    pub(crate) quiet: bool,
+}
+
+impl Config {
+    pub(crate) fn draw() -> Self {
+        let rng = &mut world::rng("cluster");
+        let servers = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 6, 7]);
+        let heartbeat = Duration::from_millis(pick(rng, &[50, 100, 100, 100, 200]));
+        // The program requires at least one and a half heartbeats.
+        let election = heartbeat * pick(rng, &[3, 3, 3, 4, 8]) / 2;
+        Self {
+            servers,
+            spares: usize::from(servers < 7 && rng.random_ratio(1, 4)),
+            witness: servers > 2 && rng.random_ratio(1, 4),
+            passive: rng.random_ratio(1, 4),
+            timing: Timing { heartbeat, election: (election, 2 * election) },
+            log_keep: pick(rng, &[0, 1, 5, 20, 100, LOG_KEEP]),
+            log: LogOptions {
+                chunk_bytes: pick(rng, &[8, 32, 64, 256]) << 10,
+                cache_bytes: pick(rng, &[1, 16, 1_024]) << 10,
+            },
+            // A round trip must be shorter than a heartbeat.
+            latency: pick(rng, &[1, 2, 5, 10]),
+            sync_time: 0..=pick(rng, &[1, 3, 10, 30]),
+            drift: pick(rng, &[0.0, 0.0, 0.001, 0.2]),
+            jump: Duration::from_secs(pick(rng, &[0, 0, 0, 2, 600, 86_400])),
+            quiet: false,
+        }
+    }
+
+    /// Three servers with the default settings.
+    pub(crate) fn quiet() -> Self {
+        Self {
+            servers: 3,
+            spares: 0,
+            witness: false,
+            passive: false,
+            timing: Timing::default(),
+            log_keep: LOG_KEEP,
+            log: LogOptions { chunk_bytes: 1 << 20, ..LogOptions::default() },
+            latency: 1,
+            sync_time: 1..=1,
+            drift: 0.0,
+            jump: Duration::ZERO,
+            quiet: true,
+        }
+    }
+}
+
+impl fmt::Display for Config {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { servers, spares, witness, passive, timing, log_keep, .. } = self;
+        let witness = if *witness { format!(" (S{servers} is a witness)") } else { String::new() };
+        let (mode, heartbeat) = (if *passive { "passive" } else { "active" }, timing.heartbeat);
+        write!(
+            f,
+            "servers {servers}{witness}, spares {spares}, {mode}, heartbeat {heartbeat:?}, log-keep {log_keep}"
+        )
+    }
+}

@@ -1,0 +1,112 @@
+//! The schedule of faults: when each one strikes, and whom.
+//!
+//! A seed enables only some kinds of faults, so that those meet each other often (swarm testing).
+//! Bugs need a rare order of events. So faults come in bursts, prefer the primary, and many lie in
+//! wait until a server reaches a mark, such as a vote or the install of a snapshot.
+
+mod disk;
+mod kind;
+mod network;
+mod process;
+mod story;
+mod strike;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rand::{RngExt as _, SeedableRng as _};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use self::kind::Kind;
+pub(crate) use self::network::heal_links;
+pub(crate) use self::process::power_on;
+pub(crate) use self::story::{Line, story, tell};
+use self::strike::{Strike, Victims};
+use crate::cluster::Cluster;
+use crate::sometimes::AIMS;
+use crate::world::{self, Rng, pick};
+
+/// A time with faults. Those that have not ended by its end remain.
+pub(crate) struct Storm {
+    length: Duration,
+    faults: Vec<Fault>,
+}
+
+/// Draws the storms of a run. The numbers in `without` are left out, and change no other fault.
+pub(crate) fn draw(cluster: &Cluster, without: &BTreeSet<usize>) -> Vec<Storm> {
+    if cluster.config.quiet {
+        return vec![Storm { length: Duration::from_mins(1), faults: Vec::new() }];
+    }
+    let rng = &mut world::rng("faults");
+    let kinds = Kind::swarm(rng, &cluster.config);
+    let mut numbers = 1..;
+    let mut storm = |rng: &mut Rng| {
+        let length = rng.random_range(2_000..7_000);
+        let (count, mut at) = (rng.random_range(1..=10), rng.random_range(0..length));
+        let mut faults = Vec::new();
+        for number in numbers.by_ref().take(count) {
+            let in_burst = rng.random_bool(0.5);
+            at = if in_burst { at + rng.random_range(0..400) } else { rng.random_range(0..length) };
+            faults.push(Fault::draw(rng, number, &kinds, Duration::from_millis(at % length)));
+        }
+        faults.retain(|fault| !without.contains(&fault.number));
+        Storm { length: Duration::from_millis(length), faults }
+    };
+    (0..rng.random_range(1..=3)).map(|_| storm(rng)).collect()
+}
+
+impl Storm {
+    pub(crate) async fn run(self, cluster: &'static Cluster) {
+        let mut faults = JoinSet::new();
+        for fault in self.faults {
+            faults.spawn_local(fault.run(cluster));
+        }
+        sleep(self.length).await;
+        faults.shutdown().await;
+    }
+}
+
+#[derive(Debug)]
+struct Fault {
+    number: usize,
+    kind: Kind,
+    victims: Victims,
+    /// From the beginning of the storm.
+    at: Duration,
+    /// From then on, the fault waits until a process reaches this mark.
+    mark: Option<&'static str>,
+    lasts: Duration,
+    /// For the details, which depend on the state of the cluster.
+    rng: Rng,
+}
+
+impl Fault {
+    fn draw(rng: &mut Rng, number: usize, kinds: &[Kind], at: Duration) -> Self {
+        let rng = &mut Rng::from_rng(rng);
+        let (kind, victims) = (pick(rng, kinds), Victims::draw(rng));
+        let longest = pick(rng, &[30, 300, 1_500, 1_500, 5_000, 20_000]);
+        let lasts = Duration::from_millis(rng.random_range(1..longest));
+        let mark = rng.random_ratio(2, 5).then(|| pick(rng, AIMS));
+        // Most marks are rare, so their faults begin to wait early.
+        let at = if mark.is_some() { at / 4 } else { at };
+        Self { number, kind, victims, at, mark, lasts, rng: Rng::from_rng(rng) }
+    }
+
+    async fn run(mut self, cluster: &'static Cluster) {
+        sleep(self.at).await;
+        let mut marked = None;
+        if let Some(mark) = self.mark {
+            marked = cluster.machine(world::next_mark(mark).await.host().name());
+            if self.rng.random_ratio(1, 3) {
+                sleep(Duration::from_millis(self.rng.random_range(1..30))).await;
+            }
+        }
+        let victims = self.victims.choose(cluster, marked, &mut self.rng);
+        let Self { number, kind, mark, lasts, rng, .. } = self;
+        let after =
+            marked.zip(mark).map(|(machine, mark)| format!(", just after \"{mark}\" at {}", machine.name()));
+        let strike = Strike { cluster, victims, lasts, rng, number, occasion: after.unwrap_or_default() };
+        kind.strike(strike).await;
+    }
+}

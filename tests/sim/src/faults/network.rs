@@ -1,0 +1,113 @@
+//! Faults of the network.
+
+use std::time::Duration;
+
+use rand::RngExt as _;
+use tokio::time::sleep;
+
+use super::strike::Strike;
+use crate::world::net::{self, Link};
+use crate::world::{self, Host, pick};
+
+/// The links between the victims and some other hosts.
+struct Border {
+    victims: Vec<Host>,
+    others: Vec<Host>,
+}
+
+impl Border {
+    /// Mostly the border to all other machines, so that clients still reach both sides.
+    fn draw(strike: &mut Strike) -> Self {
+        let machines: Vec<Host> = strike.cluster.machines.iter().map(|machine| machine.host).collect();
+        let victims: Vec<Host> = strike.victims.iter().map(|victim| victim.host).collect();
+        let mut others = match strike.rng.random_range(0..8) {
+            0 => Host::all(),
+            1 => Host::all().into_iter().filter(|host| !machines.contains(host)).collect(),
+            2 => vec![pick(&mut strike.rng, &machines)],
+            _ => machines.clone(),
+        };
+        // Several victims stay together, unless there is nobody else to lose.
+        let together = victims.len() < machines.len();
+        others.retain(|host| *host != Host::current() && !(together && victims.contains(host)));
+        Self { victims, others }
+    }
+
+    fn names(&self) -> String {
+        let names: Vec<&str> = self.others.iter().map(|host| host.name()).collect();
+        format!("[{}]", names.join(", "))
+    }
+
+    fn change(&self, way: Way, change: impl Fn(&mut Link)) {
+        for (&victim, &other) in
+            self.victims.iter().flat_map(|victim| self.others.iter().map(move |o| (victim, o)))
+        {
+            if way != Way::In {
+                net::change_link(victim, other, &change);
+            }
+            if way != Way::Out {
+                net::change_link(other, victim, &change);
+            }
+        }
+    }
+}
+
+/// As the victims see it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Way {
+    In,
+    Out,
+    Both,
+}
+
+impl Way {
+    fn draw(strike: &mut Strike) -> (Self, &'static str) {
+        let both = (Self::Both, "to and from");
+        pick(&mut strike.rng, &[(Self::In, "from"), (Self::Out, "to"), both, both])
+    }
+}
+
+pub(super) async fn partition(mut strike: Strike) {
+    let (border, (way, words)) = (Border::draw(&mut strike), Way::draw(&mut strike));
+    strike.tell(format_args!("packets {words} {} are lost", border.names()));
+    border.change(way, |link| link.cut = true);
+    strike.last().await;
+    border.change(way, |link| link.cut = false);
+}
+
+pub(super) async fn delay(mut strike: Strike) {
+    let (border, (way, words)) = (Border::draw(&mut strike), Way::draw(&mut strike));
+    let delay = Duration::from_millis(pick(&mut strike.rng, &[30, 200, 800, 3_000]));
+    strike.tell(format_args!("each connection {words} {} is slower by up to {delay:?}", border.names()));
+    border.change(way, |link| link.delay = delay);
+    strike.last().await;
+    border.change(way, |link| link.delay = Duration::ZERO);
+}
+
+/// The victims' last messages get through, but the replies stay in the network for about as long as
+/// an election takes. Then they arrive, one connection after the other.
+pub(super) async fn hold(mut strike: Strike) {
+    let (border, timing) = (Border::draw(&mut strike), strike.cluster.config.timing);
+    let millis = |time: Duration| Duration::from_millis(time.as_millis() as u64);
+    let time = millis(timing.election.1.mul_f64(strike.rng.random_range(1.5..4.0)));
+    let lag = timing.heartbeat.mul_f64(strike.rng.random_range(0.0..2.0));
+    let spread = Duration::from_millis(pick(&mut strike.rng, &[20, 100, 300]));
+    strike
+        .tell(format_args!("packets from {} are held for {time:?}, soon also those to them", border.names()));
+    let until = world::now() + time;
+    border.change(Way::In, |link| (link.held_until, link.spread) = (until, spread));
+    sleep(lag).await;
+    border.change(Way::Out, |link| (link.held_until, link.spread) = (until + spread, spread));
+}
+
+pub(super) fn reset(mut strike: Strike) {
+    let percent = pick(&mut strike.rng, &[20, 50, 100]);
+    strike.tell(format_args!("{percent} % of the connections are reset"));
+    for victim in &strike.victims {
+        net::reset_connections(victim.host, || strike.rng.random_ratio(percent, 100));
+    }
+}
+
+/// Ends the faults of all links among `hosts`.
+pub(crate) fn heal_links(hosts: Vec<Host>) {
+    Border { victims: hosts.clone(), others: hosts }.change(Way::Out, |link| *link = Link::default());
+}

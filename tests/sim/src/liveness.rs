@@ -1,0 +1,77 @@
+//! The liveness check: a majority with working disks and links commits, whatever the others do.
+//!
+//! Healing everything would hide a cluster that is stuck until one particular machine comes back.
+//! So only a smallest majority is healed, and the faults of the others remain.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use rand::RngExt as _;
+use rand::seq::SliceRandom as _;
+use tokio::time::{sleep, timeout};
+
+use crate::clients::Clients;
+use crate::cluster::{Cluster, Machine};
+use crate::world::{Broken, Host, Process, Rng};
+use crate::{agent, faults};
+
+/// Far more than the time-outs of TCP, a restart and several elections need together.
+const BOUND: Duration = Duration::from_secs(30);
+/// How often the check looks whether the healed machines are still a majority.
+const LOOK: Duration = Duration::from_millis(100);
+
+pub(crate) async fn check(cluster: &'static Cluster, clients: &Clients, rng: &mut Rng) -> Result<(), Broken> {
+    let mut faulty = cluster.machines.clone();
+    faulty.shuffle(rng);
+    // The faults of the primary are the hardest to live with, so it is often the last to be healed.
+    let primary = cluster.primary().filter(|_| rng.random_bool(0.5)).map(|primary| primary.host);
+    faulty.sort_by_key(|machine| Some(machine.host) != primary);
+    // Time for the detectors and the manager to act, and for a fault to age without requests.
+    let rest = Duration::from_millis(if rng.random_ratio(1, 4) { rng.random_range(0..8_000) } else { 0 });
+    let mut healed = Vec::new();
+    loop {
+        while !cluster.is_quorum(&healed) && !faulty.is_empty() {
+            healed.extend(faulty.pop());
+        }
+        let names = names(&healed);
+        faults::tell(None, format_args!("the faults of {names} are healed"));
+        let commits = async {
+            heal(cluster, &healed).await;
+            sleep(rest).await;
+            clients.commit().await;
+        };
+        let membership_changes = async {
+            while faulty.is_empty() || cluster.is_quorum(&healed) {
+                sleep(LOOK).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = membership_changes => {}
+            outcome = timeout(rest + BOUND, commits) => {
+                let detail = format!("{names} are healthy, but committed nothing in {BOUND:?}");
+                return outcome.map_err(|_| Broken::new("liveness", detail));
+            }
+        }
+    }
+}
+
+/// Ends the faults of `machines`, and of their links to each other and to the clients.
+pub(crate) async fn heal(cluster: &'static Cluster, machines: &[&'static Machine]) {
+    let mut hosts = Host::all();
+    hosts.retain(|host| cluster.machine(host.name()).is_none());
+    for machine in machines {
+        hosts.push(machine.host);
+        machine.heal_disk();
+        machine.host.processes().into_iter().for_each(Process::resume);
+        faults::power_on(cluster, machine);
+    }
+    faults::heal_links(hosts);
+    join_all(machines.iter().map(|machine| agent::revive(cluster, machine))).await;
+}
+
+fn names(machines: &[&Machine]) -> String {
+    let mut names: Vec<&str> = machines.iter().map(|machine| machine.name()).collect();
+    names.sort_unstable();
+    names.join(", ")
+}

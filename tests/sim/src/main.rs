@@ -1,0 +1,25 @@
+//! A deterministic simulator that searches for bugs in Quorate.
+//!
+//! It runs the product's own clients, servers, detectors and managers on one thread. Only the
+//! network, the disks, the clocks and randomness are replaced. A seed draws a cluster, a load and
+//! faults, and always gives the same run. `README.md` has a map of the modules.
+
+mod agent;
+mod checkers;
+mod clients;
+mod cluster;
+mod config;
+mod faults;
+mod history;
+mod http;
+mod journal;
+mod liveness;
+mod run;
+mod search;
+mod server;
+mod sometimes;
+mod world;
+
+fn main() -> std::process::ExitCode {
+    search::main()
+}

@@ -1,0 +1,133 @@
+//! The run of one seed, from the founding of the cluster to the last check.
+
+use std::collections::BTreeSet;
+use std::panic::catch_unwind;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::clients::Clients;
+use crate::cluster::Cluster;
+use crate::config::Config;
+use crate::faults::{self, Line};
+use crate::world::{self, Broken, Host, net, trace};
+use crate::{agent, liveness};
+
+/// Unoptimised futures overflow a smaller stack.
+const STACK: usize = 64 << 20;
+/// A run hangs if its simulated time stands still for this much real time.
+const WATCHDOG: Duration = Duration::from_mins(1);
+/// Each phase has a shorter limit of its own.
+const LONGEST_RUN: Duration = Duration::from_mins(10);
+
+/// The simulated time in milliseconds, for the watchdog.
+static PROGRESS: AtomicU64 = AtomicU64::new(0);
+
+/// All that decides what happens in a run.
+#[derive(Debug, Clone)]
+pub(crate) struct Run {
+    pub(crate) seed: u64,
+    /// The numbers of faults to leave out.
+    pub(crate) without: BTreeSet<usize>,
+    /// See [`Config::quiet`].
+    pub(crate) quiet: bool,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Outcome {
+    /// The broken rule, and the details.
+    pub(crate) broken: Option<(String, String)>,
+    pub(crate) story: Vec<Line>,
+    pub(crate) marks: BTreeSet<String>,
+    pub(crate) digest: u64,
+    pub(crate) simulated: Duration,
+    pub(crate) cpu: Duration,
+}
+
+impl Outcome {
+    /// The outcome of a run that could not report one.
+    pub(crate) fn aborted(rule: &str, detail: String) -> Self {
+        Self { broken: Some((rule.to_owned(), detail)), ..Self::default() }
+    }
+}
+
+impl Run {
+    /// Runs the seed on a new thread, while this one is the watchdog. Call it only once in a process:
+    /// libraries keep counters in statics, and derive their seeds from them.
+    pub(crate) fn execute(self) -> Outcome {
+        let (sender, outcome) = mpsc::channel();
+        let thread = std::thread::Builder::new().stack_size(STACK).spawn(move || {
+            _ = sender.send(self.simulate());
+            // The simulated processes are never dropped.
+            loop {
+                std::thread::park();
+            }
+        });
+        if let Err(error) = thread {
+            return Outcome::aborted("crash", format!("cannot start a thread: {error}"));
+        }
+        loop {
+            let before = PROGRESS.load(Ordering::Relaxed);
+            match outcome.recv_timeout(WATCHDOG) {
+                Ok(outcome) => return outcome,
+                Err(RecvTimeoutError::Timeout) if PROGRESS.load(Ordering::Relaxed) > before => {}
+                Err(_) => return Outcome::aborted("hang", format!("the time stands still at {before} ms")),
+            }
+        }
+    }
+
+    fn simulate(self) -> Outcome {
+        world::begin(self.seed);
+        world::fail_on_panic();
+        quorate_machine::sometimes::observe(world::mark);
+        // The panic hook records the cause.
+        _ = catch_unwind(|| {
+            let director = Host::new("sim").spawn("director", async {
+                self.direct().await.unwrap_or_else(world::fail);
+            });
+            while director.is_alive() && world::broken().is_none() {
+                world::step();
+                PROGRESS.store(world::now().as_millis() as u64, Ordering::Relaxed);
+                if world::now() > LONGEST_RUN {
+                    world::fail(Broken::new(
+                        "liveness",
+                        format!("the run has not ended after {LONGEST_RUN:?}"),
+                    ));
+                }
+            }
+        });
+        Outcome {
+            broken: world::broken().map(|broken| (broken.rule.to_owned(), broken.detail)),
+            story: faults::story(),
+            marks: world::marks_reached().into_iter().map(str::to_owned).collect(),
+            digest: net::digest(),
+            simulated: world::now(),
+            cpu: world::cpu_time(),
+        }
+    }
+
+    /// The script of a run. It has a host of its own, which no fault touches.
+    async fn direct(self) -> Result<(), Broken> {
+        let config = if self.quiet { Config::quiet() } else { Config::draw() };
+        trace!("{config:?}");
+        faults::tell(None, &config);
+        net::set_latency(config.latency);
+        let cluster = Cluster::new(config);
+        let clients = Clients::new(cluster);
+        cluster.machines.iter().for_each(|machine| agent::boot(cluster, machine));
+        agent::form(cluster).await?;
+        clients.start();
+        let rng = &mut world::rng("liveness");
+        for storm in faults::draw(cluster, &self.without) {
+            storm.run(cluster).await;
+            liveness::check(cluster, &clients, rng).await?;
+            faults::tell(None, "a write commits; all faults are healed");
+            liveness::heal(cluster, &cluster.machines).await;
+            agent::repair(cluster).await;
+        }
+        agent::settle(cluster).await?;
+        clients.finish().await
+    }
+}

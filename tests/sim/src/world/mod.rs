@@ -1,0 +1,40 @@
+//! The simulated world: hosts with clocks, their processes, and the network between them.
+//!
+//! It knows nothing about what the processes do. All of it lives on one thread, and follows from
+//! the seed. Time is a whole number of milliseconds, and passes only in [`step`].
+
+mod host;
+mod marks;
+pub(crate) mod net;
+mod process;
+mod random;
+mod system;
+#[cfg(test)]
+mod tests;
+mod time;
+mod trace;
+mod verdict;
+
+pub(crate) use self::host::Host;
+pub(crate) use self::marks::{mark, marks_reached, next_mark};
+pub(crate) use self::process::Process;
+pub(crate) use self::random::{Rng, pick, rng};
+pub(crate) use self::system::cpu_time;
+pub(crate) use self::time::{now, stamp};
+pub(crate) use self::trace::{print_trace, trace};
+pub(crate) use self::verdict::{Broken, broken, fail, fail_on_panic};
+
+/// Makes this thread the world of `seed`. It must be a new thread, on which no library has drawn
+/// random numbers yet.
+pub(crate) fn begin(seed: u64) {
+    random::set_seed(seed);
+    system::replace(rng("operating system"));
+}
+
+/// Moves the time to the next event, delivers what has arrived, and runs the processes that are due.
+pub(crate) fn step() {
+    let next = [net::next_arrival(), process::next_due()].into_iter().flatten().min();
+    time::advance_to(next.expect("a process runs"));
+    net::deliver();
+    process::run_due();
+}

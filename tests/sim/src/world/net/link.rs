@@ -1,0 +1,41 @@
+//! The faults of the way from one host to another. Each direction has its own.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::world::host::Host;
+use crate::world::time::now;
+
+thread_local! {
+    static LINKS: RefCell<BTreeMap<(Host, Host), Link>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+/// The default has no faults.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Link {
+    /// All packets are lost.
+    pub(crate) cut: bool,
+    /// Each connection is slower by its own share of this.
+    pub(crate) delay: Duration,
+    /// Nothing arrives before this time. Then the connections resume one by one, within `spread`.
+    pub(crate) held_until: Duration,
+    pub(crate) spread: Duration,
+}
+
+pub(super) fn link(from: Host, to: Host) -> Link {
+    LINKS.with_borrow(|links| links.get(&(from, to)).copied().unwrap_or_default())
+}
+
+/// Does nothing to the loopback interface.
+pub(crate) fn change_link(from: Host, to: Host, change: impl FnOnce(&mut Link)) {
+    if from != to {
+        LINKS.with_borrow_mut(|links| change(links.entry((from, to)).or_default()));
+    }
+}
+
+/// Whether neither direction between two hosts has a fault.
+pub(crate) fn is_clear(a: Host, b: Host) -> bool {
+    let is_clear = |link: &Link| !link.cut && link.delay.is_zero() && link.held_until + link.spread <= now();
+    [link(a, b), link(b, a)].iter().all(is_clear)
+}
