@@ -84,7 +84,7 @@ impl Kind {
             Self::Wipe => disk::wipe(strike).await,
             Self::Operator => {
                 let action = Action::draw(&mut strike.rng, strike.cluster);
-                tell(Some(strike.number), format_args!("operator: {action}{}", strike.occasion));
+                tell(Some(strike.number), format_args!("{action}{}", strike.occasion));
                 action.run(strike.cluster).await;
             }
         }
