@@ -1,0 +1,23 @@
+//! The product's "sometimes" marks: see [`quorate_machine::sometimes`].
+
+use quorate_cluster::sometimes as cluster;
+use quorate_machine::sometimes as machine;
+use quorate_storage::sometimes as storage;
+
+/// The marks right after which a fault is most likely to do harm.
+pub(crate) const AIMS: &[&str] = &[
+    cluster::VOTE.name,
+    cluster::ACKNOWLEDGEMENT.name,
+    cluster::TRANSFER.name,
+    cluster::CHANGE.name,
+    storage::RECOVERY.name,
+    storage::TRUNCATION.name,
+    storage::PURGE.name,
+    storage::FLUSH.name,
+    storage::INSTALL.name,
+];
+
+/// The names of all marks.
+pub(crate) fn all() -> Vec<&'static str> {
+    [machine::ALL, storage::ALL, cluster::ALL].concat().iter().map(|mark| mark.name).collect()
+}
