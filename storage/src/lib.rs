@@ -38,6 +38,7 @@ pub mod rows;
 pub mod runtime;
 pub mod simulated;
 pub mod snapshot;
+pub mod sometimes;
 pub mod state_machine;
 pub mod store;
 pub mod task;

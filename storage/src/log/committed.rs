@@ -99,7 +99,7 @@ impl DeltaLog {
     }
 }
 
-fn entry_id(state: &State, index: u64) -> Option<LogId> {
+pub(super) fn entry_id(state: &State, index: u64) -> Option<LogId> {
     let mut found = None;
     let read = state.log.read(index, index + 1, |entry| {
         found = Some(entry.log_id);

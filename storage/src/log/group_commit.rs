@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::mark::MarkFile;
 use super::{Inner, LogMark};
 use crate::raft_types::TypeConfig;
+use crate::sometimes;
 
 /// The progress of syncs, shared by the log and the thread that syncs.
 pub(super) struct SyncProgress {
@@ -26,15 +27,18 @@ pub(super) struct SyncProgress {
     failing: Notify,
     /// The log mark, written after each sync.
     mark: Mutex<MarkFile>,
+    /// The end of the log on disk.
+    synced: Mutex<LogMark>,
 }
 
 impl SyncProgress {
-    pub(super) fn new(mark: MarkFile) -> Arc<Self> {
+    pub(super) fn new(mark: MarkFile, synced: LogMark) -> Arc<Self> {
         Arc::new(Self {
             running: Mutex::default(),
             durable: watch::Sender::new(Ok(0)),
             failing: Notify::new(),
             mark: Mutex::new(mark),
+            synced: Mutex::new(synced),
         })
     }
 
@@ -49,6 +53,10 @@ impl SyncProgress {
     /// The duration of the current sync so far.
     pub(super) fn sync_time(&self) -> Option<Duration> {
         self.running().map(|begun| begun.elapsed())
+    }
+
+    pub(super) fn synced(&self) -> MutexGuard<'_, LogMark> {
+        self.synced.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn running(&self) -> MutexGuard<'_, Option<Instant>> {
@@ -120,8 +128,11 @@ impl SyncCallback {
     pub(crate) fn send(mut self, result: io::Result<()>) {
         // The log may have failed meanwhile.
         let result = self.progress.failure().map_or(result, Err);
+        sometimes::SYNC_FAILS.reach_if(result.is_err());
         match &result {
             Ok(()) => {
+                let before = std::mem::replace(&mut *self.progress.synced(), self.mark.clone());
+                assert!(before.end <= self.mark.end, "syncs of the log end out of order");
                 // Before anything is acknowledged: the mark must cover all acknowledged writes.
                 self.progress.mark.lock().unwrap_or_else(PoisonError::into_inner).note(&self.mark);
                 self.progress.durable.send_if_modified(|durable| {

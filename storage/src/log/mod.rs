@@ -41,6 +41,7 @@ use self::segments::{SegmentLog, Writer};
 pub(crate) use self::segments::{intact_batches, segment_number};
 pub use self::tail::{LostTail, TornTail};
 use crate::raft_types::{Entry, LogId, TypeConfig, Vote, term_of};
+use crate::sometimes;
 
 /// Approximate maximum of payload bytes that one read returns. Messages to lagging peers are built
 /// from one read.
@@ -131,9 +132,10 @@ impl State {
 impl DeltaLog {
     /// Wraps the records of `log`, which ends at byte `end`.
     fn from_parts(log: SegmentLog, end: u64, mark: MarkFile, writer: Writer) -> Self {
+        let state = State { log, end, written: 0, waiters: Vec::new() };
         let inner = Arc::new(Inner {
-            state: Mutex::new(State { log, end, written: 0, waiters: Vec::new() }),
-            progress: SyncProgress::new(mark),
+            progress: SyncProgress::new(mark, state.mark()),
+            state: Mutex::new(state),
             applied: Mutex::default(),
             overwritten: OnceLock::new(),
         });
@@ -176,6 +178,17 @@ impl DeltaLog {
     /// The end of the log, synced or not.
     pub fn mark(&self) -> LogMark {
         self.inner.lock().mark()
+    }
+
+    /// The end of the log on disk.
+    pub fn synced(&self) -> LogMark {
+        self.inner.progress.synced().clone()
+    }
+
+    /// Whether the entry `id` is in the log, but not on disk yet.
+    pub fn awaits_sync(&self, id: LogId) -> bool {
+        let state = self.inner.lock();
+        self.synced().last < Some(id) && committed::entry_id(&state, id.index) == Some(id)
     }
 
     /// The first and last index that can be read, or `None` if the log is empty.
@@ -244,6 +257,7 @@ impl DeltaLog {
             return Err(e);
         }
         if let Some(end) = write(&mut state).inspect_err(|e| self.inner.progress.fail(e))? {
+            assert!(end >= state.end, "the end of the log goes back from {} to {end}", state.end);
             state.end = end;
         }
         state.written += 1;
@@ -386,11 +400,13 @@ impl RaftLogStorage<TypeConfig> for DeltaLog {
                 return Ok(None);
             }
             self.check_removable(state, last)?;
+            sometimes::TRUNCATION.reach();
             state.log.truncate(keep).map(Some)
         })
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        sometimes::PURGE.reach();
         self.write(Some(IOFlushed::noop()), |state| state.log.purge(upto).map(Some))
     }
 }

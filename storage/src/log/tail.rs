@@ -8,6 +8,7 @@ use super::LogMark;
 use super::mark::MarkFile;
 use crate::fs::FileSystem;
 use crate::raft_types::LogId;
+use crate::sometimes;
 
 /// An incomplete write at the end of the log, which a crash interrupted. It is ignored and
 /// overwritten.
@@ -121,6 +122,7 @@ pub(super) fn check_mark(fs: &dyn FileSystem, dir: &Path, tail: &Tail, flushed: 
 /// Checks that the log reaches `wanted`, the newest known mark, and is readable up to its end.
 fn check_end(tail: &Tail, wanted: &LogMark) -> io::Result<()> {
     if tail.reached.end < wanted.end {
+        sometimes::LOST_TAIL.reach();
         let (file, reached, damage) = (tail.file.clone(), tail.reached.clone(), tail.damage.clone());
         let (offset, written) = (tail.offset, tail.written);
         let lost = LostTail { file, offset, reached, wanted: wanted.clone(), written, damage };

@@ -16,6 +16,7 @@ use crate::identity::Identity;
 use crate::log::LogMark;
 use crate::raft_types::{Entry, LogId};
 use crate::snapshot::{self, Verified};
+use crate::sometimes;
 use crate::store::{FlushMeta, Store};
 
 /// Prefix of the names of snapshot files that openraft receives.
@@ -245,12 +246,14 @@ impl State {
         // reappear after a power cut: a log whose last entry has a greater index but an older term
         // than the applied one. openraft refuses to start with it.
         let mark = self.shared.log.sync().await?;
+        assert!(mark.end <= self.shared.log.synced().end, "an install is ahead of the log on disk");
+        sometimes::INSTALL.reach();
         let dir = &self.shared.dir;
         let old_dir = dir.join(self.fs().read_link(&dir.join("state"))?);
         let state = self.clone();
         self.shared.switches.fetch_add(1, Ordering::SeqCst);
         let (store, meta) = self.run(move || state.switch(&built, mark)).await?;
-        let replica = Replica::new(self.shared.registry.clone(), store, meta.clone())?;
+        let replica = Replica::new(self.shared.registry.clone(), store, meta.clone())?.installed();
         replica.reader().check_build().map_err(io::Error::other)?;
         let checkpoints = replica.checkpoints()?;
         let old = {
@@ -386,6 +389,7 @@ pub(super) fn remove_leftovers(fs: &dyn FileSystem, dir: &Path) -> io::Result<()
         let text = name.to_string_lossy();
         let ours = text.starts_with("state-") || text.starts_with("state.new-");
         if ours && name != current.as_os_str() {
+            sometimes::INSTALL_INTERRUPTED.reach();
             fs.remove_dir_all(&dir.join(&name))?;
         }
     }

@@ -43,6 +43,7 @@ use crate::log::DeltaLog;
 use crate::medium::Medium;
 use crate::raft_types::{Entry, LogId, Payload, StoredMembership};
 use crate::rows::Overlay;
+use crate::sometimes;
 use crate::store::{FlushMeta, Store};
 use crate::task::Blocking;
 
@@ -404,6 +405,7 @@ impl State {
             if dirty < FULL_BYTES && checkpoint_frozen {
                 break;
             }
+            sometimes::APPLY_WAITS.reach();
             room.await;
         }
         let sink = self.shared.events.get();
@@ -546,6 +548,8 @@ impl State {
         let begun = Instant::now();
         // Safety: the log on disk must contain all entries that the flush covers.
         meta.mark = self.shared.log.sync().await?;
+        assert!(meta.mark.end <= self.shared.log.synced().end, "a flush is ahead of the log on disk");
+        assert!(meta.applied >= self.last_flush().applied, "a flush is older than the last one");
         let (dir, version) = (self.shared.dir.clone(), self.read(|reader| reader.versions().cluster)?);
         let fs = Arc::clone(self.fs());
         let writing = move || {
@@ -556,6 +560,7 @@ impl State {
             store.flush(&mut frozen.changes(), &meta).map(|()| meta)
         };
         let meta = self.run(writing).await?;
+        sometimes::FLUSH.reach();
         self.shared.flush_ms.store(begun.elapsed().as_millis() as u64, Ordering::Relaxed);
         let mut next = Some(0);
         while let Some(from) = next {

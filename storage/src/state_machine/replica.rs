@@ -12,6 +12,7 @@ use super::damaged;
 use crate::log::LogMark;
 use crate::raft_types::{LogId, Payload, StoredMembership};
 use crate::rows::{OverlaidRows, Overlay};
+use crate::sometimes;
 use crate::store::{FlushMeta, Store};
 
 /// The input of a flush: the rows and their position.
@@ -27,6 +28,8 @@ pub(super) struct Replica {
     at_checkpoint: bool,
     /// The rows as of a checkpoint, waiting for their flush.
     held: Option<Frozen>,
+    /// The revision of the snapshot that the rows came from; `None` if this server had them.
+    installed: Option<u64>,
 }
 
 impl Replica {
@@ -35,7 +38,12 @@ impl Replica {
         let FlushMeta { applied, membership, revision, time, hash, .. } = meta;
         let rows = OverlaidRows::new(store, hash);
         let machine = Machine::new(registry, &rows, revision, time).map_err(damaged)?;
-        Ok(Self { machine, rows, applied, membership, at_checkpoint: false, held: None })
+        Ok(Self { machine, rows, applied, membership, at_checkpoint: false, held: None, installed: None })
+    }
+
+    /// Records that the rows came from a snapshot.
+    pub(super) fn installed(self) -> Self {
+        Self { installed: Some(self.machine.revision()), ..self }
     }
 
     /// Applies one committed log entry. Returns an outcome per delta, in order; none for blank and
@@ -49,7 +57,19 @@ impl Replica {
                 Vec::new()
             }
             Payload::Normal(deltas) => {
+                let (revision, time) = (self.machine.revision(), self.machine.time());
                 let outcomes = self.machine.apply(&mut self.rows, &deltas.0).map_err(damaged)?;
+                assert_eq!(
+                    self.machine.revision(),
+                    revision + outcomes.len() as u64,
+                    "a delta has no revision of its own"
+                );
+                assert!(self.machine.time() >= time, "the logged time goes back in {log_id}");
+                if let Some(installed) = self.installed {
+                    // A retry has the revision of the first attempt.
+                    sometimes::RETRY_FROM_SNAPSHOT
+                        .reach_if(outcomes.iter().any(|outcome| outcome.revision <= installed));
+                }
                 self.at_checkpoint |= self.machine.at_checkpoint();
                 outcomes
             }

@@ -14,6 +14,7 @@ use rustix::fs::OFlags;
 use super::batch::{BLOCK, padded};
 use crate::files;
 use crate::fs::{File, FileSystem, Open};
+use crate::sometimes;
 
 const SUFFIX: &str = ".wal";
 /// Maximum size of one write to a file, in bytes.
@@ -68,6 +69,7 @@ pub(super) fn prepare(
 ) -> io::Result<SegmentFile> {
     let path = dir.join(name(number));
     if let Some(old) = old {
+        sometimes::FILE_REUSED.reach();
         fs.rename(&dir.join(name(old)), &path)?;
     }
     // Without DSYNC, so that the zeros need one sync in all.

@@ -118,6 +118,10 @@ impl Index {
         {
             self.evict();
         }
+        assert!(
+            self.locations.len() - self.payloads.len() <= on_disk,
+            "an entry is neither in memory nor on disk"
+        );
         for location in self.locations.range_mut(on_disk..) {
             location.segment = segment;
             location.span.offset += offset;

@@ -41,6 +41,7 @@ use crate::files;
 use crate::fs::{File, FileSystem, Open};
 use crate::raft_types::{Entry, LogId, Vote};
 use crate::runtime::Runtime;
+use crate::sometimes;
 
 /// The size of the first file, in bytes. Each further one is twice as large, up to
 /// [`LogOptions::chunk_bytes`].
@@ -154,6 +155,7 @@ impl Found {
         };
         let Header { log, to: end, extent, .. } = last.clone();
         recovered.check_complete()?;
+        sometimes::RECOVERY.reach();
         // Files that were prepared for later, and those that a power cut has restored.
         for number in numbers.into_iter().filter(|number| !(oldest..=segment).contains(number)) {
             fs.remove_file(&dir.join(disk::name(number)))?;
@@ -168,6 +170,7 @@ impl Found {
         let at = Position { segment, offset, size: length.max(FIRST_FILE.min(max_size)) };
         let (writer, jobs) = Writer::start(Arc::clone(&fs), dir.clone(), at, oldest, max_size, lock)?;
         let Recovered { index, files, torn, .. } = recovered;
+        sometimes::TORN_TAIL.reach_if(torn.is_some());
         let log = SegmentLog {
             jobs,
             fs,
@@ -252,6 +255,7 @@ impl SegmentLog {
     }
 
     fn read_from_disk(&self, location: &Location) -> io::Result<Entry> {
+        sometimes::READ_FROM_DISK.reach();
         let mut reader = self.reader.borrow_mut();
         let file = match &mut *reader {
             Some((segment, file)) if *segment == location.segment => file,
@@ -315,6 +319,7 @@ impl SegmentLog {
     }
 
     pub(super) fn commit(&mut self, id: LogId) -> io::Result<u64> {
+        assert!(Some(id) <= self.extent.last, "entry {id} is committed before it is in the log");
         self.extent.committed = Some(id);
         Ok(self.step())
     }
@@ -344,6 +349,7 @@ impl SegmentLog {
         let bytes = self.take_batch();
         let at = self.at;
         let keep = self.index.first_segment().unwrap_or(at.segment);
+        assert!(keep <= at.segment, "the file that is being written would be deleted");
         self.files.retain(|(number, _)| *number >= keep);
         self.at.offset += padded(bytes.len() as u64);
         match self.files.back_mut() {

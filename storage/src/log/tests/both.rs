@@ -104,7 +104,7 @@ async fn one_sync_covers_all_waiting_appends(fixture: Fixture) {
         waiting.push(start(&mut log, entries(1, index..index + 1)).await);
     }
     let mut durable = log.inner.progress.durable.subscribe();
-    SyncCallback::new(&log.inner, 0, LogMark::default(), Vec::new()).send(Ok(()));
+    SyncCallback::new(&log.inner, 0, log.synced(), Vec::new()).send(Ok(()));
     durable.wait_for(|durable| *durable != Ok(0)).await.unwrap();
     assert_eq!(*durable.borrow(), Ok(100), "the first sync covers all 100 appends");
     for synced in waiting {
@@ -129,7 +129,7 @@ async fn no_callback_comes_before_the_sync(fixture: Fixture) {
     }
     assert_eq!(*log.inner.progress.durable.borrow(), Ok(0));
     // End the pretended sync.
-    SyncCallback::new(&log.inner, 0, LogMark::default(), Vec::new()).send(Ok(()));
+    SyncCallback::new(&log.inner, 0, log.synced(), Vec::new()).send(Ok(()));
     synced.await.unwrap().unwrap();
     saving.await.unwrap();
 }
