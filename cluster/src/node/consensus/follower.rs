@@ -68,8 +68,13 @@ impl Follower {
         if !request.leadership_transfer {
             self.check_may_vote()?;
         }
+        let term = request.vote.leader_id.term;
         let reply = self.core.raft.vote(request).await.map_err(|e| self.lifecycle.fatal(e))?;
-        sometimes::VOTE.reach_if(reply.vote_granted);
+        if reply.vote_granted {
+            let synced = self.state.log().synced().vote.map_or(0, |vote| vote.leader_id.term);
+            assert!(synced >= term, "a vote of term {term} is granted before it is synced");
+            sometimes::VOTE.reach();
+        }
         Ok(reply)
     }
 
@@ -227,6 +232,7 @@ impl Follower {
         let (waiting, mut replies) = mpsc::channel::<ReplyTo>(PIPELINE);
         let results = self.core.raft.stream_append(receiver_stream(fed));
         let (core, lifecycle) = (Arc::clone(&self.core), Arc::clone(&self.lifecycle));
+        let log = self.state.log().clone();
         tokio::spawn(async move {
             // openraft's stream panics when it is polled after its end.
             let mut results = Box::pin(results.fuse());
@@ -247,7 +253,13 @@ impl Follower {
                     if !matches!(result, Ok(Err(StreamAppendError::HigherVote(_))) | Err(_)) {
                         core.hear(true);
                     }
-                    sometimes::ACKNOWLEDGEMENT.reach_if(matches!(result, Ok(Ok(Some(_)))));
+                    if let Ok(Ok(Some(last))) = result {
+                        debug_assert!(
+                            !log.awaits_sync(last),
+                            "entry {last} is acknowledged before it is synced"
+                        );
+                        sometimes::ACKNOWLEDGEMENT.reach();
+                    }
                     let _ = reply.send(result.map(|result| Reply::StreamAppend(result.into())));
                 }
             };
