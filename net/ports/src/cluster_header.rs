@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::Response;
 use quorate_api::headers;
 use quorate_api::problem::code;
+use quorate_storage::fs::{FileSystem, Os};
 use quorate_storage::identity::{Identity, valid_cluster_id};
 
 use crate::problem::ErrorResponse;
@@ -31,7 +32,12 @@ impl ClusterHeader {
     /// Reads the id from a server's data directory. Returns `None` while the server is joining, and
     /// if the directory cannot be read: the start of the server reports that error.
     pub fn of_directory(dir: &Path) -> Option<Self> {
-        Identity::read(dir).ok().flatten().and_then(|identity| Self::new(&identity.cluster_id))
+        Self::of_directory_on(&Os, dir)
+    }
+
+    /// [`Self::of_directory`], on another file system.
+    pub fn of_directory_on(fs: &dyn FileSystem, dir: &Path) -> Option<Self> {
+        Identity::read_on(fs, dir).ok().flatten().and_then(|identity| Self::new(&identity.cluster_id))
     }
 
     /// Refuses a request for another cluster, and one whose header is malformed or repeated. A

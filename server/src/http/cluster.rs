@@ -1,6 +1,8 @@
 //! Handles the requests for the status, the membership, the settings, the log and snapshots, and
 //! the health probes.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::Uri;
@@ -297,9 +299,10 @@ pub(super) async fn snapshot(State(app): Shared, body: Body) -> Answer {
     // This is not noted in the audit log, because it must also work without a majority.
     let Nothing {} = parse(&app, body).await?;
     let (path, meta) = snapshot_file(&app.node).await?;
+    let (fs, file) = (Arc::clone(app.node.state().fs()), path.clone());
     // Return an absolute path, because the client may have another working directory.
-    let path = tokio::fs::canonicalize(&path).await.unwrap_or(path);
-    let bytes = tokio::fs::metadata(&path).await.map(|file| file.len()).unwrap_or(0);
+    let look = move || Ok((fs.canonicalize(&file)?, fs.metadata(&file)?.len));
+    let (path, bytes) = app.node.state().blocking().run(look).await.flatten().unwrap_or((path, 0));
     to_json(&Snapshot {
         server: app.node.name().to_owned(),
         file: path.display().to_string(),

@@ -14,7 +14,7 @@ use quorate_ports::slots::{Acceptor, Limits, Slots};
 use quorate_ports::socket::Listener;
 use quorate_ports::{ClusterHeader, ErrorResponse, Port, closing};
 use quorate_storage::medium::Medium;
-use quorate_tls::Keyring;
+use quorate_tls::{KeyError, Keyring};
 use tokio::time::{Instant, timeout};
 
 use super::HttpOptions;
@@ -40,8 +40,8 @@ pub async fn answer(
 ) -> Infallible {
     let slots = Slots::new(LIMITS.within(options.quarters));
     let port = |keyring: Option<Keyring>| {
-        let dir = dir.to_owned();
-        let cluster = move || ClusterHeader::of_directory(&dir);
+        let (fs, dir) = (Arc::clone(&medium.fs), dir.to_owned());
+        let cluster = move || ClusterHeader::of_directory_on(&*fs, &dir);
         let tls = keyring.map(|keyring| options.tls(keyring, LIMITS.port));
         Arc::new(Port::new(options.allowed.clone(), |_, _| true, cluster).secured(tls))
     };
@@ -54,8 +54,8 @@ pub async fn answer(
         // The keys can change: a server gets some when it joins, and may renew its certificate when
         // it starts.
         if read.is_none_or(|at| at.elapsed() >= KEYS_PERIOD) {
-            let data = dir.to_owned();
-            let keyring = medium.blocking.run(move || Keyring::open(&data)).await;
+            let (disk, data) = (medium.clone(), dir.to_owned());
+            let keyring = medium.blocking.run(move || open_keyring(&disk, &data)).await;
             // The start reports an error.
             current = port(keyring.ok().and_then(Result::ok).flatten());
             read = Some(Instant::now());
@@ -73,6 +73,12 @@ pub async fn answer(
             tokio::spawn(serving).abort_handle()
         });
     }
+}
+
+/// Reads the keys in a data directory. `None` if the cluster is not secured. A simulated one never is,
+/// because its connections have no TLS.
+pub(crate) fn open_keyring(medium: &Medium, dir: &Path) -> Result<Option<Keyring>, KeyError> {
+    if medium.is_simulated() { Ok(None) } else { Keyring::open(dir) }
 }
 
 fn respond(uri: &Uri, doing: &str, options: &HttpOptions) -> Response {

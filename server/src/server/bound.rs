@@ -91,7 +91,7 @@ impl Bound {
     /// [`ServerError::Disk`] if the directory cannot be read, or contains files that are not a
     /// server's.
     pub fn is_new(&self) -> Result<bool, ServerError> {
-        Ok(!node_disk::inhabited(&self.options.data)?)
+        Ok(!node_disk::inhabited_on(self.options.fs(), &self.options.data)?)
     }
 
     /// Creates a new cluster with this server as its only member. Other servers can then join it.

@@ -10,6 +10,7 @@ use quorate_machine::{ErasedService, Registry};
 use quorate_ports::Caller;
 use quorate_ports::origin::Allowed;
 use quorate_ports::transcript::Transcript;
+use quorate_storage::fs::FileSystem;
 use quorate_storage::identity;
 use quorate_storage::raft_types::NodeInfo;
 use quorate_tls::{HttpCertificate, JoinToken, Keyring, Secret};
@@ -19,6 +20,7 @@ use super::host::Host;
 #[cfg(doc)]
 use crate::Bound;
 use crate::hooks::Hooks;
+use crate::http::starting::open_keyring;
 
 /// The server refuses writes when the disk has fewer free bytes than this.
 /// [`Builder::disk_reserve`] overrides the value.
@@ -312,9 +314,14 @@ impl Builder {
         self
     }
 
+    /// The file system of the data directory.
+    pub(super) fn fs(&self) -> &dyn FileSystem {
+        &*self.host.medium.fs
+    }
+
     /// Whether the server has keys, or gets some when it creates or joins its cluster.
     pub(super) fn is_secured(&self) -> Result<bool, ServerError> {
-        let is_new = !self.data.join(identity::FILE).exists();
+        let is_new = !self.fs().exists(&self.data.join(identity::FILE)).unwrap_or(false);
         Ok(is_new && (self.secured || self.token.is_some()) || self.keyring()?.is_some())
     }
 
@@ -333,6 +340,7 @@ impl Builder {
 
     /// Reads the server's keys from its data directory. `None` if its cluster is not secured.
     pub(super) fn keyring(&self) -> Result<Option<Keyring>, ServerError> {
-        Keyring::open(&self.data).map_err(|error| ServerError::Keys { dir: self.data.clone(), error })
+        open_keyring(&self.host.medium, &self.data)
+            .map_err(|error| ServerError::Keys { dir: self.data.clone(), error })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_cluster::founding::{remove_keys, secure};
+use quorate_cluster::founding::{remove_keys_on, secure_on};
 use quorate_machine::delta::{Command, SYSTEM_SERVICE};
 use quorate_machine::{FIRST_NODE_ID, Succession, SystemCommand, id_base};
 use quorate_service::codec;
@@ -45,7 +45,7 @@ impl Builder {
         snapshot: &Path,
         succession: Succession,
     ) -> Result<String, ServerError> {
-        node_disk::check_new(&self.data)?;
+        node_disk::check_new_on(self.fs(), &self.data)?;
         let successor =
             Successor::load(&self.data, self.registry.clone(), snapshot, succession, self.host.clock.wall())?;
         let secured = self.secured || successor.was_secured;
@@ -66,7 +66,7 @@ impl Builder {
         info: NodeInfo,
         commands: Vec<Command>,
     ) -> Result<(), ServerError> {
-        node_disk::check_new(&self.data)?;
+        node_disk::check_new_on(self.fs(), &self.data)?;
         let (identity, mut founding) = self.found(FIRST_NODE_ID, info, self.secured)?;
         let versions = self.registry.versions().clone();
         let init = SystemCommand::Init { base: id_base(rand::random()), versions };
@@ -90,9 +90,10 @@ impl Builder {
             seeds: Vec::new(),
             services: self.registry.names(),
         };
+        let fs = &self.host.medium.fs;
         let commands = match secured {
-            true => secure(&self.data, &identity, &info, &*self.host.clock),
-            false => remove_keys(&self.data).map(|()| Vec::new()),
+            true => secure_on(fs, &self.data, &identity, &info, &*self.host.clock),
+            false => remove_keys_on(fs, &self.data).map(|()| Vec::new()),
         };
         let commands = commands.map_err(|error| ServerError::Keys { dir: self.data.clone(), error })?;
         Ok((identity, Founding { info, commands }))

@@ -44,7 +44,7 @@ impl Bound {
         }
         let insecure = insecure_address.is_some();
         let Self { options, info, listener, address, peer_listener, text_listener, redis_listener } = self;
-        let doing = match node_disk::inhabited(&options.data)? {
+        let doing = match node_disk::inhabited_on(options.fs(), &options.data)? {
             true if options.rejoin => {
                 "is replaying its log, or is rejoining the cluster because it lost log entries"
             }
