@@ -1,0 +1,63 @@
+//! What a seed draws for the management of its cluster.
+
+use std::time::Duration;
+
+use quorate_control::detect::supervisor::Restart;
+use rand::RngExt as _;
+
+use crate::cluster::Cluster;
+use crate::world::{self, Rng};
+
+/// Who starts the servers and repairs the membership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Management {
+    /// A service manager starts the servers, and the operator repairs the membership.
+    Operator,
+    /// An LFD on each machine, a GFD, and one or two managers. The numbers are indexes of machines.
+    Processes { gfd: usize, managers: [usize; 2], restart: Restart },
+    /// `quorate node` on each machine.
+    Nodes,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Plan {
+    pub(super) management: Management,
+    /// The interval between the heartbeats of the detectors.
+    pub(super) heartbeat: Duration,
+    /// The settings of the new cluster.
+    pub(super) settings: [(&'static str, String); 4],
+}
+
+impl Plan {
+    /// Returns the same plan each time.
+    pub(super) fn of(cluster: &Cluster) -> Self {
+        let (config, rng) = (&cluster.config, &mut world::rng("agent"));
+        let [gfd, first, second] = [(); 3].map(|()| rng.random_range(0..cluster.machines.len()));
+        let restart = if rng.random() { Restart::OnCommand } else { Restart::Always };
+        let management = match rng.random_range(0..10) {
+            _ if config.quiet => Management::Operator,
+            0..2 => Management::Processes { gfd, managers: [first, second], restart },
+            2 => Management::Nodes,
+            _ => Management::Operator,
+        };
+        let settings = [
+            ("stabilization", format!("{}ms", rng.random_range(200..=2000))),
+            ("target-size", (config.servers - usize::from(config.witness)).to_string()),
+            ("checkpoint-interval", if config.quiet { "60s".to_owned() } else { checkpoint_interval(rng) }),
+            ("mode", mode(config.passive)),
+        ];
+        Self { management, heartbeat: Duration::from_millis(rng.random_range(200..=500)), settings }
+    }
+
+    pub(super) fn is_managed(&self) -> bool {
+        self.management != Management::Operator
+    }
+}
+
+pub(super) fn checkpoint_interval(rng: &mut Rng) -> String {
+    world::pick(rng, &["100ms", "1s", "60s", "5", "50", "never"]).to_owned()
+}
+
+pub(super) fn mode(passive: bool) -> String {
+    if passive { "passive" } else { "active" }.to_owned()
+}
