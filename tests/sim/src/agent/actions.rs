@@ -12,11 +12,11 @@ use rand::seq::IteratorRandom as _;
 
 use super::operator::client;
 use super::plan::{Plan, checkpoint_interval, mode};
-use crate::cluster::Cluster;
-use crate::http;
+use crate::cluster::{Cluster, Machine};
 use crate::world::{Rng, trace};
+use crate::{http, server};
 
-/// A request of the operator. Servers are given by name.
+/// An act of the operator. Servers are given by name.
 #[derive(Debug, Clone)]
 pub(crate) enum Action {
     /// Without a name, the primary chooses its successor.
@@ -27,6 +27,8 @@ pub(crate) enum Action {
     Remove(&'static str),
     /// Gives the vote of a server to a learner.
     Replace(&'static str),
+    /// Sends SIGTERM to a server. Whatever runs it starts it again.
+    Restart(&'static str),
     Snapshot,
     Set(&'static str, String),
 }
@@ -34,7 +36,7 @@ pub(crate) enum Action {
 impl Action {
     pub(crate) fn draw(rng: &mut Rng, cluster: &Cluster) -> Self {
         let name = cluster.machines[rng.random_range(0..cluster.machines.len())].name();
-        match rng.random_range(0..14) {
+        match rng.random_range(0..16) {
             0..2 => Self::Transfer(None),
             2..4 => Self::Transfer(Some(name)),
             4..6 => Self::Promote,
@@ -44,6 +46,7 @@ impl Action {
             9 => Self::Snapshot,
             10 => Self::Set("mode", mode(rng.random())),
             11 => Self::Set("checkpoint-interval", checkpoint_interval(rng)),
+            12..14 => Self::Restart(name),
             _ if Plan::of(cluster).is_managed() => {
                 let data_servers = cluster.machines.iter().filter(|machine| !machine.witness).count();
                 Self::Set("target-size", rng.random_range(1..=data_servers).to_string())
@@ -52,7 +55,7 @@ impl Action {
         }
     }
 
-    /// Sends the request. Among faults, it may well fail.
+    /// Among faults, it may well fail.
     pub(crate) async fn run(self, cluster: &Cluster) {
         match self.send(cluster).await {
             Ok(()) => trace!("{self}: done"),
@@ -74,6 +77,9 @@ impl Action {
             Self::Demote(name) => change(MembershipChange::Demote, name).await?,
             Self::Remove(name) => change(MembershipChange::Remove, name).await?,
             Self::Replace(name) => replace(name, &client.cluster().await?.data).await?,
+            Self::Restart(name) => {
+                server::terminate(cluster.machine(name).and_then(Machine::server).ok_or("it is down")?);
+            }
             Self::Snapshot => drop(client.snapshot().await?),
             Self::Set(name, value) => drop(client.set_setting(name, &value.as_str().into()).await?),
         }
@@ -106,6 +112,7 @@ impl fmt::Display for Action {
             Self::Demote(name) => write!(f, "demotes {name}"),
             Self::Remove(name) => write!(f, "removes {name}"),
             Self::Replace(name) => write!(f, "replaces {name} by a learner"),
+            Self::Restart(name) => write!(f, "restarts {name}"),
             Self::Snapshot => write!(f, "has a snapshot written"),
             Self::Set(name, value) => write!(f, "sets {name} to {value}"),
         }

@@ -10,4 +10,4 @@ mod plan;
 
 pub(crate) use self::actions::Action;
 pub(crate) use self::init::boot;
-pub(crate) use self::operator::{form, repair, revive, settle};
+pub(crate) use self::operator::{form, keep_up, repair, settle};

@@ -1,6 +1,8 @@
 //! The operator, who forms the cluster and does what the book asks for after a failure. The operator
 //! uses only the HTTP API.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::time::Duration;
 
 use quorate_api::cluster::ClusterStatus;
@@ -115,12 +117,15 @@ fn remedy(machine: &Machine, status: &ClusterStatus) -> Option<MembershipChange>
     }
 }
 
-/// Waits until the server of a machine with power has a process. Asks its detector to launch it,
-/// because the manager may be cut off.
-pub(crate) async fn revive(cluster: &Cluster, machine: &Machine) {
-    while machine.server().is_none() {
-        if Plan::of(cluster).is_managed() {
-            let client = http::port_client();
+/// Asks the detectors of `machines` to launch their servers whenever they are down, because the
+/// manager may be cut off.
+pub(crate) async fn keep_up(cluster: &Cluster, machines: &[&Machine]) -> Infallible {
+    if !Plan::of(cluster).is_managed() {
+        return pending().await;
+    }
+    let client = http::port_client();
+    loop {
+        for machine in machines.iter().filter(|machine| machine.server().is_none()) {
             let request = client.post(format!("{}/v1/launch", args::url(machine, LFD_PORT)));
             // The detector may be starting, too.
             let _ = client.send(request.json(&Launch::default()).timeout(PATIENCE)).await;
