@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use tokio::time::{sleep, timeout};
@@ -35,8 +34,8 @@ pub(crate) async fn check(cluster: &'static Cluster, clients: &Clients, rng: &mu
         }
         let names = names(&healed);
         faults::tell(None, format_args!("the faults of {names} are healed"));
+        heal(cluster, &healed);
         let commits = async {
-            heal(cluster, &healed).await;
             sleep(rest).await;
             clients.commit().await;
         };
@@ -48,6 +47,7 @@ pub(crate) async fn check(cluster: &'static Cluster, clients: &Clients, rng: &mu
         tokio::select! {
             biased;
             () = membership_changes => {}
+            never = agent::keep_up(cluster, &healed) => match never {},
             outcome = timeout(rest + BOUND, commits) => {
                 let detail = format!("{names} are healthy, but committed nothing in {BOUND:?}");
                 return outcome.map_err(|_| Broken::new("liveness", detail));
@@ -57,7 +57,7 @@ pub(crate) async fn check(cluster: &'static Cluster, clients: &Clients, rng: &mu
 }
 
 /// Ends the faults of `machines`, and of their links to each other and to the clients.
-pub(crate) async fn heal(cluster: &'static Cluster, machines: &[&'static Machine]) {
+pub(crate) fn heal(cluster: &'static Cluster, machines: &[&'static Machine]) {
     let mut hosts = Host::all();
     hosts.retain(|host| cluster.machine(host.name()).is_none());
     for machine in machines {
@@ -67,7 +67,6 @@ pub(crate) async fn heal(cluster: &'static Cluster, machines: &[&'static Machine
         faults::power_on(cluster, machine);
     }
     faults::heal_links(hosts);
-    join_all(machines.iter().map(|machine| agent::revive(cluster, machine))).await;
 }
 
 fn names(machines: &[&Machine]) -> String {

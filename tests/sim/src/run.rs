@@ -124,7 +124,7 @@ impl Run {
             storm.run(cluster).await;
             liveness::check(cluster, &clients, rng).await?;
             faults::tell(None, "a write commits; all faults are healed");
-            liveness::heal(cluster, &cluster.machines).await;
+            liveness::heal(cluster, &cluster.machines);
             agent::repair(cluster).await;
         }
         agent::settle(cluster).await?;
