@@ -91,7 +91,6 @@ struct State {
     /// The last node that has started, and its process.
     node: Option<(Process, Node)>,
     lost_disk: bool,
-    disk_fault: bool,
     observers: Vec<Observer>,
 }
 
@@ -179,7 +178,7 @@ impl Machine {
         self.disk.power_cut();
     }
 
-    /// Kills the server, and returns the disk to a fault that may cost it its data.
+    /// Kills the server, and returns the disk, so that the caller can wipe or damage it.
     pub(crate) fn lose_disk(&self) -> &SimDisk {
         self.server().into_iter().for_each(Process::kill);
         self.state().lost_disk = true;
@@ -191,18 +190,8 @@ impl Machine {
         self.state().lost_disk
     }
 
-    /// Returns the disk to a fault that lasts until [`Self::heal_disk`].
-    pub(crate) fn impair_disk(&self) -> &SimDisk {
-        self.state().disk_fault = true;
-        &self.disk
-    }
-
-    pub(crate) fn has_disk_fault(&self) -> bool {
-        self.state().disk_fault
-    }
-
+    /// Ends all faults of the disk, except for the loss of its data.
     pub(crate) fn heal_disk(&self) {
-        self.state().disk_fault = false;
         self.disk.heal();
         self.disk.set_sync_time(Part::Log, self.sync_time);
         self.disk.set_sync_time(Part::Tables, 4 * self.sync_time);

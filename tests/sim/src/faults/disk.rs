@@ -17,7 +17,7 @@ fn draw_part(strike: &mut Strike) -> (Part, &'static str) {
 
 /// Applies `fault` to the victims' disks for the time of the strike.
 async fn impair(strike: &Strike, fault: impl Fn(&SimDisk)) {
-    strike.victims.iter().for_each(|victim| fault(victim.impair_disk()));
+    strike.victims.iter().for_each(|victim| fault(&victim.disk));
     strike.last().await;
     strike.victims.iter().for_each(|victim| victim.heal_disk());
 }
@@ -71,7 +71,7 @@ async fn inject(mut strike: Strike, fault: Fault) {
         } else if recovers {
             victim.server().into_iter().for_each(Process::kill);
         }
-        victim.impair_disk().inject(after, fault);
+        victim.disk.inject(after, fault);
     }
     // The restart needs a second.
     strike.lasts += Duration::from_secs(recovers.into());

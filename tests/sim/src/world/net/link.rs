@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::world::host::Host;
-use crate::world::time::now;
 
 thread_local! {
     static LINKS: RefCell<BTreeMap<(Host, Host), Link>> = const { RefCell::new(BTreeMap::new()) };
@@ -32,10 +31,4 @@ pub(crate) fn change_link(from: Host, to: Host, change: impl FnOnce(&mut Link)) 
     if from != to {
         LINKS.with_borrow_mut(|links| change(links.entry((from, to)).or_default()));
     }
-}
-
-/// Whether neither direction between two hosts has a fault.
-pub(crate) fn is_clear(a: Host, b: Host) -> bool {
-    let is_clear = |link: &Link| !link.cut && link.delay.is_zero() && link.held_until + link.spread <= now();
-    [link(a, b), link(b, a)].iter().all(is_clear)
 }

@@ -9,7 +9,7 @@ mod socket;
 mod stream;
 mod tcp;
 
-pub(crate) use self::link::{Link, change_link, is_clear};
+pub(crate) use self::link::{Link, change_link};
 pub(crate) use self::stream::{Listener, Network, Stream, connect};
 pub(super) use self::tcp::{deliver, next_arrival};
 pub(crate) use self::tcp::{digest, reset_connections, set_latency};
