@@ -123,3 +123,61 @@ impl Connection for net::Stream {
         Connected::new()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_cluster::transport::Listen as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+    use crate::world::{self, Host};
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Answers one request at `port` with `answer`. Then it closes the connection, unless it `stays`.
+    fn serve(host: Host, port: u16, answer: &'static str, stays: bool) {
+        host.spawn("server", async move {
+            let mut listener = net::Listener::bind(port).unwrap();
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
+            stream.write_all(answer.as_bytes()).await.unwrap();
+            if stays {
+                std::future::pending::<()>().await;
+            }
+        });
+    }
+
+    async fn check_errors() {
+        let client = quorate_ports::client::Client::simulated(network(SECOND)).unwrap();
+        for (address, is_connect, is_timeout) in [
+            ("up:9", true, false),
+            ("off:1", true, true),
+            ("up:1", false, false),
+            ("up:2", false, true),
+            ("up:3", false, true),
+        ] {
+            let request = client.get(format!("http://{address}")).timeout(2 * SECOND);
+            let error = client.send(request).await.unwrap_err();
+            assert_eq!((error.is_connect(), error.is_timeout()), (is_connect, is_timeout), "{address}");
+        }
+    }
+
+    #[test]
+    fn only_a_request_that_was_never_sent_fails_as_a_connection_error() {
+        let test = || {
+            world::begin(1);
+            Host::new("off").power_off();
+            let up = Host::new("up");
+            serve(up, 1, "", false);
+            serve(up, 2, "", true);
+            serve(up, 3, "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf", true);
+            let client = Host::new("client").spawn("client", check_errors());
+            // A process whose main task has panicked does not end.
+            while client.is_alive() && world::now() < 10 * SECOND {
+                world::step();
+            }
+            assert!(!client.is_alive());
+        };
+        std::thread::spawn(test).join().unwrap();
+    }
+}
