@@ -238,7 +238,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
 
     fn stream_append<'s, S>(
         &'s mut self,
-        input: S,
+        mut input: S,
         option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Appended>, Rpc>>
     where
@@ -248,7 +248,12 @@ impl RaftNetworkV2<TypeConfig> for Link {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
-            self.check_target()?;
+            if let Err(error) = self.check_target() {
+                // openraft pauses after an error only while it produces a request. Without this, it
+                // would retry in a busy loop until the member is removed.
+                input.next().await;
+                return Err(error);
+            }
             let (sent, waiting) = mpsc::channel::<Sent>(PIPELINE);
             // This task sends the requests as openraft produces them, while the loop below waits
             // for the replies.
