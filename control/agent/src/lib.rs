@@ -10,3 +10,4 @@ pub mod host;
 pub mod manager;
 pub mod node;
 pub mod process;
+pub mod sometimes;

@@ -40,6 +40,7 @@ use self::roster::Roster;
 use crate::detectors::guard::{Guard, Servers};
 use crate::detectors::{DetectorError, keys, listen, terminated, web};
 use crate::host::{Host, Os};
+use crate::sometimes;
 
 const NAME: &str = "RM";
 /// Maximum time between two observations of the cluster. A change of the view causes one at once.
@@ -319,6 +320,9 @@ impl Manager {
         let texts = LogTexts::of(&change);
         match result {
             Ok(()) => {
+                sometimes::REPLACEMENT.reach_if(matches!(change, Change::Replace { .. }));
+                sometimes::REMOVAL.reach_if(matches!(change, Change::Remove { .. }));
+                sometimes::FINISH.reach_if(change == Change::Finish);
                 self.args.transcript.event(NAME, format_args!("{}: {what}", texts.done));
                 tracing::info!(what, "{}", texts.done);
             }

@@ -437,6 +437,7 @@ impl Watching {
             },
             Heard::Server(_, Some(says)) if says.name == self.name => {
                 if let Some(direct) = &mut self.direct {
+                    crate::sometimes::SILENT_LFD.reach();
                     direct.answered(now);
                     self.replica = says.replica;
                 }

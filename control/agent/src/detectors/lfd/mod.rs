@@ -321,6 +321,7 @@ impl<L: Launcher> Lfd<L> {
         self.replica = None;
         match found {
             Some(Found { process, incarnation, answers }) => {
+                crate::sometimes::ADOPTION.reach();
                 let pid = process.pid();
                 self.supervisor.adopted(incarnation, now, SystemClock.wall());
                 self.process = Some(process);
