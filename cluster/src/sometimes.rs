@@ -2,6 +2,7 @@
 
 quorate_machine::marks! {
     // Commands and reads.
+    ENTRY: "a primary appends an entry",
     DEPOSED_WITH_ENTRY: "a primary is deposed with an entry in flight",
     DEPOSED_WITH_FORWARDED: "a primary is replaced before it answers forwarded commands",
     READ_NOT_CONFIRMED: "openraft confirms a read, and the record of replies does not",

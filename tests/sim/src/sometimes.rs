@@ -4,8 +4,11 @@ use quorate_cluster::sometimes as cluster;
 use quorate_machine::sometimes as machine;
 use quorate_storage::sometimes as storage;
 
-/// The marks right after which a fault is most likely to do harm.
+/// The marks right after which a fault is most likely to do harm. A mark that is listed twice is
+/// aimed at twice as often.
 pub(crate) const AIMS: &[&str] = &[
+    cluster::ENTRY.name,
+    cluster::ENTRY.name,
     cluster::VOTE.name,
     cluster::ACKNOWLEDGEMENT.name,
     cluster::TRANSFER.name,

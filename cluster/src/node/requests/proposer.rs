@@ -281,6 +281,7 @@ impl Proposer {
         let time = self.clock.now(term, last);
         assert!(time >= last, "the logged time goes back from {last} to {time}");
         let entry = delta::encode_entry(time, commands);
+        sometimes::ENTRY.reach();
         match self.core.raft.client_write(Deltas(entry)).await {
             Ok(written) => Ok(written.data.0),
             Err(RaftError::Fatal(e)) => {
