@@ -1,5 +1,6 @@
 //! The product's "sometimes" marks: see [`quorate_machine::sometimes`].
 
+use quorate_agent::sometimes as agent;
 use quorate_cluster::sometimes as cluster;
 use quorate_machine::sometimes as machine;
 use quorate_storage::sometimes as storage;
@@ -22,5 +23,5 @@ pub(crate) const AIMS: &[&str] = &[
 
 /// The names of all marks.
 pub(crate) fn all() -> Vec<&'static str> {
-    [machine::ALL, storage::ALL, cluster::ALL].concat().iter().map(|mark| mark.name).collect()
+    [machine::ALL, storage::ALL, cluster::ALL, agent::ALL].concat().iter().map(|mark| mark.name).collect()
 }
