@@ -10,7 +10,7 @@ use rand::rngs::SmallRng;
 /// The unit of the page cache and of disk space, in bytes.
 pub(super) const BLOCK: usize = 4096;
 /// The largest unit that the disk writes atomically, in bytes.
-const SECTOR: usize = 512;
+pub(super) const SECTOR: usize = 512;
 
 type Block = [u8; BLOCK];
 static ZEROS: Block = [0; BLOCK];
@@ -97,15 +97,20 @@ impl Contents {
         self.durable.length = self.cached.length;
     }
 
-    /// Writes some of the unsynced sectors to the disk, in any order, and forgets the others. The
-    /// length of the file is independent of them.
+    /// Writes some of the unsynced sectors to the disk, and forgets the others. The length of the file
+    /// is independent of them.
     pub(super) fn tear(&mut self, rng: &mut SmallRng) {
-        let share = [0.0, 0.5, 0.9, 1.0][rng.random_range(0..4)];
+        // The probabilities for the first sector, and for each further one.
+        let shares = [(0.0, 0.0), (0.5, 0.5), (1.0, 0.0), (1.0, 0.5), (1.0, 0.9), (1.0, 1.0)];
+        let (mut share, further) = shares[rng.random_range(0..shares.len())];
         for number in std::mem::take(&mut self.dirty) {
             let new = self.cached.block(number).chunks(SECTOR);
             self.durable.edit(number, |old| {
-                let written = old.chunks_mut(SECTOR).zip(new).filter(|_| rng.random_bool(share));
-                written.for_each(|(old, new)| old.copy_from_slice(new));
+                for (old, new) in old.chunks_mut(SECTOR).zip(new) {
+                    if rng.random_bool(std::mem::replace(&mut share, further)) {
+                        old.copy_from_slice(new);
+                    }
+                }
             });
         }
         let (old, new) = (self.durable.length, self.cached.length);

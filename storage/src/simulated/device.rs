@@ -10,7 +10,7 @@ use rand::rngs::SmallRng;
 use rustix::io::Errno;
 use tokio::sync::Notify;
 
-use super::contents::BLOCK;
+use super::contents::{BLOCK, SECTOR};
 use super::intact::IntactRecords;
 use super::tree::Tree;
 use crate::fs::Part;
@@ -25,6 +25,8 @@ pub enum Fault {
     Kill,
     /// The process dies, and the page cache is lost.
     PowerCut,
+    /// A power cut that waits for the middle of a write to the log that has several sectors of data.
+    TornWrite,
     /// The operation fails with `EIO`.
     WriteError,
     /// The next read of a file fails with `EIO`.
@@ -170,7 +172,13 @@ impl Device {
             *after -= 1;
             return None;
         }
-        self.injected.take().map(|(_, fault)| fault)
+        self.injected.take_if(|(_, fault)| *fault != Fault::TornWrite).map(|(_, fault)| fault)
+    }
+
+    /// Whether an injected [`Fault::TornWrite`] strikes in the write of `bytes`.
+    pub(super) fn tears(&mut self, bytes: &[u8]) -> bool {
+        let is_long = || bytes.iter().skip(SECTOR).any(|byte| *byte != 0);
+        self.injected.take_if(|injected| *injected == (0, Fault::TornWrite) && is_long()).is_some()
     }
 
     /// Admits an operation that changes `part` of the disk, and meets `fault`.

@@ -265,8 +265,14 @@ impl File for OpenFile {
             self.inode.file()?.sync();
         }
         self.inode.file()?.write(bytes, offset);
-        // A second operation, so that a fault can strike in the middle of the write.
-        if self.flags.contains(OFlags::DSYNC) { self.sync_all() } else { Ok(()) }
+        if !self.flags.contains(OFlags::DSYNC) {
+            return Ok(());
+        }
+        if self.process.device()?.tears(bytes) {
+            self.process.disk.crash(Fault::PowerCut);
+        }
+        // A second operation, so that other faults can strike in the middle of the write, too.
+        self.sync_all()
     }
 
     fn size(&self) -> io::Result<u64> {

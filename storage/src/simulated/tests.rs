@@ -122,7 +122,8 @@ async fn the_log_keeps_what_it_acknowledged_through_faults_at_any_operation() {
     for seed in 0..40 {
         let (disk, mut rng, mut acknowledged) = (SimDisk::new(seed), SmallRng::seed_from_u64(seed), None);
         for _ in 0..30 {
-            let faults = [Fault::Kill, Fault::PowerCut, Fault::WriteError, Fault::ReadError];
+            let faults =
+                [Fault::Kill, Fault::PowerCut, Fault::TornWrite, Fault::WriteError, Fault::ReadError];
             disk.inject(rng.random_range(0..60), faults[rng.random_range(0..faults.len())]);
             disk.set_free(rng.random_ratio(1, 8).then(|| rng.random_range(0..50_000)));
             let run = async {
