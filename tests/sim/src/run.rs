@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 
 use crate::clients::Clients;
@@ -17,6 +18,8 @@ use crate::{agent, liveness};
 
 /// Unoptimised futures overflow a smaller stack.
 const STACK: usize = 64 << 20;
+/// The product derives its connection slots from this limit, so it must be the same on every machine.
+const OPEN_FILES: u64 = 1_024;
 /// A run hangs if its simulated time stands still for this much real time.
 const WATCHDOG: Duration = Duration::from_mins(1);
 /// Each phase has a shorter limit of its own.
@@ -57,6 +60,10 @@ impl Run {
     /// Runs the seed on a new thread, while this one is the watchdog. Call it only once in a process:
     /// libraries keep counters in statics, and derive their seeds from them.
     pub(crate) fn execute(self) -> Outcome {
+        let files = Rlimit { current: Some(OPEN_FILES), ..getrlimit(Resource::Nofile) };
+        if let Err(error) = setrlimit(Resource::Nofile, files) {
+            return Outcome::aborted("crash", format!("cannot allow {OPEN_FILES} open files: {error}"));
+        }
         let (sender, outcome) = mpsc::channel();
         let thread = std::thread::Builder::new().stack_size(STACK).spawn(move || {
             _ = sender.send(self.simulate());

@@ -42,8 +42,8 @@ pub(crate) fn draw(cluster: &Cluster, without: &BTreeSet<usize>) -> Vec<Storm> {
     let kinds = Kind::swarm(rng, &cluster.config);
     let mut numbers = 1..;
     let mut storm = |rng: &mut Rng| {
-        let length = rng.random_range(2_000..7_000);
-        let (count, mut at) = (rng.random_range(1..=10), rng.random_range(0..length));
+        let length = rng.random_range(2_000..6_000);
+        let (count, mut at) = (rng.random_range(3..=16), rng.random_range(0..length));
         let mut faults = Vec::new();
         for number in numbers.by_ref().take(count) {
             let in_burst = rng.random_bool(0.5);
@@ -53,7 +53,7 @@ pub(crate) fn draw(cluster: &Cluster, without: &BTreeSet<usize>) -> Vec<Storm> {
         faults.retain(|fault| !without.contains(&fault.number));
         Storm { length: Duration::from_millis(length), faults }
     };
-    (0..rng.random_range(1..=3)).map(|_| storm(rng)).collect()
+    (0..pick(rng, &[1, 1, 2, 2, 3])).map(|_| storm(rng)).collect()
 }
 
 impl Storm {
@@ -85,7 +85,7 @@ impl Fault {
     fn draw(rng: &mut Rng, number: usize, kinds: &[Kind], at: Duration) -> Self {
         let rng = &mut Rng::from_rng(rng);
         let (kind, victims) = (pick(rng, kinds), Victims::draw(rng));
-        let longest = pick(rng, &[30, 300, 1_500, 1_500, 5_000, 20_000]);
+        let longest = pick(rng, &[30, 300, 1_500, 1_500, 5_000, 5_000, 20_000]);
         let lasts = Duration::from_millis(rng.random_range(1..longest));
         let mark = rng.random_ratio(2, 5).then(|| pick(rng, AIMS));
         // Most marks are rare, so their faults begin to wait early.

@@ -22,8 +22,9 @@ pub(crate) struct Line {
 
 /// Adds a line to the story and to the trace.
 pub(crate) fn tell(fault: Option<usize>, text: impl fmt::Display) {
-    trace!("=== {text}");
-    STORY.with_borrow_mut(|story| story.push(Line { time: world::now(), fault, text: text.to_string() }));
+    let line = Line { time: world::now(), fault, text: text.to_string() };
+    trace!("=== {line}");
+    STORY.with_borrow_mut(|story| story.push(line));
 }
 
 pub(crate) fn story() -> Vec<Line> {
