@@ -53,7 +53,7 @@ pub(super) struct Mix {
 
 impl Mix {
     pub(super) fn draw(rng: &mut Rng) -> Self {
-        let mut operations = vec![Operation::Write; 8];
+        let mut operations = [[Operation::Write; 8].as_slice(), &[Operation::Read; 2]].concat();
         for (operation, most) in
             [(Operation::Read, 16), (Operation::Repeat, 8), (Operation::Batch, 2), (Operation::Burst, 1)]
         {
