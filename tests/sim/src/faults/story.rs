@@ -22,9 +22,8 @@ pub(crate) struct Line {
 
 /// Adds a line to the story and to the trace.
 pub(crate) fn tell(fault: Option<usize>, text: impl fmt::Display) {
-    let line = Line { time: world::now(), fault, text: text.to_string() };
-    trace!("=== {line}");
-    STORY.with_borrow_mut(|story| story.push(line));
+    trace!(fault, "=== {text}");
+    STORY.with_borrow_mut(|story| story.push(Line { time: world::now(), fault, text: text.to_string() }));
 }
 
 pub(crate) fn story() -> Vec<Line> {
