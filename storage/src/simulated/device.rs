@@ -48,7 +48,6 @@ pub(super) struct Health {
     pub(super) sync_time: Duration,
     pub(super) is_hung: bool,
     pub(super) is_failing: bool,
-    pub(super) syncs: u64,
 }
 
 /// A disk, shared by all its handles.

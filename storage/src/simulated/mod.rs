@@ -156,9 +156,4 @@ impl SimDisk {
     pub fn has_crashed(&self) -> bool {
         self.0.lock().server.is_dead
     }
-
-    /// How many syncs of `part` have begun.
-    pub fn syncs(&self, part: Part) -> u64 {
-        self.0.lock().health[part as usize].syncs
-    }
 }

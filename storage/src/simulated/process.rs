@@ -89,11 +89,7 @@ impl FileSystem for Process {
 
     fn wait(&self, part: Part) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let time = {
-                let health = &mut self.disk.lock().health[part as usize];
-                health.syncs += 1;
-                health.sync_time
-            };
+            let time = self.disk.lock().health[part as usize].sync_time;
             if time.is_zero() {
                 tokio::task::yield_now().await;
             } else {
