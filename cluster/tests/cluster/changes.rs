@@ -39,7 +39,6 @@ async fn two_concurrent_changes_are_both_made() {
     };
     assert_eq!(both(MemberOp::Promote).await, ["S1", "S2", "S3"]);
     assert_eq!(both(MemberOp::Demote).await, ["S1"]);
-    drop(node);
     cluster.finish().await;
 }
 

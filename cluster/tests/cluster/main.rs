@@ -2,6 +2,8 @@
 //!
 //! The network, the disks and the time are simulated, so the speed of the machine changes nothing.
 //! Only [`real_disks`] uses real files, threads and time. Random scenarios are in tests/sim/.
+//!
+//! Simulated time passes only while all tasks wait. A test that never ends has found a busy loop.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

@@ -191,7 +191,6 @@ async fn while_all_disks_stall_the_primary_stays_and_reads_work() {
     assert_eq!(cluster.status(&primary).term, term);
     cluster.converge().await;
     assert_eq!(tally::held(&node, "hits"), 2);
-    drop(node);
     cluster.finish().await;
 }
 
@@ -216,7 +215,6 @@ async fn writes_are_rejected_while_a_flush_stalls_and_accepted_after_it() {
     drop(hang);
     eventually("there is room again", async || node.propose(tally::add("hits"), within(5000)).await.is_ok())
         .await;
-    drop(node);
     cluster.finish().await;
 }
 

@@ -192,7 +192,6 @@ async fn a_partitioned_server_still_considers_itself_a_member() {
     throughout("it still considers itself a member", Duration::from_secs(2), || !node.is_removed()).await;
     let error = node.check_ready().unwrap_err();
     assert_eq!(error.code, Code::NoPrimary, "{error:?}");
-    drop(node);
     cluster.finish().await;
 }
 

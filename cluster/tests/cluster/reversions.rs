@@ -231,7 +231,6 @@ async fn leadership_does_not_move_to_a_server_that_lacks_entries_before_it_is_fe
     behind.await.unwrap();
     cluster.start(&name).await;
     client.add().await;
-    drop(node);
     cluster.finish().await;
 }
 

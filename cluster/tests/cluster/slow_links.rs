@@ -29,7 +29,6 @@ async fn a_secured_cluster_elects_although_a_handshake_takes_longer_than_a_vote_
     cluster.kill(&first).await;
     let second = cluster.node(&cluster.primary().await);
     eventually("it commits", async || second.propose(tally::add("hits"), within(5000)).await.is_ok()).await;
-    drop(second);
     cluster.finish().await;
 }
 

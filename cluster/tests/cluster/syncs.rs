@@ -102,7 +102,7 @@ async fn a_primary_that_cannot_flush_transfers_leadership() {
         }
     }
     await_writes_at_successor(&cluster, &hung).await;
-    drop((hang, node));
+    drop(hang);
     cluster.finish().await;
 }
 
@@ -120,7 +120,7 @@ async fn a_primary_that_waits_for_its_flush_at_a_checkpoint_transfers_leadership
     })
     .await;
     await_writes_at_successor(&cluster, &hung).await;
-    drop((hang, node));
+    drop(hang);
     cluster.finish().await;
 }
 
@@ -143,7 +143,6 @@ async fn a_snapshot_of_entries_that_are_not_synced_is_acknowledged_after_their_s
     assert!(early.is_err(), "acknowledged before the sync: {early:?}");
     drop(hang);
     assert!(matches!(reply.await, Ok(Reply::Snapshot(Some(_)))));
-    drop(node);
     cluster.finish().await;
 }
 
@@ -176,6 +175,5 @@ async fn a_primary_whose_disk_stalls_rejects_writes_after_five_seconds_if_nobody
         node.propose(tally::add("hits"), within(5000)).await.is_ok()
     })
     .await;
-    drop(node);
     cluster.finish().await;
 }
