@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use quorate_api::tokens::Hash;
 use quorate_cluster::clock::SystemClock;
 use quorate_cluster::error::Code;
-use quorate_cluster::founding::secure;
+use quorate_cluster::founding::secure_on;
 use quorate_machine::access::{AccessCommand, Authority, Level};
 use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult};
 use quorate_ports::Caller;
@@ -27,6 +27,7 @@ use quorate_services::counter::Counter;
 use quorate_services::redis::Redis;
 use quorate_services::register::Register;
 use quorate_storage::identity::Identity;
+use quorate_storage::medium::Medium;
 use quorate_storage::raft_types::NodeInfo;
 use quorate_tls::rustls::ClientConfig;
 use quorate_tls::{Role, Secret, Subject, distrusting_config};
@@ -157,7 +158,7 @@ async fn a_server_that_has_keys_but_no_permissions_yet_refuses_unauthenticated_c
     let (url, peer) = (bound.url().to_owned(), bound.peer().to_owned());
     let info = NodeInfo { name: "S1".to_owned(), url, peer, witness: false };
     // The commands that this returns are not applied.
-    secure(dir.path(), &identity, &info, &SystemClock).unwrap();
+    secure_on(&Medium::default().fs, dir.path(), &identity, &info, &SystemClock).unwrap();
     let server = bound.start().await.unwrap();
     let pipeline = Pipeline::new(server.node().clone(), Hooked::default());
     assert!(pipeline.is_secured());
