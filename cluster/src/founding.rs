@@ -13,7 +13,6 @@ use quorate_service::codec;
 use quorate_storage::fence::{ADMIN_TOKEN, AUTHORITY};
 use quorate_storage::fs::FileSystem;
 use quorate_storage::identity::Identity;
-use quorate_storage::medium::Medium;
 use quorate_storage::raft_types::NodeInfo;
 use quorate_tls::rustls::pki_types::UnixTime;
 use quorate_tls::rustls::time_provider::DefaultTimeProvider;
@@ -26,25 +25,12 @@ use crate::node::{subject_of, write_authority};
 /// The name of the first administrator's token.
 const ADMINISTRATOR: &str = "admin";
 
-/// Writes the keys of the server `info` and the administrator's token to its data directory. Returns
-/// the commands that secure the cluster, which all servers apply first
+/// Writes the keys of the server `info` and the administrator's token to its data directory on `fs`.
+/// Returns the commands that secure the cluster, which all servers apply first
 /// ([`Founding::commands`](quorate_storage::node_disk::Founding::commands)).
 ///
 /// # Errors
 /// When the files cannot be written.
-pub fn secure(
-    data: &Path,
-    identity: &Identity,
-    info: &NodeInfo,
-    clock: &dyn Clock,
-) -> Result<Vec<Command>, KeyError> {
-    secure_on(&Medium::default().fs, data, identity, info, clock)
-}
-
-/// [`secure`] on the file system `fs`.
-///
-/// # Errors
-/// As [`secure`].
 pub fn secure_on(
     fs: &Arc<dyn FileSystem>,
     data: &Path,
@@ -87,14 +73,6 @@ pub fn secure_on(
 ///
 /// # Errors
 /// When they exist and cannot be removed.
-pub fn remove_keys(data: &Path) -> Result<(), KeyError> {
-    remove_keys_on(&Medium::default().fs, data)
-}
-
-/// [`remove_keys`] on the file system `fs`.
-///
-/// # Errors
-/// As [`remove_keys`].
 pub fn remove_keys_on(fs: &Arc<dyn FileSystem>, data: &Path) -> Result<(), KeyError> {
     for name in [quorate_tls::FILE, ADMIN_TOKEN, AUTHORITY] {
         let path = data.join(name);
