@@ -40,6 +40,9 @@ else
     echo "SKIPPED: shellcheck is not in the PATH; ${#scripts[@]} scripts were not checked."
 fi
 
+step "the sown bugs of the simulator still apply"
+scripts/soak/sown-bugs.sh --check
+
 # verify_units: fails if systemd reports anything about the units in deploy/. It checks them in a
 # root directory with stubs, so that this machine's own units and programs do not matter.
 verify_units() {
