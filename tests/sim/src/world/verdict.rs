@@ -7,6 +7,11 @@ use std::fmt;
 use super::process::{Process, is_zombie};
 use super::trace::trace;
 
+/// A debug assertion of openraft 0.10.0-alpha.37 that is wrong. The replication stream of a deposed
+/// primary can see the shorter log of its successor. A release build then ends the stream, and the
+/// panic does the same.
+const WRONG_ASSERTION: &str = "read_log_entries received reversed range";
+
 thread_local! {
     static BROKEN: OnceCell<Broken> = const { OnceCell::new() };
 }
@@ -43,6 +48,9 @@ pub(crate) fn fail_on_panic() {
             Process::try_current().map_or("the simulator".to_owned(), |process| process.to_string());
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
         let message = panic.payload_as_str().unwrap_or("no message");
+        if message.contains(WRONG_ASSERTION) {
+            return trace!("ignored: {message}");
+        }
         fail(Broken::new("assertion", format!("{message} ({process} at {place})")));
         trace!("{}", Backtrace::capture());
     }));
