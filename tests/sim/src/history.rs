@@ -1,5 +1,6 @@
 //! What the clients have asked and seen in one run. The clients write it, and the checkers read it.
 
+use std::fmt;
 use std::time::Duration;
 
 use quorate_client::ReadLevel;
@@ -37,6 +38,20 @@ pub(crate) enum Outcome {
     Forgotten,
 }
 
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Applied(Entry { revision, change }) => {
+                write!(f, "applied at revision {revision}, after {:?}", change.previous)
+            }
+            Self::Refused(value) => write!(f, "refused because of {value:?}"),
+            Self::NotApplied => f.write_str("not applied"),
+            Self::Unknown => f.write_str("outcome unknown"),
+            Self::Forgotten => f.write_str("reply forgotten"),
+        }
+    }
+}
+
 /// One call of a write. A deliberate repeat is another call with the same id.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Write {
@@ -49,6 +64,13 @@ pub(crate) struct Write {
     pub(crate) outcome: Outcome,
 }
 
+impl fmt::Display for Write {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { id, key, called, returned, outcome } = self;
+        write!(f, "write {id} to register {key} ({:?} to {:?}: {outcome})", called.time, returned.time)
+    }
+}
+
 /// A read that was answered. Other reads constrain nothing.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Read {
@@ -57,6 +79,18 @@ pub(crate) struct Read {
     pub(crate) called: Moment,
     pub(crate) returned: Moment,
     pub(crate) seen: Seen,
+}
+
+impl fmt::Display for Read {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { key, level, called, returned, seen: Seen { value, revision, age_ms } } = self;
+        let (from, to) = (called.time, returned.time);
+        let age = age_ms.map(|ms| format!(", {ms} ms old")).unwrap_or_default();
+        write!(
+            f,
+            "{level:?} read of register {key} ({from:?} to {to:?}: {value:?} at revision {revision}{age})"
+        )
+    }
 }
 
 /// The answer to a read, as a server sends it.

@@ -13,13 +13,13 @@ pub(super) fn check(history: &History) -> Result<(), Broken> {
     };
     for (write, reply) in history.acknowledged() {
         if through(reply.revision).next() != Some(&reply) {
-            return Err(Broken::new(RULE, format!("the journal lacks {write:?}")));
+            return Err(Broken::new(RULE, format!("the journal lacks {write}")));
         }
     }
     for read in &history.reads {
         let last = through(read.seen.revision).find(|entry| entry.change.key == read.key);
         if last.map(|entry| entry.change.id) != read.seen.value {
-            return Err(Broken::new(RULE, format!("the journal has {last:?} at the revision of {read:?}")));
+            return Err(Broken::new(RULE, format!("the journal has {last:?} at the revision of the {read}")));
         }
     }
     Ok(())

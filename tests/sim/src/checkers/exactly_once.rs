@@ -22,13 +22,13 @@ pub(super) fn check(history: &History) -> Result<(), Broken> {
     for write in &history.writes {
         let detail = match write.outcome {
             Outcome::NotApplied | Outcome::Unknown => continue,
-            Outcome::Forgotten => format!("the session has forgotten {write:?}"),
+            Outcome::Forgotten => format!("the session has forgotten {write}"),
             Outcome::Applied(reply) if reply.change.id != write.id => {
-                format!("{write:?} got another's reply")
+                format!("{write} got another's reply")
             }
             Outcome::Applied(_) | Outcome::Refused(_) => match replies.insert(write.id, write.outcome) {
                 Some(first) if first != write.outcome => {
-                    format!("the first reply to {write:?} was {first:?}")
+                    format!("the first reply to {write} was: {first}")
                 }
                 _ => continue,
             },

@@ -51,7 +51,7 @@ pub(super) fn check(history: &History, drift: f64) -> Result<(), Broken> {
     let reads: Vec<&Read> = history.reads.iter().filter(is_promised).collect();
     for read in &reads {
         if let Some(write) = history.missed_by(read, |write| write.returned < read.called) {
-            return Err(Broken::new(RULE, format!("{read:?} misses the earlier {write:?}")));
+            return Err(Broken::new(RULE, format!("the {read} misses the earlier {write}")));
         }
     }
     match operations(history, &reads).iter().find(|(_, operations)| !check_operations(operations)) {

@@ -18,8 +18,9 @@ pub(super) fn check(history: &History) -> Result<(), Broken> {
     for entry in &history.journal {
         let id = entry.change.id;
         if refused.contains(&id) || !possible.contains(&id) {
-            let calls: Vec<_> = history.writes.iter().filter(|write| write.id == id).collect();
-            let detail = format!("revision {} has applied {calls:?}", entry.revision);
+            let calls = history.writes.iter().filter(|write| write.id == id);
+            let calls: Vec<String> = calls.map(ToString::to_string).collect();
+            let detail = format!("revision {} has applied {}", entry.revision, calls.join(", "));
             return Err(Broken::new("\"not applied\" is true", detail));
         }
     }

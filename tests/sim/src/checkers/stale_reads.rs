@@ -19,7 +19,7 @@ pub(super) fn check(history: &History, drift: f64) -> Result<(), Broken> {
         // The server's clock may be slow.
         let age = age.div_f64(1.0 - drift);
         if let Some(write) = history.missed_by(read, |write| write.returned.time + age < read.called.time) {
-            return Err(Broken::new(RULE, format!("{read:?} misses the older {write:?}")));
+            return Err(Broken::new(RULE, format!("the {read} misses the older {write}")));
         }
     }
     Ok(())

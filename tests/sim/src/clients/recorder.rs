@@ -35,8 +35,8 @@ impl Recorder {
     /// Records the outcome of a call.
     pub(super) fn end(&self, call: usize, outcome: Outcome) {
         let write = &mut self.history.borrow_mut().writes[call];
-        trace!("write {} ends: {outcome:?}", write.id);
         (write.returned, write.outcome) = (Moment::now(), outcome);
+        trace!("{write}");
     }
 
     /// Sends a new write. Returns its reply, if it was acknowledged.
@@ -70,17 +70,9 @@ impl Recorder {
         let called = Moment::now();
         match client.service::<Journal>().ask::<Seen>(&Query::Get { key }, level).await {
             Ok(Reply { data: seen, server, .. }) => {
-                trace!(
-                    "{server} answers the {level:?} read of register {key} from {:?}: {seen:?}",
-                    called.time
-                );
-                self.history.borrow_mut().reads.push(Read {
-                    key,
-                    level,
-                    called,
-                    returned: Moment::now(),
-                    seen,
-                });
+                let read = Read { key, level, called, returned: Moment::now(), seen };
+                trace!("{read} from {server}");
+                self.history.borrow_mut().reads.push(read);
             }
             Err(error) => trace!("a read fails: {error}"),
         }
