@@ -18,8 +18,9 @@ use crate::{agent, liveness};
 
 /// Unoptimised futures overflow a smaller stack.
 const STACK: usize = 64 << 20;
-/// The product derives its connection slots from this limit, so it must be the same on every machine.
-const OPEN_FILES: u64 = 1_024;
+/// The product derives its connection slots from the limit of open files, so that must be the same
+/// on every machine. A run that leaks memory must abort before it harms the others.
+const LIMITS: [(Resource, u64); 2] = [(Resource::Nofile, 1_024), (Resource::Data, 2 << 30)];
 /// A run hangs if its simulated time stands still for this much real time.
 const WATCHDOG: Duration = Duration::from_mins(1);
 /// Each phase has a shorter limit of its own.
@@ -60,9 +61,10 @@ impl Run {
     /// Runs the seed on a new thread, while this one is the watchdog. Call it only once in a process:
     /// libraries keep counters in statics, and derive their seeds from them.
     pub(crate) fn execute(self) -> Outcome {
-        let files = Rlimit { current: Some(OPEN_FILES), ..getrlimit(Resource::Nofile) };
-        if let Err(error) = setrlimit(Resource::Nofile, files) {
-            return Outcome::aborted("crash", format!("cannot allow {OPEN_FILES} open files: {error}"));
+        for (resource, limit) in LIMITS {
+            if let Err(error) = setrlimit(resource, Rlimit { current: Some(limit), ..getrlimit(resource) }) {
+                return Outcome::aborted("crash", format!("cannot set {resource:?} to {limit}: {error}"));
+            }
         }
         let (sender, outcome) = mpsc::channel();
         let thread = std::thread::Builder::new().stack_size(STACK).spawn(move || {
