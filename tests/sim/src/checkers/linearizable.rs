@@ -2,10 +2,14 @@
 //! with real time. Porcupine searches for that order. Also, a read includes all writes that were
 //! acknowledged before it, to any register.
 //!
-//! Each unknown outcome would double the search. But the journal tells whether such a write was
-//! applied, and which value it replaced. So the search is short, and needs no time limit.
+//! In general, the search is exponential in the number of concurrent operations. Here, at most one
+//! operation fits each state, so it is linear and needs no time limit:
+//!
+//! - The journal tells whether a write with an unknown outcome was applied, and what it replaced.
+//! - No value is written twice. So all reads of a value precede the write that replaces it. If any
+//!   order of these reads agrees with real time, the order of their calls does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use porcupine_rs::{Model, Operation, check_operations};
 use quorate_client::ReadLevel;
@@ -21,24 +25,26 @@ const MAX_LEASE_DRIFT: f64 = 0.001;
 #[derive(Debug, Clone, Copy)]
 struct Register;
 
-/// An operation finds one value, and leaves one. For a read or a refused write, they are equal.
+/// The value of a register, and how often that value has been read.
+type State = (Option<Id>, usize);
+
 #[derive(Debug, Clone, Copy)]
 struct Step {
-    finds: Option<Id>,
-    leaves: Option<Id>,
+    finds: State,
+    leaves: State,
 }
 
 impl Model for Register {
-    type State = Option<Id>;
+    type State = State;
     type Op = Step;
     type Metadata = ();
 
-    fn init() -> Option<Id> {
-        None
+    fn init() -> State {
+        (None, 0)
     }
 
-    fn step(value: &Option<Id>, step: &Step) -> (bool, Option<Id>) {
-        (*value == step.finds, step.leaves)
+    fn step(state: &State, step: &Step) -> (bool, State) {
+        (*state == step.finds, step.leaves)
     }
 }
 
@@ -70,28 +76,27 @@ fn operations(history: &History, reads: &[&Read]) -> BTreeMap<Key, Vec<Operation
         let operation = Operation { client_id: None, call_time, return_time, op, metadata: None };
         registers.entry(key).or_default().push(operation);
     };
-    // A write that is repeated takes effect between its first call and its first reply.
-    let mut replied = BTreeMap::new();
+    // A refused write has read the value too. A write that is repeated begins with its first call.
+    let refusals = history.writes.iter().filter_map(|write| match write.outcome {
+        Outcome::Refused(value) => Some((history.writes[write.id].called, write.returned, write.key, value)),
+        _ => None,
+    });
+    let reads = reads.iter().map(|read| (read.called, read.returned, read.key, read.seen.value));
+    let mut counts = BTreeMap::new();
+    for (called, returned, key, value) in reads.chain(refusals).collect::<BTreeSet<_>>() {
+        let count = counts.entry((key, value)).or_insert(0);
+        add(key, called, Some(returned), Step { finds: (value, *count), leaves: (value, *count + 1) });
+        *count += 1;
+    }
+    let mut first_replies = BTreeMap::new();
     for (write, _) in history.acknowledged() {
-        let first = replied.entry(write.id).or_insert(write.returned);
+        let first = first_replies.entry(write.id).or_insert(write.returned);
         *first = write.returned.min(*first);
     }
     for Change { key, id, previous } in history.journal.iter().map(|entry| entry.change) {
-        add(
-            key,
-            history.writes[id].called,
-            replied.get(&id).copied(),
-            Step { finds: previous, leaves: Some(id) },
-        );
-    }
-    let sees = |value| Step { finds: value, leaves: value };
-    for write in &history.writes {
-        if let Outcome::Refused(value) = write.outcome {
-            add(write.key, history.writes[write.id].called, Some(write.returned), sees(value));
-        }
-    }
-    for read in reads {
-        add(read.key, read.called, Some(read.returned), sees(read.seen.value));
+        let count = counts.get(&(key, previous)).copied().unwrap_or(0);
+        let step = Step { finds: (previous, count), leaves: (Some(id), 0) };
+        add(key, history.writes[id].called, first_replies.get(&id).copied(), step);
     }
     registers
 }
@@ -120,6 +125,16 @@ mod tests {
             vec![read(0, 40..50, ReadLevel::Linearizable), read(1, 60..70, ReadLevel::Linearizable)];
         assert_eq!(check(&history, 0.0), Ok(()));
         history.writes.push(write(2, 80..90, Outcome::Refused(Some(0))));
+        assert!(check(&history, 0.0).is_err());
+    }
+
+    #[test]
+    fn many_concurrent_reads_are_checked_at_once() {
+        let mut history = two_writes();
+        history.writes[1].outcome = Outcome::Unknown;
+        history.reads = (0..100).map(|n| read(0, 40 + n..300 - n, ReadLevel::Linearizable)).collect();
+        assert_eq!(check(&history, 0.0), Ok(()));
+        history.reads.push(read(1, 30..35, ReadLevel::Linearizable));
         assert!(check(&history, 0.0).is_err());
     }
 }
