@@ -56,17 +56,18 @@ pub(crate) async fn check(cluster: &'static Cluster, clients: &Clients, rng: &mu
     }
 }
 
-/// Ends the faults of `machines`, and of their links to each other and to the clients.
+/// Ends the faults of `machines`, and of the links among them. Clients reach all machines again: in
+/// passive mode they need the primary, and the servers cannot know that clients are cut off from it.
 pub(crate) fn heal(cluster: &'static Cluster, machines: &[&'static Machine]) {
-    let mut hosts = Host::all();
-    hosts.retain(|host| cluster.machine(host.name()).is_none());
     for machine in machines {
-        hosts.push(machine.host);
         machine.heal_disk();
         machine.host.processes().into_iter().for_each(Process::resume);
         faults::power_on(cluster, machine);
     }
-    faults::heal_links(hosts);
+    let healed: Vec<Host> = machines.iter().map(|machine| machine.host).collect();
+    faults::heal_links(healed.clone(), healed);
+    let clients = Host::all().into_iter().filter(|host| cluster.machine(host.name()).is_none());
+    faults::heal_links(clients.collect(), Host::all());
 }
 
 fn names(machines: &[&Machine]) -> String {

@@ -107,7 +107,7 @@ pub(super) fn reset(mut strike: Strike) {
     }
 }
 
-/// Ends the faults of all links among `hosts`.
-pub(crate) fn heal_links(hosts: Vec<Host>) {
-    Border { victims: hosts.clone(), others: hosts }.change(Way::Out, |link| *link = Link::default());
+/// Ends the faults of all links between `victims` and `others`.
+pub(crate) fn heal_links(victims: Vec<Host>, others: Vec<Host>) {
+    Border { victims, others }.change(Way::Both, |link| *link = Link::default());
 }
