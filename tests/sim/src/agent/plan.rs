@@ -41,12 +41,15 @@ impl Plan {
             _ => Management::Operator,
         };
         let settings = [
-            ("stabilization", format!("{}ms", rng.random_range(200..=2000))),
+            // Mostly shorter than a fault, so that the manager acts.
+            ("stabilization", world::pick(rng, &["100ms", "100ms", "600ms", "2s"]).to_owned()),
             ("target-size", (config.servers - usize::from(config.witness)).to_string()),
             ("checkpoint-interval", if config.quiet { "60s".to_owned() } else { checkpoint_interval(rng) }),
             ("mode", mode(config.passive)),
         ];
-        Self { management, heartbeat: Duration::from_millis(rng.random_range(200..=500)), settings }
+        // Each node watches all others, which costs far more heartbeats.
+        let heartbeat = rng.random_range(if management == Management::Nodes { 200..=500 } else { 80..=300 });
+        Self { management, heartbeat: Duration::from_millis(heartbeat), settings }
     }
 
     pub(super) fn is_managed(&self) -> bool {
