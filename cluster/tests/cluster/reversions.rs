@@ -17,7 +17,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::support::client::{Client, Load};
 use crate::support::disk::Disk;
-use crate::support::{Cluster, PATIENCE, eventually, tally, within};
+use crate::support::{Cluster, Options, PATIENCE, eventually, tally, within};
 
 const LOST: &str = "lost log entries that it had acknowledged";
 
@@ -206,7 +206,8 @@ impl Handler for Behind {
 
 #[tokio::test(start_paused = true)]
 async fn leadership_does_not_move_to_a_server_that_lacks_entries_before_it_is_fenced() {
-    let cluster = Cluster::start_three().await;
+    // `Behind` has no keys.
+    let cluster = Cluster::start_with(Options::plain()).await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     client.add().await;
     let primary = cluster.primary().await;

@@ -77,7 +77,8 @@ async fn a_clock_that_is_more_than_an_hour_ahead_is_ignored_and_reported() {
 #[tokio::test(start_paused = true)]
 async fn clocks_that_are_ahead_are_used_if_a_majority_agrees() {
     for (servers, wrong) in [(3, Some("S2")), (1, None)] {
-        let cluster = Cluster::start_with(Options { servers, ..Options::default() }).await;
+        // With TLS, the others would refuse a certificate that the wrong clock has renewed.
+        let cluster = Cluster::start_with(Options { servers, ..Options::plain() }).await;
         let before = logged(&cluster.node(&cluster.primary().await)).await;
         for name in cluster.names() {
             cluster.kill(&name).await;

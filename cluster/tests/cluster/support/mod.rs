@@ -68,7 +68,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Never uses TLS. For tests of requests that would not get past its handshake.
+    /// Never uses TLS. For tests whose requests or servers would not get past its handshake.
     pub(crate) fn plain() -> Self {
         Self { secured: false, ..Self::default() }
     }
