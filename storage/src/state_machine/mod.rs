@@ -549,6 +549,10 @@ impl State {
         // Safety: the log on disk must contain all entries that the flush covers.
         meta.mark = self.shared.log.sync().await?;
         assert!(meta.mark.end <= self.shared.log.synced().end, "a flush is ahead of the log on disk");
+        assert!(
+            !meta.applied.is_some_and(|id| self.shared.log.awaits_sync(id)),
+            "a flush has entries that are not synced"
+        );
         assert!(meta.applied >= self.last_flush().applied, "a flush is older than the last one");
         let (dir, version) = (self.shared.dir.clone(), self.read(|reader| reader.versions().cluster)?);
         let fs = Arc::clone(self.fs());
