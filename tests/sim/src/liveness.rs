@@ -26,7 +26,7 @@ pub(crate) async fn check(cluster: &'static Cluster, clients: &Clients, rng: &mu
     let primary = cluster.primary().filter(|_| rng.random_bool(0.5)).map(|primary| primary.host);
     faulty.sort_by_key(|machine| Some(machine.host) != primary);
     // Time for the detectors and the manager to act, and for a fault to age without requests.
-    let rest = Duration::from_millis(if rng.random_ratio(1, 4) { rng.random_range(0..8_000) } else { 0 });
+    let rest = Duration::from_millis(if rng.random_ratio(1, 3) { rng.random_range(0..12_000) } else { 0 });
     let mut healed = Vec::new();
     loop {
         while !cluster.is_quorum(&healed) && !faulty.is_empty() {
@@ -36,7 +36,7 @@ pub(crate) async fn check(cluster: &'static Cluster, clients: &Clients, rng: &mu
         faults::tell(None, format_args!("the faults of {names} are healed"));
         heal(cluster, &healed);
         let commits = async {
-            sleep(rest).await;
+            pause_clients(cluster, rest).await;
             clients.commit().await;
         };
         let membership_changes = async {
@@ -66,8 +66,20 @@ pub(crate) fn heal(cluster: &'static Cluster, machines: &[&'static Machine]) {
     }
     let healed: Vec<Host> = machines.iter().map(|machine| machine.host).collect();
     faults::heal_links(healed.clone(), healed);
-    let clients = Host::all().into_iter().filter(|host| cluster.machine(host.name()).is_none());
-    faults::heal_links(clients.collect(), Host::all());
+    faults::heal_links(client_hosts(cluster), Host::all());
+}
+
+/// If the future is dropped, the clients stay paused until the end of the next call.
+async fn pause_clients(cluster: &Cluster, time: Duration) {
+    let clients = || client_hosts(cluster).into_iter().flat_map(Host::processes);
+    clients().for_each(Process::pause);
+    sleep(time).await;
+    clients().for_each(Process::resume);
+}
+
+fn client_hosts(cluster: &Cluster) -> Vec<Host> {
+    let is_client = |host: &Host| *host != Host::current() && cluster.machine(host.name()).is_none();
+    Host::all().into_iter().filter(is_client).collect()
 }
 
 fn names(machines: &[&Machine]) -> String {
