@@ -65,14 +65,6 @@ impl Clients {
         }
     }
 
-    /// Keeps the clients that write and read silent for `time`. Watches continue. If this is
-    /// cancelled, the silence lasts until the end of the next one.
-    pub(crate) async fn rest(&self, time: Duration) {
-        self.load.get().into_iter().for_each(Process::pause);
-        sleep(time).await;
-        self.load.get().into_iter().for_each(Process::resume);
-    }
-
     /// Returns when any server has acknowledged a new write. It has no time limit.
     pub(crate) async fn commit(&self) {
         let probes = self.cluster.urls().into_iter().zip(0..).map(|(url, place)| async move {
