@@ -108,8 +108,8 @@ impl Machine {
         machine.disk.on_crash(move |fault| {
             trace!("{} crashes in an operation of its disk: {fault:?}", machine.name());
             match fault {
-                Fault::PowerCut => machine.host.power_off(),
-                _ => machine.server().into_iter().for_each(Process::kill),
+                Fault::Kill => machine.server().into_iter().for_each(Process::kill),
+                _ => machine.host.power_off(),
             }
         });
         machine

@@ -54,7 +54,7 @@ pub(super) async fn fill(mut strike: Strike) {
 }
 
 pub(super) async fn crash(mut strike: Strike) {
-    let fault = pick(&mut strike.rng, &[Fault::Kill, Fault::PowerCut, Fault::PowerCut]);
+    let fault = pick(&mut strike.rng, &[Fault::Kill, Fault::PowerCut, Fault::TornWrite]);
     inject(strike, fault).await;
 }
 
