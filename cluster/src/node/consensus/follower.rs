@@ -42,7 +42,7 @@ pub(crate) struct Follower {
     state: State,
     admission: Arc<Admission>,
     fencing: Arc<Fencing>,
-    /// The number of transfers of leadership that this server was told about.
+    /// The number of transfers of leadership that a primary has announced to this server.
     transfers: AtomicU64,
 }
 
