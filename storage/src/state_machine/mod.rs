@@ -10,6 +10,8 @@
 //!   tables exactly as one flush left them.
 
 mod adapter;
+mod apply;
+mod flush;
 mod install;
 mod positions;
 mod replica;
@@ -23,12 +25,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use quorate_machine::delta::Outcome;
-use quorate_machine::versions::VERSION_3;
 use quorate_machine::{Checkpoint, Reader, Registry};
 use quorate_service::Millis;
 use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
 
 pub use self::adapter::{SnapshotHandle, StateMachine};
 use self::install::Skipping;
@@ -38,12 +37,9 @@ pub use self::positions::RevisionLocation;
 use self::replica::Replica;
 use crate::files;
 use crate::fs::{File, FileSystem, Part};
-use crate::identity::Identity;
 use crate::log::DeltaLog;
 use crate::medium::Medium;
-use crate::raft_types::{Entry, LogId, Payload, StoredMembership};
-use crate::rows::Overlay;
-use crate::sometimes;
+use crate::raft_types::{LogId, StoredMembership};
 use crate::store::{FlushMeta, Store};
 use crate::task::Blocking;
 
@@ -377,207 +373,6 @@ impl State {
     /// Waits until a flush should run.
     pub async fn flush_wanted(&self) {
         self.shared.flush_wanted.notified().await;
-    }
-
-    /// Applies one entry. Waits for a flush while the overlay is full.
-    pub(super) async fn apply(&self, log_id: LogId, payload: &Payload) -> io::Result<Vec<Outcome>> {
-        let _applying = self.shared.applying.lock().await;
-        // A deposed primary may have a client that waits for one of these entries. Without an
-        // outcome, the client learns that the outcome is unknown.
-        let held = self.shared.applied.borrow().log_id >= Some(log_id);
-        if held || self.skipping().skip(log_id) {
-            return Ok(Vec::new());
-        }
-        self.apply_alone(log_id, payload).await
-    }
-
-    /// Like [`Self::apply`], for callers that hold the lock `applying`.
-    async fn apply_alone(&self, log_id: LogId, payload: &Payload) -> io::Result<Vec<Outcome>> {
-        loop {
-            let room = self.shared.room.notified();
-            let (dirty, checkpoint_frozen) = {
-                let mut replica = self.replica()?;
-                (replica.rows().dirty_bytes(), replica.freeze_checkpoint()?)
-            };
-            if dirty >= FLUSH_BYTES {
-                self.shared.flush_wanted.notify_one();
-            }
-            if dirty < FULL_BYTES && checkpoint_frozen {
-                break;
-            }
-            sometimes::APPLY_WAITS.reach();
-            room.await;
-        }
-        let sink = self.shared.events.get();
-        let (outcomes, revision, checkpoints, events) = {
-            let mut replica = self.replica()?;
-            if sink.is_some_and(|sink| sink.wants_events()) {
-                replica.collect_events();
-            }
-            let outcomes = replica.apply(log_id, payload)?;
-            let events = replica.take_events();
-            let at_checkpoint = replica.at_checkpoint();
-            replica.freeze_checkpoint()?;
-            let checkpoints = at_checkpoint.then(|| replica.checkpoints()).transpose()?;
-            // Before the lock is released: nobody may read the new state with old permissions.
-            self.shared.permissions.store(replica.reader().permissions(), Ordering::Release);
-            (outcomes, replica.reader().revision(), checkpoints, events)
-        };
-        if let Some(sink) = sink {
-            sink.publish(revision, events.as_deref());
-        }
-        if let Some(checkpoints) = checkpoints {
-            self.shared.flush_wanted.notify_one();
-            self.shared.checkpoints.send_replace(checkpoints);
-        }
-        self.shared.log.note_applied(log_id);
-        self.positions().push(log_id.index, revision);
-        self.shared.applied.send_replace(Applied { log_id: Some(log_id), revision });
-        Ok(outcomes)
-    }
-
-    /// Applies the committed entries that are not flushed yet. Runs before openraft starts.
-    /// openraft would read 64 entries at once, whatever their size, and would wait forever on a
-    /// full overlay, because no flushes run before it has started.
-    ///
-    /// # Errors
-    /// If an entry cannot be read or applied, or a flush fails. The node must then not start.
-    pub async fn replay(&self) -> io::Result<()> {
-        let end = self.log().committed().map_or(0, |id| id.index + 1);
-        let mut next = self.applied().borrow().log_id.map_or(0, |id| id.index + 1);
-        if next < end {
-            tracing::info!(from = next, to = end - 1, "replaying log");
-        }
-        while next < end {
-            let entries = self.log().read(next, end)?;
-            if entries.first().is_none_or(|entry| entry.log_id.index != next) {
-                return Err(damaged(format!("entry {next} is committed but missing in the log")));
-            }
-            for Entry { log_id, payload } in entries {
-                let flush = {
-                    let replica = self.replica()?;
-                    replica.wants_flush() || replica.rows().dirty_bytes() >= FLUSH_BYTES
-                };
-                if flush {
-                    self.flush().await?;
-                }
-                self.apply(log_id, &payload).await?;
-                next = log_id.index + 1;
-            }
-            // Let the task that handles signals run.
-            tokio::task::yield_now().await;
-        }
-        Ok(())
-    }
-
-    /// Writes the dirty rows to disk as one atomic batch. Returns the position of the last flush.
-    ///
-    /// # Errors
-    /// If the disk fails. The node must then stop.
-    pub async fn flush(&self) -> io::Result<FlushMeta> {
-        let state = self.clone();
-        to_the_end(async move {
-            let _gate = state.shared.gate.lock().await;
-            state.flush_gated().await
-        })
-        .await
-    }
-
-    /// Flushes before openraft builds a snapshot, which is then this flush. Otherwise openraft would
-    /// flush again, which costs the same even if few rows have changed meanwhile.
-    ///
-    /// # Errors
-    /// As [`Self::flush`].
-    pub async fn flush_for_snapshot(&self) -> io::Result<()> {
-        self.flush().await?;
-        self.shared.offered.store(true, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// The next snapshot for openraft: the flush of [`Self::flush_for_snapshot`], or a new one.
-    async fn next_snapshot(&self) -> io::Result<FlushMeta> {
-        match self.shared.offered.swap(false, Ordering::Relaxed) {
-            true => Ok(self.last_flush()),
-            false => self.flush().await,
-        }
-    }
-
-    /// Flushes for the last time and closes the store. Drop all handles afterwards.
-    ///
-    /// # Errors
-    /// As [`Self::flush`].
-    pub async fn close(&self) -> io::Result<()> {
-        let flushed = self.flush().await;
-        if let Ok(store) = self.store() {
-            self.blocking().run(move || store.close()).await?;
-        }
-        flushed.map(drop)
-    }
-
-    /// Like [`Self::flush`], for callers that hold the `gate`.
-    async fn flush_gated(&self) -> io::Result<FlushMeta> {
-        loop {
-            let last = self.last_flush();
-            let (held, (frozen, meta), store) = {
-                let mut replica = self.replica()?;
-                let store = replica.rows().store().handle();
-                // First the rows as of a checkpoint, then the later ones.
-                match replica.take_held() {
-                    Some(held) => (true, held, store),
-                    None if replica.applied() == last.applied.as_ref() => return Ok(last),
-                    None if replica.rows().is_frozen() => {
-                        let text = "an earlier flush failed; restart the server to replay the log";
-                        return Err(io::Error::other(text));
-                    }
-                    None => (false, replica.freeze()?, store),
-                }
-            };
-            let meta = self.write_frozen(frozen, meta, store).await?;
-            if !held {
-                return Ok(meta);
-            }
-        }
-    }
-
-    async fn write_frozen(
-        &self,
-        frozen: Arc<Overlay>,
-        mut meta: FlushMeta,
-        store: Box<dyn Store>,
-    ) -> io::Result<FlushMeta> {
-        let begun = Instant::now();
-        // Safety: the log on disk must contain all entries that the flush covers.
-        meta.mark = self.shared.log.sync().await?;
-        assert!(meta.mark.end <= self.shared.log.synced().end, "a flush is ahead of the log on disk");
-        assert!(
-            !meta.applied.is_some_and(|id| self.shared.log.awaits_sync(id)),
-            "a flush has entries that are not synced"
-        );
-        assert!(meta.applied >= self.last_flush().applied, "a flush is older than the last one");
-        let (dir, version) = (self.shared.dir.clone(), self.read(|reader| reader.versions().cluster)?);
-        let fs = Arc::clone(self.fs());
-        let writing = move || {
-            if version >= VERSION_3 && !store.separates_values() {
-                Identity::raise_format(&*fs, &dir)?;
-                store.separate_values()?;
-            }
-            store.flush(&mut frozen.changes(), &meta).map(|()| meta)
-        };
-        let meta = self.run(writing).await?;
-        sometimes::FLUSH.reach();
-        self.shared.flush_ms.store(begun.elapsed().as_millis() as u64, Ordering::Relaxed);
-        let mut next = Some(0);
-        while let Some(from) = next {
-            next = self.replica()?.cache_frozen(from);
-            // Entries may be applied in between.
-            tokio::task::yield_now().await;
-        }
-        let thawed = self.replica()?.thawed();
-        *self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner) = meta.clone();
-        self.shared.room.notify_waiters();
-        // Dropping many rows takes milliseconds, so neither apply nor this thread may wait for it.
-        self.blocking().run(move || drop(thawed)).await?;
-        Ok(meta)
     }
 
     /// The server's directory.

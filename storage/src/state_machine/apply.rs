@@ -1,0 +1,103 @@
+//! Applies committed entries: those that openraft passes on, and those in the log at a start.
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use quorate_machine::delta::Outcome;
+
+use super::{Applied, FLUSH_BYTES, FULL_BYTES, State, damaged};
+use crate::raft_types::{Entry, LogId, Payload};
+use crate::sometimes;
+
+impl State {
+    /// Applies one entry. Waits for a flush while the overlay is full.
+    pub(crate) async fn apply(&self, log_id: LogId, payload: &Payload) -> io::Result<Vec<Outcome>> {
+        let _applying = self.shared.applying.lock().await;
+        // A deposed primary may have a client that waits for one of these entries. Without an
+        // outcome, the client learns that the outcome is unknown.
+        let held = self.shared.applied.borrow().log_id >= Some(log_id);
+        if held || self.skipping().skip(log_id) {
+            return Ok(Vec::new());
+        }
+        self.apply_alone(log_id, payload).await
+    }
+
+    /// Like [`Self::apply`], for callers that hold the lock `applying`.
+    pub(super) async fn apply_alone(&self, log_id: LogId, payload: &Payload) -> io::Result<Vec<Outcome>> {
+        loop {
+            let room = self.shared.room.notified();
+            let (dirty, checkpoint_frozen) = {
+                let mut replica = self.replica()?;
+                (replica.rows().dirty_bytes(), replica.freeze_checkpoint()?)
+            };
+            if dirty >= FLUSH_BYTES {
+                self.shared.flush_wanted.notify_one();
+            }
+            if dirty < FULL_BYTES && checkpoint_frozen {
+                break;
+            }
+            sometimes::APPLY_WAITS.reach();
+            room.await;
+        }
+        let sink = self.shared.events.get();
+        let (outcomes, revision, checkpoints, events) = {
+            let mut replica = self.replica()?;
+            if sink.is_some_and(|sink| sink.wants_events()) {
+                replica.collect_events();
+            }
+            let outcomes = replica.apply(log_id, payload)?;
+            let events = replica.take_events();
+            let at_checkpoint = replica.at_checkpoint();
+            replica.freeze_checkpoint()?;
+            let checkpoints = at_checkpoint.then(|| replica.checkpoints()).transpose()?;
+            // Before the lock is released: nobody may read the new state with old permissions.
+            self.shared.permissions.store(replica.reader().permissions(), Ordering::Release);
+            (outcomes, replica.reader().revision(), checkpoints, events)
+        };
+        if let Some(sink) = sink {
+            sink.publish(revision, events.as_deref());
+        }
+        if let Some(checkpoints) = checkpoints {
+            self.shared.flush_wanted.notify_one();
+            self.shared.checkpoints.send_replace(checkpoints);
+        }
+        self.shared.log.note_applied(log_id);
+        self.positions().push(log_id.index, revision);
+        self.shared.applied.send_replace(Applied { log_id: Some(log_id), revision });
+        Ok(outcomes)
+    }
+
+    /// Applies the committed entries that are not flushed yet. Runs before openraft starts.
+    /// openraft would read 64 entries at once, whatever their size, and would wait forever on a
+    /// full overlay, because no flushes run before it has started.
+    ///
+    /// # Errors
+    /// If an entry cannot be read or applied, or a flush fails. The node must then not start.
+    pub async fn replay(&self) -> io::Result<()> {
+        let end = self.log().committed().map_or(0, |id| id.index + 1);
+        let mut next = self.applied().borrow().log_id.map_or(0, |id| id.index + 1);
+        if next < end {
+            tracing::info!(from = next, to = end - 1, "replaying log");
+        }
+        while next < end {
+            let entries = self.log().read(next, end)?;
+            if entries.first().is_none_or(|entry| entry.log_id.index != next) {
+                return Err(damaged(format!("entry {next} is committed but missing in the log")));
+            }
+            for Entry { log_id, payload } in entries {
+                let flush = {
+                    let replica = self.replica()?;
+                    replica.wants_flush() || replica.rows().dirty_bytes() >= FLUSH_BYTES
+                };
+                if flush {
+                    self.flush().await?;
+                }
+                self.apply(log_id, &payload).await?;
+                next = log_id.index + 1;
+            }
+            // Let the task that handles signals run.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+}

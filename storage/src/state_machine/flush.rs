@@ -1,0 +1,126 @@
+//! Flushes: writes the changed rows to the tables, after the log has synced their entries.
+
+use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+
+use quorate_machine::versions::VERSION_3;
+use tokio::time::Instant;
+
+use super::{State, to_the_end};
+use crate::identity::Identity;
+use crate::rows::Overlay;
+use crate::sometimes;
+use crate::store::{FlushMeta, Store};
+
+impl State {
+    /// Writes the dirty rows to disk as one atomic batch. Returns the position of the last flush.
+    ///
+    /// # Errors
+    /// If the disk fails. The node must then stop.
+    pub async fn flush(&self) -> io::Result<FlushMeta> {
+        let state = self.clone();
+        to_the_end(async move {
+            let _gate = state.shared.gate.lock().await;
+            state.flush_gated().await
+        })
+        .await
+    }
+
+    /// Flushes before openraft builds a snapshot, which is then this flush. Otherwise openraft would
+    /// flush again, which costs the same even if few rows have changed meanwhile.
+    ///
+    /// # Errors
+    /// As [`Self::flush`].
+    pub async fn flush_for_snapshot(&self) -> io::Result<()> {
+        self.flush().await?;
+        self.shared.offered.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// The next snapshot for openraft: the flush of [`Self::flush_for_snapshot`], or a new one.
+    pub(super) async fn next_snapshot(&self) -> io::Result<FlushMeta> {
+        match self.shared.offered.swap(false, Ordering::Relaxed) {
+            true => Ok(self.last_flush()),
+            false => self.flush().await,
+        }
+    }
+
+    /// Flushes for the last time and closes the store. Drop all handles afterwards.
+    ///
+    /// # Errors
+    /// As [`Self::flush`].
+    pub async fn close(&self) -> io::Result<()> {
+        let flushed = self.flush().await;
+        if let Ok(store) = self.store() {
+            self.blocking().run(move || store.close()).await?;
+        }
+        flushed.map(drop)
+    }
+
+    /// Like [`Self::flush`], for callers that hold the `gate`.
+    pub(super) async fn flush_gated(&self) -> io::Result<FlushMeta> {
+        loop {
+            let last = self.last_flush();
+            let (held, (frozen, meta), store) = {
+                let mut replica = self.replica()?;
+                let store = replica.rows().store().handle();
+                // First the rows as of a checkpoint, then the later ones.
+                match replica.take_held() {
+                    Some(held) => (true, held, store),
+                    None if replica.applied() == last.applied.as_ref() => return Ok(last),
+                    None if replica.rows().is_frozen() => {
+                        let text = "an earlier flush failed; restart the server to replay the log";
+                        return Err(io::Error::other(text));
+                    }
+                    None => (false, replica.freeze()?, store),
+                }
+            };
+            let meta = self.write_frozen(frozen, meta, store).await?;
+            if !held {
+                return Ok(meta);
+            }
+        }
+    }
+
+    async fn write_frozen(
+        &self,
+        frozen: Arc<Overlay>,
+        mut meta: FlushMeta,
+        store: Box<dyn Store>,
+    ) -> io::Result<FlushMeta> {
+        let begun = Instant::now();
+        // Safety: the log on disk must contain all entries that the flush covers.
+        meta.mark = self.shared.log.sync().await?;
+        assert!(meta.mark.end <= self.shared.log.synced().end, "a flush is ahead of the log on disk");
+        assert!(
+            !meta.applied.is_some_and(|id| self.shared.log.awaits_sync(id)),
+            "a flush has entries that are not synced"
+        );
+        assert!(meta.applied >= self.last_flush().applied, "a flush is older than the last one");
+        let (dir, version) = (self.shared.dir.clone(), self.read(|reader| reader.versions().cluster)?);
+        let fs = Arc::clone(self.fs());
+        let writing = move || {
+            if version >= VERSION_3 && !store.separates_values() {
+                Identity::raise_format(&*fs, &dir)?;
+                store.separate_values()?;
+            }
+            store.flush(&mut frozen.changes(), &meta).map(|()| meta)
+        };
+        let meta = self.run(writing).await?;
+        sometimes::FLUSH.reach();
+        self.shared.flush_ms.store(begun.elapsed().as_millis() as u64, Ordering::Relaxed);
+        let mut next = Some(0);
+        while let Some(from) = next {
+            next = self.replica()?.cache_frozen(from);
+            // Entries may be applied in between.
+            tokio::task::yield_now().await;
+        }
+        let thawed = self.replica()?.thawed();
+        *self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner) = meta.clone();
+        self.shared.room.notify_waiters();
+        // Dropping many rows takes milliseconds, so neither apply nor this thread may wait for it.
+        self.blocking().run(move || drop(thawed)).await?;
+        Ok(meta)
+    }
+}
