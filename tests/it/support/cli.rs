@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::io::Read;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
@@ -69,7 +69,8 @@ pub(crate) async fn run(mut command: Command) -> Run {
 pub(crate) async fn run_with_stdin(mut command: Command) -> Run {
     let shown = format!("{command:?}");
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().unwrap_or_else(|e| panic!("{shown}: {e}"));
+    let mut process = KillOnDrop(command.spawn().unwrap_or_else(|e| panic!("{shown}: {e}")));
+    let child = &mut process.0;
     // The output is read while the command runs, because a full pipe would block it.
     let stdout = read(child.stdout.take().expect("a pipe"));
     let stderr = read(child.stderr.take().expect("a pipe"));
@@ -78,11 +79,7 @@ pub(crate) async fn run_with_stdin(mut command: Command) -> Run {
         if let Some(status) = child.try_wait().expect("the state of the process") {
             break status;
         }
-        if Instant::now() > deadline {
-            child.kill().expect("the process can be killed");
-            child.wait().expect("an exit status");
-            panic!("{shown} has not ended within {PATIENCE:?}");
-        }
+        assert!(Instant::now() <= deadline, "{shown} has not ended within {PATIENCE:?}");
         tokio::time::sleep(POLL).await;
     };
     let code = status.code().unwrap_or_else(|| panic!("{shown} ended with {status}"));
@@ -92,6 +89,17 @@ pub(crate) async fn run_with_stdin(mut command: Command) -> Run {
     };
     let (stdout, stderr) = (whole(stdout).await, whole(stderr).await);
     Run { code, stdout, stderr }
+}
+
+/// Ends a command for which the test no longer waits, as in a branch of `select!` that has lost.
+struct KillOnDrop(Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        // The process may have ended already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
 }
 
 /// Reads everything in a separate thread, because a process that keeps the pipe open would block it
