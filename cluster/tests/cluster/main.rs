@@ -3,6 +3,9 @@
 //! The network, the disks and the time are simulated, so the speed of the machine changes nothing.
 //! Only [`real_disks`] uses real files, threads and time. Random scenarios are in tests/sim/.
 //!
+//! Election timeouts follow from a fixed seed; `QUORATE_TEST_SEED=2` selects other ones. Hash maps
+//! and the `select!` of libraries stay random, so two runs can still differ in details.
+//!
 //! Simulated time passes only while all tasks wait. A test that never ends has found a busy loop.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]

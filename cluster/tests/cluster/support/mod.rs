@@ -137,6 +137,8 @@ impl Cluster {
         // To see the nodes' logs: RUST_LOG=info cargo test … -- --nocapture
         let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("off"));
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
+        let seed = std::env::var("QUORATE_TEST_SEED").map_or(1, |seed| seed.parse().expect("a numeric seed"));
+        quorate_storage::runtime::seed_thread(seed);
         let nodes = Nodes::default();
         let watch = Watch::start(nodes.clone());
         let (net, true_time) = (net.clone(), ManualClock::new());

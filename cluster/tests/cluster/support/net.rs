@@ -308,7 +308,8 @@ where
         let _ = to.shutdown().await;
     };
     tokio::select! {
-        _ = futures_util::future::join(reading, delivering) => {}
+        biased;
         () = link.until(|link| link.breaks != breaks) => {}
+        _ = futures_util::future::join(reading, delivering) => {}
     }
 }
