@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quorate_api::membership::{MemberOp, MembersChange};
 use quorate_ports::client::Execute;
-use quorate_storage::raft_types::{NodeId, StoredMembership, term_of};
+use quorate_storage::raft_types::{NodeId, NodeInfo, StoredMembership, term_of};
 use tokio::sync::watch;
 
 use crate::cluster::Cluster;
@@ -74,41 +74,61 @@ impl Truth {
         Self { at: world::now(), heard: heard.collect() }
     }
 
-    /// Whether all primaries have certainly been in contact with `id` from then until now.
-    fn has_stayed_in_contact(&self, cluster: &Cluster, id: NodeId) -> bool {
-        let now = Self::now(cluster);
-        now.at - self.at < cluster.config.timing.recent() / 4
+    /// Whether all primaries have certainly been in contact with `id` from then until `now`. A
+    /// primary counts an answer as `recent` for that long.
+    fn has_stayed_in_contact(&self, now: &Self, recent: Duration, id: NodeId) -> bool {
+        now.at - self.at < recent / 4
             && !now.heard.is_empty()
             && now.heard.keys().eq(self.heard.keys())
             && now.heard.values().chain(self.heard.values()).all(|heard| heard.contains(&id))
     }
 }
 
+/// What a manager can know when it asks for a change of one member.
+struct Facts<'a> {
+    members: BTreeMap<NodeId, &'a NodeInfo>,
+    voters: BTreeSet<NodeId>,
+    /// The servers that have been dead for so long that the primary has noticed it.
+    dead: BTreeSet<&'a str>,
+    /// Whether the primary is in contact with that member.
+    in_contact: bool,
+}
+
 fn check(cluster: &Cluster, looked: &Truth, change: &MembersChange) -> Result<(), Broken> {
     // Other operations name no member. A change for an outdated membership is refused.
     let (Some(id), Some(stored)) = (change.node_id, condition(cluster, change)) else { return Ok(()) };
-    let membership = stored.membership();
+    let (membership, recent) = (stored.membership(), cluster.config.timing.recent());
+    // The primary needs this time to notice a death, and its clock may be slow.
+    let noticed = looked.at.saturating_sub(recent * 2);
+    let facts = Facts {
+        members: membership.nodes().map(|(id, info)| (*id, info)).collect(),
+        voters: membership.voter_ids().collect(),
+        dead: DOWN.with_borrow(|down| {
+            down.iter().filter(|(_, since)| **since < noticed).map(|(name, _)| *name).collect()
+        }),
+        in_contact: looked.has_stayed_in_contact(&Truth::now(cluster), recent, id),
+    };
+    judge(&facts, change, id)
+}
+
+fn judge(facts: &Facts<'_>, change: &MembersChange, id: NodeId) -> Result<(), Broken> {
     let broken = |why: &str| {
         let name = change.name.as_deref().unwrap_or_default();
         Err(Broken::new(RULE, format!("it asks to {} {name} (node {id}), but {why}", change.op.as_str())))
     };
     // A witness that is replaced stays a learner.
-    let is_witness = membership.get_node(&id).is_some_and(|info| info.witness);
+    let is_witness = facts.members.get(&id).is_some_and(|info| info.witness);
     let removes = change.op == MemberOp::Remove || change.op == MemberOp::Replace && !is_witness;
-    if removes && looked.has_stayed_in_contact(cluster, id) {
+    if removes && facts.in_contact {
         return broken("the primary is in contact with it");
     }
 
-    let before: BTreeSet<NodeId> = membership.voter_ids().collect();
     let added = if change.op == MemberOp::Promote { Some(id) } else { change.by };
-    let voters: BTreeSet<NodeId> = before.iter().copied().filter(|voter| *voter != id).chain(added).collect();
-    // The primary needs this time to notice a death, and its clock may be slow.
-    let noticed = looked.at.saturating_sub(cluster.config.timing.recent() * 2);
-    let names = voters.iter().filter_map(|voter| membership.get_node(voter)).map(|info| info.name.as_str());
-    let is_dead =
-        |name: &&str| DOWN.with_borrow(|down| down.get(*name).is_some_and(|since| *since < noticed));
-    let dead: Vec<&str> = names.filter(is_dead).collect();
-    if voters != before && dead.len() * 2 >= voters.len() {
+    let voters: BTreeSet<NodeId> =
+        facts.voters.iter().copied().filter(|voter| *voter != id).chain(added).collect();
+    let names = voters.iter().filter_map(|voter| facts.members.get(voter)).map(|info| info.name.as_str());
+    let dead: Vec<&str> = names.filter(|name| facts.dead.contains(name)).collect();
+    if voters != facts.voters && dead.len() * 2 >= voters.len() {
         return broken(&format!("of the {} voters after that, {dead:?} are dead", voters.len()));
     }
     Ok(())
@@ -120,4 +140,55 @@ fn condition(cluster: &Cluster, change: &MembersChange) -> Option<StoredMembersh
     applied.map(|(_, stored)| stored).find(|stored| {
         stored.log_id().map(|id| format!("{}-{}", term_of(&id), id.index)) == change.if_membership
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use MemberOp::{Demote, Promote, Remove, Replace};
+
+    use super::*;
+
+    /// S1, S2 and the witness S3 vote. S4 is a learner, and the successor in a replacement.
+    fn allows(op: MemberOp, id: NodeId, dead: &[&str], in_contact: bool) -> bool {
+        let info = |id| NodeInfo { name: format!("S{id}"), witness: id == 3, ..NodeInfo::default() };
+        let infos = [1, 2, 3, 4].map(info);
+        let (members, dead) = ((1..).zip(&infos).collect(), dead.iter().copied().collect());
+        let facts = Facts { members, voters: [1, 2, 3].into(), dead, in_contact };
+        let change = MembersChange { by: (op == Replace).then_some(4), ..MembersChange::new(op) };
+        judge(&facts, &change, id).is_ok()
+    }
+
+    #[test]
+    fn a_member_that_is_in_contact_must_stay() {
+        assert!(allows(Remove, 2, &[], false));
+        assert!(!allows(Remove, 2, &[], true));
+        assert!(!allows(Replace, 2, &[], true));
+        assert!(allows(Demote, 2, &[], true));
+        assert!(allows(Replace, 3, &[], true));
+    }
+
+    #[test]
+    fn a_majority_of_the_new_voters_must_run() {
+        assert!(allows(Remove, 2, &["S2"], false));
+        assert!(!allows(Demote, 3, &["S2"], true));
+        assert!(allows(Promote, 4, &["S2"], true));
+        assert!(!allows(Promote, 4, &["S2", "S4"], false));
+        assert!(allows(Replace, 2, &["S2", "S3"], false));
+        assert!(!allows(Replace, 2, &["S3", "S4"], false));
+        // The voters stay as they are.
+        assert!(allows(Remove, 4, &["S2", "S3"], false));
+    }
+
+    #[test]
+    fn contact_is_certain_only_for_a_short_time_within_one_term() {
+        let truth = |ms, term, heard: &[NodeId]| Truth {
+            at: Duration::from_millis(ms),
+            heard: [(term, heard.iter().copied().collect())].into(),
+        };
+        let stayed = |now| truth(0, 1, &[2]).has_stayed_in_contact(&now, Duration::from_secs(1), 2);
+        assert!(stayed(truth(100, 1, &[2, 3])));
+        assert!(!stayed(truth(100, 1, &[3])));
+        assert!(!stayed(truth(100, 2, &[2])));
+        assert!(!stayed(truth(300, 1, &[2])));
+    }
 }
