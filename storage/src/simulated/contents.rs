@@ -74,6 +74,11 @@ impl Contents {
         bytes
     }
 
+    /// A synced file with the same bytes.
+    pub(super) fn copy(&self) -> Self {
+        Self { cached: self.cached.clone(), durable: self.cached.clone(), dirty: BTreeSet::new() }
+    }
+
     pub(super) fn write(&mut self, bytes: &[u8], offset: u64) {
         for (number, in_block, in_bytes) in pieces(offset, bytes.len()) {
             self.cached.edit(number, |block| block[in_block].copy_from_slice(&bytes[in_bytes]));

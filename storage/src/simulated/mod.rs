@@ -55,6 +55,10 @@ use crate::medium::Medium;
 #[derive(Debug, Clone)]
 pub struct SimDisk(Arc<Shared>);
 
+/// All files of a [`SimDisk`] at one moment.
+#[derive(Debug)]
+pub struct DiskCopy(Tree);
+
 impl SimDisk {
     /// An empty disk without faults, whose syncs take no time.
     pub fn new(seed: u64) -> Self {
@@ -93,6 +97,19 @@ impl SimDisk {
         self.0.change(|device| {
             device.kill();
             device.tree = Tree::default();
+        });
+    }
+
+    /// Copies all files as they are now, including the writes that are not synced.
+    pub fn copy(&self) -> DiskCopy {
+        DiskCopy(self.0.lock().tree.copy())
+    }
+
+    /// Kills the server, and replaces all files with those of `copy`.
+    pub fn restore(&self, copy: DiskCopy) {
+        self.0.change(|device| {
+            device.kill();
+            (device.tree, device.mark_may_be_old) = (copy.0, true);
         });
     }
 

@@ -138,6 +138,28 @@ impl Tree {
         files
     }
 
+    /// A durable copy of what reads see. The names of a hard link become separate files.
+    pub(super) fn copy(&self) -> Self {
+        let mut copy = Self::default();
+        copy.root = copy.copy_of(&self.root);
+        copy
+    }
+
+    fn copy_of(&mut self, inode: &Inode) -> Arc<Inode> {
+        let kind = match &inode.kind {
+            Kind::File(_) => Kind::File(Mutex::new(inode.file().expect("it is a file").copy())),
+            Kind::Directory(_) => {
+                let mut cached = inode.directory().expect("it is a directory").cached.clone();
+                for entry in cached.values_mut() {
+                    *entry = self.copy_of(entry);
+                }
+                Kind::Directory(Mutex::new(Directory { durable: cached.clone(), cached }))
+            }
+            Kind::Link(target) => Kind::Link(target.clone()),
+        };
+        self.allocate(kind)
+    }
+
     /// Creates an inode without a name.
     pub(super) fn allocate(&mut self, kind: Kind) -> Arc<Inode> {
         self.last_number += 1;

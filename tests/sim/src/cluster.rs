@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_cluster::node::Node;
 use quorate_storage::raft_types::NodeId;
-use quorate_storage::simulated::{Fault, Part, SimDisk};
+use quorate_storage::simulated::{DiskCopy, Fault, Part, SimDisk};
 use rand::RngExt as _;
 
 use crate::config::Config;
@@ -91,6 +91,8 @@ struct State {
     /// The last node that has started, and its process.
     node: Option<(Process, Node)>,
     lost_disk: bool,
+    /// The last node whose disk was replaced with an older copy.
+    reverted: Option<NodeId>,
     observers: Vec<Observer>,
 }
 
@@ -146,7 +148,7 @@ impl Machine {
         let observers = std::mem::take(&mut self.state().observers);
         observers.iter().for_each(|observer| observer(self, &node));
         let mut state = self.state();
-        (state.observers, state.lost_disk) = (observers, false);
+        (state.observers, state.lost_disk) = (observers, state.reverted == Some(node.node_id()));
         // The destructors of a killed process must not run.
         std::mem::forget(state.node.replace((Process::current(), node)));
     }
@@ -185,7 +187,14 @@ impl Machine {
         &self.disk
     }
 
-    /// Whether the disk was wiped or damaged, and no node has started on it since.
+    /// Kills the server, and replaces the disk of `node` with an older copy. The node starts on it,
+    /// but a primary can fence it at any later time. So the disk counts as lost until it rejoins.
+    pub(crate) fn revert_disk(&self, copy: DiskCopy, node: NodeId) {
+        self.lose_disk().restore(copy);
+        self.state().reverted = Some(node);
+    }
+
+    /// Whether the disk was wiped, damaged or reverted, and no sound node has started on it since.
     pub(crate) fn has_lost_disk(&self) -> bool {
         self.state().lost_disk
     }

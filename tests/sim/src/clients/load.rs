@@ -11,7 +11,7 @@ use rand::{random_bool, random_range};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::mix::{Operation, pick};
+use super::mix::{Mix, Operation, pick};
 use super::recorder::Recorder;
 use super::repeater::Repeater;
 use crate::checkers::Observer;
@@ -34,7 +34,8 @@ struct Load {
 
 /// The process of the clients that write and read. It runs until it is killed.
 pub(super) async fn run(cluster: &'static Cluster, recorder: Rc<Recorder>, observer: Arc<Observer>) {
-    let clients = (0..recorder.mix.clients).map(|number| draw_client(cluster, number)).collect();
+    let clients =
+        (0..recorder.mix.clients).map(|number| draw_client(cluster, &recorder.mix, number)).collect();
     let load = Rc::new(Load { cluster, recorder, clients, repeater: Repeater::new(cluster) });
     let mix = &load.recorder.mix;
     let (mut waiting, mut rush) = (JoinSet::new(), 0);
@@ -102,13 +103,13 @@ impl Load {
 }
 
 /// Creates a client with its own order of the servers, kind of session, and time limits.
-fn draw_client(cluster: &Cluster, number: usize) -> Client {
+fn draw_client(cluster: &Cluster, mix: &Mix, number: usize) -> Client {
     let mut urls = cluster.urls();
     urls.shuffle(&mut rand::rng());
-    let sessions = [SessionMode::Anonymous, SessionMode::Named(format!("client-{number}")), SessionMode::Off];
+    let sessions = [SessionMode::Anonymous, SessionMode::Named(format!("client-{number}"))];
     let builder = Client::builder()
         .servers(urls)
-        .session(pick(&sessions).clone())
+        .session(if random_bool(mix.sessionless) { SessionMode::Off } else { pick(&sessions).clone() })
         .session_ttl(Duration::from_secs(*pick(&[2, 60, 60])))
         .timeout(Duration::from_millis(*pick(&[300, 1500, 6000])))
         .attempt_timeout(Duration::from_millis(*pick(&[60, 250, 1000])));

@@ -49,6 +49,10 @@ pub(super) struct Mix {
     pub(super) pinned: f64,
     /// After a write, a client reads from every server.
     pub(super) read_back: f64,
+    /// A client has no session, so that nothing hides a write that is applied twice.
+    pub(super) sessionless: f64,
+    /// Whether the [`auditor`](super::auditor) runs.
+    pub(super) audited: bool,
 }
 
 impl Mix {
@@ -79,8 +83,10 @@ impl Mix {
             conditional: chance(rng, 0.5),
             copies: chance(rng, 0.2),
             group: chance(rng, 0.2),
-            pinned: chance(rng, 1.0),
+            pinned: [0.0, 0.3, 0.9][rng.random_range(0..3)],
             read_back: chance(rng, 0.5),
+            sessionless: [0.0, 0.3, 0.3, 0.9][rng.random_range(0..4)],
+            audited: rng.random_ratio(2, 3),
         }
     }
 

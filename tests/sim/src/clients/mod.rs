@@ -2,7 +2,9 @@
 //!
 //! `mix` says what they do in this seed. `load` starts the writes and reads, which `recorder` sends
 //! through the Rust client. `repeater` repeats writes on purpose, and `watcher` follows the events.
+//! `auditor` reads from the servers that lag behind.
 
+mod auditor;
 mod load;
 mod mix;
 mod recorder;
@@ -14,8 +16,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::join;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quorate_client::{Client, ReadLevel, SessionMode};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use self::mix::Mix;
@@ -47,7 +52,8 @@ impl Clients {
     pub(crate) fn new(cluster: &'static Cluster) -> Self {
         let mix = if cluster.config.quiet { Mix::light() } else { Mix::draw(&mut world::rng("clients")) };
         trace!("{mix:?}");
-        let recorder = Rc::new(Recorder { mix, history: RefCell::default() });
+        let recorder =
+            Rc::new(Recorder { mix, history: RefCell::default(), acknowledged: watch::Sender::new(0) });
         Self {
             cluster,
             host: Host::new("C1"),
@@ -59,7 +65,8 @@ impl Clients {
 
     pub(crate) fn start(&self) {
         let load = load::run(self.cluster, Rc::clone(&self.recorder), Arc::clone(&self.observer));
-        self.load.set(Some(self.host.spawn("load", load)));
+        let auditor = auditor::run(self.cluster, Rc::clone(&self.recorder), Arc::clone(&self.observer));
+        self.load.set(Some(self.host.spawn("load", join(load, auditor).map(drop))));
         for _ in 0..self.recorder.mix.watches {
             self.host.spawn("watcher", watcher::run(self.cluster, Rc::clone(&self.recorder)));
         }

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 
 use quorate_client::{Client, Error, ReadLevel, Refused, Reply};
 use serde_json::Value;
+use tokio::sync::watch;
 
 use super::mix::Mix;
 use crate::history::{History, Moment, Outcome, Read, Seen, Write};
@@ -14,6 +15,8 @@ use crate::world::trace;
 pub(super) struct Recorder {
     pub(super) mix: Mix,
     pub(super) history: RefCell<History>,
+    /// The highest revision of an acknowledged write.
+    pub(super) acknowledged: watch::Sender<u64>,
 }
 
 impl Recorder {
@@ -37,6 +40,9 @@ impl Recorder {
         let write = &mut self.history.borrow_mut().writes[call];
         (write.returned, write.outcome) = (Moment::now(), outcome);
         trace!("{write}");
+        if let Outcome::Applied(reply) = outcome {
+            self.acknowledged.send_modify(|highest| *highest = reply.revision.max(*highest));
+        }
     }
 
     /// Sends a new write. Returns its reply, if it was acknowledged.

@@ -3,13 +3,17 @@
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_cluster::node::Node;
 use quorate_storage::simulated::{Fault, Part, SimDisk};
 use rand::RngExt as _;
+use tokio::time::sleep;
 
 use super::process::power_on;
 use super::strike::Strike;
 use crate::cluster::{DATA, Machine};
 use crate::world::{Process, pick};
+
+const OLDEST_COPY: Duration = Duration::from_millis(500);
 
 fn draw_part(strike: &mut Strike) -> (Part, &'static str) {
     pick(&mut strike.rng, &[(Part::Log, "the log"), (Part::Log, "the log"), (Part::Tables, "the tables")])
@@ -104,4 +108,25 @@ pub(super) async fn wipe(mut strike: Strike) {
     victim.lose_disk().wipe();
     strike.last().await;
     power_on(strike.cluster, victim);
+}
+
+/// Replaces a server's disk with an older copy. The server itself cannot notice that.
+///
+/// The product promises nothing if a new primary needs the lost votes or entries (ADR 0021). So no
+/// vote or membership may have changed since the copy, and all other servers must have the entries.
+pub(super) async fn revert(mut strike: Strike) {
+    let (cluster, victim) = (strike.cluster, strike.victims[0]);
+    let standing = |node: &Node| (node.node_id(), node.state().log().mark().vote, node.voter_sets());
+    let Some(before) = victim.inspect(standing) else { return };
+    let (copy, age) = (victim.disk.copy(), strike.lasts.min(OLDEST_COPY));
+    sleep(age).await;
+    let Some(last) = victim.inspect(|node| node.state().log().mark().last) else { return };
+    let has_entries = |node: &Node| node.state().log().synced().last >= last;
+    if victim.inspect(standing).as_ref() == Some(&before)
+        && cluster.machines.iter().all(|machine| machine.inspect(has_entries) == Some(true))
+        && choose_expendable(&mut strike).is_some()
+    {
+        strike.tell(format_args!("kill -9, and a copy of the disk that is {age:?} old"));
+        victim.revert_disk(copy, before.0);
+    }
 }

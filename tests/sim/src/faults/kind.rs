@@ -27,11 +27,24 @@ pub(super) enum Kind {
     CrashInOperation,
     Damage,
     Wipe,
+    OlderCopy,
     /// Not a fault, but it disturbs the cluster like one.
     Operator,
 }
 
 impl Kind {
+    /// The kinds that strike alone: those that can leave a server half working.
+    pub(super) const LONE: &[Self] = &[
+        Self::Partition,
+        Self::Hold,
+        Self::Hold,
+        Self::Delay,
+        Self::SlowDisk,
+        Self::HungDisk,
+        Self::HungDisk,
+        Self::FullDisk,
+    ];
+
     /// Draws the kinds of a seed. Each is in the list as often as its weight says.
     pub(super) fn swarm(rng: &mut Rng, config: &Config) -> Vec<Self> {
         let weights = [
@@ -41,7 +54,7 @@ impl Kind {
             (Self::ClockJump, usize::from(!config.jump.is_zero())),
             (Self::ClockDrift, usize::from(config.drift > 0.0)),
             (Self::Partition, 4),
-            (Self::Hold, 3),
+            (Self::Hold, 4),
             (Self::Delay, 2),
             (Self::Reset, 2),
             (Self::SlowDisk, 2),
@@ -51,6 +64,7 @@ impl Kind {
             (Self::CrashInOperation, 3),
             (Self::Damage, 2),
             (Self::Wipe, 1),
+            (Self::OlderCopy, 1),
             (Self::Operator, 6),
         ];
         let share = pick(rng, &[0.2, 0.5, 1.0]);
@@ -82,6 +96,7 @@ impl Kind {
             Self::CrashInOperation => disk::crash(strike).await,
             Self::Damage => disk::damage(strike),
             Self::Wipe => disk::wipe(strike).await,
+            Self::OlderCopy => disk::revert(strike).await,
             Self::Operator => {
                 let action = Action::draw(&mut strike.rng, strike.cluster);
                 tell(Some(strike.number), format_args!("{action}{}", strike.occasion));

@@ -3,6 +3,8 @@
 //! A seed enables only some kinds of faults, so that those meet each other often (swarm testing).
 //! Bugs need a rare order of events. So faults come in bursts, prefer the primary, and many lie in
 //! wait until a server reaches a mark, such as a vote or the install of a snapshot.
+//!
+//! In a burst, one fault often ends the state that another has caused. So some faults strike alone.
 
 mod disk;
 mod kind;
@@ -14,6 +16,7 @@ mod strike;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_cluster::sometimes::ENTRY;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -41,22 +44,44 @@ pub(crate) fn draw(cluster: &Cluster, without: &BTreeSet<usize>) -> Vec<Storm> {
     let rng = &mut world::rng("faults");
     let kinds = Kind::swarm(rng, &cluster.config);
     let mut numbers = 1..;
-    let mut storm = |rng: &mut Rng| {
-        let length = rng.random_range(2_000..6_000);
-        let (count, mut at) = (rng.random_range(3..=16), rng.random_range(0..length));
-        let mut faults = Vec::new();
-        for number in numbers.by_ref().take(count) {
-            let in_burst = rng.random_bool(0.5);
-            at = if in_burst { at + rng.random_range(0..400) } else { rng.random_range(0..length) };
-            faults.push(Fault::draw(rng, number, &kinds, Duration::from_millis(at % length)));
+    let mut storms = Vec::new();
+    for _ in 0..pick(rng, &[1, 1, 2, 2, 3]) {
+        for number in numbers.by_ref().take(rng.random_range(0..=2)) {
+            storms.push(Storm::lone(rng, number));
         }
-        faults.retain(|fault| !without.contains(&fault.number));
-        Storm { length: Duration::from_millis(length), faults }
-    };
-    (0..pick(rng, &[1, 1, 2, 2, 3])).map(|_| storm(rng)).collect()
+        let count = rng.random_range(3..=16);
+        storms.push(Storm::draw(rng, numbers.by_ref().take(count), &kinds));
+    }
+    for storm in &mut storms {
+        storm.faults.retain(|fault| !without.contains(&fault.number));
+    }
+    storms
 }
 
 impl Storm {
+    fn draw(rng: &mut Rng, numbers: impl Iterator<Item = usize>, kinds: &[Kind]) -> Self {
+        let length = rng.random_range(2_000..6_000);
+        let mut at = rng.random_range(0..length);
+        let fault = |number| {
+            let in_burst = rng.random_bool(0.5);
+            at = if in_burst { at + rng.random_range(0..400) } else { rng.random_range(0..length) };
+            Fault::draw(rng, number, kinds, Duration::from_millis(at % length))
+        };
+        Self { length: Duration::from_millis(length), faults: numbers.map(fault).collect() }
+    }
+
+    /// One fault that does not end. It strikes mostly the primary, while an entry is in flight.
+    fn lone(rng: &mut Rng, number: usize) -> Self {
+        let length = Duration::from_millis(rng.random_range(500..2_000));
+        let fault = Fault {
+            victims: if rng.random_ratio(3, 4) { Victims::Busy } else { Victims::Any },
+            mark: Some(ENTRY.name),
+            lasts: 2 * length,
+            ..Fault::draw(rng, number, Kind::LONE, Duration::ZERO)
+        };
+        Self { length, faults: vec![fault] }
+    }
+
     pub(crate) async fn run(self, cluster: &'static Cluster) {
         let mut faults = JoinSet::new();
         for fault in self.faults {

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use quorate_cluster::sometimes::VOTE;
 use rand::RngExt as _;
 use tokio::time::sleep;
 
 use super::strike::Strike;
 use crate::world::net::{self, Link};
 use crate::world::{self, Host, pick};
+
+const HOLD_STEP: Duration = Duration::from_millis(10);
 
 /// The links between the victims and some other hosts.
 struct Border {
@@ -83,20 +86,30 @@ pub(super) async fn delay(mut strike: Strike) {
     border.change(way, |link| link.delay = Duration::ZERO);
 }
 
-/// The victims' last messages get through, but the replies stay in the network for about as long as
-/// an election takes. Then they arrive, one connection after the other.
+/// The victims' last messages get through, but the replies stay in the network until shortly after
+/// the next election, if there is one. Then they arrive, one connection after the other.
 pub(super) async fn hold(mut strike: Strike) {
     let (border, timing) = (Border::draw(&mut strike), strike.cluster.config.timing);
-    let millis = |time: Duration| Duration::from_millis(time.as_millis() as u64);
-    let time = millis(timing.election.1.mul_f64(strike.rng.random_range(1.5..4.0)));
-    let lag = timing.heartbeat.mul_f64(strike.rng.random_range(0.0..2.0));
-    let spread = Duration::from_millis(pick(&mut strike.rng, &[20, 100, 300]));
-    strike
-        .tell(format_args!("packets from {} are held for {time:?}, soon also those to them", border.names()));
-    let until = world::now() + time;
-    border.change(Way::In, |link| (link.held_until, link.spread) = (until, spread));
-    sleep(lag).await;
-    border.change(Way::Out, |link| (link.held_until, link.spread) = (until + spread, spread));
+    let mut up_to =
+        |time: Duration| Duration::from_millis(strike.rng.random_range(0..=time.as_millis() as u64));
+    let limit = 2 * timing.election.1 + up_to(3 * timing.election.1);
+    let (lag, linger) = (up_to(2 * timing.heartbeat), up_to(timing.election.0));
+    let (spread, out_later) = (up_to(timing.election.1), up_to(2 * timing.election.1));
+    strike.tell(format_args!("packets from {} are held, after {lag:?} also those to them", border.names()));
+    // Each step extends the hold, so that it ends by itself when this future is dropped.
+    let extend = async |way: Way, more: Duration| loop {
+        let until = world::now() + 2 * HOLD_STEP + more;
+        border.change(way, |link| (link.held_until, link.spread) = (until, spread));
+        sleep(HOLD_STEP).await;
+    };
+    tokio::select! {
+        biased;
+        () = extend(Way::In, Duration::ZERO) => {}
+        () = async { sleep(lag).await; extend(Way::Out, out_later).await } => {}
+        () = async { world::next_mark(VOTE.name).await; sleep(linger).await } => {}
+        () = sleep(limit) => {}
+    }
+    strike.tell_end();
 }
 
 pub(super) fn reset(mut strike: Strike) {

@@ -75,6 +75,10 @@ impl Strike {
     /// Waits until the fault ends.
     pub(super) async fn last(&self) {
         tokio::time::sleep(self.lasts).await;
+        self.tell_end();
+    }
+
+    pub(super) fn tell_end(&self) {
         tell(Some(self.number), "ends");
     }
 }
