@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn only_a_request_that_was_never_sent_fails_as_a_connection_error() {
         let test = || {
-            world::begin(1);
+            world::begin(1, 0);
             Host::new("off").power_off();
             let up = Host::new("up");
             serve(up, 1, "", false);

@@ -23,6 +23,8 @@ const STACK: usize = 64 << 20;
 const LIMITS: [(Resource, u64); 2] = [(Resource::Nofile, 1_024), (Resource::Data, 2 << 30)];
 /// A run hangs if its simulated time stands still for this much real time.
 const WATCHDOG: Duration = Duration::from_mins(1);
+/// The rule that such a run breaks.
+pub(crate) const HANG: &str = "hang";
 /// Each phase has a shorter limit of its own.
 const LONGEST_RUN: Duration = Duration::from_mins(10);
 
@@ -35,11 +37,14 @@ pub(crate) struct Run {
     pub(crate) seed: u64,
     /// The numbers of faults to leave out.
     pub(crate) without: BTreeSet<usize>,
+    /// Selects other delays of packets and other random numbers for the processes. The cluster and
+    /// the schedule of faults stay the same.
+    pub(crate) timing: u64,
     /// See [`Config::quiet`].
     pub(crate) quiet: bool,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     /// The broken rule, and the details.
     pub(crate) broken: Option<(String, String)>,
@@ -54,6 +59,16 @@ impl Outcome {
     /// The outcome of a run that could not report one.
     pub(crate) fn aborted(rule: &str, detail: String) -> Self {
         Self { broken: Some((rule.to_owned(), detail)), ..Self::default() }
+    }
+
+    pub(crate) fn rule(&self) -> Option<&str> {
+        self.broken.as_ref().map(|(rule, _)| rule.as_str())
+    }
+
+    /// The numbers of the faults that struck, in that order.
+    pub(crate) fn faults(&self) -> Vec<usize> {
+        let mut seen = BTreeSet::new();
+        self.story.iter().filter_map(|line| line.fault).filter(|fault| seen.insert(*fault)).collect()
     }
 }
 
@@ -82,13 +97,20 @@ impl Run {
             match outcome.recv_timeout(WATCHDOG) {
                 Ok(outcome) => return outcome,
                 Err(RecvTimeoutError::Timeout) if PROGRESS.load(Ordering::Relaxed) > before => {}
-                Err(_) => return Outcome::aborted("hang", format!("the time stands still at {before} ms")),
+                Err(_) => {
+                    let hang = Outcome::aborted(HANG, "the simulated time stands still".to_owned());
+                    return Outcome {
+                        story: faults::story(),
+                        simulated: Duration::from_millis(before),
+                        ..hang
+                    };
+                }
             }
         }
     }
 
     fn simulate(self) -> Outcome {
-        world::begin(self.seed);
+        world::begin(self.seed, self.timing);
         world::fail_on_panic();
         quorate_machine::sometimes::observe(world::mark);
         // The panic hook records the cause.

@@ -1,6 +1,7 @@
 //! The command line.
 
 use std::ops::RangeInclusive;
+use std::str::FromStr;
 
 use clap::{ArgGroup, Parser};
 
@@ -11,10 +12,10 @@ use crate::run::Run;
 #[command(bin_name = "scripts/simulate.sh", group = ArgGroup::new("work").required(true).multiple(true))]
 pub(super) struct Args {
     /// Run these seeds, such as 1..1000 or 7,20..29. A range includes its end
-    #[arg(long, group = "work", value_delimiter = ',', value_parser = range)]
+    #[arg(long, group = "work", value_delimiter = ',', value_parser = range::<u64>)]
     seeds: Vec<RangeInclusive<u64>>,
     /// Stop after this time. Without --seeds, begin with seed 1
-    #[arg(long, group = "work")]
+    #[arg(long, group = "work", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) minutes: Option<u32>,
     /// Run one seed
     #[arg(long, group = "work", conflicts_with_all = ["seeds", "minutes"])]
@@ -22,9 +23,13 @@ pub(super) struct Args {
     /// Print the faults and the logs of all processes. QUORATE_LOG=debug prints more
     #[arg(long, conflicts_with_all = ["seeds", "minutes"])]
     pub(super) trace: bool,
-    /// Leave out the faults with these numbers, such as 2,5
-    #[arg(long, value_name = "FAULTS", value_delimiter = ',', conflicts_with_all = ["seeds", "minutes"])]
-    without: Vec<usize>,
+    /// Leave out the faults with these numbers, such as 2,5..9
+    #[arg(long, value_name = "FAULTS", value_delimiter = ',', value_parser = range::<u16>)]
+    #[arg(conflicts_with_all = ["seeds", "minutes"])]
+    without: Vec<RangeInclusive<u16>>,
+    /// Keep the cluster and the faults, but draw other delays and election timeouts
+    #[arg(long, value_name = "NUMBER", default_value_t = 0, conflicts_with_all = ["seeds", "minutes"])]
+    timing: u64,
     /// Stop at the first failure, and do not shorten its story
     #[arg(long)]
     pub(super) fail_fast: bool,
@@ -46,7 +51,8 @@ impl Args {
     }
 
     pub(super) fn run(&self, seed: u64) -> Run {
-        Run { seed, without: self.without.iter().copied().collect(), quiet: self.quiet_cluster }
+        let without = self.without.iter().cloned().flatten().map(usize::from).collect();
+        Run { seed, without, timing: self.timing, quiet: self.quiet_cluster }
     }
 
     /// Whether a failure is replayed with fewer faults. After a trace, the story must match it.
@@ -55,10 +61,10 @@ impl Args {
     }
 }
 
-fn range(text: &str) -> Result<RangeInclusive<u64>, &'static str> {
+fn range<T: FromStr + Ord>(text: &str) -> Result<RangeInclusive<T>, &'static str> {
     let (first, last) = text.split_once("..").unwrap_or((text, text));
-    match (first.parse(), last.parse()) {
+    match (first.parse::<T>(), last.parse::<T>()) {
         (Ok(first), Ok(last)) if first <= last => Ok(first..=last),
-        _ => Err("write a number, or FIRST..LAST"),
+        _ => Err("write a number, or FIRST..LAST with FIRST not above LAST"),
     }
 }

@@ -14,8 +14,15 @@ const DEFAULT_LOG: &str = "info,openraft=off";
 pub(super) fn flags(run: &Run) -> String {
     let mut flags = format!("--seed {}", run.seed);
     if !run.without.is_empty() {
-        let numbers: Vec<String> = run.without.iter().map(usize::to_string).collect();
-        flags += &format!(" --without {}", numbers.join(","));
+        let numbers: Vec<usize> = run.without.iter().copied().collect();
+        let ranges = numbers.chunk_by(|number, next| number + 1 == *next).map(|range| match range {
+            [first, .., last] => format!("{first}..{last}"),
+            _ => range[0].to_string(),
+        });
+        flags += &format!(" --without {}", ranges.collect::<Vec<_>>().join(","));
+    }
+    if run.timing != 0 {
+        flags += &format!(" --timing {}", run.timing);
     }
     flags + if run.quiet { " --quiet-cluster" } else { "" }
 }

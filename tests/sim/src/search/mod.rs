@@ -3,8 +3,11 @@
 mod args;
 mod child;
 mod report;
+mod shorten;
 
-use std::process::ExitCode;
+use std::fmt::Display;
+use std::io::{self, Write as _};
+use std::process::{self, ExitCode};
 use std::sync::{Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -21,8 +24,15 @@ pub(crate) fn main() -> ExitCode {
         Some(seed) => replay(&args, seed),
         None => search(&args),
     };
-    println!("{} seeds, {} failed", totals.seeds, totals.failed);
+    print(format_args!("{} seeds, {} failed\n", totals.seeds, totals.failed));
     ExitCode::from(u8::from(totals.failed > 0))
+}
+
+/// Ends the program if stdout is closed, as after `| head`. `print!` would panic.
+fn print(text: impl Display) {
+    if write!(io::stdout(), "{text}").is_err() {
+        process::exit(1);
+    }
 }
 
 fn replay(args: &Args, seed: u64) -> Totals {
@@ -31,10 +41,11 @@ fn replay(args: &Args, seed: u64) -> Totals {
     let mut totals = Totals::default();
     totals.add(&outcome);
     match report::failure(&run, &outcome, args.shortens()) {
-        Some(report) => print!("{report}"),
-        None => {
-            println!("seed {seed} passed: {:?} simulated, digest {:016x}", outcome.simulated, outcome.digest)
-        }
+        Some(report) => print(report),
+        None => print(format_args!(
+            "seed {seed} passed: {:?} simulated, digest {:016x}\n",
+            outcome.simulated, outcome.digest
+        )),
     }
     totals
 }
@@ -61,12 +72,12 @@ fn search(args: &Args) -> Totals {
         drop(sender);
         for (report, outcome) in results {
             totals.add(&outcome);
-            print!("{}", report.unwrap_or_default());
+            print(report.unwrap_or_default());
             if args.fail_fast && totals.failed > 0 {
                 break;
             }
         }
     });
-    print!("{totals}");
+    print(&totals);
     totals
 }

@@ -5,43 +5,28 @@ use std::fmt;
 use std::time::Duration;
 
 use super::child;
-use crate::faults::Line;
-use crate::run::{Outcome, Run};
+use super::shorten::shorten;
+use crate::run::{HANG, Outcome, Run};
 use crate::sometimes;
 
-/// The report on a run that failed. If `shorten`, it names only the faults that matter.
-pub(super) fn failure(run: &Run, outcome: &Outcome, shorten: bool) -> Option<String> {
-    let (rule, _) = outcome.broken.as_ref()?;
-    let shorter = shorten.then(|| with_fewest_faults(run, &outcome.story, rule)).flatten();
-    let (run, outcome) = shorter.as_ref().map_or((run, outcome), |(run, outcome)| (run, outcome));
-    let (_, detail) = outcome.broken.as_ref()?;
-    let story: String = outcome.story.iter().map(|line| format!("{line}\n")).collect();
-    let (time, flags) = (outcome.simulated.as_secs_f64(), child::flags(run));
+/// The report on a run that failed. If `shortens`, it names only the faults that matter.
+pub(super) fn failure(run: &Run, outcome: &Outcome, shortens: bool) -> Option<String> {
+    let (mut run, mut shown) = (run.clone(), outcome.clone());
+    // Each replay of a run that hangs would wait for the watchdog.
+    if outcome.rule()? != HANG && shortens {
+        (run, shown) = shorten(run, shown, |run| child::run(run, false));
+    }
+    let (rule, detail) = shown.broken.as_ref()?;
+    // The first line describes the cluster. Those before the first fault are of storms without any.
+    let (cluster, events) = shown.story.split_at(shown.story.len().min(1));
+    let lines = cluster.iter().chain(events.iter().skip_while(|line| line.fault.is_none()));
+    let story: String = lines.map(|line| format!("{line}\n")).collect();
+    let (time, flags) = (shown.simulated.as_secs_f64(), child::flags(&run));
     Some(format!(
         "seed {} failed: {rule}: {detail}\n{story}{time:8.3} s     the rule is broken\n  \
          replay: scripts/simulate.sh {flags} --trace\n\n",
         run.seed
     ))
-}
-
-/// Replays the run without each of its faults in turn, the latest first. A fault stays out if the
-/// run still breaks `rule`. Returns `None` if all faults are needed.
-fn with_fewest_faults(run: &Run, story: &[Line], rule: &str) -> Option<(Run, Outcome)> {
-    let mut fewest: Option<(Run, Outcome)> = None;
-    let mut tried = BTreeSet::new();
-    loop {
-        let (run, story) = fewest.as_ref().map_or((run, story), |(run, outcome)| (run, &outcome.story));
-        let Some(fault) = story.iter().rev().filter_map(|line| line.fault).find(|fault| tried.insert(*fault))
-        else {
-            return fewest;
-        };
-        let mut run = run.clone();
-        run.without.insert(fault);
-        let outcome = child::run(&run, false);
-        if outcome.broken.as_ref().is_some_and(|(broken, _)| broken == rule) {
-            fewest = Some((run, outcome));
-        }
-    }
 }
 
 #[derive(Debug, Default)]

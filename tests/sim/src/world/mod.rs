@@ -25,10 +25,10 @@ pub(crate) use self::trace::{print_trace, trace};
 pub(crate) use self::verdict::{Broken, broken, fail, fail_on_panic};
 
 /// Makes this thread the world of `seed`. It must be a new thread, on which no library has drawn
-/// random numbers yet.
-pub(crate) fn begin(seed: u64) {
-    random::set_seed(seed);
-    system::replace(rng("operating system"));
+/// random numbers yet. `timing` varies only the network and the randomness of the processes.
+pub(crate) fn begin(seed: u64, timing: u64) {
+    random::set_seed(seed, timing);
+    system::replace(random::noise("operating system"));
 }
 
 /// Moves the time to the next event, delivers what has arrived, and runs the processes that are due.

@@ -17,7 +17,7 @@ const MS: Duration = Duration::from_millis(1);
 /// Runs `test` in a new world with two hosts.
 fn world(test: impl FnOnce(Host, Host) + Send + 'static) {
     let run = std::thread::spawn(|| {
-        begin(1);
+        begin(1, 0);
         Host::new("idle").spawn("idle", std::future::pending());
         test(Host::new("A"), Host::new("B"));
     });

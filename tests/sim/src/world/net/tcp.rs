@@ -14,7 +14,7 @@ use super::link::link;
 use super::socket::{Phase, Port, Segment, Socket, SocketId};
 use crate::world::host::Host;
 use crate::world::process::Process;
-use crate::world::random::{Rng, rng};
+use crate::world::random::{Rng, noise};
 use crate::world::time::now;
 
 /// The most bytes that a socket accepts before its peer reads them.
@@ -84,7 +84,7 @@ pub(super) struct Tcp {
 impl Tcp {
     fn new() -> Self {
         let (sockets, ports, arrivals, owners) = Default::default();
-        Self { sockets, ports, arrivals, owners, latency: 1, rng: rng("network"), digest: 0 }
+        Self { sockets, ports, arrivals, owners, latency: 1, rng: noise("network"), digest: 0 }
     }
 
     pub(super) fn listen(&mut self, port: u16) -> io::Result<()> {
