@@ -179,3 +179,15 @@ async fn a_write_over_an_intact_batch_is_noticed() {
     let file = disk.boot().fs.open(path("/log/00000000000000000001.wal"), Open::WRITE).unwrap();
     let _ = file.write_all_at(&[0; 4096], 0);
 }
+
+#[tokio::test]
+async fn a_restored_copy_is_durable_and_lacks_the_later_entries() {
+    let disk = SimDisk::new(1);
+    let mut log = open_log(&disk).unwrap();
+    append(&mut log).await.unwrap();
+    let (copy, before) = (disk.copy(), log.read(0, u64::MAX).unwrap());
+    append(&mut log).await.unwrap();
+    disk.restore(copy);
+    disk.power_cut();
+    assert_eq!(open_log(&disk).unwrap().read(0, u64::MAX).unwrap(), before);
+}
