@@ -124,6 +124,12 @@ pub enum Request {
     DataHash,
     /// Asks the primary which commands each voter has on disk. It is sent only from cluster version 3.
     Synced,
+    /// Asks whether the receiver's disk has room and does not hang. An older build rejects this as
+    /// malformed.
+    DiskWorks,
+    /// A primary that cannot write asks whether the receiver reaches a quorum with working disks that
+    /// does not need the primary. An older build rejects this as malformed.
+    CanReplace,
 }
 
 /// The reply to a [`Request`].
@@ -191,6 +197,10 @@ pub enum Reply {
     /// The reply to `Synced`: for each voter, the last committed revision that it is known to have on
     /// disk.
     Synced(BTreeMap<NodeId, u64>),
+    /// The reply to `DiskWorks`.
+    DiskWorks(bool),
+    /// The reply to `CanReplace`.
+    CanReplace(bool),
 }
 
 /// The hashes of a server at its last checkpoint.

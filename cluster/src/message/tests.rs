@@ -109,6 +109,8 @@ fn requests() -> Vec<Request> {
         Request::Superseded { by: [7; 16] },
         Request::DataHash,
         Request::Synced,
+        Request::DiskWorks,
+        Request::CanReplace,
     ]
 }
 
@@ -188,6 +190,8 @@ fn replies() -> Vec<Reply> {
         }),
         Reply::DataHash(Some(DataHash { checkpoint: 1, all: 2, data: 3 })),
         Reply::Synced([(1, 9), (2, 0)].into()),
+        Reply::DiskWorks(true),
+        Reply::CanReplace(false),
     ]
 }
 

@@ -133,6 +133,8 @@ impl PeerHandler {
 
             Request::Status => self.node.status().map(|status| Reply::Status(Box::new(status))),
             Request::WhyNotReady => Ok(Reply::WhyNotReady(self.node.check_ready().err().map(|e| e.detail))),
+            Request::DiskWorks => Ok(Reply::DiskWorks(parts.admission.disk_works())),
+            Request::CanReplace => parts.leadership.can_replace(from).await.map(Reply::CanReplace),
             Request::DataHash => {
                 Ok(Reply::DataHash(super::maintenance::refusal_texts::own_hash(&parts.state)))
             }

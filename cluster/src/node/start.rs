@@ -248,7 +248,8 @@ impl Node {
             leadership: leadership.clone(),
         };
         lifecycle.run("watching disk syncs", hung_disk.clone().watch_syncs());
-        lifecycle.run("watching flushes", hung_disk.watch_flushes());
+        lifecycle.run("watching flushes", hung_disk.clone().watch_flushes());
+        lifecycle.run("watching for a stuck primary", hung_disk.watch_writes());
         lifecycle.run("measuring round trips", round_trips::watch(core.clone(), lanes.clone()));
         lifecycle.run("watching peers", reachability::watch(core.clone(), lanes.clone()));
         lifecycle.run("watching for lost entries", fencing::watch(fencing.clone()));

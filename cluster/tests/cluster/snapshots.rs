@@ -14,7 +14,7 @@ const KEEP: u64 = 20;
 
 /// Kills a follower, runs `work` without it, and waits until the others have purged the log entries
 /// that it would need. Returns its name.
-async fn leave_a_backup_behind(cluster: &Cluster, work: impl AsyncFnOnce()) -> String {
+pub(crate) async fn leave_a_backup_behind(cluster: &Cluster, work: impl AsyncFnOnce()) -> String {
     let primary = cluster.primary().await;
     let behind = cluster.others(&primary).remove(0);
     let last = cluster.status(&behind).last_log;

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use quorate_cluster::error::{Attempt, Code};
 use quorate_cluster::message::{MemberOp, Reply, Request, SnapshotChunk};
+use quorate_cluster::node::{Node, ReadLevel};
 use quorate_machine::SystemCommand;
 use quorate_storage::raft_types::Vote;
 use quorate_storage::simulated::Part;
 
 use crate::forgeries::forge;
+use crate::snapshots::leave_a_backup_behind;
 use crate::support::client::Client;
 use crate::support::{Cluster, Options, PATIENCE, eventually, tally, throughout, within};
 
@@ -113,14 +115,134 @@ async fn a_primary_that_waits_for_its_flush_at_a_checkpoint_transfers_leadership
     let hung = cluster.primary().await;
     let node = cluster.node(&hung);
     let hang = cluster.disk(&hung).hang(Part::Tables);
-    // The first checkpoint starts the flush that hangs.
+    block_apply(&node).await;
+    await_writes_at_successor(&cluster, &hung).await;
+    drop(hang);
+    cluster.finish().await;
+}
+
+/// Logs checkpoints until apply waits on `node`, whose tables hang. The first one starts the flush.
+async fn block_apply(node: &Node) {
     eventually("apply waits for the flush", async || {
         let _ = node.run_system(&SystemCommand::Checkpoint, within(5000)).await;
         node.state().waits_for_flush().unwrap()
     })
     .await;
-    await_writes_at_successor(&cluster, &hung).await;
+}
+
+/// Among voters with equal logs, the primary prefers the highest node id.
+#[tokio::test(start_paused = true)]
+async fn two_servers_whose_tables_hang_do_not_pass_leadership_to_each_other() {
+    let cluster = Cluster::start_with(Options { servers: 5, ..Options::default() }).await;
+    cluster.change(MemberOp::Transfer, "S5").await;
+    let hangs = ["S4", "S5"].map(|name| cluster.disk(name).hang(Part::Tables));
+    block_apply(&cluster.node("S5")).await;
+    let term = cluster.status("S5").term;
+    await_write_through(&cluster, "S1").await;
+    assert_eq!(cluster.status("S1").term, term + 1, "the first successor works");
+    drop(hangs);
+    cluster.finish().await;
+}
+
+/// Waits until a write that is sent to the server `name` succeeds.
+async fn await_write_through(cluster: &Cluster, name: &str) {
+    let node = cluster.node(name);
+    eventually("a write succeeds", async || node.propose(tally::add("hits"), within(1000)).await.is_ok())
+        .await;
+}
+
+fn cut_both_ways(cluster: &Cluster, a: &str, b: &str) {
+    cluster.net.cut(a, b);
+    cluster.net.cut(b, a);
+}
+
+/// Nothing commits, and the follower that hears the primary votes for nobody else.
+#[tokio::test(start_paused = true)]
+async fn a_primary_whose_disk_stalls_gives_way_to_a_quorum_that_it_does_not_reach() {
+    let cluster = Cluster::start_three().await;
+    let hung = cluster.primary().await;
+    let others = cluster.others(&hung);
+    cut_both_ways(&cluster, &hung, &others[0]);
+    let hang = cluster.disk(&hung).hang(Part::Log);
+    await_write_through(&cluster, &others[1]).await;
     drop(hang);
+    cluster.finish().await;
+}
+
+/// A snapshot needs a flush, which needs both parts of the disk. The only follower that the primary
+/// reaches cannot take over, so the other one must be elected.
+#[tokio::test(start_paused = true)]
+async fn a_primary_that_cannot_write_the_snapshot_that_its_quorum_needs_gives_way() {
+    for (part, reaches_all) in [(Part::Log, true), (Part::Log, false), (Part::Tables, false)] {
+        let cluster = Cluster::start_with(Options { log_keep: 1, ..Options::default() }).await;
+        let hung = cluster.primary().await;
+        let node = cluster.node(&hung);
+        let behind = leave_a_backup_behind(&cluster, async || {
+            for _ in 0..10 {
+                node.propose(tally::add("hits"), within(5000)).await.unwrap();
+            }
+        })
+        .await;
+        // The snapshot must flush this write.
+        node.propose(tally::add("hits"), within(5000)).await.unwrap();
+        let other = cluster.others(&hung).remove(0);
+        let hang = cluster.disk(&hung).hang(part);
+        cluster.start(&behind).await;
+        if !reaches_all {
+            cut_both_ways(&cluster, &hung, &other);
+        }
+        node.propose(tally::add("hits"), within(1000)).await.unwrap_err();
+        await_write_through(&cluster, &other).await;
+        drop(hang);
+        cluster.finish().await;
+    }
+}
+
+/// The primary's own disk works.
+#[tokio::test(start_paused = true)]
+async fn a_primary_that_reaches_too_few_working_disks_gives_way() {
+    let cluster = Cluster::start_with(Options { servers: 5, ..Options::default() }).await;
+    let primary = cluster.primary().await;
+    let others = cluster.others(&primary);
+    others[..2].iter().for_each(|other| cut_both_ways(&cluster, &primary, other));
+    let hang = cluster.disk(&others[2]).hang(Part::Log);
+    await_write_through(&cluster, &others[3]).await;
+    drop(hang);
+    cluster.finish().await;
+}
+
+/// It could not vote for a successor, so reads would stop as well.
+#[tokio::test(start_paused = true)]
+async fn a_primary_whose_disk_stalls_stays_if_the_others_are_no_quorum() {
+    let cluster = Cluster::start_three().await;
+    let hung = cluster.primary().await;
+    let node = cluster.node(&hung);
+    cluster.kill(&cluster.others(&hung)[0]).await;
+    let hang = cluster.disk(&hung).hang(Part::Log);
+    node.propose(tally::add("hits"), within(1000)).await.unwrap_err();
+    throughout("it stays the primary", Duration::from_secs(15), || node.is_primary()).await;
+    node.read_point(ReadLevel::Linearizable, within(1000)).await.unwrap();
+    drop(hang);
+    cluster.finish().await;
+}
+
+/// The syncs drift apart, so the followers often begin one while the primary's is stalled.
+#[tokio::test(start_paused = true)]
+async fn slow_disks_on_all_servers_cause_no_election() {
+    let cluster = Cluster::start_three().await;
+    let primary = cluster.primary().await;
+    let term = cluster.status(&primary).term;
+    for name in cluster.names() {
+        let time = Duration::from_secs(if name == primary { 7 } else { 5 });
+        cluster.disk(&name).sim().set_sync_time(Part::Log, time);
+    }
+    for _ in 0..40 {
+        let _ = cluster.node(&primary).propose(tally::add("hits"), within(1000)).await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    assert!(cluster.names().iter().all(|name| cluster.status(name).term == term));
+    assert!(tally::held(&cluster.node(&primary), "hits") > 1);
+    cluster.names().iter().for_each(|name| cluster.disk(name).sim().set_sync_time(Part::Log, Duration::ZERO));
     cluster.finish().await;
 }
 

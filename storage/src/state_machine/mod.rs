@@ -28,6 +28,7 @@ use std::time::Duration;
 use quorate_machine::{Checkpoint, Reader, Registry};
 use quorate_service::Millis;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 pub use self::adapter::{SnapshotHandle, StateMachine};
 use self::install::Skipping;
@@ -162,6 +163,8 @@ struct Shared {
     last_flush: Mutex<FlushMeta>,
     /// How long the last flush took, in milliseconds.
     flush_ms: AtomicU64,
+    /// When the current write of tables or snapshots began.
+    writing: Mutex<Option<Instant>>,
     applied: watch::Sender<Applied>,
     /// A copy of [`Reader::permissions`]. Requests compare it without a lock.
     permissions: AtomicU64,
@@ -204,6 +207,7 @@ impl State {
                 switches: AtomicU64::new(0),
                 last_flush: Mutex::new(meta),
                 flush_ms: AtomicU64::new(0),
+                writing: Mutex::default(),
                 applied: watch::Sender::new(applied),
                 permissions,
                 events: OnceLock::new(),
@@ -318,8 +322,20 @@ impl State {
         &self,
         work: impl FnOnce() -> io::Result<R> + Send + 'static,
     ) -> io::Result<R> {
+        *self.writing() = Some(Instant::now());
         self.fs().wait(Part::Tables).await;
-        self.blocking().run(work).await?
+        let result = self.blocking().run(work).await;
+        *self.writing() = None;
+        result?
+    }
+
+    fn writing(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.shared.writing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The duration of the current write of tables or snapshots so far; `None` if none is running.
+    pub fn write_time(&self) -> Option<Duration> {
+        self.writing().map(|begun| begun.elapsed())
     }
 
     /// Subscribes to the position of the last applied entry.

@@ -1,10 +1,13 @@
-//! Moves leadership away from a primary whose disk hangs while the other disks work.
+//! Moves leadership away from a primary that cannot write while the others could.
 //!
 //! All servers may share one disk, and an election would not make it faster. So the primary first
 //! needs evidence that the others can write: a commit without its own log, or another voter that has
-//! flushed what it cannot.
+//! flushed what it cannot. It may be unable to get either, because it does not reach enough working
+//! disks, or cannot write the snapshot that a follower needs. Its heartbeats still prevent an
+//! election. So it also asks the voters whether they can continue without it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -17,6 +20,10 @@ use crate::node::requests::proposer::Proposer;
 use crate::node::shared::core::Core;
 use crate::node::shared::lanes::Lanes;
 use crate::sometimes;
+
+/// How long a primary is stuck before it asks whether it can be replaced. A transfer to a voter that
+/// has caught up is faster, so it gets the first try.
+const GRACE: Duration = Duration::from_secs(1);
 
 /// The part that watches this server's log syncs and flushes.
 #[derive(Clone)]
@@ -92,6 +99,35 @@ impl HungDisk {
                 self.leadership.hand_over(HAND_OVER_LIMIT).await;
             }
         }
+    }
+
+    /// Gives up leadership if this server is stuck while a quorum could work without it.
+    pub(crate) async fn watch_writes(self) {
+        let mut working = Instant::now();
+        loop {
+            self.core.pace(DISK_POLL).await;
+            if !self.is_stuck() {
+                working = Instant::now();
+            } else if working.elapsed() >= GRACE
+                && let Some(successor) = self.leadership.successor().await
+                && self.is_stuck()
+            {
+                sometimes::STUCK_PRIMARY_LEFT.reach();
+                self.leadership.give_way(successor).await;
+                working = Instant::now();
+            }
+        }
+    }
+
+    /// Whether a majority follows this server although it cannot write.
+    fn is_stuck(&self) -> bool {
+        let hangs = |time: Option<Duration>| time.is_some_and(|time| time >= HANG_LIMIT);
+        self.core.is_leader()
+            && self.core.working_leader().is_some()
+            && (self.admission.commits_stall()
+                || self.admission.disk.is_low()
+                || hangs(self.admission.hang())
+                || (hangs(self.state.write_time()) && self.needed_flush().is_some()))
     }
 
     /// If this server leads and writes wait for its flush: a revision that it has not flushed.

@@ -17,9 +17,10 @@ use tokio::time::{Instant, timeout};
 
 use super::fencing::Fencing;
 use crate::error::{Code, NodeError};
+use crate::message::{Reply, Request};
 use crate::node::requests::admission::Admission;
 use crate::node::shared::core::{CAUGHT_UP, Core, POLL, RETRY_PAUSE, Raft};
-use crate::node::shared::lanes::Lanes;
+use crate::node::shared::lanes::{ASK, Lanes};
 use crate::node::shared::lifecycle::Lifecycle;
 use crate::sometimes;
 
@@ -76,6 +77,12 @@ impl Leadership {
             return Err(NodeError::not_applied(Code::Refused, text));
         }
         let target = self.target(name, &named).await?;
+        self.transfer_to(target).await
+    }
+
+    /// Ends this server's leadership. If `target` does not take over, an election decides.
+    async fn transfer_to(&self, target: NodeId) -> Result<()> {
+        let core = &self.core;
         assert_ne!(target, core.id, "the primary transfers leadership to itself");
         self.let_change_finish().await;
         // Without a majority, the entries in flight never finish, so the wait for them is limited.
@@ -122,24 +129,42 @@ impl Leadership {
     }
 
     /// Chooses the server that will lead: the best of `named`, or of all voters if `named` is
-    /// empty.
+    /// empty. Among all voters, one whose disk does not work is the last resort, and only for a primary
+    /// whose own disk works. Otherwise two of them could pass leadership to each other for ever.
     async fn target(&self, name: &str, named: &BTreeSet<NodeId>) -> Result<NodeId> {
         // A new primary has not heard from any member yet.
         let patience = Instant::now() + self.core.timing.election.0;
         let mut unfit = BTreeMap::new();
+        let mut last_resort = None;
         loop {
             if let Some(target) = self.best_target(named, &unfit) {
-                let Some(why) = self.unfit(target).await else { return Ok(target) };
-                unfit.insert(target, why);
+                if let Some(why) = self.unfit(target).await {
+                    unfit.insert(target, why);
+                } else if named.is_empty() && self.disk_works(target).await == Some(false) {
+                    last_resort.get_or_insert(target);
+                    unfit.insert(target, "has a disk that hangs or is full".to_owned());
+                } else {
+                    return Ok(target);
+                }
                 continue;
             }
             if Instant::now() >= patience {
-                return Err(self.no_target(name, named, &unfit));
+                let last_resort = last_resort.filter(|_| self.admission.disk_works());
+                return last_resort.ok_or_else(|| self.no_target(name, named, &unfit));
             }
             tokio::time::sleep(RETRY_PAUSE).await;
             // Their status may have been outdated, so ask them again.
             unfit.clear();
+            last_resort = None;
         }
+    }
+
+    /// Whether the disk of a member works. Returns `None` if it does not say.
+    async fn disk_works(&self, id: NodeId) -> Option<bool> {
+        if id == self.core.id {
+            return Some(self.admission.disk_works());
+        }
+        self.lanes.disk_works(id, &self.core.member(id)?).await
     }
 
     /// Asks a server for its status, and returns the reason if it could not serve as the primary.
@@ -219,6 +244,47 @@ impl Leadership {
         }
     }
 
+    /// Whether this server and the voters that it reaches are a quorum with working disks, without
+    /// `primary`.
+    pub(crate) async fn can_replace(&self, primary: NodeId) -> Result<bool> {
+        self.lifecycle.check_fence()?;
+        let sets = self.core.voter_sets();
+        if sets.is_empty() || !self.admission.disk_works() {
+            return Ok(false);
+        }
+        let others: BTreeSet<NodeId> = sets.iter().flatten().copied().filter(|id| *id != primary).collect();
+        let asked = others.into_iter().map(async |id| self.disk_works(id).await?.then_some(id));
+        let working: BTreeSet<NodeId> = join_all(asked).await.into_iter().flatten().collect();
+        Ok(sets.iter().all(|voters| 2 * voters.intersection(&working).count() > voters.len()))
+    }
+
+    /// Returns the voter with the smallest lag among those that can replace this primary.
+    ///
+    /// The voters that follow this primary are a majority. So if another majority has working disks and
+    /// links, one of its servers answers here.
+    pub(crate) async fn successor(&self) -> Option<NodeId> {
+        let others = self.core.voters().into_iter().filter(|id| *id != self.core.id);
+        let asked = others.map(async |id| {
+            let lane = self.lanes.to(id, &self.core.member(id)?);
+            // It waits for the answers of the others.
+            let reply = lane.call(&Request::CanReplace, 2 * ASK).await;
+            matches!(reply, Ok(Reply::CanReplace(true))).then_some(id)
+        });
+        let (able, matched) = (join_all(asked).await, self.matched());
+        able.into_iter().flatten().max_by_key(|id| (matched.get(id).copied(), !self.is_witness(*id)))
+    }
+
+    /// Gives up leadership in favour of `successor`. If that lacks entries, the others elect a server
+    /// that has all committed ones.
+    pub(crate) async fn give_way(&self, successor: NodeId) {
+        let to = self.core.name_of(successor);
+        tracing::warn!(to, reason = "this server cannot write, but the others can", "stepping down");
+        match self.transfer_to(successor).await {
+            Ok(()) => tracing::info!(to, "leadership transferred"),
+            Err(error) => tracing::warn!(%error, "leadership transfer failed"),
+        }
+    }
+
     /// Transfers leadership if this server is among `leaving`, the servers that a change removes.
     /// It then returns an error, and the caller repeats the change on the new primary.
     pub(crate) async fn leave(&self, leaving: &BTreeSet<NodeId>) -> Result<()> {
@@ -284,17 +350,19 @@ pub(crate) async fn leave_full_disk(leadership: Arc<Leadership>) {
 }
 
 /// Keeps a witness, and a server whose state differs, from leading as long as another server can
-/// lead.
+/// lead. A server whose disk does not work also lets the others stand for election first.
 pub(crate) async fn avoid_leading(leadership: Arc<Leadership>) {
-    let Leadership { core, lifecycle, .. } = &*leadership;
+    let Leadership { core, lifecycle, admission, .. } = &*leadership;
     let mut leaderless: Option<Instant> = None;
     let mut restricted = false;
     let mut logged = false;
     loop {
-        if !core.info.witness && lifecycle.differs().is_none() {
+        let may_lead = !core.info.witness && lifecycle.differs().is_none();
+        if may_lead && admission.disk_works() {
             if std::mem::take(&mut restricted) {
-                core.raft.runtime_config().elect(true);
+                core.raft.runtime_config().elect(lifecycle.check_fence().is_ok());
             }
+            leaderless = None;
             core.pace(POLL).await;
             continue;
         }
@@ -307,9 +375,9 @@ pub(crate) async fn avoid_leading(leadership: Arc<Leadership>) {
             // The other servers try first. This one stands for election only if none of them wins.
             None => leaderless.get_or_insert_with(Instant::now).elapsed() >= core.timing.election.1 * 3,
         };
-        core.raft.runtime_config().elect(stands);
+        core.raft.runtime_config().elect(stands && lifecycle.check_fence().is_ok());
         sometimes::WITNESS_LEADS.reach_if(core.info.witness && core.is_leader());
-        if !core.is_leader() {
+        if may_lead || !core.is_leader() {
             logged = false;
         } else if let Err(error) = leadership.transfer("").await {
             if !std::mem::replace(&mut logged, true) {

@@ -6,7 +6,7 @@
 //! | `snapshot_receiver` | receives a snapshot in chunks | – |
 //! | `fencing` | stops servers that lost entries which they had acknowledged | the fence file |
 //! | `leadership` | transfers leadership | – |
-//! | `hung_disk` | moves leadership away from a primary whose disk hangs | – |
+//! | `hung_disk` | moves leadership away from a primary that cannot write | – |
 
 pub(super) mod fencing;
 pub(super) mod follower;

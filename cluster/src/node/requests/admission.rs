@@ -4,8 +4,8 @@
 //! applies when the members answer but entries stay uncommitted, because disks or connections are
 //! stuck. Each write would otherwise end with an unknown outcome, and the log would grow.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -28,6 +28,9 @@ const HANG: Duration = Duration::from_secs(2);
 /// After this time a primary with a stalled sync accepts no more writes. By then it has usually
 /// transferred leadership.
 pub(crate) const HANG_LIMIT: Duration = Duration::from_secs(5);
+/// For this long after a stalled sync, the disk does not count as working. It must outlast the pauses
+/// between the syncs of a cluster whose disks are all slow.
+const PROBATION: Duration = Duration::from_secs(10);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
@@ -40,13 +43,16 @@ pub(crate) struct Admission {
     pub(crate) disk: DiskSpace,
     /// Whether commits have stopped although there are uncommitted entries.
     stalled: AtomicBool,
+    /// When a sync of the log was last seen stalled.
+    last_hang: Mutex<Option<Instant>>,
     /// Held shared while an entry is written here, and exclusively during a transfer of leadership.
     writing: RwLock<()>,
 }
 
 impl Admission {
     pub(crate) fn new(core: Arc<Core>, lifecycle: Arc<Lifecycle>, state: State, disk: DiskSpace) -> Self {
-        Self { core, lifecycle, state, disk, stalled: AtomicBool::new(false), writing: RwLock::default() }
+        let (stalled, last_hang, writing) = Default::default();
+        Self { core, lifecycle, state, disk, stalled, last_hang, writing }
     }
 
     /// Enters the gate. The guard is held while an entry is written here.
@@ -89,7 +95,7 @@ impl Admission {
         if self.core.quorum_age() >= self.core.recent() {
             return Err(self.core.no_primary());
         }
-        if self.stalled.load(Ordering::Relaxed) {
+        if self.commits_stall() {
             let text = format!(
                 "the primary cannot commit: no majority has had its entries on disk for more than {STALL:?}. \
                  It rejects writes until then. To find the cause, run `quorate cluster status` and read the \
@@ -98,6 +104,11 @@ impl Admission {
             return Err(NodeError::not_applied(Code::NoPrimary, text).retry_after(500));
         }
         Ok(())
+    }
+
+    /// Whether this server leads and its entries have waited too long for their commit.
+    pub(crate) fn commits_stall(&self) -> bool {
+        self.stalled.load(Ordering::Relaxed)
     }
 
     /// Checks that no sync of the log has been stalled for too long. If only the primary's disk is
@@ -112,9 +123,22 @@ impl Admission {
         Err(NodeError::not_applied(Code::NotReady, text).retry_after(1000))
     }
 
-    /// Returns how long the current sync of the log has taken, if it is stalled.
+    /// Returns how long the current sync of the log has taken, if it is stalled, and notes the stall.
     pub(crate) fn hang(&self) -> Option<Duration> {
-        self.state.log().sync_time().filter(|time| *time >= HANG)
+        let time = self.state.log().sync_time().filter(|time| *time >= HANG)?;
+        *self.last_hang.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        Some(time)
+    }
+
+    /// Whether this server's disk is fit for a primary: it has room, no write of the tables hangs, and
+    /// no sync of the log has stalled lately. A disk whose syncs are all slow would otherwise seem to
+    /// work at the beginning of each.
+    pub(crate) fn disk_works(&self) -> bool {
+        let last_hang = *self.last_hang.lock().unwrap_or_else(PoisonError::into_inner);
+        !self.disk.is_low()
+            && self.hang().is_none()
+            && last_hang.is_none_or(|at| at.elapsed() >= PROBATION)
+            && self.state.write_time().is_none_or(|time| time < HANG_LIMIT)
     }
 }
 

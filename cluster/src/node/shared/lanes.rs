@@ -93,6 +93,14 @@ impl Lanes {
         }
     }
 
+    /// Asks another member whether its disk works. Returns `None` if it does not say.
+    pub(crate) async fn disk_works(&self, id: NodeId, info: &NodeInfo) -> Option<bool> {
+        match self.to(id, info).call(&Request::DiskWorks, ASK).await {
+            Ok(Reply::DiskWorks(works)) => Some(works),
+            _ => None,
+        }
+    }
+
     /// Checks that the program of another member has the service `name`. The error says why not.
     pub(crate) async fn has_service(&self, id: NodeId, info: &NodeInfo, name: &str) -> Result<(), String> {
         let server = &info.name;
