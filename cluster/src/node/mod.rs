@@ -427,6 +427,12 @@ impl Node {
         self.parts.core.voter_sets()
     }
 
+    /// Returns the future voters of each change that this server has begun as the primary. One that
+    /// fails after it has answered the primary's check no longer prevents the change.
+    pub fn planned_voters(&self) -> Vec<BTreeSet<NodeId>> {
+        self.parts.membership.planned_voters()
+    }
+
     /// Returns the names of all members.
     pub fn member_names(&self) -> Vec<String> {
         self.parts.core.members().into_values().map(|info| info.name).collect()

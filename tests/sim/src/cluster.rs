@@ -65,13 +65,24 @@ impl Cluster {
     /// Whether the replicas on `machines` can commit without the others, in every membership that
     /// some replica may still follow.
     pub(crate) fn is_quorum(&self, machines: &[&Machine]) -> bool {
+        self.is_quorum_also_in(machines, Vec::new())
+    }
+
+    /// Like [`Self::is_quorum`], also after the changes that a primary has begun. Its check of the new
+    /// voters cannot see a failure that follows their answers.
+    pub(crate) fn stays_quorum(&self, machines: &[&Machine]) -> bool {
+        let planned = self.machines.iter().filter_map(|machine| machine.inspect(Node::planned_voters));
+        self.is_quorum_also_in(machines, planned.flatten().collect())
+    }
+
+    fn is_quorum_also_in(&self, machines: &[&Machine], planned: Vec<BTreeSet<NodeId>>) -> bool {
         let replicas: Vec<Node> = machines.iter().filter_map(|machine| machine.replica()).collect();
         let suffice = |voters: BTreeSet<NodeId>| {
             let mut present = replicas.iter().filter(|node| voters.contains(&node.node_id()));
             2 * present.clone().count() > voters.len() && present.any(|node| !node.is_witness())
         };
         let all = self.machines.iter().filter_map(|machine| machine.replica());
-        !replicas.is_empty() && all.flat_map(|node| node.voter_sets()).all(suffice)
+        !replicas.is_empty() && all.flat_map(|node| node.voter_sets()).chain(planned).all(suffice)
     }
 }
 

@@ -5,7 +5,7 @@
 //! leaves fewer live voters than its quorum, as far as the primary can see (invariant 8).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -43,6 +43,8 @@ pub(crate) struct Membership {
     leadership: Arc<Leadership>,
     changes: Arc<Changes>,
     joins: Arc<Joins>,
+    /// The future voters of each change, from their check to its end.
+    planned: Mutex<Vec<Weak<BTreeSet<NodeId>>>>,
 }
 
 impl Membership {
@@ -54,7 +56,7 @@ impl Membership {
         changes: Arc<Changes>,
         joins: Arc<Joins>,
     ) -> Self {
-        Self { core, lanes, state, leadership, changes, joins }
+        Self { core, lanes, state, leadership, changes, joins, planned: Mutex::default() }
     }
 
     /// Carries out an operation. If this server is a follower, it forwards the request to the
@@ -242,8 +244,7 @@ impl Membership {
         self.caught_up(id, name).await?;
         voters.retain(|voter| !named.contains(voter));
         voters.insert(id);
-        self.check_quorum(&voters).await?;
-        self.changes.submit(Change::ReplaceAllVoters(voters), false, Some(seen)).await.map(drop)
+        self.set_voters(voters, &BTreeSet::new(), false, seen).await.map(drop)
     }
 
     async fn demote(&self, request: &MembersRequest, seen: LogId) -> Result<()> {
@@ -257,9 +258,8 @@ impl Membership {
         if voters.len() == before {
             return Ok(());
         }
-        self.check_leaves(name, &voters).await?;
-        self.leadership.leave(&named).await?;
-        self.changes.submit(Change::ReplaceAllVoters(voters), true, Some(seen)).await.map(drop)
+        self.check_leaves(name, &voters)?;
+        self.set_voters(voters, &named, true, seen).await.map(drop)
     }
 
     async fn remove(&self, request: &MembersRequest, mut seen: LogId) -> Result<()> {
@@ -278,9 +278,8 @@ impl Membership {
         voters.retain(|voter| !named.contains(voter));
         let voted = voters.len() < before;
         if voted {
-            self.check_leaves(name, &voters).await?;
-            self.leadership.leave(&named).await?;
-            seen = self.changes.submit(Change::ReplaceAllVoters(voters), false, Some(seen)).await?;
+            self.check_leaves(name, &voters)?;
+            seen = self.set_voters(voters, &named, false, seen).await?;
         }
         let members = self.core.members();
         let learners: BTreeSet<NodeId> = named.into_iter().filter(|id| members.contains_key(id)).collect();
@@ -322,13 +321,39 @@ impl Membership {
         }
         voters.remove(&old);
         voters.insert(by);
-        self.check_leaves(&request.name, &voters).await?;
-        self.leadership.leave(&BTreeSet::from([old])).await?;
+        self.check_leaves(&request.name, &voters)?;
         // A witness keeps replicating as a learner.
         let stays = members.get(&old).is_some_and(|info| info.witness);
-        self.changes.submit(Change::ReplaceAllVoters(voters), stays, Some(seen)).await?;
+        self.set_voters(voters, &BTreeSet::from([old]), stays, seen).await?;
         self.dismiss_removed(members);
         Ok(())
+    }
+
+    /// Makes `voters` the voters, if a majority of them answers. With `retain`, the servers that are
+    /// `leaving` stay as learners.
+    async fn set_voters(
+        &self,
+        voters: BTreeSet<NodeId>,
+        leaving: &BTreeSet<NodeId>,
+        retain: bool,
+        seen: LogId,
+    ) -> Result<LogId> {
+        let planned = Arc::new(voters.clone());
+        self.plans().push(Arc::downgrade(&planned));
+        self.check_quorum(&voters).await?;
+        self.leadership.leave(leaving).await?;
+        self.changes.submit(Change::ReplaceAllVoters(voters), retain, Some(seen)).await
+    }
+
+    pub(crate) fn planned_voters(&self) -> Vec<BTreeSet<NodeId>> {
+        self.plans().iter().filter_map(Weak::upgrade).map(Arc::unwrap_or_clone).collect()
+    }
+
+    /// The plans of the changes that have not ended.
+    fn plans(&self) -> MutexGuard<'_, Vec<Weak<BTreeSet<NodeId>>>> {
+        let mut plans = self.planned.lock().unwrap_or_else(PoisonError::into_inner);
+        plans.retain(|plan| plan.strong_count() > 0);
+        plans
     }
 
     /// After a change: closes the lanes to removed servers and notifies them. `before` has the
@@ -357,7 +382,7 @@ impl Membership {
     }
 
     /// Checks that `voters` can serve after `name` has lost its vote.
-    async fn check_leaves(&self, name: &str, voters: &BTreeSet<NodeId>) -> Result<()> {
+    fn check_leaves(&self, name: &str, voters: &BTreeSet<NodeId>) -> Result<()> {
         if voters.is_empty() {
             let text = format!("{name} is the only voter; promote another server first");
             return Err(NodeError::not_applied(Code::Refused, text));
@@ -370,7 +395,7 @@ impl Membership {
             );
             return Err(NodeError::not_applied(Code::Refused, text));
         }
-        self.check_quorum(voters).await
+        Ok(())
     }
 
     /// Checks that a majority of the future voters is alive (invariant 8). It asks each of them,

@@ -90,7 +90,7 @@ fn choose_expendable(strike: &mut Strike) -> Option<&'static Machine> {
     let victim = strike.victims[0];
     let mut others = strike.cluster.machines.clone();
     others.retain(|machine| machine.host != victim.host);
-    strike.cluster.is_quorum(&others).then_some(victim)
+    strike.cluster.stays_quorum(&others).then_some(victim)
 }
 
 pub(super) fn damage(mut strike: Strike) {
