@@ -38,6 +38,7 @@ impl Kind {
         Self::Partition,
         Self::Hold,
         Self::Hold,
+        Self::Hold,
         Self::Delay,
         Self::SlowDisk,
         Self::HungDisk,

@@ -72,12 +72,14 @@ impl Storm {
 
     /// One fault that does not end. It strikes mostly the primary, while an entry is in flight.
     fn lone(rng: &mut Rng, number: usize) -> Self {
-        let length = Duration::from_millis(rng.random_range(500..2_000));
+        let at = Duration::from_millis(rng.random_range(200..500));
+        let length = at + Duration::from_millis(rng.random_range(1_000..2_000));
         let fault = Fault {
-            victims: if rng.random_ratio(3, 4) { Victims::Busy } else { Victims::Any },
+            victims: if rng.random_ratio(5, 6) { Victims::Busy } else { Victims::Any },
             mark: Some(ENTRY.name),
-            lasts: 2 * length,
-            ..Fault::draw(rng, number, Kind::LONE, Duration::ZERO)
+            at,
+            lasts: length,
+            ..Fault::draw(rng, number, Kind::LONE, at)
         };
         Self { length, faults: vec![fault] }
     }

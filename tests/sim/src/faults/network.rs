@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_cluster::sometimes::VOTE;
+use quorate_cluster::sometimes::{ACKNOWLEDGEMENT, VOTE};
 use rand::RngExt as _;
+use rand::seq::IteratorRandom as _;
 use tokio::time::sleep;
 
 use super::strike::Strike;
@@ -26,7 +27,13 @@ impl Border {
         let mut others = match strike.rng.random_range(0..8) {
             0 => Host::all(),
             1 => Host::all().into_iter().filter(|host| !machines.contains(host)).collect(),
-            2 => vec![pick(&mut strike.rng, &machines)],
+            2 => machines
+                .iter()
+                .copied()
+                .filter(|host| *host != victims[0])
+                .choose(&mut strike.rng)
+                .into_iter()
+                .collect(),
             _ => machines.clone(),
         };
         // Several victims stay together, unless there is nobody else to lose.
@@ -92,9 +99,10 @@ pub(super) async fn hold(mut strike: Strike) {
     let (border, timing) = (Border::draw(&mut strike), strike.cluster.config.timing);
     let mut up_to =
         |time: Duration| Duration::from_millis(strike.rng.random_range(0..=time.as_millis() as u64));
-    let limit = 2 * timing.election.1 + up_to(3 * timing.election.1);
-    let (lag, linger) = (up_to(2 * timing.heartbeat), up_to(timing.election.0));
-    let (spread, out_later) = (up_to(timing.election.1), up_to(2 * timing.election.1));
+    let limit = 3 * timing.election.1 + up_to(2 * timing.election.1);
+    let (lag, linger) = (up_to(timing.heartbeat), up_to(timing.election.0));
+    let spread = up_to(timing.election.1);
+    let out_later = spread + up_to(timing.election.1);
     strike.tell(format_args!("packets from {} are held, after {lag:?} also those to them", border.names()));
     // Each step extends the hold, so that it ends by itself when this future is dropped.
     let extend = async |way: Way, more: Duration| loop {
@@ -102,11 +110,16 @@ pub(super) async fn hold(mut strike: Strike) {
         border.change(way, |link| (link.held_until, link.spread) = (until, spread));
         sleep(HOLD_STEP).await;
     };
+    let election = async {
+        world::next_mark(VOTE.name).await;
+        world::next_mark(ACKNOWLEDGEMENT.name).await;
+        sleep(linger).await;
+    };
     tokio::select! {
         biased;
         () = extend(Way::In, Duration::ZERO) => {}
         () = async { sleep(lag).await; extend(Way::Out, out_later).await } => {}
-        () = async { world::next_mark(VOTE.name).await; sleep(linger).await } => {}
+        () = election => {}
         () = sleep(limit) => {}
     }
     strike.tell_end();
