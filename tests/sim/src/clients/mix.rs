@@ -86,7 +86,7 @@ impl Mix {
             pinned: [0.0, 0.3, 0.9][rng.random_range(0..3)],
             read_back: chance(rng, 0.5),
             sessionless: [0.0, 0.3, 0.3, 0.9][rng.random_range(0..4)],
-            audited: rng.random_ratio(2, 3),
+            audited: rng.random_ratio(3, 4),
         }
     }
 

@@ -115,7 +115,10 @@ pub(super) async fn wipe(mut strike: Strike) {
 /// The product promises nothing if a new primary needs the lost votes or entries (ADR 0021). So no
 /// vote or membership may have changed since the copy, and all other servers must have the entries.
 pub(super) async fn revert(mut strike: Strike) {
-    let (cluster, victim) = (strike.cluster, strike.victims[0]);
+    let cluster = strike.cluster;
+    // Not mostly the primary: only a follower can be fenced.
+    let victim = pick(&mut strike.rng, &cluster.machines);
+    strike.victims = vec![victim];
     let standing = |node: &Node| (node.node_id(), node.state().log().mark().vote, node.voter_sets());
     let Some(before) = victim.inspect(standing) else { return };
     let (copy, age) = (victim.disk.copy(), strike.lasts.min(OLDEST_COPY));

@@ -65,7 +65,7 @@ impl Kind {
             (Self::CrashInOperation, 3),
             (Self::Damage, 2),
             (Self::Wipe, 1),
-            (Self::OlderCopy, 1),
+            (Self::OlderCopy, 2),
             (Self::Operator, 6),
         ];
         let share = pick(rng, &[0.2, 0.5, 1.0]);
