@@ -1,8 +1,10 @@
-//! Secured clusters on slow links, where a new connection costs several round trips.
+//! Slow and silent links. In a secured cluster, a new connection costs several round trips.
 
 use std::time::Duration;
 
+use quorate_cluster::message::Request;
 use quorate_cluster::node::{ReadLevel, Timing};
+use quorate_cluster::transport::lane::CallError;
 
 use crate::support::{Cluster, Options, eventually, tally, within};
 
@@ -47,5 +49,32 @@ async fn a_cluster_whose_links_are_too_slow_says_which_timeouts_to_raise() {
         cluster.kill(&name).await;
         cluster.start(&name).await;
     }
+    cluster.finish().await;
+}
+
+/// No heartbeat is answered in time. Each follower gets them while they pause for the other one.
+#[tokio::test(start_paused = true)]
+async fn the_others_replace_a_primary_whose_links_have_different_delays() {
+    let cluster = Cluster::start_with(Options { timing: Timing::default(), ..Options::default() }).await;
+    let slow = cluster.primary().await;
+    let others = cluster.others(&slow);
+    for (other, delay) in others.iter().zip([100, 700]) {
+        cluster.net.delay(&slow, other, Duration::from_millis(delay));
+        cluster.net.delay(other, &slow, Duration::from_millis(100));
+    }
+    cluster.primary_among(&others).await;
+    cluster.finish().await;
+}
+
+/// The last piece of a snapshot is such a call. Its receiver may lose power during the install, and
+/// gets no other snapshot until the call has ended.
+#[tokio::test(start_paused = true)]
+async fn a_long_call_ends_early_if_its_connection_is_dead() {
+    let cluster = Cluster::start_three().await;
+    let lane = cluster.lane("S2", cluster.node("S1").node_id());
+    lane.call(&Request::Status, Duration::from_secs(1)).await.unwrap();
+    cluster.net.cut("S2", "the test");
+    let error = lane.call(&Request::Status, Duration::from_secs(21)).await.unwrap_err();
+    assert!(matches!(error, CallError::Lost { .. }), "{error}");
     cluster.finish().await;
 }
