@@ -2,6 +2,7 @@
 //! is needed.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,6 +30,13 @@ const SILENT: Duration = Duration::from_millis(1500);
 /// After a failed connection attempt, requests fail immediately for this long, so that they do not
 /// all try to connect.
 const REDIAL_PAUSE: Duration = Duration::from_millis(50);
+/// A call that may take longer than this pings the peer while it waits. After a power cut there,
+/// nothing else would show that the connection is dead.
+const LONG_CALL: Duration = Duration::from_secs(20);
+/// Pause before each of these pings.
+const PING_PAUSE: Duration = Duration::from_secs(5);
+/// Time limit for a ping, which may wait behind a large request.
+const PING_LIMIT: Duration = Duration::from_secs(10);
 /// Approximate size of one write; smaller frames are gathered.
 const WRITE_BYTES: usize = 256 << 10;
 /// The id of the first request on each connection, [`Request::Hello`]. Nobody waits for its reply.
@@ -144,7 +152,26 @@ impl Lane {
 
     /// Sends a request and waits for the reply, for at most `limit`.
     pub async fn call(&self, request: &Request, limit: Duration) -> Result<Reply, CallError> {
-        self.send(Kind::Request, request)?.within(limit).await
+        let reply = self.send(Kind::Request, request)?.within(limit);
+        if limit <= LONG_CALL {
+            return reply.await;
+        }
+        tokio::select! {
+            biased;
+            reply = reply => reply,
+            never = Box::pin(self.keep_alive()) => match never {},
+        }
+    }
+
+    /// Pings the peer for ever. A ping without a reply closes the connection, which ends its calls.
+    async fn keep_alive(&self) -> Infallible {
+        let ping = Request::Hello(Hello::of(self.route.cluster));
+        loop {
+            tokio::time::sleep(PING_PAUSE).await;
+            if let Ok(pending) = self.send(Kind::Request, &ping) {
+                let _ = pending.within(PING_LIMIT).await;
+            }
+        }
     }
 
     /// Sends a request without waiting for the reply.
