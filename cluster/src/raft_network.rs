@@ -56,6 +56,8 @@ pub(crate) struct PeerNetwork {
     control: Arc<Mutex<HashMap<NodeId, Arc<Lane>>>>,
     /// Whether this server leads but gets no answer from a majority. Its heartbeats then say so.
     pub(crate) quorum_lost: Arc<AtomicBool>,
+    /// Whether it pauses its heartbeats for that reason.
+    pub(crate) silent: Arc<AtomicBool>,
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
 }
@@ -75,8 +77,8 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
 
 impl PeerNetwork {
     pub(crate) fn new(dial: Arc<dyn Dial>, cluster: ClusterId, node: NodeId) -> Self {
-        let (addresses, acknowledged, confirmations, control, quorum_lost) = Default::default();
-        Self { dial, addresses, acknowledged, confirmations, control, quorum_lost, cluster, node }
+        let (addresses, acknowledged, confirmations, control, quorum_lost, silent) = Default::default();
+        Self { dial, addresses, acknowledged, confirmations, control, quorum_lost, silent, cluster, node }
     }
 
     /// Creates a link to one member. With `heartbeats`, it carries nothing else.
@@ -87,6 +89,7 @@ impl PeerNetwork {
             acknowledged: self.acknowledged.clone(),
             confirmations: self.confirmations.clone(),
             quorum_lost: Arc::clone(&self.quorum_lost),
+            silent: Arc::clone(&self.silent),
             node: self.node,
             target,
             heartbeats,
@@ -129,6 +132,7 @@ pub(crate) struct Link {
     acknowledged: Acknowledged,
     confirmations: Confirmations,
     quorum_lost: Arc<AtomicBool>,
+    silent: Arc<AtomicBool>,
     node: NodeId,
     target: NodeId,
     /// Whether the link carries only heartbeats.
@@ -206,6 +210,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
         mut request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, Rpc> {
+        if self.silent.load(Ordering::Relaxed) {
+            return Err(Unreachable::from_string("heartbeats pause, so that the others can elect").into());
+        }
         if self.quorum_lost.load(Ordering::Relaxed) {
             // A heartbeat without a commit index means that there is no working primary. The member
             // misses nothing, because nothing new is committed.

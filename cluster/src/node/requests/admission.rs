@@ -156,6 +156,10 @@ pub(crate) async fn watch_commits(admission: Arc<Admission>) {
         };
         let quorum_lost = leads && core.quorum_age() >= core.recent();
         core.quorum_lost.store(quorum_lost, Ordering::Relaxed);
+        // openraft pauses the heartbeats of such a primary, so that the others can elect. On links with
+        // different delays, its short pauses never reach a majority at the same time. So add long ones.
+        let period = || core.quorum_age().as_millis() / admission.stall_limit().as_millis();
+        core.silent.store(quorum_lost && !period().is_multiple_of(3), Ordering::Relaxed);
         if !leads || committed >= last || (seen.0, seen.1) != (term, committed) {
             seen = (term, committed, Instant::now());
         }

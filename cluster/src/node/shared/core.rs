@@ -56,6 +56,8 @@ pub(crate) struct Core {
     pub(crate) confirmations: Confirmations,
     /// Whether this server leads but gets no answer from a majority. Its heartbeats then say so.
     pub(crate) quorum_lost: Arc<AtomicBool>,
+    /// Whether it pauses its heartbeats for that reason.
+    pub(crate) silent: Arc<AtomicBool>,
     /// The last term in which a leader was observed, and since when. It may be this server.
     reign: Mutex<(u64, Instant)>,
 }
@@ -84,6 +86,7 @@ impl Core {
             acknowledged: network.acknowledged.clone(),
             confirmations: network.confirmations.clone(),
             quorum_lost: Arc::clone(&network.quorum_lost),
+            silent: Arc::clone(&network.silent),
             reign: Mutex::new((0, started)),
         }
     }
