@@ -204,34 +204,59 @@ impl Handler for Behind {
     }
 }
 
+/// Replaces the server `name` with a [`Behind`] while `test` runs. The cluster must be one without keys.
+async fn while_behind(cluster: &Cluster, name: &str, test: impl AsyncFnOnce()) {
+    // Its last acknowledgement may not have arrived yet, but earlier ones have.
+    let status = NodeStatus { last_log: 1, ..cluster.status(name) };
+    let id = parse_cluster_id(cluster.node(name).cluster_id()).unwrap();
+    let local = Local { cluster: id, node: status.node_id };
+    cluster.kill(name).await;
+    let listener = cluster.net.listen(name, &cluster.address(name));
+    let stop = watch::Sender::new(false);
+    let behind =
+        tokio::spawn(server::serve(listener, None, local, Arc::new(Behind(status)), stop.subscribe()));
+    test().await;
+    stop.send_replace(true);
+    behind.await.unwrap();
+    cluster.start(name).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn leadership_does_not_move_to_a_server_that_lacks_entries_before_it_is_fenced() {
-    // `Behind` has no keys.
     let cluster = Cluster::start_with(Options::plain()).await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     client.add().await;
     let primary = cluster.primary().await;
     let name = cluster.others(&primary).pop().unwrap();
-    let node = cluster.node(&primary);
-    // Its last acknowledgement may not have arrived yet, but earlier ones have.
-    let status = NodeStatus { last_log: 1, ..cluster.status(&name) };
-    let local = Local { cluster: parse_cluster_id(node.cluster_id()).unwrap(), node: status.node_id };
-    cluster.kill(&name).await;
-    let listener = cluster.net.listen(&name, &cluster.address(&name));
-    let stop = watch::Sender::new(false);
-    let behind =
-        tokio::spawn(server::serve(listener, None, local, Arc::new(Behind(status)), stop.subscribe()));
-    // The server still counts as alive for some seconds.
-    let request = MembersRequest::new(MemberOp::Transfer, name.clone());
-    let error = node.change_members(request, within(5000)).await.unwrap_err();
-    assert_eq!((error.code, error.attempt), (Code::Refused, Attempt::NotApplied), "{error:?}");
-    let wanted = "has a log that ends at entry 1, although it acknowledged entry";
-    assert!(error.detail.contains(wanted) && !error.detail.contains(LOST), "{error}");
-    assert!(node.is_primary());
-    stop.send_replace(true);
-    behind.await.unwrap();
-    cluster.start(&name).await;
+    while_behind(&cluster, &name, async || {
+        // The server still counts as alive for some seconds.
+        let (node, request) = (cluster.node(&primary), MembersRequest::new(MemberOp::Transfer, name.clone()));
+        let error = node.change_members(request, within(5000)).await.unwrap_err();
+        assert_eq!((error.code, error.attempt), (Code::Refused, Attempt::NotApplied), "{error:?}");
+        let wanted = "has a log that ends at entry 1, although it acknowledged entry";
+        assert!(error.detail.contains(wanted) && !error.detail.contains(LOST), "{error}");
+        assert!(node.is_primary());
+    })
+    .await;
     client.add().await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_learner_that_lacks_entries_is_not_promoted_before_it_is_fenced() {
+    let cluster = Cluster::start_with(Options::plain()).await;
+    let primary = cluster.primary().await;
+    let name = cluster.others(&primary).pop().unwrap();
+    cluster.change(MemberOp::Demote, &name).await;
+    cluster.converge().await;
+    while_behind(&cluster, &name, async || {
+        let request = MembersRequest::new(MemberOp::Promote, name.clone());
+        let error = cluster.node(&primary).change_members(request, within(30_000)).await.unwrap_err();
+        assert_eq!((error.code, error.attempt), (Code::Refused, Attempt::NotApplied), "{error:?}");
+        assert!(error.detail.contains("has not caught up"), "{error}");
+    })
+    .await;
+    assert_eq!(cluster.change(MemberOp::Promote, &name).await.voters.len(), 3);
     cluster.finish().await;
 }
 

@@ -423,22 +423,23 @@ impl Membership {
         let answer_by = Instant::now() + ANSWER_TIMEOUT;
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         loop {
-            let lag = {
+            let (matched, last) = {
                 let metrics = self.core.metrics.borrow_watched();
                 let matched = metrics.replication.as_ref().and_then(|r| r.get(&id).cloned().flatten());
-                let last = metrics.last_log_index.unwrap_or(0);
-                matched.map(|matched| last.saturating_sub(matched.index))
+                (matched.map(|matched| matched.index), metrics.last_log_index.unwrap_or(0))
             };
             if !self.core.is_leader() {
                 return Err(self.core.not_primary());
             }
-            // A learner that has just died may have caught up before, so ask it now.
-            let alive = match self.core.member(id) {
-                Some(info) => self.lanes.answers(id, &info).await,
+            // Since it caught up, the learner may have died or lost entries, so ask it now.
+            let has = match self.core.member(id) {
+                Some(info) => self.lanes.status(id, &info).await.ok().map(|status| status.last_log),
                 None => return Err(self.core.not_found(name)),
             };
+            let alive = has.is_some();
+            let lag = matched.map(|matched| last.saturating_sub(has.map_or(matched, |has| has.min(matched))));
             match lag {
-                Some(lag) if lag <= CAUGHT_UP && alive => return Ok(()),
+                Some(lag) if lag <= CAUGHT_UP && has >= matched => return Ok(()),
                 lag if Instant::now() >= if alive { deadline } else { answer_by } => {
                     let lag = lag.map_or("all entries".to_owned(), |lag| format!("{lag} entries"));
                     let text = match alive {
