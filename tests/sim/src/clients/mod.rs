@@ -31,8 +31,10 @@ use crate::http;
 use crate::journal::{Entry, Journal, Query};
 use crate::world::{self, Broken, Host, Process, trace};
 
-/// Time limit for one write of [`Clients::commit`].
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// When each series of writes of [`Clients::commit`] begins, and its time limit for one write. The
+/// first soon replaces a write that is lost. The second sees the commits of a slow primary.
+const PROBES: [(Duration, Duration); 2] =
+    [(Duration::ZERO, Duration::from_secs(2)), (Duration::from_secs(10), Duration::from_secs(10))];
 /// The time after which [`Clients::commit`] also tries the next server.
 const PROBE_PAUSE: Duration = Duration::from_millis(200);
 /// Time limit for the watches, and for the replicas, to catch up after all faults have ended.
@@ -74,9 +76,13 @@ impl Clients {
 
     /// Returns when any server has acknowledged a new write. It has no time limit.
     pub(crate) async fn commit(&self) {
-        let probes = self.cluster.urls().into_iter().zip(0..).map(|(url, place)| async move {
-            sleep(PROBE_PAUSE * place).await;
-            let builder = Client::builder().servers([url]).session(SessionMode::Off).timeout(PROBE_TIMEOUT);
+        let series = PROBES.into_iter().flat_map(|(begin, limit)| {
+            let servers = self.cluster.urls().into_iter().zip(0..);
+            servers.map(move |(url, place)| (url, begin + PROBE_PAUSE * place, limit))
+        });
+        let probes = series.map(|(url, begin, limit)| async move {
+            sleep(begin).await;
+            let builder = Client::builder().servers([url]).session(SessionMode::Off).timeout(limit);
             let client = http::client(builder);
             while self.recorder.write(&client).await.is_none() {
                 sleep(PROBE_PAUSE).await;
