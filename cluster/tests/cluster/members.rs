@@ -268,6 +268,24 @@ async fn a_server_with_a_used_name_or_address_or_without_a_service_cannot_join()
     cluster.finish().await;
 }
 
+/// A wiped server can get its new node id from a primary that never heard its old replica, and then
+/// announce itself to one that did.
+#[tokio::test(start_paused = true)]
+async fn a_new_server_is_refused_for_good_only_if_its_namesake_still_answers() {
+    let cluster = Cluster::start_with(Options::plain()).await;
+    let primary = cluster.primary().await;
+    let name = cluster.others(&primary).pop().unwrap();
+    let announce = Request::Announce { node_id: 9, info: cluster.info(&name) };
+    let may_retry = async || match cluster.lane(&primary, 9).call(&announce, Duration::from_secs(5)).await {
+        Err(CallError::Peer(e)) if e.detail.contains("already a live member") => e.retry_after_ms.is_some(),
+        other => panic!("{other:?}"),
+    };
+    assert!(!may_retry().await);
+    cluster.kill(&name).await;
+    assert!(may_retry().await);
+    cluster.finish().await;
+}
+
 /// A server of one cluster listens at the address of another cluster's server.
 #[tokio::test(start_paused = true)]
 async fn two_clusters_with_mixed_up_addresses_do_not_affect_each_other() {

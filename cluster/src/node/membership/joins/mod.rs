@@ -244,7 +244,7 @@ impl Joins {
             }
             None => {
                 self.check_not_removed(id)?;
-                self.check_name_free(&info, id)?;
+                self.check_may_enter(&info, id).await?;
                 let added = Change::AddNodes(BTreeMap::from([(id, info.clone())]));
                 self.changes.submit(added, true, None).await?;
                 tracing::info!(node_id = id, name = %info.name, peer = %info.peer, "learner added");
@@ -253,11 +253,24 @@ impl Joins {
         }
     }
 
+    /// Like [`Self::check_name_free`], for a server that stops at a final refusal. Heartbeats only
+    /// show the past, so the refusal is final only if the other member answers now.
+    async fn check_may_enter(&self, info: &NodeInfo, id: NodeId) -> Result<()> {
+        let Err(refusal) = self.check_name_free(info, id) else { return Ok(()) };
+        for (other, known) in self.core.members() {
+            if clashes(&known, info)
+                && (other == self.core.id || self.lanes.status(other, &known).await.is_ok())
+            {
+                return Err(refusal);
+            }
+        }
+        Err(refusal.retry_after(500))
+    }
+
     /// Checks that no other live member has the name or the address.
     fn check_name_free(&self, info: &NodeInfo, id: NodeId) -> Result<()> {
         for (other, known) in self.core.members() {
-            let clash = known.name == info.name || known.peer == info.peer;
-            if other != id && clash && self.core.alive(other) {
+            if other != id && clashes(&known, info) && self.core.alive(other) {
                 let text = format!(
                     "{} at {} (node {other}) is already a live member. Give the new server another name and \
                      address, or stop the other one first",
@@ -356,6 +369,10 @@ impl Joins {
         self.removed.forget(id);
         Ok(taken)
     }
+}
+
+fn clashes(one: &NodeInfo, other: &NodeInfo) -> bool {
+    one.name == other.name || one.peer == other.peer
 }
 
 fn unexpected(reply: impl std::fmt::Debug) -> NodeError {
