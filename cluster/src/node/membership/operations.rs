@@ -398,13 +398,22 @@ impl Membership {
         Ok(())
     }
 
-    /// Checks that a majority of the future voters is alive (invariant 8). It asks each of them,
+    /// Whether a member answers now, and has the entries that it acknowledged. Otherwise it is dead,
+    /// or about to be fenced.
+    async fn is_sound(&self, id: NodeId, info: &NodeInfo) -> bool {
+        let term = self.core.metrics.borrow_watched().current_term;
+        let acknowledged = self.core.acknowledged.upto(id, term);
+        id == self.core.id
+            || self.lanes.status(id, info).await.is_ok_and(|status| status.last_log >= acknowledged)
+    }
+
+    /// Checks that a majority of the future voters is sound (invariant 8). It asks each of them,
     /// because the heartbeats only show the past, and a new primary has not heard from any member
     /// yet.
     async fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<()> {
         let members = self.core.members();
         let asked = members.iter().filter(|(id, _)| voters.contains(id));
-        let answers = join_all(asked.map(|(id, info)| self.lanes.answers(*id, info))).await;
+        let answers = join_all(asked.map(|(id, info)| self.is_sound(*id, info))).await;
         let live = answers.into_iter().filter(|answers| *answers).count();
         let quorum = voters.len() / 2 + 1;
         if live >= quorum {

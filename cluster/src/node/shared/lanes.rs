@@ -114,11 +114,6 @@ impl Lanes {
         }
     }
 
-    /// Returns whether a member answers now. For this server itself, that is always true.
-    pub(crate) async fn answers(&self, id: NodeId, info: &NodeInfo) -> bool {
-        id == self.network.node || self.status(id, info).await.is_ok()
-    }
-
     /// Returns whether the node `id` answers at `peer` and reports `peer` as its own address.
     pub(crate) async fn answers_at(&self, id: NodeId, peer: &str) -> bool {
         match self.dial_anew(id, peer.to_owned()).call(&Request::Status, ASK).await {
