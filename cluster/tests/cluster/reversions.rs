@@ -9,7 +9,7 @@ use quorate_cluster::error::{Attempt, Code, NodeError};
 use quorate_cluster::message::{MemberOp, MembersRequest, NodeStatus, Reply, Request};
 use quorate_cluster::node::{StartError, parse_cluster_id};
 use quorate_cluster::transport::server::{self, Handler, Local, Ordered};
-use quorate_storage::fence::SET_ASIDE;
+use quorate_storage::fence::{self, SET_ASIDE};
 use quorate_storage::fs::Open;
 use quorate_storage::node_disk::DiskError;
 use quorate_storage::raft_types::NodeId;
@@ -113,6 +113,21 @@ async fn a_backup_with_an_older_copy_of_its_directory_is_fenced_and_rejoins_unde
     let summary = load.stop().await;
     cluster.converge().await;
     summary.check(&cluster.nodes);
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_comes_back_without_its_fence_file_is_fenced_again() {
+    let cluster = Cluster::start_three().await;
+    let mut client = Client::open(&cluster.nodes, "hits").await;
+    let name = cluster.others(&cluster.primary().await).pop().unwrap();
+    revert(&cluster, &name, async || add_some(&mut client).await).await;
+    let node_id = cluster.status(&name).node_id;
+    check_fenced(&cluster, &name, node_id).await;
+    cluster.disk(&name).fs().remove_file(&cluster.dir(&name).join(fence::FILE)).unwrap();
+    cluster.start(&name).await;
+    check_fenced(&cluster, &name, node_id).await;
+    rejoin(&cluster, &name, node_id).await;
     cluster.finish().await;
 }
 
@@ -257,6 +272,22 @@ async fn a_learner_that_lacks_entries_is_not_promoted_before_it_is_fenced() {
     })
     .await;
     assert_eq!(cluster.change(MemberOp::Promote, &name).await.voters.len(), 3);
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_does_not_count_on_a_voter_that_lacks_entries_before_it_is_fenced() {
+    let cluster = Cluster::start_with(Options::plain()).await;
+    let primary = cluster.primary().await;
+    let [sound, behind] = <[String; 2]>::try_from(cluster.others(&primary)).unwrap();
+    until_acknowledged(&cluster, &primary, &behind).await;
+    while_behind(&cluster, &behind, async || {
+        let request = MembersRequest::new(MemberOp::Remove, sound.clone());
+        let error = cluster.node(&primary).change_members(request, within(30_000)).await.unwrap_err();
+        assert_eq!((error.code, error.attempt), (Code::Refused, Attempt::NotApplied), "{error:?}");
+        assert!(error.detail.contains("the cluster would stop"), "{error}");
+    })
+    .await;
     cluster.finish().await;
 }
 

@@ -24,6 +24,7 @@ use quorate_storage::fence::{self, Fence};
 use quorate_storage::raft_types::{LogId, NodeId, Vote};
 use quorate_storage::state_machine::State;
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
 use crate::error::{Code, NodeError};
 use crate::failure::{Failure, FailureKind};
@@ -38,6 +39,8 @@ use crate::transport::server::hex;
 
 /// Time limit for a fenced member to write its fence file.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a fenced member is asked again. It may have come back without its fence file.
+const FENCE_AGAIN: Duration = Duration::from_secs(2);
 /// Time limit for a fenced server to inform the primary before it exits.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time that a fenced server then leaves for sending its last replies.
@@ -260,7 +263,9 @@ pub(crate) async fn watch(fencing: Arc<Fencing>) {
     let core = &fencing.core;
     let mut reversions = core.acknowledged.reversions();
     let mut logged = BTreeSet::new();
+    let mut repeated = Instant::now();
     loop {
+        let repeats = repeated.elapsed() >= FENCE_AGAIN;
         let seen = reversions.borrow_and_update().clone();
         let members = core.members();
         for reversion in seen {
@@ -274,7 +279,7 @@ pub(crate) async fn watch(fencing: Arc<Fencing>) {
                     "acknowledged log entries lost, fencing the server"
                 );
             }
-            if reversion.fenced || !core.is_leader() {
+            if (reversion.fenced && !repeats) || !core.is_leader() {
                 continue;
             }
             let lane = fencing.lanes.to(id, info);
@@ -286,6 +291,9 @@ pub(crate) async fn watch(fencing: Arc<Fencing>) {
                 Ok(_) => {}
                 Err(error) => tracing::debug!(name = %info.name, %error, "server not fenced yet, retrying"),
             }
+        }
+        if repeats {
+            repeated = Instant::now();
         }
         core.acknowledged.retain(|id| members.contains_key(id));
         logged.retain(|id| members.contains_key(id));
