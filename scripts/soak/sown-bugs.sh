@@ -57,8 +57,9 @@ copy_tree
 cd "$work/tree"
 # Not the usual directory: cargo would take a patched crate for the user's own.
 export CARGO_TARGET_DIR=$work/target
-build() { cargo build --quiet --profile sim --package quorate-sim 2>"$1" || { cat "$1" >&2 && exit 1; }; }
-simulator=$CARGO_TARGET_DIR/sim/quorate-sim
+# Without optimisation: an optimised build takes minutes for each bug, far longer than its search.
+build() { cargo build --quiet --package quorate-sim 2>"$1" || { cat "$1" >&2 && exit 1; }; }
+simulator=$CARGO_TARGET_DIR/debug/quorate-sim
 build "$work/sound.log"
 cp "$simulator" "$work/sound"
 
