@@ -20,6 +20,10 @@ mod server;
 mod sometimes;
 mod world;
 
+/// The allocator of the program `quorate`. A run is slower with that of glibc.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 fn main() -> std::process::ExitCode {
     search::main()
 }
