@@ -82,6 +82,9 @@ pub fn decode_extended<'a, T: Deserialize<'a>, E: Deserialize<'a>>(
 ) -> Result<(T, Option<E>), CodecError> {
     let mut rest = body(record)?;
     let value = take(&mut rest)?;
+    if rest.is_empty() {
+        return Ok((value, None));
+    }
     let extension = extensions(rest)?.into_iter().find(|(found, _)| *found == tag);
     Ok((value, extension.map(|(_, mut bytes)| take(&mut bytes)).transpose()?))
 }

@@ -52,15 +52,23 @@
 //! ```
 
 pub mod codec;
+mod context;
 #[doc(hidden)]
 pub mod events;
+mod needs;
 mod refusal;
 mod service;
 pub mod tables;
 
-pub use self::events::{Event, MAX_EVENT_BYTES, Position};
-pub use self::refusal::{Reason, Refusal};
 #[doc(hidden)]
-pub use self::service::Moment;
-pub use self::service::{Context, Lookup, Millis, Names, QueryContext, Service};
-pub use self::tables::{Key, Readable, Table, Tables, View};
+pub use self::context::Moment;
+pub use self::context::{Context, Millis, QueryContext};
+pub use self::events::{Event, MAX_EVENT_BYTES, Position};
+pub use self::needs::Names;
+#[doc(hidden)]
+pub use self::needs::{Level, Need};
+pub use self::refusal::{Reason, Refusal};
+pub use self::service::{Lookup, Service};
+#[doc(hidden)]
+pub use self::tables::{Extended, Waits};
+pub use self::tables::{Key, Readable, Table, Tables, Timed, View};

@@ -1,20 +1,16 @@
-//! The trait [`Service`], and the types that its methods use.
+//! The trait [`Service`].
 //!
 //! Every replica applies the same commands in the same order. So `apply` may only depend on its
 //! arguments, not on a clock, random numbers or I/O. [`Context`] provides the time, ids and the
 //! revision.
 
-use std::borrow::Cow;
-
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::events::Emitted;
+use crate::context::{Context, Millis, QueryContext};
+use crate::needs::{Names, Need};
 use crate::refusal::Refusal;
 use crate::tables::{Tables, View};
-
-/// A time in milliseconds since the Unix epoch, or a duration in milliseconds.
-pub type Millis = u64;
 
 /// A deterministic state machine with typed tables.
 ///
@@ -46,7 +42,7 @@ pub trait Service: Send + Sync + 'static {
     /// # Errors
     /// A [`Refusal`], if the command is not allowed, such as a purchase without enough stock. It is
     /// remembered for retries like a reply. Changes to `tables` before a refusal are kept, so check
-    /// first, then write.
+    /// first, then write, or use [`Tables::all_or_nothing`].
     fn apply(
         &self,
         tables: &mut Tables<'_>,
@@ -78,8 +74,13 @@ pub trait Service: Send + Sync + 'static {
         None
     }
 
-    /// Does the work that is due at the context's time, such as expiring rows. Limit the work per
-    /// call, and let the next tick do the rest.
+    /// Like [`Self::next_deadline`], for deadlines on the [uptime](Context::uptime).
+    fn next_uptime_deadline(&self, _tables: &View<'_>) -> Option<Millis> {
+        None
+    }
+
+    /// Does the work that is due at the context's time or uptime, such as expiring rows. Limit the
+    /// work per call, and let the next tick do the rest.
     fn tick(&self, _tables: &mut Tables<'_>, _context: &mut Context<'_>) {}
 
     /// Called when the context's session has ended, because the client closed it, it expired, or its
@@ -99,6 +100,19 @@ pub trait Service: Send + Sync + 'static {
     /// The names that a query reads, like [`Self::command_names`].
     fn query_names<'a>(&self, _query: &'a Self::Query) -> Names<'a> {
         Names::All
+    }
+
+    /// Passes each permission that a command needs to `need`. Only for services with a reserved name:
+    /// for all others, a permission for the whole service is enough.
+    #[doc(hidden)]
+    fn command_needs(&self, command: &Self::Command, need: &mut dyn FnMut(Need<'_>)) {
+        need(Need::write(Self::NAME, self.command_names(command)));
+    }
+
+    /// Like [`Self::command_needs`], for a query.
+    #[doc(hidden)]
+    fn query_needs(&self, query: &Self::Query, need: &mut dyn FnMut(Need<'_>)) {
+        need(Need::read(Self::NAME, self.query_names(query)));
     }
 
     /// The names that the events on a topic are about, like [`Self::command_names`].
@@ -135,6 +149,19 @@ pub trait Service: Send + Sync + 'static {
     fn runs_when_full(&self, _command: &Self::Command) -> bool {
         false
     }
+
+    /// Whether an overloaded server still accepts a command. Return true only for small commands
+    /// that keep or release what a client already holds, such as the renewal of a lease.
+    fn passes_overload(&self, _command: &Self::Command) -> bool {
+        false
+    }
+
+    /// Whether the grant with this fencing token is held. The machine asks only the service for
+    /// locks.
+    #[doc(hidden)]
+    fn holds_fence(&self, _tables: &View<'_>, _token: u64) -> bool {
+        false
+    }
 }
 
 /// What an id stands for. See [`Service::command_lookup`].
@@ -149,113 +176,4 @@ pub enum Lookup {
     /// There is no such object, but a later one may get this id. A command then needs the permission
     /// for the whole service.
     Unissued,
-}
-
-/// The names within a service for which a caller needs a permission.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Names<'a> {
-    /// Any names: only a permission for the whole service is enough.
-    All,
-    /// One name, or all names that begin with it.
-    Prefix(&'a str),
-    /// Each of these names.
-    Each(&'a [String]),
-    /// No particular name: a permission for any name of the service is enough. Use it for what
-    /// everybody may know, and for commands that depend on an earlier one of the same session:
-    /// nobody else can use that session. The log shows such commands only to callers with a permission
-    /// for the whole service.
-    Any,
-}
-
-/// The revision, time and id base of a delta. Equal on all replicas.
-#[doc(hidden)]
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Moment {
-    pub revision: u64,
-    pub time: Millis,
-    /// All ids of this cluster are above this number.
-    pub id_base: u64,
-    pub cluster_version: u32,
-    pub service_version: u32,
-}
-
-/// The context of a command: revision, time, session and ids. Equal on all replicas.
-pub struct Context<'a> {
-    service: &'static str,
-    at: Moment,
-    session: u64,
-    emitted: &'a mut Emitted,
-}
-
-/// The context of a query.
-#[derive(Debug, Clone, Copy)]
-pub struct QueryContext {
-    /// The revision of the tables.
-    pub revision: u64,
-    /// The logged time at that revision, in milliseconds since the Unix epoch.
-    pub time: Millis,
-}
-
-impl<'a> Context<'a> {
-    /// Creates a context for `service`. `emitted` collects the published events.
-    #[doc(hidden)]
-    pub fn new(service: &'static str, at: Moment, session: u64, emitted: &'a mut Emitted) -> Self {
-        Self { service, at, session, emitted }
-    }
-
-    /// The revision of the current command.
-    pub fn revision(&self) -> u64 {
-        self.at.revision
-    }
-
-    /// The logged time, in milliseconds since the Unix epoch. It never goes backwards.
-    pub fn time(&self) -> Millis {
-        self.at.time
-    }
-
-    /// An id for a new object, such as a fencing token. It is larger than the ids of all earlier
-    /// commands, and below 2^53. Other clusters almost certainly use different ids, because each
-    /// cluster's ids begin at a random number.
-    pub fn new_id(&self) -> u64 {
-        self.id(self.at.revision)
-    }
-
-    /// The id of object `number` (from 1), for services that count their objects themselves.
-    pub fn id(&self, number: u64) -> u64 {
-        self.at.id_base + number
-    }
-
-    /// The [`Service::VERSION`] that the cluster has finalized. During an upgrade, it is still that of
-    /// the old build.
-    pub fn version(&self) -> u32 {
-        self.at.service_version
-    }
-
-    /// The cluster version: the version of Quorate's own behaviour that the cluster has finalized.
-    pub fn cluster_version(&self) -> u32 {
-        self.at.cluster_version
-    }
-
-    /// The session that sent the command; 0 for a command without a session.
-    pub fn session(&self) -> u64 {
-        self.session
-    }
-
-    /// Publishes `event` on `topic`. Watches receive events in order. Control characters in the
-    /// topic are replaced by spaces.
-    pub fn emit(&mut self, topic: impl AsRef<str>, event: &impl Serialize) {
-        self.emit_for(self.service, topic, event);
-    }
-
-    /// Like [`Self::emit`], for a change of a table that belongs to the service `owner`.
-    #[doc(hidden)]
-    pub fn emit_for(&mut self, owner: &'static str, topic: impl AsRef<str>, event: &impl Serialize) {
-        let topic = topic.as_ref();
-        // Avoids a copy in the common case without control characters.
-        let topic = match topic.bytes().any(|byte| byte.is_ascii_control()) {
-            false => Cow::Borrowed(topic),
-            true => Cow::Owned(topic.replace(char::is_control, " ")),
-        };
-        self.emitted.push(self.at.revision, owner, &topic, event);
-    }
 }

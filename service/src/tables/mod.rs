@@ -7,22 +7,32 @@
 //! the tables record [`Damage`], and the read returns `None`. After each apply or query, the caller
 //! checks for damage and discards the result. So a damaged replica never acknowledges anything.
 
+#[doc(hidden)]
+pub mod draft;
+mod extended;
 mod key;
 mod mem_rows;
 mod rows;
+mod timed;
 
 use std::cell::{RefCell, RefMut};
 use std::io;
 use std::marker::PhantomData;
 use std::ops::{Bound, ControlFlow};
 
+#[doc(hidden)]
+pub use extended::Extended;
 pub use key::Key;
 pub use mem_rows::MemRows;
 pub use rows::{EachRow, Rows, Scratch, row_hash};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+pub use timed::Timed;
+#[doc(hidden)]
+pub use timed::Waits;
 
-use crate::codec;
+use crate::codec::{self, CodecError};
+use crate::context::Millis;
 
 /// The name and types of one table: `const COUNTERS: Table<String, i64> = Table::new("counters")`.
 #[derive(Debug)]
@@ -92,11 +102,22 @@ pub enum Damage {
     },
 }
 
+impl Damage {
+    /// The row with this key cannot be read or written.
+    #[doc(hidden)]
+    pub fn row(key: &[u8], cause: impl ToString) -> Self {
+        Self::Row { row: key.escape_ascii().to_string(), cause: cause.to_string() }
+    }
+}
+
 /// A read-only view of one service's tables at one revision.
 pub struct View<'a> {
     rows: &'a dyn Rows,
     scratch: &'a Scratch,
     scope: Scope,
+    uptime: Millis,
+    primary_uptime: Option<Millis>,
+    waits: RefCell<Waits>,
 }
 
 /// The tables of one service, for `apply` and `tick`.
@@ -104,6 +125,7 @@ pub struct Tables<'a> {
     rows: &'a mut dyn Rows,
     scratch: &'a Scratch,
     scope: Scope,
+    uptime: Millis,
 }
 
 /// The namespace, and the first damage found.
@@ -118,7 +140,7 @@ impl Scope {
     }
 
     fn note(&self, row: &[u8], cause: impl ToString) {
-        self.note_damage(Damage::Row { row: row.escape_ascii().to_string(), cause: cause.to_string() });
+        self.note_damage(Damage::row(row, cause));
     }
 
     /// Records damage. Keeps the first one.
@@ -126,18 +148,19 @@ impl Scope {
         self.damage.borrow_mut().get_or_insert(damage);
     }
 
-    fn get<K: Key, V: DeserializeOwned>(
+    fn get<K: Key, V, R>(
         &self,
         rows: &dyn Rows,
         scratch: &Scratch,
         table: &Table<K, V>,
         key: &K,
-    ) -> Option<V> {
+        decode: impl Fn(&[u8]) -> Result<R, CodecError>,
+    ) -> Option<R> {
         let mut buffer = scratch.key.borrow_mut();
         let row = buffer.row(table.namespace(self.namespace), table.name, key);
         let cause = match rows.get(row) {
             Ok(None) => return None,
-            Ok(Some(value)) => match codec::decode(&value) {
+            Ok(Some(value)) => match decode(&value) {
                 Ok(value) => return Some(value),
                 Err(e) => e.to_string(),
             },
@@ -147,12 +170,13 @@ impl Scope {
         None
     }
 
-    fn range<K: Key, V: DeserializeOwned>(
+    fn range<K: Key, V, R>(
         &self,
         rows: &dyn Rows,
         table: &Table<K, V>,
         bounds: (Bound<&K>, Bound<&K>),
-        mut each: impl FnMut(K, V) -> ControlFlow<()>,
+        decode: impl Fn(&[u8]) -> Result<R, CodecError>,
+        mut each: impl FnMut(K, R) -> ControlFlow<()>,
     ) {
         let prefix = table.prefix(self.namespace);
         let row = |key: &K| {
@@ -172,7 +196,7 @@ impl Scope {
         };
         let scanned = rows.scan(as_slice(&from), as_slice(&to), &mut |row, value| {
             let key = K::decode(&row[prefix.len()..]);
-            match (key, codec::decode::<V>(value)) {
+            match (key, decode(value)) {
                 (Some(key), Ok(value)) => each(key, value),
                 (None, _) => {
                     self.note(row, "its key does not decode");
@@ -193,12 +217,13 @@ impl Scope {
 impl<'a> View<'a> {
     /// Creates a view of the tables in `namespace`.
     pub fn new(rows: &'a dyn Rows, scratch: &'a Scratch, namespace: &'static str) -> Self {
-        Self { rows, scratch, scope: Scope::new(namespace) }
+        let (scope, waits) = (Scope::new(namespace), RefCell::default());
+        Self { rows, scratch, scope, uptime: 0, primary_uptime: None, waits }
     }
 
     /// Returns the value at `key`, or `None` if there is no row.
     pub fn get<K: Key, V: DeserializeOwned>(&self, table: &Table<K, V>, key: &K) -> Option<V> {
-        self.scope.get(self.rows, self.scratch, table, key)
+        self.scope.get(self.rows, self.scratch, table, key, decode::<V>)
     }
 
     /// Calls `each` for the rows within `bounds`, in key order, until it breaks.
@@ -208,7 +233,7 @@ impl<'a> View<'a> {
         bounds: (Bound<&K>, Bound<&K>),
         each: impl FnMut(K, V) -> ControlFlow<()>,
     ) {
-        self.scope.range(self.rows, table, bounds, each);
+        self.scope.range(self.rows, table, bounds, decode::<V>, each);
     }
 
     /// The damage that a read found, if any. All results of this view are then invalid.
@@ -220,12 +245,12 @@ impl<'a> View<'a> {
 impl<'a> Tables<'a> {
     /// Opens the tables in `namespace`.
     pub fn new(rows: &'a mut dyn Rows, scratch: &'a Scratch, namespace: &'static str) -> Self {
-        Self { rows, scratch, scope: Scope::new(namespace) }
+        Self { rows, scratch, scope: Scope::new(namespace), uptime: 0 }
     }
 
     /// Returns the value at `key`, or `None` if there is no row.
     pub fn get<K: Key, V: DeserializeOwned>(&self, table: &Table<K, V>, key: &K) -> Option<V> {
-        self.scope.get(self.rows, self.scratch, table, key)
+        self.scope.get(self.rows, self.scratch, table, key, decode::<V>)
     }
 
     /// Calls `each` for the rows within `bounds`, in key order, until it breaks.
@@ -235,7 +260,7 @@ impl<'a> Tables<'a> {
         bounds: (Bound<&K>, Bound<&K>),
         each: impl FnMut(K, V) -> ControlFlow<()>,
     ) {
-        self.scope.range(self.rows, table, bounds, each);
+        self.scope.range(self.rows, table, bounds, decode::<V>, each);
     }
 
     /// Sets the value at `key`.
@@ -347,6 +372,10 @@ macro_rules! readable {
 }
 
 readable!(View<'_>, Tables<'_>);
+
+fn decode<V: DeserializeOwned>(record: &[u8]) -> Result<V, CodecError> {
+    codec::decode(record)
+}
 
 fn prefix_into(namespace: &str, table: &str, out: &mut Vec<u8>) {
     out.clear();

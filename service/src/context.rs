@@ -1,0 +1,120 @@
+//! What a service knows about a command or a query besides its fields: clocks, ids and the sender.
+
+use std::borrow::Cow;
+
+use serde::Serialize;
+
+use crate::events::Emitted;
+
+/// A time in milliseconds since the Unix epoch, or a duration in milliseconds.
+pub type Millis = u64;
+
+/// The revision, clocks, id base and principal of a delta. Equal on all replicas.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Moment {
+    pub revision: u64,
+    pub time: Millis,
+    pub uptime: Millis,
+    /// All ids of this cluster are above this number.
+    pub id_base: u64,
+    pub cluster_version: u32,
+    pub service_version: u32,
+    pub principal: Option<u64>,
+}
+
+/// The context of a command: revision, time, session and ids. Equal on all replicas.
+pub struct Context<'a> {
+    service: &'static str,
+    at: Moment,
+    session: u64,
+    pub(crate) emitted: &'a mut Emitted,
+}
+
+/// The context of a query.
+#[derive(Debug, Clone, Copy)]
+pub struct QueryContext {
+    /// The revision of the tables.
+    pub revision: u64,
+    /// The logged time at that revision, in milliseconds since the Unix epoch.
+    pub time: Millis,
+}
+
+impl<'a> Context<'a> {
+    /// Creates a context for `service`. `emitted` collects the published events.
+    #[doc(hidden)]
+    pub fn new(service: &'static str, at: Moment, session: u64, emitted: &'a mut Emitted) -> Self {
+        Self { service, at, session, emitted }
+    }
+
+    /// The revision of the current command.
+    pub fn revision(&self) -> u64 {
+        self.at.revision
+    }
+
+    /// The logged time, in milliseconds since the Unix epoch. It never goes backwards.
+    pub fn time(&self) -> Millis {
+        self.at.time
+    }
+
+    /// The logged uptime, in milliseconds: a clock that stops while the cluster cannot commit. It
+    /// never goes backwards, and never runs faster than real time. Use it for deadlines that clients
+    /// must renew. It has no fixed origin, so do not compare it with [`Self::time`].
+    ///
+    /// Until cluster version 3 is finalized, it follows the logged time.
+    pub fn uptime(&self) -> Millis {
+        self.at.uptime
+    }
+
+    /// An id for a new object, such as a fencing token. It is larger than the ids of all earlier
+    /// commands, and below 2^53. Other clusters almost certainly use different ids, because each
+    /// cluster's ids begin at a random number.
+    pub fn new_id(&self) -> u64 {
+        self.id(self.at.revision)
+    }
+
+    /// The id of object `number` (from 1), for services that count their objects themselves.
+    pub fn id(&self, number: u64) -> u64 {
+        self.at.id_base + number
+    }
+
+    /// The [`Service::VERSION`] that the cluster has finalized. During an upgrade, it is still that of
+    /// the old build.
+    pub fn version(&self) -> u32 {
+        self.at.service_version
+    }
+
+    /// The cluster version: the version of Quorate's own behaviour that the cluster has finalized.
+    pub fn cluster_version(&self) -> u32 {
+        self.at.cluster_version
+    }
+
+    /// The session that sent the command; 0 for a command without a session.
+    pub fn session(&self) -> u64 {
+        self.session
+    }
+
+    /// The id of the token that sent the command. It stays the same when the token is rotated, and no
+    /// other token gets it. `None` if the cluster is not secured, or if no client sent a command.
+    pub fn principal(&self) -> Option<u64> {
+        self.at.principal
+    }
+
+    /// Publishes `event` on `topic`. Watches receive events in order. Control characters in the
+    /// topic are replaced by spaces.
+    pub fn emit(&mut self, topic: impl AsRef<str>, event: &impl Serialize) {
+        self.emit_for(self.service, topic, event);
+    }
+
+    /// Like [`Self::emit`], for a change of a table that belongs to the service `owner`.
+    #[doc(hidden)]
+    pub fn emit_for(&mut self, owner: &'static str, topic: impl AsRef<str>, event: &impl Serialize) {
+        let topic = topic.as_ref();
+        // Avoids a copy in the common case without control characters.
+        let topic = match topic.bytes().any(|byte| byte.is_ascii_control()) {
+            false => Cow::Borrowed(topic),
+            true => Cow::Owned(topic.replace(char::is_control, " ")),
+        };
+        self.emitted.push(self.at.revision, owner, &topic, event);
+    }
+}

@@ -1,0 +1,104 @@
+//! Rows with an optional second value, which is stored as an [extension](codec::extend).
+//!
+//! A row without it has the same bytes as one from [`Tables::put`]. `get` and `range` skip it, and
+//! `put` removes it.
+
+use std::ops::{Bound, ControlFlow};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::key::Key;
+use super::timed::Timed;
+use super::{Table, Tables, View};
+use crate::codec::{self, CodecError};
+
+const TAG: u32 = 1;
+
+/// Reads rows together with their extensions.
+pub trait Extended: Timed {
+    /// Returns the value at `key` and its extension, or `None` if there is no row.
+    fn get_extended<K: Key, V: DeserializeOwned, E: DeserializeOwned>(
+        &self,
+        table: &Table<K, V>,
+        key: &K,
+    ) -> Option<(V, Option<E>)>;
+
+    /// Calls `each` for the rows within `bounds`, in key order, until it breaks.
+    fn range_extended<K: Key, V: DeserializeOwned, E: DeserializeOwned>(
+        &self,
+        table: &Table<K, V>,
+        bounds: (Bound<&K>, Bound<&K>),
+        each: impl FnMut(K, (V, Option<E>)) -> ControlFlow<()>,
+    );
+}
+
+macro_rules! extended {
+    ($($what:ty),*) => {$(
+        impl Extended for $what {
+            fn get_extended<K: Key, V: DeserializeOwned, E: DeserializeOwned>(
+                &self,
+                table: &Table<K, V>,
+                key: &K,
+            ) -> Option<(V, Option<E>)> {
+                self.scope.get(self.rows, self.scratch, table, key, decode::<V, E>)
+            }
+
+            fn range_extended<K: Key, V: DeserializeOwned, E: DeserializeOwned>(
+                &self,
+                table: &Table<K, V>,
+                bounds: (Bound<&K>, Bound<&K>),
+                each: impl FnMut(K, (V, Option<E>)) -> ControlFlow<()>,
+            ) {
+                self.scope.range(self.rows, table, bounds, decode::<V, E>, each);
+            }
+        }
+    )*};
+}
+
+extended!(View<'_>, Tables<'_>);
+
+fn decode<V: DeserializeOwned, E: DeserializeOwned>(record: &[u8]) -> Result<(V, Option<E>), CodecError> {
+    codec::decode_extended(record, TAG)
+}
+
+impl Tables<'_> {
+    /// Sets the value at `key`, and its extension.
+    #[doc(hidden)]
+    pub fn put_extended<K: Key, V: Serialize, E: Serialize>(
+        &mut self,
+        table: &Table<K, V>,
+        key: &K,
+        value: &V,
+        extension: Option<&E>,
+    ) {
+        self.write(table, key, |rows, scratch, row| {
+            let mut record = scratch.encode(value);
+            if let Some(extension) = extension {
+                codec::extend(&mut record, TAG, extension);
+            }
+            rows.put(row, &record)
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tables::{MemRows, Scratch};
+
+    #[test]
+    fn an_extension_is_optional_and_plain_reads_skip_it() {
+        const NUMBERS: Table<u32, u8> = Table::new("numbers");
+        let (mut rows, scratch) = (MemRows::default(), Scratch::default());
+        let mut tables = Tables::new(&mut rows, &scratch, "s");
+        tables.put_extended(&NUMBERS, &1, &7, Some(&9_u8));
+        tables.put_extended(&NUMBERS, &2, &8, None::<&u8>);
+        assert_eq!(tables.get_extended(&NUMBERS, &1), Some((7, Some(9_u8))));
+        assert_eq!(tables.get_extended(&NUMBERS, &2), Some((8, None::<u8>)));
+        assert_eq!(tables.get(&NUMBERS, &1), Some(7));
+        assert_eq!(tables.damage(), None);
+        let values: Vec<&[u8]> = rows.iter().map(|(_, value)| value).collect();
+        assert_eq!(values, [&b"\x01\x07+\x01\x01\x09"[..], &b"\x01\x08"[..]]);
+    }
+}
