@@ -9,8 +9,9 @@ use super::limits::Call;
 use super::replies::{self, Admission};
 use super::sessions::{self, SessionCommand, SessionReply};
 use super::system::{self, SystemCommand, SystemReply};
+use super::uptime::Clocks;
 use super::versions::{FIRST_RELEASE, VERSION_3};
-use super::{ApplyError, ErasedService, Machine, Registry, checkpoints, events, state_size};
+use super::{ApplyError, ErasedService, Machine, Registry, checkpoints, events, fence, state_size};
 use crate::delta::{
     ACCESS_SERVICE, Delta, DeltaResult, EntryReader, MAX_DELTAS_PER_ENTRY, Outcome, SESSION_SERVICE,
     SYSTEM_SERVICE,
@@ -45,25 +46,28 @@ impl Machine {
         self.check_build()?;
         self.at_checkpoint = false;
         let deltas = EntryReader::new(entry).map_err(ApplyError::Entry)?;
+        // An entry without deltas has no revision of its own, so it must not change the rows.
+        if deltas.left() > 0 {
+            self.advance_clocks(rows, deltas.time(), deltas.uptime())?;
+        }
         let mut outcomes = Vec::with_capacity(deltas.left().min(MAX_DELTAS_PER_ENTRY));
         let mut target = Target::Unknown;
-        let mut service_hash = 0;
+        let mut seed = 0;
         let mut finalized = None;
         for delta in deltas {
             let delta = delta.map_err(ApplyError::Entry)?;
             if delta.begins {
                 target = self.target(delta.service);
-                service_hash = replies::service_hash(delta.service);
+                seed = replies::hash_seed(&delta);
             }
             // Only a system command can change the versions within a run.
             if delta.begins || matches!(target, Target::System) {
                 finalized = self.versions.of(delta.service);
             }
             self.revision += 1;
-            self.time = self.time.max(delta.time);
             outcomes.push(match finalized.is_none_or(|finalized| finalized.lacks(delta.body)) {
                 true => Outcome { revision: self.revision, result: too_new(&delta) },
-                false => self.apply_delta(rows, &delta, target, service_hash)?,
+                false => self.apply_delta(rows, &delta, target, seed)?,
             });
         }
         self.close_session(rows)?;
@@ -92,7 +96,7 @@ impl Machine {
         rows: &mut dyn Rows,
         delta: &Delta<'_>,
         target: Target,
-        service_hash: u64,
+        seed: u64,
     ) -> Result<Outcome, ApplyError> {
         let principal = delta.author.principal;
         if principal != 0 && delta.author.checked != self.permissions {
@@ -114,7 +118,7 @@ impl Machine {
             return Ok(Outcome { revision: self.revision, result });
         }
         let mut tables = Tables::new(rows, &self.scratch, sessions::NAMESPACE);
-        let admission = self.sessions.admit(&mut tables, delta, service_hash, self.revision, self.time);
+        let admission = self.sessions.admit(&mut tables, delta, seed, self.revision, self.clocks);
         intact(tables)?;
         match admission.map_err(ApplyError::Replies)? {
             Admission::Answer(mut outcome) => {
@@ -122,8 +126,8 @@ impl Machine {
                     (&mut outcome.result, target)
                 {
                     let service = self.registry.at(place);
-                    let text =
-                        |key: &str| state_size::refusal_text(key).or_else(|| service.refusal_text(key));
+                    let own = |key: &str| state_size::refusal_text(key).or_else(|| fence::refusal_text(key));
+                    let text = |key: &str| own(key).or_else(|| service.refusal_text(key));
                     **refusal = refusal.clone().rendered(text);
                 }
                 Ok(outcome)
@@ -151,13 +155,18 @@ impl Machine {
         closed.map_err(ApplyError::Replies)
     }
 
-    /// Executes the command of a delta, without checking its session.
+    /// Executes the command of a delta if its fence allows it, without checking its session.
     fn run(
         &mut self,
         rows: &mut dyn Rows,
         delta: &Delta<'_>,
         target: Target,
     ) -> Result<DeltaResult, ApplyError> {
+        if let Some(token) = delta.fence
+            && !self.holds_fence(rows, token)?
+        {
+            return Ok(DeltaResult::Refused(fence::refusal(token).into()));
+        }
         match target {
             Target::Session => {
                 let Ok(command) = codec::decode(delta.body) else {
@@ -169,7 +178,7 @@ impl Machine {
                 };
                 let sender = self.sender(rows, delta.author.principal)?;
                 let mut tables = Tables::new(rows, &self.scratch, sessions::NAMESPACE);
-                let result = sessions::apply(&mut tables, command, sender, self.time, self.id_base);
+                let result = sessions::apply(&mut tables, command, sender, self.clocks, self.id_base);
                 intact(tables)?;
                 if let Ok(SessionReply { session, created: true, .. }) = result {
                     self.owners.opened(session, sender.principal);
@@ -194,7 +203,7 @@ impl Machine {
                         | SystemCommand::Init { .. }
                         | SystemCommand::Finalize(_)
                 );
-                let at = system::At { revision: self.revision, time: self.time, hash: rows.hash() };
+                let at = system::At { revision: self.revision, time: self.time(), hash: rows.hash() };
                 let result =
                     self.change(rows, system::NAMESPACE, |tables| system::apply(tables, command, at))?;
                 self.at_checkpoint |= checkpoint;
@@ -253,7 +262,7 @@ impl Machine {
 
     pub(super) fn access_at(&self, principal: u64) -> access::At {
         let is_version_3 = self.versions.cluster >= VERSION_3;
-        access::At { revision: self.revision, time: self.time, principal, is_version_3 }
+        access::At { revision: self.revision, time: self.time(), principal, is_version_3 }
     }
 
     fn run_service(
@@ -266,7 +275,8 @@ impl Machine {
         let apply = |service: &dyn ErasedService, tables: &mut Tables<'_>, context: &mut Context<'_>| {
             service.apply(tables, context, delta.body)
         };
-        let call = Call { place, version, session: delta.session, command: Some(delta.body) };
+        let principal = Some(delta.author.principal).filter(|principal| *principal != 0);
+        let call = Call { place, version, session: delta.session, principal, command: Some(delta.body) };
         let result = self.call(rows, call, apply)?.unwrap_or_else(|full| Ok(Err(full)));
         if self.emitted.is_much() {
             self.store_events(rows)?;
@@ -278,10 +288,11 @@ impl Machine {
         }
     }
 
-    /// The revision, time and id base of the current delta.
-    pub(super) fn moment(&self, service_version: u32) -> Moment {
-        let Self { revision, time, id_base, .. } = *self;
-        Moment { revision, time, id_base, cluster_version: self.versions.cluster, service_version }
+    /// The revision, clocks and id base of the current delta.
+    pub(super) fn moment(&self, service_version: u32, principal: Option<u64>) -> Moment {
+        let Self { revision, clocks: Clocks { time, uptime }, id_base, .. } = *self;
+        let cluster_version = self.versions.cluster;
+        Moment { revision, time, uptime, id_base, cluster_version, service_version, principal }
     }
 
     /// The version as which a service has to behave; `None` if it must not run yet.
@@ -298,14 +309,15 @@ impl Machine {
     ) -> Result<(), ApplyError> {
         for place in 0..self.registry.iter().count() {
             let Some(version) = self.version_of(self.registry.at(place)) else { continue };
-            let called = self.call(rows, Call { place, version, session, command: None }, &call)?;
+            let called =
+                self.call(rows, Call { place, version, session, principal: None, command: None }, &call)?;
             debug_assert!(called.is_ok(), "only commands are refused");
         }
         Ok(())
     }
 
     fn tick(&mut self, rows: &mut dyn Rows) -> Result<(), ApplyError> {
-        let ended = self.change(rows, sessions::NAMESPACE, |tables| sessions::tick(tables, self.time))?;
+        let ended = self.change(rows, sessions::NAMESPACE, |tables| sessions::tick(tables, self.uptime()))?;
         for session in ended {
             self.session_ended(rows, session)?;
         }
@@ -358,6 +370,18 @@ pub fn supports(registry: &Registry, service: &str, body: &[u8]) -> bool {
         SYSTEM_SERVICE => codec::decode::<SystemCommand>(body).is_ok(),
         ACCESS_SERVICE => codec::decode::<AccessCommand>(body).is_ok(),
         name => registry.get(name).is_some_and(|service| service.knows(body)),
+    }
+}
+
+/// Whether an overloaded server must still accept the command: it is a tick, or it keeps or releases
+/// what a client holds.
+pub fn passes_overload(registry: &Registry, service: &str, body: &[u8]) -> bool {
+    match service {
+        SESSION_SERVICE => {
+            matches!(codec::decode(body), Ok(SessionCommand::KeepAlive { .. } | SessionCommand::Close { .. }))
+        }
+        SYSTEM_SERVICE => matches!(codec::decode(body), Ok(SystemCommand::Tick)),
+        name => registry.get(name).is_some_and(|service| service.passes_overload(body)),
     }
 }
 

@@ -27,6 +27,10 @@ pub struct Command {
     /// Who the command acts for. Requests to peers carry it separately.
     #[serde(skip)]
     pub author: Author,
+    /// The command is applied only while the grant with this fencing token is held. Requests to peers
+    /// carry it separately. Needs cluster version 3.
+    #[serde(skip)]
+    pub fence: Option<u64>,
 }
 
 /// Who a command acts for. The default stands for nobody: the cluster has no authority, or a server
@@ -42,8 +46,8 @@ pub struct Author {
 impl Command {
     /// Creates a command without a session. If its reply is lost, the outcome is unknown.
     pub fn sessionless(service: impl Into<Cow<'static, str>>, body: impl Into<Bytes>) -> Self {
-        let author = Author::default();
-        Self { session: 0, sequence: 0, acked: 0, service: service.into(), body: body.into(), author }
+        let (service, body) = (service.into(), body.into());
+        Self { session: 0, sequence: 0, acked: 0, service, body, author: Author::default(), fence: None }
     }
 
     /// The approximate size of the command in a log entry, in bytes. Queues use it for their
@@ -58,6 +62,7 @@ impl Command {
             && Some(next.sequence) == sequence_in_run(self.session, self.sequence, nth)
             && next.acked == self.acked
             && next.author == self.author
+            && next.fence == self.fence
             && next.service == self.service
     }
 }
@@ -68,6 +73,16 @@ pub const SESSION_SERVICE: &str = "session";
 pub const ACCESS_SERVICE: &str = "access";
 /// The built-in service for ticks, node ids and settings.
 pub const SYSTEM_SERVICE: &str = "system";
+
+/// Begins the names of the services that ship with Quorate since cluster version 3. Users' services
+/// have only letters in their names, so a new service never collides with one of them.
+pub(crate) const RESERVED_PREFIX: &str = "quorate-";
+
+/// Whether a service can have this name.
+pub(crate) fn is_service_name(name: &str) -> bool {
+    let word = name.strip_prefix(RESERVED_PREFIX).unwrap_or(name);
+    !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_lowercase())
+}
 
 /// A command as stored in the log. Borrows from the encoded entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,36 +102,59 @@ pub struct Delta<'a> {
     pub body: &'a [u8],
     /// See [`Command::author`].
     pub author: Author,
-    /// Whether the delta begins a run. All deltas of a run have the same session, `acked` and
-    /// service.
+    /// See [`Command::fence`].
+    pub fence: Option<u64>,
+    /// Whether the delta begins a run. All deltas of a run have the same session, `acked`, service,
+    /// author and fence.
     pub begins: bool,
 }
 
-/// Encodes `commands` as one log entry with the primary's `time`.
+/// Encodes `commands` as one log entry with the primary's `time`, and without an uptime.
+pub fn encode_entry<'a, I>(time: Millis, commands: I) -> Bytes
+where
+    I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
+{
+    encode_entry_with_uptime(time, None, commands)
+}
+
+/// Encodes `commands` as one log entry with the primary's `time` and `uptime`.
 ///
 /// Consecutive commands of one session, such as those of a batch, form a run, which stores their
 /// common fields once. An entry contains a version, the time, the number of deltas, and the runs. A
 /// run contains the session, the first sequence, acked, the service, the number of deltas, and the
 /// bodies.
 ///
-/// If the author of a run differs from that of the run before it (nobody, for the first run), a mark
-/// precedes it: a run without a service and without deltas, whose first two fields are the author's.
-pub fn encode_entry<'a, I>(time: Millis, commands: I) -> Bytes
+/// A *mark* is a run without a service and without deltas. Its third field is its kind, and the first
+/// two are its values:
+///
+/// | mark | precedes |
+/// |---|---|
+/// | uptime | the first run |
+/// | author | a run whose author differs from that of the run before it (nobody, for the first run) |
+/// | fence | each run with a fence |
+///
+/// Release 0.2.0 knows only authors, and stops at the other marks. So they need cluster version 3.
+pub fn encode_entry_with_uptime<'a, I>(time: Millis, uptime: Option<Millis>, commands: I) -> Bytes
 where
     I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
 {
     let mut commands = commands.into_iter();
-    let mut entry = Vec::with_capacity(commands.clone().map(Command::size).sum());
+    let mut entry = Vec::with_capacity(HEADER_BYTES + commands.clone().map(Command::size).sum::<usize>());
     let mut author = Author::default();
     codec::encode_into(&(time, commands.clone().count()), &mut entry);
+    if let Some(uptime) = uptime {
+        push_mark(UPTIME_MARK, (uptime, 0), &mut entry);
+    }
     while let Some(first) = commands.next() {
         let more = commands.clone().zip(1..).take_while(|(command, nth)| first.is_followed_by(command, *nth));
         let more = more.count();
         let Command { session, sequence, acked, ref service, ref body, .. } = *first;
         if first.author != author {
             author = first.author;
-            let mark: Head<'_> = (author.principal, author.checked, 0, "", 0);
-            codec::push_item(&mark, &mut entry);
+            push_mark(AUTHOR_MARK, (author.principal, author.checked), &mut entry);
+        }
+        if let Some(token) = first.fence {
+            push_mark(FENCE_MARK, (token, 0), &mut entry);
         }
         let head: Head<'_> = (session, sequence, acked, service, more + 1);
         codec::push_item(&head, &mut entry);
@@ -131,6 +169,18 @@ where
 /// The common fields of a run: session, first sequence, acked, service, number of deltas.
 type Head<'a> = (u64, u64, u64, &'a str, usize);
 
+/// Room for what precedes the first run of an entry.
+const HEADER_BYTES: usize = 32;
+
+const AUTHOR_MARK: u64 = 0;
+const FENCE_MARK: u64 = 1;
+const UPTIME_MARK: u64 = 2;
+
+fn push_mark(kind: u64, values: (u64, u64), entry: &mut Vec<u8>) {
+    let mark: Head<'_> = (values.0, values.1, kind, "", 0);
+    codec::push_item(&mark, entry);
+}
+
 /// The sequence of the `nth` delta (from 0) of a run.
 fn sequence_in_run(session: u64, first: u64, nth: u64) -> Option<u64> {
     if session == 0 { Some(first) } else { first.checked_add(nth) }
@@ -140,12 +190,14 @@ fn sequence_in_run(session: u64, first: u64, nth: u64) -> Option<u64> {
 pub struct EntryReader<'a> {
     rest: &'a [u8],
     time: Millis,
+    uptime: Option<Millis>,
     /// The number of remaining deltas.
     left: usize,
     head: Head<'a>,
     /// The number of deltas already read from the run.
     nth: usize,
     author: Author,
+    fence: Option<u64>,
 }
 
 impl<'a> EntryReader<'a> {
@@ -156,7 +208,23 @@ impl<'a> EntryReader<'a> {
     pub fn new(entry: &'a [u8]) -> Result<Self, CodecError> {
         let mut rest = codec::body(entry)?;
         let (time, left) = codec::take(&mut rest)?;
-        Ok(Self { rest, time, left, head: (0, 0, 0, "", 0), nth: 0, author: Author::default() })
+        let mut after_mark = rest;
+        let (uptime, rest) = match codec::take::<Head<'_>>(&mut after_mark) {
+            Ok((uptime, 0, UPTIME_MARK, "", 0)) => (Some(uptime), after_mark),
+            _ => (None, rest),
+        };
+        let (head, author) = ((0, 0, 0, "", 0), Author::default());
+        Ok(Self { rest, time, uptime, left, head, nth: 0, author, fence: None })
+    }
+
+    /// See [`Delta::time`].
+    pub fn time(&self) -> Millis {
+        self.time
+    }
+
+    /// The primary's uptime when it proposed the entry; `None` before cluster version 3.
+    pub fn uptime(&self) -> Option<Millis> {
+        self.uptime
     }
 
     /// The number of remaining deltas according to the header, which may be damaged.
@@ -164,15 +232,23 @@ impl<'a> EntryReader<'a> {
         self.left
     }
 
+    /// Reads the marks and the common fields of the next run.
+    fn begin_run(&mut self) -> Result<(), CodecError> {
+        (self.nth, self.fence) = (0, None);
+        loop {
+            self.head = codec::take(&mut self.rest)?;
+            match self.head {
+                (principal, checked, AUTHOR_MARK, "", 0) => self.author = Author { principal, checked },
+                (token, 0, FENCE_MARK, "", 0) => self.fence = Some(token),
+                _ => return Ok(()),
+            }
+        }
+    }
+
     fn read(&mut self) -> Result<Delta<'a>, CodecError> {
         let begins = self.nth == self.head.4;
         if begins {
-            self.head = codec::take(&mut self.rest)?;
-            self.nth = 0;
-            if let (principal, checked, 0, "", 0) = self.head {
-                self.author = Author { principal, checked };
-                self.head = codec::take(&mut self.rest)?;
-            }
+            self.begin_run()?;
         }
         let (session, first, acked, service, length) = self.head;
         let sequence = sequence_in_run(session, first, self.nth as u64);
@@ -186,7 +262,8 @@ impl<'a> EntryReader<'a> {
         if self.left == 0 && codec::extensions(self.rest).is_err() {
             return Err(CodecError::Malformed("the entry continues after its last delta".to_owned()));
         }
-        Ok(Delta { session, sequence, acked, time: self.time, service, body, author: self.author, begins })
+        let Self { time, author, fence, .. } = *self;
+        Ok(Delta { session, sequence, acked, time, service, body, author, fence, begins })
     }
 }
 
@@ -292,6 +369,27 @@ mod tests {
         assert_eq!(entry.as_ref(), wanted.concat(), "the log format has changed, so old logs cannot be read");
         let authors: Vec<_> = decode_entry(&entry).unwrap().iter().map(|delta| delta.author).collect();
         assert_eq!(authors, commands.map(|command| command.author));
+        for length in 1..entry.len() {
+            assert!(decode_entry(&entry[..length]).is_err(), "cut at {length}");
+        }
+    }
+
+    #[test]
+    fn the_encoding_of_the_uptime_and_of_fences_is_pinned() {
+        let fenced = |fence, body: u8| Command { fence, ..command(3, u64::from(body), 1, body) };
+        let commands = [fenced(Some(9), 2), fenced(Some(9), 3), fenced(None, 4), fenced(Some(0), 5)];
+        let entry = encode_entry_with_uptime(250, Some(40), &commands);
+        let wanted = [
+            &[1, 250, 4][..],
+            b"\x28\x00\x02\x00\x00",
+            b"\x09\x00\x01\x00\x00\x03\x02\x01\x07counter\x02\x01\x02\x01\x03",
+            b"\x03\x04\x01\x07counter\x01\x01\x04",
+            b"\x00\x00\x01\x00\x00\x03\x05\x01\x07counter\x01\x01\x05",
+        ];
+        assert_eq!(entry.as_ref(), wanted.concat(), "the log format has changed, so old logs cannot be read");
+        assert_eq!(EntryReader::new(&entry).unwrap().uptime(), Some(40));
+        let fences: Vec<_> = decode_entry(&entry).unwrap().iter().map(|delta| delta.fence).collect();
+        assert_eq!(fences, commands.map(|command| command.fence));
         for length in 1..entry.len() {
             assert!(decode_entry(&entry[..length]).is_err(), "cut at {length}");
         }

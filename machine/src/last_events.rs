@@ -16,12 +16,15 @@ pub struct EventFilter {
     pub service: Option<String>,
     /// Only events with one of these topics. Empty for all topics.
     pub topics: Vec<String>,
+    /// Only events whose topic begins with this text. It is empty if there are `topics`.
+    pub prefix: String,
 }
 
 impl EventFilter {
     /// Whether the watch wants the events of this topic.
     pub fn accepts(&self, service: &str, topic: &str) -> bool {
         self.service.as_ref().is_none_or(|wanted| wanted == service)
+            && topic.starts_with(&self.prefix)
             && (self.topics.is_empty() || self.topics.iter().any(|wanted| wanted == topic))
     }
 }
@@ -52,7 +55,7 @@ impl LastEvents {
     }
 
     /// Whether there may be events after `after` that `filter` accepts. `false` is certain.
-    /// `services` are all services.
+    /// `services` are all services. For a prefix, every event of the service counts.
     pub(super) fn may_follow<'a>(
         &self,
         after: Position,
@@ -89,7 +92,8 @@ mod tests {
         }
         let follows = |after: Position, service: Option<&str>, topics: &[&str]| {
             let topics = topics.iter().map(ToString::to_string).collect();
-            let filter = EventFilter { service: service.map(str::to_owned), topics };
+            let filter =
+                EventFilter { service: service.map(str::to_owned), topics, ..EventFilter::default() };
             last.may_follow(after, &filter, ["counter", "chat"].into_iter())
         };
         let counter = Some("counter");

@@ -23,7 +23,7 @@
 //!
 //! Invariants:
 //! - Every delta gets its own revision, even if it is a retry or is refused.
-//! - Logged time never goes backwards, even if the time of a delta does.
+//! - The logged time and the uptime never go backwards, even if those of an entry do.
 //! - The same entries in the same order give the same rows, and thus the same hash, on every
 //!   replica.
 
@@ -34,6 +34,7 @@ mod checkpoints;
 pub mod delta;
 pub mod detectors;
 mod events;
+mod fence;
 mod last_events;
 mod limits;
 pub mod number;
@@ -52,15 +53,16 @@ pub mod span;
 mod state_size;
 mod succession;
 mod system;
+mod uptime;
 pub mod versions;
 
 use quorate_service::Millis;
-pub use quorate_service::Position;
 use quorate_service::codec::CodecError;
 use quorate_service::events::Emitted;
 use quorate_service::tables::{Damage, Rows, Scratch};
+pub use quorate_service::{Position, Waits};
 
-pub use self::apply::supports;
+pub use self::apply::{passes_overload, supports};
 pub use self::checkpoints::{Checkpoint, Interval};
 pub use self::events::{Compacted, MAX_EVENTS};
 pub use self::last_events::EventFilter;
@@ -75,6 +77,7 @@ pub use self::sessions::{
 pub use self::settings::{BACKUP_SCHEDULE, Settings, Share};
 pub use self::succession::{GAP, Succession};
 pub use self::system::{FIRST_NODE_ID, Predecessor, SystemCommand, SystemReply, id_base};
+use self::uptime::Clocks;
 use self::versions::Versions;
 
 /// Why a committed entry could not be applied. The node must stop, or its state would differ from
@@ -114,7 +117,7 @@ pub struct Unusable;
 pub struct Machine {
     registry: Registry,
     revision: u64,
-    time: Millis,
+    clocks: Clocks,
     /// The ids of sessions, members, jobs and fencing tokens are above this number. A copy of its
     /// row.
     id_base: u64,
@@ -152,10 +155,11 @@ impl Machine {
         let events = reader::view(rows, &scratch, events::NAMESPACE, events::Kept::find)?;
         let permissions = reader::view(rows, &scratch, access::NAMESPACE, |view| access::permissions(view))?;
         let owners = reader::view(rows, &scratch, sessions::NAMESPACE, Owners::read)?;
+        let clocks = reader::view(rows, &scratch, system::NAMESPACE, |view| Clocks::read(view, time))?;
         let mut machine = Self {
             registry,
             revision,
-            time,
+            clocks,
             id_base: 0,
             versions: Versions::default(),
             lacks: Vec::new(),
@@ -200,7 +204,12 @@ impl Machine {
 
     /// The logged time.
     pub fn time(&self) -> Millis {
-        self.time
+        self.clocks.time
+    }
+
+    /// The logged uptime.
+    pub fn uptime(&self) -> Millis {
+        self.clocks.uptime
     }
 
     /// The registered services.

@@ -3,11 +3,12 @@
 //! Some work is too large for one log entry: the first count of the state, and the end of a token's
 //! sessions. It takes one step after each entry, and a tick is due until it is done.
 
+use quorate_service::tables::draft::{self, Changes, Draft};
 use quorate_service::tables::{Damage, Rows, Tables};
 use quorate_service::{Context, Refusal};
 
 use crate::sessions::{self, MAX_SESSIONS, Sender};
-use crate::state_size::{self, Changes, Count, Draft};
+use crate::state_size::{self, Count};
 use crate::versions::VERSION_3;
 use crate::{ApplyError, ErasedService, Machine, access, reader, system};
 
@@ -22,6 +23,7 @@ pub(super) struct Call<'a> {
     /// The version as which it has to behave.
     pub(super) version: u32,
     pub(super) session: u64,
+    pub(super) principal: Option<u64>,
     /// The encoded command. Calls without one, such as ticks, cannot be refused.
     pub(super) command: Option<&'a [u8]>,
 }
@@ -35,9 +37,9 @@ impl Machine {
         call: Call<'_>,
         work: impl FnOnce(&dyn ErasedService, &mut Tables<'_>, &mut Context<'_>) -> R,
     ) -> Result<Result<R, Refusal>, Damage> {
-        let (service, at) = (self.registry.at(call.place), self.moment(call.version));
+        let (service, at) = (self.registry.at(call.place), self.moment(call.version, call.principal));
         let run = |rows: &mut dyn Rows, emitted: &mut _| {
-            let mut tables = Tables::new(rows, &self.scratch, service.name());
+            let mut tables = Tables::new(rows, &self.scratch, service.name()).at_uptime(at.uptime);
             let result =
                 work(service, &mut tables, &mut Context::new(service.name(), at, call.session, emitted));
             tables.damage().map_or(Ok(result), Err)
@@ -54,7 +56,7 @@ impl Machine {
             self.emitted.rewind(mark);
             return Ok(Err(state_size::refusal(count.bytes, limit)));
         }
-        state_size::commit(rows, &changes)?;
+        draft::commit(rows, &changes)?;
         if std::mem::replace(&mut count.bytes, bytes) != bytes {
             self.store_state_size(rows)?;
         }

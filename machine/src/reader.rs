@@ -5,11 +5,11 @@ use std::ops::Bound;
 
 use quorate_service::events::Emitted;
 use quorate_service::tables::{Damage, Rows, Scratch, View};
-use quorate_service::{Context, Event, Lookup, Millis, Position, QueryContext, Refusal};
+use quorate_service::{Context, Event, Lookup, Millis, Position, QueryContext, Refusal, Waits};
 
 use super::access::{self, Act, Authority, JoinToken, Principal};
 use super::registry::BadRequest;
-use super::session_row::SESSIONS;
+use super::session_row::Session;
 use super::versions::Versions;
 use super::{
     ApplyError, Checkpoint, Compacted, ErasedService, EventFilter, Machine, Predecessor, SessionInfo,
@@ -34,10 +34,15 @@ impl<'a> Reader<'a> {
 
     /// The logged time.
     pub fn time(&self) -> Millis {
-        self.machine.time
+        self.machine.time()
     }
 
-    /// The logged time at which the next tick is due; `None` if none is.
+    /// The logged uptime.
+    pub fn uptime(&self) -> Millis {
+        self.machine.uptime()
+    }
+
+    /// The logged time at which a tick is due; `None` if no deadline is on that clock.
     ///
     /// # Errors
     /// [`Damage`] if a row cannot be read.
@@ -45,15 +50,30 @@ impl<'a> Reader<'a> {
         if self.machine.has_upkeep() {
             return Ok(Some(self.time()));
         }
-        let mut next = self.view(sessions::NAMESPACE, sessions::next_deadline)?;
-        if self.permissions() != 0 {
-            let deadline = self.view(access::NAMESPACE, access::next_deadline)?;
-            next = next.into_iter().chain(deadline).min();
-        }
+        let is_secured = self.permissions() != 0;
+        let tokens = if is_secured { self.view(access::NAMESPACE, access::next_deadline)? } else { None };
+        self.earliest(tokens, |service, view| service.next_deadline(view))
+    }
+
+    /// The uptime at which a tick is due; `None` if no deadline is on that clock.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn next_uptime_deadline(&self) -> Result<Option<Millis>, Damage> {
+        let sessions = self.view(sessions::NAMESPACE, sessions::next_deadline)?;
+        self.earliest(sessions, |service, view| service.next_uptime_deadline(view))
+    }
+
+    /// The earliest of `next` and the deadlines of the services that may run.
+    fn earliest(
+        &self,
+        mut next: Option<Millis>,
+        deadline_of: impl Fn(&dyn ErasedService, &View<'_>) -> Option<Millis>,
+    ) -> Result<Option<Millis>, Damage> {
         for service in
             self.machine.registry.iter().filter(|service| self.versions().of(service.name()).is_some())
         {
-            let deadline = self.view(service.name(), |view| service.next_deadline(view))?;
+            let deadline = self.view(service.name(), |view| deadline_of(&**service, view))?;
             next = next.into_iter().chain(deadline).min();
         }
         Ok(next)
@@ -237,7 +257,7 @@ impl<'a> Reader<'a> {
     pub fn session(&self, session: u64) -> Result<Option<SessionInfo>, Damage> {
         let row = match self.machine.sessions.unsettled(session) {
             Some(newer) => Some(newer.clone()),
-            None => self.view(sessions::NAMESPACE, |view| view.get(&SESSIONS, &session))?,
+            None => self.view(sessions::NAMESPACE, |view| Session::read(view, session))?,
         };
         let owner = self.machine.owners.of(session);
         Ok(row.map(|row| SessionInfo {
@@ -272,7 +292,7 @@ impl<'a> Reader<'a> {
     ) -> Result<Option<Lookup>, Damage> {
         let Some(version) = self.machine.version_of(service) else { return Ok(None) };
         let mut nothing = Emitted::default();
-        let context = Context::new(service.name(), self.machine.moment(version), 0, &mut nothing);
+        let context = Context::new(service.name(), self.machine.moment(version, None), 0, &mut nothing);
         self.view(service.name(), |view| look(view, &context))
     }
 
@@ -289,10 +309,28 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`QueryError`].
     pub fn query(&self, service: &str, name: &str, params: &str) -> Result<Vec<u8>, QueryError> {
-        let service = self.machine.registry.get(service).ok_or(QueryError::UnknownService)?;
+        self.ask(service, name, params, None).0
+    }
+
+    /// Like [`Self::query`], with the uptime on the primary's clock. Also returns what the answer or
+    /// the refusal waits for.
+    pub fn ask(
+        &self,
+        service: &str,
+        name: &str,
+        params: &str,
+        primary_uptime: Option<Millis>,
+    ) -> (Result<Vec<u8>, QueryError>, Waits) {
+        let Some(service) = self.machine.registry.get(service) else {
+            return (Err(QueryError::UnknownService), Waits::default());
+        };
         let context = QueryContext { revision: self.revision(), time: self.time() };
-        let answer = self.view(service.name(), |view| service.query(view, &context, name, params))?;
-        Ok(answer??)
+        match self.view_at(service.name(), primary_uptime, |view| service.query(view, &context, name, params))
+        {
+            Ok((Ok(answer), waits)) => (answer.map_err(QueryError::from), waits),
+            Ok((Err(bad), _)) => (Err(bad.into()), Waits::default()),
+            Err(damage) => (Err(damage.into()), Waits::default()),
+        }
     }
 
     /// Returns up to `limit` events after `after` that `wanted` accepts, and the position for the
@@ -324,7 +362,22 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`Damage`] if a row cannot be read. The node must then stop.
     pub fn view<R>(&self, namespace: &'static str, read: impl FnOnce(&View<'_>) -> R) -> Result<R, Damage> {
-        view(self.rows, &self.machine.scratch, namespace, read)
+        self.view_at(namespace, None, read).map(|(result, _)| result)
+    }
+
+    /// Like [`Self::view`], with the uptime on the primary's clock. Also returns what the result waits
+    /// for.
+    ///
+    /// # Errors
+    /// As [`Self::view`].
+    pub fn view_at<R>(
+        &self,
+        namespace: &'static str,
+        primary_uptime: Option<Millis>,
+        read: impl FnOnce(&View<'_>) -> R,
+    ) -> Result<(R, Waits), Damage> {
+        let view = View::new(self.rows, &self.machine.scratch, namespace);
+        checked(view.at_uptime(self.uptime(), primary_uptime), |view| (read(view), view.take_waits()))
     }
 }
 
@@ -335,7 +388,10 @@ pub(super) fn view<R>(
     namespace: &'static str,
     read: impl FnOnce(&View<'_>) -> R,
 ) -> Result<R, Damage> {
-    let view = View::new(rows, scratch, namespace);
+    checked(View::new(rows, scratch, namespace), read)
+}
+
+fn checked<R>(view: View<'_>, read: impl FnOnce(&View<'_>) -> R) -> Result<R, Damage> {
     let result = read(&view);
     match view.damage() {
         None => Ok(result),

@@ -11,14 +11,15 @@
 //! - A changed session is only in memory until [`Live::settle`] updates its row. Nobody else may
 //!   read the rows of sessions before that.
 
+use quorate_service::Refusal;
 use quorate_service::codec::{self, CodecError, SmallBytes};
 use quorate_service::tables::Tables;
-use quorate_service::{Millis, Refusal};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::reply_index::{Kept, ReplyIndex};
 use super::reply_rows::{ByNumber, ReplyRows, retain, size};
-use super::session_row::{SESSIONS, Session};
+use super::session_row::Session;
+use super::uptime::Clocks;
 use crate::delta::{Delta, DeltaResult, Outcome};
 use crate::sometimes;
 
@@ -48,9 +49,10 @@ pub(super) struct Live {
     buffer: Vec<u8>,
 }
 
-/// The seed for the hashes of a service's commands.
-pub(super) fn service_hash(service: &str) -> u64 {
-    xxh3_64(service.as_bytes())
+/// The seed for the hashes of a run's commands. A retry must have the same service and fence.
+pub(super) fn hash_seed(delta: &Delta<'_>) -> u64 {
+    let service = xxh3_64(delta.service.as_bytes());
+    delta.fence.map_or(service, |token| xxh3_64_with_seed(&token.to_le_bytes(), service))
 }
 
 /// Whether a session admits a delta.
@@ -67,15 +69,15 @@ impl Live {
         &mut self,
         tables: &mut Tables<'_>,
         delta: &Delta<'_>,
-        service_hash: u64,
+        seed: u64,
         revision: u64,
-        time: Millis,
+        now: Clocks,
     ) -> Result<Admission, CodecError> {
         let answer = |result| Ok(Admission::Answer(Outcome { revision, result }));
         if self.open.as_ref().is_none_or(|(id, _)| *id != delta.session) {
             self.close(tables)?;
             let session = self.unsettled.remove(&delta.session);
-            let session = session.or_else(|| tables.get(&SESSIONS, &delta.session));
+            let session = session.or_else(|| Session::read(tables, delta.session));
             self.open = session.map(|session| (delta.session, session));
         }
         let Some((_, session)) = &mut self.open else {
@@ -86,7 +88,7 @@ impl Live {
             sometimes::LATE_COPY.reach();
             return answer(DeltaResult::SequenceAcked);
         }
-        let body_hash = xxh3_64_with_seed(delta.body, service_hash);
+        let body_hash = xxh3_64_with_seed(delta.body, seed);
         // A sequence above the highest one so far cannot be a retry. This is the common case.
         if delta.sequence <= session.max_sequence {
             let mut kept = self.fresh_index.find(&self.fresh, delta.sequence)?;
@@ -108,7 +110,7 @@ impl Live {
                 None => {}
             }
         }
-        session.last_used = time;
+        session.touch(now);
         session.max_sequence = session.max_sequence.max(delta.sequence);
         self.forget_acked(tables, delta)?;
         match &self.open {
@@ -211,7 +213,7 @@ impl Live {
     pub(super) fn settle(&mut self, tables: &mut Tables<'_>) -> Result<(), CodecError> {
         self.close(tables)?;
         for (id, session) in self.unsettled.drain() {
-            tables.put(&SESSIONS, &id, &session);
+            session.write(tables, id);
         }
         Ok(())
     }

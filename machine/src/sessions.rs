@@ -1,5 +1,5 @@
 //! Sessions, which make retries harmless. This module opens, expires and closes them; [`replies`](super::replies)
-//! stores their replies.
+//! stores their replies. Their deadlines are on the uptime, so an outage ends no session.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::reply_rows;
 use super::session_row::{OWNERS, SESSIONS, Session};
+use super::uptime::Clocks;
 
 /// The namespace of the sessions' tables.
 pub(super) const NAMESPACE: &str = crate::delta::SESSION_SERVICE;
@@ -27,8 +28,8 @@ const EXPIRIES_PER_TICK: usize = 128;
 const NAMES: Table<String, u64> = Table::new("names");
 /// The sessions of principals by name. Each principal has names of its own.
 const OWNED_NAMES: Table<(u64, String), u64> = Table::new("owned_names");
-/// The next time to check each session. Requests do not change it: if a tick finds that the session
-/// was used meanwhile, it sets a new deadline. Each open session has exactly one row here.
+/// The uptime of each session's next check. Requests do not change it: if a tick finds that the
+/// session was used meanwhile, it sets a new deadline. Each open session has exactly one row here.
 const DEADLINES: Table<(u64, u64), ()> = Table::new("deadlines");
 const COUNTS: Table<(), Counts> = Table::new("counts");
 
@@ -121,7 +122,7 @@ pub(super) fn ids(tables: &View<'_>, after: u64, limit: usize) -> Vec<u64> {
 
 /// The name of a session.
 pub(super) fn name(tables: &View<'_>, session: u64) -> Option<String> {
-    tables.get(&SESSIONS, &session)?.name
+    Session::read(tables, session)?.name
 }
 
 /// The principal that opened a session; 0 for nobody.
@@ -132,7 +133,7 @@ fn owner(tables: &Tables<'_>, session: u64) -> u64 {
 /// Returns a session for `principal`, which sees only its own. 0 stands for nobody in particular:
 /// a cluster without an authority, or a server.
 fn find(tables: &Tables<'_>, id: u64, principal: u64) -> Result<Session, Refusal> {
-    let session = tables.get(&SESSIONS, &id).filter(|_| principal == 0 || owner(tables, id) == principal);
+    let session = Session::read(tables, id).filter(|_| principal == 0 || owner(tables, id) == principal);
     session.ok_or_else(|| expired(id))
 }
 
@@ -141,16 +142,16 @@ pub(super) fn apply(
     tables: &mut Tables<'_>,
     command: SessionCommand,
     sender: Sender,
-    time: Millis,
+    now: Clocks,
     id_base: u64,
 ) -> Result<SessionReply, Refusal> {
     let principal = sender.principal;
     match command {
-        SessionCommand::Open { name, ttl_ms } => open(tables, name, ttl_ms, sender, time, id_base),
+        SessionCommand::Open { name, ttl_ms } => open(tables, name, ttl_ms, sender, now, id_base),
         SessionCommand::KeepAlive { session: id } => {
             let mut session = find(tables, id, principal)?;
-            session.last_used = time;
-            tables.put(&SESSIONS, &id, &session);
+            session.touch(now);
+            session.write(tables, id);
             Ok(reply(id, &session, false))
         }
         SessionCommand::Close { session: id } => {
@@ -167,16 +168,16 @@ fn open(
     name: Option<String>,
     ttl_ms: Option<Millis>,
     Sender { principal, is_admin, exhausted_share }: Sender,
-    time: Millis,
+    now: Clocks,
     id_base: u64,
 ) -> Result<SessionReply, Refusal> {
     let ttl_ms = ttl_ms.unwrap_or(DEFAULT_TTL).clamp(TTL_BOUNDS.0, TTL_BOUNDS.1);
     if let Some(name) = &name
         && let Some(id) = named(tables, name, principal)
     {
-        if let Some(mut session) = tables.get(&SESSIONS, &id) {
-            session.last_used = time;
-            tables.put(&SESSIONS, &id, &session);
+        if let Some(mut session) = Session::read(tables, id) {
+            session.touch(now);
+            session.write(tables, id);
             return Ok(reply(id, &session, false));
         }
         tables.check(false, "every name has a session");
@@ -204,11 +205,12 @@ fn open(
     if principal != 0 {
         tables.put(&OWNERS, &id, &principal);
     }
-    let deadline = time.saturating_add(ttl_ms);
+    let deadline = now.uptime.saturating_add(ttl_ms);
     let session = Session {
         name,
         ttl_ms,
-        last_used: time,
+        last_used: now.time,
+        last_used_uptime: now.uptime,
         deadline,
         acked: 0,
         max_sequence: 0,
@@ -218,7 +220,7 @@ fn open(
         rows: 0,
         blocks: 0,
     };
-    tables.put(&SESSIONS, &id, &session);
+    session.write(tables, id);
     tables.put(&DEADLINES, &(deadline, id), &());
     Ok(reply(id, &session, true))
 }
@@ -259,7 +261,7 @@ fn end(tables: &mut Tables<'_>, id: u64, session: Session) {
 
 /// Ends a session whose token has ended.
 pub(super) fn end_orphan(tables: &mut Tables<'_>, id: u64) {
-    match tables.get(&SESSIONS, &id) {
+    match Session::read(tables, id) {
         Some(session) => end(tables, id, session),
         None => tables.check(false, "every owner has a session"),
     }
@@ -273,7 +275,7 @@ pub(super) fn end_all(tables: &mut Tables<'_>) -> Vec<u64> {
         .collect()
 }
 
-/// The earliest time at which a session can expire.
+/// The earliest uptime at which a session can expire.
 pub(super) fn next_deadline(tables: &View<'_>) -> Option<Millis> {
     let mut first = None;
     tables.range(&DEADLINES, (Bound::Unbounded, Bound::Unbounded), |(deadline, _), ()| {
@@ -283,27 +285,27 @@ pub(super) fn next_deadline(tables: &View<'_>) -> Option<Millis> {
     first
 }
 
-/// Expires the sessions that are due at `time`, and returns their numbers.
-pub(super) fn tick(tables: &mut Tables<'_>, time: Millis) -> Vec<u64> {
+/// Expires the sessions that are due at `uptime`, and returns their numbers.
+pub(super) fn tick(tables: &mut Tables<'_>, uptime: Millis) -> Vec<u64> {
     let (mut due, mut ended) = (Vec::new(), Vec::new());
-    let last = (time, u64::MAX);
+    let last = (uptime, u64::MAX);
     tables.range(&DEADLINES, (Bound::Unbounded, Bound::Included(&last)), |key, ()| {
         due.push(key);
         if due.len() < EXPIRIES_PER_TICK { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     for key @ (_, id) in due {
         tables.remove(&DEADLINES, &key);
-        let Some(mut session) = tables.get(&SESSIONS, &id) else {
+        let Some(mut session) = Session::read(tables, id) else {
             tables.check(false, "every deadline has a session");
             continue;
         };
-        session.deadline = session.last_used.saturating_add(session.ttl_ms);
-        if session.deadline <= time {
+        session.deadline = session.last_used_uptime.saturating_add(session.ttl_ms);
+        if session.deadline <= uptime {
             end(tables, id, session);
             ended.push(id);
         } else {
             tables.put(&DEADLINES, &(session.deadline, id), &());
-            tables.put(&SESSIONS, &id, &session);
+            session.write(tables, id);
         }
     }
     ended

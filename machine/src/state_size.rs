@@ -8,12 +8,10 @@
 //! - The rows of the machine itself are not counted. Those of sessions are written at different
 //!   times on each replica.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::io;
-use std::ops::{Bound, ControlFlow, RangeBounds};
+use std::ops::{Bound, ControlFlow};
 
-use quorate_service::tables::{Damage, EachRow, Rows, Table, View, end_of};
+use quorate_service::tables::draft::Changes;
+use quorate_service::tables::{Damage, Rows, Table, View, end_of};
 use quorate_service::{Refusal, Tables};
 use serde::{Deserialize, Serialize};
 
@@ -38,9 +36,6 @@ pub(super) struct Count {
     /// The first key that is not counted yet; `None` when all are.
     next: Option<Vec<u8>>,
 }
-
-/// The changes of one command: the new value of each row, or `None` if it is removed.
-pub(super) type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 impl Count {
     pub(super) fn begin() -> Self {
@@ -76,7 +71,7 @@ impl Count {
                 spent += size(key, Some(value)) + ROW_COST;
                 ControlFlow::Continue(())
             });
-            scanned.map_err(|error| damage(&from, &error))?;
+            scanned.map_err(|error| Damage::row(&from, error))?;
         }
         Ok(())
     }
@@ -85,7 +80,7 @@ impl Count {
     pub(super) fn after(&self, rows: &dyn Rows, changes: &Changes) -> Result<(i64, u64), Damage> {
         let (mut growth, mut counted) = (0, 0);
         for (key, value) in changes.iter().filter(|(key, _)| uncounted_prefix(key).is_none()) {
-            let old = rows.get(key).map_err(|error| damage(key, &error))?;
+            let old = rows.get(key).map_err(|error| Damage::row(key, error))?;
             let more = size(key, value.as_deref()).cast_signed() - size(key, old.as_deref()).cast_signed();
             growth += more;
             if self.next.as_ref().is_none_or(|next| key < next) {
@@ -96,17 +91,6 @@ impl Count {
             Damage::Count { service: system::NAMESPACE, count: "the size of the state", value: self.bytes };
         Ok((growth, self.bytes.checked_add_signed(counted).ok_or(negative)?))
     }
-}
-
-/// Writes the changes to the rows.
-pub(super) fn commit(rows: &mut dyn Rows, changes: &Changes) -> Result<(), Damage> {
-    changes.iter().try_for_each(|(key, value)| {
-        let written = match value {
-            Some(value) => rows.put(key, value),
-            None => rows.remove(key),
-        };
-        written.map_err(|error| damage(key, &error))
-    })
 }
 
 pub(super) fn refusal(bytes: u64, limit: u64) -> Refusal {
@@ -129,109 +113,4 @@ fn size(key: &[u8], value: Option<&[u8]>) -> u64 {
 fn uncounted_prefix(key: &[u8]) -> Option<&[u8]> {
     let end = key.iter().position(|byte| *byte == 0)?;
     UNCOUNTED.iter().any(|name| name.as_bytes() == &key[..end]).then_some(&key[..=end])
-}
-
-fn damage(key: &[u8], error: &io::Error) -> Damage {
-    Damage::Row { row: key.escape_ascii().to_string(), cause: error.to_string() }
-}
-
-/// Rows whose changes are held back, until it is known whether they fit.
-pub(super) struct Draft<'a> {
-    pub(super) rows: &'a dyn Rows,
-    pub(super) changes: Changes,
-}
-
-impl Rows for Draft<'_> {
-    fn get(&self, key: &[u8]) -> io::Result<Option<Cow<'_, [u8]>>> {
-        match self.changes.get(key) {
-            Some(value) => Ok(value.as_deref().map(Cow::Borrowed)),
-            None => self.rows.get(key),
-        }
-    }
-
-    fn scan(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, each: &mut EachRow<'_>) -> io::Result<()> {
-        let changed = self.changes.range::<[u8], _>((from, Bound::Unbounded));
-        let mut changed =
-            changed.take_while(|(key, _)| RangeBounds::<[u8]>::contains(&(from, to), &key[..])).peekable();
-        let mut flow = ControlFlow::Continue(());
-        self.rows.scan(from, to, &mut |key, value| {
-            let mut is_replaced = false;
-            while let Some((other, new)) = changed.next_if(|(other, _)| other[..] <= *key) {
-                is_replaced = other == key;
-                flow = new.as_ref().map_or(ControlFlow::Continue(()), |new| each(other, new));
-                flow?;
-            }
-            if !is_replaced {
-                flow = each(key, value);
-            }
-            flow
-        })?;
-        if flow.is_continue() {
-            let mut added = changed.filter_map(|(key, value)| Some((key, value.as_ref()?)));
-            let _ = added.try_for_each(|(key, value)| each(key, value));
-        }
-        Ok(())
-    }
-
-    fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        self.put_new(key, value);
-        Ok(())
-    }
-
-    fn put_new(&mut self, key: &[u8], value: &[u8]) {
-        self.changes.insert(key.to_vec(), Some(value.to_vec()));
-    }
-
-    fn remove(&mut self, key: &[u8]) -> io::Result<()> {
-        self.changes.insert(key.to_vec(), None);
-        Ok(())
-    }
-
-    /// The hash without the changes. Services cannot read it.
-    fn hash(&self) -> u128 {
-        self.rows.hash()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_service::tables::MemRows;
-
-    use super::*;
-
-    fn scan(rows: &dyn Rows, from: Bound<&[u8]>, to: Bound<&[u8]>, most: usize) -> Vec<Vec<u8>> {
-        let mut found = Vec::new();
-        let mut each = |key: &[u8], value: &[u8]| {
-            found.push([key, value].concat());
-            if found.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        };
-        rows.scan(from, to, &mut each).unwrap();
-        found
-    }
-
-    /// Each of three keys is stored or not, and then unchanged, written or removed.
-    #[test]
-    fn a_draft_reads_like_the_rows_after_its_commit() {
-        for case in 0..6_u32.pow(3) {
-            let (mut rows, mut changes) = (MemRows::default(), Changes::new());
-            for key in 0..3 {
-                let choice = case / 6_u32.pow(key.into()) % 6;
-                if choice % 2 == 1 {
-                    rows.put(&[key], b"old").unwrap();
-                }
-                if choice >= 2 {
-                    changes.insert(vec![key], (choice >= 4).then(|| b"new".to_vec()));
-                }
-            }
-            let mut committed = rows.clone();
-            commit(&mut committed, &changes).unwrap();
-            let draft = Draft { rows: &rows, changes };
-            let bounds = [Bound::Unbounded, Bound::Included(&[1][..]), Bound::Excluded(&[1][..])];
-            for (from, to) in bounds.into_iter().flat_map(|from| bounds.map(|to| (from, to))) {
-                for most in 1..=3 {
-                    assert_eq!(scan(&draft, from, to, most), scan(&committed, from, to, most), "{case}");
-                }
-            }
-        }
-    }
 }

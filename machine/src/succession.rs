@@ -38,9 +38,12 @@ impl Machine {
         self.check_build()?;
         let Succession { predecessor: cluster_id, keep_tokens, keep_schedule } = succession;
         let predecessor =
-            Predecessor { cluster_id, revision: self.revision, hash: rows.hash(), time: self.time };
+            Predecessor { cluster_id, revision: self.revision, hash: rows.hash(), time: self.time() };
         let revision = self.revision + GAP;
-        (self.revision, self.time) = (revision, self.time.max(now));
+        self.revision = revision;
+        // The age of the state counts as uptime: what would have expired in the old cluster is gone.
+        let age = now.saturating_sub(self.time());
+        self.advance_clocks(rows, now, Some(self.uptime() + age))?;
 
         let node_id = self.change(rows, system::NAMESPACE, |tables| {
             tables.put(&system::PREDECESSOR, &(), &predecessor);

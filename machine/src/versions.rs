@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | 1 | none | This is the version of a cluster that has no row for its versions. |
 //! | 2 | 0.2.0 | Versions, refusals without texts in the state, records of backups, and repeated joins. |
-//! | 3 | next | Limits on the state and on each principal, the revocation of join tokens and sessions, the addresses of detectors, waits for copies, the progress of jobs across attempts, and takeovers in the chat. |
+//! | 3 | next | Limits on the state and on each principal, the revocation of join tokens and sessions, the addresses of detectors, waits for copies, the progress of jobs across attempts, takeovers in the chat, the uptime, fences, and the services for locks, keys and limits. |
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -15,6 +15,8 @@ use quorate_service::{Readable, codec};
 use serde::de::value::U32Deserializer;
 use serde::de::{DeserializeOwned, Expected, Unexpected};
 use serde::{Deserialize, Serialize};
+
+use crate::delta::RESERVED_PREFIX;
 
 /// The highest cluster version that this build supports.
 pub const CLUSTER_VERSION: u32 = VERSION_3;
@@ -82,6 +84,9 @@ impl Versions {
 
     /// The finalized version of a service; `None` if the service must not run yet.
     pub fn of(&self, service: &str) -> Option<ServiceVersion> {
+        if self.cluster < VERSION_3 && service.starts_with(RESERVED_PREFIX) {
+            return None;
+        }
         match self.cluster < FIRST_RELEASE {
             true => Some(ServiceVersion { version: u32::MAX, commands: UNLIMITED }),
             false => self.services.get(service).copied(),

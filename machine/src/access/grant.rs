@@ -3,36 +3,15 @@
 use std::fmt;
 use std::str::FromStr;
 
+pub use quorate_service::Level;
 use quorate_service::{Millis, Names};
 use serde::{Deserialize, Serialize};
+
+use crate::delta::is_service_name;
 
 /// The name that stands for the cluster itself in permissions: its status, log, members, settings
 /// and tokens. No service can have this name.
 pub const CLUSTER: &str = "cluster";
-
-/// How much a permission allows. Each level includes the ones before it. Stored by position: append
-/// new variants.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Level {
-    /// Queries and watches.
-    Read,
-    /// Commands.
-    Write,
-    /// Changes of the cluster, such as its members and tokens.
-    Admin,
-}
-
-impl Level {
-    const ALL: [(Self, &'static str); 3] =
-        [(Self::Read, "read"), (Self::Write, "write"), (Self::Admin, "admin")];
-}
-
-impl fmt::Display for Level {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let word = Self::ALL.iter().find(|(level, _)| level == self).map_or("", |(_, word)| *word);
-        f.write_str(word)
-    }
-}
 
 /// One permission. As text: `counter:hits/*=write`, `counter=write` or `*=read`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,15 +56,14 @@ impl FromStr for Grant {
             )
         };
         let (what, level) = text.rsplit_once('=').ok_or_else(|| wrong("it has no level"))?;
-        let level = Level::ALL.iter().find(|(_, word)| *word == level);
-        let (level, _) = *level.ok_or_else(|| wrong("its level must be read, write or admin"))?;
+        let level =
+            [Level::Read, Level::Write, Level::Admin].into_iter().find(|known| known.to_string() == level);
+        let level = level.ok_or_else(|| wrong("its level must be read, write or admin"))?;
         let (service, names) = what.split_once(':').unwrap_or((what, "*"));
         let prefix = names.strip_suffix('*').ok_or_else(|| wrong("its names must end with *"))?;
         let service = match service {
             "*" => None,
-            name if !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase()) => {
-                Some(name.to_owned())
-            }
+            name if is_service_name(name) => Some(name.to_owned()),
             _ => return Err(wrong("a service's name has lower-case letters only")),
         };
         Ok(Self { service, prefix: prefix.to_owned(), level })
@@ -179,6 +157,14 @@ mod tests {
         assert_eq!(check("counter", Names::Each(&names[..1]), Level::Write), Ok(()));
         assert_eq!(check("chat", Names::Each(&[]), Level::Write), Ok(()));
         assert_eq!(check(CLUSTER, Names::All, Level::Read), missing("cluster=read"));
+    }
+
+    #[test]
+    fn a_reserved_name_differs_from_its_short_form_and_is_one_of_all_services() {
+        let may = |grant: &str, service: &str| ada(&[grant]).check(service, Names::All, Level::Write).is_ok();
+        assert!(may("quorate-locks=write", "quorate-locks") && may("*=write", "quorate-locks"));
+        assert!(!may("locks=write", "quorate-locks") && !may("quorate-locks=write", "locks"));
+        assert!("quorate-=read".parse::<Grant>().is_err() && "my-locks=read".parse::<Grant>().is_err());
     }
 
     #[test]

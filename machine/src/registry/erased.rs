@@ -2,7 +2,7 @@
 
 use quorate_service::codec::{self, CodecError};
 use quorate_service::tables::{Tables, View};
-use quorate_service::{Context, Lookup, Millis, Names, QueryContext, Refusal, Service};
+use quorate_service::{Context, Lookup, Millis, Names, Need, QueryContext, Refusal, Service};
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::error::Category;
@@ -11,7 +11,7 @@ use super::batch::{self, EncodedCommands, encode_command};
 use super::params::ParamsDeserializer;
 use super::reply::Fields;
 use super::strict;
-use crate::delta::EncodedReply;
+use crate::delta::{EncodedReply, RESERVED_PREFIX};
 use crate::versions::ServiceVersion;
 
 /// The request is not a valid command or query of the service.
@@ -56,6 +56,9 @@ pub trait ErasedService: Send + Sync {
 
     /// [`Service::next_deadline`].
     fn next_deadline(&self, tables: &View<'_>) -> Option<Millis>;
+
+    /// [`Service::next_uptime_deadline`].
+    fn next_uptime_deadline(&self, tables: &View<'_>) -> Option<Millis>;
 
     /// [`Service::tick`].
     fn tick(&self, tables: &mut Tables<'_>, context: &mut Context<'_>);
@@ -111,12 +114,15 @@ pub trait ErasedService: Send + Sync {
         params: &str,
     ) -> Result<Result<Vec<u8>, Refusal>, BadRequest>;
 
-    /// Passes [`Service::command_names`] of an encoded command to `check`.
-    fn check_command(&self, body: &[u8], check: &mut dyn FnMut(Names<'_>));
+    /// Whether a request may need more than the permission for this whole service.
+    fn states_needs(&self) -> bool;
 
-    /// Passes [`Service::query_names`] to `check`. A query that [`Self::query`] rejects as invalid
-    /// concerns no names.
-    fn check_query(&self, name: &str, params: &str, check: &mut dyn FnMut(Names<'_>));
+    /// Passes each permission that an encoded command needs to `check`.
+    fn check_command(&self, body: &[u8], check: &mut dyn FnMut(Need<'_>));
+
+    /// Passes each permission that a query needs to `check`. A query that [`Self::query`] rejects as
+    /// invalid concerns no names.
+    fn check_query(&self, name: &str, params: &str, check: &mut dyn FnMut(Need<'_>));
 
     /// [`Service::command_lookup`] of an encoded command.
     fn command_lookup(&self, tables: &View<'_>, context: &Context<'_>, body: &[u8]) -> Option<Lookup>;
@@ -132,6 +138,12 @@ pub trait ErasedService: Send + Sync {
 
     /// [`Service::runs_when_full`] of an encoded command.
     fn runs_when_full(&self, body: &[u8]) -> bool;
+
+    /// [`Service::passes_overload`] of an encoded command.
+    fn passes_overload(&self, body: &[u8]) -> bool;
+
+    /// [`Service::holds_fence`].
+    fn holds_fence(&self, tables: &View<'_>, token: u64) -> bool;
 
     /// [`Service::topic_names`].
     fn topic_names<'a>(&self, topic: &'a str) -> Names<'a>;
@@ -172,6 +184,10 @@ impl<S: Service> ErasedService for S {
 
     fn next_deadline(&self, tables: &View<'_>) -> Option<Millis> {
         Service::next_deadline(self, tables)
+    }
+
+    fn next_uptime_deadline(&self, tables: &View<'_>) -> Option<Millis> {
+        Service::next_uptime_deadline(self, tables)
     }
 
     fn tick(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
@@ -251,17 +267,21 @@ impl<S: Service> ErasedService for S {
         }
     }
 
-    fn check_command(&self, body: &[u8], check: &mut dyn FnMut(Names<'_>)) {
+    fn states_needs(&self) -> bool {
+        S::NAME.starts_with(RESERVED_PREFIX)
+    }
+
+    fn check_command(&self, body: &[u8], check: &mut dyn FnMut(Need<'_>)) {
         match codec::decode::<S::Command>(body) {
-            Ok(command) => check(Service::command_names(self, &command)),
-            Err(_) => check(Names::All),
+            Ok(command) => Service::command_needs(self, &command, check),
+            Err(_) => check(Need::write(S::NAME, Names::All)),
         }
     }
 
-    fn check_query(&self, name: &str, params: &str, check: &mut dyn FnMut(Names<'_>)) {
+    fn check_query(&self, name: &str, params: &str, check: &mut dyn FnMut(Need<'_>)) {
         match decode_query::<S::Query>(name, params) {
-            Ok(query) => check(Service::query_names(self, &query)),
-            Err(_) => check(Names::Each(&[])),
+            Ok(query) => Service::query_needs(self, &query, check),
+            Err(_) => check(Need::read(S::NAME, Names::Each(&[]))),
         }
     }
 
@@ -281,6 +301,14 @@ impl<S: Service> ErasedService for S {
 
     fn runs_when_full(&self, body: &[u8]) -> bool {
         codec::decode(body).is_ok_and(|command| Service::runs_when_full(self, &command))
+    }
+
+    fn passes_overload(&self, body: &[u8]) -> bool {
+        codec::decode(body).is_ok_and(|command| Service::passes_overload(self, &command))
+    }
+
+    fn holds_fence(&self, tables: &View<'_>, token: u64) -> bool {
+        Service::holds_fence(self, tables, token)
     }
 
     fn topic_names<'a>(&self, topic: &'a str) -> Names<'a> {

@@ -13,7 +13,7 @@ pub use self::batch::EncodedCommands;
 pub use self::erased::{BadRequest, ErasedService};
 pub use self::params::from_params;
 use crate::access::AccessCommand;
-use crate::delta::{ACCESS_SERVICE, SESSION_SERVICE, SYSTEM_SERVICE};
+use crate::delta::{ACCESS_SERVICE, RESERVED_PREFIX, SESSION_SERVICE, SYSTEM_SERVICE, is_service_name};
 use crate::sessions::SessionCommand;
 use crate::system::SystemCommand;
 use crate::versions::{CLUSTER_VERSION, ServiceVersion, Versions};
@@ -60,10 +60,7 @@ impl Registry {
     #[must_use]
     pub fn with_shared(mut self, service: Arc<dyn ErasedService>) -> Self {
         let name = service.name();
-        assert!(
-            !name.is_empty() && name.bytes().all(|b| b.is_ascii_lowercase()),
-            "the service name {name:?} must consist of lower-case letters"
-        );
+        assert!(is_service_name(name), "the service name {name:?} must consist of lower-case letters");
         let reserved = [
             SESSION_SERVICE,
             SYSTEM_SERVICE,
@@ -100,6 +97,19 @@ impl Registry {
     /// The service with this name, if it is registered.
     pub fn get(&self, name: &str) -> Option<&Arc<dyn ErasedService>> {
         self.services.iter().find(|service| service.name() == name)
+    }
+
+    /// The service that a user means by this name: the one that has it, or else the one for which it is
+    /// short, as `locks` is for `quorate-locks`.
+    pub fn resolve(&self, name: &str) -> Option<&Arc<dyn ErasedService>> {
+        self.get(name).or_else(|| {
+            self.iter().find(|service| service.name().strip_prefix(RESERVED_PREFIX) == Some(name))
+        })
+    }
+
+    /// The shortest name that [resolves](Self::resolve) to the service `name`.
+    pub fn short_name<'a>(&self, name: &'a str) -> &'a str {
+        name.strip_prefix(RESERVED_PREFIX).filter(|short| self.get(short).is_none()).unwrap_or(name)
     }
 
     /// The index of the service with this name.

@@ -171,7 +171,7 @@ fn a_large_state_is_counted_in_steps_while_it_changes() {
     let remove = |key| shelf(Change::Remove { key });
     replicas.apply(0, &[put(1, 10), put(8_999, 20), remove(2), remove(8_998), put(9_000, 0)]);
     assert_eq!(replicas.ask(|reader| reader.state_size()), Some(8_999 * ROW + 30));
-    assert_eq!(replicas.reader().next_deadline(), Ok(Some(60_000)));
+    assert_eq!(replicas.reader().next_deadline(), Ok(None));
     replicas.reopen();
 }
 

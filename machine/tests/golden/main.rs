@@ -3,6 +3,7 @@
 //! After an intended change, run `UPDATE_GOLDENFILES=1 cargo test -p quorate-machine`, and review
 //! the diff.
 
+mod coordination;
 mod limits;
 mod script;
 mod services;

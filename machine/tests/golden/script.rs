@@ -264,7 +264,9 @@ impl Runner {
     fn state(&self) -> Result<String> {
         self.replicas
             .ask(|machine| {
-                let deadline = machine.next_deadline()?;
+                // Without outages, both clocks are equal.
+                let deadline =
+                    machine.next_deadline()?.into_iter().chain(machine.next_uptime_deadline()?).min();
                 let deadline = deadline.map_or_else(|| "none".to_owned(), |at| at.to_string());
                 Ok::<_, quorate_service::tables::Damage>(format!(
                     "revision {}, time {}, next deadline {deadline}",

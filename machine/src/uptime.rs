@@ -1,0 +1,61 @@
+//! The two logged clocks: the time, and the uptime, which stops while the cluster cannot serve.
+//!
+//! Invariants:
+//! - Neither clock goes backwards, and all deltas of an entry see the same values.
+//! - Until cluster version 3 is finalized, the uptime equals the time. It continues from that value,
+//!   so stored deadlines stay valid.
+//! - The row of the uptime exists only while the clocks differ. So the rows of an older cluster
+//!   version are those that release 0.2.0 writes.
+
+use quorate_service::Millis;
+use quorate_service::tables::{Damage, Rows, Table, View};
+
+use crate::Machine;
+use crate::delta::SYSTEM_SERVICE;
+use crate::versions::VERSION_3;
+
+/// In the namespace of the system.
+const UPTIME: Table<(), Millis> = Table::new("uptime");
+
+/// The values of both clocks.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Clocks {
+    pub(super) time: Millis,
+    pub(super) uptime: Millis,
+}
+
+impl Clocks {
+    /// Reads the uptime of rows that are as of the logged `time`.
+    pub(super) fn read(view: &View<'_>, time: Millis) -> Self {
+        Self { time, uptime: view.get(&UPTIME, &()).unwrap_or(time) }
+    }
+
+    /// The uptime, unless it equals the time. Rows store only that.
+    pub(super) fn distinct_uptime(self) -> Option<Millis> {
+        (self.uptime != self.time).then_some(self.uptime)
+    }
+}
+
+impl Machine {
+    /// Advances the clocks. Without an `uptime`, no uptime passes: the wall clock may have jumped.
+    pub(super) fn advance_clocks(
+        &mut self,
+        rows: &mut dyn Rows,
+        time: Millis,
+        uptime: Option<Millis>,
+    ) -> Result<(), Damage> {
+        let before = self.clocks;
+        let time = before.time.max(time);
+        let has_uptime = self.versions.cluster >= VERSION_3;
+        let uptime = if has_uptime { before.uptime.max(uptime.unwrap_or(0)) } else { time };
+        self.clocks = Clocks { time, uptime };
+        let row = self.clocks.distinct_uptime();
+        if row == before.distinct_uptime() {
+            return Ok(());
+        }
+        self.change(rows, SYSTEM_SERVICE, |tables| match row {
+            Some(uptime) => tables.put(&UPTIME, &(), &uptime),
+            None => tables.remove(&UPTIME, &()),
+        })
+    }
+}
