@@ -21,7 +21,8 @@ const START: Millis = 1_700_000_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Session(u64);
 
-/// A service on two replicas. Their time only advances when the test calls [`Kit::advance`].
+/// A service on two replicas. Their clocks only advance when the test calls [`Kit::advance`] or
+/// [`Kit::outage`].
 ///
 /// For each call, the kit checks that both replicas agree, that the encoded command can be decoded
 /// again, that the reply can be written as JSON, and that a refusal changes no rows.
@@ -45,12 +46,10 @@ impl<S: Service> Kit<S> {
         let registry = Registry::new().with_shared(Arc::clone(&service) as _);
         let mut versions = registry.versions().clone();
         versions.services.entry(S::NAME.to_owned()).and_modify(|service| service.version = version);
-        Self {
-            service,
-            replicas: Replicas::with_versions(registry, &versions),
-            time: START,
-            calls: Vec::new(),
-        }
+        let mut replicas = Replicas::with_versions(registry, &versions);
+        // As in a new cluster, the uptime begins at 0.
+        replicas.outage(START);
+        Self { service, replicas, time: START, calls: Vec::new() }
     }
 
     /// Finalizes the upgrade to the service's [`VERSION`](Service::VERSION).
@@ -126,7 +125,7 @@ impl<S: Service> Kit<S> {
     /// The service's refusal.
     pub fn ask(&self, query: S::Query) -> Result<S::Answer, Refusal> {
         let scratch = Scratch::default();
-        let view = View::new(self.replicas.rows(), &scratch, S::NAME);
+        let view = View::new(self.replicas.rows(), &scratch, S::NAME).at_uptime(self.uptime(), None);
         let context = QueryContext { revision: self.replicas.reader().revision(), time: self.time };
         let answer = self.service.query(&view, &context, query);
         assert_eq!(view.damage(), None, "a row cannot be read");
@@ -136,11 +135,24 @@ impl<S: Service> Kit<S> {
         answer.map_err(|refusal| refusal.rendered(|key| self.service.refusal_text(key)))
     }
 
-    /// Advances the time by `time` milliseconds, and runs the service's [`tick`](Service::tick).
+    /// Advances the time and the uptime by `time` milliseconds, and runs the service's
+    /// [`tick`](Service::tick).
     pub fn advance(&mut self, time: Millis) {
         self.time += time;
         let tick = Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick));
         self.send(&tick);
+    }
+
+    /// Like [`Self::advance`] while the cluster cannot commit: the time passes, but the uptime does
+    /// not.
+    pub fn outage(&mut self, time: Millis) {
+        self.replicas.outage(time);
+        self.advance(time);
+    }
+
+    /// The [uptime](quorate_service::Context::uptime) in milliseconds. It begins at 0.
+    pub fn uptime(&self) -> Millis {
+        self.replicas.reader().uptime()
     }
 
     /// The events that the service has published on a topic, oldest first.

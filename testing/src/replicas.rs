@@ -2,9 +2,9 @@
 
 use std::fmt::Debug;
 
-use quorate_machine::delta::{Command, Outcome, SYSTEM_SERVICE, encode_entry};
+use quorate_machine::delta::{Command, Outcome, SYSTEM_SERVICE, encode_entry_with_uptime};
 use quorate_machine::versions::Versions;
-use quorate_machine::{ApplyError, BadRequest, Machine, QueryError, Reader, Registry};
+use quorate_machine::{ApplyError, BadRequest, Machine, QueryError, Reader, Registry, Succession};
 use quorate_service::Millis;
 use quorate_service::tables::{MemRows, Rows as _, Scratch, Tables};
 
@@ -14,6 +14,8 @@ pub struct Replicas {
     first: Replica,
     second: Replica,
     entries: u64,
+    /// How much of the time until the next entry is no uptime.
+    outage: Millis,
 }
 
 struct Replica {
@@ -57,7 +59,7 @@ impl Replicas {
             versions.write(&mut Tables::new(&mut rows, &Scratch::default(), SYSTEM_SERVICE));
             Replica::open(registry, rows, 0, 0)
         };
-        Self { first: open(registry.clone()), second: open(registry), entries: 0 }
+        Self { first: open(registry.clone()), second: open(registry), entries: 0, outage: 0 }
     }
 
     /// The registered services.
@@ -75,12 +77,34 @@ impl Replicas {
         &self.first.rows
     }
 
-    /// Applies one entry on both replicas. Returns an outcome per command.
+    /// Simulates an outage: `length` milliseconds of the time until the next entry are no uptime.
+    pub fn outage(&mut self, length: Millis) {
+        self.outage += length;
+    }
+
+    /// Turns both replicas into those of a new cluster, as a restore at the time `now` does.
+    ///
+    /// # Panics
+    /// If the replicas differ.
+    pub fn restore(&mut self, now: Millis) {
+        self.reopen();
+        for Replica { machine, rows } in [&mut self.first, &mut self.second] {
+            machine.succeed(rows, Succession::default(), now).expect("rows can be read");
+        }
+        self.outage = 0;
+        self.reopen();
+    }
+
+    /// Applies one entry on both replicas. Returns an outcome per command. The uptime advances as far
+    /// as the time, except in an [outage](Self::outage).
     ///
     /// # Panics
     /// If the replicas differ, or no registered service knows a command.
     pub fn apply(&mut self, time: Millis, commands: &[Command]) -> Vec<Outcome> {
-        self.apply_entry(&encode_entry(time, commands)).expect("commands of these services")
+        let passed = time.saturating_sub(self.reader().time());
+        let uptime = self.reader().uptime() + passed.saturating_sub(std::mem::take(&mut self.outage));
+        let entry = encode_entry_with_uptime(time, Some(uptime), commands);
+        self.apply_entry(&entry).expect("commands of these services")
     }
 
     /// Applies one encoded entry on both replicas.
@@ -97,6 +121,7 @@ impl Replicas {
         let outcomes = outcomes?;
         assert_eq!(self.first.reader().revision(), self.second.reader().revision());
         assert_eq!(self.first.reader().time(), self.second.reader().time());
+        assert_eq!(self.first.reader().uptime(), self.second.reader().uptime());
         self.second.reopen();
         self.entries += 1;
         // Not after each entry, because computing the hash updates the rows of sessions and could
@@ -139,6 +164,7 @@ impl Replicas {
     /// # Errors
     /// As [`Reader::query`].
     pub fn query(&self, service: &str, query: &str, params: &str) -> Result<String, QueryError> {
+        let service = self.registry().resolve(service).ok_or(QueryError::UnknownService)?.name();
         let json = self.ask(|reader| reader.query(service, query, params))?;
         Ok(String::from_utf8(json).expect("JSON is UTF-8"))
     }
@@ -150,6 +176,6 @@ impl Replicas {
     /// [`BadRequest`] if there is no such command, or a field is invalid.
     pub fn encode(&self, service: &str, command: &str, fields: &str) -> Result<Vec<u8>, BadRequest> {
         let unknown = || BadRequest::UnknownName(format!("no service is called {service:?}"));
-        self.registry().get(service).ok_or_else(unknown)?.command_from_json(command, fields.as_bytes())
+        self.registry().resolve(service).ok_or_else(unknown)?.command_from_json(command, fields.as_bytes())
     }
 }

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::path::Path;
 
-use quorate_machine::delta::{Command, DeltaResult, Outcome, SESSION_SERVICE, SYSTEM_SERVICE};
+use quorate_machine::delta::{Author, Command, DeltaResult, Outcome, SESSION_SERVICE, SYSTEM_SERVICE};
 use quorate_machine::{Position, QueryError, Registry, SessionCommand, SystemCommand};
 use quorate_service::{Millis, Refusal, codec};
 use serde_json::Value;
@@ -12,6 +12,9 @@ use crate::Replicas;
 
 /// From this length on, runs of one character are written as `<x*5000>`.
 const LONG: usize = 40;
+
+const EXPECTED: &str =
+    "expected POST, GET, REPEAT, FILL, OPEN, CLOSE, TICK, RESTORE, SESSION, PRINCIPAL, FENCE, TIME or OUTAGE";
 
 /// Runs golden scripts, in the format of the crate `goldenscript`.
 ///
@@ -22,7 +25,10 @@ const LONG: usize = 40;
 /// FILL register a 10 <x*200000>           sets the registers a0 to a9 to this text
 /// OPEN 60000 | CLOSE 1                    opens a session with this time to live, or closes one
 /// SESSION 1 | TIME 5000                   sets the session or the time of the following commands
+/// PRINCIPAL 7 | FENCE 12 | FENCE none     sets their principal (0 for nobody) or fencing token
+/// OUTAGE 60000                            adds this to the time, but not to the uptime
 /// TICK                                    runs the services' scheduled work
+/// RESTORE                                 restores the state as a new cluster, at the current time
 /// ```
 ///
 /// `$job/token` is replaced by this field of the last reply that has it, and `<x*3>` by `xxx`.
@@ -31,6 +37,8 @@ pub struct Script {
     seen: Position,
     time: Millis,
     session: u64,
+    author: Author,
+    fence: Option<u64>,
     /// All replies, oldest first.
     replies: Vec<Value>,
 }
@@ -49,7 +57,15 @@ impl Script {
     }
 
     fn new(registry: Registry) -> Self {
-        Self { replicas: Replicas::new(registry), seen: (0, 0), time: 0, session: 0, replies: Vec::new() }
+        Self {
+            replicas: Replicas::new(registry),
+            seen: (0, 0),
+            time: 0,
+            session: 0,
+            author: Author::default(),
+            fence: None,
+            replies: Vec::new(),
+        }
     }
 
     /// Runs a command, such as `counter/add {"amount":5}`.
@@ -60,12 +76,13 @@ impl Script {
             Ok(body) => body,
             Err(problem) => return Ok(format!("400 bad_request: {problem}")),
         };
+        let service = self.replicas.registry().resolve(service).ok_or("no service")?.clone();
         // Without a sequence, because these scripts do not test retries.
-        let command = Command { session: self.session, ..Command::sessionless(service.to_owned(), body) };
+        let Self { session, author, fence, .. } = *self;
+        let command = Command { session, author, fence, ..Command::sessionless(service.name(), body) };
         let Outcome { revision, result } = self.apply(command)?;
         let line = match &result {
             DeltaResult::Reply(reply) => {
-                let service = self.replicas.registry().get(service).ok_or("no service")?;
                 let mut json = Vec::new();
                 service.reply_to_json(reply, &mut json)?;
                 self.replies.push(serde_json::from_slice(&json)?);
@@ -102,8 +119,8 @@ impl Script {
         let (events, next) = events.map_err(|e| format!("{e:?}"))?;
         self.seen = next;
         for ((revision, number), event) in events {
-            lines +=
-                &format!("\n  event {revision}.{number} {}/{} {}", event.service, event.topic, event.data);
+            let service = self.replicas.registry().short_name(&event.service);
+            lines += &format!("\n  event {revision}.{number} {service}/{} {}", event.topic, event.data);
         }
         Ok(lines)
     }
@@ -112,11 +129,38 @@ impl Script {
     fn get(&self, request: &str) -> Result<String, Box<dyn Error>> {
         let (path, params) = request.split_once('?').unwrap_or((request, ""));
         let (service, query) = path.split_once('/').ok_or("no SERVICE/QUERY")?;
-        Ok(match self.replicas.query(service, query, params) {
-            Ok(json) => format!("200 {json}"),
+        let service = self.replicas.registry().resolve(service).map_or(service, |found| found.name());
+        let (answer, waits) = self.replicas.ask(|reader| reader.ask(service, query, params, None));
+        let line = match answer {
+            Ok(json) => format!("200 {}", String::from_utf8(json)?),
             Err(QueryError::Refused(refusal)) => refused(&refusal),
             Err(problem) => format!("400 bad_request: {problem}"),
-        })
+        };
+        Ok(line + &waits.topic.map(|(topic, _)| format!("\n  waits for {topic}")).unwrap_or_default())
+    }
+
+    /// Changes how the following commands are sent.
+    fn set(&mut self, setting: &str, value: &str) -> Result<(), Box<dyn Error>> {
+        match setting {
+            "SESSION" => self.session = value.parse()?,
+            "PRINCIPAL" => self.author.principal = value.parse()?,
+            "FENCE" => self.fence = (value != "none").then(|| value.parse()).transpose()?,
+            "TIME" => self.time = value.parse()?,
+            "OUTAGE" => {
+                let length: Millis = value.parse()?;
+                self.time += length;
+                self.replicas.outage(length);
+            }
+            _ => return Err(EXPECTED.into()),
+        }
+        Ok(())
+    }
+
+    fn restore(&mut self) -> String {
+        self.replicas.restore(self.time);
+        let revision = self.replicas.reader().revision();
+        (self.seen, self.session) = ((revision, 0), 0);
+        format!("done (revision {revision})")
     }
 }
 
@@ -149,15 +193,9 @@ impl goldenscript::Runner for Script {
                 self.built_in(SESSION_SERVICE, codec::encode(&close))
             }
             None if line == "TICK" => self.built_in(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick)),
-            Some(("SESSION", session)) => {
-                self.session = session.parse()?;
-                Ok(String::new())
-            }
-            Some(("TIME", time)) => {
-                self.time = time.parse()?;
-                Ok(String::new())
-            }
-            _ => Err("expected POST, GET, REPEAT, FILL, OPEN, CLOSE, TICK, SESSION or TIME".into()),
+            None if line == "RESTORE" => Ok(self.restore()),
+            Some((setting, value)) => self.set(setting, value).map(|()| String::new()),
+            None => Err(EXPECTED.into()),
         }?;
         Ok(shorten(&output))
     }
