@@ -40,6 +40,7 @@ mod confirmations;
 pub mod key_files;
 mod raft_network;
 mod terms;
+mod uptime;
 
 /// The newest version of the peer protocol that this build reads.
 pub const PROTOCOL_VERSION: u8 = 4;

@@ -130,6 +130,8 @@ pub enum Request {
     /// A primary that cannot write asks whether the receiver reaches a quorum with working disks that
     /// does not need the primary. An older build rejects this as malformed.
     CanReplace,
+    /// Like `ProposeFor`, with the fencing token of each command. It is sent only from cluster version 3.
+    ProposeFenced(Vec<(Author, Option<u64>, Command)>),
 }
 
 /// The reply to a [`Request`].
@@ -146,7 +148,7 @@ pub enum Reply {
     /// The reply to `Snapshot` and `State`: `None` until the last piece is installed, then the
     /// receiver's vote.
     Snapshot(Option<Vote>),
-    /// The reply to `Propose` and `ProposeFor`: one outcome for each command, in order.
+    /// The reply to `Propose` and its variants: one outcome for each command, in order.
     Propose(Vec<Outcome>),
     /// The reply to `ReadIndex`.
     ReadIndex(Option<LogId>),
@@ -201,6 +203,14 @@ pub enum Reply {
     DiskWorks(bool),
     /// The reply to `CanReplace`.
     CanReplace(bool),
+    /// The reply to `ReadIndex` while the primary's uptime runs, which it does only from cluster
+    /// version 3.
+    ReadIndexAt {
+        /// The entry that the read must wait for.
+        log_id: Option<LogId>,
+        /// The primary's current uptime.
+        uptime: Millis,
+    },
 }
 
 /// The hashes of a server at its last checkpoint.

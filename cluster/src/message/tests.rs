@@ -111,6 +111,11 @@ fn requests() -> Vec<Request> {
         Request::Synced,
         Request::DiskWorks,
         Request::CanReplace,
+        Request::ProposeFenced(vec![(
+            Author { principal: 3, checked: 2 },
+            Some(9),
+            Command::sessionless("counter", vec![1, 2]),
+        )]),
     ]
 }
 
@@ -192,6 +197,7 @@ fn replies() -> Vec<Reply> {
         Reply::Synced([(1, 9), (2, 0)].into()),
         Reply::DiskWorks(true),
         Reply::CanReplace(false),
+        Reply::ReadIndexAt { log_id: Some(log_id(2, 7)), uptime: 9 },
     ]
 }
 

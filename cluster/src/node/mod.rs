@@ -261,6 +261,15 @@ impl Node {
         self.parts.reader.read_point(level, deadline.into()).await
     }
 
+    /// Waits until this server has applied more than `revision`. A query calls this when it has found a
+    /// deadline between the logged uptime and [`ReadPoint::uptime`], and then runs again.
+    ///
+    /// # Errors
+    /// When that does not happen before `deadline`.
+    pub async fn await_entry_after(&self, revision: u64, deadline: impl Into<Instant>) -> Result<()> {
+        self.parts.reader.await_entry_after(revision, deadline.into()).await
+    }
+
     /// Replaces the authority of a secured cluster, in two steps: the second one is `finish`. Only the
     /// primary does this.
     ///

@@ -72,9 +72,14 @@ impl PeerHandler {
                 let commands = commands.into_iter().map(|(author, command)| Command { author, ..command });
                 self.propose(from, commands.collect()).await
             }
+            Request::ProposeFenced(commands) => {
+                let commands =
+                    commands.into_iter().map(|(author, fence, command)| Command { author, fence, ..command });
+                self.propose(from, commands.collect()).await
+            }
             Request::ReadIndex { lease } => {
                 self.check_serves(from)?;
-                parts.reader.read_index(lease, Instant::now() + LIMIT).await.map(Reply::ReadIndex)
+                parts.reader.read_index(lease, Instant::now() + LIMIT).await.map(Reply::from)
             }
             Request::Synced => {
                 self.check_serves(from)?;
@@ -201,9 +206,11 @@ fn is_open_to_removed(request: &Request) -> bool {
         | Request::Offer(_)
         | Request::Snapshot(_) => true,
         // The primary refuses these with an error that lets the client try another server.
-        Request::Propose(_) | Request::ProposeFor(_) | Request::ReadIndex { .. } | Request::Members(_) => {
-            true
-        }
+        Request::Propose(_)
+        | Request::ProposeFor(_)
+        | Request::ProposeFenced(_)
+        | Request::ReadIndex { .. }
+        | Request::Members(_) => true,
         _ => false,
     }
 }

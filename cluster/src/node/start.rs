@@ -20,6 +20,7 @@ use super::directory::predecessor::Predecessor;
 use super::maintenance::checkpoints::{self, Checkpoints};
 use super::maintenance::periodic::{self, Periodic};
 use super::maintenance::refusal_texts;
+use super::maintenance::ticks::Ticker;
 use super::membership::announce::Announcer;
 use super::membership::changes::Changes;
 use super::membership::joins::Joins;
@@ -32,7 +33,7 @@ use super::reports::log_view::LogView;
 use super::requests::admission::{self, Admission};
 use super::requests::copies::{self, Copies};
 use super::requests::disk_space::DiskSpace;
-use super::requests::leader_clock::LeaderClock;
+use super::requests::leader_clock::{self, LeaderClock};
 use super::requests::mode::{self, Mode};
 use super::requests::proposer::{self, Proposer};
 use super::requests::reader::{self, Reader};
@@ -111,7 +112,8 @@ impl Node {
             admission.clone(),
         );
         let (copies, waits) = Copies::new(core.clone(), lifecycle.clone(), state.clone(), lanes.clone());
-        let (reader, reads) = Reader::new(core.clone(), lifecycle.clone(), state.clone(), lanes.clone());
+        let (reader, reads) =
+            Reader::new(core.clone(), lifecycle.clone(), state.clone(), lanes.clone(), clock.clone());
         let search = Arc::new(MemberSearch::new(core.clone(), lanes.clone(), options.join));
         let senders = Arc::new(Senders::new(core.clone(), lanes.clone(), search.clone()));
         let fencing = Arc::new(Fencing::new(
@@ -203,7 +205,7 @@ impl Node {
         &self,
         listener: impl Listen,
         handshakes: Handshakes,
-        commands: proposer::Inbox,
+        commands: [proposer::Inbox; 2],
         reads: reader::Inbox,
         waits: copies::Inbox,
     ) {
@@ -227,7 +229,9 @@ impl Node {
         let acceptor = parts.keyring.clone().map(|keyring| PeerAcceptor { keyring, handshakes, distrusted });
         lifecycle
             .run("serving peers", server::serve(listener, acceptor, local, handler, lifecycle.stopping()));
-        lifecycle.run("proposing", proposer::run(proposer.clone(), commands));
+        for inbox in commands {
+            lifecycle.run("proposing", proposer::run(proposer.clone(), inbox));
+        }
         lifecycle.run("confirming reads", reader::run(reader.clone(), reads));
         lifecycle.run("counting copies", copies::run(parts.copies.clone(), waits));
         lifecycle.run(
@@ -237,7 +241,19 @@ impl Node {
         lifecycle.run("watching the Raft core", lifecycle::watch_core(lifecycle.clone()));
         lifecycle.run("watching the log", file_watch::watch_log(file_watch.clone()));
         lifecycle.run("flushing", periodic::flush(periodic.clone()));
-        lifecycle.run("ticking", periodic::tick(periodic));
+        lifecycle.run("logging checkpoints", periodic::checkpoint(periodic));
+        let ticker = Ticker {
+            core: core.clone(),
+            lifecycle: lifecycle.clone(),
+            state: state.clone(),
+            clock: clock.clone(),
+            admission: admission.clone(),
+            mode: mode.clone(),
+            proposer: proposer.clone(),
+        };
+        lifecycle.run("counting uptime", ticker.clone().count_uptime());
+        lifecycle.run("ticking", ticker.log_ticks());
+        lifecycle.run("comparing wall clocks", leader_clock::watch(clock.clone()));
         lifecycle.run("watching free disk space", leadership::leave_full_disk(leadership.clone()));
         let hung_disk = HungDisk {
             core: core.clone(),

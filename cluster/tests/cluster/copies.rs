@@ -3,22 +3,11 @@
 use quorate_cluster::error::{Attempt, Code};
 use quorate_cluster::message::MemberOp;
 use quorate_cluster::node::{Node, TooFewCopies};
-use quorate_machine::SystemCommand;
-use quorate_machine::versions::VERSION_3;
 use quorate_storage::simulated::Part;
 
 use crate::support::{Cluster, Options, eventually, tally, within};
 
 const PATIENT_MS: u64 = 30_000;
-
-/// Takes the cluster to the newest version.
-async fn finalize(cluster: &Cluster) {
-    let node = cluster.node("S1");
-    let finalize = SystemCommand::Finalize(node.state().registry().versions().clone());
-    node.run_system(&finalize, within(PATIENT_MS)).await.unwrap();
-    let knows = |node: &Node| node.state().read(|machine| machine.versions().cluster).unwrap() >= VERSION_3;
-    eventually("all know the version", async || cluster.nodes.all().iter().all(knows)).await;
-}
 
 async fn add(node: &Node) -> u64 {
     node.propose(tally::add("hits"), within(PATIENT_MS)).await.unwrap().revision
@@ -31,7 +20,7 @@ async fn wait(node: &Node, voters: Option<usize>, revision: u64, ms: u64) -> Res
 #[tokio::test(start_paused = true)]
 async fn a_server_counts_only_after_its_sync() {
     let cluster = Cluster::start_three().await;
-    finalize(&cluster).await;
+    cluster.finalize().await;
     let primary = cluster.primary().await;
     let [slow, follower] = <[String; 2]>::try_from(cluster.others(&primary)).unwrap();
     let before = add(&cluster.node(&follower)).await;
@@ -57,7 +46,7 @@ async fn a_server_counts_only_after_its_sync() {
 #[tokio::test(start_paused = true)]
 async fn a_wait_continues_with_the_next_primary() {
     let cluster = Cluster::start_three().await;
-    finalize(&cluster).await;
+    cluster.finalize().await;
     let primary = cluster.primary().await;
     let [late, follower] = <[String; 2]>::try_from(cluster.others(&primary)).unwrap();
     cluster.kill(&late).await;
@@ -80,7 +69,7 @@ async fn a_witness_counts_while_it_votes_and_waiters_are_limited() {
     let node = cluster.node("S1");
     let refusal = |voters| node.expect_copies(voters).err().map(|error| (error.code, error.attempt));
     assert_eq!(refusal(None), Some((Code::Refused, Attempt::NotApplied)), "older builds may be members");
-    finalize(&cluster).await;
+    cluster.finalize().await;
     for voters in [0, 1, 3] {
         assert_eq!(refusal(Some(voters)), Some((Code::BadRequest, Attempt::NotApplied)), "{voters}");
     }

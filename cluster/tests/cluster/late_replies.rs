@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_cluster::message::{Reply, Request};
+use quorate_cluster::message::Request;
 use quorate_cluster::node::Timing;
 use quorate_cluster::transport::frame::Kind;
 use tokio::time::{Instant, sleep};
@@ -47,7 +47,7 @@ async fn scenario(lease: bool, first: usize, skip: usize) -> bool {
         sleep(GAP).await;
     }
     for read in join_all(reads).await {
-        assert!(!matches!(read, Ok(Reply::ReadIndex(_))), "the replaced primary confirmed a read: {read:?}");
+        assert!(read.is_err(), "the replaced primary confirmed a read: {read:?}");
     }
     cluster.finish().await;
     in_time

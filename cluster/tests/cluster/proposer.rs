@@ -142,3 +142,21 @@ async fn concurrent_commands_share_log_entries_on_every_server() {
     assert_eq!(tally::held(&cluster.node("S1"), "hits"), 900);
     cluster.finish().await;
 }
+
+/// No lock exists, so a command whose token arrives is refused.
+#[tokio::test(start_paused = true)]
+async fn a_fencing_token_reaches_the_log_through_every_server_from_version_3() {
+    let cluster = Cluster::start_three().await;
+    let batch = || vec![tally::add("hits"), Command { fence: Some(7), ..tally::add("fenced") }];
+    let error = cluster.node("S2").propose_all(batch(), within(5000)).await.unwrap_err();
+    assert_eq!((error.code, error.attempt), (Code::Refused, Attempt::NotApplied), "{error:?}");
+    cluster.finalize().await;
+    for (node, hits) in cluster.nodes.all().iter().zip(1..) {
+        let outcomes = node.propose_all(batch(), within(5000)).await.unwrap();
+        assert_eq!(tally::value(&outcomes[0]), hits);
+        let is_fenced =
+            matches!(&outcomes[1].result, DeltaResult::Refused(refusal) if refusal.code == "fenced");
+        assert!(is_fenced, "{outcomes:?}");
+    }
+    cluster.finish().await;
+}

@@ -1,5 +1,5 @@
-//! The periodic work of a node: it flushes the tables, purges the log, logs ticks and checkpoints,
-//! and catches up after a start.
+//! The periodic work of a node: it flushes the tables, purges the log, logs checkpoints, and
+//! catches up after a start.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use quorate_storage::state_machine::State;
 use tokio::time::Instant;
 
 use super::checkpoints::Checkpoints;
+use super::ticks::TICK;
 use crate::node::requests::admission::Admission;
 use crate::node::requests::leader_clock::LeaderClock;
 use crate::node::requests::proposer::Proposer;
@@ -34,18 +35,11 @@ const FLUSH_ENTRIES: u64 = 20_000;
 const LOG_BYTES: u64 = 256 << 20;
 /// The same limit while the free disk space is low.
 const LOG_BYTES_LOW: u64 = 64 << 20;
-/// Interval at which a primary checks whether a tick is due.
-const TICK: Duration = Duration::from_millis(100);
-/// Maximum time between two logged times, in milliseconds. A wall clock that is far ahead of the
-/// logged time would not be trusted.
-const LOG_TIME: u64 = 600_000;
-/// Interval at which a primary whose wall clock is ignored compares it with the others.
-const CLOCKS: Duration = Duration::from_secs(1);
 /// Time limit for one attempt to catch up. The next attempt asks the primary for its new commit
 /// index.
 const CATCH_UP: Duration = Duration::from_secs(30);
 
-/// The part that maintains the tables, the log and the logged time.
+/// The part that maintains the tables and the log.
 pub(crate) struct Periodic {
     core: Arc<Core>,
     lifecycle: Arc<Lifecycle>,
@@ -124,11 +118,10 @@ pub(crate) async fn flush(periodic: Arc<Periodic>) {
     }
 }
 
-/// On the primary: logs ticks and checkpoints when they are due.
-pub(crate) async fn tick(periodic: Arc<Periodic>) {
+/// On the primary: logs checkpoints when they are due.
+pub(crate) async fn checkpoint(periodic: Arc<Periodic>) {
     let Periodic { core, lifecycle, state, clock, admission, proposer } = &*periodic;
-    let system = |command: SystemCommand| Command::sessionless(SYSTEM_SERVICE, codec::encode(&command));
-    let mut compared = Instant::now();
+    let command = Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Checkpoint));
     let mut leads = Instant::now();
     loop {
         core.pace(if core.is_leader() { TICK } else { POLL }).await;
@@ -136,33 +129,18 @@ pub(crate) async fn tick(periodic: Arc<Periodic>) {
             leads = Instant::now();
             continue;
         }
-        let looked = state.read(|machine| {
-            Ok((machine.next_deadline()?, machine.settings()?, machine.time(), machine.revision()))
-        });
-        let (deadline, settings, last, revision) = match looked {
+        let looked = state.read(|machine| Ok((machine.settings()?, machine.time(), machine.revision())));
+        let (settings, last, revision) = match looked {
             Ok(Ok(looked)) => looked,
             Ok(Err::<_, Damage>(damage)) => return lifecycle.fail(damage),
             Err(e) => return lifecycle.fail(e),
         };
-        let term = core.metrics.borrow_watched().current_term;
-        let mut now = clock.now(term, last);
-        if clock.ahead().is_some() && compared.elapsed() >= CLOCKS {
-            clock.compare(term).await;
-            compared = Instant::now();
-            now = clock.now(term, last);
-        }
-        let due = deadline.is_some_and(|deadline| deadline <= now) || (last > 0 && now >= last + LOG_TIME);
-        if due {
-            let limit = Instant::now() + Duration::from_secs(5);
-            if let Err(e) = proposer.propose_here(system(SystemCommand::Tick), limit).await {
-                tracing::debug!(error = %e, "tick not logged");
-            }
-        }
+        let now = clock.now(core.term(), last);
         let checkpoint = state.checkpoints().borrow().last().copied();
         let since =
             checkpoint.map_or(leads.elapsed(), |at| Duration::from_millis(now.saturating_sub(at.time)));
         if settings.checkpoint_interval().is_due(checkpoint.as_ref(), revision, since)
-            && let Err(e) = proposer.log_alone(system(SystemCommand::Checkpoint)).await
+            && let Err(e) = proposer.log_alone(command.clone()).await
         {
             tracing::debug!(error = %e, "checkpoint not logged");
         }

@@ -28,6 +28,8 @@ pub struct LoggedDelta {
     pub session: u64,
     /// The number of the request in its session; 0 if there was no session.
     pub sequence: u64,
+    /// The fencing token that the command carried.
+    pub fence: Option<u64>,
     /// The service that the command belongs to.
     pub service: String,
     /// The command as JSON, for example `{"add":{…}}`; null if this build cannot decode it.
@@ -148,6 +150,7 @@ fn show(state: &State, revision: u64, delta: &Delta<'_>) -> Result<LoggedDelta, 
         time: delta.time,
         session: delta.session,
         sequence: delta.sequence,
+        fence: delta.fence,
         service: delta.service.to_owned(),
         command: command.unwrap_or(serde_json::Value::Null),
         principal,

@@ -66,7 +66,13 @@ impl Admission {
         self.writing.write().await
     }
 
-    /// Checks that this server, as the primary, accepts writes now.
+    /// Whether the gate is open, and no transfer waits to close it.
+    pub(crate) fn is_open(&self) -> bool {
+        self.writing.try_read().is_ok()
+    }
+
+    /// Checks that this server, as the primary, accepts any writes now. Most must also pass
+    /// [`Self::check_load`].
     pub(crate) fn check_writes(&self) -> Result<()> {
         // Replies come from this server's state, so the state must be valid.
         self.lifecycle.check_readable()?;
@@ -74,7 +80,11 @@ impl Admission {
             return Err(self.disk.error());
         }
         self.check_commits()?;
-        self.check_hang()?;
+        self.check_hang()
+    }
+
+    /// Checks that the flushes keep up with the writes.
+    pub(crate) fn check_load(&self) -> Result<()> {
         match self.state.dirty_bytes() {
             Ok(dirty) if dirty < OVERLOADED_BYTES => Ok(()),
             Ok(_) => {

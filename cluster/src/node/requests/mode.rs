@@ -75,6 +75,16 @@ impl Mode {
         !self.core.info.witness && (!self.is_passive() || self.core.is_leader())
     }
 
+    /// On the primary: the time since it last heard a server that serves clients, which is zero if it
+    /// serves them itself. `None` if there is no such server.
+    pub(crate) fn serving_silence(&self) -> Option<Duration> {
+        if !self.core.info.witness {
+            return Some(Duration::ZERO);
+        }
+        let serving = self.core.members().into_iter().filter(|(_, info)| !info.witness && !self.is_passive());
+        serving.filter_map(|(id, _)| self.core.silence_of(id)).min()
+    }
+
     /// Fails on a witness that leads while no data server is reachable: nothing serves clients
     /// until an operator starts a data server.
     pub(crate) fn check_data_servers(&self) -> Result<()> {

@@ -3,6 +3,9 @@
 //!
 //! On a follower, the proposer sends its batches to the primary, which combines them with its own
 //! commands.
+//!
+//! Renewals and releases pass overload. They overtake a long queue in a second one, and they are sent
+//! again on their own if their batch is rejected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,13 +14,13 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
 use quorate_machine as machine;
 use quorate_machine::SystemCommand;
 use quorate_machine::delta::{
     self, Author, Command, DeltaResult, MAX_DELTAS_PER_ENTRY, Outcome, SYSTEM_SERVICE,
 };
+use quorate_machine::versions::VERSION_3;
 use quorate_service::codec;
 use quorate_storage::raft_types::{Deltas, NodeId, term_of};
 use quorate_storage::state_machine::State;
@@ -25,7 +28,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use super::admission::Admission;
-use super::leader_clock::LeaderClock;
+use super::leader_clock::{LeaderClock, Stamp};
 use super::queue::{Batcher, LARGE, Queue, Waiting};
 use crate::error::{Attempt, Code, NodeError};
 use crate::message::{Reply, Request};
@@ -51,6 +54,8 @@ pub(crate) struct Proposer {
     clock: Arc<LeaderClock>,
     admission: Arc<Admission>,
     batcher: Batcher,
+    /// Takes the commands that pass overload while the queue of `batcher` is long.
+    express: Batcher,
 }
 
 /// The commands that wait for [`run`].
@@ -64,9 +69,10 @@ impl Proposer {
         lanes: Arc<Lanes>,
         clock: Arc<LeaderClock>,
         admission: Arc<Admission>,
-    ) -> (Arc<Self>, Inbox) {
-        let (batcher, inbox) = Batcher::new();
-        (Arc::new(Self { core, lifecycle, state, lanes, clock, admission, batcher }), Inbox(inbox))
+    ) -> (Arc<Self>, [Inbox; 2]) {
+        let ((batcher, first), (express, second)) = (Batcher::new(), Batcher::new());
+        let proposer = Self { core, lifecycle, state, lanes, clock, admission, batcher, express };
+        (Arc::new(proposer), [Inbox(first), Inbox(second)])
     }
 
     /// Applies `commands` (at most [`MAX_DELTAS_PER_ENTRY`]) in order and in one log entry. Returns
@@ -83,6 +89,9 @@ impl Proposer {
         if commands.is_empty() {
             // The limits of the queue count commands, so an empty request would not count.
             return Ok(Vec::new());
+        }
+        if commands.iter().any(|command| command.fence.is_some()) {
+            self.check_fences()?;
         }
         let commands = Arc::new(commands);
         loop {
@@ -107,6 +116,22 @@ impl Proposer {
             }
             self.core.leader_may_change(RETRY_PAUSE).await;
         }
+    }
+
+    /// Checks that all members understand commands with a fencing token.
+    fn check_fences(&self) -> Result<()> {
+        let version = self.state.read(|machine| machine.versions().cluster);
+        if version.map_err(|e| self.lifecycle.broken(&e))? >= VERSION_3 {
+            return Ok(());
+        }
+        let text = "a fenced command needs cluster version 3: nothing was done. Upgrade all servers, and \
+                    then run `quorate cluster upgrade finalize`";
+        Err(NodeError::not_applied(Code::Refused, text))
+    }
+
+    /// Whether the command is accepted under overload. This decodes it, so ask only then.
+    fn passes_overload(&self, command: &Command) -> bool {
+        machine::passes_overload(self.state.registry(), &command.service, &command.body)
     }
 
     /// Applies commands that a follower has forwarded. On the primary.
@@ -167,7 +192,10 @@ impl Proposer {
         if self.core.is_leader() {
             self.admission.check_commits()?;
         }
-        let receiver = self.batcher.submit(commands, forwarded)?;
+        let overtakes =
+            self.batcher.is_long() && commands.iter().all(|command| self.passes_overload(command));
+        let batcher = if overtakes { &self.express } else { &self.batcher };
+        let receiver = batcher.submit(commands, forwarded)?;
         match timeout_at(deadline, receiver).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(NodeError::unknown(
@@ -200,7 +228,7 @@ impl Proposer {
     }
 
     /// Waits until this server has applied an entry of `term`, and with it all earlier entries. A
-    /// new primary needs their logged time.
+    /// new primary needs their time and uptime.
     pub(crate) async fn caught_up_with(&self, term: u64) -> Result<()> {
         let mut applied = self.state.applied();
         let reached =
@@ -214,27 +242,18 @@ impl Proposer {
     /// Sends a batch to the log here or to the primary, and passes the outcomes to the waiting
     /// callers.
     async fn dispatch(&self, batch: Vec<Waiting>) {
-        let expected: usize = batch.iter().map(|waiting| waiting.commands.len()).sum();
-        let outcomes = self.send(&batch).await.and_then(|outcomes| match outcomes.len() == expected {
-            true => Ok(outcomes),
-            false => Err(NodeError::unknown(
-                Code::Failed,
-                "the number of outcomes differs from the number of commands",
-            )),
-        });
-        match outcomes {
-            Ok(outcomes) => {
-                let mut outcomes = outcomes.into_iter();
-                for waiting in batch {
-                    let own = outcomes.by_ref().take(waiting.commands.len()).collect();
-                    let _ = waiting.reply.send(Ok(own));
+        match self.send(&batch).await {
+            Err(error) if (error.code, error.attempt) == (Code::Overloaded, Attempt::NotApplied) => {
+                let (passing, rejected): (Vec<_>, Vec<_>) = batch.into_iter().partition(|waiting| {
+                    waiting.commands.iter().all(|command| self.passes_overload(command))
+                });
+                answer(rejected, Err(error));
+                if !passing.is_empty() {
+                    let outcomes = self.send(&passing).await;
+                    answer(passing, outcomes);
                 }
             }
-            Err(e) => {
-                for waiting in batch {
-                    let _ = waiting.reply.send(Err(e.clone()));
-                }
-            }
+            outcomes => answer(batch, outcomes),
         }
     }
 
@@ -264,9 +283,14 @@ impl Proposer {
     /// Writes one log entry and waits until it is applied here.
     async fn write<'a, I>(&self, commands: I) -> Result<Vec<Outcome>>
     where
-        I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
+        I: IntoIterator<Item = &'a Command, IntoIter: Clone> + Clone,
     {
         self.admission.check_writes()?;
+        if let Err(overloaded) = self.admission.check_load()
+            && !commands.clone().into_iter().all(|command| self.passes_overload(command))
+        {
+            return Err(overloaded);
+        }
         self.append(commands).await
     }
 
@@ -275,12 +299,12 @@ impl Proposer {
     where
         I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
     {
-        let term = self.core.metrics.borrow_watched().current_term;
+        let term = self.core.term();
         self.caught_up_with(term).await?;
-        let last = self.state.read(|machine| machine.time()).map_err(|e| self.lifecycle.broken(&e))?;
-        let time = self.clock.now(term, last);
-        assert!(time >= last, "the logged time goes back from {last} to {time}");
-        let entry = delta::encode_entry(time, commands);
+        let stamp = self.state.read(|machine| self.clock.stamp(term, machine));
+        let Stamp { time, uptime } = stamp.map_err(|e| self.lifecycle.broken(&e))?;
+        let entry = delta::encode_entry_with_uptime(time, uptime, commands);
+        let _in_flight = self.clock.uptime.begin_entry();
         sometimes::ENTRY.reach();
         match self.core.raft.client_write(Deltas(entry)).await {
             Ok(written) => Ok(written.data.0),
@@ -317,9 +341,12 @@ impl Proposer {
             return Err(self.core.no_primary());
         };
         let commands = || batch.iter().flat_map(|waiting| waiting.commands.iter());
-        let request = match commands().all(|command| command.author == Author::default()) {
-            true => Request::Propose(commands().cloned().collect()),
-            false => Request::ProposeFor(commands().map(|c| (c.author, c.clone())).collect()),
+        let request = if commands().any(|command| command.fence.is_some()) {
+            Request::ProposeFenced(commands().map(|c| (c.author, c.fence, c.clone())).collect())
+        } else if commands().any(|command| command.author != Author::default()) {
+            Request::ProposeFor(commands().map(|c| (c.author, c.clone())).collect())
+        } else {
+            Request::Propose(commands().cloned().collect())
         };
         let lane = self.lanes.to(id, &info);
         let answer = tokio::select! {
@@ -356,12 +383,38 @@ impl Proposer {
     }
 }
 
+/// Passes the outcomes of a batch, or its error, to the waiting callers.
+fn answer(batch: Vec<Waiting>, outcomes: Result<Vec<Outcome>>) {
+    let expected: usize = batch.iter().map(|waiting| waiting.commands.len()).sum();
+    let outcomes = outcomes.and_then(|outcomes| match outcomes.len() == expected {
+        true => Ok(outcomes),
+        false => Err(NodeError::unknown(
+            Code::Failed,
+            "the number of outcomes differs from the number of commands",
+        )),
+    });
+    match outcomes {
+        Ok(outcomes) => {
+            let mut outcomes = outcomes.into_iter();
+            for waiting in batch {
+                let own = outcomes.by_ref().take(waiting.commands.len()).collect();
+                let _ = waiting.reply.send(Ok(own));
+            }
+        }
+        Err(e) => {
+            for waiting in batch {
+                let _ = waiting.reply.send(Err(e.clone()));
+            }
+        }
+    }
+}
+
 /// The error for a command that was applied but has no outcome.
 pub(crate) fn no_outcome() -> NodeError {
     NodeError::unknown(Code::Failed, "the command has no outcome")
 }
 
-/// Runs the proposer's loop.
+/// Runs the proposer's loop for one queue.
 pub(crate) async fn run(proposer: Arc<Proposer>, Inbox(mut inbox): Inbox) {
     let core = &proposer.core;
     let mut in_flight: FuturesUnordered<BoxFuture<'static, usize>> = FuturesUnordered::new();

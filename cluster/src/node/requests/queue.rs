@@ -72,6 +72,12 @@ impl Batcher {
         (Self { waiting, waiting_bytes: Arc::default() }, inbox)
     }
 
+    /// Whether a new request would have to wait for several entries.
+    pub(super) fn is_long(&self) -> bool {
+        self.waiting_bytes.load(Ordering::Relaxed) > MAX_ENTRY_BYTES
+            || MAX_WAITING - self.waiting.capacity() > MAX_DELTAS_PER_ENTRY
+    }
+
     /// Queues commands. The receiver gets their outcomes.
     ///
     /// # Errors

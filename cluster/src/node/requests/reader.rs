@@ -13,11 +13,13 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{LinearizableReadError, RaftError};
+use quorate_service::Millis;
 use quorate_storage::raft_types::{LogId, NodeId, term_of};
 use quorate_storage::state_machine::State;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::leader_clock::LeaderClock;
 use crate::confirmations::{Answered, SendStamp};
 use crate::error::{Attempt, Code, NodeError};
 use crate::message::{Reply, Request};
@@ -59,12 +61,29 @@ pub struct ReadPoint {
     /// The maximum age of the state. It is `None` if the age is unknown, and for all reads that are
     /// not stale.
     pub age: Option<Duration>,
+    /// The primary's uptime during the read, which may be ahead of the logged one. A tick follows for
+    /// each deadline up to it. It is `None` if the primary was not asked, or its uptime does not run.
+    pub uptime: Option<Millis>,
+}
+
+/// The primary's answer to a round.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReadIndex {
+    /// The entry that a read has to wait for.
+    log_id: Option<LogId>,
+    uptime: Option<Millis>,
+}
+
+impl From<ReadIndex> for Reply {
+    fn from(ReadIndex { log_id, uptime }: ReadIndex) -> Self {
+        uptime.map_or(Self::ReadIndex(log_id), |uptime| Self::ReadIndexAt { log_id, uptime })
+    }
 }
 
 /// A read that waits for a round.
 struct Waiting {
     lease: bool,
-    reply: oneshot::Sender<Result<Option<LogId>>>,
+    reply: oneshot::Sender<Result<ReadIndex>>,
 }
 
 /// The part that decides when this server's state may be read.
@@ -73,6 +92,7 @@ pub(crate) struct Reader {
     lifecycle: Arc<Lifecycle>,
     state: State,
     lanes: Arc<Lanes>,
+    clock: Arc<LeaderClock>,
     waiting: mpsc::Sender<Waiting>,
     /// The start of the last confirmed round whose index has been applied here.
     confirmed: Mutex<Option<Instant>>,
@@ -87,9 +107,11 @@ impl Reader {
         lifecycle: Arc<Lifecycle>,
         state: State,
         lanes: Arc<Lanes>,
+        clock: Arc<LeaderClock>,
     ) -> (Arc<Self>, Inbox) {
         let (waiting, inbox) = mpsc::channel(MAX_WAITING);
-        (Arc::new(Self { core, lifecycle, state, lanes, waiting, confirmed: Mutex::new(None) }), Inbox(inbox))
+        let reader = Self { core, lifecycle, state, lanes, clock, waiting, confirmed: Mutex::new(None) };
+        (Arc::new(reader), Inbox(inbox))
     }
 
     /// Waits until this server may answer a query at `level`.
@@ -103,10 +125,10 @@ impl Reader {
                 if let Some(age) = age
                     && max_age.is_none_or(|max| age <= max)
                 {
-                    return Ok(ReadPoint { age: Some(age) });
+                    return Ok(ReadPoint { age: Some(age), uptime: None });
                 }
                 if max_age.is_none() {
-                    return Ok(ReadPoint { age: None });
+                    return Ok(ReadPoint { age: None, uptime: None });
                 }
                 false
             }
@@ -114,9 +136,9 @@ impl Reader {
         let sent = Instant::now();
         loop {
             match self.catch_up(lease, deadline).await {
-                Ok(()) => {
+                Ok(uptime) => {
                     let stale = matches!(level, ReadLevel::Stale { .. });
-                    return Ok(ReadPoint { age: stale.then(|| sent.elapsed()) });
+                    return Ok(ReadPoint { age: stale.then(|| sent.elapsed()), uptime });
                 }
                 Err(e) if Instant::now() + RETRY_PAUSE >= deadline => return Err(e),
                 Err(e) if matches!(e.code, Code::NoPrimary | Code::NotPrimary) => {
@@ -127,10 +149,24 @@ impl Reader {
         }
     }
 
-    /// Does one round and waits until its index is applied here.
-    pub(crate) async fn catch_up(&self, lease: bool, deadline: Instant) -> Result<()> {
+    /// Waits until this server has applied more than `revision`.
+    pub(crate) async fn await_entry_after(&self, revision: u64, deadline: Instant) -> Result<()> {
+        let mut applied = self.state.applied();
+        match timeout_at(deadline, applied.wait_for(|applied| applied.revision > revision)).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(NodeError::not_applied(Code::ShuttingDown, "this server is shutting down")),
+            Err(_) => {
+                let text = "the answer depends on a deadline that has just passed, and the cluster did not \
+                            record that within the time limit; retry";
+                Err(NodeError::not_applied(Code::Timeout, text))
+            }
+        }
+    }
+
+    /// Does one round and waits until its index is applied here. Returns the primary's uptime.
+    pub(crate) async fn catch_up(&self, lease: bool, deadline: Instant) -> Result<Option<Millis>> {
         let sent = Instant::now();
-        let index = self.read_index(lease, deadline).await?;
+        let ReadIndex { log_id: index, uptime } = self.read_index(lease, deadline).await?;
         let mut applied = self.state.applied();
         let reached = applied.wait_for(|applied| applied.log_id >= index);
         match timeout_at(deadline, reached).await {
@@ -140,7 +176,7 @@ impl Reader {
                 if !lease {
                     self.confirm(sent);
                 }
-                Ok(())
+                Ok(uptime)
             }
             Ok(Err(_)) => Err(NodeError::not_applied(Code::ShuttingDown, "this server is shutting down")),
             Err(_) => {
@@ -151,8 +187,8 @@ impl Reader {
         }
     }
 
-    /// Returns the log id that a read has to wait for.
-    pub(crate) async fn read_index(&self, lease: bool, deadline: Instant) -> Result<Option<LogId>> {
+    /// Waits for the next round, and returns its result.
+    pub(crate) async fn read_index(&self, lease: bool, deadline: Instant) -> Result<ReadIndex> {
         let (reply, receiver) = oneshot::channel();
         if self.waiting.try_send(Waiting { lease, reply }).is_err() {
             let text = "too many reads are waiting on this server; retry later";
@@ -177,10 +213,14 @@ impl Reader {
         *confirmed = (*confirmed).max(Some(sent));
     }
 
-    async fn round(&self, lease: bool) -> Result<Option<LogId>> {
+    async fn round(&self, lease: bool) -> Result<ReadIndex> {
         match self.core.working_leader() {
             None => Err(self.core.no_primary()),
-            Some(id) if id == self.core.id => self.local_round(lease).await,
+            Some(id) if id == self.core.id => {
+                let log_id = self.local_round(lease).await?;
+                let uptime = log_id.and_then(|id| self.clock.uptime.if_running(term_of(&id)));
+                Ok(ReadIndex { log_id, uptime })
+            }
             Some(id) => self.ask_primary(id, lease).await,
         }
     }
@@ -243,7 +283,7 @@ impl Reader {
     }
 
     /// Does a round through the primary, node `id`.
-    async fn ask_primary(&self, id: NodeId, lease: bool) -> Result<Option<LogId>> {
+    async fn ask_primary(&self, id: NodeId, lease: bool) -> Result<ReadIndex> {
         let Some(info) = self.core.member(id) else {
             return Err(self.core.no_primary());
         };
@@ -259,7 +299,8 @@ impl Reader {
             }
         };
         match answer {
-            Ok(Reply::ReadIndex(index)) => Ok(index),
+            Ok(Reply::ReadIndex(log_id)) => Ok(ReadIndex { log_id, uptime: None }),
+            Ok(Reply::ReadIndexAt { log_id, uptime }) => Ok(ReadIndex { log_id, uptime: Some(uptime) }),
             Ok(_) => Err(NodeError::not_applied(Code::Failed, "the primary sent a reply of the wrong type")),
             Err(CallError::Peer(e)) => Err(e),
             Err(e) => {

@@ -97,6 +97,10 @@ impl Core {
         self.metrics.borrow_watched().current_leader
     }
 
+    pub(crate) fn term(&self) -> u64 {
+        self.metrics.borrow_watched().current_term
+    }
+
     pub(crate) fn is_leader(&self) -> bool {
         self.leader() == Some(self.id)
     }
@@ -207,10 +211,13 @@ impl Core {
         if self.acknowledged.is_reverted(id) {
             return false;
         }
-        let recent = self.recent();
+        id == self.id || self.silence_of(id).is_some_and(|silence| silence < self.recent())
+    }
+
+    /// On the primary: the time since it sent the last request that `id` has answered.
+    pub(crate) fn silence_of(&self, id: NodeId) -> Option<Duration> {
         let metrics = self.metrics.borrow_watched();
-        let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&id).copied().flatten());
-        id == self.id || heard.is_some_and(|at| at.elapsed() < recent)
+        metrics.heartbeat.as_ref()?.get(&id).copied().flatten().map(|at| at.elapsed())
     }
 
     /// Waits until the leader changes, for at most `limit`.
@@ -265,9 +272,9 @@ impl Core {
     /// Sleeps until the next multiple of `period` since the start. So periodic tasks run together,
     /// and an idle process wakes up once for all of them.
     pub(crate) async fn pace(&self, period: Duration) {
-        let periods = self.started.elapsed().as_nanos() / period.as_nanos() + 1;
-        let next = period.saturating_mul(u32::try_from(periods).unwrap_or(u32::MAX));
-        tokio::time::sleep_until(self.started + next).await;
+        let now = Instant::now();
+        let passed = (now - self.started).as_nanos() % period.as_nanos();
+        tokio::time::sleep_until(now + period - Duration::from_nanos(passed as u64)).await;
     }
 
     /// Records whether this server was removed from the cluster.

@@ -1,5 +1,8 @@
 //! Tests of the proposer on a node in memory.
 
+use std::time::Duration;
+
+use quorate_machine::SystemCommand;
 use quorate_machine::delta::{Command, DeltaResult};
 
 use super::{Single, tick, within};
@@ -16,6 +19,24 @@ async fn commands_wait_during_a_transfer_of_leadership() {
     assert!(!waiting.is_finished());
     drop(gate);
     waiting.await.unwrap().unwrap();
+    single.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_uptime_stops_during_a_transfer_of_leadership() {
+    let single = Single::start().await;
+    let node = &single.node;
+    let finalize = SystemCommand::Finalize(node.state().registry().versions().clone());
+    node.run_system(&finalize, within(30_000)).await.unwrap();
+    let uptime = || node.state().read(|machine| machine.uptime()).unwrap();
+    let before = uptime();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let gate = node.parts.admission.close().await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    drop(gate);
+    node.propose(tick(), within(30_000)).await.unwrap();
+    let gained = uptime() - before;
+    assert!((1_000..=1_300).contains(&gained), "{gained} ms");
     single.end().await;
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod client;
 pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod net;
+pub(crate) mod sessions;
 pub(crate) mod tally;
 pub(crate) mod watch;
 
@@ -21,10 +22,10 @@ use quorate_cluster::transport::Dial;
 use quorate_cluster::transport::frame::Route;
 use quorate_cluster::transport::lane::Lane;
 use quorate_cluster::transport::tls::{Handshakes, TlsDial};
-use quorate_machine::FIRST_NODE_ID;
-use quorate_machine::Registry;
 use quorate_machine::access::AccessCommand;
 use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult};
+use quorate_machine::versions::VERSION_3;
+use quorate_machine::{FIRST_NODE_ID, Registry, SystemCommand};
 use quorate_service::codec;
 use quorate_storage::FORMAT_VERSION;
 use quorate_storage::identity::Identity;
@@ -50,6 +51,7 @@ pub(crate) struct Options {
     pub(crate) servers: usize,
     pub(crate) timing: Timing,
     pub(crate) log_keep: u64,
+    pub(crate) disk_reserve: u64,
     /// Whether the servers use TLS, and need tokens to join.
     pub(crate) secured: bool,
     /// Whether the servers use real files. The test must then run on real time.
@@ -63,7 +65,7 @@ impl Default for Options {
         let timing = Timing { heartbeat: ms(100), election: (ms(1000), ms(1500)) };
         // To run all tests with TLS: QUORATE_TEST_TLS=1 cargo test …
         let secured = std::env::var_os("QUORATE_TEST_TLS").is_some();
-        Self { servers: 3, timing, log_keep: LOG_KEEP, secured, real_disks: false }
+        Self { servers: 3, timing, log_keep: LOG_KEEP, disk_reserve: 0, secured, real_disks: false }
     }
 }
 
@@ -181,6 +183,16 @@ impl Cluster {
 
     pub(crate) async fn start_three() -> Self {
         Self::start_with(Options::default()).await
+    }
+
+    /// Takes the cluster to the newest version. It starts with version 1.
+    pub(crate) async fn finalize(&self) {
+        let node = self.node("S1");
+        let finalize = SystemCommand::Finalize(node.state().registry().versions().clone());
+        node.run_system(&finalize, Instant::now() + PATIENCE).await.unwrap();
+        let knows =
+            |node: &Node| node.state().read(|machine| machine.versions().cluster).unwrap() >= VERSION_3;
+        eventually("all know the version", async || self.nodes.all().iter().all(knows)).await;
     }
 
     fn add_server(&mut self, name: &str, address: String) {
@@ -340,7 +352,7 @@ impl Cluster {
             handshakes: Handshakes::default(),
             clock: Arc::clone(&server.clock) as _,
             timing: self.options.timing,
-            disk_reserve: 0,
+            disk_reserve: self.options.disk_reserve,
             medium: server.disk.boot(),
             log: LogOptions { chunk_bytes: 1 << 20, cache_bytes: 16 << 20 },
             log_keep: self.options.log_keep,

@@ -5,12 +5,17 @@ use quorate_cluster::node::{Node, ReadLevel};
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_service::codec;
 use quorate_service::tables::{Table, Tables, View};
-use quorate_service::{Context, QueryContext, Refusal, Service};
+use quorate_service::{Context, Millis, QueryContext, Refusal, Service};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 const NUMBERS: Table<String, u64> = Table::new("numbers");
 const TEXTS: Table<String, String> = Table::new("texts");
+/// The uptime from which ticks take steps, and the number of steps that are left.
+const PLAN: Table<(), (Millis, u64)> = Table::new("plan");
+
+/// The key that counts the steps of ticks.
+pub(crate) const STEPS: &str = "steps";
 
 pub(crate) struct Tally;
 
@@ -23,6 +28,8 @@ pub(crate) enum TallyCommand {
     Put { key: String, text: String },
     /// Panics, like a service with a bug.
     Panic,
+    /// Plans work for ticks, each of which takes one step. It passes overload.
+    Plan { steps: u64, after_ms: Millis },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,20 +48,37 @@ impl Service for Tally {
     fn apply(
         &self,
         tables: &mut Tables<'_>,
-        _: &mut Context<'_>,
+        context: &mut Context<'_>,
         command: TallyCommand,
     ) -> Result<u64, Refusal> {
         match command {
-            TallyCommand::Add { key } => {
-                let value = tables.get(&NUMBERS, &key).unwrap_or(0) + 1;
-                tables.put(&NUMBERS, &key, &value);
-                Ok(value)
-            }
+            TallyCommand::Add { key } => Ok(count(tables, &key)),
             TallyCommand::Put { key, text } => {
                 tables.put(&TEXTS, &key, &text);
                 Ok(0)
             }
             TallyCommand::Panic => panic!("a bug in the tally"),
+            TallyCommand::Plan { steps, after_ms } => {
+                tables.put(&PLAN, &(), &(context.uptime() + after_ms, steps));
+                Ok(0)
+            }
+        }
+    }
+
+    fn passes_overload(&self, command: &TallyCommand) -> bool {
+        matches!(command, TallyCommand::Plan { .. })
+    }
+
+    fn next_uptime_deadline(&self, tables: &View<'_>) -> Option<Millis> {
+        tables.get(&PLAN, &()).filter(|(_, steps)| *steps > 0).map(|(due, _)| due)
+    }
+
+    fn tick(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
+        if let Some((due, steps @ 1..)) = tables.get(&PLAN, &())
+            && due <= context.uptime()
+        {
+            tables.put(&PLAN, &(), &(due, steps - 1));
+            count(tables, &STEPS.to_owned());
         }
     }
 
@@ -66,6 +90,17 @@ impl Service for Tally {
     ) -> Result<u64, Refusal> {
         Ok(tables.get(&NUMBERS, &key).unwrap_or(0))
     }
+}
+
+fn count(tables: &mut Tables<'_>, key: &String) -> u64 {
+    let value = tables.get(&NUMBERS, key).unwrap_or(0) + 1;
+    tables.put(&NUMBERS, key, &value);
+    value
+}
+
+/// Creates a command that gives ticks `steps` steps of work, after `after_ms` of uptime.
+pub(crate) fn plan(steps: u64, after_ms: Millis) -> Command {
+    Command::sessionless(Tally::NAME, codec::encode(&TallyCommand::Plan { steps, after_ms }))
 }
 
 /// Creates an add without a session.

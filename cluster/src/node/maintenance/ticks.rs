@@ -1,0 +1,222 @@
+//! The primary keeps its uptime running, and logs ticks.
+//!
+//! A tick only brings the primary's clocks into the log. It names nothing that expires: `apply`
+//! decides that. So a tick of a replaced primary, or one that is late, does no harm.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_machine::delta::{Command, SYSTEM_SERVICE};
+use quorate_machine::{Reader, SystemCommand};
+use quorate_service::tables::Damage;
+use quorate_service::{Millis, codec};
+use quorate_storage::raft_types::term_of;
+use quorate_storage::state_machine::{FLUSH_BYTES, State};
+use tokio::time::Instant;
+
+use crate::node::requests::admission::Admission;
+use crate::node::requests::leader_clock::{LeaderClock, Stamp};
+use crate::node::requests::mode::Mode;
+use crate::node::requests::proposer::Proposer;
+use crate::node::shared::core::Core;
+use crate::node::shared::lifecycle::Lifecycle;
+
+/// Interval at which a primary checks whether a tick is due.
+pub(super) const TICK: Duration = Duration::from_millis(100);
+/// Maximum time between two logged times, in milliseconds. A wall clock that is far ahead of the
+/// logged time would not be trusted.
+const LOG_TIME: Millis = 600_000;
+/// A failover loses the uptime that was not logged. So while there is a deadline, a tick is due after
+/// this many milliseconds. A failover can add three [`TICK`]s, and the sum must stay below 1 s.
+const LOG_UPTIME: Millis = 600;
+/// If the next deadline is far away, a tick is due after this fraction of the time until then.
+const LOG_UPTIME_FRACTION: Millis = 160;
+
+/// The part that advances the logged clocks.
+#[derive(Clone)]
+pub(crate) struct Ticker {
+    pub(crate) core: Arc<Core>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) state: State,
+    pub(crate) clock: Arc<LeaderClock>,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) mode: Arc<Mode>,
+    pub(crate) proposer: Arc<Proposer>,
+}
+
+impl Ticker {
+    /// Keeps the uptime running while this server leads and could commit a renewal.
+    pub(crate) async fn count_uptime(self) {
+        let interval = TICK.min(self.core.timing.election.1 / 3);
+        loop {
+            let term = self.core.elected_after(0).await;
+            if self.has_caught_up(term)
+                && let Some(silence) = self.silence()
+                && let Err(e) = self.state.read(|machine| self.clock.confirm(term, machine, silence))
+            {
+                return self.lifecycle.fail(e);
+            }
+            self.core.pace(interval).await;
+        }
+    }
+
+    /// Returns the time since a majority, and a server that serves clients, last answered. It is `None`
+    /// if this primary would not log a renewal now.
+    fn silence(&self) -> Option<Duration> {
+        if !self.admission.is_open() || self.admission.check_writes().is_err() {
+            return None;
+        }
+        Some(self.mode.serving_silence()?.max(self.core.quorum_age()))
+    }
+
+    /// Whether the last applied entry is of `term`. The state then has the clocks of all earlier terms.
+    fn has_caught_up(&self, term: u64) -> bool {
+        self.state.applied().borrow().log_id.is_some_and(|id| term_of(&id) == term)
+    }
+
+    /// Logs ticks whenever this server leads.
+    pub(crate) async fn log_ticks(self) {
+        loop {
+            let term = self.core.elected_after(0).await;
+            if let Err(cause) = self.lead(term).await {
+                return self.lifecycle.fail(cause);
+            }
+        }
+    }
+
+    /// Logs the ticks of `term`. Fails if the state cannot be read.
+    async fn lead(&self, term: u64) -> Result<(), String> {
+        let elected = Instant::now();
+        let inherits_deadline = self.read(Schedule::read)?.uptime_deadline.is_some();
+        loop {
+            self.core.pace(TICK).await;
+            if !self.core.is_leader() || self.core.term() != term {
+                return Ok(());
+            }
+            if !self.has_caught_up(term) {
+                continue;
+            }
+            let (schedule, now) =
+                self.read(|machine| Ok((Schedule::read(machine)?, self.clock.stamp(term, machine))))?;
+            if schedule.is_due(now, inherits_deadline.then(|| elected.elapsed())) {
+                while self.tick().await && self.read(Schedule::read)?.has_work_left() && !self.flush_lags() {}
+            }
+        }
+    }
+
+    /// Logs a tick, in an entry that does not wait in the queue of commands. Returns whether it was
+    /// applied.
+    async fn tick(&self) -> bool {
+        let tick = Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick));
+        let logged = self.proposer.log_alone(tick).await;
+        logged.inspect_err(|error| tracing::debug!(%error, "tick not logged")).is_ok()
+    }
+
+    /// Whether the next tick must wait for its usual time. Ticks can remove rows faster than a flush
+    /// writes that, and the primary would then have to reject the writes of clients.
+    fn flush_lags(&self) -> bool {
+        self.state.dirty_bytes().is_ok_and(|dirty| dirty >= 2 * FLUSH_BYTES)
+    }
+
+    fn read<R>(&self, read: impl FnOnce(&Reader<'_>) -> Result<R, Damage>) -> Result<R, String> {
+        self.state.read(read).map_err(|e| e.to_string())?.map_err(|damage| damage.to_string())
+    }
+}
+
+/// The logged clocks, and the next deadline on each.
+#[derive(Debug, Clone, Copy)]
+struct Schedule {
+    time: Millis,
+    deadline: Option<Millis>,
+    uptime: Millis,
+    uptime_deadline: Option<Millis>,
+}
+
+impl Schedule {
+    fn read(machine: &Reader<'_>) -> Result<Self, Damage> {
+        Ok(Self {
+            time: machine.time(),
+            deadline: machine.next_deadline()?,
+            uptime: machine.uptime(),
+            uptime_deadline: machine.next_uptime_deadline()?,
+        })
+    }
+
+    /// Whether a tick is due when the primary's clocks show `now`. `led_for` is the age of the term, if
+    /// it began with a deadline on the uptime.
+    fn is_due(&self, now: Stamp, led_for: Option<Duration>) -> bool {
+        // Before cluster version 3, the uptime is the logged time.
+        self.has_deadline_by(now.time, now.uptime.unwrap_or(now.time))
+            || (self.time > 0 && now.time >= self.time + LOG_TIME)
+            || now.uptime.is_some_and(|uptime| self.must_log(uptime, led_for))
+    }
+
+    fn has_work_left(&self) -> bool {
+        self.has_deadline_by(self.time, self.uptime)
+    }
+
+    fn has_deadline_by(&self, time: Millis, uptime: Millis) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= time)
+            || self.uptime_deadline.is_some_and(|deadline| deadline <= uptime)
+    }
+
+    /// Whether a failover would prolong the next deadline too much, unless `uptime` is logged.
+    fn must_log(&self, uptime: Millis, led_for: Option<Duration>) -> bool {
+        let Some(deadline) = self.uptime_deadline else { return false };
+        let usual = LOG_UPTIME.max(deadline.saturating_sub(self.uptime) / LOG_UPTIME_FRACTION);
+        // A new primary logs at least half of its time. Otherwise, a series of short terms would keep
+        // every lease alive.
+        let interval = led_for.map_or(usual, |time| usual.min(time.as_millis() as Millis / 2));
+        uptime > self.uptime && uptime - self.uptime >= interval
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIME: Millis = 1_000_000_000;
+    const IDLE: Schedule = Schedule { time: TIME, deadline: None, uptime: 0, uptime_deadline: None };
+
+    /// Returns when the ticks of an idle primary are due, in the first `end` milliseconds of its term.
+    fn ticks(mut schedule: Schedule, is_inherited: bool, end: Millis) -> Vec<Millis> {
+        let is_due = |ms: &Millis| {
+            let now = Stamp { time: TIME + ms, uptime: Some(*ms) };
+            let is_due = schedule.is_due(now, is_inherited.then(|| Duration::from_millis(*ms)));
+            if is_due {
+                (schedule.time, schedule.uptime) = (now.time, *ms);
+            }
+            is_due
+        };
+        (0..=end).step_by(TICK.as_millis() as usize).filter(is_due).collect()
+    }
+
+    #[test]
+    fn without_a_deadline_only_the_time_is_logged() {
+        assert_eq!(ticks(IDLE, true, 2 * LOG_TIME), [LOG_TIME, 2 * LOG_TIME]);
+    }
+
+    #[test]
+    fn a_failover_loses_at_most_a_second_or_one_percent() {
+        for ttl in [1_000, 60_000, 100_000, 150_000, 3_600_000, 86_400_000] {
+            let first = ticks(Schedule { uptime_deadline: Some(ttl), ..IDLE }, false, LOG_TIME)[0];
+            // The next primary starts its clock, and finds the deadline, within one interval each.
+            let lost = first + 2 * TICK.as_millis() as Millis;
+            assert!(lost < (ttl / 100).max(1_000), "{lost} ms of {ttl}");
+            assert!(first >= (ttl / 200).max(500), "a needless tick after {first} ms of {ttl}");
+        }
+    }
+
+    #[test]
+    fn a_new_primary_ticks_early() {
+        let schedule = Schedule { uptime_deadline: Some(60_000), ..IDLE };
+        assert_eq!(ticks(schedule, true, 2_000), [100, 200, 400, 800, 1_400, 2_000]);
+    }
+
+    #[test]
+    fn before_version_3_the_logged_time_decides() {
+        let schedule = Schedule { uptime: TIME, uptime_deadline: Some(TIME + 5_000), ..IDLE };
+        let is_due = |ms| schedule.is_due(Stamp { time: TIME + ms, uptime: None }, Some(TICK));
+        assert!(!is_due(4_999) && is_due(5_000));
+    }
+}

@@ -1,0 +1,212 @@
+//! The uptime that a primary logs: a clock that stops while the cluster cannot serve (ADR 0053).
+//!
+//! Each term continues from the last logged uptime. The clock then runs on evidence that the primary
+//! can commit, for a *grace* time after the last such evidence.
+//!
+//! Invariant: between two readings, the uptime grows by at most the time that has passed. It never
+//! catches up after a stop, so nothing expires early.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_service::Millis;
+use tokio::time::Instant;
+
+/// The uptime of the latest term that this server has led.
+pub(crate) struct UptimeClock {
+    grace: Duration,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    reading: Option<Reading>,
+    /// The number of entries that are proposed and not applied.
+    in_flight: usize,
+    /// Since when there are entries in flight, and none of them was finished.
+    waiting_since: Option<Instant>,
+}
+
+struct Reading {
+    term: u64,
+    uptime: Duration,
+    at: Instant,
+    /// When the clock stops, unless there is new evidence by then.
+    runs_until: Instant,
+}
+
+/// An entry in flight. Drop it when the entry is applied or has failed.
+pub(crate) struct InFlight<'a>(&'a UptimeClock);
+
+impl UptimeClock {
+    pub(crate) fn new(grace: Duration) -> Self {
+        Self { grace, state: Mutex::default() }
+    }
+
+    /// Returns the uptime to log now, as the primary of `term`. `logged` is the uptime of a state that
+    /// has all entries of earlier terms.
+    pub(crate) fn now(&self, term: u64, logged: Millis) -> Millis {
+        self.lock().read(term, logged).millis().max(logged)
+    }
+
+    /// Returns the current uptime, if the clock runs in `term`.
+    pub(crate) fn if_running(&self, term: u64) -> Option<Millis> {
+        let mut state = self.lock();
+        let reading = state.reading.as_mut().filter(|reading| reading.term == term)?;
+        reading.advance();
+        (reading.at < reading.runs_until).then(|| reading.millis())
+    }
+
+    /// Records that the primary accepts writes, and that a majority answered it `silence` ago. Entries
+    /// that wait longer than that make the evidence older.
+    pub(crate) fn confirm(&self, term: u64, logged: Millis, silence: Duration) {
+        let mut state = self.lock();
+        let age = state.waiting_since.map_or(silence, |since| since.elapsed().max(silence));
+        let reading = state.read(term, logged);
+        reading.runs_until = reading.runs_until.max(reading.at + self.grace.saturating_sub(age));
+    }
+
+    /// Records that an entry is proposed.
+    pub(crate) fn begin_entry(&self) -> InFlight<'_> {
+        let mut state = self.lock();
+        state.in_flight += 1;
+        state.waiting_since.get_or_insert_with(Instant::now);
+        InFlight(self)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        state.in_flight -= 1;
+        // Under load there is always an old entry in flight. What counts is that entries finish.
+        state.waiting_since = (state.in_flight > 0).then(Instant::now);
+    }
+}
+
+impl State {
+    /// Reads the clock. In a new term, it stands at `logged` until there is evidence.
+    fn read(&mut self, term: u64, logged: Millis) -> &mut Reading {
+        self.reading.take_if(|reading| reading.term < term);
+        let reading = self.reading.get_or_insert_with(|| {
+            let at = Instant::now();
+            Reading { term, uptime: Duration::from_millis(logged), at, runs_until: at }
+        });
+        reading.advance();
+        reading
+    }
+}
+
+impl Reading {
+    fn advance(&mut self) {
+        let now = Instant::now();
+        self.uptime += now.min(self.runs_until).saturating_duration_since(self.at);
+        self.at = now;
+    }
+
+    fn millis(&self) -> Millis {
+        self.uptime.as_millis() as Millis
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    const TERM: u64 = 3;
+    const LOGGED: Millis = 7_000;
+    const STEP: Duration = Duration::from_millis(100);
+
+    fn running() -> UptimeClock {
+        let clock = UptimeClock::new(3 * STEP);
+        clock.confirm(TERM, LOGGED, Duration::ZERO);
+        clock
+    }
+
+    /// Lets time pass while a majority answers.
+    async fn serve(clock: &UptimeClock, steps: u32) {
+        for _ in 0..steps {
+            advance(STEP).await;
+            clock.confirm(TERM, LOGGED, Duration::ZERO);
+        }
+    }
+
+    fn gained(clock: &UptimeClock) -> Millis {
+        clock.now(TERM, LOGGED) - LOGGED
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_adds_the_grace_time() {
+        let clock = running();
+        serve(&clock, 10).await;
+        assert_eq!(clock.if_running(TERM), Some(LOGGED + 1_000));
+        advance(600 * STEP).await;
+        assert_eq!(clock.if_running(TERM), None);
+        clock.confirm(TERM, LOGGED, Duration::ZERO);
+        assert_eq!(gained(&clock), 1_300);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_answer_gives_no_credit_for_the_past() {
+        let clock = running();
+        for silence in 1..=10 {
+            advance(STEP).await;
+            clock.confirm(TERM, LOGGED, silence * STEP);
+        }
+        assert_eq!(gained(&clock), 300);
+        clock.confirm(TERM, LOGGED, 2 * STEP);
+        assert_eq!(gained(&clock), 300);
+        advance(2 * STEP).await;
+        assert_eq!(gained(&clock), 400, "the grace time counts from the request that was answered");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_entry_that_hangs_stops_the_clock() {
+        let clock = running();
+        let first = clock.begin_entry();
+        serve(&clock, 2).await;
+        let second = clock.begin_entry();
+        serve(&clock, 50).await;
+        assert_eq!(gained(&clock), 300);
+        drop((first, second));
+        serve(&clock, 6).await;
+        assert_eq!(gained(&clock), 800);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_entries_that_keep_finishing_do_not_stop_the_clock() {
+        let clock = running();
+        for entry in [(); 4].map(|()| clock.begin_entry()) {
+            serve(&clock, 2).await;
+            drop(entry);
+        }
+        assert_eq!(gained(&clock), 800);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_term_continues_from_the_logged_uptime() {
+        let clock = running();
+        serve(&clock, 10).await;
+        assert_eq!(clock.if_running(TERM + 2), None);
+        assert_eq!(clock.now(TERM + 2, LOGGED + 400), LOGGED + 400);
+        advance(STEP).await;
+        assert_eq!(clock.now(TERM + 2, LOGGED + 400), LOGGED + 400, "there is no evidence yet");
+        assert_eq!(clock.now(TERM, LOGGED), LOGGED + 400, "the old term does not return");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn frequent_readings_lose_no_time() {
+        let clock = running();
+        for _ in 0..1_000 {
+            advance(Duration::from_micros(250)).await;
+            clock.now(TERM, LOGGED);
+        }
+        assert_eq!(gained(&clock), 250);
+    }
+}
