@@ -50,7 +50,7 @@ pub enum Reply {
 pub struct Standing {
     /// Member id.
     pub member: u64,
-    /// The end of its lease, in logged milliseconds since 1970.
+    /// The end of its lease, in logged milliseconds since 1970. An outage moves it.
     pub until_ms: u64,
     /// Time until the lease ends, in milliseconds.
     pub left_ms: u64,
@@ -135,7 +135,7 @@ pub struct MemberRow {
     pub name: String,
     /// Member id.
     pub member: u64,
-    /// When its lease ends, in logged milliseconds since 1970.
+    /// When its lease ends, in logged milliseconds since 1970. An outage moves it.
     pub until_ms: u64,
     /// Id of the job that it holds.
     pub job: Option<u64>,
@@ -195,7 +195,7 @@ pub enum Answer {
         phase: Phase,
         /// The phase as a word.
         phase_name: &'static str,
-        /// Start of the phase, in logged milliseconds since 1970.
+        /// Start of the phase, in logged milliseconds since 1970. An outage moves it.
         since_ms: u64,
         /// Revision at which the newest ring was computed.
         sync_revision: u64,

@@ -2,7 +2,7 @@
 
 use std::ops::{Bound, ControlFlow};
 
-use quorate_service::{Context, Readable, Refusal, Table, Tables};
+use quorate_service::{Context, Millis, Readable, Refusal, Table, Tables};
 
 use super::desk::{Desk, JOBS, PAYLOADS, ensure_queue};
 use super::ring::{Slots, assign};
@@ -12,8 +12,8 @@ use super::{
     RingEvent, Standing, State, check_queue, cut, names,
 };
 
-/// The next check of each lease: time, member. A heartbeat does not move the row. Instead, a check
-/// that finds the lease extended moves it to the new end.
+/// The next check of each lease: uptime, member. A heartbeat does not move the row. Instead, a
+/// check that finds the lease extended moves it to the new end.
 pub(super) const EXPIRIES: Table<(u64, u64), ()> = Table::new("expiries");
 /// A queue's members by name.
 const NAMES: Table<(String, String), u64> = Table::new("names");
@@ -36,6 +36,12 @@ pub(super) fn members(view: &impl Readable, queue: &str) -> Vec<u64> {
         ControlFlow::Continue(())
     });
     found
+}
+
+/// Converts `moment` from the uptime to the logged time, given what the two clocks show now. Rows
+/// store the uptime, but replies and answers show the time.
+pub(super) fn time_at(moment: Millis, time: Millis, uptime: Millis) -> Millis {
+    time.saturating_add(moment).saturating_sub(uptime)
 }
 
 /// Whether the current phase waits for this member.
@@ -64,7 +70,7 @@ impl Desk<'_, '_, '_> {
     /// member, however, the lease ends at most one lease after the start of the phase, so that a
     /// member that never acknowledges cannot block a resize.
     fn extend(&self, member: &mut Member) {
-        let now = self.context.time();
+        let now = self.context.uptime();
         let begin = if is_asked(&self.queue.ring, member) { self.queue.ring.since_ms } else { now };
         member.until_ms = member.until_ms.max(begin.saturating_add(member.lease_ms));
     }
@@ -73,8 +79,8 @@ impl Desk<'_, '_, '_> {
         let ring = &self.queue.ring;
         Standing {
             member: id,
-            until_ms: member.until_ms,
-            left_ms: member.until_ms.saturating_sub(self.context.time()),
+            until_ms: time_at(member.until_ms, self.context.time(), self.context.uptime()),
+            left_ms: member.until_ms.saturating_sub(self.context.uptime()),
             token: member.token,
             epoch: ring.epoch,
             phase: ring.phase,
@@ -103,7 +109,7 @@ impl Desk<'_, '_, '_> {
                 _ => return,
             }
             self.queue.ring.phase = ring.phase.next();
-            self.queue.ring.since_ms = self.context.time();
+            self.queue.ring.since_ms = self.context.uptime();
             self.emit_ring_event(None, "phase");
         }
     }
@@ -217,7 +223,7 @@ pub(super) fn join(
             desk.tables.put(&MEMBERS, &id, &other);
             return Ok(Reply::Standing(desk.standing(id, &other)));
         }
-        let left = other.until_ms.saturating_sub(context.time());
+        let left = other.until_ms.saturating_sub(context.uptime());
         return Err(Refusal::of("worker_exists")
             .with("queue", queue)
             .with("worker", &name.1)
@@ -229,7 +235,7 @@ pub(super) fn join(
     if desk.queue.members >= MAX_MEMBERS {
         return Err(Refusal::of("too_many_workers").with("queue", queue).with("max", MAX_MEMBERS));
     }
-    let (id, until_ms) = (desk.context.new_id(), desk.context.time().saturating_add(lease_ms));
+    let (id, until_ms) = (desk.context.new_id(), desk.context.uptime().saturating_add(lease_ms));
     let member = Member {
         queue: name.0.clone(),
         name: name.1.clone(),
@@ -289,7 +295,7 @@ pub(super) fn end_all(tables: &mut Tables<'_>, context: &mut Context<'_>) {
 pub(super) fn check_lease(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64) {
     let Some(mut member) = tables.get(&MEMBERS, &id) else { return };
     let mut desk = Desk::open(tables, context, &member.queue);
-    if member.until_ms <= desk.context.time() {
+    if member.until_ms <= desk.context.uptime() {
         desk.end_membership(id, &member, true);
     } else {
         member.look_ms = member.until_ms;

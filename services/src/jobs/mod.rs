@@ -1,7 +1,7 @@
 //! Jobs: queues of work for workers that hold leases, and a ring that gives each key one owner.
 //!
 //! - A worker claims a job and gets a fencing token with it. The worker keeps the job until it
-//!   reports success or failure, or until its lease ends by logged time. Each claim has a larger
+//!   reports success or failure, or until its lease ends by the uptime. Each claim has a larger
 //!   token than all claims before it, and only the token of the last claim can complete the job.
 //! - A job's work runs **at least once**: if its worker is lost half way, another worker starts
 //!   again, and can read the job's last progress. Its completion is recorded **exactly once**.
@@ -34,7 +34,7 @@ mod tests;
 use std::ops::{Bound, ControlFlow};
 
 use quorate_service::{
-    Context, Lookup, Names, QueryContext, Readable, Refusal, Service, Table, Tables, View,
+    Context, Lookup, Millis, Names, QueryContext, Readable, Refusal, Service, Table, Tables, View,
 };
 
 pub use self::answer::*;
@@ -191,28 +191,35 @@ impl Service for Jobs {
         !matches!(command, Command::Submit { .. })
     }
 
+    fn passes_overload(&self, command: &Command) -> bool {
+        // A worker sends one command at a time, and needs each of these to keep or return its lease.
+        matches!(
+            command,
+            Command::Leave { .. }
+                | Command::Claim { .. }
+                | Command::Heartbeat { .. }
+                | Command::Complete { .. }
+                | Command::Fail { .. }
+                | Command::Acknowledge { .. }
+        )
+    }
+
     fn restored(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
         members::end_all(tables, context);
     }
 
     fn next_deadline(&self, view: &View<'_>) -> Option<u64> {
         let all = view.get(&STATE, &()).unwrap_or_default();
-        let first = |table: &Table<(u64, u64), ()>, from: (u64, u64)| {
-            let mut first = None;
-            view.range(table, (Bound::Excluded(&from), Bound::Unbounded), |(time, _), ()| {
-                first = Some(time);
-                ControlFlow::Break(())
-            });
-            first
-        };
-        let purge = first_purge(view).map(|_| 0);
-        let times = [first(&DELAYED, all.delayed), first(&EXPIRIES, all.expiries), purge];
-        times.into_iter().flatten().min()
+        first_purge(view).map(|_| 0).or_else(|| first_due(view, &DELAYED, all.delayed))
+    }
+
+    fn next_uptime_deadline(&self, view: &View<'_>) -> Option<Millis> {
+        first_due(view, &EXPIRIES, view.get(&STATE, &()).unwrap_or_default().expiries)
     }
 
     fn tick(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
         let all = tables.get(&STATE, &()).unwrap_or_default();
-        let (delayed, at_delayed) = due(tables, context, &DELAYED, all.delayed);
+        let (delayed, at_delayed) = due(tables, context.time(), &DELAYED, all.delayed);
         for row in delayed {
             tables.remove(&DELAYED, &row);
             let id = row.1;
@@ -222,7 +229,7 @@ impl Service for Jobs {
                 desk.close();
             }
         }
-        let (expired, at_expiries) = due(tables, context, &EXPIRIES, all.expiries);
+        let (expired, at_expiries) = due(tables, context.uptime(), &EXPIRIES, all.expiries);
         for row in expired {
             tables.remove(&EXPIRIES, &row);
             members::check_lease(tables, context, row.1);
@@ -247,16 +254,26 @@ fn lookup(queue: Option<String>, id: u64, last: u64) -> Lookup {
     queue.map_or(if id <= last { Lookup::Gone } else { Lookup::Unissued }, Lookup::Name)
 }
 
-/// Returns the due rows after `from`, at most [`PER_TICK`] of them, and the row after which the
-/// next search starts.
+/// Returns when the first row after `from` is due.
+fn first_due(view: &View<'_>, table: &Table<(u64, u64), ()>, from: (u64, u64)) -> Option<Millis> {
+    let mut first = None;
+    view.range(table, (Bound::Excluded(&from), Bound::Unbounded), |(due, _), ()| {
+        first = Some(due);
+        ControlFlow::Break(())
+    });
+    first
+}
+
+/// Returns the rows after `from` that are due at `now`, at most [`PER_TICK`] of them, and the row
+/// after which the next search starts.
 fn due(
     tables: &Tables<'_>,
-    context: &Context<'_>,
+    now: Millis,
     table: &Table<(u64, u64), ()>,
     from: (u64, u64),
 ) -> (Vec<(u64, u64)>, (u64, u64)) {
     let mut found = Vec::new();
-    let until = (context.time(), u64::MAX);
+    let until = (now, u64::MAX);
     tables.range(table, (Bound::Excluded(&from), Bound::Included(&until)), |row, ()| {
         found.push(row);
         if found.len() < PER_TICK { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }

@@ -2,10 +2,10 @@
 
 use std::ops::{Bound, ControlFlow};
 
-use quorate_service::{QueryContext, Readable, Refusal, View};
+use quorate_service::{QueryContext, Readable, Refusal, Timed as _, View};
 
 use super::desk::{JOBS, PAYLOADS, QUEUES, RESULTS};
-use super::members::{is_asked, members};
+use super::members::{is_asked, members, time_at};
 use super::places::DEAD;
 use super::ring::slot_of;
 use super::stored::{Job, MEMBERS, Member, Queue};
@@ -113,12 +113,13 @@ fn queue(view: &impl Readable, name: &String) -> Result<Queue, Refusal> {
 
 pub(super) fn ring(view: &View<'_>, context: &QueryContext, name: String) -> Result<Answer, Refusal> {
     let ring = queue(view, &name)?.ring;
+    let time_of = |moment| time_at(moment, context.time, view.uptime());
     let row = |(id, member): (u64, Member)| {
         let job = view.get(&JOBS, &member.job);
         MemberRow {
             asked: is_asked(&ring, &member),
             member: id,
-            until_ms: member.until_ms,
+            until_ms: time_of(member.until_ms),
             job: (member.job != 0).then_some(member.job),
             progress: job.map(|job| job.progress).unwrap_or_default(),
             done: member.done,
@@ -136,7 +137,7 @@ pub(super) fn ring(view: &View<'_>, context: &QueryContext, name: String) -> Res
         epoch: ring.epoch,
         phase: ring.phase,
         phase_name: ring.phase.name(),
-        since_ms: ring.since_ms,
+        since_ms: time_of(ring.since_ms),
         sync_revision: ring.sync,
         pending: ring.pending,
         slots: SLOTS,

@@ -222,6 +222,7 @@ impl Counts {
 pub(super) struct Ring {
     pub(super) epoch: u64,
     pub(super) phase: Phase,
+    /// The uptime at the start of the phase.
     pub(super) since_ms: u64,
     /// Revision at which the new ring was computed.
     pub(super) sync: u64,
@@ -237,6 +238,7 @@ pub(super) struct Member {
     pub(super) queue: String,
     pub(super) name: String,
     pub(super) lease_ms: u64,
+    /// The uptime at which the lease ends.
     pub(super) until_ms: u64,
     /// When a tick checks the lease next. At most `until_ms`.
     pub(super) look_ms: u64,

@@ -66,7 +66,7 @@ pub(super) async fn show(
 
 /// Returns the ring without the times, which always change.
 fn steady(ring: &RingView) -> RingView {
-    let mut ring = RingView { now_ms: 0, ..ring.clone() };
+    let mut ring = RingView { now_ms: 0, since_ms: 0, ..ring.clone() };
     ring.workers.iter_mut().for_each(|worker| worker.until_ms = 0);
     ring
 }

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use quorate_machine::SystemCommand;
 use quorate_machine::delta::{Command as Delta, DeltaResult, SYSTEM_SERVICE};
+use quorate_machine::{Reader, SystemCommand};
 use quorate_service::codec;
 use quorate_testing::Replicas;
 use serde_json::Value;
@@ -385,7 +385,10 @@ impl Model {
         self.time += later;
         let tick = Delta::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick));
         // One tick handles only a part of what is due.
-        while self.replicas.reader().next_deadline().unwrap().is_some_and(|due| due <= self.time) {
+        let next_deadline = |reader: Reader<'_>| {
+            reader.next_deadline().unwrap().into_iter().chain(reader.next_uptime_deadline().unwrap()).min()
+        };
+        while next_deadline(self.replicas.reader()).is_some_and(|due| due <= self.time) {
             self.replicas.apply(self.time, std::slice::from_ref(&tick));
         }
         for (_, job) in self.jobs.iter_mut().filter(|(_, job)| job.state == State::Delayed) {
