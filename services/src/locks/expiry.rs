@@ -1,0 +1,120 @@
+//! Removes the rows of leases and waiters that have ended, and passes their locks on.
+//!
+//! A tick names no lease. It finds those whose deadlines have passed at its place in the log, so a
+//! renewal before it always counts.
+
+use std::ops::Bound;
+
+use quorate_service::{Context, Millis, Readable, Refusal, Table, Tables, Timed, View};
+use serde::de::DeserializeOwned;
+
+use super::claims::Change;
+use super::events::{Cause, Event, lease_topic};
+use super::leases;
+use super::stored::{self, LEASE_CHECKS, LEASE_CLAIMS, LEASES, Lease, SWEPT, UNSERVED, WAIT_DEADLINES};
+
+/// The steps of one tick for each of its three kinds of work, so that none starves another.
+const STEPS_PER_TICK: usize = 256;
+
+pub(super) fn next_deadline(view: &View<'_>) -> Option<Millis> {
+    if !stored::keys(view, &UNSERVED, 1).is_empty() {
+        return Some(0);
+    }
+    earliest(&due(view, &LEASE_CHECKS, Millis::MAX, 1), &due(view, &WAIT_DEADLINES, Millis::MAX, 1))
+}
+
+pub(super) fn tick(tables: &mut Tables<'_>, context: &mut Context<'_>) {
+    let checks = due(&*tables, &LEASE_CHECKS, tables.uptime(), STEPS_PER_TICK);
+    let waiters = due(&*tables, &WAIT_DEADLINES, tables.uptime(), STEPS_PER_TICK);
+    if let Some(earliest) = earliest(&checks, &waiters) {
+        tables.put(&SWEPT, &(), &earliest);
+    }
+
+    let mut change = Change { tables, context, steps: STEPS_PER_TICK };
+    for ((_, id), ()) in checks {
+        match leases::live(&*change.tables, id) {
+            Some(lease) => leases::schedule_check(change.tables, id, lease, lease.deadline),
+            None => sweep(&mut change, id),
+        }
+    }
+
+    change.steps = STEPS_PER_TICK;
+    for ((_, id), name) in waiters {
+        // It still waits, or is gone: a waiter whose deadline has passed is never granted.
+        if change.step() {
+            change.end(&name, id, Cause::Expired);
+        }
+    }
+
+    change.steps = STEPS_PER_TICK;
+    for name in stored::keys(&*change.tables, &UNSERVED, STEPS_PER_TICK) {
+        change.tables.remove(&UNSERVED, &name);
+        let lock = change.lock(&name);
+        change.serve(&name, lock);
+    }
+}
+
+/// Rows of an index by uptime and id.
+type Due<V> = Vec<((Millis, u64), V)>;
+
+/// The first `most` rows of an index that are due at the uptime `by`.
+fn due<V: DeserializeOwned>(
+    tables: &impl Readable,
+    index: &Table<(Millis, u64), V>,
+    by: Millis,
+    most: usize,
+) -> Due<V> {
+    let (first, last) = ((tables.get(&SWEPT, &()).unwrap_or(0), 0), (by, u64::MAX));
+    stored::rows(tables, index, (Bound::Included(&first), Bound::Included(&last)), most)
+}
+
+fn earliest(checks: &Due<()>, waiters: &Due<String>) -> Option<Millis> {
+    let firsts = [checks.first().map(|(key, ())| key), waiters.first().map(|(key, _)| key)];
+    firsts.into_iter().flatten().map(|(uptime, _)| *uptime).min()
+}
+
+/// Ends a lease of the command's principal. Returns whether it was live.
+pub(super) fn revoke(change: &mut Change<'_, '_, '_>, id: u64) -> Result<bool, Refusal> {
+    let Some(lease) = leases::own_if_live(change.tables, change.context, id)? else { return Ok(false) };
+    leases::revoke(change.tables, id, lease);
+    sweep(change, id);
+    Ok(true)
+}
+
+/// Ends all leases, after a restore: the old cluster may have passed their locks on.
+pub(super) fn end_all(tables: &mut Tables<'_>, context: &mut Context<'_>) {
+    let all = stored::rows(&*tables, &LEASES, (Bound::Unbounded, Bound::Unbounded), usize::MAX);
+    // All end before the first is swept, so that no waiter is granted.
+    for (id, lease) in &all {
+        leases::revoke(tables, *id, *lease);
+    }
+    let mut change = Change { tables, context, steps: usize::MAX };
+    for (id, _) in all {
+        sweep(&mut change, id);
+    }
+}
+
+/// Removes the claims of a lease that has ended, and then the lease. If the steps run out, it stays
+/// due for the next tick.
+fn sweep(change: &mut Change<'_, '_, '_>, id: u64) {
+    if change.steps == 0 {
+        return;
+    }
+    let Some(lease) = change.tables.get(&LEASES, &id) else {
+        return change.tables.check(false, "every check of a lease has its lease");
+    };
+    let cause = if lease.deadline == Lease::REVOKED { Cause::Revoked } else { Cause::Expired };
+    let [from, to] = [id, id + 1].map(|lease| (lease, (String::new(), 0)));
+    let bounds = (Bound::Included(&from), Bound::Excluded(&to));
+    for ((_, (name, _)), claim) in stored::rows(&*change.tables, &LEASE_CLAIMS, bounds, change.steps) {
+        if !change.step() {
+            return;
+        }
+        change.end(&name, claim, cause);
+    }
+    // Each claim took a step. So if one is left, the scan has found all claims.
+    if change.step() {
+        leases::remove(change.tables, id, lease);
+        change.context.emit(lease_topic(id), &Event::LeaseEnded { lease: id, cause });
+    }
+}

@@ -1,0 +1,135 @@
+//! Leases, and locks that belong to them.
+//!
+//! - A *lease* lives until the uptime reaches its deadline, or its owner revokes it. It never lives
+//!   again, and its id is never reused. Its rows go later, a bounded number at a time.
+//! - A *claim* is a lease's request for a lock. It waits, or it has been *granted* with a fencing
+//!   token. It ends with its lease.
+//! - A claim states the lock's number of *permits*: how many claims may hold it together. Only claims
+//!   with the same number do. So one lock is a mutex (1), a semaphore (N), or a reader-writer lock
+//!   (1 and [`SHARED`]). An election is a mutex whose holder has a value.
+//! - Claims are granted in the order of their arrival. Each token is larger than all earlier ones.
+//!
+//! The event topics are the names of locks, `$lease/ID` and `$claim/ID`. The last only wakes the long
+//! polls of one claim.
+
+mod answer;
+mod claims;
+mod command;
+mod events;
+mod expiry;
+mod leases;
+mod query;
+mod refusals;
+mod stored;
+
+use quorate_service::{Context, Millis, Names, Need, QueryContext, Refusal, Service, Tables, View};
+
+pub use self::answer::{Answer, ClaimState, Holder, LockRow, LockState, Waiter};
+pub(crate) use self::claims::is_held;
+pub use self::command::{Acquire, Command, DEFAULT_TTL_MS, MAX_WAIT_MS, Reply, SHARED};
+pub(crate) use self::leases::{attach, ended_leases, forget_ended, lease_deadline};
+pub use self::query::Query;
+pub(crate) use self::refusals::refusal_text;
+
+use self::claims::Change;
+use crate::names;
+
+/// Maximum number of other claims that one command grants or removes. Ticks do the rest.
+const STEPS_PER_COMMAND: usize = 128;
+
+/// The service `locks`.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Locks;
+
+impl Service for Locks {
+    const NAME: &'static str = stored::SERVICE;
+    type Command = Command;
+    type Reply = Reply;
+    type Query = Query;
+    type Answer = Answer;
+
+    fn apply(
+        &self,
+        tables: &mut Tables<'_>,
+        context: &mut Context<'_>,
+        command: Command,
+    ) -> Result<Reply, Refusal> {
+        command.check()?;
+        let mut change = Change { tables, context, steps: STEPS_PER_COMMAND };
+        match command {
+            Command::CreateLease { ttl_ms } => {
+                let (lease, row) = leases::new(change.tables, change.context, ttl_ms)?;
+                leases::insert(change.tables, lease, row);
+                Ok(Reply::Lease { lease, ttl_ms })
+            }
+            Command::RenewLease { lease } => {
+                let row = leases::own(change.tables, change.context, lease)?;
+                leases::renew(change.tables, lease, row);
+                Ok(Reply::Lease { lease, ttl_ms: row.ttl })
+            }
+            Command::RevokeLease { lease } => Ok(Reply::Ended { ended: expiry::revoke(&mut change, lease)? }),
+            Command::Acquire(acquire) => change.acquire(acquire),
+            Command::Release { name, token } => Ok(Reply::Ended { ended: change.release(&name, token)? }),
+            Command::Cancel { name, lease, request } => {
+                Ok(Reply::Ended { ended: change.cancel(&name, lease, request)? })
+            }
+            Command::ForceRelease { name } => Ok(Reply::Forced { released: change.force_release(&name) }),
+        }
+    }
+
+    fn query(&self, view: &View<'_>, _: &QueryContext, query: Query) -> Result<Answer, Refusal> {
+        query.answer(view)
+    }
+
+    fn refusal_text(&self, key: &str) -> Option<&'static str> {
+        refusal_text(key).or_else(|| names::refusal_text(key))
+    }
+
+    fn next_uptime_deadline(&self, view: &View<'_>) -> Option<Millis> {
+        expiry::next_deadline(view)
+    }
+
+    fn tick(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
+        expiry::tick(tables, context);
+    }
+
+    fn restored(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
+        expiry::end_all(tables, context);
+    }
+
+    fn holds_fence(&self, view: &View<'_>, token: u64) -> bool {
+        is_held(view, token)
+    }
+
+    fn command_names<'a>(&self, command: &'a Command) -> Names<'a> {
+        // Only its owner can use a lease.
+        command.name().map_or(Names::Any, Names::Prefix)
+    }
+
+    fn command_needs(&self, command: &Command, need: &mut dyn FnMut(Need<'_>)) {
+        let names = self.command_names(command);
+        need(match command {
+            Command::ForceRelease { .. } => Need::admin(Self::NAME, names),
+            _ => Need::write(Self::NAME, names),
+        });
+    }
+
+    fn query_names<'a>(&self, query: &'a Query) -> Names<'a> {
+        match query {
+            Query::List(listing) => Names::Prefix(&listing.prefix),
+            _ => query.name().map_or(Names::Any, Names::Prefix),
+        }
+    }
+
+    fn topic_names<'a>(&self, topic: &'a str) -> Names<'a> {
+        if topic.starts_with(events::LEASE_TOPIC) { Names::Any } else { Names::Prefix(topic) }
+    }
+
+    fn runs_when_full(&self, command: &Command) -> bool {
+        !command.takes_more()
+    }
+
+    fn passes_overload(&self, command: &Command) -> bool {
+        !command.takes_more()
+    }
+}
