@@ -4,10 +4,13 @@
 //! - `set` creates a counter, even with the value 0. It is listed until it is deleted.
 //! - A change of the value emits an event on the topic named after the counter. A delete emits 0. A
 //!   command that leaves the value unchanged, such as adding 0, emits nothing.
+//! - The service `keys` can give a counter an expiry. `add` and `minus` keep it, and the other commands
+//!   remove it.
 
-use quorate_service::{Context, Names, QueryContext, Readable, Refusal, Service, Table, Tables, View};
+use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, View};
 use serde::{Deserialize, Serialize};
 
+use super::expiry::{self, Content, Slot};
 use super::names::{self, Listing, default_name};
 
 /// The service `redis` uses it too.
@@ -154,6 +157,28 @@ pub struct Row {
 struct Changed<'a> {
     name: &'a str,
     value: i64,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    expired: bool,
+}
+
+impl Content for i64 {
+    const TAG: char = 'c';
+    const TABLE: Table<String, Self> = COUNTERS;
+
+    fn size(&self) -> usize {
+        size_of::<Self>()
+    }
+
+    fn emit_change(context: &mut Context<'_>, name: &str, previous: Option<&Self>, new: Option<&Self>) {
+        let value = new.copied().unwrap_or(0);
+        if value != previous.copied().unwrap_or(0) {
+            context.emit_for(Counter::NAME, name, &Changed { name, value, expired: false });
+        }
+    }
+
+    fn emit_expiry(context: &mut Context<'_>, name: &str) {
+        context.emit_for(Counter::NAME, name, &Changed { name, value: 0, expired: true });
+    }
 }
 
 impl Service for Counter {
@@ -171,11 +196,15 @@ impl Service for Counter {
     ) -> Result<Reply, Refusal> {
         let name = command.name();
         names::check(name)?;
-        let stored = read(tables, name);
-        let previous = stored.unwrap_or(0);
+        let slot = Slot::<i64>::read(tables, name);
+        let previous = slot.value().copied().unwrap_or(0);
         let value = command.value_after(previous)?;
-        let deletes = matches!(command, Command::Delete { .. });
-        write(tables, context, name, stored, (!deletes).then_some(value));
+        let (new, end) = match command {
+            Command::Add { .. } | Command::Minus { .. } => (Some(&value), slot.end()),
+            Command::Set { .. } | Command::CompareAndSet { .. } => (Some(&value), None),
+            Command::Delete { .. } => (None, None),
+        };
+        slot.write(tables, context, new, end);
         Ok(Reply { previous, value })
     }
 
@@ -183,10 +212,10 @@ impl Service for Counter {
         match query {
             Query::Get { name } => {
                 names::check(&name)?;
-                Ok(Answer::Get { value: view.get(&COUNTERS, &name).unwrap_or(0) })
+                Ok(Answer::Get { value: expiry::get(view, &COUNTERS, &name).unwrap_or(0) })
             }
             Query::List(listing) => {
-                let page = names::page(view, &COUNTERS, &listing, |_| size_of::<i64>())?;
+                let page = expiry::page(view, &COUNTERS, &listing, i64::size)?;
                 let counters = page.rows.into_iter().map(|(name, value)| Row { name, value }).collect();
                 Ok(Answer::List { counters, next: page.next })
             }
@@ -228,29 +257,4 @@ fn refusal_text(key: &str) -> Option<&'static str> {
         }
         _ => return names::refusal_text(key),
     })
-}
-
-/// Returns the value of a counter, or `None` if it is absent.
-pub(super) fn read(tables: &impl Readable, name: &String) -> Option<i64> {
-    tables.get(&COUNTERS, name)
-}
-
-/// Changes a counter from `stored` to `value`, and emits an event if its value changes. `None`
-/// stands for an absent counter.
-pub(super) fn write(
-    tables: &mut Tables<'_>,
-    context: &mut Context<'_>,
-    name: &String,
-    stored: Option<i64>,
-    value: Option<i64>,
-) {
-    match value {
-        _ if value == stored => {}
-        Some(value) => tables.put(&COUNTERS, name, &value),
-        None => tables.remove(&COUNTERS, name),
-    }
-    let (previous, value) = (stored.unwrap_or(0), value.unwrap_or(0));
-    if value != previous {
-        context.emit_for(Counter::NAME, name, &Changed { name, value });
-    }
 }

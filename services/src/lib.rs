@@ -15,10 +15,15 @@ pub mod chat;
 pub mod counter;
 pub mod exchange;
 pub mod jobs;
+pub mod keys;
+pub mod limits;
+pub mod locks;
 pub mod redis;
 pub mod register;
 
 mod blocks;
+mod expiry;
+mod index;
 mod letters;
 mod names;
 

@@ -2,7 +2,7 @@
 
 use std::ops::{Bound, ControlFlow};
 
-use quorate_service::{Refusal, Table, View};
+use quorate_service::{Extended as _, Refusal, Table, View};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +12,8 @@ pub(super) const MAX_NAME_BYTES: usize = 256;
 pub(super) const MAX_ROWS: u32 = 1_000;
 /// A page ends after the row that reaches this many bytes, because registers may be large.
 pub(super) const MAX_PAGE_BYTES: usize = 1 << 20;
+/// A row that a page leaves out counts as this many bytes more, so that it reads at most 4,096 of them.
+const LEFT_OUT_BYTES: usize = 256;
 
 const DEFAULT_ROWS: u32 = 100;
 
@@ -94,7 +96,7 @@ fn default_rows() -> u32 {
 /// One page of a list, ordered by the bytes of the names.
 pub(super) struct Page<V> {
     pub(super) rows: Vec<(String, V)>,
-    /// The last name of the page if more rows follow it.
+    /// The last name that the page covers, if more rows follow it.
     pub(super) next: Option<String>,
 }
 
@@ -104,6 +106,18 @@ pub(super) fn page<V: DeserializeOwned>(
     table: &Table<String, V>,
     listing: &Listing,
     bytes_of: impl Fn(&V) -> usize,
+) -> Result<Page<V>, Refusal> {
+    page_without(view, table, listing, bytes_of, |(): ()| false)
+}
+
+/// Like [`page`], but leaves out the rows for whose extension `is_gone` holds. So the page can be
+/// short or empty, although more rows follow.
+pub(super) fn page_without<V: DeserializeOwned, E: DeserializeOwned>(
+    view: &View<'_>,
+    table: &Table<String, V>,
+    listing: &Listing,
+    bytes_of: impl Fn(&V) -> usize,
+    is_gone: impl Fn(E) -> bool,
 ) -> Result<Page<V>, Refusal> {
     if !(1..=MAX_ROWS).contains(&listing.limit) {
         let detail =
@@ -117,14 +131,20 @@ pub(super) fn page<V: DeserializeOwned>(
     let end = end_of(&listing.prefix);
     let to = end.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
     let mut page = Page { rows: Vec::new(), next: None };
-    let mut bytes = 0;
-    view.range(table, (from, to), |name, value| {
+    let (mut bytes, mut left_out) = (0, None);
+    view.range_extended(table, (from, to), |name, (value, extension): (V, Option<E>)| {
         if page.rows.len() >= listing.limit as usize || bytes >= MAX_PAGE_BYTES {
-            page.next = page.rows.last().map(|(last, _)| last.clone());
+            page.next = left_out.take().or_else(|| page.rows.last().map(|(last, _)| last.clone()));
             return ControlFlow::Break(());
         }
         bytes += name.len() + bytes_of(&value);
-        page.rows.push((name, value));
+        if extension.is_some_and(&is_gone) {
+            bytes += LEFT_OUT_BYTES;
+            left_out = Some(name);
+        } else {
+            left_out = None;
+            page.rows.push((name, value));
+        }
         ControlFlow::Continue(())
     });
     Ok(page)

@@ -7,18 +7,24 @@
 //!   counter's value, and a delete removes both.
 //! - An append always makes a register. If its text is a whole number, [`Command::Increase`] makes
 //!   it a counter again.
+//! - `SET` removes the expiry that the service `keys` gave a key. The other commands keep it, also if
+//!   they change the kind.
 //!
 //! Older builds do not know this service, and would stop at its first command. So a server proposes
 //! [`Command::Enable`] when all members have the service, and no other command before that.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 
-use quorate_service::{Context, Names, QueryContext, Readable, Refusal, Service, Table, Tables, View};
+use quorate_service::{
+    Context, Extended, Names, QueryContext, Refusal, Service, Table, Tables, Timed as _, View,
+};
 use serde::de::{Deserializer, Visitor};
 use serde::{Deserialize, Serialize};
 
-use super::counter::{self, COUNTERS};
+use super::counter::COUNTERS;
+use super::expiry::{self, End, Slot};
 use super::names::{self, Listing};
 use super::register::{self, Register};
 
@@ -144,37 +150,70 @@ pub struct Keys {
     pub next: Option<String>,
 }
 
-/// What a key has: at most one of both is read.
-enum Value {
-    Number(i64),
-    /// A text or nothing. There is no counter.
-    Text(Option<String>),
+/// What a key has.
+struct Value<'a> {
+    key: &'a String,
+    counter: Slot<'a, i64>,
+    /// Only read if there is no counter.
+    register: Option<Slot<'a, String>>,
 }
 
-impl Value {
-    fn read(tables: &impl Readable, key: &String) -> Self {
-        match counter::read(tables, key) {
-            Some(number) => Self::Number(number),
-            None => Self::Text(register::read(tables, key)),
-        }
+impl<'a> Value<'a> {
+    fn read(tables: &impl Extended, key: &'a String) -> Self {
+        let counter = Slot::<i64>::read(tables, key);
+        let register = counter.value().is_none().then(|| Slot::read(tables, key));
+        Self { key, counter, register }
     }
 
     /// The text that clients see; `None` if the key is absent.
-    fn into_text(self) -> Option<String> {
-        match self {
-            Self::Number(number) => Some(number.to_string()),
-            Self::Text(text) => text,
+    fn text(&self) -> Option<Cow<'_, str>> {
+        match &self.register {
+            None => self.counter.value().map(|number| Cow::Owned(number.to_string())),
+            Some(register) => register.value().map(|text| Cow::Borrowed(text.as_str())),
         }
     }
 
-    fn meets(&self, condition: &Condition) -> bool {
-        match (condition, self) {
-            (Condition::Always, _) => true,
-            (Condition::Absent, value) => matches!(value, Self::Text(None)),
-            (Condition::Present, value) => !matches!(value, Self::Text(None)),
-            (Condition::Equal(wanted), Self::Number(number)) => whole_number(wanted) == Some(*number),
-            (Condition::Equal(wanted), Self::Text(text)) => text.as_ref() == Some(wanted),
+    /// The number, which is 0 if the key is absent; `None` if the key has another text.
+    fn number(&self) -> Option<i64> {
+        match &self.register {
+            None => self.counter.value().copied(),
+            Some(register) => register.value().map_or(Some(0), |text| whole_number(text)),
         }
+    }
+
+    fn end(&self) -> Option<End> {
+        self.register.as_ref().map_or(self.counter.end(), Slot::end)
+    }
+
+    fn meets(&self, condition: &Condition) -> bool {
+        match condition {
+            Condition::Always => true,
+            Condition::Absent => self.text().is_none(),
+            Condition::Present => self.text().is_some(),
+            Condition::Equal(wanted) => self.text().as_deref() == Some(wanted.as_str()),
+        }
+    }
+
+    /// Makes the key a counter.
+    fn write_number(self, tables: &mut Tables<'_>, context: &mut Context<'_>, number: i64, end: Option<End>) {
+        if let Some(register) = self.register {
+            register.remove(tables, context);
+        }
+        self.counter.write(tables, context, Some(&number), end);
+    }
+
+    /// Makes the key a register. `None` removes it.
+    fn write_text(
+        self,
+        tables: &mut Tables<'_>,
+        context: &mut Context<'_>,
+        text: Option<String>,
+        end: Option<End>,
+    ) {
+        // A register can exist beside the counter.
+        let register = self.register.unwrap_or_else(|| Slot::read(tables, self.key));
+        self.counter.remove(tables, context);
+        register.write(tables, context, text.as_ref(), end);
     }
 }
 
@@ -216,12 +255,10 @@ impl Service for Redis {
             Command::Append { key, text } => {
                 names::check(&key)?;
                 let value = Value::read(tables, &key);
-                let number = as_number(&value);
-                let mut whole = value.into_text().unwrap_or_default();
-                register::check_length(whole.len() + text.len())?;
-                whole.push_str(&text);
-                let length = whole.len();
-                write_text(tables, context, &key, number, whole);
+                let whole = [value.text().as_deref().unwrap_or_default(), &text].concat();
+                let (length, end) = (whole.len(), value.end());
+                register::check_length(length)?;
+                value.write_text(tables, context, Some(whole), end);
                 Ok(Reply::Number { value: length as i64 })
             }
             Command::Delete { keys } => {
@@ -289,7 +326,8 @@ fn refusal_text(key: &str) -> Option<&'static str> {
 /// A [`Refusal`], if the key is invalid.
 pub fn get(view: &View<'_>, key: &String) -> Result<Option<String>, Refusal> {
     names::check(key)?;
-    Ok(Value::read(view, key).into_text())
+    let Value { counter, register, .. } = Value::read(view, key);
+    Ok(register.map_or_else(|| counter.value().map(i64::to_string), Slot::into_value))
 }
 
 /// Returns the length of a key's text in bytes, or `None` if the key is absent.
@@ -298,15 +336,20 @@ pub fn get(view: &View<'_>, key: &String) -> Result<Option<String>, Refusal> {
 /// A [`Refusal`], if the key is invalid.
 pub fn length(view: &View<'_>, key: &String) -> Result<Option<usize>, Refusal> {
     names::check(key)?;
-    Ok(match counter::read(view, key) {
+    Ok(match expiry::get(view, &COUNTERS, key) {
         Some(number) => Some(number.to_string().len()),
-        None => view.get(&LENGTHS, key).map(|length| length.0),
+        None => expiry::get(view, &LENGTHS, key).map(|length| length.0),
     })
 }
 
 /// The prefixes of the rows of all tables that contain keys.
 pub fn key_tables() -> [Vec<u8>; 2] {
     [COUNTERS.prefix(Redis::NAME), LENGTHS.prefix(Redis::NAME)]
+}
+
+/// Whether the tables of [`key_tables`] contain expired keys, which a tick will remove.
+pub fn has_expired_rows(view: &View<'_>) -> bool {
+    expiry::next_deadline(view).is_some_and(|deadline| view.has_passed(deadline))
 }
 
 /// Whether [`Command::Enable`] was applied.
@@ -329,32 +372,22 @@ fn set(
         (false, true) => Reply::Done {},
         (false, false) => Reply::NotSet {},
     };
-    match (whole_number(&text), value) {
+    match whole_number(&text) {
         _ if !holds => {}
-        (Some(number), Value::Number(stored)) => {
-            counter::write(tables, context, key, Some(stored), Some(number));
-        }
-        (Some(number), Value::Text(stored)) => {
-            register::write(tables, context, key, stored.as_ref(), None);
-            counter::write(tables, context, key, None, Some(number));
-        }
-        (None, Value::Text(stored)) => {
-            register::write(tables, context, key, stored.as_ref(), Some(&text));
-        }
-        (None, Value::Number(stored)) => write_text(tables, context, key, Some(stored), text),
+        Some(number) => value.write_number(tables, context, number, None),
+        None => value.write_text(tables, context, Some(text), None),
     }
     Ok(reply)
 }
 
 /// Returns the text for the reply to a `SET` with `GET`.
-fn previous(value: &Value) -> Result<Option<String>, Refusal> {
-    match value {
-        Value::Number(number) => Ok(Some(number.to_string())),
-        Value::Text(Some(text)) if text.len() > MAX_PREVIOUS_BYTES => Err(Refusal::of("too_large.previous")
+fn previous(value: &Value<'_>) -> Result<Option<String>, Refusal> {
+    match value.text() {
+        Some(text) if text.len() > MAX_PREVIOUS_BYTES => Err(Refusal::of("too_large.previous")
             .with("bytes", text.len())
             .with("max", MAX_PREVIOUS_BYTES)
             .with_status(413)),
-        Value::Text(text) => Ok(text.clone()),
+        text => Ok(text.map(Cow::into_owned)),
     }
 }
 
@@ -365,54 +398,23 @@ fn increase(
     by: i64,
 ) -> Result<Reply, Refusal> {
     let value = Value::read(tables, key);
-    let before = match &value {
-        Value::Number(number) => Some(*number),
-        Value::Text(None) => Some(0),
-        Value::Text(Some(text)) => whole_number(text),
-    };
-    let Some(before) = before else {
+    let Some(before) = value.number() else {
         return Err(Refusal::of("not_a_number"));
     };
     let Some(after) = before.checked_add(by) else {
         return Err(Refusal::of("overflow").with_current(before));
     };
-    match value {
-        Value::Number(stored) => counter::write(tables, context, key, Some(stored), Some(after)),
-        Value::Text(stored) => {
-            register::write(tables, context, key, stored.as_ref(), None);
-            counter::write(tables, context, key, None, Some(after));
-        }
-    }
+    let end = value.end();
+    value.write_number(tables, context, after, end);
     Ok(Reply::Number { value: after })
-}
-
-fn as_number(value: &Value) -> Option<i64> {
-    match value {
-        Value::Number(number) => Some(*number),
-        Value::Text(_) => None,
-    }
-}
-
-/// Stores a text as a register, and removes the counter that has the value `number`.
-fn write_text(
-    tables: &mut Tables<'_>,
-    context: &mut Context<'_>,
-    key: &String,
-    number: Option<i64>,
-    text: String,
-) {
-    // A register can exist beside the counter.
-    let stored = register::read(tables, key);
-    counter::write(tables, context, key, number, None);
-    register::write(tables, context, key, stored.as_ref(), Some(&text));
 }
 
 /// Removes the counter and the register with this name. Returns whether there was one.
 fn remove(tables: &mut Tables<'_>, context: &mut Context<'_>, key: &String) -> bool {
-    let (number, text) = (counter::read(tables, key), register::read(tables, key));
-    counter::write(tables, context, key, number, None);
-    register::write(tables, context, key, text.as_ref(), None);
-    number.is_some() || text.is_some()
+    let value = Value::read(tables, key);
+    let existed = value.text().is_some();
+    value.write_text(tables, context, None, None);
+    existed
 }
 
 fn too_many_keys(keys: usize) -> Refusal {
@@ -424,8 +426,8 @@ fn too_many_keys(keys: usize) -> Refusal {
 /// # Errors
 /// A [`Refusal`], if the limit is invalid.
 pub fn keys(view: &View<'_>, listing: &Listing) -> Result<Keys, Refusal> {
-    let counters = names::page(view, &COUNTERS, listing, |_| size_of::<i64>())?;
-    let registers = names::page(view, &LENGTHS, listing, |length| length.0)?;
+    let counters = expiry::page(view, &COUNTERS, listing, |_| size_of::<i64>())?;
+    let registers = expiry::page(view, &LENGTHS, listing, |length| length.0)?;
     // Beyond the end of an incomplete page, the other page may lack keys between its own.
     let end = [&counters.next, &registers.next].into_iter().flatten().min().cloned();
     let counters = counters.rows.into_iter().map(|(key, _)| key);

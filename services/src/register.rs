@@ -7,10 +7,13 @@
 //!   The reply to an append omits the previous text, because the new text begins with it.
 //! - A change of the text emits an event on the topic named after the register. A delete emits
 //!   null, with a `length` of null. A command that leaves the text unchanged emits nothing.
+//! - The service `keys` can give a register an expiry. `append` keeps it, and the other commands remove
+//!   it.
 
-use quorate_service::{Context, Names, QueryContext, Readable, Refusal, Service, Table, Tables, View};
+use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, View};
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::expiry::{self, Content, Slot};
 use super::names::{self, Listing, default_name};
 
 const REGISTERS: Table<String, String> = Table::of(Register::NAME, TABLE);
@@ -144,6 +147,29 @@ struct Changed<'a> {
     name: &'a str,
     text: Option<&'a str>,
     length: Option<u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    expired: bool,
+}
+
+impl Content for String {
+    const TAG: char = 'r';
+    const TABLE: Table<String, Self> = REGISTERS;
+
+    fn size(&self) -> usize {
+        self.len()
+    }
+
+    fn emit_change(context: &mut Context<'_>, name: &str, previous: Option<&Self>, new: Option<&Self>) {
+        if new != previous {
+            let text = new.map(String::as_str);
+            let event = Changed { name, text: repeated(text), length: length(text), expired: false };
+            context.emit_for(Register::NAME, name, &event);
+        }
+    }
+
+    fn emit_expiry(context: &mut Context<'_>, name: &str) {
+        context.emit_for(Register::NAME, name, &Changed { name, text: None, length: None, expired: true });
+    }
 }
 
 impl Service for Register {
@@ -159,21 +185,20 @@ impl Service for Register {
         context: &mut Context<'_>,
         command: Command,
     ) -> Result<Reply, Refusal> {
-        let name = command.name();
-        names::check(name)?;
-        let previous = read(tables, name);
+        let name = command.name().clone();
+        names::check(&name)?;
+        let slot = Slot::<String>::read(tables, &name);
+        let previous = slot.value().map(String::as_str);
         let appends = matches!(command, Command::Append { .. });
-        let (name, text) = text_after(command, previous.as_deref())?;
-        let mut reply = Reply {
-            previous: repeated(previous.as_deref()).map(str::to_owned),
-            previous_length: length(previous.as_deref()),
+        let text = text_after(command, previous)?;
+        let reply = Reply {
+            previous: repeated(previous).filter(|_| !appends).map(str::to_owned),
+            previous_length: length(previous),
             text: repeated(text.as_deref()).map(str::to_owned),
             length: length(text.as_deref()),
         };
-        if appends {
-            reply.previous = None;
-        }
-        write(tables, context, &name, previous.as_ref(), text.as_ref());
+        let end = slot.end().filter(|_| appends);
+        slot.write(tables, context, text.as_ref(), end);
         Ok(reply)
     }
 
@@ -181,10 +206,10 @@ impl Service for Register {
         match query {
             Query::Get { name } => {
                 names::check(&name)?;
-                Ok(Answer::Get { text: view.get(&REGISTERS, &name) })
+                Ok(Answer::Get { text: expiry::get(view, &REGISTERS, &name) })
             }
             Query::List(listing) => {
-                let page = names::page(view, &REGISTERS, &listing, String::len)?;
+                let page = expiry::page(view, &REGISTERS, &listing, String::len)?;
                 let registers = page.rows.into_iter().map(|(name, text)| Row { name, text }).collect();
                 Ok(Answer::List { registers, next: page.next })
             }
@@ -211,7 +236,7 @@ impl Service for Register {
     }
 }
 
-/// The service `redis` uses these texts too.
+/// The services `keys` and `redis` use these texts too.
 pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
     Some(match key {
         "compare_failed.absent" => {
@@ -229,51 +254,26 @@ pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
     })
 }
 
-/// Returns the text of a register, or `None` if it is absent.
-pub(super) fn read(tables: &impl Readable, name: &String) -> Option<String> {
-    tables.get(&REGISTERS, name)
-}
-
-/// Changes a register from `previous` to `text`, and emits an event if that is a change. `None`
-/// stands for an absent register.
-pub(super) fn write(
-    tables: &mut Tables<'_>,
-    context: &mut Context<'_>,
-    name: &String,
-    previous: Option<&String>,
-    text: Option<&String>,
-) {
-    if text == previous {
-        return;
-    }
-    match text {
-        Some(text) => tables.put(&REGISTERS, name, text),
-        None => tables.remove(&REGISTERS, name),
-    }
-    let text = text.map(String::as_str);
-    context.emit_for(Register::NAME, name, &Changed { name, text: repeated(text), length: length(text) });
-}
-
-/// Returns the register's name and its text after the command.
-fn text_after(command: Command, previous: Option<&str>) -> Result<(String, Option<String>), Refusal> {
+/// Returns the register's text after the command.
+fn text_after(command: Command, previous: Option<&str>) -> Result<Option<String>, Refusal> {
     match command {
-        Command::Set { name, text } => {
+        Command::Set { text, .. } => {
             check_length(text.len())?;
-            Ok((name, Some(text)))
+            Ok(Some(text))
         }
-        Command::Append { name, text } => {
+        Command::Append { text, .. } => {
             let previous = previous.unwrap_or_default();
             check_length(previous.len() + text.len())?;
-            Ok((name, Some([previous, &text].concat())))
+            Ok(Some([previous, &text].concat()))
         }
-        Command::CompareAndSet { name, expect, text } => {
+        Command::CompareAndSet { expect, text, .. } => {
             check_length(text.len())?;
             if expect.as_deref() != previous {
                 return Err(compare_failed(previous));
             }
-            Ok((name, Some(text)))
+            Ok(Some(text))
         }
-        Command::Delete { name } => Ok((name, None)),
+        Command::Delete { .. } => Ok(None),
     }
 }
 

@@ -4,6 +4,11 @@ mod batches;
 mod chat_model;
 mod exchange_model;
 mod jobs_model;
+mod keys;
+mod keys_model;
+mod locks_bugs;
+mod locks_model;
+mod locks_support;
 mod model;
 mod names;
 mod redis_model;
@@ -15,11 +20,12 @@ use quorate_machine::Registry;
 use quorate_testing::Script;
 use test_each_file::test_each_path;
 
-use crate::{chat, counter, exchange, jobs, redis, register};
+use crate::{chat, counter, exchange, jobs, limits, locks, redis, register};
 
 fn registry() -> Registry {
     let numbers = Registry::new().with(counter::Counter).with(register::Register);
-    numbers.with(exchange::Exchange).with(chat::Chat).with(jobs::Jobs).with(redis::Redis)
+    let first = numbers.with(exchange::Exchange).with(chat::Chat).with(jobs::Jobs).with(redis::Redis);
+    first.with(locks::Locks).with(crate::keys::Keys).with(limits::Limits)
 }
 
 // After an intended change, run `UPDATE_GOLDENFILES=1 cargo test -p quorate-services` and review

@@ -34,7 +34,7 @@ fn commands_concern_the_names_in_their_fields() {
         let found = registry.get(service).unwrap();
         let body = found.command_from_json(command, fields.as_bytes()).unwrap();
         let mut concerned = String::new();
-        found.check_command(&body, &mut |names| concerned = describe(names));
+        found.check_command(&body, &mut |need| concerned = describe(need.names));
         assert_eq!(concerned, names, "{service} {command} {fields}");
     }
 }
@@ -55,7 +55,10 @@ fn queries_and_topics_concern_names_too() {
         ("counter", "nonsense", "", ""),
     ] {
         let mut concerned = String::new();
-        registry().get(service).unwrap().check_query(query, params, &mut |names| concerned = describe(names));
+        registry()
+            .get(service)
+            .unwrap()
+            .check_query(query, params, &mut |need| concerned = describe(need.names));
         assert_eq!(concerned, names, "{service} {query} {params}");
     }
     for (service, topic, names) in [

@@ -89,7 +89,12 @@ fn a_running_job_needs_a_new_claim_and_loses_no_attempt() {
     let old = cluster.post("jobs", "claim", json!({"member": member})).unwrap()["job"].take();
 
     cluster.restore();
-    assert_eq!(cluster.machine.reader(&cluster.rows).next_deadline().unwrap(), None, "a lease is left");
+    let reader = cluster.machine.reader(&cluster.rows);
+    assert_eq!(
+        [reader.next_deadline(), reader.next_uptime_deadline()],
+        [Ok(None), Ok(None)],
+        "a lease is left"
+    );
     cluster.open_session();
     let complete = |claim: &Value| json!({"id": claim["id"], "token": claim["token"]});
     assert_eq!(cluster.post("jobs", "complete", complete(&old)).unwrap_err(), "stale_token");

@@ -62,6 +62,74 @@ fn redis_commands() {
 }
 
 #[test]
+fn keys_commands() {
+    let check = |command, fields, expected: &[Vec<u8>]| check("quorate-keys", command, fields, expected);
+    let (counter, register) = ([vec![0], text("c")].concat(), [vec![1], text("r")].concat());
+    check("get", json!({"register": "r"}), &[vec![1], register.clone()]);
+    let set = json!({"counter": "c", "value": 5, "ttl_ms": 9, "lease": null});
+    check("set", set, &[vec![2], counter.clone(), vec![0, 10, 1, 9, 0]]);
+    let set = json!({"register": "r", "value": [0, 255], "ttl_ms": null, "lease": 7});
+    check("set", set, &[vec![2], register.clone(), vec![1, 2, 0, 255, 0, 1, 7]]);
+    let amount = json!({"counter": "c", "amount": 1, "min": -3, "max": 5, "ttl_ms": 9, "lease": 7});
+    check("add", amount.clone(), &[vec![3], counter.clone(), vec![2, 1, 5, 1, 10, 1, 9, 1, 7]]);
+    check("minus", amount, &[vec![4], counter.clone(), vec![2, 1, 5, 1, 10, 1, 9, 1, 7]]);
+    check("append", json!({"register": "r", "value": "x"}), &[vec![5], register, vec![1], text("x")]);
+    check("delete", json!({"counter": "c"}), &[vec![6], counter.clone()]);
+    let expire = json!({"counter": "c", "ttl_ms": 9, "lease": null});
+    check("expire", expire, &[vec![7], counter.clone(), vec![1, 9, 0]]);
+    check("persist", json!({"counter": "c"}), &[vec![8], counter]);
+}
+
+#[test]
+fn keys_transactions() {
+    let key = json!({"counter": "c"});
+    let value = json!({"counter": "c", "value": 5});
+    let amount =
+        json!({"counter": "c", "amount": 1, "min": null, "max": null, "ttl_ms": null, "lease": null});
+    let fields = json!({
+        "if": [
+            {"equal": value}, {"at_least": value}, {"at_most": value}, {"exists": key}, {"absent": key},
+            {"deadline": value}, {"held": {"token": 7}},
+        ],
+        "then": [
+            {"get": key}, {"set": {"counter": "c", "value": 5, "ttl_ms": null, "lease": null}},
+            {"add": amount}, {"minus": amount}, {"append": value}, {"delete": key},
+        ],
+        "else": [{"expire": {"counter": "c", "ttl_ms": 9, "lease": null}}, {"persist": key}],
+        "on_error": "continue",
+    });
+    // A variant, the key, and the other fields.
+    let on_key = |variant: u8, fields: &[u8]| [&[variant, 0, 1, b'c'][..], fields].concat();
+    let conditions = [
+        on_key(0, &[0, 10]),
+        on_key(1, &[10]),
+        on_key(2, &[10]),
+        on_key(3, &[]),
+        on_key(4, &[]),
+        on_key(5, &[1, 5]),
+        vec![6, 7],
+    ];
+    let then = [
+        on_key(0, &[]),
+        on_key(1, &[0, 10, 0, 0]),
+        on_key(2, &[2, 0, 0, 0, 0]),
+        on_key(3, &[2, 0, 0, 0, 0]),
+        on_key(4, &[0, 10]),
+        on_key(5, &[]),
+    ];
+    let otherwise = [on_key(6, &[1, 9, 0]), on_key(7, &[])];
+    let expected =
+        [vec![0, 7], conditions.concat(), vec![6], then.concat(), vec![2], otherwise.concat(), vec![1]];
+    check("quorate-keys", "transaction", fields, &expected);
+}
+
+#[test]
+fn limits_commands() {
+    let fields = json!({"name": "api", "rate": 5, "per_ms": 6, "burst": 7, "amount": 2});
+    check("quorate-limits", "take", fields, &[vec![0], text("api"), vec![5, 6, 1, 7, 2]]);
+}
+
+#[test]
 fn chat_commands() {
     let (ada, phone) = (text("ada"), text("phone"));
     let fields = json!({"name": "ada", "device": "phone", "create": true});
@@ -124,6 +192,13 @@ fn replies() {
     assert_eq!(json("counter", &[1, 10, 5]), br#"{"previous":5,"value":-3}"#);
     let reply = [vec![1, 1], text("a"), vec![1, 1, 0, 1, 7]].concat();
     assert_eq!(json("register", &reply), br#"{"previous":"a","previous_length":1,"text":null,"length":7}"#);
+    let outcome = [1, 1, 2, 1, 0, 4, 1, 3, 1, 4, 1, 5, 1, 6, 1, 1, b'e'];
+    let all =
+        br#"{"exists":true,"previous":1,"value":2,"length":3,"ttl_ms":4,"deadline":5,"lease":6,"error":"e"}"#;
+    assert_eq!(json("quorate-keys", &[&[1, 1][..], &outcome].concat()), all);
+    let transacted = json("quorate-keys", &[1, 0, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(transacted, br#"{"succeeded":true,"results":[{"exists":false}]}"#);
+    assert_eq!(json("quorate-limits", &[1, 4, 5]), br#"{"remaining":4,"full_in_ms":5}"#);
     assert_eq!(json("redis", &[1, 0]), b"{}");
     assert_eq!(json("redis", &[1, 1]), b"{}");
     assert_eq!(json("redis", &[&[1, 2, 1][..], &text("a")].concat()), br#"{"previous":"a"}"#);

@@ -1,0 +1,185 @@
+//! The rows of counters and registers, which can expire. Every service reads and writes them
+//! through this module.
+//!
+//! Expiry is lazy. A key is absent as soon as the logged uptime reaches its deadline, or its lease
+//! ends. The next tick or the next write removes its row and emits the event, whichever comes first.
+//!
+//! Invariants:
+//! - The [`End`] of a key is an extension of its own row, so a read takes one lookup. Other rows have
+//!   the same bytes as before cluster version 3.
+//! - A row has an entry in [`DEADLINES`] or [`LEASED`] if and only if it has that kind of end.
+
+use quorate_service::{Context, Extended, Millis, Refusal, Table, Tables, Timed, View};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::index::Index;
+use super::locks;
+use super::names::{self, Listing, Page};
+
+/// The service that owns the indexes, and whose ticks remove expired rows.
+pub(super) const SERVICE: &str = "quorate-keys";
+
+/// Keys by their deadline. The names in both indexes begin with [`Content::TAG`].
+pub(super) const DEADLINES: Index = Index::of(SERVICE, "deadlines", "deadlines_swept");
+/// Keys by their lease.
+pub(super) const LEASED: Index = Index::of(SERVICE, "leased", "leased_swept");
+
+/// When a key expires. Stored by position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum End {
+    /// At this uptime.
+    At(Millis),
+    /// When this lease ends.
+    Lease(u64),
+}
+
+impl End {
+    /// The uptime at which the key expires, unless its lease is renewed. `None` if it has expired.
+    pub(super) fn deadline(self, tables: &impl Timed) -> Option<Millis> {
+        match self {
+            Self::At(deadline) => (!tables.has_passed(deadline)).then_some(deadline),
+            Self::Lease(lease) => locks::lease_deadline(tables, lease),
+        }
+    }
+
+    fn has_come(self, tables: &impl Timed) -> bool {
+        self.deadline(tables).is_none()
+    }
+
+    fn indexed(self) -> (Index, u64) {
+        match self {
+            Self::At(deadline) => (DEADLINES, deadline),
+            Self::Lease(lease) => (LEASED, lease),
+        }
+    }
+}
+
+/// What a row contains: the number of a counter, or the text of a register.
+pub(super) trait Content: Serialize + DeserializeOwned + PartialEq {
+    /// Distinguishes a counter from a register of the same name.
+    const TAG: char;
+    const TABLE: Table<String, Self>;
+
+    /// The size in bytes.
+    fn size(&self) -> usize;
+
+    /// Emits the event of a write, if it is a change. `None` stands for an absent key.
+    fn emit_change(context: &mut Context<'_>, name: &str, previous: Option<&Self>, new: Option<&Self>);
+
+    fn emit_expiry(context: &mut Context<'_>, name: &str);
+}
+
+/// A key that was read in order to change it.
+pub(super) struct Slot<'a, V> {
+    name: &'a String,
+    /// The row, which may have expired.
+    stored: Option<V>,
+    end: Option<End>,
+    has_expired: bool,
+}
+
+impl<'a, V: Content> Slot<'a, V> {
+    #[inline]
+    pub(super) fn read(tables: &impl Extended, name: &'a String) -> Self {
+        let (stored, end) = tables.get_extended::<_, _, End>(&V::TABLE, name).unzip();
+        let end = end.flatten();
+        Self { name, stored, end, has_expired: end.is_some_and(|end| end.has_come(tables)) }
+    }
+
+    /// The value; `None` if the key is absent.
+    pub(super) fn value(&self) -> Option<&V> {
+        self.stored.as_ref().filter(|_| !self.has_expired)
+    }
+
+    pub(super) fn into_value(self) -> Option<V> {
+        self.stored.filter(|_| !self.has_expired)
+    }
+
+    /// The end of the key; `None` if it is absent, or never expires.
+    pub(super) fn end(&self) -> Option<End> {
+        self.end.filter(|_| !self.has_expired)
+    }
+
+    /// How many bytes were read.
+    pub(super) fn size(&self) -> usize {
+        self.stored.as_ref().map_or(0, V::size)
+    }
+
+    /// Gives the key this value and this end, and emits the events. `None` removes the key.
+    #[inline]
+    pub(super) fn write(
+        self,
+        tables: &mut Tables<'_>,
+        context: &mut Context<'_>,
+        value: Option<&V>,
+        end: Option<End>,
+    ) {
+        let end = value.and(end);
+        match value {
+            _ if value == self.stored.as_ref() && end == self.end => {}
+            Some(value) => tables.put_extended(&V::TABLE, self.name, value, end.as_ref()),
+            None => tables.remove(&V::TABLE, self.name),
+        }
+        if end != self.end {
+            self.move_in_indexes(tables, end);
+        }
+        if self.has_expired {
+            V::emit_expiry(context, self.name);
+        }
+        V::emit_change(context, self.name, self.value(), value);
+    }
+
+    pub(super) fn remove(self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
+        self.write(tables, context, None, None);
+    }
+
+    fn move_in_indexes(&self, tables: &mut Tables<'_>, end: Option<End>) {
+        let tagged = || format!("{}{}", V::TAG, self.name);
+        if let Some((index, number)) = self.end.map(End::indexed) {
+            index.remove(tables, number, tagged());
+        }
+        if let Some((index, number)) = end.map(End::indexed) {
+            index.insert(tables, number, tagged());
+        }
+    }
+}
+
+/// Removes the row of a key that has expired. Returns how many bytes it has read.
+pub(super) fn remove_expired<V: Content>(
+    tables: &mut Tables<'_>,
+    context: &mut Context<'_>,
+    name: &str,
+) -> usize {
+    let name = name.to_owned();
+    let slot = Slot::<V>::read(tables, &name);
+    tables.check(slot.has_expired, "a key that is due in an index has expired");
+    let size = slot.size();
+    slot.remove(tables, context);
+    size
+}
+
+/// Returns the value of a key, or `None` if it is absent.
+pub(super) fn get<V: DeserializeOwned>(
+    view: &View<'_>,
+    table: &Table<String, V>,
+    name: &String,
+) -> Option<V> {
+    let (value, end) = view.get_extended::<_, _, End>(table, name)?;
+    end.is_none_or(|end| !end.has_come(view)).then_some(value)
+}
+
+/// Like [`names::page`], without the keys that have expired.
+pub(super) fn page<V: DeserializeOwned>(
+    view: &View<'_>,
+    table: &Table<String, V>,
+    listing: &Listing,
+    bytes_of: impl Fn(&V) -> usize,
+) -> Result<Page<V>, Refusal> {
+    names::page_without(view, table, listing, bytes_of, |end: End| end.has_come(view))
+}
+
+/// The uptime from which a tick has rows to remove.
+pub(super) fn next_deadline(view: &View<'_>) -> Option<Millis> {
+    if locks::ended_leases(view, 1).is_empty() { DEADLINES.first(view) } else { Some(0) }
+}

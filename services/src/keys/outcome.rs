@@ -1,0 +1,58 @@
+//! The results of operations and transactions. Sessions store them by position.
+
+use quorate_service::Millis;
+use serde::ser::SerializeStruct as _;
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::value::Value;
+
+/// The reply to a transaction.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Transacted {
+    /// Whether all conditions held, so that `then` ran, and not `else`.
+    pub succeeded: bool,
+    /// One result for each operation of the list that ran.
+    pub results: Vec<Outcome>,
+}
+
+/// A key after an operation. JSON omits the fields that are `None`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// False after a delete.
+    pub exists: bool,
+    /// The value of a counter before a write.
+    pub previous: Option<i64>,
+    /// The value of a counter, which is 0 if it is absent. Only `get` returns a register's text.
+    pub value: Option<Value>,
+    /// The length of a register's text, in bytes.
+    pub length: Option<u64>,
+    /// The time until the key expires, by its TTL or its lease.
+    pub ttl_ms: Option<Millis>,
+    /// The uptime at which the TTL ends, for the condition `deadline`.
+    pub deadline: Option<Millis>,
+    /// The lease to which the key belongs.
+    pub lease: Option<u64>,
+    /// The code of the operation's refusal, in a transaction that continues after errors.
+    pub error: Option<String>,
+}
+
+impl Serialize for Outcome {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { exists, previous, value, length, ttl_ms, deadline, lease, error } = self;
+        // `skip_serializing_if` would also omit them in the stored form, which has no names.
+        let is_stored = !serializer.is_human_readable();
+        let mut fields = serializer.serialize_struct("Outcome", 8)?;
+        fields.serialize_field("exists", exists)?;
+        macro_rules! optional {
+            ($($field:ident)*) => {$(
+                if is_stored || $field.is_some() {
+                    fields.serialize_field(stringify!($field), $field)?;
+                }
+            )*};
+        }
+        optional!(previous value length ttl_ms deadline lease error);
+        fields.end()
+    }
+}

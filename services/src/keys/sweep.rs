@@ -1,0 +1,36 @@
+//! Removes the rows of expired keys, and emits their events. A tick removes at most about 1,000 for
+//! TTLs, and as many for leases, so that neither delays the other.
+
+use quorate_service::{Context, Tables};
+
+use crate::expiry::{self, Content, DEADLINES, LEASED};
+use crate::index::{ROW_COST, SWEEP_BUDGET};
+use crate::locks;
+
+pub(super) fn past_deadlines(tables: &mut Tables<'_>, context: &mut Context<'_>) {
+    let (past, mut budget) = (0..context.uptime().saturating_add(1), SWEEP_BUDGET);
+    DEADLINES.sweep(tables, past, &mut budget, |tables, (_, tagged)| remove(tables, context, tagged));
+}
+
+pub(super) fn ended_leases(tables: &mut Tables<'_>, context: &mut Context<'_>) {
+    let mut budget = SWEEP_BUDGET;
+    for lease in locks::ended_leases(tables, SWEEP_BUDGET / ROW_COST) {
+        let is_done = LEASED.sweep(tables, lease..lease + 1, &mut budget, |tables, (_, tagged)| {
+            remove(tables, context, tagged)
+        });
+        if !is_done {
+            return;
+        }
+        locks::forget_ended(tables, lease);
+    }
+}
+
+fn remove(tables: &mut Tables<'_>, context: &mut Context<'_>, tagged: &str) -> usize {
+    match tagged.strip_prefix(<i64 as Content>::TAG) {
+        Some(name) => expiry::remove_expired::<i64>(tables, context, name),
+        None => {
+            let name = tagged.strip_prefix(<String as Content>::TAG).unwrap_or_default();
+            expiry::remove_expired::<String>(tables, context, name)
+        }
+    }
+}

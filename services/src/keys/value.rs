@@ -1,0 +1,116 @@
+//! The values that operations write, compare and return.
+
+use std::fmt;
+
+use quorate_service::codec::Raw;
+use serde::de::value::SeqAccessDeserializer;
+use serde::de::{self, SeqAccess, Unexpected, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// The value of a key. In JSON, it is a number, a string, or, for bytes that are not UTF-8, a list of
+/// numbers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Value {
+    /// The value of a counter.
+    Number(i64),
+    /// The value of a register, which accepts only UTF-8.
+    Bytes(Vec<u8>),
+}
+
+impl Value {
+    /// The number, if it is one.
+    pub fn as_number(&self) -> Option<i64> {
+        match self {
+            Self::Number(number) => Some(*number),
+            Self::Bytes(_) => None,
+        }
+    }
+
+    /// The text, if these are bytes in UTF-8.
+    pub fn as_text(&self) -> Option<&str> {
+        match self {
+            Self::Number(_) => None,
+            Self::Bytes(bytes) => str::from_utf8(bytes).ok(),
+        }
+    }
+}
+
+impl From<i64> for Value {
+    fn from(number: i64) -> Self {
+        Self::Number(number)
+    }
+}
+
+impl From<String> for Value {
+    fn from(text: String) -> Self {
+        Self::Bytes(text.into_bytes())
+    }
+}
+
+impl From<&str> for Value {
+    fn from(text: &str) -> Self {
+        Self::Bytes(text.into())
+    }
+}
+
+/// The form in the log. Stored by position.
+#[derive(Serialize, Deserialize)]
+enum Stored<B> {
+    Number(i64),
+    Bytes(B),
+}
+
+impl Serialize for Value {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match (self, serializer.is_human_readable()) {
+            (Self::Number(number), false) => Stored::<Raw<'_>>::Number(*number).serialize(serializer),
+            (Self::Bytes(bytes), false) => Stored::Bytes(Raw(bytes)).serialize(serializer),
+            (Self::Number(number), true) => serializer.serialize_i64(*number),
+            (Self::Bytes(bytes), true) => match self.as_text() {
+                Some(text) => serializer.serialize_str(text),
+                None => serializer.serialize_bytes(bytes),
+            },
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Value {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if deserializer.is_human_readable() {
+            return deserializer.deserialize_any(Json);
+        }
+        Ok(match Stored::<&[u8]>::deserialize(deserializer)? {
+            Stored::Number(number) => Self::Number(number),
+            Stored::Bytes(bytes) => Self::Bytes(bytes.to_vec()),
+        })
+    }
+}
+
+struct Json;
+
+impl<'de> Visitor<'de> for Json {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a signed 64-bit number or a text")
+    }
+
+    fn visit_i64<E>(self, number: i64) -> Result<Value, E> {
+        Ok(number.into())
+    }
+
+    fn visit_u64<E: de::Error>(self, number: u64) -> Result<Value, E> {
+        i64::try_from(number)
+            .map(Value::Number)
+            .map_err(|_| E::invalid_value(Unexpected::Unsigned(number), &self))
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Value, E> {
+        Ok(text.into())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, bytes: A) -> Result<Value, A::Error> {
+        Vec::deserialize(SeqAccessDeserializer::new(bytes)).map(Value::Bytes)
+    }
+}

@@ -1,0 +1,218 @@
+//! What the scripts for keys and limits cannot show: rows, deadlines, waits and permissions.
+
+use quorate_machine::SystemCommand;
+use quorate_machine::delta::{Command, DeltaResult, SYSTEM_SERVICE};
+use quorate_service::{Millis, Names, Need, codec};
+use quorate_testing::Replicas;
+use serde_json::{Value, json};
+
+use super::registry;
+
+/// Replicas with a clock.
+pub(super) struct Cluster {
+    pub(super) replicas: Replicas,
+    pub(super) now: Millis,
+}
+
+impl Cluster {
+    pub(super) fn new() -> Self {
+        Self { replicas: Replicas::new(registry()), now: 0 }
+    }
+
+    fn command(&self, path: &str, fields: &Value) -> Command {
+        let (service, command) = path.split_once('/').unwrap();
+        let body = self.replicas.encode(service, command, &fields.to_string()).unwrap();
+        Command::sessionless(self.replicas.registry().resolve(service).unwrap().name(), body)
+    }
+
+    /// Returns the reply, or the code of the refusal.
+    pub(super) fn post(&mut self, path: &str, fields: Value) -> Result<Value, String> {
+        let command = self.command(path, &fields);
+        let service = self.replicas.registry().get(&command.service).unwrap().clone();
+        match self.replicas.apply(self.now, &[command]).remove(0).result {
+            DeltaResult::Reply(reply) => {
+                let mut json = Vec::new();
+                service.reply_to_json(&reply, &mut json).unwrap();
+                Ok(serde_json::from_slice(&json).unwrap())
+            }
+            DeltaResult::Refused(refusal) => Err(refusal.code),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Sends `count` commands in one entry.
+    fn post_many(&mut self, count: usize, path: &str, fields: impl Fn(usize) -> Value) {
+        let commands: Vec<_> = (0..count).map(|n| self.command(path, &fields(n))).collect();
+        let outcomes = self.replicas.apply(self.now, &commands);
+        assert!(outcomes.iter().all(|outcome| matches!(outcome.result, DeltaResult::Reply(_))));
+    }
+
+    pub(super) fn get(&self, service: &str, query: &str, params: &str) -> Value {
+        serde_json::from_str(&self.replicas.query(service, query, params).unwrap()).unwrap()
+    }
+
+    pub(super) fn tick(&mut self) {
+        self.replicas
+            .apply(self.now, &[Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick))]);
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Millis> {
+        self.replicas.reader().next_uptime_deadline().unwrap()
+    }
+
+    /// The rows of a table, without its prefix.
+    pub(super) fn rows(&self, service: &str, table: &str) -> Vec<(&[u8], &[u8])> {
+        let prefix = format!("{service}\0{table}\0");
+        let rows = self.replicas.rows().iter();
+        rows.filter_map(|(key, value)| Some((key.strip_prefix(prefix.as_bytes())?, value))).collect()
+    }
+
+    /// Ticks while a tick is due. Returns the number of rows in a table after each tick.
+    fn drain(&mut self, service: &str, table: &str) -> Vec<usize> {
+        let mut left = Vec::new();
+        while self.next_deadline().is_some_and(|deadline| deadline <= self.now) {
+            self.tick();
+            left.push(self.rows(service, table).len());
+        }
+        left
+    }
+}
+
+#[test]
+fn only_a_key_that_expires_has_a_longer_row_and_an_entry_in_an_index() {
+    let mut cluster = Cluster::new();
+    cluster.post("keys/set", json!({"counter": "c", "value": 1, "ttl_ms": 9})).unwrap();
+    assert_eq!(cluster.rows("counter", "counters"), [(&b"c"[..], &b"\x01\x02+\x01\x02\x00\x09"[..])]);
+    assert_eq!(cluster.rows("quorate-keys", "deadlines"), [(&b"\0\0\0\0\0\0\0\x09cc"[..], &b"\x01"[..])]);
+    cluster.post("keys/persist", json!({"counter": "c"})).unwrap();
+    assert_eq!(cluster.rows("counter", "counters"), [(&b"c"[..], &b"\x01\x02"[..])]);
+    assert_eq!(cluster.next_deadline(), None);
+
+    let lease = cluster.post("locks/create_lease", json!({})).unwrap()["lease"].take();
+    assert_eq!(lease, 3);
+    cluster.post("keys/set", json!({"register": "r", "value": "x", "lease": lease})).unwrap();
+    assert_eq!(cluster.rows("register", "registers"), [(&b"r"[..], &b"\x01\x01x+\x01\x02\x01\x03"[..])]);
+    assert_eq!(cluster.rows("quorate-keys", "leased"), [(&b"\0\0\0\0\0\0\0\x03rr"[..], &b"\x01"[..])]);
+    cluster.post("register/set", json!({"name": "r", "text": "x"})).unwrap();
+    assert_eq!(cluster.rows("register", "registers"), [(&b"r"[..], &b"\x01\x01x"[..])]);
+    assert!(cluster.rows("quorate-keys", "leased").is_empty());
+}
+
+/// etcd#10686: expiry was lost, or starved.
+#[test]
+fn ticks_remove_keys_that_expire_together_in_bounded_steps() {
+    let mut cluster = Cluster::new();
+    cluster.post_many(2_500, "keys/add", |n| json!({"counter": format!("c{n}"), "amount": 1, "ttl_ms": 100}));
+    assert_eq!(cluster.next_deadline(), Some(100));
+    cluster.now = 100;
+    assert_eq!(cluster.drain("counter", "counters"), [1_477, 454, 0]);
+    assert_eq!(cluster.next_deadline(), None);
+
+    let lease = cluster.post("locks/create_lease", json!({})).unwrap()["lease"].take();
+    cluster.post_many(
+        2_500,
+        "keys/add",
+        |n| json!({"counter": format!("c{n}"), "amount": 1, "lease": lease}),
+    );
+    cluster.post("locks/revoke_lease", json!({"lease": lease})).unwrap();
+    assert_eq!(cluster.drain("counter", "counters"), [1_477, 454, 0]);
+    assert_eq!(cluster.next_deadline(), None);
+}
+
+#[test]
+fn a_tick_removes_fewer_large_registers() {
+    let mut cluster = Cluster::new();
+    let text = "x".repeat(1 << 18);
+    cluster.post_many(17, "keys/set", |n| json!({"register": format!("r{n}"), "value": text, "ttl_ms": 1}));
+    cluster.now = 1;
+    assert_eq!(cluster.drain("register", "registers"), [1, 0]);
+}
+
+#[test]
+fn a_page_reads_a_bounded_number_of_expired_rows() {
+    let mut cluster = Cluster::new();
+    cluster.post_many(
+        4_096,
+        "keys/add",
+        |n| json!({"counter": format!("a{n:04}"), "amount": 1, "ttl_ms": 1}),
+    );
+    cluster.now = 1;
+    cluster.post("counter/add", json!({"name": "b", "amount": 1})).unwrap();
+    let first = cluster.get("counter", "list", "");
+    assert_eq!(first["counters"], json!([]));
+    let second = cluster.get("counter", "list", &format!("after={}", first["next"].as_str().unwrap()));
+    assert_eq!(second, json!({"counters": [{"name": "b", "value": 1}], "next": null}));
+}
+
+#[test]
+fn a_read_waits_for_the_tick_if_a_deadline_has_passed_on_the_primary() {
+    let mut cluster = Cluster::new();
+    cluster.post("keys/set", json!({"counter": "k", "value": 1, "ttl_ms": 100})).unwrap();
+    cluster.post("keys/set", json!({"register": "r", "value": "x", "ttl_ms": 100})).unwrap();
+    for (service, query, params) in [
+        ("counter", "get", "name=k"),
+        ("counter", "list", ""),
+        ("register", "get", "name=r"),
+        ("register", "list", ""),
+        ("redis", "get", "key=r"),
+        ("redis", "keys", ""),
+        ("quorate-keys", "ttl", "counter=k"),
+    ] {
+        let awaited = |primary| cluster.replicas.reader().ask(service, query, params, Some(primary)).1.uptime;
+        assert_eq!((awaited(99), awaited(100)), (None, Some(100)), "{service} {query}");
+    }
+}
+
+#[test]
+fn a_full_bucket_has_no_row() {
+    let mut cluster = Cluster::new();
+    let take = json!({"name": "api", "rate": 1, "per_ms": 700, "burst": 5});
+    cluster.post("limits/take", take.clone()).unwrap();
+    cluster.post("limits/take", take).unwrap();
+    assert_eq!(cluster.next_deadline(), Some(1_000));
+    cluster.now = 1_000;
+    assert_eq!(cluster.drain("quorate-limits", "buckets"), [1]);
+    assert_eq!(cluster.next_deadline(), Some(2_000));
+    cluster.now = 2_000;
+    assert_eq!(cluster.drain("quorate-limits", "buckets"), [0]);
+    assert_eq!(cluster.next_deadline(), None);
+}
+
+#[test]
+fn a_bucket_gives_its_burst_and_then_its_rate() {
+    let mut cluster = Cluster::new();
+    let mut taken = 0;
+    for now in (0..=3_010).step_by(70) {
+        cluster.now = now;
+        while cluster
+            .post("limits/take", json!({"name": "api", "rate": 7, "per_ms": 1_001, "burst": 3}))
+            .is_ok()
+        {
+            taken += 1;
+        }
+        assert_eq!(taken, 3 + now * 7 / 1_001, "at {now} ms");
+    }
+}
+
+#[test]
+fn a_transaction_needs_the_permissions_for_all_its_keys() {
+    let cluster = Cluster::new();
+    let check = |path: &str, fields: Value, expected: &[Need<'_>]| {
+        let (command, mut expected) = (cluster.command(path, &fields), expected.iter());
+        let service = cluster.replicas.registry().get(&command.service).unwrap();
+        service
+            .check_command(&command.body, &mut |need| assert_eq!(Some(&need), expected.next(), "{fields}"));
+        assert_eq!(expected.next(), None, "{fields}");
+    };
+    let [a, b, c] = ["a", "b", "c"].map(Names::Prefix);
+    let transaction = json!({
+        "if": [{"exists": {"register": "a"}}, {"held": {"token": 1}}],
+        "then": [{"get": {"counter": "b"}}],
+        "else": [{"delete": {"register": "c"}}],
+    });
+    let needs = [Need::read("register", a), Need::read("counter", b), Need::write("register", c)];
+    check("keys/transaction", transaction, &needs);
+    check("keys/transaction", json!({}), &[Need::read("counter", Names::Any)]);
+    check("keys/expire", json!({"register": "a", "ttl_ms": 1}), &[Need::write("register", a)]);
+    check("limits/take", json!({"name": "a", "rate": 1, "per_ms": 1}), &[Need::write("quorate-limits", a)]);
+}
