@@ -67,6 +67,29 @@ impl Serialize for RawCommand<'_> {
     }
 }
 
+/// The key of a command's fencing token in an item of a batch.
+pub const FENCE_KEY: &str = "Quorate-Fence";
+
+/// A [`Command`] or a [`RawCommand`] with a fence of its own. On the wire it is
+/// `{"counter":{"add":{"amount":5}},"Quorate-Fence":7}`.
+#[derive(Debug, Clone, Copy, Serialize)]
+#[non_exhaustive]
+pub struct Fenced<C> {
+    /// The command.
+    #[serde(flatten)]
+    pub command: C,
+    /// The fencing token. Without one, the item is only the command.
+    #[serde(rename = "Quorate-Fence", skip_serializing_if = "Option::is_none")]
+    pub fence: Option<u64>,
+}
+
+impl<C> Fenced<C> {
+    /// Creates an item of a batch.
+    pub fn new(command: C, fence: Option<u64>) -> Self {
+        Self { command, fence }
+    }
+}
+
 /// An item of the answer to a batch, as JSON text.
 #[derive(Debug, Clone, Copy)]
 pub enum RawOutcome<'a> {

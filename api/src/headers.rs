@@ -10,6 +10,9 @@ pub const ACKED: &str = "quorate-acked";
 /// `Quorate-Copies`: in a request, the [`Copies`](crate::copies::Copies) that its reply waits for.
 /// In that reply, the number of servers that are known to have the command on disk.
 pub const COPIES: &str = "quorate-copies";
+/// `Quorate-Fence`: a fencing token. The command, or each command of the batch, is applied only if
+/// the grant with this token is still held.
+pub const FENCE: &str = "quorate-fence";
 /// `Quorate-Cluster`: the cluster's id. Every response has it. A request with another id is
 /// refused.
 pub const CLUSTER: &str = "quorate-cluster";

@@ -1,5 +1,7 @@
 //! The log of applied commands: `GET /v1/log?from=REVISION&limit=N`.
 
+use std::ops::Deref;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -54,4 +56,37 @@ pub struct LoggedDelta {
     /// Whether the caller may not read the command.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub hidden: bool,
+}
+
+/// A [`LogPage`] with all that a server says about each delta.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DetailedPage {
+    /// See [`LogPage::deltas`].
+    pub deltas: Vec<DetailedDelta>,
+    /// See [`LogPage::oldest`].
+    pub oldest: Option<u64>,
+    /// See [`LogPage::next`].
+    pub next: Option<u64>,
+}
+
+/// A [`LoggedDelta`] with further fields. It dereferences to that.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DetailedDelta {
+    /// The fields that every server sends.
+    #[serde(flatten)]
+    pub delta: LoggedDelta,
+    /// The fencing token that the command carried.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fence: Option<u64>,
+}
+
+impl Deref for DetailedDelta {
+    type Target = LoggedDelta;
+
+    fn deref(&self) -> &LoggedDelta {
+        &self.delta
+    }
 }

@@ -1,7 +1,19 @@
 //! Replies to commands (`POST /v1/{service}/{command}`) and answers to queries
 //! (`GET /v1/{service}/{query}`).
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
+
+/// The code of the refusal of a command whose fencing token belongs to no grant that is held.
+pub const FENCED: &str = "fenced";
+/// The URL query of a command that must have the header `Quorate-Fence`. A server refuses the command
+/// if the header is missing, and so does a server that does not know fences.
+pub const FENCED_QUERY: &str = "fenced";
+/// The field of a query that says for how many milliseconds a server may hold it (a *long poll*).
+pub const WAIT_MS: &str = "wait_ms";
+/// The longest time for which a server holds a query.
+pub const MAX_WAIT: Duration = Duration::from_secs(60);
 
 /// A service's reply or answer, with its revision.
 ///

@@ -11,7 +11,7 @@ use quorate_api::checkup;
 use quorate_api::cluster::{ClusterStatus, Snapshot};
 use quorate_api::headers::PROBLEM_JSON;
 use quorate_api::lfd::{Done, Launch, LfdStatus};
-use quorate_api::log::LogPage;
+use quorate_api::log::DetailedPage;
 use quorate_api::manager::{Hello, ManagerStatus};
 use quorate_api::membership::{Members, MembersChange, Transfer};
 use quorate_api::nodes::{Nodes, Publish};
@@ -165,7 +165,7 @@ fn check_response(exchange: &Exchange<'_>) {
         }
         (JSON, _, ["sessions", ..]) => unchanged::<Session>(body),
         (JSON, _, ["batch"]) => unchanged::<Vec<Outcome>>(body),
-        (JSON, _, ["log"]) => unchanged::<LogPage>(body),
+        (JSON, _, ["log"]) => unchanged::<DetailedPage>(body),
         // A reply or an answer of a service.
         (JSON, _, [_, _]) => unchanged::<Stamped<Map<String, Value>>>(body),
         (content_type, ..) => assert!(content_type.starts_with("text/plain"), "{}", exchange.request),

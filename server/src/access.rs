@@ -13,8 +13,8 @@ use quorate_machine::delta::{Author, Command, Delta};
 use quorate_machine::{Reader, Registry, Share};
 use quorate_ports::shares::Claimant;
 pub use quorate_ports::{Caller, Missing};
-use quorate_service::Names;
 use quorate_service::tables::Damage;
+use quorate_service::{Names, Need};
 
 /// Maximum number of tokens in the cache [`Known`]. When the cache is full, it is cleared.
 const MAX_KNOWN: usize = 4096;
@@ -95,15 +95,28 @@ impl User {
         // Commands of the machine itself, such as a change of a setting, concern the cluster.
         let Some(found) = registry.get(service) else { return self.check(CLUSTER, Names::All, level) };
         // Most permissions are for whole services. Then the names need not be decoded.
-        let mut checked = self.check(service, Names::All, level);
-        if checked.is_err() {
-            found.check_command(body, &mut |names| {
+        if !found.states_needs() && self.check(service, Names::All, level).is_ok() {
+            return Ok(());
+        }
+        self.check_needs(|check| {
+            found.check_command(body, &mut |need| match level {
                 // With `Any`, the session decides what a command may do. It does not decide who may
                 // see the command.
-                let hides = level == Level::Read && names == Names::Any;
-                checked = self.check(service, if hides { Names::All } else { names }, level);
+                Level::Read if need.names == Names::Any => check(Need::read(need.service, Names::All)),
+                Level::Read => check(Need::read(need.service, need.names)),
+                Level::Write | Level::Admin => check(need),
             });
-        }
+        })
+    }
+
+    /// Checks each need that `state` passes to its argument. The error is the first missing one.
+    fn check_needs(&self, state: impl FnOnce(&mut dyn FnMut(Need<'_>))) -> Result<(), Missing> {
+        let mut checked = Ok(());
+        state(&mut |need| {
+            if checked.is_ok() {
+                checked = self.check(need.service, need.names, need.level);
+            }
+        });
         checked
     }
 
@@ -115,15 +128,12 @@ impl User {
         name: &str,
         params: &str,
     ) -> Result<(), Missing> {
-        let mut checked = self.check(service, Names::All, Level::Read);
-        if checked.is_err()
-            && let Some(found) = registry.get(service)
-        {
-            found.check_query(name, params, &mut |names| {
-                checked = self.check(service, names, Level::Read);
-            });
+        let whole = || self.check(service, Names::All, Level::Read);
+        let Some(found) = registry.get(service) else { return whole() };
+        if matches!(self, Self::Unlimited) || (!found.states_needs() && whole().is_ok()) {
+            return Ok(());
         }
-        checked
+        self.check_needs(|check| found.check_query(name, params, check))
     }
 
     /// Checks the permission for the events of a topic.

@@ -1,12 +1,14 @@
 //! A server whose cluster has an authority, but no TLS: what each caller may do on each port.
 
 mod copies;
+mod fences;
 mod holdings;
 mod inputs;
 mod limits;
 mod local;
 mod nodes;
 mod outages;
+mod waits;
 
 use std::time::Duration;
 
@@ -24,6 +26,8 @@ use quorate_ports::Caller;
 use quorate_service::codec;
 use quorate_services::chat::Chat;
 use quorate_services::counter::Counter;
+use quorate_services::keys::Keys;
+use quorate_services::locks::Locks;
 use quorate_services::redis::Redis;
 use quorate_services::register::Register;
 use quorate_storage::identity::Identity;
@@ -63,6 +67,11 @@ fn builder(name: &str, dir: &TempDir) -> crate::Builder {
     Server::builder(name, dir.path().join(name)).service(Counter).service(Register).service(Redis)
 }
 
+/// Adds the services for locks and for keys that expire.
+fn coordinating(builder: crate::Builder) -> crate::Builder {
+    builder.service(Locks).service(Keys)
+}
+
 struct Secured {
     server: Handle,
     http: reqwest::Client,
@@ -89,9 +98,12 @@ impl Secured {
         bound.init_cluster().await.unwrap();
         let server = bound.start().await.unwrap();
         await_ready(&server).await;
+        Self { server, http: Self::http_client(), dir }
+    }
+
+    fn http_client() -> reqwest::Client {
         let tls = ClientConfig::clone(&distrusting_config());
-        let http = reqwest::Client::builder().no_proxy().tls_backend_preconfigured(tls).build().unwrap();
-        Self { server, http, dir }
+        reqwest::Client::builder().no_proxy().tls_backend_preconfigured(tls).build().unwrap()
     }
 
     async fn propose(&self, command: AccessCommand) {
@@ -125,6 +137,24 @@ impl Secured {
         let request = self.request(caller, method, path);
         let request = if method == "POST" { request.body(body.to_string()) } else { request };
         answer(request).await
+    }
+
+    async fn get(&self, caller: &str, path: &str) -> Answer {
+        self.ask(caller, "GET", path, Value::Null).await
+    }
+
+    /// Sends a request that must succeed, and returns the body of the answer.
+    async fn post(&self, caller: &str, path: &str, body: Value) -> Value {
+        let (status, body) = self.ask(caller, "POST", path, body).await;
+        assert!((200..300).contains(&status), "{path}: {status} {body}");
+        body
+    }
+
+    /// Takes a free lock for an hour, and returns its fencing token.
+    async fn acquire(&self, caller: &str, name: &str) -> u64 {
+        let claim =
+            self.post(caller, "/v1/locks/acquire", json!({ "name": name, "ttl_ms": 3_600_000 })).await;
+        claim["token"].as_u64().expect("a grant")
     }
 
     async fn add(&self, caller: &str, name: &str) -> Answer {

@@ -20,11 +20,12 @@ use crate::problem::ErrorResponse;
 
 /// All headers with our prefix that a request may have. Another one is probably misspelt, and the
 /// request would do something else without it.
-const HEADERS: [&str; 6] = [
+const HEADERS: [&str; 7] = [
     headers::SESSION,
     headers::SEQUENCE,
     headers::ACKED,
     headers::COPIES,
+    headers::FENCE,
     headers::CLUSTER,
     headers::PROCESS,
 ];
@@ -94,11 +95,31 @@ pub async fn no_session(request: Request, next: Next) -> Response {
 pub fn check_no_session(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     match COMMAND_HEADERS.into_iter().find(|name| headers.contains_key(*name)) {
         None => Ok(()),
-        Some(name) => Err(ErrorResponse::bad_request(format!(
-            "the header {name} has no effect on this request; leave it out. Only commands (POST \
-             /v1/SERVICE/COMMAND) and batches (POST /v1/batch) use it"
-        ))),
+        Some(name) => Err(only_for_commands(name)),
     }
+}
+
+/// A middleware for [`check_no_fence`].
+pub async fn no_fence(request: Request, next: Next) -> Response {
+    match check_no_fence(request.method(), request.headers()) {
+        Ok(()) => next.run(request).await,
+        Err(problem) => problem.into_response(),
+    }
+}
+
+/// Refuses a fence that nothing would check, unless the request only reads.
+pub fn check_no_fence(method: &Method, headers: &HeaderMap) -> Result<(), ErrorResponse> {
+    if headers.contains_key(headers::FENCE) && !reads(method) {
+        return Err(only_for_commands("Quorate-Fence"));
+    }
+    Ok(())
+}
+
+fn only_for_commands(header: &str) -> ErrorResponse {
+    ErrorResponse::bad_request(format!(
+        "the header {header} has no effect on this request; leave it out. Only commands (POST \
+         /v1/SERVICE/COMMAND) and batches (POST /v1/batch) use it"
+    ))
 }
 
 /// Refuses headers with our prefix that are unknown or repeated.
@@ -106,8 +127,8 @@ pub fn check_headers(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     let mut seen = [false; HEADERS.len()];
     for name in headers.iter().map(|(name, _)| name.as_str()).filter(|name| name.starts_with(OURS)) {
         let Some(known) = HEADERS.iter().position(|known| *known == name) else {
-            let known = "Quorate-Session, Quorate-Sequence, Quorate-Acked, Quorate-Copies, Quorate-Cluster and \
-                         Quorate-Process";
+            let known = "Quorate-Session, Quorate-Sequence, Quorate-Acked, Quorate-Copies, Quorate-Fence, \
+                         Quorate-Cluster and Quorate-Process";
             return Err(ErrorResponse::bad_request(format!(
                 "unknown header {name}; a request may have {known}"
             )));

@@ -104,6 +104,8 @@ pub struct Slots {
     open: Mutex<BTreeMap<u64, Open>>,
     /// The number of requests in progress besides one for each connection.
     additional: AtomicUsize,
+    /// How many of those are [`Parked`].
+    parked: AtomicUsize,
     opened: AtomicU64,
     refused: AtomicU64,
     ticks: AtomicU64,
@@ -189,6 +191,7 @@ impl Slots {
             permits: Arc::new(Semaphore::new(limits.slots + limits.spare + reserved)),
             open: Mutex::default(),
             additional: AtomicUsize::new(0),
+            parked: AtomicUsize::new(0),
             opened: AtomicU64::new(0),
             refused: AtomicU64::new(0),
             ticks: AtomicU64::new(0),
@@ -200,6 +203,19 @@ impl Slots {
     /// Returns the number of open connections, and the number of those refused since the start.
     pub fn counts(&self) -> (usize, u64) {
         (self.all().len(), self.refused.load(Ordering::Relaxed))
+    }
+
+    /// Exempts one HTTP/2 request from the limit on requests in progress, because it only waits. The
+    /// caller limits the number of such requests.
+    pub fn park(&self) -> Parked<'_> {
+        self.parked.fetch_add(1, Ordering::Relaxed);
+        Parked(&self.parked)
+    }
+
+    /// Counts one more additional request. Returns whether it exceeds the limit.
+    fn add_request(&self) -> bool {
+        self.additional.fetch_add(1, Ordering::Relaxed)
+            >= MAX_ADDITIONAL + self.parked.load(Ordering::Relaxed)
     }
 
     /// Returns a slot for one more connection, and closes an idle connection if necessary. `None`
@@ -506,6 +522,15 @@ impl Drop for ConnectionSlot {
     }
 }
 
+/// See [`Slots::park`]. Dropping it ends the exemption.
+pub struct Parked<'a>(&'a AtomicUsize);
+
+impl Drop for Parked<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 /// Marks a request as in progress, until the last byte of its response is handed over.
 pub struct InFlight {
     slot: Arc<ConnectionSlot>,
@@ -523,7 +548,7 @@ impl InFlight {
         if !slot.activity.spoken.load(Ordering::Relaxed) {
             slot.activity.spoken.store(true, Ordering::Relaxed);
         }
-        let is_excess = before > 0 && slot.slots.additional.fetch_add(1, Ordering::Relaxed) >= MAX_ADDITIONAL;
+        let is_excess = before > 0 && slot.slots.add_request();
         Some(Self { slot: Arc::clone(slot), is_excess })
     }
 
@@ -548,6 +573,18 @@ mod tests {
     use super::*;
 
     const LIMITS: Limits = Limits { port: "test", slots: 2, spare: 1, silence: 3, stall: 3 };
+
+    #[tokio::test]
+    async fn a_parked_request_leaves_room_for_another() {
+        let slots = Slots::new(LIMITS);
+        let slot = open(&slots).await.unwrap();
+        let _waiting: Vec<_> = (0..=MAX_ADDITIONAL).map(|_| InFlight::begin(&slot).unwrap()).collect();
+        let is_full = || InFlight::begin(&slot).unwrap().is_excess;
+        let parked = slots.park();
+        assert!(!is_full());
+        drop(parked);
+        assert!(is_full());
+    }
 
     /// Opens a connection that lasts until it is closed from outside.
     async fn open(slots: &Arc<Slots>) -> Option<Arc<ConnectionSlot>> {

@@ -8,7 +8,7 @@ use axum::extract::{Extension, State};
 use axum::http::Uri;
 use axum::response::{IntoResponse as _, Response};
 use quorate_api::cluster::{ClusterStatus, MemberStatus, Membership, Snapshot};
-use quorate_api::log::{LogPage, LogQuery, LoggedDelta};
+use quorate_api::log::{DetailedDelta, DetailedPage, LogQuery, LoggedDelta};
 use quorate_api::membership::{self, Members, MembersChange, Transfer};
 use quorate_api::problem::code;
 use quorate_api::settings::SettingsChange;
@@ -45,18 +45,24 @@ pub(super) async fn log(State(app): Shared, Extension(caller): Extension<Caller>
     app.pipeline.check_recent().await?;
     let (user, registry) = (app.pipeline.identify(&caller).await?, app.node.state().registry().clone());
     let shows = move |delta: &Delta<'_>| user.may_see(&registry, delta);
-    let page = app.node.log_page(params.from.unwrap_or(1), limit, shows).await?;
-    let deltas = page.deltas.into_iter().map(|delta| LoggedDelta {
-        revision: delta.revision,
-        time_ms: (!delta.hidden).then_some(delta.time),
-        session: Some(delta.session).filter(|_| !delta.hidden),
-        sequence: Some(delta.sequence).filter(|_| !delta.hidden),
-        service: delta.service,
-        command: delta.command,
-        principal: delta.principal,
-        hidden: delta.hidden,
-    });
-    let page = LogPage { deltas: deltas.collect(), oldest: Some(page.oldest), next: Some(page.next) };
+    let read = app.node.log_page(params.from.unwrap_or(1), limit, shows).await?;
+    let mut page = DetailedPage::default();
+    (page.oldest, page.next) = (Some(read.oldest), Some(read.next));
+    for delta in read.deltas {
+        let mut shown = DetailedDelta::default();
+        shown.delta = LoggedDelta {
+            revision: delta.revision,
+            time_ms: (!delta.hidden).then_some(delta.time),
+            session: Some(delta.session).filter(|_| !delta.hidden),
+            sequence: Some(delta.sequence).filter(|_| !delta.hidden),
+            service: delta.service,
+            command: delta.command,
+            principal: delta.principal,
+            hidden: delta.hidden,
+        };
+        shown.fence = delta.fence;
+        page.deltas.push(shown);
+    }
     let page =
         serde_json::to_string(&page).map_err(|e| ErrorResponse::new(500, code::FAILED, e.to_string()))?;
     // The data of a service may contain a token, and so may any delta of release 0.2.0.

@@ -15,11 +15,11 @@ use quorate_ports::slots::{Acceptor, ConnectionSlot, Kind, Limits};
 use quorate_ports::socket::Listener;
 use quorate_ports::threads::{Load, Threads};
 use quorate_ports::{Caller, ErrorResponse, Full, Port, RETRY_MS, closing, input, unify};
-use tokio::sync::watch;
+use tokio::sync::{SemaphorePermit, watch};
 use tower::ServiceExt as _;
 
 use super::options::{self, StringInts};
-use super::{App, gateway, local, query};
+use super::{App, gateway, local, query, renewals};
 use crate::pipeline::Afterwards;
 
 /// The maximum. It is lower if the system allows few open files
@@ -83,9 +83,13 @@ impl Connection {
     async fn handle(&self, mut request: Request<Body>, full: Option<Full>) -> Response {
         let app = &*self.app;
         let caller = caller(app, &mut request);
-        let may_stay = match self.admit(&caller, full) {
-            Ok(may_stay) => may_stay,
-            Err(refusal) => return *refusal,
+        let (may_stay, _spare) = match self.admit(&caller, full) {
+            Ok(may_stay) => (may_stay, None),
+            // Boxed, so that it takes no memory in requests for which there is room.
+            Err(refusal) => match Box::pin(self.admit_renewal(&caller, &mut request)).await {
+                Some(permit) => (matches!(full, Some(Full::Requests)), Some(permit)),
+                None => return *refusal,
+            },
         };
         app.requests.fetch_add(1, Ordering::Relaxed);
         let response = self.answer(caller, request).await;
@@ -123,6 +127,20 @@ impl Connection {
         Ok(is_administrator || self.slot.kind == Kind::Normal)
     }
 
+    /// Admits a request for which there is no room, if it is a renewal. Hold the permit until it ends.
+    async fn admit_renewal(
+        &self,
+        caller: &Caller,
+        request: &mut Request<Body>,
+    ) -> Option<SemaphorePermit<'_>> {
+        let (app, kind) = (&*self.app, self.slot.kind);
+        let may_ask = kind != Kind::Reserved && app.pipeline.claimant(caller).is_some();
+        if !may_ask || !renewals::is_renewal(app, request).await {
+            return None;
+        }
+        app.spare_for_renewals.try_acquire_many(u32::from(kind == Kind::Spare)).ok()
+    }
+
     /// Answers one request, with integers as strings if its URL says `ints=string`.
     async fn answer(&self, caller: Caller, mut request: Request<Body>) -> Response {
         let strings = match options::take_ints(&mut request) {
@@ -144,19 +162,20 @@ impl Connection {
         {
             return problem.into_response();
         }
+        // An HTTP/2 connection stays counted, because it can have other requests besides a watch or a
+        // long poll.
+        let load = (request.version() < Version::HTTP_2).then_some(&self.load);
         let answered = match (request.method(), gateway::named(app, &uri)) {
             (&Method::POST, Some((service, name))) => {
                 gateway::run(app, &caller, service, name, request).await
             }
             (&Method::GET, Some((service, name))) => {
-                query::ask(app, &caller, service.name(), name, uri.query()).await
+                query::ask(app, &caller, service.name(), name, uri.query(), load).await
             }
             _ if local::name(&uri).is_some() => Box::pin(local::call(app, &caller, request)).await,
             _ => {
-                // An HTTP/2 connection stays counted, because it can have other requests besides a
-                // watch.
-                if request.version() < Version::HTTP_2 {
-                    request.extensions_mut().insert(self.load.clone());
+                if let Some(load) = load {
+                    request.extensions_mut().insert(load.clone());
                 }
                 request.extensions_mut().insert(caller);
                 // Boxed, so that the future of each command and query stays small.

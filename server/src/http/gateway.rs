@@ -1,8 +1,6 @@
 //! Handles commands, single ones and batches: converts them from JSON to the encoding in the log,
 //! and their replies back to JSON.
 
-use std::borrow::Cow;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +8,7 @@ use axum::body::Bytes;
 use axum::extract::{Extension, Path, Request, State};
 use axum::http::{HeaderMap, Uri};
 use quorate_api::problem::code;
+use quorate_api::service::FENCED_QUERY;
 use quorate_api::{batch, headers};
 use quorate_cluster::node::Node;
 use quorate_machine::delta::{Command, DeltaResult, MAX_DELTAS_PER_ENTRY, Outcome};
@@ -17,32 +16,31 @@ use quorate_machine::number::whole;
 use quorate_machine::registry::EncodedCommands;
 use quorate_machine::{BadRequest, ErasedService};
 use quorate_ports::{Caller, ErrorResponse};
-use serde::de::{Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer};
-use serde_json::value::RawValue;
 
 use super::body::Bodies;
 use super::copies::{self, Awaited};
-use super::{Answer, App, Shared};
+use super::{Answer, App, Shared, items};
 use crate::pipeline::{MAX_SEQUENCE, RequestError, find_service, push_reply};
 
 /// A batch with a larger body, in bytes, is converted on a blocking thread.
 pub(super) const LARGE: usize = 16 << 10;
 
-/// The session headers of a request. All are 0 without a session.
+/// The headers that become part of a request's commands. The numbers are 0 without a session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct SessionHeaders {
+pub(super) struct CommandHeaders {
     pub(super) session: u64,
     pub(super) sequence: u64,
     pub(super) acked: u64,
+    pub(super) fence: Option<u64>,
 }
 
-impl SessionHeaders {
+impl CommandHeaders {
     fn read(headers: &HeaderMap) -> Result<Self, ErrorResponse> {
         let (session, sequence) = (number(headers, headers::SESSION)?, number(headers, headers::SEQUENCE)?);
         let acked = number(headers, headers::ACKED)?.unwrap_or(0);
+        let fence = number(headers, headers::FENCE)?;
         match (session, sequence) {
-            (None, None) => Ok(Self::default()),
+            (None, None) => Ok(Self { fence, ..Self::default() }),
             (Some(_), Some(sequence)) if sequence > MAX_SEQUENCE => Err(ErrorResponse::bad_request(format!(
                 "Quorate-Sequence is {sequence}, above the maximum {MAX_SEQUENCE}; number a session's \
                  requests from 1"
@@ -54,7 +52,7 @@ impl SessionHeaders {
                          cannot have arrived yet",
                     ));
                 }
-                Ok(Self { session, sequence, acked })
+                Ok(Self { session, sequence, acked, fence })
             }
             _ => Err(ErrorResponse::bad_request(
                 "a request in a session needs both Quorate-Session and Quorate-Sequence, each at least 1",
@@ -78,7 +76,7 @@ pub(super) fn number(headers: &HeaderMap, name: &str) -> Result<Option<u64>, Err
 /// as a handler.
 pub(super) fn named<'a>(app: &'a App, uri: &'a Uri) -> Option<(&'a Arc<dyn ErasedService>, &'a str)> {
     let (service, name) = uri.path().strip_prefix("/v1/")?.split_once('/')?;
-    let service = app.node.state().registry().get(service)?;
+    let service = app.node.state().registry().resolve(service)?;
     // axum decodes a name with escapes.
     (!name.contains(['/', '%'])).then_some((service, name))
 }
@@ -105,17 +103,25 @@ pub(super) async fn run(
     if let Err(error) = app.pipeline.identify(caller).await {
         return Err(Bodies::refuse(request.into_body(), error.into()));
     }
-    let session = SessionHeaders::read(request.headers())?;
+    let session = CommandHeaders::read(request.headers())?;
     let copies = copies::read(request.headers())?;
     // Only called for errors, because `has_query` has to parse the name.
     let query = || {
         let text = format!("{name} is a query, not a command: send it with GET, its fields in the URL");
         service.has_query(name).then(|| bad(service.name(), BadRequest::UnknownName(text)))
     };
-    if request.uri().query().is_some_and(|query| !query.is_empty()) {
-        let text =
-            "this command has fields in its URL: nothing was done. Send a command's fields in its JSON body";
-        return Err(query().unwrap_or_else(|| ErrorResponse::bad_request(text)));
+    match request.uri().query().unwrap_or_default() {
+        "" => {}
+        FENCED_QUERY if session.fence.is_some() => {}
+        FENCED_QUERY => {
+            let text = "the URL says that this command is fenced, but it has no header Quorate-Fence: nothing was \
+                        done. Send the token, and let a proxy pass the header on";
+            return Err(ErrorResponse::bad_request(text));
+        }
+        _ => {
+            let text = "this command has fields in its URL: nothing was done. Send a command's fields in its JSON body";
+            return Err(query().unwrap_or_else(|| ErrorResponse::bad_request(text)));
+        }
     }
     let fields = app.bodies.read(request.into_body()).await?;
     let encoded = service.command_from_json(name, &fields).map_err(|e| match e {
@@ -137,7 +143,7 @@ pub(super) async fn run(
 }
 
 /// Prints what a command did to the transcript.
-pub(super) fn transcribe(app: &App, session: SessionHeaders, reply: &[u8]) {
+pub(super) fn transcribe(app: &App, session: CommandHeaders, reply: &[u8]) {
     let name = app.node.state().read(|machine| machine.session_name(session.session));
     let client = match name {
         Ok(Ok(Some(name))) => name,
@@ -149,7 +155,7 @@ pub(super) fn transcribe(app: &App, session: SessionHeaders, reply: &[u8]) {
 
 /// Runs a batch. `Quorate-Sequence` is the number of its first command.
 pub(super) async fn batch(app: &App, caller: &Caller, request: Request) -> Answer {
-    let session = SessionHeaders::read(request.headers())?;
+    let session = CommandHeaders::read(request.headers())?;
     let copies = copies::read(request.headers())?;
     let body = app.bodies.read(request.into_body()).await?;
     let large = body.len() > LARGE;
@@ -168,7 +174,7 @@ pub(super) async fn batch(app: &App, caller: &Caller, request: Request) -> Answe
 
 /// If the session refused every command of a batch for the same reason, returns that error as the
 /// answer to the whole batch. Otherwise each command gets its own answer.
-fn of_session(session: SessionHeaders, outcomes: &[Outcome]) -> Option<ErrorResponse> {
+fn of_session(session: CommandHeaders, outcomes: &[Outcome]) -> Option<ErrorResponse> {
     let first = &outcomes.first().filter(|_| session.session > 0)?.result;
     let by_session = matches!(
         first,
@@ -229,7 +235,7 @@ fn replies_json(
 /// index n gets the header's sequence plus n.
 fn parse_batch(
     node: &Node,
-    session: SessionHeaders,
+    session: CommandHeaders,
     body: &Bytes,
 ) -> Result<(Vec<Command>, Vec<&'static str>), ErrorResponse> {
     let text = text_of(body)?;
@@ -237,10 +243,10 @@ fn parse_batch(
         let services = vec![service; commands.ends.len()];
         return Ok((numbered(session, commands, &services)?, services));
     }
-    let items = parse_items(text)?;
+    let items = items::parse(text)?;
     let mut services = Vec::with_capacity(items.len());
     let mut encoded = EncodedCommands::default();
-    for (n, Item { service: name, command }) in items.iter().enumerate() {
+    for (n, items::Item { service: name, command, .. }) in items.iter().enumerate() {
         let service = find_service(node, name).map_err(|e| e.in_item(n))?;
         service
             .command_from_tagged_json(command.get(), &mut encoded.bytes)
@@ -248,7 +254,11 @@ fn parse_batch(
         services.push(service.name());
         encoded.ends.push(encoded.bytes.len());
     }
-    Ok((numbered(session, encoded, &services)?, services))
+    let mut commands = numbered(session, encoded, &services)?;
+    for (command, item) in commands.iter_mut().zip(&items) {
+        command.fence = item.fence(session.fence)?;
+    }
+    Ok((commands, services))
 }
 
 pub(super) fn text_of(batch: &[u8]) -> Result<&str, ErrorResponse> {
@@ -264,22 +274,9 @@ pub(super) fn parse_uniform(node: &Node, text: &str) -> Option<(EncodedCommands,
         .find_map(|service| Some((service.batch_from_json(text, MAX_DELTAS_PER_ENTRY)?, service.name())))
 }
 
-/// Splits a batch into its items, whose commands are not parsed yet.
-pub(super) fn parse_items(text: &str) -> Result<Vec<Item<'_>>, ErrorResponse> {
-    let Items(items) = serde_json::from_str(text).map_err(|e| {
-        ErrorResponse::bad_request(format!("the batch is not an array of {{\"SERVICE\":{{…}}}}: {e}"))
-    })?;
-    items.ok_or_else(|| {
-        let text = format!(
-            "a batch may have at most {MAX_DELTAS_PER_ENTRY} commands; send the rest in another batch"
-        );
-        ErrorResponse::new(413, code::TOO_LARGE, text)
-    })
-}
-
 /// Gives each command of a batch its sequence.
 fn numbered(
-    session: SessionHeaders,
+    session: CommandHeaders,
     EncodedCommands { bytes, ends }: EncodedCommands,
     services: &[&'static str],
 ) -> Result<Vec<Command>, ErrorResponse> {
@@ -305,77 +302,9 @@ fn numbered(
     Ok(commands)
 }
 
-/// The unparsed items of a batch, or `None` if there are too many. Items beyond the limit are
-/// skipped and not stored, because an item needs more memory than bytes on the wire.
-struct Items<'a>(Option<Vec<Item<'a>>>);
-
-/// An item of a batch: `{"SERVICE":{…}}`.
-pub(super) struct Item<'a> {
-    pub(super) service: Cow<'a, str>,
-    pub(super) command: &'a RawValue,
-}
-
-impl<'de> Deserialize<'de> for Items<'de> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_seq(ItemsVisitor)
-    }
-}
-
-struct ItemsVisitor;
-
-impl<'de> Visitor<'de> for ItemsVisitor {
-    type Value = Items<'de>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an array")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Items<'de>, A::Error> {
-        let mut items = Vec::new();
-        while items.len() < MAX_DELTAS_PER_ENTRY {
-            let Some(item) = seq.next_element()? else { return Ok(Items(Some(items))) };
-            items.push(item);
-        }
-        let mut too_many = false;
-        while seq.next_element::<IgnoredAny>()?.is_some() {
-            too_many = true;
-        }
-        Ok(Items((!too_many).then_some(items)))
-    }
-}
-
-impl<'de> Deserialize<'de> for Item<'de> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(ItemVisitor)
-    }
-}
-
-struct ItemVisitor;
-
-impl<'de> Visitor<'de> for ItemVisitor {
-    type Value = Item<'de>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object that names exactly one service")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Item<'de>, A::Error> {
-        let entry = map.next_entry::<Name<'de>, &RawValue>()?;
-        let (Name(service), command) = entry.ok_or_else(|| A::Error::invalid_length(0, &self))?;
-        match map.next_key::<IgnoredAny>()? {
-            None => Ok(Item { service, command }),
-            Some(_) => Err(A::Error::invalid_length(2, &self)),
-        }
-    }
-}
-
-/// A JSON string, which is borrowed unless it contains escapes.
-#[derive(Deserialize)]
-struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
-
-pub(super) fn command_of(session: SessionHeaders, service: &'static str, body: Bytes) -> Command {
-    let SessionHeaders { session, sequence, acked } = session;
-    Command { session, sequence, acked, ..Command::sessionless(service, body) }
+pub(super) fn command_of(session: CommandHeaders, service: &'static str, body: Bytes) -> Command {
+    let CommandHeaders { session, sequence, acked, fence } = session;
+    Command { session, sequence, acked, fence, ..Command::sessionless(service, body) }
 }
 
 pub(super) fn bad(what: &str, error: BadRequest) -> ErrorResponse {
@@ -445,11 +374,11 @@ mod tests {
             for (name, value) in pairs {
                 headers.insert(*name, value.parse().unwrap());
             }
-            SessionHeaders::read(&headers)
+            CommandHeaders::read(&headers)
         };
-        assert_eq!(read(&[]).unwrap(), SessionHeaders::default());
+        assert_eq!(read(&[]).unwrap(), CommandHeaders::default());
         let all = [("quorate-session", "4"), ("quorate-sequence", "9"), ("quorate-acked", "8")];
-        assert_eq!(read(&all).unwrap(), SessionHeaders { session: 4, sequence: 9, acked: 8 });
+        assert_eq!(read(&all).unwrap(), CommandHeaders { session: 4, sequence: 9, acked: 8, fence: None });
         assert!(read(&[("quorate-session", "4")]).is_err());
         assert!(read(&[("quorate-session", "4"), ("quorate-sequence", "0")]).is_err());
         assert!(read(&[("quorate-session", "4"), ("quorate-sequence", "-1")]).is_err());
@@ -458,7 +387,7 @@ mod tests {
         assert!(
             read(&[("quorate-session", "4"), ("quorate-sequence", "2"), ("quorate-acked", "2")]).is_err()
         );
-        assert_eq!(read(&[("quorate-acked", "2")]).unwrap(), SessionHeaders::default());
+        assert_eq!(read(&[("quorate-acked", "2")]).unwrap(), CommandHeaders::default());
         assert!(read(&[("quorate-session", "+4"), ("quorate-sequence", "2")]).is_err());
     }
 }

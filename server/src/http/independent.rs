@@ -17,7 +17,8 @@ use quorate_ports::{Caller, ErrorResponse};
 
 use super::body::Bodies;
 use super::copies::{self, Awaited};
-use super::gateway::{self, Item, LARGE, SessionHeaders};
+use super::gateway::{self, CommandHeaders, LARGE};
+use super::items::{self, Item};
 use super::{Answer, App, Shared};
 use crate::pipeline::{MAX_SEQUENCE, RequestError, find_service};
 
@@ -36,11 +37,12 @@ pub(super) async fn batch(
     }
 }
 
-/// The session headers of a batch of independent commands.
+/// The headers of a batch of independent commands.
 struct Numbers {
     session: u64,
     acked: u64,
     sequences: Sequences,
+    fence: Option<u64>,
 }
 
 impl Numbers {
@@ -64,7 +66,8 @@ impl Numbers {
             ErrorResponse::bad_request("a batch with Quorate-Sequence also needs Quorate-Session, at least 1")
         })?;
         let acked = gateway::number(headers, headers::ACKED)?.unwrap_or(0);
-        Ok(Some(Self { session, acked, sequences }))
+        let fence = gateway::number(headers, headers::FENCE)?;
+        Ok(Some(Self { session, acked, sequences, fence }))
     }
 }
 
@@ -96,9 +99,10 @@ async fn run(app: &App, caller: &Caller, numbers: Numbers, request: Request) -> 
 
 fn parse(node: &Node, numbers: &Numbers, body: &Bytes) -> Result<Vec<Parsed>, ErrorResponse> {
     let text = gateway::text_of(body)?;
+    let Numbers { session, acked, fence, .. } = *numbers;
     let bodies: Vec<_> = match gateway::parse_uniform(node, text) {
-        Some((commands, service)) => split(commands).map(|body| Ok((service, body))).collect(),
-        None => gateway::parse_items(text)?.iter().map(|item| parse_item(node, item)).collect(),
+        Some((commands, service)) => split(commands).map(|body| Ok((service, body, fence))).collect(),
+        None => items::parse(text)?.iter().map(|item| parse_item(node, item, fence)).collect(),
     };
     let (given, wanted) = (numbers.sequences.count(), bodies.len());
     if given != wanted as u64 {
@@ -107,9 +111,8 @@ fn parse(node: &Node, numbers: &Numbers, body: &Bytes) -> Result<Vec<Parsed>, Er
         )));
     }
     let commands = bodies.into_iter().zip(numbers.sequences.iter()).map(|(parsed, sequence)| {
-        let (service, body) = parsed?;
-        let headers = SessionHeaders { session: numbers.session, sequence, acked: numbers.acked };
-        Ok(gateway::command_of(headers, service, body))
+        let (service, body, fence) = parsed?;
+        Ok(gateway::command_of(CommandHeaders { session, sequence, acked, fence }, service, body))
     });
     Ok(commands.collect())
 }
@@ -119,12 +122,17 @@ fn split(EncodedCommands { bytes, ends }: EncodedCommands) -> impl Iterator<Item
     ends.into_iter().map(move |end| bytes.slice(std::mem::replace(&mut start, end)..end))
 }
 
-fn parse_item(node: &Node, item: &Item<'_>) -> Result<(&'static str, Bytes), ErrorResponse> {
+/// Returns the service, the encoded command and its fence. `fence` is that of the request's header.
+fn parse_item(
+    node: &Node,
+    item: &Item<'_>,
+    fence: Option<u64>,
+) -> Result<(&'static str, Bytes, Option<u64>), ErrorResponse> {
     let service = find_service(node, &item.service)?;
     let mut encoded = Vec::new();
     let parsed = service.command_from_tagged_json(item.command.get(), &mut encoded);
     parsed.map_err(|error| gateway::bad(service.name(), error))?;
-    Ok((service.name(), encoded.into()))
+    Ok((service.name(), encoded.into(), item.fence(fence)?))
 }
 
 /// Writes the answers as a JSON array. An answer is the reply, or `{"refused":{…}}`.
@@ -164,8 +172,8 @@ fn transcribe(app: &App, command: &Command, outcome: &Outcome) {
         .get(&command.service)
         .is_some_and(|service| gateway::push_outcome(&**service, outcome, &mut reply).is_ok());
     if written {
-        let Command { session, sequence, acked, .. } = *command;
-        gateway::transcribe(app, SessionHeaders { session, sequence, acked }, &reply);
+        let Command { session, sequence, acked, fence, .. } = *command;
+        gateway::transcribe(app, CommandHeaders { session, sequence, acked, fence }, &reply);
     }
 }
 

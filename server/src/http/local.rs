@@ -103,6 +103,7 @@ async fn check(app: &App, caller: &Caller, head: &Parts) -> Result<Option<String
     user.check(PERMISSION, names, level).map_err(RequestError::from)?;
     if level == Level::Write {
         input::check_no_session(&head.headers)?;
+        input::check_no_fence(&head.method, &head.headers)?;
     }
     Ok(match user {
         User::Holder { principal, .. } => Some(principal.name.clone()),

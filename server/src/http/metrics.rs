@@ -128,7 +128,7 @@ pub(super) async fn metrics(State(app): Shared) -> Answer {
         "HTTP connections that were rejected because the connection limit was reached",
         refused,
     );
-    metric("watches", "gauge", "Open watches", app.hub.open_watches() as u64);
+    metric("watches", "gauge", "Open watches and long polls", app.hub.open_watches() as u64);
     metric("uptime_seconds", "gauge", "Seconds since the start", app.started.elapsed().as_secs());
     text.push_str(&outlet::lost_lines());
     let mut response = Response::new(Body::from(text));

@@ -10,12 +10,14 @@ mod copies;
 mod errors;
 mod gateway;
 mod independent;
+mod items;
 mod local;
 mod metrics;
 mod nodes;
 mod operations;
 mod options;
 mod query;
+mod renewals;
 pub(crate) mod routes;
 mod session_admin;
 mod sessions;
@@ -52,7 +54,7 @@ use quorate_storage::identity::valid_name;
 use quorate_storage::state_machine::EventSink;
 use quorate_tls::{HttpCertificate, Keyring};
 use tokio::runtime::Handle;
-use tokio::sync::watch as watch_channel;
+use tokio::sync::{Semaphore, watch as watch_channel};
 use tokio::time::Instant;
 
 use self::body::Bodies;
@@ -62,7 +64,7 @@ use self::watch::Hub;
 use crate::backups::Backups;
 use crate::pipeline::Pipeline;
 
-/// Maximum number of watches. It is lower if the system allows few connections.
+/// Maximum number of watches and long polls. It is lower if the system allows few connections.
 const MAX_WATCHES: usize = 10_000;
 /// The slots that watches leave to other requests, but at most half of all.
 const WITHOUT_WATCHES: usize = 4_064;
@@ -138,6 +140,8 @@ struct App {
     hub: Arc<Hub>,
     watches: Arc<Quota>,
     slots: Arc<Slots>,
+    /// The spare slots that renewals may use. The others stay free for the detectors' heartbeats.
+    spare_for_renewals: Semaphore,
     requests: AtomicU64,
     errors: AtomicU64,
     started: Instant,
@@ -185,6 +189,7 @@ pub(crate) async fn serve(
         hub: Arc::clone(&hub),
         watches: Quota::new(max_watches),
         slots: Arc::clone(&slots),
+        spare_for_renewals: Semaphore::new(limits.spare.div_ceil(2)),
         requests: AtomicU64::new(0),
         errors: AtomicU64::new(0),
         started: Instant::now(),

@@ -1,12 +1,16 @@
 //! Handles queries at the three read levels.
 
+mod long_poll;
+
 use std::borrow::Cow;
 use std::time::Duration;
 
 use axum::extract::{Extension, Path, RawQuery, State};
-use quorate_cluster::node::{Node, ReadLevel};
+use quorate_cluster::node::{Node, ReadLevel, ReadPoint};
 use quorate_machine::{BadRequest, QueryError};
+use quorate_ports::threads::Load;
 use quorate_ports::{Caller, ErrorResponse};
+use quorate_service::Millis;
 use serde::Deserialize;
 
 use super::gateway::{bad, push_fields};
@@ -27,48 +31,86 @@ pub(super) async fn get(
     Extension(caller): Extension<Caller>,
     Path((service, name)): Path<(String, String)>,
     RawQuery(params): RawQuery,
+    load: Option<Extension<Load>>,
 ) -> Answer {
     app.pipeline.identify(&caller).await?;
-    ask(&app, &caller, find_service(&app.node, &service)?.name(), &name, params.as_deref()).await
+    let service = find_service(&app.node, &service)?.name();
+    ask(&app, &caller, service, &name, params.as_deref(), load.as_deref()).await
 }
 
-/// Runs the query `name` of `service`.
+/// Runs the query `name` of `service`. `load` counts the connection, unless that uses HTTP/2.
 pub(super) async fn ask(
     app: &App,
     caller: &Caller,
     service: &str,
     name: &str,
     params: Option<&str>,
+    load: Option<&Load>,
 ) -> Answer {
-    let (level, own) = split_params(params.unwrap_or_default())?;
+    let (level, fields) = split_params(params.unwrap_or_default())?;
+    let query = Query { app, caller, service, name, fields: &fields, level };
     let point = app.pipeline.read_point(caller, level).await?;
-    let registry = app.node.state().registry();
-    let answered = app.pipeline.look_as(caller, |machine, user| {
-        let mut permitted = user.check_query(registry, service, name, &own);
-        if permitted.is_err()
-            && let Some(service) = registry.get(service)
-            && may_query(machine, user, &**service, name, &own)?
-        {
-            permitted = Ok(());
+    let wait = match query.answer(point).await? {
+        (answer, None) => return answer,
+        (_, Some(wait)) => wait,
+    };
+    // Boxed, so that it does not make the future of other queries larger.
+    Box::pin(long_poll::hold(&query, point, wait, load)).await
+}
+
+/// A query, which may have to run several times.
+struct Query<'a> {
+    app: &'a App,
+    caller: &'a Caller,
+    service: &'a str,
+    name: &'a str,
+    /// The URL's parameters, without those of the read level.
+    fields: &'a str,
+    level: ReadLevel,
+}
+
+impl Query<'_> {
+    /// Returns the answer in this server's state. If that is not final, it comes with the topic on which
+    /// the query wants to wait, and for how long.
+    async fn answer(&self, point: ReadPoint) -> Result<(Answer, Option<(String, Millis)>), RequestError> {
+        let Self { app, caller, service, name, fields, .. } = *self;
+        let registry = app.node.state().registry();
+        loop {
+            let (revision, (answer, waits)) = app.pipeline.look_as(caller, |machine, user| {
+                let mut permitted = user.check_query(registry, service, name, fields);
+                if permitted.is_err()
+                    && let Some(service) = registry.get(service)
+                    && may_query(machine, user, &**service, name, fields)?
+                {
+                    permitted = Ok(());
+                }
+                Ok(permitted.map(|()| (machine.revision(), machine.ask(service, name, fields, point.uptime))))
+            })??;
+            if waits.uptime.is_none() || matches!(answer, Err(QueryError::Damage(_))) {
+                let response = answer.map_err(|error| self.problem(error)).map(|mut answer| {
+                    let age = point.age.filter(|_| matches!(self.level, ReadLevel::Stale { .. }));
+                    push_fields(&mut answer, 0, revision, age);
+                    json(answer)
+                });
+                return Ok((response, waits.topic));
+            }
+            app.pipeline.await_tick(revision).await?;
         }
-        Ok(permitted.map(|()| (machine.revision(), machine.query(service, name, &own))))
-    });
-    let (revision, answer) = answered??;
-    match answer {
-        Ok(mut answer) => {
-            let age = matches!(level, ReadLevel::Stale { .. }).then_some(point.age).flatten();
-            push_fields(&mut answer, 0, revision, age);
-            Ok(json(answer))
+    }
+
+    fn problem(&self, error: QueryError) -> ErrorResponse {
+        let Self { app, service, name, .. } = *self;
+        match error {
+            QueryError::Refused(refusal) => refusal.into(),
+            QueryError::BadRequest(BadRequest::UnknownName(text)) => {
+                bad(service, BadRequest::UnknownName(with_command_hint(&app.node, service, name, text)))
+            }
+            QueryError::BadRequest(e) => bad(service, e),
+            QueryError::UnknownService => {
+                RequestError::unknown_service(service, app.node.state().registry()).into()
+            }
+            QueryError::Damage(damage) => failed(&app.node, damage).into(),
         }
-        Err(QueryError::Refused(refusal)) => Err(refusal.into()),
-        Err(QueryError::BadRequest(BadRequest::UnknownName(text))) => {
-            Err(bad(service, BadRequest::UnknownName(with_command_hint(&app.node, service, name, text))))
-        }
-        Err(QueryError::BadRequest(e)) => Err(bad(service, e)),
-        Err(QueryError::UnknownService) => {
-            Err(RequestError::unknown_service(service, app.node.state().registry()).into())
-        }
-        Err(QueryError::Damage(damage)) => Err(failed(&app.node, damage).into()),
     }
 }
 

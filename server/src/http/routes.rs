@@ -145,6 +145,9 @@ impl Route {
         if self.needs == Needs::Cluster(Level::Admin) {
             handler = handler.route_layer(from_fn(copies::refuse));
         }
+        if self.needs != Needs::Checked {
+            handler = handler.route_layer(from_fn(input::no_fence));
+        }
         match self.needs {
             Needs::Nothing | Needs::Checked => handler,
             _ if self.path == "/metrics" && app.options.metrics_open => handler,

@@ -13,11 +13,14 @@ use quorate_machine::access::{AccessCommand, CLUSTER, Grant, join_token_name, un
 use quorate_machine::secrets;
 use quorate_machine::versions::VERSION_3;
 use quorate_ports::{Caller, ErrorResponse};
+use quorate_service::Service as _;
+use quorate_services::keys::Keys;
 use quorate_tls::{Keyring, Secret, fingerprint};
 
 use super::cluster::parse;
 use super::{Answer, App, Shared, to_json};
 use crate::pipeline::lookups::catch_up;
+use crate::pipeline::service_names;
 
 /// From this length on, an unknown name may be a secret that lacks its prefix, or a part of one.
 const LONG_NAME: usize = 20;
@@ -162,16 +165,26 @@ pub(super) async fn audit(State(app): Shared, Extension(caller): Extension<Calle
     to_json(&Audit { acts: acts.collect() })
 }
 
-/// Parses a permission, and checks that its service exists.
+/// Parses a permission, and checks that its service exists. The permission gets the service's full name,
+/// so that it never covers a user's service with the same short name.
 fn grant(app: &App, text: &str) -> Result<Grant, ErrorResponse> {
     secrets::refuse("a permission", text).map_err(ErrorResponse::bad_request)?;
     let grant: Grant = text.parse().map_err(ErrorResponse::bad_request)?;
-    let mut names = app.node.state().registry().names();
+    let registry = app.node.state().registry();
+    if let Some(service) = grant.service.as_deref().and_then(|name| registry.resolve(name)) {
+        if service.name() == Keys::NAME {
+            let text =
+                format!("{text:?} would permit nothing: keys needs permissions for counter and register");
+            return Err(ErrorResponse::bad_request(text));
+        }
+        return Ok(Grant { service: Some(service.name().to_owned()), ..grant });
+    }
+    let mut names = service_names(registry);
     if app.options.routes.has_routes() {
-        names.push(local::PERMISSION.to_owned());
+        names.push(local::PERMISSION);
     }
     match &grant.service {
-        Some(name) if name != CLUSTER && !names.contains(name) => {
+        Some(name) if name != CLUSTER && !names.contains(&name.as_str()) => {
             let names = names.join(", ");
             let text = format!(
                 "{text:?} is not a permission: there is no service {name}; there are: {names}, {CLUSTER}"

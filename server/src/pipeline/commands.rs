@@ -1,14 +1,17 @@
 //! The commands of services: checks their permissions, calls the hooks, and proposes them.
 
+use std::slice;
 use std::sync::atomic::Ordering;
 
+use quorate_api::service::FENCED;
 use quorate_machine::ErasedService;
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
+use quorate_machine::versions::VERSION_3;
 use quorate_ports::Caller;
-use quorate_service::{Service as _, codec};
+use quorate_service::{Refusal, Service as _, codec};
 use quorate_services::redis::{self, Redis};
 
-use super::lookups::PermissionCheck;
+use super::lookups::{PermissionCheck, catch_up};
 use super::{Pipeline, RequestError, deadline};
 use crate::access::User;
 
@@ -27,7 +30,7 @@ impl Pipeline {
         self.admit().await?;
         let registry = self.node.state().registry();
         PermissionCheck::new(self, &user).check(&command).await?;
-        self.check_redis([&command]).await?;
+        self.prepare(caller, slice::from_ref(&command)).await?;
         let call = self.hooked.before(registry, &command).map_err(RequestError::of_hook)?;
         let outcome = self.propose_one(caller, user, command).await?;
         self.hooked.after(registry, call.as_ref(), &outcome.result);
@@ -50,7 +53,7 @@ impl Pipeline {
         for (n, command) in commands.iter().enumerate() {
             permissions.check(command).await.map_err(|error| error.in_item(n))?;
         }
-        self.check_redis(&commands).await?;
+        self.prepare(caller, &commands).await?;
         let calls = self.hooked.before_all(registry, &commands);
         let calls = calls.map_err(|(n, refusal)| RequestError::of_hook(refusal).in_item(n))?;
         let outcomes = self.propose(caller, user, commands).await?;
@@ -96,7 +99,7 @@ impl Pipeline {
                 Err(error) => Some(error),
             });
         }
-        self.check_redis(&admitted).await?;
+        self.prepare(caller, &admitted).await?;
         let outcomes = self.propose(caller, user, admitted).await?;
         for (call, outcome) in calls.iter().zip(&outcomes) {
             self.hooked.after(registry, call.as_ref(), &outcome.result);
@@ -109,11 +112,38 @@ impl Pipeline {
         Ok(results.collect())
     }
 
+    /// Does what some commands need before they are proposed. Their permissions have been checked.
+    async fn prepare(&self, caller: &Caller, commands: &[Command]) -> Result<(), RequestError> {
+        // The rare steps are boxed, so that they do not make the future of every command larger.
+        if commands.iter().any(|command| command.fence.is_some()) {
+            Box::pin(self.check_fences_exist()).await?;
+        }
+        for (act, subject) in self.acts_among(commands) {
+            Box::pin(self.note(caller, &act, &subject)).await?;
+        }
+        self.check_redis(commands).await
+    }
+
+    /// Refuses a fence before cluster version 3. No grant exists then, and older servers could not check it.
+    async fn check_fences_exist(&self) -> Result<(), RequestError> {
+        let exist = || self.look(|reader| Ok(reader.versions().cluster >= VERSION_3));
+        if !exist()? {
+            // This server may not know yet that the upgrade was finalized.
+            catch_up(self).await?;
+            if !exist()? {
+                let text = "no grant has this fencing token, because locks need cluster version 3: nothing was \
+                            done. Upgrade all servers, and then run `quorate cluster upgrade finalize`";
+                return Err(Refusal::new(FENCED, text).into());
+            }
+        }
+        Ok(())
+    }
+
     /// Enables the service `redis` before its first command. If the cluster has not finalized the
     /// service, this asks all members, because one that runs an older build would stop at that command.
-    async fn check_redis(&self, commands: impl IntoIterator<Item = &Command>) -> Result<(), RequestError> {
+    async fn check_redis(&self, commands: &[Command]) -> Result<(), RequestError> {
         if self.redis_enabled.load(Ordering::Relaxed)
-            || commands.into_iter().all(|command| command.service != Redis::NAME)
+            || commands.iter().all(|command| command.service != Redis::NAME)
         {
             return Ok(());
         }

@@ -8,6 +8,8 @@ use quorate_machine::{Registry, secrets};
 use quorate_ports::{Missing, UNAUTHENTICATED};
 use quorate_service::Refusal;
 
+use super::service_names;
+
 /// Why a request failed, and whether its command may have been applied. The text contains no token.
 /// Boxed to keep every result small: errors are rare.
 #[derive(Debug, Clone)]
@@ -71,7 +73,8 @@ impl RequestError {
     }
 
     pub(crate) fn unknown_service(name: &str, registry: &Registry) -> Self {
-        let text = format!("no service is called {name:?}; there are: {}", registry.names().join(", "));
+        let text =
+            format!("no service is called {name:?}; there are: {}", service_names(registry).join(", "));
         Self::new(ErrorKind::UnknownService, text)
     }
 

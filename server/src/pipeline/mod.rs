@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use quorate_cluster::error::Code;
 use quorate_cluster::node::Node;
-use quorate_machine::{ErasedService, Reader};
+use quorate_machine::{ErasedService, Reader, Registry};
 use quorate_service::tables::Damage;
 use tokio::time::Instant;
 
@@ -59,7 +59,7 @@ pub(crate) fn deadline() -> Instant {
     Instant::now() + REQUEST_TIMEOUT
 }
 
-/// Returns the service called `name`.
+/// Returns the service that a client calls `name`, which may be a short name such as `locks`.
 ///
 /// # Errors
 /// If there is none. The error names the services that exist.
@@ -68,7 +68,12 @@ pub(crate) fn find_service<'a>(
     name: &str,
 ) -> Result<&'a Arc<dyn ErasedService>, RequestError> {
     let registry = node.state().registry();
-    registry.get(name).ok_or_else(|| RequestError::unknown_service(name, registry))
+    registry.resolve(name).ok_or_else(|| RequestError::unknown_service(name, registry))
+}
+
+/// The names of all services, as clients write them.
+pub(crate) fn service_names(registry: &Registry) -> Vec<&str> {
+    registry.iter().map(|service| registry.short_name(service.name())).collect()
 }
 
 /// Makes the node fail because its state cannot be read, and returns the error for the client.

@@ -39,6 +39,17 @@ impl Pipeline {
         Ok(self.node.read_point(level, deadline()).await?)
     }
 
+    /// Waits for the next entry, after a read at `revision` has met a deadline that has passed only on the
+    /// primary's clock. The key must not be shown, but it could reappear after a failover until a
+    /// committed entry has passed its deadline. Then read again, with the same [`ReadPoint`].
+    ///
+    /// # Errors
+    /// If no entry comes in time.
+    pub(crate) async fn await_tick(&self, revision: u64) -> Result<(), RequestError> {
+        // Boxed, because it is rare, and would make the future of every query larger.
+        Ok(Box::pin(self.node.await_entry_after(revision, deadline())).await?)
+    }
+
     /// Checks that this server knows which tokens were revoked, except in the last [`MAX_STALE`]. In a
     /// unsecured cluster, this does nothing.
     ///

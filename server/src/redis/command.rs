@@ -188,7 +188,7 @@ fn set(words: Words<'_>) -> Result<Parsed, Value> {
             }
             b"EX" | b"PX" | b"EXAT" | b"PXAT" | b"KEEPTTL" => {
                 return Err(Value::error(
-                    "SET with an expiry is not supported, because keys do not expire here",
+                    "SET with an expiry is not supported: this port cannot set when keys expire",
                 ));
             }
             _ => return Err(syntax_error()),
@@ -227,7 +227,7 @@ fn scan(words: Words<'_>) -> Result<Parsed, Value> {
 /// Commands of Redis that have no exact meaning here, with the reason.
 const UNSUPPORTED: &[(&str, &[&str])] = &[
     (
-        "keys do not expire here",
+        "this port cannot set or show when keys expire",
         &[
             "EXPIRE",
             "EXPIREAT",

@@ -253,6 +253,12 @@ impl<'a> Connection<'a> {
         value.write(self.protocol, &mut self.out);
     }
 
+    /// Replies to the next `count` requests with the same error.
+    fn refuse(&mut self, count: usize, error: RequestError) {
+        let error = Value::from(error);
+        (0..count).for_each(|_| self.reply(&error));
+    }
+
     /// Parses a request. An error is the reply to it.
     fn step(&mut self, words: Words<'_>, stamp: Option<Stamp>) -> Result<Step, Value> {
         let spec = command::find(words)?;
@@ -505,27 +511,38 @@ impl<'a> Connection<'a> {
 
     /// Answers reads from a state that contains all writes that were acknowledged before them.
     async fn answer(&mut self, reads: Vec<Read>) -> io::Result<()> {
-        if let Err(error) = self.pipeline().read_point(&self.caller, ReadLevel::Linearizable).await {
-            let error = Value::from(error);
-            reads.iter().for_each(|_| self.reply(&error));
-            return Ok(());
-        }
+        let point = match self.pipeline().read_point(&self.caller, ReadLevel::Linearizable).await {
+            Ok(point) => point,
+            Err(error) => {
+                self.refuse(reads.len(), error);
+                return Ok(());
+            }
+        };
         let mut reads = reads.into_iter().peekable();
         while reads.peek().is_some() {
             let (port, protocol, out) = (self.port, self.protocol, &mut self.out);
+            // The result is the revision after which the next read needs a tick.
             let answered = port.pipeline.look_as(&self.caller, |reader, user| {
                 while out.len() < MAX_ANSWERS
-                    && let Some(read) = reads.next()
+                    && let Some(read) = reads.peek()
                 {
-                    port.value_of(reader, &self.caller, user, read)?.write(protocol, out);
+                    let Some(value) = port.value_of(reader, &self.caller, user, read, point)? else {
+                        return Ok(Some(reader.revision()));
+                    };
+                    value.write(protocol, out);
+                    reads.next();
                 }
-                Ok(())
+                Ok(None)
             });
             match answered {
-                Ok(()) => {}
+                Ok(None) => {}
+                Ok(Some(revision)) => {
+                    if let Err(error) = port.pipeline.await_tick(revision).await {
+                        self.refuse(reads.by_ref().count(), error);
+                    }
+                }
                 Err(error) if *error.kind() == ErrorKind::Unauthenticated => {
-                    let error = Value::from(error);
-                    reads.by_ref().for_each(|_| self.reply(&error));
+                    self.refuse(reads.by_ref().count(), error);
                 }
                 // A row is damaged, and the server stops.
                 Err(error) => return Err(io::Error::other(error.detail())),

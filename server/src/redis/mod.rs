@@ -23,8 +23,9 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use quorate_cluster::node::ReadLevel;
+use quorate_cluster::node::{ReadLevel, ReadPoint};
 use quorate_machine::Reader;
 use quorate_machine::access::Level;
 use quorate_ports::pipelined::BLOCKS_OF_PORT;
@@ -42,6 +43,7 @@ use quorate_tls::Keyring;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
 
 use self::command::{Read, Scan};
 use self::connection::Connection;
@@ -53,6 +55,8 @@ use crate::pipeline::{Pipeline, RequestError, failed};
 /// The maximum. It is lower if the system allows few open files. Clients keep idle connections in a
 /// pool, so these last for a day, or until another client needs the slot.
 const LIMITS: Limits = Limits { port: "redis", slots: 4096, spare: 0, silence: 86_400, stall: 20 };
+/// How long `DBSIZE` waits until the rows of expired keys are removed. Then it counts them, as Redis does.
+const REMOVAL_PATIENCE: Duration = Duration::from_secs(1);
 /// How many quarters of the clients' connections this port gets.
 pub(crate) const QUARTERS: usize = 1;
 /// Maximum number of large requests that are being read at the same time.
@@ -167,7 +171,8 @@ impl RedisPort {
         self.pipeline.follow_revocations(held, end).await
     }
 
-    /// Answers a read of `caller`, who is `user` in the state of `reader`.
+    /// Answers a read of `caller`, who is `user` in the state of `reader`. Returns `None` if the read has
+    /// to wait for a tick, because a key is about to expire.
     ///
     /// # Errors
     /// [`Damage`] if a row cannot be read.
@@ -176,27 +181,29 @@ impl RedisPort {
         reader: &Reader<'_>,
         caller: &Caller,
         user: &User,
-        read: Read,
-    ) -> Result<Value, Damage> {
+        read: &Read,
+        point: ReadPoint,
+    ) -> Result<Option<Value>, Damage> {
         if let Err(missing) = user.check(Redis::NAME, read.names(), Level::Read) {
-            return Ok(RequestError::from(missing).into());
+            return Ok(Some(RequestError::from(missing).into()));
         }
         let claimant = match read {
             Read::Scan(_) => user.claimant(reader, caller)?,
             _ => Claimant::default(),
         };
-        let answer = reader.view(Redis::NAME, |view| self.answer(view, read, claimant))?;
-        Ok(answer
-            .unwrap_or_else(|refusal| Value::error(refusal.rendered(|key| Redis.refusal_text(key)).detail)))
+        let (answer, waits) =
+            reader.view_at(Redis::NAME, point.uptime, |view| self.answer(view, read, claimant))?;
+        let error = |refusal: Refusal| Value::error(refusal.rendered(|key| Redis.refusal_text(key)).detail);
+        Ok(waits.uptime.is_none().then(|| answer.unwrap_or_else(error)))
     }
 
     /// A new cursor counts against `claimant`.
-    fn answer(&self, view: &View<'_>, read: Read, claimant: Claimant) -> Result<Value, Refusal> {
+    fn answer(&self, view: &View<'_>, read: &Read, claimant: Claimant) -> Result<Value, Refusal> {
         match read {
-            Read::Get(key) => redis::get(view, &key).map(Value::text_or_null),
+            Read::Get(key) => redis::get(view, key).map(Value::text_or_null),
             Read::GetAll(keys) => {
                 let (mut bytes, mut texts) = (0, Vec::with_capacity(keys.len()));
-                for key in &keys {
+                for key in keys {
                     let text = redis::get(view, key)?;
                     bytes += text.as_ref().map_or(0, String::len);
                     if bytes > MAX_TEXTS {
@@ -210,14 +217,14 @@ impl RedisPort {
             }
             Read::Exists(keys) => {
                 let mut found = 0;
-                for key in &keys {
+                for key in keys {
                     found += i64::from(redis::length(view, key)?.is_some());
                 }
                 Ok(Value::Integer(found))
             }
-            Read::Length(key) => Ok(Value::Integer(redis::length(view, &key)?.unwrap_or(0) as i64)),
+            Read::Length(key) => Ok(Value::Integer(redis::length(view, key)?.unwrap_or(0) as i64)),
             Read::Type(key) => {
-                Ok(Value::Simple(if redis::length(view, &key)?.is_some() { "string" } else { "none" }))
+                Ok(Value::Simple(if redis::length(view, key)?.is_some() { "string" } else { "none" }))
             }
             Read::Scan(scan) => {
                 let after = match scan.cursor {
@@ -228,7 +235,7 @@ impl RedisPort {
                     },
                 };
                 let listing = Listing { prefix: String::new(), after, limit: scan.count };
-                redis::keys(view, &listing).map(|page| self.page(&scan, page, claimant))
+                redis::keys(view, &listing).map(|page| self.page(scan, page, claimant))
             }
         }
     }
@@ -245,11 +252,25 @@ impl RedisPort {
 
     /// Returns the number of keys.
     async fn size(&self, caller: &Caller) -> Result<i64, RequestError> {
-        self.pipeline.read_point(caller, ReadLevel::Linearizable).await?;
+        let point = self.pipeline.read_point(caller, ReadLevel::Linearizable).await?;
         self.pipeline.identify(caller).await?.check(Redis::NAME, Names::All, Level::Read)?;
+        timeout(REMOVAL_PATIENCE, self.await_removal(point)).await.unwrap_or(Ok(()))?;
         let node = self.pipeline.node();
         let keys = node.state().count_keys(&redis::key_tables()).await;
         keys.map(u64::cast_signed).map_err(|error| failed(node, error))
+    }
+
+    /// Waits until no expired key has a row.
+    async fn await_removal(&self, point: ReadPoint) -> Result<(), RequestError> {
+        loop {
+            let (revision, (has_expired_rows, waits)) = self.pipeline.look(|reader| {
+                Ok((reader.revision(), reader.view_at(Redis::NAME, point.uptime, redis::has_expired_rows)?))
+            })?;
+            if !has_expired_rows && waits.uptime.is_none() {
+                return Ok(());
+            }
+            self.pipeline.await_tick(revision).await?;
+        }
     }
 }
 

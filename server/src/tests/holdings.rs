@@ -5,20 +5,9 @@ use quorate_services::jobs::Jobs;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Answer, Hash, Secured, free_address, hash, lines, secret, token};
+use super::{Hash, Secured, free_address, hash, lines, secret, token};
 
 impl Secured {
-    async fn get(&self, caller: &str, path: &str) -> Answer {
-        self.ask(caller, "GET", path, Value::Null).await
-    }
-
-    /// Sends a request that must succeed, and returns the body of the answer.
-    async fn post(&self, caller: &str, path: &str, body: Value) -> Value {
-        let (status, body) = self.ask(caller, "POST", path, body).await;
-        assert!((200..300).contains(&status), "{path}: {status} {body}");
-        body
-    }
-
     async fn create_join_token(&self, caller: &str, name: &str) {
         let create = json!({ "create_server": { "hash": Hash(hash(name)), "uses": 2, "ttl_ms": 3_600_000 } });
         self.post(caller, "/v1/cluster/tokens", create).await;

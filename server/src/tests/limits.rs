@@ -1,5 +1,6 @@
 //! The limits that clients share: reserves, shares, what ends with a token, and long pipelines.
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quorate_backup::Credentials;
 use quorate_ports::origin::Allowed;
 use quorate_ports::slots::Limits;
@@ -21,9 +22,9 @@ struct SmallPort {
 impl SmallPort {
     /// Starts a server with the tokens `ada` and `bob`, and with this share for each.
     async fn server(share: &str) -> (Secured, Pipeline, TcpListener) {
-        let secured = Secured::start(|builder| builder).await;
+        let secured = Secured::start(coordinating).await;
         for name in ["ada", "bob"] {
-            secured.create(name, &["counter=write", "redis=write"], None).await;
+            secured.create(name, &["counter=write", "redis=write", "quorate-locks=write"], None).await;
         }
         let set = json!({ "principal-share": share });
         assert_eq!(secured.ask("admin", "POST", "/v1/cluster/settings", set).await.0, 200);
@@ -72,6 +73,13 @@ impl SmallPort {
         let mut peer = Peer::to(&self.address).await;
         let status = peer.say(&format!("{request} HTTP/1.1\r\n{head}")).await;
         (status.split(' ').nth(1).unwrap().parse().unwrap(), peer)
+    }
+
+    /// Sends a whole request on a new connection, and returns the status of the response.
+    async fn post(&self, caller: &str, path: &str, body: Value) -> u16 {
+        let client = Secured::http_client();
+        let request = client.post(format!("http://{}{path}", self.address)).bearer_auth(token(caller));
+        answer(request.body(body.to_string())).await.0
     }
 
     async fn log_in(&self, caller: &str) -> (String, Peer) {
@@ -159,6 +167,42 @@ async fn a_token_has_a_share_of_watches_and_http_connections_which_end_with_it()
     endless.rest().await;
     // The end of the watch alone would leave its connection open.
     watch.rest().await;
+}
+
+#[tokio::test]
+async fn renewals_and_releases_pass_when_a_share_or_the_port_is_full() {
+    // Two connections for each token, and three in all.
+    let (secured, port) = SmallPort::http("50%").await;
+    let session = secured.post("ada", "/v1/sessions", json!({})).await["session"].clone();
+    let claim = secured.post("ada", "/v1/locks/acquire", json!({ "name": "x", "ttl_ms": 60_000 })).await;
+    let mut busy = Vec::new();
+    for (callers, refused) in [(&["ada", "ada"][..], 429), (&["bob"][..], 503)] {
+        for caller in callers {
+            let (status, peer) = port.begin(caller, ENDLESS).await;
+            assert_eq!(status, 100);
+            busy.push(peer);
+        }
+        for (path, body, wanted) in [
+            ("/v1/locks/acquire", json!({ "name": "y" }), refused),
+            ("/v1/locks/renew_lease", json!({ "lease": claim["lease"] }), 200),
+            ("/v1/locks/release", json!({ "name": "x", "token": claim["token"] }), 200),
+            (&*format!("/v1/sessions/{session}/keepalive"), json!({}), 200),
+        ] {
+            assert_eq!(port.post("ada", path, body).await, wanted, "{path} with {} busy", busy.len());
+        }
+    }
+}
+
+#[tokio::test]
+async fn long_polls_have_the_share_of_watches_and_leave_room_for_other_requests() {
+    let (secured, port) = SmallPort::http("50%").await;
+    let token = secured.acquire("ada", "x").await;
+    let poll = format!("GET /v1/locks/held?token={token}&wait_ms=60000");
+    let (status, _watch) = port.begin("ada", WATCH).await;
+    assert_eq!((status, port.begin("ada", &poll).await.0), (200, 429));
+    let mut polls = FuturesUnordered::from_iter([port.begin("bob", &poll), port.begin("bob", &poll)]);
+    assert_eq!(polls.next().await.unwrap().0, 429);
+    assert_eq!(port.post("ada", "/v1/counter/add", json!({ "amount": 1 })).await, 200);
 }
 
 #[tokio::test]

@@ -34,6 +34,7 @@ pub struct Seen {
     pub last_event_id: Option<String>,
     pub cluster: Option<String>,
     pub copies: Option<String>,
+    pub fence: Option<u64>,
     pub is_http2: bool,
     pub body: Value,
 }
@@ -189,6 +190,7 @@ async fn answer(State(inner): State<Arc<Inner>>, request: Request) -> Response<B
         last_event_id: text(&parts.headers, "last-event-id"),
         cluster: text(&parts.headers, "quorate-cluster"),
         copies: text(&parts.headers, "quorate-copies"),
+        fence: number(&parts.headers, "quorate-fence"),
         is_http2: parts.version == Version::HTTP_2,
         body: serde_json::from_slice(&body).unwrap_or_default(),
     };

@@ -129,9 +129,10 @@ async fn metrics() -> Response {
 
 /// Reads the whole body before the request is handled.
 async fn whole(request: Request, next: Next) -> Response {
-    if let Err(problem) =
-        input::check_headers(request.headers()).and_then(|()| input::check_bodiless(&request))
-    {
+    let checked = input::check_headers(request.headers())
+        .and_then(|()| input::check_no_fence(request.method(), request.headers()))
+        .and_then(|()| input::check_bodiless(&request));
+    if let Err(problem) = checked {
         return problem.into_response();
     }
     let (head, body) = request.into_parts();

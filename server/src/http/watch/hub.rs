@@ -1,8 +1,8 @@
 //! Passes the events of applied entries to the watches that want them.
 //!
-//! A *feed* holds the recent events of one topic of a service, or of all topics or services. All
-//! watches of the same events share a feed. So an event costs a few look-ups, however many watches
-//! of other topics are open.
+//! A *feed* holds the recent events of one topic, or of all topics with a prefix. All watches and
+//! long polls of the same events share a feed. So an event costs a few look-ups, however many
+//! watches of other topics are open.
 //!
 //! - A feed has every event after its position `since`. A watch at an earlier position reads the
 //!   table of events instead.
@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use foldhash::fast::{FixedState, RandomState};
+use foldhash::fast::FixedState;
 use quorate_machine::{EventFilter, Position};
 use quorate_service::Event;
 use quorate_service::events::stored;
@@ -27,6 +27,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::format::Format;
+use super::index::{Index, Key};
 
 /// Maximum number of events in all feeds, and their size in bytes.
 const MAX_RECENT: (usize, usize) = (16_384, 4 << 20);
@@ -73,7 +74,7 @@ pub(super) enum Next {
 
 /// Why a watch was woken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum News {
+pub(in crate::http) enum News {
     /// There are new events.
     Events,
     /// The client needs a sign of life.
@@ -121,7 +122,7 @@ struct Feed {
 struct Feeds {
     /// The revision up to which the events have been published.
     revision: u64,
-    by_key: HashMap<String, u64, RandomState>,
+    index: Index,
     feeds: ByNumber<Feed>,
     /// The feed and the size of each recent event, oldest first. The feed may be gone.
     recent: VecDeque<(u64, usize)>,
@@ -136,27 +137,14 @@ struct Feeds {
     alarm: Option<Instant>,
 }
 
-/// Returns the keys of the feeds that `filter` needs: `SERVICE\nTOPIC`, or without the part that is
-/// not limited. Neither name contains a line break.
-fn keys(filter: &EventFilter) -> Vec<String> {
-    let service = filter.service.as_deref().unwrap_or_default();
-    let mut keys: Vec<String> = match &filter.topics[..] {
-        [] => vec![service.to_owned()],
-        topics => topics.iter().map(|topic| format!("{service}\n{topic}")).collect(),
-    };
-    keys.sort_unstable();
-    keys.dedup();
-    keys
-}
-
 impl Feeds {
     fn number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
     }
 
-    fn feed(&mut self, key: String) -> u64 {
-        if let Some(&feed) = self.by_key.get(&key) {
+    fn feed(&mut self, key: &Key) -> u64 {
+        if let Some(feed) = self.index.get(key) {
             return feed;
         }
         let number = self.number();
@@ -168,21 +156,16 @@ impl Feeds {
             is_unheard: false,
         };
         self.feeds.insert(number, feed);
-        self.by_key.insert(key, number);
+        self.index.insert(key.clone(), number);
         number
     }
 
     /// Adds the events of a block to their feeds. Returns `None` if the block is malformed.
     fn add(&mut self, block: &[u8]) -> Option<()> {
-        let mut key = String::new();
         for event in stored(block) {
             let (position, service, topic, data) = event.ok()?;
-            key.clear();
-            key.extend([service, "\n", topic]);
-            let (of_service, of_topic) = key.split_at(service.len());
             let mut published = None;
-            for key in [&*key, of_service, of_topic, ""] {
-                let Some(&number) = self.by_key.get(key) else { continue };
+            for number in self.index.matching(service, topic) {
                 let published = published.get_or_insert_with(|| {
                     let event =
                         Event { service: service.to_owned(), topic: topic.to_owned(), data: data.to_owned() };
@@ -285,15 +268,15 @@ impl Hub {
     }
 
     /// Opens a watch.
-    pub(super) fn open(self: &Arc<Self>, filter: &EventFilter) -> Subscription {
+    pub(in crate::http) fn open(self: &Arc<Self>, filter: &EventFilter) -> Subscription {
         let mut feeds = self.feeds();
         feeds.open += 1;
         self.wanted.store(true, Ordering::Release);
         let bell = Arc::new(Bell { news: AtomicU8::new(0), rung: Notify::new(), opened: Instant::now() });
         let number = feeds.number();
-        let keys = keys(filter);
+        let keys = Key::all_of(filter);
         for key in &keys {
-            let feed = feeds.feed(key.clone());
+            let feed = feeds.feed(key);
             if let Some(feed) = feeds.feeds.get_mut(&feed) {
                 feed.watches.insert(number, Arc::clone(&bell));
             }
@@ -308,12 +291,12 @@ impl Hub {
         let mut feeds = self.feeds();
         let feeds = &mut *feeds;
         for key in &subscription.keys {
-            let Some(number) = feeds.by_key.get(key) else { continue };
-            let Some(feed) = feeds.feeds.get_mut(number) else { continue };
+            let Some(number) = feeds.index.get(key) else { continue };
+            let Some(feed) = feeds.feeds.get_mut(&number) else { continue };
             feed.watches.remove(&subscription.number);
             if feed.watches.is_empty() {
-                feeds.feeds.remove(number);
-                feeds.by_key.remove(key);
+                feeds.feeds.remove(&number);
+                feeds.index.remove(key);
             }
         }
         feeds.groups[subscription.number as usize % GROUPS].remove(&subscription.number);
@@ -388,10 +371,10 @@ impl EventSink for Hub {
 }
 
 /// An open watch. Dropping it closes the watch.
-pub(super) struct Subscription {
+pub(in crate::http) struct Subscription {
     hub: Arc<Hub>,
     number: u64,
-    keys: Box<[String]>,
+    keys: Box<[Key]>,
     bell: Arc<Bell>,
 }
 
@@ -401,7 +384,7 @@ impl Subscription {
         let feeds = self.hub.feeds();
         let mut next = Vec::new();
         for key in &self.keys {
-            let Some(feed) = feeds.by_key.get(key).and_then(|number| feeds.feeds.get(number)) else {
+            let Some(feed) = feeds.index.get(key).and_then(|number| feeds.feeds.get(&number)) else {
                 continue;
             };
             if after < feed.since {
@@ -431,7 +414,7 @@ impl Subscription {
     }
 
     /// Waits until there is something to do.
-    pub(super) async fn news(&self) -> News {
+    pub(in crate::http) async fn news(&self) -> News {
         loop {
             let news = self.bell.news.swap(0, Ordering::AcqRel);
             match news {
@@ -458,11 +441,15 @@ mod tests {
 
     use super::*;
 
-    const TOPICS: [(&str, &str); 4] = [("a", "x"), ("a", "y"), ("b", "x"), ("b", "z")];
+    const TOPICS: [(&str, &str); 4] = [("a", "x"), ("a", "y"), ("b", "x"), ("b", "xz")];
 
     fn filter(service: &str, topics: &[&str]) -> EventFilter {
         let service = Some(service.to_owned()).filter(|service| !service.is_empty());
-        EventFilter { service, topics: topics.iter().map(ToString::to_string).collect() }
+        EventFilter {
+            service,
+            topics: topics.iter().map(ToString::to_string).collect(),
+            prefix: String::new(),
+        }
     }
 
     /// The replicated state: all events, and the revision up to which they are applied.
@@ -534,8 +521,11 @@ mod tests {
             let act = |clients: &mut Vec<Client>, state: &State, rng: &mut StdRng| {
                 if rng.random_ratio(1, 20) {
                     let service = ["", "a", "b"][rng.random_range(0..3)];
-                    let topics = [&[][..], &["x"], &["y", "x", "y"], &["z"]][rng.random_range(0..4)];
-                    let (filter, begin) = (filter(service, topics), rng.random_range(0..=state.revision));
+                    let topics = [&[][..], &["x"], &["y", "x", "y"], &["xz"]][rng.random_range(0..4)];
+                    let (mut filter, begin) = (filter(service, topics), rng.random_range(0..=state.revision));
+                    if topics.is_empty() {
+                        filter.prefix = "xz"[..rng.random_range(0..3)].to_owned();
+                    }
                     let after = (begin, if rng.random() { 0 } else { u32::MAX });
                     if clients.len() < 8 {
                         let subscription = hub.open(&filter);
@@ -564,7 +554,7 @@ mod tests {
                 );
             }
             let feeds = hub.feeds();
-            assert_eq!((feeds.open, feeds.feeds.len(), feeds.by_key.len()), (0, 0, 0));
+            assert_eq!((feeds.open, feeds.feeds.len(), feeds.index.matching("b", "xz").count()), (0, 0, 0));
         }
     }
 

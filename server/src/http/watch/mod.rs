@@ -5,6 +5,7 @@
 
 mod format;
 mod hub;
+mod index;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -30,8 +31,8 @@ use quorate_service::{Event, Names};
 use tokio::time::Instant;
 
 use self::format::Format;
-pub(super) use self::hub::Hub;
-use self::hub::{GROUPS, News, Next, Subscription};
+use self::hub::{GROUPS, Next};
+pub(super) use self::hub::{Hub, News, Subscription};
 use super::options::StringInts;
 use super::{Answer, App, Shared};
 use crate::access::User;
@@ -39,6 +40,8 @@ use crate::pipeline::{NO_PRIMARY_PATIENCE, find_service};
 
 /// Maximum number of topics in one watch.
 const MAX_TOPICS: usize = 16;
+/// Maximum length of a prefix, in bytes.
+const MAX_PREFIX: usize = 1024;
 /// Maximum number of events that are read from the table at once.
 const PAGE: usize = 256;
 /// A watch ends after this time without a primary.
@@ -61,10 +64,11 @@ struct Params {
 impl Params {
     /// Reads the parameters in the URL. Only `topic` may be repeated.
     fn read(pairs: Vec<(String, String)>) -> Result<Self, ErrorResponse> {
-        let mut params = Self::default();
+        let (mut params, mut prefix) = (Self::default(), None);
         for (name, value) in pairs {
             let once = match name.as_str() {
                 "service" => params.filter.service.replace(value).is_none(),
+                "prefix" => prefix.replace(value).is_none(),
                 "from" => params.from.replace(value).is_none(),
                 "cluster" => params.cluster.replace(value).is_none(),
                 "events" => {
@@ -90,8 +94,8 @@ impl Params {
                 }
                 _ => {
                     let text = format!(
-                        "unknown parameter {name:?}; a watch has service, topic, from, cluster, events and \
-                         ints"
+                        "unknown parameter {name:?}; a watch has service, topic, prefix, from, cluster, \
+                         events and ints"
                     );
                     return Err(ErrorResponse::bad_request(text));
                 }
@@ -101,6 +105,13 @@ impl Params {
                     "the URL has more than one {name}; send it once"
                 )));
             }
+        }
+        if prefix.is_some() && !params.filter.topics.is_empty() {
+            return Err(ErrorResponse::bad_request("a watch has either topics or a prefix; leave one out"));
+        }
+        params.filter.prefix = prefix.unwrap_or_default();
+        if params.filter.prefix.len() > MAX_PREFIX {
+            return Err(ErrorResponse::bad_request(format!("a prefix may have at most {MAX_PREFIX} bytes")));
         }
         Ok(params)
     }
@@ -115,7 +126,7 @@ pub(super) async fn watch(
     string_ints: Option<Extension<StringInts>>,
     load: Option<Extension<Load>>,
 ) -> Answer {
-    let params = Params::read(input::params(&uri)?)?;
+    let mut params = Params::read(input::params(&uri)?)?;
     let after = begin(&headers, &params)?;
     if let Some(id) = &params.cluster {
         app.cluster.check_id("cluster", id)?;
@@ -123,8 +134,8 @@ pub(super) async fn watch(
     // While a server is replaying its log after a restart, events that it has already sent may be
     // missing.
     app.pipeline.read_point(&caller, ReadLevel::Stale { max_age: None }).await?;
-    if let Some(service) = &params.filter.service {
-        find_service(&app.node, service)?;
+    if let Some(service) = &mut params.filter.service {
+        *service = find_service(&app.node, service)?.name().to_owned();
     }
     let user = app.pipeline.identify(&caller).await?;
     check_filter(&app.node, &user, &params.filter)?;
@@ -135,10 +146,7 @@ pub(super) async fn watch(
         }
         None => (revision(&app.node), u32::MAX),
     };
-    let claimant = app.pipeline.claimant(&caller).ok_or_else(ErrorResponse::unauthenticated)?;
-    let permit = app.watches.take(claimant);
-    let permit =
-        permit.map_err(|full| ErrorResponse::new(429, code::OVERLOADED, full.describe("watches")))?;
+    let permit = permit(&app, &caller)?;
     let subscription = app.hub.open(&params.filter);
     let format = Format { events: params.events.unwrap_or_default(), string_ints: string_ints.is_some() };
     let mut watch = Watch {
@@ -164,11 +172,21 @@ pub(super) async fn watch(
     Ok((UNBUFFERED, headers, Body::from_stream(events)).into_response())
 }
 
-/// Refuses a watch that could never show an event, because the user may not read any of them. Other
-/// watches leave out the events that the user may not read.
+/// Counts a watch or a long poll against the server's limit and the caller's share.
+pub(super) fn permit(app: &App, caller: &Caller) -> Result<Permit, ErrorResponse> {
+    let claimant = app.pipeline.claimant(caller).ok_or_else(ErrorResponse::unauthenticated)?;
+    let permit = app.watches.take(claimant);
+    permit.map_err(|full| ErrorResponse::new(429, code::OVERLOADED, full.describe("watches and long polls")))
+}
+
+/// Refuses a watch that could never show an event, because the user may not read any of them, and
+/// one whose prefix goes beyond the user's. Other watches leave out the events that the user may not read.
 fn check_filter(node: &Node, user: &User, filter: &EventFilter) -> Result<(), Missing> {
     let Some(service) = &filter.service else { return Ok(()) };
     let registry = node.state().registry();
+    if !filter.prefix.is_empty() {
+        return user.check_topic(registry, service, &filter.prefix);
+    }
     if filter.topics.is_empty() {
         return user.check(service, Names::Any, Level::Read);
     }
