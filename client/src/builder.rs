@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::access::{self, Access, Secret, Trust, keeps_secret};
 use super::group::Duplicates;
 use super::hooks::Hooks;
+use super::locks::SharedLeases;
 use super::pin::{Pin, is_cluster_id};
 use super::session::{SessionMode, Sessions};
 use super::transport::{Execute, Transport, connect_timeout};
@@ -236,11 +237,14 @@ impl ClientBuilder {
                 transport: Transport::new(urls, self.attempt_timeout, self.hooks, pin, access, simulated)?,
                 sessions: Sessions::new(self.session, self.session_ttl),
                 duplicates: Duplicates::default(),
+                leases: SharedLeases::default(),
             }),
             timeout: self.timeout,
             group: None,
             node: None,
             copies: None,
+            fence: None,
+            is_urgent: false,
         })
     }
 }

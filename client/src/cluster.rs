@@ -10,7 +10,7 @@ use quorate_api::authority::{AuthorityChange, AuthorityChanged, Step};
 use quorate_api::backup::{BackupStatus, CreateBackup, Created};
 use quorate_api::checkup::Checkup;
 use quorate_api::cluster::{ClusterStatus, Snapshot};
-use quorate_api::log::LogPage;
+use quorate_api::log::{DetailedPage, LogPage};
 use quorate_api::membership::{MemberOp, Members, MembersChange, Transfer};
 use quorate_api::nodes::Nodes;
 use quorate_api::settings::{Settings, SettingsChange};
@@ -95,6 +95,15 @@ impl Client {
     /// page may have fewer deltas than `limit` although there are more, because it is limited in
     /// size and to 1,000 deltas. After the last delta, pages are empty.
     pub async fn log(&self, from: Option<u64>, limit: Option<u32>) -> Result<Reply<LogPage>> {
+        self.log_page(from, limit).await
+    }
+
+    /// Like [`Client::log`], with the fencing token of each command.
+    pub async fn detailed_log(&self, from: Option<u64>, limit: Option<u32>) -> Result<Reply<DetailedPage>> {
+        self.log_page(from, limit).await
+    }
+
+    async fn log_page<T: DeserializeOwned>(&self, from: Option<u64>, limit: Option<u32>) -> Result<Reply<T>> {
         let from = from.map(|from| ("from", from.to_string()));
         let limit = limit.map(|limit| ("limit", limit.min(LOG_PAGE).to_string()));
         self.get(vec!["v1", "log"], from.into_iter().chain(limit).collect()).await

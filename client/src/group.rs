@@ -95,13 +95,15 @@ pub(super) async fn call(
             if asked.is_empty() || (!asked.contains(&server) && Instant::now() < deadline) {
                 asked.push(server.clone());
                 let (inner, ticket) = (Arc::clone(inner), Arc::clone(ticket));
-                let (body, copies) = (command.body.clone().unwrap_or_default(), command.copies);
+                let body = command.body.clone().unwrap_or_default();
+                let (copies, fence) = (command.copies, command.fence);
                 let path: Vec<String> = command.path.iter().map(ToString::to_string).collect();
                 attempts.spawn(async move {
                     let path = path.iter().map(String::as_str).collect();
                     let request = Request {
                         ticket: Some(&ticket),
                         copies,
+                        fence,
                         ..Request::post(path, body, Repeat::Harmless)
                     };
                     inner.transport.call_on(&request, deadline, Route::only(server)).await

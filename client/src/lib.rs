@@ -46,10 +46,15 @@ mod cluster;
 mod directory;
 mod error;
 mod exchange;
+mod fence;
 mod group;
 mod hooks;
 mod jobs;
+mod keys;
+mod limits;
 mod local;
+mod locks;
+mod long_poll;
 mod members;
 mod membership;
 mod pin;
@@ -76,7 +81,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::batch::Outcome;
+use quorate_api::batch::{Fenced, Outcome};
 use quorate_api::problem::{Problem, code};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -101,6 +106,10 @@ pub use group::Group;
 pub use hooks::{Call, Hooks};
 pub use jobs::{JobList, JobResult, JobState, Jobs, NewJob, Purged, RingView, Submitted};
 pub use local::{LocalReply, LocalRequest};
+pub use locks::{
+    DEFAULT_TTL, Election, Forced, Holder, Lease, LockGuard, LockOptions, LockRow, LockRows, LockState,
+    Locks, Waiter,
+};
 pub use members::{MemberChange, MemberEvent, MemberWatch};
 pub use services::{
     Counter, CounterReply, CounterRow, CounterRows, CounterValue, ListQuery, Register, RegisterReply,
@@ -114,6 +123,7 @@ pub use worker::{Attempt, DEFAULT_LEASE, Failed, Stop, Tally, Task, Worker, Work
 
 use error::History;
 use group::Duplicates;
+use locks::SharedLeases;
 use problem::Received;
 use request::{Answer, Repeat, Request};
 use servers::Route;
@@ -149,6 +159,9 @@ pub struct Client {
     /// The name of the only server that gets requests. Never set together with `group`.
     node: Option<Arc<str>>,
     copies: Option<Copies>,
+    fence: Option<u64>,
+    /// Whether commands are renewals, which are sent alone and before others.
+    is_urgent: bool,
 }
 
 #[derive(Debug)]
@@ -156,6 +169,7 @@ struct Inner {
     transport: Arc<Transport>,
     sessions: Sessions,
     duplicates: Duplicates,
+    leases: SharedLeases,
 }
 
 /// A reply or an answer. It dereferences to its data.
@@ -330,8 +344,20 @@ impl Client {
         command: &str,
         body: &(impl Serialize + ?Sized),
     ) -> Result<Reply<T>> {
-        let (_, answer) = self.send(vec!["v1", service, command], encode(body)?, 1).await?;
+        let (_, answer) = self.send(vec!["v1", service, command], encode(body)?, 1, self.fence).await?;
         decode(answer, true)
+    }
+
+    /// Sends a renewal or a release. It must be idempotent, because it has no session, whose window may be
+    /// full. It waits behind no other request, and is sent alone, so that it passes a server's overload.
+    pub(crate) async fn urgent_command<T: DeserializeOwned>(
+        &self,
+        service: &str,
+        command: &str,
+        body: &(impl Serialize + ?Sized),
+    ) -> Result<Reply<T>> {
+        let request = Request::post(vec!["v1", service, command], encode(body)?, Repeat::Harmless);
+        decode(self.call(&Request { is_urgent: true, ..request }, self.deadline()).await?, true)
     }
 
     /// Sends up to [`WINDOW`] commands as one log entry. The results have the same order as the
@@ -360,8 +386,9 @@ impl Client {
                 "a batch must have 1 to {WINDOW} commands, but this one has {count}"
             )));
         }
+        let items: Vec<_> = commands.iter().map(|command| Fenced::new(command, self.fence)).collect();
         // Each command is a delta of its own, so a batch uses one sequence for each command.
-        let (ticket, answer) = self.send(vec!["v1", "batch"], encode(commands)?, count as u32).await?;
+        let (ticket, answer) = self.send(vec!["v1", "batch"], encode(&items)?, count as u32, None).await?;
         let reply: Reply<Vec<Outcome<Value>>> = decode(answer, true)?;
         let results: Vec<BatchResult> = reply.data.into_iter().map(batch_result).collect();
         let problems = results.iter().filter_map(|result| result.as_ref().err());
@@ -421,14 +448,25 @@ impl Client {
         Instant::now() + self.timeout
     }
 
-    async fn send(&self, path: Vec<&str>, body: Bytes, count: u32) -> Result<(Option<Arc<Ticket>>, Answer)> {
+    async fn send(
+        &self,
+        path: Vec<&str>,
+        body: Bytes,
+        count: u32,
+        fence: Option<u64>,
+    ) -> Result<(Option<Arc<Ticket>>, Answer)> {
         let deadline = self.deadline();
         let ticket = self.inner.sessions.ticket(&self.inner.transport, count, deadline).await?.map(Arc::new);
         let repeat = if ticket.is_some() { Repeat::Harmless } else { Repeat::Harmful };
-        let request =
-            Request { ticket: ticket.as_deref(), copies: self.copies, ..Request::post(path, body, repeat) };
+        let request = Request {
+            ticket: ticket.as_deref(),
+            copies: self.copies,
+            fence,
+            is_urgent: self.is_urgent,
+            ..Request::post(path, body, repeat)
+        };
         let answer = match (self.group, &ticket) {
-            (None, _) => self.call(&Request { combine: true, ..request }, deadline).await?,
+            (None, _) => self.call(&Request { combine: !self.is_urgent, ..request }, deadline).await?,
             (Some(group), Some(ticket)) => group::call(&self.inner, group, request, ticket, deadline).await?,
             (Some(_), None) => {
                 return Err(bad_request("a command to a group of servers needs a session".to_owned()));

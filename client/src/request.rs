@@ -5,8 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_api::copies::Copies;
 use quorate_api::headers;
+use quorate_api::service::{FENCED_QUERY, WAIT_MS};
 use reqwest::{Method, RequestBuilder, Url};
 use serde::Serialize;
+use tokio::time::Instant;
 
 use super::ticket::Ticket;
 
@@ -51,6 +53,12 @@ pub(crate) struct Request<'a> {
     pub(crate) combine: bool,
     /// The copies that the reply to a command waits for. `None`: a majority.
     pub(crate) copies: Option<Copies>,
+    /// The fencing token of a single command. A batch has its fences in its body.
+    pub(crate) fence: Option<u64>,
+    /// Until when a server may hold the request, if it is a long poll.
+    pub(crate) wait_until: Option<Instant>,
+    /// Whether the request renews or releases something, and so must not wait behind others.
+    pub(crate) is_urgent: bool,
     pub(crate) repeat: Repeat,
     /// How long to look for a server that accepts the request. `None`: until the deadline.
     pub(crate) patience: Option<Duration>,
@@ -68,6 +76,9 @@ impl<'a> Request<'a> {
             numbers: None,
             combine: false,
             copies: None,
+            fence: None,
+            wait_until: None,
+            is_urgent: false,
             repeat: Repeat::Read,
             patience: None,
         }
@@ -83,10 +94,13 @@ impl<'a> Request<'a> {
         Self { method, repeat: Repeat::Harmless, ..Self::get(path, Vec::new()) }
     }
 
-    /// Adds the body, and the headers for copies and for the session.
+    /// Adds the body, and the headers for copies, the fence and the session.
     pub(super) fn fill(&self, mut builder: RequestBuilder) -> RequestBuilder {
         if let Some(copies) = self.copies {
             builder = builder.header(headers::COPIES, copies.to_string());
+        }
+        if let Some(token) = self.fence {
+            builder = builder.header(headers::FENCE, token);
         }
         if let Some(body) = &self.body {
             builder = builder.header("content-type", "application/json").body(body.clone());
@@ -107,6 +121,13 @@ impl<'a> Request<'a> {
         }
         if !self.query.is_empty() {
             url.query_pairs_mut().extend_pairs(&self.query);
+        }
+        if self.fence.is_some() {
+            url.query_pairs_mut().append_key_only(FENCED_QUERY);
+        }
+        if let Some(until) = self.wait_until {
+            let rest = until.saturating_duration_since(Instant::now()).as_nanos().div_ceil(1_000_000);
+            url.query_pairs_mut().append_pair(WAIT_MS, &rest.to_string());
         }
         url
     }

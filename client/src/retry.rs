@@ -43,6 +43,8 @@ pub(super) struct Retries<'a> {
     attempt_timeout: Duration,
     /// How long a server may wait for copies before it answers. Each attempt gets this time in addition.
     copies_wait: Duration,
+    /// The time limit of an attempt begins only then, if the request is a long poll.
+    wait_until: Option<Instant>,
     maybe_applied: bool,
     /// The last report that the command has too few copies. It says more than any later failure.
     too_few_copies: Option<String>,
@@ -67,6 +69,7 @@ impl<'a> Retries<'a> {
             last_start: last_start(request, deadline, attempt_timeout),
             attempt_timeout,
             copies_wait: request.copies.map_or(Duration::ZERO, |_| copies::MAX_WAIT),
+            wait_until: request.wait_until,
             maybe_applied: false,
             too_few_copies: None,
             backoff: BACKOFF_FIRST,
@@ -143,7 +146,9 @@ impl<'a> Retries<'a> {
         if self.repeat == Repeat::Harmful {
             return self.deadline;
         }
-        self.deadline.min(Instant::now() + self.attempt_timeout + self.copies_wait)
+        let now = Instant::now();
+        let begin = self.wait_until.map_or(now, |until| until.max(now));
+        self.deadline.min(begin + self.attempt_timeout + self.copies_wait)
     }
 
     /// The error after a final refusal.
@@ -190,8 +195,9 @@ impl<'a> Retries<'a> {
         } else {
             format!("{}: {detail}", problem.code)
         };
-        // Another server would not do better, and may be the one that lacks the command.
-        let stays = lacks_copies || problem.code == code::OVERLOADED;
+        // Another server would not do better, and may be the one that lacks the command. But it may
+        // have room for a long poll.
+        let stays = lacks_copies || (problem.code == code::OVERLOADED && self.wait_until.is_none());
         let name = servers::name(server);
         debug!(server = %name, %cause, maybe_applied, "attempt failed");
         self.history.add(&name, cause, Some(problem.code.into_owned()));

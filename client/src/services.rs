@@ -240,7 +240,7 @@ impl Client {
         self.list("register", list, level).await
     }
 
-    async fn list<T: serde::de::DeserializeOwned>(
+    pub(crate) async fn list<T: serde::de::DeserializeOwned>(
         &self,
         service: &str,
         list: &ListQuery,

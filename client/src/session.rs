@@ -167,7 +167,8 @@ async fn keep_alive(
             return;
         };
         let id = id.to_string();
-        let request = Request::bare(Method::POST, vec!["v1", "sessions", &id, "keepalive"]);
+        let path = vec!["v1", "sessions", &id, "keepalive"];
+        let request = Request { is_urgent: true, ..Request::bare(Method::POST, path) };
         due = Instant::now() + interval;
         match transport.call(&request, due).await {
             Ok(_) => {}

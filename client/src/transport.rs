@@ -38,7 +38,8 @@ use super::servers::{self, Route, Servers};
 use super::ticket::Ticket;
 
 /// The maximum number of requests in flight, besides one for each server that gets combined
-/// commands. Further requests wait. With HTTP/1.1, each has a connection.
+/// commands. Further requests wait. With HTTP/1.1, each has a connection. Urgent requests have the same
+/// limit for themselves, and long polls have none.
 const CONNECTIONS_MAX: usize = 256;
 /// How long an idle connection is kept. Servers keep it longer, so no request uses a connection
 /// that is being closed.
@@ -53,6 +54,7 @@ pub(crate) struct Transport {
     simulated: Option<Simulated>,
     pub(crate) servers: Servers,
     connections: Semaphore,
+    urgent_connections: Semaphore,
     combiner: Combiner,
     attempt_timeout: Duration,
     /// Notified when a request had to leave its first server, so that the client fetches the
@@ -84,6 +86,7 @@ impl Transport {
             simulated: simulated.map(Simulated),
             servers: Servers::new(urls),
             connections: Semaphore::new(CONNECTIONS_MAX),
+            urgent_connections: Semaphore::new(CONNECTIONS_MAX),
             combiner: Combiner::default(),
             attempt_timeout,
             moved: Arc::default(),
@@ -248,8 +251,9 @@ impl Transport {
                 result => return result,
             },
         };
-        if connection.is_none() {
-            *connection = Some(timeout_at(retries.deadline, self.connections.acquire()).await.ok()?.ok()?);
+        if connection.is_none() && request.wait_until.is_none() {
+            let connections = if request.is_urgent { &self.urgent_connections } else { &self.connections };
+            *connection = Some(timeout_at(retries.deadline, connections.acquire()).await.ok()?.ok()?);
         }
         Some(self.attempt(request, server, retries.attempt_deadline()).await)
     }
@@ -261,9 +265,11 @@ impl Transport {
         }
     }
 
-    /// Returns the number of requests in flight, without combined commands.
+    /// Returns the number of requests in flight, without combined commands and long polls.
     fn in_flight(&self) -> usize {
-        CONNECTIONS_MAX - self.connections.available_permits()
+        2 * CONNECTIONS_MAX
+            - self.connections.available_permits()
+            - self.urgent_connections.available_permits()
     }
 
     pub(super) async fn attempt(&self, request: &Request<'_>, server: &Url, until: Instant) -> Attempt {
@@ -271,7 +277,8 @@ impl Transport {
             // The check for HTTP/2 must not use the address either.
             return Attempt::Distrusted(cause);
         }
-        let http2 = self.http2.client(self, server);
+        // Long polls would use up the streams of the shared connection.
+        let http2 = if request.wait_until.is_none() { self.http2.client(self, server) } else { None };
         let http = http2.as_deref().unwrap_or(&self.http);
         let attempt = timeout_at(until, self.exchange(http, request, server)).await;
         let attempt = attempt.unwrap_or_else(|_| Attempt::timed_out());

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
+use std::time::Duration;
 
 use quorate_service::Service;
 use serde::Serialize;
@@ -93,16 +94,19 @@ impl<S: Service> Typed<S> {
     /// # Errors
     /// As [`Client::query`].
     pub async fn ask<T: DeserializeOwned>(&self, query: &S::Query, level: ReadLevel) -> Result<Reply<T>> {
-        let (name, fields) = named(query)?;
-        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let fields = fields.as_object().into_iter().flatten();
-        // Leave out the parameters of fields that are null.
-        let params: Vec<(&str, String)> = fields
-            .filter(|(_, value)| !value.is_null())
-            .map(|(field, value)| (field.as_str(), text(value)))
-            .collect();
-        let params: Vec<(&str, &str)> = params.iter().map(|(field, value)| (*field, &**value)).collect();
+        let (name, params) = parameters(query)?;
+        let params: Vec<(&str, &str)> = params.iter().map(|(field, value)| (&**field, &**value)).collect();
         self.client.query(S::NAME, &name, &params, level).await
+    }
+
+    /// Sends a query that can wait, as [`Client::long_poll`] does. `wait` replaces its field `wait_ms`.
+    ///
+    /// # Errors
+    /// As [`Client::query`].
+    pub async fn long_poll<T: DeserializeOwned>(&self, query: &S::Query, wait: Duration) -> Result<Reply<T>> {
+        let (name, params) = parameters(query)?;
+        let params: Vec<(&str, &str)> = params.iter().map(|(field, value)| (&**field, &**value)).collect();
+        self.client.long_poll(S::NAME, &name, &params, wait).await
     }
 
     /// Watches the service's events on these topics, or on all topics if there are none. The watch
@@ -126,6 +130,11 @@ impl<S: Service> Typed<S> {
     /// ```
     pub fn watch<E: DeserializeOwned>(&self, topics: &[&str], from: Option<Position>) -> TypedWatch<E> {
         TypedWatch { watch: self.client.watch(S::NAME, topics, from), event: PhantomData }
+    }
+
+    /// Like [`Typed::watch`], for all topics that begin with `prefix`.
+    pub fn watch_prefix<E: DeserializeOwned>(&self, prefix: &str, from: Option<Position>) -> TypedWatch<E> {
+        TypedWatch { watch: self.client.watch_prefix(S::NAME, prefix, from), event: PhantomData }
     }
 }
 
@@ -151,6 +160,14 @@ impl<E: DeserializeOwned> TypedWatch<E> {
         })?;
         Ok(Event { position, topic, data })
     }
+}
+
+/// Returns the name of a query, and its fields as the parameters of a URL, without those that are null.
+fn parameters(query: &impl Serialize) -> Result<(String, Vec<(String, String)>)> {
+    let (name, fields) = named(query)?;
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let fields = fields.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
+    Ok((name, fields.map(|(field, value)| (field.clone(), text(value))).collect()))
 }
 
 /// Returns the name of a command or query, which is that of its enum variant, and its fields as

@@ -34,6 +34,8 @@ pub struct Watch {
     client: Client,
     service: String,
     topics: Vec<String>,
+    /// Empty if there are `topics`.
+    prefix: String,
     position: Option<Position>,
     /// Whether `position` is from a server.
     resumed: bool,
@@ -47,6 +49,7 @@ impl fmt::Debug for Watch {
         f.debug_struct("Watch")
             .field("service", &self.service)
             .field("topics", &self.topics)
+            .field("prefix", &self.prefix)
             .field("position", &self.position)
             .finish_non_exhaustive()
     }
@@ -78,11 +81,33 @@ impl Client {
             client: self.clone(),
             service: service.to_owned(),
             topics: topics.iter().map(ToString::to_string).collect(),
+            prefix: String::new(),
             position: from,
             resumed: false,
             open: None,
             route: None,
         }
+    }
+
+    /// Like [`Client::watch`], for all topics that begin with `prefix`.
+    ///
+    /// To miss no change, list the names first, and watch from the revision of the *first* page. The
+    /// watch may then repeat changes that later pages already show.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// use quorate_client::{CounterRows, Position, ReadLevel, Reply};
+    ///
+    /// let params = [("prefix", "stock/")];
+    /// let page: Reply<CounterRows> = client.query("counter", "list", &params, ReadLevel::Linearizable).await?;
+    /// let mut watch = client.watch_prefix("counter", "stock/", Some(Position::after(page.revision)));
+    /// let event = watch.next().await?;
+    /// println!("{} is now {}", event.topic, event.data["value"]);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn watch_prefix(&self, service: &str, prefix: &str, from: Option<Position>) -> Watch {
+        Watch { prefix: prefix.to_owned(), ..self.watch(service, &[], from) }
     }
 }
 
@@ -221,6 +246,9 @@ impl Watch {
     ) -> Result<Events, Option<Error>> {
         let mut query = vec![("service", self.service.clone())];
         query.extend(self.topics.iter().map(|topic| ("topic", topic.clone())));
+        if !self.prefix.is_empty() {
+            query.push(("prefix", self.prefix.clone()));
+        }
         let position = self.position.map(|position| position.to_string());
         let last_event_id = position.clone().filter(|_| self.resumed);
         if last_event_id.is_none() {

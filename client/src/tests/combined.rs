@@ -162,3 +162,17 @@ async fn a_caller_that_gives_up_does_not_disturb_the_others() {
     let last = server.seen("/counter/add").pop().unwrap();
     assert_eq!((last.sequence, last.acked), (Some(33), Some(32)));
 }
+
+#[tokio::test]
+async fn each_combined_command_keeps_its_own_fence() {
+    let busy = Busy::start(|_, amount| counter_reply(amount)).await;
+    let client = busy.client();
+    let _held = occupy(&busy, &client).await;
+    let handles = [client.fenced(7), client.clone(), client.fenced(9)];
+    join_all(handles.iter().zip(1..).map(|(handle, amount)| add(handle, amount))).await;
+    let batch = &busy.stub.seen("/v1/batch")[0];
+    let items = batch.body.as_array().unwrap().iter();
+    let sent: Vec<_> =
+        items.map(|item| json!([item["counter"]["add"]["amount"], item["Quorate-Fence"]])).collect();
+    assert_eq!((json!(sent), batch.fence), (json!([[1, 7], [2, null], [3, 9]]), None));
+}

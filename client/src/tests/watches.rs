@@ -101,3 +101,13 @@ async fn a_quiet_watch_continues_from_the_last_position_that_it_received() {
     assert_eq!(watch.next().await.unwrap().position.to_string(), "61.0");
     assert_eq!(second.seen("/v1/watch")[0].last_event_id.as_deref(), Some("60"));
 }
+
+#[tokio::test]
+async fn a_prefix_watch_fails_on_a_server_that_does_not_know_prefixes() {
+    let old = Stub::start(|_| problem(400, "bad_request", "not_applied")).await;
+    let client = client(&[old.url()]).build().unwrap();
+    let error = client.watch_prefix("counter", "a/", Some(Position::after(40))).next().await.unwrap_err();
+    assert_eq!(error.code(), Some("bad_request"));
+    let queries: Vec<_> = old.seen("/v1/watch").into_iter().map(|seen| seen.query).collect();
+    assert_eq!(queries, ["service=counter&prefix=a%2F&from=40"]);
+}

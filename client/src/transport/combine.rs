@@ -4,7 +4,8 @@
 //! there are more, the others wait, and a task sends all that wait as one batch. When the answer
 //! arrives, it sends the next batch. So the batches grow with the load, and no timer delays them.
 //!
-//! Only an attempt is combined: each command keeps its own sequence, time limit, retries and error.
+//! Only an attempt is combined: each command keeps its own sequence, fence, time limit, retries and
+//! error.
 //!
 //! Invariants:
 //! - A caller that gives up leaves the lane before it settles its sequence. So if `acked` is read
@@ -16,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::batch::{RawCommand, RawOutcome, Sequences};
+use quorate_api::batch::{Fenced, RawCommand, RawOutcome, Sequences};
 use quorate_api::problem::Problem;
 use reqwest::Url;
 use serde_json::value::RawValue;
@@ -72,6 +73,7 @@ struct Waiting {
     service: String,
     command: String,
     fields: Bytes,
+    fence: Option<u64>,
     /// When its caller stops waiting for this attempt.
     until: Instant,
     /// Gets the result, or `None` if the command has to be sent alone.
@@ -165,6 +167,7 @@ impl Combiner {
             service: service.to_owned(),
             command: command.to_owned(),
             fields: fields.clone(),
+            fence: request.fence,
             until,
             result: sender,
         });
@@ -262,8 +265,9 @@ struct Batch {
 impl Batch {
     fn body(&self) -> serde_json::Result<Bytes> {
         let mut items = Vec::with_capacity(self.commands.len());
-        for Waiting { service, command, fields, .. } in &self.commands {
-            items.push(RawCommand { service, command, body: serde_json::from_slice(fields)? });
+        for Waiting { service, command, fields, fence, .. } in &self.commands {
+            let command = RawCommand { service, command, body: serde_json::from_slice(fields)? };
+            items.push(Fenced::new(command, *fence));
         }
         serde_json::to_vec(&items).map(Bytes::from)
     }

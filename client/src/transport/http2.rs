@@ -8,7 +8,7 @@
 //! only proof that a request was not sent, and a broken HTTP/2 connection may look open for
 //! minutes.
 //!
-//! Watches always have connections of their own. A simulated network has no HTTP/2.
+//! Watches and long polls have connections of their own. A simulated network has no HTTP/2.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

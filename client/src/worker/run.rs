@@ -345,7 +345,8 @@ where
         member: &mut Member,
         command: Command,
     ) -> Result<Option<Reply<R>>, End> {
-        let jobs = self.client.service::<Jobs>();
+        let is_urgent = matches!(command, Command::Heartbeat { .. });
+        let jobs = Client { is_urgent, ..self.client.clone() }.service::<Jobs>();
         let request = jobs.call(&command);
         let Some(result) = self.meanwhile(member, request).await else { return Ok(None) };
         let answered = result

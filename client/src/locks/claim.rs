@@ -1,0 +1,219 @@
+//! Gets a lock: makes a claim, waits for its turn, and takes it back.
+//!
+//! A repeated acquire finds the claim that an earlier one has made. So the client repeats it after any
+//! failure, and a waiter keeps its place through an outage.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_api::problem::{Problem, code};
+use quorate_services::locks::{Acquire, ClaimState, Command, Locks, MAX_WAIT_MS, Query};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+use tracing::warn;
+
+use super::clock::Moment;
+use super::lease::LeaseState;
+use super::options::LockOptions;
+use super::requests::{LONG_POLL, RETRY_PAUSE, insist, is_final, millis, urgent};
+use crate::problem::Received;
+use crate::{Client, Error, Refused, Result};
+
+const LEASE_ENDED: &str = "lease_ended";
+/// How long a release may wait among the client's other commands, with which it can be combined.
+const COMBINED_RELEASE: Duration = Duration::from_millis(500);
+
+/// A lock that was granted.
+#[derive(Debug)]
+pub(super) struct Grant {
+    pub(super) token: u64,
+    pub(super) lease: Arc<LeaseState>,
+    /// The lease's lapses before the grant. One more loses the lock.
+    pub(super) lapses: u64,
+}
+
+/// What identifies a claim besides the lock, and what the cluster may know of it.
+struct Claim {
+    lease: Arc<LeaseState>,
+    request: u64,
+    was_made: bool,
+    /// The number of acquires without an answer. They may still arrive.
+    unanswered: u64,
+}
+
+/// One caller's pursuit of a lock.
+pub(super) struct Claimant {
+    pub(super) client: Client,
+    pub(super) name: String,
+    options: LockOptions,
+    began: Instant,
+    claim: Option<Claim>,
+}
+
+impl Claimant {
+    pub(super) fn new(client: Client, name: String, options: LockOptions) -> Self {
+        Self { client, name, options, began: Instant::now(), claim: None }
+    }
+
+    /// Waits for the lock. Returns `None` when the wait is over. If this future is dropped or gives no
+    /// grant, call [`Self::withdraw`].
+    pub(super) async fn acquire(&mut self) -> Result<Option<Grant>> {
+        loop {
+            match self.attempt().await {
+                Ok(None) if !self.wait_left().is_zero() => {}
+                Ok(grant) => return Ok(grant),
+                Err(error) if error.is_refusal("locked") => return Ok(None),
+                Err(error) if error.is_refusal(LEASE_ENDED) => {
+                    if let Some(claim) = self.claim.take() {
+                        claim.lease.end();
+                    }
+                    if self.options.lease.is_some() || self.is_overdue() {
+                        return Err(error);
+                    }
+                }
+                // Another caller with the same lease has cancelled a later request.
+                Err(error) if error.is_refusal("cancelled") && !self.is_overdue() => self.claim = None,
+                Err(error) => self.pause_after(error).await?,
+            }
+        }
+    }
+
+    async fn attempt(&mut self) -> Result<Option<Grant>> {
+        let (lease, request, token) = self.make_claim().await?;
+        let token = match token {
+            Some(token) => Some(token),
+            None => tokio::select! {
+                biased;
+                token = self.await_turn(&lease, request) => token?,
+                () = lease.keep(&self.client) => return Err(lease_ended(&lease)),
+            },
+        };
+        let Some(token) = token else { return Ok(None) };
+        // After a pause or an outage, the grant is only good if the lease still lives.
+        loop {
+            let timer = lease.timer();
+            if timer.remaining >= lease.ttl / 2 {
+                return Ok(Some(Grant { token, lapses: timer.lapses, lease }));
+            }
+            if lease.has_ended() {
+                return Err(lease_ended(&lease));
+            }
+            if let Err(error) = lease.renew(&self.client).await {
+                self.pause_after(error).await?;
+            }
+        }
+    }
+
+    /// Sends one acquire. Returns the lease and the request of the claim, and its token if it is held.
+    async fn make_claim(&mut self) -> Result<(Arc<LeaseState>, u64, Option<u64>)> {
+        #[derive(Deserialize)]
+        struct Made {
+            token: Option<u64>,
+        }
+        let claim = match self.claim.take() {
+            Some(claim) => claim,
+            None => self.new_claim().await?,
+        };
+        let mut acquire = Acquire::new(&self.name);
+        (acquire.lease, acquire.request) = (Some(claim.lease.id), claim.request);
+        (acquire.permits, acquire.value) = (self.options.permits, self.options.value.clone());
+        acquire.wait_ms = millis(self.wait_left()).min(MAX_WAIT_MS);
+        let claim = self.claim.insert(claim);
+        if claim.lease.has_ended() {
+            return Err(lease_ended(&claim.lease));
+        }
+
+        let started = Moment::now();
+        claim.unanswered += 1;
+        let made = self.client.service::<Locks>().call::<Made>(&Command::Acquire(acquire)).await;
+        if !made.as_ref().is_err_and(Error::is_unknown) {
+            claim.unanswered -= 1;
+        }
+        let token = made?.token;
+        claim.was_made = true;
+        claim.lease.renewed(started);
+        Ok((Arc::clone(&claim.lease), claim.request, token))
+    }
+
+    async fn new_claim(&self) -> Result<Claim> {
+        let lease = match &self.options.lease {
+            Some(lease) => Arc::clone(&lease.state),
+            None => self.client.inner.leases.get(&self.client, self.options.ttl).await?,
+        };
+        Ok(Claim { request: lease.next_request(), lease, was_made: false, unanswered: 0 })
+    }
+
+    /// Returns the token, or `None` if the claim has ended or the wait is over.
+    async fn await_turn(&self, lease: &LeaseState, request: u64) -> Result<Option<u64>> {
+        #[derive(Deserialize)]
+        struct Turn {
+            state: ClaimState,
+            token: Option<u64>,
+        }
+        let query = Query::Claim { name: self.name.clone(), lease: lease.id, request, wait_ms: 0 };
+        loop {
+            // A server that hangs delays the hand-over by no more than a holder that has died.
+            let wait = self.wait_left().min(lease.ttl).min(LONG_POLL);
+            match self.client.service::<Locks>().long_poll::<Turn>(&query, wait).await {
+                Ok(turn) if turn.state == ClaimState::Waiting && !self.wait_left().is_zero() => {}
+                Ok(turn) => return Ok(turn.token),
+                Err(error) => self.pause_after(error).await?,
+            }
+        }
+    }
+
+    fn wait_left(&self) -> Duration {
+        self.options.wait.saturating_sub(self.began.elapsed())
+    }
+
+    /// Whether the wait is over, and so is the time for one more request.
+    fn is_overdue(&self) -> bool {
+        self.began.elapsed() > self.options.wait.saturating_add(self.client.timeout)
+    }
+
+    /// Returns the error, unless a retry can help and the caller still waits.
+    async fn pause_after(&self, error: Error) -> Result<()> {
+        if is_final(&self.client, &error) || self.wait_left().is_zero() {
+            return Err(error);
+        }
+        warn!(lock = self.name, %error, "lock request failed, retrying");
+        sleep(RETRY_PAUSE).await;
+        Ok(())
+    }
+
+    /// Releases the grant with this token, or takes back a claim without one. Reports the first failure,
+    /// but continues until the cluster answers, because other locks may keep the lease alive.
+    pub(super) async fn withdraw(self, token: Option<u64>, report: impl FnOnce(Result<()>)) {
+        let Some(claim) = self.claim.filter(|claim| claim.was_made || claim.unanswered > 0) else {
+            return report(Ok(()));
+        };
+        // Unlike a cancel, a release does not refuse the acquires of other callers with this lease.
+        let (command, fields) = match token.filter(|_| claim.unanswered == 0) {
+            Some(token) => {
+                let locks = self.client.with_timeout(self.client.timeout.min(COMBINED_RELEASE));
+                let release = Command::Release { name: self.name.clone(), token };
+                if locks.service::<Locks>().call::<IgnoredAny>(&release).await.is_ok() {
+                    return report(Ok(()));
+                }
+                ("release", json!({"name": self.name, "token": token}))
+            }
+            None => ("cancel", json!({"name": self.name, "lease": claim.lease.id, "request": claim.request})),
+        };
+        let result = urgent(&self.client, command, &fields).await;
+        let may_succeed_later = result.as_ref().is_err_and(|error| !is_final(&self.client, error));
+        report(result);
+        if may_succeed_later {
+            insist(&self.client, command, &fields).await;
+        }
+    }
+}
+
+/// The refusal that the cluster would give.
+fn lease_ended(lease: &LeaseState) -> Error {
+    let detail = format!("lease {} has ended. Its locks and keys are gone; create a new lease", lease.id);
+    let refusal = Some(LEASE_ENDED.to_owned());
+    let problem = Problem { code: code::REFUSED.into(), detail, refusal, ..Problem::default() };
+    Error::Refused(Box::new(Refused::new(409, Received::of(problem))))
+}

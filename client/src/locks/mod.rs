@@ -1,0 +1,144 @@
+//! Leases, locks and elections.
+
+mod claim;
+mod clock;
+mod guard;
+mod lease;
+mod options;
+mod requests;
+
+use std::time::Duration;
+
+use quorate_service::Service as _;
+use quorate_services::locks::{self as service, Command, Query};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+use tracing::warn;
+
+pub use quorate_services::locks::{Holder, LockRow, LockState, Waiter};
+
+pub use self::guard::LockGuard;
+pub use self::lease::Lease;
+pub(crate) use self::lease::SharedLeases;
+pub use self::options::{DEFAULT_TTL, LockOptions};
+
+use self::requests::{LONG_POLL, RETRY_PAUSE, is_final};
+use crate::{Client, ListQuery, ReadLevel, Reply, Result};
+
+/// A handle for inspecting locks, and for taking them away. Its queries are linearizable.
+#[derive(Debug, Clone)]
+pub struct Locks {
+    client: Client,
+}
+
+/// A page of locks, sorted by name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LockRows {
+    /// The locks on this page.
+    pub locks: Vec<LockRow>,
+    /// The name to pass as [`ListQuery::after`] for the next page, if there is one.
+    pub next: Option<String>,
+    /// The revision at which they were read.
+    pub revision: u64,
+}
+
+/// The reply to [`Locks::force_release`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Forced {
+    /// The number of holders that have lost the lock.
+    pub released: u32,
+    /// The revision of the command.
+    pub revision: u64,
+}
+
+/// A handle on an election: a lock whose holder, the leader, has a value that others read.
+#[derive(Debug, Clone)]
+pub struct Election {
+    client: Client,
+    name: String,
+}
+
+impl Client {
+    /// Returns a handle for inspecting locks. To take one, use [`Client::lock`].
+    pub fn locks(&self) -> Locks {
+        Locks { client: self.clone() }
+    }
+
+    /// Returns a handle on the election with this name.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// let leadership = client.election("scheduler").campaign("10.0.0.5:9000").await?;
+    /// println!("leading with token {}", leadership.token());
+    /// leadership.lost().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn election(&self, name: impl Into<String>) -> Election {
+        Election { client: self.clone(), name: name.into() }
+    }
+}
+
+impl Locks {
+    /// Lists the locks that have holders or waiters.
+    pub async fn list(&self, list: &ListQuery) -> Result<Reply<LockRows>> {
+        self.client.list(service::Locks::NAME, list, ReadLevel::Linearizable).await
+    }
+
+    /// Returns a lock with its holders and waiters.
+    pub async fn show(&self, name: &str) -> Result<Reply<LockState>> {
+        let show = Query::Show { name: name.to_owned() };
+        self.client.service::<service::Locks>().ask(&show, ReadLevel::Linearizable).await
+    }
+
+    /// Whether the grant with this fencing token is held. It can end right after the answer.
+    pub async fn is_held(&self, token: u64) -> Result<bool> {
+        requests::is_held(&self.client, token, Duration::ZERO).await
+    }
+
+    /// Ends all grants of a lock, and passes it on. Its holders may not notice that at once, but their
+    /// fenced commands are refused. Needs the permission `admin`.
+    pub async fn force_release(&self, name: &str) -> Result<Reply<Forced>> {
+        self.client.service::<service::Locks>().call(&Command::ForceRelease { name: name.to_owned() }).await
+    }
+}
+
+impl Election {
+    /// Waits until this client is the leader, with this value. Dropping the guard resigns. For another
+    /// TTL, use [`Client::lock_with`] and [`LockOptions::value`].
+    pub async fn campaign(&self, value: &str) -> Result<LockGuard> {
+        self.client.await_lock(&self.name, &LockOptions::default().value(value)).await
+    }
+
+    /// Returns the current leader, if there is one.
+    pub async fn leader(&self) -> Result<Option<Holder>> {
+        self.poll(None, Duration::ZERO).await
+    }
+
+    /// Waits until the leader is not `known`, also through an outage, and returns the current one. A
+    /// leader whose term falls between two calls is skipped.
+    pub async fn next_leader(&self, known: Option<&Holder>) -> Result<Option<Holder>> {
+        let known = known.map(|leader| leader.token);
+        loop {
+            match self.poll(known, LONG_POLL).await {
+                Ok(leader) if leader.as_ref().map(|leader| leader.token) == known => {}
+                Err(error) if !is_final(&self.client, &error) => {
+                    warn!(election = self.name, %error, "leader request failed, retrying");
+                    sleep(RETRY_PAUSE).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn poll(&self, known: Option<u64>, wait: Duration) -> Result<Option<Holder>> {
+        #[derive(Deserialize)]
+        struct Answer {
+            leader: Option<Holder>,
+        }
+        let query = Query::Leader { name: self.name.clone(), known, wait_ms: 0 };
+        Ok(self.client.service::<service::Locks>().long_poll::<Answer>(&query, wait).await?.data.leader)
+    }
+}

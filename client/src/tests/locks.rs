@@ -1,0 +1,321 @@
+//! Tests of leases, locks and elections, with the real service behind a simulated network and clock.
+
+use std::future::pending;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate_machine::delta::{Command, DeltaResult, SYSTEM_SERVICE};
+use quorate_machine::{Registry, SystemCommand};
+use quorate_service::{Service as _, codec};
+use quorate_services::locks::Locks;
+use quorate_testing::Replicas;
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{Client, DEFAULT_TTL, ListQuery, LockGuard, LockOptions, Result, SessionMode};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The service on replicas in memory.
+struct Cluster {
+    replicas: Replicas,
+    began: Instant,
+    is_down: bool,
+    /// The names of the commands that it has applied.
+    applied: Vec<String>,
+}
+
+impl Cluster {
+    fn apply(&mut self, command: Command) -> DeltaResult {
+        self.replicas.apply(self.began.elapsed().as_millis() as u64, &[command]).remove(0).result
+    }
+
+    fn tick(&mut self) {
+        self.apply(Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick)));
+    }
+
+    fn post(&mut self, name: &str, fields: &str) -> (u16, Value) {
+        self.tick();
+        self.applied.push(name.to_owned());
+        let body = self.replicas.encode(Locks::NAME, name, fields).unwrap();
+        match self.apply(Command::sessionless(Locks::NAME, body)) {
+            DeltaResult::Reply(reply) => {
+                let mut json = Vec::new();
+                self.replicas.registry().get(Locks::NAME).unwrap().reply_to_json(&reply, &mut json).unwrap();
+                (200, self.with_revision(&json))
+            }
+            DeltaResult::Refused(refusal) => (
+                refusal.status,
+                json!({"code": "refused", "refusal": refusal.code, "detail": refusal.detail}),
+            ),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Returns the answer, and for how long it asks to wait.
+    fn get(&mut self, name: &str, params: &str) -> (Value, Duration) {
+        self.tick();
+        let (answer, waits) = self.replicas.reader().ask(Locks::NAME, name, params, None);
+        (self.with_revision(&answer.unwrap()), Duration::from_millis(waits.topic.map_or(0, |(_, wait)| wait)))
+    }
+
+    fn with_revision(&self, json: &[u8]) -> Value {
+        let mut value: Value = serde_json::from_slice(json).unwrap();
+        value["revision"] = self.replicas.reader().revision().into();
+        value
+    }
+}
+
+/// The network of one client.
+#[derive(Default)]
+struct Link {
+    is_cut: bool,
+    /// How long a reply to a command takes.
+    delay: Duration,
+    /// The commands that were sent while it was cut.
+    held_back: Vec<(String, String)>,
+}
+
+#[derive(Clone)]
+struct World(Arc<Mutex<Cluster>>);
+
+impl World {
+    fn new() -> Self {
+        let replicas = Replicas::new(Registry::new().with(Locks));
+        Self(Arc::new(Mutex::new(Cluster {
+            replicas,
+            began: Instant::now(),
+            is_down: false,
+            applied: Vec::new(),
+        })))
+    }
+
+    fn with<R>(&self, work: impl FnOnce(&mut Cluster) -> R) -> R {
+        work(&mut self.0.lock().unwrap())
+    }
+
+    /// Without a session, the client must cope with unknown outcomes.
+    fn linked_client(&self) -> (Client, Arc<Mutex<Link>>) {
+        let link = Arc::new(Mutex::new(Link::default()));
+        let (world, own) = (self.clone(), Arc::clone(&link));
+        let builder = Client::builder().servers(["http://127.0.0.1:1"]).session(SessionMode::Off);
+        let client = builder.build_simulated(|_| {
+            Arc::new(move |request| {
+                let (world, link) = (world.clone(), Arc::clone(&own));
+                Box::pin(async move {
+                    let (status, body) = world.answer(&link, request).await;
+                    let response = hyper::Response::builder().status(status).body(body.to_string());
+                    Ok(reqwest::Response::from(response.unwrap()))
+                })
+            })
+        });
+        (client.unwrap(), link)
+    }
+
+    fn client(&self) -> Client {
+        self.linked_client().0
+    }
+
+    async fn answer(&self, link: &Mutex<Link>, request: reqwest::Request) -> (u16, Value) {
+        let Some(name) = request.url().path().strip_prefix("/v1/quorate-locks/").map(str::to_owned) else {
+            return (404, json!({"code": "not_found", "detail": "only locks are served"}));
+        };
+        let is_broken = || link.lock().unwrap().is_cut || self.with(|cluster| cluster.is_down);
+        let body = request.body().and_then(reqwest::Body::as_bytes);
+        if let Some(fields) = body.map(|body| String::from_utf8(body.to_vec()).unwrap()) {
+            if is_broken() {
+                link.lock().unwrap().held_back.push((name, fields));
+                return pending().await;
+            }
+            let (reply, delay) =
+                (self.with(|cluster| cluster.post(&name, &fields)), link.lock().unwrap().delay);
+            sleep(delay).await;
+            return reply;
+        }
+        let (params, began) =
+            (request.url().query().unwrap().replace("read=linearizable", ""), Instant::now());
+        while !is_broken() {
+            let (answer, wait) = self.with(|cluster| cluster.get(&name, &params));
+            if began.elapsed() >= wait {
+                return (200, answer);
+            }
+            sleep(SECOND / 10).await;
+        }
+        pending().await
+    }
+
+    async fn outage(&self, length: Duration) {
+        self.with(|cluster| {
+            cluster.tick();
+            cluster.is_down = true;
+        });
+        sleep(length).await;
+        self.with(|cluster| {
+            cluster.replicas.outage(length.as_millis() as u64);
+            cluster.is_down = false;
+        });
+    }
+
+    fn applied(&self, name: &str) -> usize {
+        self.with(|cluster| cluster.applied.iter().filter(|applied| *applied == name).count())
+    }
+
+    /// The number of holders and of waiters of the lock `x`.
+    fn claims(&self) -> [u64; 2] {
+        let (lock, _) = self.with(|cluster| cluster.get("show", "name=x"));
+        ["held", "waiting"].map(|field| lock[field].as_u64().unwrap())
+    }
+}
+
+/// Lets a client wait for the lock `x`, and returns when it is in the queue.
+async fn queue(client: Client) -> JoinHandle<Result<LockGuard>> {
+    let waiter = tokio::spawn(async move { client.lock("x").await });
+    sleep(SECOND).await;
+    waiter
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_and_its_release_cost_one_command_each() {
+    let world = World::new();
+    let (client, options) = (world.client(), LockOptions::default().ttl(600 * SECOND));
+    for token in 1..=2 {
+        let guard = client.lock_with("x", &options).await.unwrap().unwrap();
+        assert_eq!((guard.token(), guard.client().fence()), (token, Some(token)));
+        guard.release().await.unwrap();
+    }
+    sleep(3_600 * SECOND).await;
+    let applied = world.with(|cluster| cluster.applied.clone());
+    assert_eq!(applied, ["create_lease", "acquire", "release", "acquire", "release"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_are_served_in_order_also_if_they_share_a_lease() {
+    let world = World::new();
+    let client = world.client();
+    let first = client.lock("x").await.unwrap();
+    let (second, third) = (queue(client.clone()).await, queue(world.client()).await);
+    sleep(2 * DEFAULT_TTL).await;
+    assert!(!first.is_lost() && world.claims() == [1, 2]);
+    drop(first);
+    let second = second.await.unwrap().unwrap();
+    assert_eq!((second.token(), world.claims()), (2, [1, 1]));
+    drop(second);
+    assert_eq!(third.await.unwrap().unwrap().token(), 3);
+    assert_eq!((world.applied("create_lease"), world.applied("acquire")), (2, 3));
+}
+
+/// consul#9788, consul#1843
+#[tokio::test(start_paused = true)]
+async fn a_holder_that_is_cut_off_loses_the_lock_before_it_passes_on() {
+    let world = World::new();
+    let (client, link) = world.linked_client();
+    let guard = client.lock("x").await.unwrap();
+    link.lock().unwrap().is_cut = true;
+    let waiter = queue(world.client()).await;
+    guard.expiring(2 * SECOND).await;
+    assert!(!guard.is_lost());
+    guard.lost().await;
+    let (answer, _) = world.with(|cluster| cluster.get("held", "token=1"));
+    assert_eq!(answer["held"], true, "the client's timer must end first");
+    waiter.await.unwrap().unwrap().release().await.unwrap();
+
+    link.lock().unwrap().is_cut = false;
+    assert_eq!(client.lock("x").await.unwrap().token(), 3);
+    assert!(guard.is_lost());
+    assert_eq!(world.applied("create_lease"), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_timer_counts_from_the_request_and_not_from_the_reply() {
+    let (client, link) = World::new().linked_client();
+    link.lock().unwrap().delay = 3 * SECOND;
+    let guard = client.lock("x").await.unwrap();
+    assert!(guard.remaining() < DEFAULT_TTL - 3 * SECOND, "{:?}", guard.remaining());
+}
+
+/// consul#1162, CURATOR-696
+#[tokio::test(start_paused = true)]
+async fn waiters_and_leases_survive_an_outage_in_which_the_holder_gives_up() {
+    let world = World::new();
+    let client = world.client();
+    let (guard, lease) = (client.lock("x").await.unwrap(), client.lease(DEFAULT_TTL).await.unwrap());
+    // The first waiter has the same lease as the holder, and keeps it alive.
+    let (second, _third) = (queue(client.clone()).await, queue(world.client()).await);
+    world.outage(65 * SECOND).await;
+    assert!(guard.is_lost() && lease.remaining().is_zero());
+
+    let second = timeout(3 * DEFAULT_TTL, second).await.unwrap().unwrap().unwrap();
+    sleep(DEFAULT_TTL).await;
+    assert!(guard.is_lost() && !second.is_lost() && !lease.remaining().is_zero());
+    assert_eq!((second.token(), world.claims(), world.applied("create_lease")), (2, [1, 1], 3));
+    drop(client.lock("y").await.unwrap());
+    assert_eq!(world.applied("create_lease"), 4, "a lease whose timer has ended gets no new locks");
+}
+
+/// CURATOR-202
+#[tokio::test(start_paused = true)]
+async fn a_dropped_future_leaves_no_claim_even_if_its_acquire_is_in_flight() {
+    let world = World::new();
+    let (client, link) = world.linked_client();
+    let _guard = client.lock("x").await.unwrap();
+    assert!(timeout(SECOND, client.lock("x")).await.is_err());
+    sleep(SECOND).await;
+    assert_eq!(world.claims(), [1, 0]);
+
+    link.lock().unwrap().is_cut = true;
+    assert!(timeout(SECOND / 2, client.lock("x")).await.is_err());
+    link.lock().unwrap().is_cut = false;
+    sleep(SECOND).await;
+    let (name, fields) = link.lock().unwrap().held_back.remove(0);
+    let (_, late) = world.with(|cluster| cluster.post(&name, &fields));
+    assert_eq!((&*name, &late["refusal"], world.claims()), ("acquire", &json!("cancelled"), [1, 0]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_with_a_limit_ends_without_a_claim() {
+    let world = World::new();
+    let (client, readers) = (world.client(), LockOptions::default().shared().wait(Duration::ZERO));
+    let _first = client.lock_with("x", &readers).await.unwrap().unwrap();
+    let _second = client.lock_with("x", &readers).await.unwrap().unwrap();
+    for wait in [Duration::ZERO, 2 * SECOND] {
+        let began = Instant::now();
+        assert!(client.lock_with("x", &LockOptions::default().wait(wait)).await.unwrap().is_none());
+        assert_eq!((began.elapsed().as_secs(), world.claims()), (wait.as_secs(), [2, 0]));
+    }
+    assert_eq!(client.locks().list(&ListQuery::default()).await.unwrap().locks[0].held, 2);
+    let error = client.lock_with("x", &LockOptions::default().permits(0)).await.unwrap_err();
+    assert!(error.is_refusal("bad_permits"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn holders_and_observers_notice_a_forced_release() {
+    let world = World::new();
+    let (election, admin) = (world.client().election("x"), world.client().locks());
+    let guard = election.campaign("a").await.unwrap();
+    let leader = election.leader().await.unwrap().unwrap();
+    assert_eq!((leader.token, &*leader.value), (guard.token(), "a"));
+    assert!(timeout(5 * SECOND, election.next_leader(Some(&leader))).await.is_err());
+    assert_eq!(admin.force_release("x").await.unwrap().released, 1);
+    timeout(SECOND, guard.lost()).await.unwrap();
+    assert!(!admin.is_held(guard.token()).await.unwrap());
+    assert_eq!(election.next_leader(Some(&leader)).await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn locks_end_with_the_lease_that_their_caller_chose() {
+    let world = World::new();
+    let client = world.client();
+    let lease = client.lease(DEFAULT_TTL).await.unwrap();
+    let options = LockOptions::default().lease(&lease);
+    let guard = client.lock_with("x", &options).await.unwrap().unwrap();
+    assert_eq!(client.locks().show("x").await.unwrap().holders[0].lease, lease.id());
+    lease.revoke().await.unwrap();
+    lease.ended().await;
+    assert!(guard.is_lost() && world.claims() == [0, 0]);
+    assert!(client.lock_with("x", &options).await.unwrap_err().is_refusal("lease_ended"));
+
+    drop(client.lease(DEFAULT_TTL).await.unwrap());
+    sleep(SECOND).await;
+    assert_eq!(world.applied("revoke_lease"), 2);
+}
