@@ -1,7 +1,7 @@
 //! The exit codes of all commands, servers and detectors.
 //! docs/book/src/operations/troubleshooting.md explains them to operators.
 //!
-//! Only servers use the codes from 4 on. Each of them calls for a different reaction of the
+//! Only servers use the codes from 4 to 8. Each of them calls for a different reaction of the
 //! supervisor.
 
 use std::process::ExitCode;
@@ -10,31 +10,54 @@ use std::process::ExitCode;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
     /// The command succeeded, or the process stopped on request.
-    Done = 0,
+    Done,
     /// The command was refused or failed, and was not applied. For a server, detector or manager: a
     /// failure without a code of its own, after which a restart may help.
-    Failed = 1,
+    Failed,
     /// The command line, the environment or the configuration file is wrong. A restart does not
     /// help.
-    Usage = 2,
+    Usage,
     /// The command may or may not have been applied.
-    Unknown = 3,
+    Unknown,
     /// The server lost log entries that it may have acknowledged. With `--rejoin`, it joins as a
     /// new replica.
-    MustRejoin = 4,
+    MustRejoin,
     /// The server's disk is full. The server can restart when there is free space.
-    DiskFull = 5,
+    DiskFull,
     /// The server's files are damaged. It must join as a new replica, and its disk needs a check.
-    Damaged = 6,
+    Damaged,
     /// The server's directory was deleted, replaced or unmounted while the server ran.
-    DirectoryLost = 7,
+    DirectoryLost,
     /// The other servers lost committed entries. This server's directory may have the only copy, so
     /// an operator must decide.
-    OnlyCopy = 8,
+    OnlyCopy,
+    /// `lock run` did not get its lock, or lost it.
+    NoLock,
+    /// The code of the command that `lock run` ran, or that of a signal.
+    Other(u8),
+}
+
+impl Exit {
+    pub(crate) fn code(self) -> u8 {
+        match self {
+            Self::Done => 0,
+            Self::Failed => 1,
+            Self::Usage => 2,
+            Self::Unknown => 3,
+            Self::MustRejoin => 4,
+            Self::DiskFull => 5,
+            Self::Damaged => 6,
+            Self::DirectoryLost => 7,
+            Self::OnlyCopy => 8,
+            // EX_TEMPFAIL of sysexits.h.
+            Self::NoLock => 75,
+            Self::Other(code) => code,
+        }
+    }
 }
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
-        Self::from(exit as u8)
+        Self::from(exit.code())
     }
 }

@@ -85,6 +85,8 @@ mod book {
     struct Exchange;
     #[doc = include_str!("../docs/book/src/guides/jobs.md")]
     struct Jobs;
+    #[doc = include_str!("../docs/book/src/guides/locks.md")]
+    struct Locks;
     #[doc = include_str!("../docs/book/src/guides/rust-client.md")]
     struct RustClient;
     #[doc = include_str!("../docs/book/src/guides/writing-a-service.md")]

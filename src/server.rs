@@ -324,7 +324,7 @@ async fn serve(
             std::thread::sleep(END_LIMIT);
             tracing::error!("{text}");
             outlet::finish();
-            std::process::exit((exit as u8).into());
+            std::process::exit(exit.code().into());
         };
         if let Err(error) = std::thread::Builder::new().name("end".to_owned()).spawn(ending) {
             tracing::warn!(%error, "cannot start the thread that limits the shutdown time");

@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 use std::future::pending;
 use std::io;
-use std::path::Path;
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
@@ -13,7 +12,6 @@ use futures_util::future::maybe_done;
 use quorate_client::{Attempt, Failed, Task};
 use quorate_ports::outlet;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
@@ -22,8 +20,6 @@ use tokio::time::{sleep, timeout};
 
 use super::progress::ProgressFile;
 use super::scratch::Scratch;
-use crate::cli::output::CliError;
-use crate::config;
 use crate::services::jobs::MAX_RESULT_BYTES;
 use quorate_agent::process::children::{self, Own};
 
@@ -94,26 +90,6 @@ impl Drop for Group {
             let _ = poll(&mut [PollFd::new(&watched, PollFlags::IN)], Some(&DYING));
         }
     }
-}
-
-/// Checks that the command exists, so that a typing error does not cost the jobs their attempts.
-pub(super) fn check(words: &[OsString]) -> Result<(), CliError> {
-    let Some(program) = words.first().map(Path::new) else {
-        return Err(CliError::usage("no command given"));
-    };
-    let can_run = |file: &Path| access(file, Access::EXEC_OK).is_ok() && file.is_file();
-    let found = if program.components().count() > 1 {
-        can_run(program)
-    } else {
-        config::program_dirs().iter().any(|dir| can_run(&dir.join(program)))
-    };
-    if found {
-        return Ok(());
-    }
-    Err(CliError::usage(format!(
-        "cannot run {}: the program does not exist, or it is not executable",
-        program.display()
-    )))
 }
 
 impl Program {

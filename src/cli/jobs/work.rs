@@ -62,7 +62,7 @@ pub(super) async fn run(
     arguments: WorkArgs,
     as_json: bool,
 ) -> Result<Exit, CliError> {
-    super::command::check(&arguments.command)?;
+    crate::cli::executable::check(&arguments.command)?;
     let scratch = Scratch::make(&std::env::temp_dir()).map_err(|error| {
         CliError::failed(format!(
             "cannot create a temporary directory: {error}. Set TMPDIR to use another place"

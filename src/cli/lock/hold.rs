@@ -1,0 +1,131 @@
+//! Gets a lock, runs a command under it, and releases it: `lock run` and `elect --as`.
+
+use std::ffi::OsString;
+use std::future::pending;
+use std::io::{self, IsTerminal as _};
+use std::time::Duration;
+
+use quorate_client::{Client, Error, LockGuard, LockOptions};
+use quorate_machine::span;
+use tokio::process::Command;
+use tokio::time::{sleep, timeout};
+
+use super::signals::{Signals, exit_code};
+use super::supervisor::{self, Ended};
+use crate::cli::connect::{ConnectFlags, close, runtime};
+use crate::cli::executable;
+use crate::cli::output::{CliError, Exit, Output};
+use crate::config::Config;
+
+/// How long the wait for the lock lasts before a user at a terminal gets a note.
+const SILENT_WAIT: Duration = Duration::from_secs(1);
+/// Maximum time to release a lock that is lost. The cluster is probably unreachable.
+const LAST_RELEASE: Duration = Duration::from_millis(500);
+
+/// A lock, and the command to run under it.
+pub(super) struct Plan {
+    pub(super) name: String,
+    /// The options other than the TTL.
+    pub(super) options: LockOptions,
+    pub(super) ttl: Duration,
+    pub(super) command: Vec<OsString>,
+}
+
+/// Parses `--ttl`.
+pub(super) fn ttl(text: &str) -> Result<Duration, String> {
+    span::parse_in(text, &(Duration::from_secs(1)..=Duration::from_secs(24 * 60 * 60)))
+}
+
+pub(super) fn run(connect: ConnectFlags, config: &Config, plan: &Plan) -> Result<Exit, CliError> {
+    let mut command = Command::new(executable::check(&plan.command)?);
+    // The fencing token is valid only in the cluster that grants it.
+    command.args(plan.command.iter().skip(1)).envs(connect.variables());
+    let connection = connect.resolve(config)?;
+    let client = connection.builder().build()?;
+    // A stderr that blocks must not delay a renewal or a signal.
+    crate::cli::role_log("warn")?;
+    runtime()?.block_on(async {
+        let result = hold(&client, plan, command, connection.output()).await;
+        close(&client).await;
+        result
+    })
+}
+
+async fn hold(client: &Client, plan: &Plan, command: Command, output: Output) -> Result<Exit, CliError> {
+    let (name, options) = (&plan.name, plan.options.clone().ttl(plan.ttl));
+    let mut signals = Signals::new().map_err(|error| cannot_run(&error))?;
+    let mut interrupt = None;
+    let give_up = async {
+        tokio::select! {
+            signal = signals.ending() => interrupt = Some(signal),
+            () = note_the_wait(name) => {}
+        }
+    };
+    let granted = client.lock_or_give_up(name, &options, give_up).await;
+    match (granted, interrupt) {
+        (granted, Some(signal)) => {
+            if let Ok(Some(guard)) = granted {
+                release(guard).await;
+            }
+            Ok(Exit::Other(exit_code(signal.as_raw())))
+        }
+        (Ok(Some(guard)), None) => run_under(guard, plan, command, signals).await,
+        (Ok(None), None) => Err(CliError::new(Exit::NoLock, format!("the lock {name:?} is not free"))),
+        (Err(error), None) => {
+            output.refusal(&error)?;
+            Err(not_granted(name, &error))
+        }
+    }
+}
+
+async fn run_under(
+    guard: LockGuard,
+    plan: &Plan,
+    mut command: Command,
+    signals: Signals,
+) -> Result<Exit, CliError> {
+    command.env("QUORATE_FENCE", guard.token().to_string());
+    match supervisor::run(&guard, plan.ttl, command, signals).await {
+        Ok(Ended::Exited(code)) => {
+            release(guard).await;
+            Ok(Exit::Other(code))
+        }
+        Ok(Ended::Lost(loss)) => {
+            // If this fails, the lease expires.
+            let _ = timeout(LAST_RELEASE, guard.release()).await;
+            let text = format!("lost the lock {:?}, so the command was ended: {loss}", plan.name);
+            Err(CliError::new(Exit::NoLock, text))
+        }
+        Err(error) => {
+            release(guard).await;
+            Err(cannot_run(&error))
+        }
+    }
+}
+
+/// Says at a terminal why nothing happens. Never returns.
+async fn note_the_wait(name: &str) {
+    sleep(SILENT_WAIT).await;
+    if io::stderr().is_terminal() {
+        Output::note(&format!("waiting for the lock {name:?}"));
+    }
+    pending().await
+}
+
+/// A failure is only a warning, so that scripts still get the exit code of the command.
+async fn release(guard: LockGuard) {
+    if let Err(error) = guard.release().await {
+        Output::note(&format!("quorate: warning: cannot release the lock; it ends after its TTL: {error}"));
+    }
+}
+
+/// The exit code 75 invites a later attempt, so a refusal does not get it.
+fn not_granted(name: &str, error: &Error) -> CliError {
+    let exit =
+        if error.refused().is_some() || error.is_wrong_cluster() { Exit::Failed } else { Exit::NoLock };
+    CliError::new(exit, format!("cannot get the lock {name:?}: {error}"))
+}
+
+fn cannot_run(error: &io::Error) -> CliError {
+    CliError::failed(format!("cannot run the command: {error}"))
+}

@@ -1,0 +1,103 @@
+//! `quorate lock` and `quorate elect`: run a command under a lock, and inspect locks.
+
+pub(super) mod elect;
+mod group;
+mod hold;
+mod inspect;
+mod signals;
+mod supervisor;
+pub(super) mod watchdog;
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use quorate_client::LockOptions;
+use quorate_services::locks::SHARED;
+
+use super::connect::ConnectFlags;
+use super::output::{CliError, Exit};
+use crate::config::{self, Config};
+use crate::node::addresses::machine_name;
+
+const EXAMPLE: &str = "\
+Examples:
+  quorate lock run reports -- ./write-report
+  quorate lock list
+  quorate lock show reports";
+const RUN_EXAMPLE: &str = "\
+Examples:
+  quorate lock run reports -- ./write-report
+  quorate lock run backup --try --ttl 1m -- ./backup
+  quorate lock run downloads --permits 3 --wait 10m -- curl -O https://example.com/file
+
+The command gets its fencing token in QUORATE_FENCE, which `quorate client` uses as --fence. A lock
+alone excludes nobody: the resource must check the token.
+
+If the lock cannot be renewed, the command's process group gets SIGTERM and then SIGKILL, before the
+lock can pass on. It gets SIGKILL if `lock run` is killed, or is paused for too long.
+
+Exit codes: that of the command, or 128 plus the number of the signal that ended it; 75 if the lock
+was not granted, or was lost.";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLE)]
+pub(crate) struct LockArgs {
+    #[command(flatten)]
+    connect: ConnectFlags,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Wait for a lock, and hold it while a command runs
+    #[command(after_help = RUN_EXAMPLE)]
+    Run(RunArgs),
+    #[command(flatten)]
+    Inspect(inspect::Action),
+}
+
+#[derive(Debug, Args)]
+struct RunArgs {
+    /// Name of the lock, 1 to 256 bytes
+    #[arg(value_parser = config::name)]
+    name: String,
+    /// Hold the lock together with other readers
+    #[arg(long, conflicts_with = "permits")]
+    shared: bool,
+    /// Let up to N callers hold the lock together, 1 to 4096. All must give the same N
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = config::whole(1..=SHARED))]
+    permits: u32,
+    /// How long the lock outlives a holder that has died, 1s to 24h
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = hold::ttl)]
+    ttl: Duration,
+    /// Give up after this time [default: wait without a limit]
+    #[arg(long, value_name = "TIME", value_parser = config::duration)]
+    wait: Option<Duration>,
+    /// Give up if the lock is not free
+    #[arg(long = "try", conflicts_with = "wait")]
+    only_try: bool,
+    /// Command to run, with its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+impl RunArgs {
+    fn plan(self) -> hold::Plan {
+        let options = LockOptions::default()
+            .permits(if self.shared { SHARED } else { self.permits })
+            .wait(if self.only_try { Duration::ZERO } else { self.wait.unwrap_or(Duration::MAX) })
+            // For `lock show`.
+            .value(format!("{}:{}", machine_name(), std::process::id()));
+        hold::Plan { name: self.name, options, ttl: self.ttl, command: self.command }
+    }
+}
+
+pub(crate) fn run(arguments: LockArgs, config: &Config) -> Result<Exit, CliError> {
+    let connection = arguments.connect.resolve(config)?;
+    match arguments.action {
+        Action::Run(arguments) => hold::run(&connection, &arguments.plan()),
+        Action::Inspect(action) => inspect::run(&connection, &action),
+    }
+}

@@ -1,0 +1,137 @@
+//! `quorate lock`, `elect` and `lease`. `scripts/scenarios/locks.sh` runs many holders through faults.
+
+mod processes;
+mod upgrade;
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
+
+use crate::support::Cluster;
+use crate::support::cli::{Run, quorate, quorate_command, run};
+use crate::support::running::Running;
+
+const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
+/// A command that says when it runs, and exits when it gets a line.
+const HOLD: &str = "echo running; read line";
+
+/// Returns the words of `quorate LINE --servers URL`, followed by `-- sh -c SCRIPT` if there is a script.
+fn words(cluster: &Cluster, line: &str, script: Option<&str>) -> Vec<String> {
+    let (url, script) = (cluster.url("S1"), script.map(|script| ["--", "sh", "-c", script]));
+    line.split(' ')
+        .chain(["--servers", url.as_str()])
+        .chain(script.into_iter().flatten())
+        .map(str::to_owned)
+        .collect()
+}
+
+async fn ask(cluster: &Cluster, line: &str) -> Run {
+    quorate(words(cluster, line, None)).await
+}
+
+async fn run_script(cluster: &Cluster, line: &str, script: &str) -> Run {
+    let mut command = quorate_command();
+    command.env("QUORATE", QUORATE).args(words(cluster, line, Some(script)));
+    run(command).await
+}
+
+fn start(cluster: &Cluster, line: &str, script: Option<&str>) -> Running {
+    Running::start("quorate", &Vec::from_iter(words(cluster, line, script).iter().map(String::as_str)))
+}
+
+/// Starts a script under a lock, and waits until it prints `running`.
+async fn holder(cluster: &Cluster, line: &str, script: &str) -> Running {
+    let mut holder = start(cluster, line, Some(script));
+    holder.until_says(cluster, "running").await;
+    holder
+}
+
+fn signal(running: &Running, signal: Signal) {
+    kill_process(Pid::from_child(&running.child), signal).expect("the process can be signalled");
+}
+
+/// Waits until `lock show x` prints `text`.
+async fn until_shown(cluster: &Cluster, text: &str) {
+    let probe = async || match ask(cluster, "lock show x").await {
+        run if run.stdout.contains(text) => Ok(()),
+        run => Err(format!("{run:?}")),
+    };
+    cluster.until(&format!("the lock shows {text:?}"), probe).await;
+}
+
+#[tokio::test]
+async fn the_command_gets_a_fence_and_decides_the_exit_code() {
+    let cluster = Cluster::start(1).await;
+    let script = r#"{ "$QUORATE" client add 1 && "$QUORATE" lock held "$QUORATE_FENCE"; } >/dev/null && echo "$QUORATE_FENCE" && exit 7"#;
+    let first = run_script(&cluster, "lock run x", script).await.expect(7);
+    assert_eq!(first.stderr, "");
+    let second = run_script(&cluster, "lock run x --try", script).await.expect(7);
+    assert!(first.json().as_u64().expect("a token") < second.json().as_u64().expect("a token"));
+    let late = ask(&cluster, &format!("client add 1 --fence {}", second.json())).await.expect(1);
+    assert!(late.stderr.contains("fenced"), "{late:?}");
+    assert_eq!(ask(&cluster, &format!("lock held {}", second.json())).await.expect(1).stdout, "not held\n");
+    run_script(&cluster, "lock run x", "kill -KILL $$").await.expect(137);
+    assert_eq!(ask(&cluster, "lock show x").await.expect(0).stdout, "x: free\n");
+}
+
+#[tokio::test]
+async fn a_command_without_the_lock_does_not_run() {
+    let cluster = Cluster::start(1).await;
+    let _reader = holder(&cluster, "lock run x --shared --ttl 1h", HOLD).await;
+    run_script(&cluster, "lock run x --shared --try", "true").await.expect(0);
+    for line in ["lock run x --try", "lock run x --wait 100ms", "lock run x --permits 2 --try"] {
+        assert_eq!(run_script(&cluster, line, "echo ran").await.expect(75).stdout, "", "{line}");
+    }
+    run_script(&cluster, "lock run $x", "true").await.expect(1);
+    quorate(["lock", "run", "x", "--servers", &cluster.url("S1"), "--", "no-such-program"]).await.expect(2);
+    cluster.kill9("S1");
+    run_script(&cluster, "lock run y --try --timeout 100ms", "true").await.expect(75);
+}
+
+#[tokio::test]
+async fn a_waiter_that_is_interrupted_leaves_the_queue() {
+    let cluster = Cluster::start(1).await;
+    let _holder = holder(&cluster, "lock run x --ttl 1h", HOLD).await;
+    let waiter = start(&cluster, "lock run x --ttl 1h --timeout 40s", Some("echo ran"));
+    until_shown(&cluster, "1 held, 1 waiting").await;
+    assert_eq!(waiter.interrupt().await.expect(130).stdout, "");
+    let mut waiter = start(&cluster, "lock run x --ttl 1h --timeout 40s", Some("echo ran"));
+    until_shown(&cluster, "1 held, 1 waiting").await;
+    signal(&waiter, Signal::USR1);
+    signal(&waiter, Signal::HUP);
+    assert_eq!(waiter.ended(&cluster).await, 129);
+    let list = ask(&cluster, "lock list --json").await.expect(0).json();
+    assert_eq!(list["locks"], json!([{"name": "x", "permits": 1, "held": 1, "waiting": 0}]));
+}
+
+#[tokio::test]
+async fn a_standby_leads_after_a_forced_release() {
+    let cluster = Cluster::start(1).await;
+    assert_eq!(ask(&cluster, "elect x --json").await.expect(1).json(), json!({"leader": null}));
+    let mut watch = start(&cluster, "elect x --watch", None);
+    watch.until_says(&cluster, "\n").await;
+    let mut leader = holder(&cluster, "elect x --as ada --ttl 1h", HOLD).await;
+    let mut standby = start(&cluster, "elect x --as bob --ttl 1h", Some(HOLD));
+    until_shown(&cluster, "1 held, 1 waiting").await;
+    assert_eq!(ask(&cluster, "elect x").await.expect(0).stdout, "ada\n");
+    watch.until_says(&cluster, "ada").await;
+
+    assert_eq!(ask(&cluster, "lock release x --force").await.expect(0).stdout, "released 1 holder\n");
+    assert_eq!(leader.ended(&cluster).await, 75);
+    watch.until_says(&cluster, "bob").await;
+    standby.types("done");
+    assert_eq!(standby.ended(&cluster).await, 0);
+    watch.until_says(&cluster, "bob\n\n").await;
+    assert_eq!(watch.interrupt().await.expect(0).stdout, "\nada\nbob\n\n");
+}
+
+#[tokio::test]
+async fn a_revoked_lease_cannot_be_renewed() {
+    let cluster = Cluster::start(1).await;
+    let lease = ask(&cluster, "lease create --ttl 1h").await.expect(0).json();
+    let (renew, revoke) = (format!("lease renew {lease}"), format!("lease revoke {lease} --json"));
+    ask(&cluster, &renew).await.expect(0);
+    assert_eq!(ask(&cluster, &revoke).await.expect(0).json(), json!({"ended": true}));
+    assert_eq!(ask(&cluster, &revoke).await.expect(0).json(), json!({"ended": false}));
+    let late = ask(&cluster, &renew).await.expect(1);
+    assert!(late.stderr.contains("lease_ended"), "{late:?}");
+}
