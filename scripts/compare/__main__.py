@@ -12,16 +12,19 @@ import signal
 import subprocess
 import sys
 import time
+from functools import partial
 from pathlib import Path
 
 import environment
 import report
-from systems import Etcd, Failed, Quorate, Redis, clean_environment, cpu_rate
+from systems import EXPIRY_TIMEOUT, Etcd, Failed, Quorate, Redis, clean_environment, cpu_rate
 from systems import run as run_program
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 WARMUP = 1
+# The time that `quorate bench` gets to connect before its warm-up.
+CONNECT_SECS = 0.2
 KEYS = 1_000
 COUNTER = "counter:__rand_int__"
 # From this number of clients on, both systems are also measured with shared connections: Quorate with
@@ -37,15 +40,19 @@ show the medians of all rounds, and the CPU time of all servers for each operati
 """
 EPILOG = """\
 parts:
-  clients   writes and linearizable reads of three Quorate servers and three etcd members
-  tls       writes of both with TLS and authenticated clients, and of Quorate without
-  services  batches of 1,000 adds, orders of the exchange, and chat messages
-  redis     the Redis port of three Quorate servers, and one Redis server with appendfsync always
-  watches   adds of 64 clients, while other clients watch counters that do not change
-  rows      the same with more counters
-  sessions  the same with more open sessions
-  servers   the same with 3, 5 and 7 servers
-  flight    adds of one Rust client with more and more requests in flight
+  clients       writes and linearizable reads of three Quorate servers and three etcd members
+  tls           writes of both with TLS and authenticated clients, and of Quorate without
+  services      batches of 1,000 adds, orders of the exchange, and chat messages
+  redis         the Redis port of three Quorate servers, and one Redis server with appendfsync always
+  locks         lock and unlock in both: 64 clients with a lock each, and 16 with one lock
+  transactions  transactions on two keys in both, by 64 clients
+  expiry        adds of 64 clients, while the servers remove many keys that have expired together
+  watches       adds of 64 clients, while other clients watch counters that do not change
+  waiters       the same while other clients wait for a lock, and ten times as many leases exist
+  rows          the same with more counters
+  sessions      the same with more open sessions
+  servers       the same with 3, 5 and 7 servers
+  flight        adds of one Rust client with more and more requests in flight
 
 etcd runs under favourable conditions: all requests go to its leader. The clients of both systems
 share one or more HTTP/2 connections, or each has its own; the table shows the better result.
@@ -53,9 +60,9 @@ share one or more HTTP/2 connections, or each has its own; the table shows the b
 DIR contains the results: runs.tsv with each run, results.md with the tables, and plots/. After you
 have read them, --publish puts the tables and plots into docs/book/src/performance.md.
 
-Needs Linux and Python 3.9. The parts clients and tls need etcd, and protoc to build
-benches/etcd-load; the part redis needs redis-server, redis-cli and redis-benchmark. Without
-QUORATE_BIN, the path of a binary, the script builds one with cargo.
+Needs Linux and Python 3.9. The parts clients, tls, locks and transactions need etcd, and protoc
+to build benches/etcd-load; the part redis needs redis-server, redis-cli and redis-benchmark.
+Without QUORATE_BIN, the path of a binary, the script builds one with cargo.
 
 Exit codes: 0 done, 1 failed, 2 wrong arguments.
 Example: scripts/compare.sh --quick --parts clients,watches
@@ -66,16 +73,21 @@ ATTEMPTS = 3
 # For each part: the points to measure, and those of --quick.
 POINTS = {
     "redis": ((1, 64, 256), (1, 64)),
+    "expiry": ((1_000_000,), (100_000,)),
     "watches": ((0, 1, 100, 1_000, 10_000), (0, 1_000, 10_000)),
+    "waiters": ((0, 10_000), (0, 1_000)),
     "rows": ((1_000, 100_000, 1_000_000), (1_000, 100_000)),
     "sessions": ((0, 1_000, 10_000, 50_000), (0, 10_000)),
     "servers": ((3, 5, 7), (3, 5, 7)),
     "flight": ((1, 16, 64, 256, 900), (1, 64, 900)),
 }
-PARTS = ("clients", "tls", "services", *POINTS)
+PARTS = ("clients", "tls", "locks", "transactions", "services", *POINTS)
+WITH_ETCD = {"clients", "tls", *report.COORDINATION}
 # The servers write their tables to disk every few seconds. With many rows, this is a large part of
 # the work, so the measurement has to cover it.
 ROWS_FACTOR = 4
+# A waiter repeats its long poll after at most this many seconds, so the measurement has to cover them.
+POLL_SECS = 30
 
 
 def whole(low, high):
@@ -110,6 +122,8 @@ def read_flags():
                         help="what to measure [default: all parts]")
     parser.add_argument("--tls", action="store_true",
                         help="measure only the part tls, which needs openssl 3")
+    parser.add_argument("--baseline", metavar="PATH",
+                        help="measure only adds, of this older Quorate binary and of the current one in turn")
     parser.add_argument("--quick", action="store_true",
                         help="rough results of all parts within five minutes: one round of 1 s, fewer points")
     parser.add_argument("--etcd", metavar="PATH", help="etcd binary [default: the one in the PATH]")
@@ -121,7 +135,9 @@ def read_flags():
     flags = parser.parse_args()
     if flags.tls and flags.parts:
         parser.error("--tls is short for --parts tls: give only one of them")
-    flags.parts = ["tls"] if flags.tls else flags.parts or list(PARTS)
+    if flags.baseline and (flags.tls or flags.parts):
+        parser.error("--baseline measures only adds: leave out --parts and --tls")
+    flags.parts = ["baseline"] if flags.baseline else ["tls"] if flags.tls else flags.parts or list(PARTS)
     flags.secs = flags.secs or (1 if flags.quick else 5)
     flags.rounds = flags.rounds or (1 if flags.quick else 3)
     flags.clients = flags.clients or ([1, 64] if flags.quick else [1, 16, 64, 256])
@@ -181,8 +197,8 @@ class Comparison:
     def points(self, part):
         return self.in_turn(POINTS[part][self.flags.quick])
 
-    def quorate(self, servers=3, tls=False):
-        return Quorate(self.flags.dir / "quorate", self.programs["quorate"], servers, tls)
+    def quorate(self, servers=3, tls=False, program="quorate"):
+        return Quorate(self.flags.dir / "quorate", self.programs[program], servers, tls)
 
     def etcd(self, tls=False):
         return Etcd(self.flags.dir / "etcd", self.programs["etcd"], tls)
@@ -223,7 +239,7 @@ class Comparison:
         if rate is None:
             return None
         used = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
-        result["cpu_us"] = round(rate / result["ops_per_sec"] * 1e6, 2)
+        result["cpu_us"] = round(rate / result["ops_per_sec"] * 1e6, 3)
         result["load_cores"] = round(used / (time.monotonic() - begun), 2)
         return result
 
@@ -236,18 +252,47 @@ class Comparison:
 
     def bench(self, cluster, key, secs=None, **flags):
         """Measures with `quorate bench`."""
+        self.measure(cluster, ("quorate", *key), self.bench_command(cluster, secs, **flags))
+
+    def bench_command(self, cluster, secs, **flags):
         command = [self.programs["quorate"], "bench", "--json", "--servers", cluster.urls, "--warmup", WARMUP,
                    "--secs", secs or self.flags.secs, *cluster.client_flags]
         for flag, value in flags.items():
             command += [f"--{flag.replace('_', '-')}"] + ([] if value is True else [value])
-        self.measure(cluster, ("quorate", *key), command)
+        return [str(word) for word in command]
 
-    def etcd_load(self, cluster, op, clients, connections):
-        """Measures with benches/etcd-load."""
-        command = [self.programs["etcd-load"], "--endpoints", cluster.urls, "--target", "leader", "--keys", KEYS,
-                   "--conns", connections, "--clients", clients, "--warmup", WARMUP, "--secs", self.flags.secs,
-                   "--op", op, *cluster.client_flags]
-        self.measure(cluster, ("etcd", "tls" if cluster.tls else "clients", op, clients, f"{connections}-conn"), command)
+    def bench_during(self, cluster, key, work):
+        """Measures adds of 64 clients for as long as `work` takes. It returns its duration in seconds."""
+        command = self.bench_command(cluster, 2 * EXPIRY_TIMEOUT, clients=64)
+        with subprocess.Popen(command, env=clean_environment(), text=True,
+                              stdout=subprocess.PIPE, stderr=subprocess.PIPE) as load:
+            try:
+                time.sleep(WARMUP + CONNECT_SECS)
+                secs = work()
+            finally:
+                # It then prints what it has measured so far.
+                load.terminate()
+            output, errors = load.communicate()
+        cluster.check()
+        if load.returncode:
+            raise Failed(f"the load generator failed: {' '.join(command)}\n{errors or output}")
+        self.record({**dict(zip(report.KEY, ("quorate", *key))), "round": self.round, **read_json(output),
+                     "work_secs": round(secs, 2)})
+
+    def etcd_load(self, cluster, part, op, clients, keys=KEYS):
+        """Measures with benches/etcd-load, once for each number of connections."""
+        for connections in (1, 8) if clients >= MANY else (1,):
+            command = [self.programs["etcd-load"], "--endpoints", cluster.urls, "--target", "leader", "--keys", keys,
+                       "--conns", connections, "--clients", clients, "--warmup", WARMUP, "--secs", self.flags.secs,
+                       "--op", op, *cluster.client_flags]
+            self.measure(cluster, ("etcd", part, op, clients, f"{connections}-conn"), command)
+
+    def quorate_load(self, cluster, part, op, clients, keys=KEYS):
+        """The same for Quorate: with a connection for each client, and with shared ones."""
+        flags = {"clients": clients, "op": op, "keys": keys}
+        self.bench(cluster, (part, op, clients, ""), **flags)
+        if clients >= MANY:
+            self.bench(cluster, (part, op, clients, f"{SHARED}-conn"), connections=SHARED, **flags)
 
     def redis_benchmark(self, system, name, command, clients, pipeline):
         """Measures with `redis-benchmark`, in which each client sends `pipeline` commands at once."""
@@ -290,17 +335,13 @@ def measure_clients(comparison):
         with comparison.quorate() as cluster:
             for op in ("add", "get"):
                 for clients in comparison.flags.clients:
-                    comparison.bench(cluster, ("clients", op, clients, ""), clients=clients, op=op)
-                    if clients >= MANY:
-                        key = ("clients", op, clients, f"{SHARED}-conn")
-                        comparison.bench(cluster, key, clients=clients, op=op, connections=SHARED)
+                    comparison.quorate_load(cluster, "clients", op, clients)
 
     def etcd():
         with comparison.etcd() as cluster:
             for op in ("put", "get"):
                 for clients in comparison.flags.clients:
-                    for connections in (1, 8) if clients >= MANY else (1,):
-                        comparison.etcd_load(cluster, op, clients, connections)
+                    comparison.etcd_load(cluster, "clients", op, clients)
 
     for system in comparison.in_turn((etcd, quorate)):
         system()
@@ -311,10 +352,32 @@ def measure_tls(comparison):
         with comparison.etcd(tls=True) if system == "etcd" else comparison.quorate(tls=system == "secured") as cluster:
             for clients in (1, 64):
                 if system == "etcd":
-                    for connections in (1, 8) if clients >= MANY else (1,):
-                        comparison.etcd_load(cluster, "put", clients, connections)
+                    comparison.etcd_load(cluster, "tls", "put", clients)
                 else:
                     comparison.bench(cluster, ("tls", "add", clients, system), clients=clients)
+
+
+def measure_coordination(comparison, part):
+    """Starts fresh servers for each case, because etcd keeps the keys of earlier locks in its index."""
+    systems = ((comparison.etcd, comparison.etcd_load), (comparison.quorate, comparison.quorate_load))
+    for case in report.COORDINATION[part].cases:
+        for start, load in comparison.in_turn(systems):
+            with start() as cluster:
+                load(cluster, part, case.op, case.clients, case.keys)
+
+
+def measure_expiry(comparison):
+    for keys in comparison.points("expiry"):
+        with comparison.quorate() as cluster:
+            lease, last = cluster.fill_lease(keys)
+            comparison.bench_during(cluster, ("expiry", "add", keys, ""), partial(cluster.expire, lease, last))
+
+
+def measure_baseline(comparison):
+    for program in comparison.in_turn(("baseline", "quorate")):
+        with comparison.quorate(program=program) as cluster:
+            for batch in (1, 1_000):
+                comparison.bench(cluster, ("baseline", "add", batch, program), clients=64, batch=batch)
 
 
 def measure_services(comparison):
@@ -340,6 +403,9 @@ def measure_curve(comparison, part):
             flags, secs = {"clients": 64}, comparison.flags.secs
             if part == "watches" and point:
                 flags["watches"] = point
+            elif part == "waiters":
+                cluster.create_leases(report.LEASES_PER_WAITER * point)
+                flags["waiters"], secs = point, secs if comparison.flags.quick else max(secs, POLL_SECS)
             elif part == "rows":
                 cluster.fill(point)
                 flags["keys"], secs = point, secs * ROWS_FACTOR
@@ -351,9 +417,12 @@ def measure_curve(comparison, part):
 
 
 def measure_part(comparison, part):
-    comparisons = {"clients": measure_clients, "tls": measure_tls, "services": measure_services, "redis": measure_redis}
+    comparisons = {"clients": measure_clients, "tls": measure_tls, "services": measure_services, "redis": measure_redis,
+                   "expiry": measure_expiry, "baseline": measure_baseline}
     if part in comparisons:
         comparisons[part](comparison)
+    elif part in report.COORDINATION:
+        measure_coordination(comparison, part)
     else:
         measure_curve(comparison, part)
 
@@ -362,12 +431,16 @@ def find_programs(flags):
     programs = {}
     if "tls" in flags.parts:
         find("openssl", "install it (Debian: apt-get install openssl)")
-    if {"clients", "tls"} & set(flags.parts):
+    if WITH_ETCD & set(flags.parts):
         remedy = "install it (Debian: apt-get install etcd-server), give --etcd PATH"
         programs["etcd"] = find(flags.etcd or "etcd", remedy)
     if "redis" in flags.parts:
         for program in ("redis-server", "redis-cli", "redis-benchmark"):
             programs[program] = find(program, "install it (Debian: apt-get install redis)")
+    if flags.baseline:
+        programs["baseline"] = shutil.which(flags.baseline)
+        if not programs["baseline"]:
+            raise Failed(f"--baseline {flags.baseline} is not a program: give the path of a Quorate binary")
     programs["quorate"] = build_quorate()
     if "etcd" in programs:
         programs["etcd-load"] = build_etcd_load()

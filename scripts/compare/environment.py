@@ -61,6 +61,8 @@ def describe(directory, programs):
     """Describes the environment in a few sentences."""
     version = lines_of(programs["quorate"], "--version")
     versions = [" at ".join(version[:2])]
+    if "baseline" in programs:
+        versions.append("the baseline " + " at ".join(lines_of(programs["baseline"], "--version")[:2]))
     if "etcd" in programs:
         versions.append("etcd " + lines_of(programs["etcd"], "--version")[0].rpartition(" ")[2])
     if "redis-server" in programs:

@@ -3,21 +3,42 @@
 import shutil
 import statistics
 import textwrap
+from collections import namedtuple
+from functools import partial
 from html import escape
 from pathlib import Path
 
 from systems import Failed
 
 KEY = ("system", "part", "op", "point", "variant")
-COLUMNS = ("round", *KEY, "ops_per_sec", "p50_us", "p99_us", "p999_us", "errors", "cpu_us", "load_cores")
+COLUMNS = ("round", *KEY, "ops_per_sec", "p50_us", "p99_us", "p999_us", "errors", "cpu_us", "load_cores",
+           "work_secs")
 # The key of the time that a sync takes, which each round measures.
 SYNC = ("disk", "disk", "sync", 1, "")
 BEGIN, END = "<!-- results of scripts/compare.sh -->", "<!-- end of the results -->"
 
+LEASES_PER_WAITER = 10
+
+Case = namedtuple("Case", "title op clients keys")
+Part = namedtuple("Part", "title text cases")
+# The parts in which both load generators have the same operation.
+COORDINATION = {
+    "locks": Part("Locks compared with etcd",
+                  "One operation is a lock and its unlock. Each client has its own lease, which it creates once. "
+                  "etcd's clients call the lock service of its leader.",
+                  (Case("a lock for each client", "lock", 64, 64), Case("one lock, handed over", "lock", 16, 1))),
+    "transactions": Part("Transactions compared with etcd",
+                         "One request checks a key, and writes it and another key. Quorate moves 1 between two "
+                         "counters. etcd only overwrites the keys, so it needs no read before and no retry.",
+                         (Case("two keys", "transaction", 64, 1_000),)),
+}
 # The parts that are curves: title, name of the points, and an introduction.
 CURVES = {
     "watches": ("Idle watches", "watches",
                 "64 clients add to counters. Other clients watch counters that do not change."),
+    "waiters": ("Waiters and leases", "waiters",
+                "64 clients add to counters. The waiters are tasks of one Rust client, each with a long poll for the "
+                f"same lock. For each waiter, the cluster also has {LEASES_PER_WAITER} leases that nobody renews."),
     "rows": ("Many counters", "counters", "64 clients add to all counters with the same probability."),
     "sessions": ("Open sessions", "idle sessions",
                  "64 clients add to counters. The cluster also has open sessions that nobody uses."),
@@ -28,6 +49,7 @@ CURVES = {
 }
 # The columns after the throughput.
 MEASURES = ("p50 µs", "p99 µs", "CPU µs")
+BESIDE_ETCD = ("operation", "clients", "etcd ops/s", *MEASURES, "Quorate ops/s", *MEASURES, "ratio")
 SERVICES = {"batch": "adds in batches of 1,000", "order": "orders of the exchange", "say": "messages of the chat"}
 
 
@@ -94,12 +116,11 @@ def clients_section(results):
             pairs[theirs_op].append((ours, theirs))
             rows.append([title, number(clients), *cells(results, theirs), *cells(results, ours),
                          ratio(results, ours, theirs)])
-    head = ["operation", "clients", "etcd ops/s", *MEASURES, "Quorate ops/s", *MEASURES, "ratio"]
     text = ("Three Quorate servers and three etcd members ran in turn. A write is a `put` in etcd, and an addition "
             "to a counter in Quorate. The clients of both systems shared a few HTTP/2 connections, or, in Quorate, each "
             "had its own HTTP/1.1 connection. The table shows the better result.")
     lines = {"Quorate": [ours for ours, _ in pairs["put"]], "etcd": [theirs for _, theirs in pairs["put"]]}
-    return "Compared with etcd", text, table(head, rows), {"clients": ("writes, by number of clients", lines)}
+    return "Compared with etcd", text, table(BESIDE_ETCD, rows), {"clients": ("writes, by number of clients", lines)}
 
 
 def tls_section(results):
@@ -112,6 +133,39 @@ def tls_section(results):
             "connections used TLS, and each request had a token. Each client of Quorate kept its own HTTP/1.1 "
             "connection open.")
     return "Writes with TLS", text, table(["system", "clients", "ops/s", *MEASURES, "ratio to etcd"], rows), {}
+
+
+def coordination_section(results, part):
+    title, text, cases = COORDINATION[part]
+    rows = []
+    for case in cases:
+        theirs, ours = (best(results, system, case.op, part)[case.clients] for system in ("etcd", "quorate"))
+        rows.append([case.title, number(case.clients), *cells(results, theirs), *cells(results, ours),
+                     ratio(results, ours, theirs)])
+    return title, text, table(BESIDE_ETCD, rows), {}
+
+
+def expiry_section(results):
+    columns = ("ops_per_sec", "p50_us", "p99_us", "p999_us")
+    rows = [[number(key[3]), number(results.median(key, "work_secs"), 1), *cells(results, key, columns)]
+            for key in results.keys("quorate", "expiry")]
+    text = ("The keys belong to one lease, so they expire at the same moment, and no read finds them after it. The "
+            "table shows the time until the primary has removed the last row, and the adds of 64 clients to other "
+            "counters in that time.")
+    head = ["keys", "removed after s", "ops/s", "p50 µs", "p99 µs", "p99.9 µs"]
+    return "Keys that expire together", text, table(head, rows), {}
+
+
+def baseline_section(results):
+    rows = []
+    for batch in sorted({key[3] for key in results.keys("quorate", "baseline")}):
+        old, new = (("quorate", "baseline", "add", batch, program) for program in ("baseline", "quorate"))
+        cost = results.median(new, "cpu_us") / results.median(old, "cpu_us")
+        rows.append([number(batch), *cells(results, old), *cells(results, new), ratio(results, new, old),
+                     f"**{cost:.2f}x**"])
+    head = ["adds in a request", "baseline ops/s", *MEASURES, "ops/s", *MEASURES, "ratio", "ratio of CPU"]
+    text = "64 clients add to counters. Both binaries ran in turn, with the same load generator."
+    return "Compared with an older binary", text, table(head, rows), {}
 
 
 def services_section(results):
@@ -139,12 +193,15 @@ def curve_section(results, part):
     title, name, text = CURVES[part]
     keys = results.keys("quorate", part)
     columns = ("ops_per_sec", "p50_us", "p99_us", "p999_us", "cpu_us")
-    rows = [[number(key[3]), *cells(results, key, columns)] for key in keys]
-    head = [name, "ops/s", "p50 µs", "p99 µs", "p99.9 µs", "CPU µs"]
+    rows = [[number(key[3]), *cells(results, key, columns), ratio(results, key, keys[0])] for key in keys]
+    head = [name, "ops/s", "p50 µs", "p99 µs", "p99.9 µs", "CPU µs", "ratio to the first row"]
     return title, text, table(head, rows), {part: (f"adds, by number of {name}", {"Quorate": keys})}
 
 
-SECTIONS = {"clients": clients_section, "tls": tls_section, "services": services_section, "redis": redis_section}
+SECTIONS = {"clients": clients_section, "tls": tls_section,
+            **{part: partial(coordination_section, part=part) for part in COORDINATION},
+            "services": services_section, "redis": redis_section, "expiry": expiry_section,
+            "baseline": baseline_section}
 
 
 def headline(results):

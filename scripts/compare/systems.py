@@ -18,6 +18,10 @@ TICKS = os.sysconf("SC_CLK_TCK")
 EXIT_SECS = 0.2
 # Number of connections that prepare the data, and of counters in each request.
 CONNECTIONS, BATCH = 8, 1_000
+# The TTL of sessions and leases that must outlive a measurement.
+HOUR_MS = 3_600_000
+# Maximum time until the servers have removed the keys of a lease.
+EXPIRY_TIMEOUT = 300
 
 
 class Failed(Exception):
@@ -79,10 +83,13 @@ class System:
         return HTTPConnection("127.0.0.1", port, timeout=timeout)
 
     def get(self, port, path):
+        return self.request(port, "GET", path)
+
+    def request(self, port, method, path, body=None):
         """Sends a request. Returns the status and the body, or (None, b"") if it fails."""
         connection = self.connect(port, timeout=5)
         try:
-            connection.request("GET", path, headers=self.headers)
+            connection.request(method, path, body, self.headers)
             response = connection.getresponse()
             return response.status, response.read()
         except (OSError, HTTPException):
@@ -222,16 +229,56 @@ class Quorate(System):
     def fill(self, rows):
         """Creates the counters that `quorate bench --keys ROWS` uses."""
         width = len(str(rows - 1))
-
-        def batch(index):
-            names = range(index * BATCH, min(rows, (index + 1) * BATCH))
-            return json.dumps([{"counter": {"add": {"name": f"bench-{name:0{width}}", "amount": 1}}} for name in names])
-
-        self.post_all("/v1/batch", -(-rows // BATCH), batch)
+        self.run_all(rows, lambda name: {"counter": {"add": {"name": f"bench-{name:0{width}}", "amount": 1}}})
 
     def open_sessions(self, count):
         """Opens sessions that stay open, but are not used."""
-        self.post_all("/v1/sessions", count, lambda _: '{"ttl_ms": 3600000}')
+        self.post_all("/v1/sessions", count, lambda _: json.dumps({"ttl_ms": HOUR_MS}))
+
+    def create_leases(self, count):
+        """Creates leases that live on, but are not used."""
+        self.run_all(count, lambda _: {"locks": {"create_lease": {"ttl_ms": HOUR_MS}}})
+
+    def fill_lease(self, keys):
+        """Creates a lease with this number of counters. Returns it, and the last of their names."""
+        lease = self.post("/v1/locks/create_lease", {"ttl_ms": HOUR_MS})["lease"]
+        name = "expiring-{:09}".format
+        self.run_all(keys, lambda key: {"keys": {"set": {"counter": name(key), "value": 1, "lease": lease}}})
+        return lease, name(keys - 1)
+
+    def expire(self, lease, last):
+        """Ends a lease from `fill_lease`. Returns the seconds until the primary has removed all its counters.
+        It does that in the order of their names, so the last one's event marks the end."""
+        watch = self.connect(self.http(self.primary()), timeout=EXPIRY_TIMEOUT)
+        try:
+            watch.request("GET", f"/v1/watch?service=counter&topic={last}", headers=self.headers)
+            events, begun = watch.getresponse(), time.monotonic()
+            self.post("/v1/locks/revoke_lease", {"lease": lease})
+            for line in events:
+                secs = time.monotonic() - begun
+                if b'"expired":true' in line:
+                    return secs
+                if secs > EXPIRY_TIMEOUT:
+                    raise Failed(f"after {EXPIRY_TIMEOUT} s, the counter {last} has not expired")
+            raise Failed(f"the watch of {last} has ended with status {events.status} before the counter expired")
+        except (OSError, HTTPException) as error:
+            raise Failed(f"the watch of {last} failed: {error}") from error
+        finally:
+            watch.close()
+
+    def post(self, path, fields):
+        """Sends one command, and returns its reply."""
+        status, answer = self.request(self.http(self.primary()), "POST", path, json.dumps(fields))
+        if status != 200:
+            raise Failed(f"POST {path} was answered with {status}: {answer[:500]!r}")
+        return json.loads(answer)
+
+    def run_all(self, count, command):
+        """Sends `command(0)` to `command(count - 1)` in batches."""
+        def batch(index):
+            return json.dumps([command(number) for number in range(index * BATCH, min(count, (index + 1) * BATCH))])
+
+        self.post_all("/v1/batch", -(-count // BATCH), batch)
 
     def post_all(self, path, count, body):
         """Sends `count` requests over several connections. Repeats those that fail, because it does no harm
@@ -247,7 +294,8 @@ class Quorate(System):
                         connection.request("POST", path, text, self.headers)
                         response = connection.getresponse()
                         answer = response.read()
-                        if response.status in (200, 201):
+                        # A batch has the status 200 even if its commands were refused.
+                        if response.status in (200, 201) and b'{"refused"' not in answer:
                             break
                         if response.status not in (429, 503, 504) or time.monotonic() > end:
                             raise Failed(f"POST {path} was answered with {response.status}: {answer[:500]!r}")

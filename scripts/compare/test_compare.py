@@ -39,6 +39,24 @@ class Tables(unittest.TestCase):
         self.assertTrue(text.startswith("Three servers on one machine executed 10,000 writes or 20,000"), text)
         self.assertEqual(list(plots), ["clients"])
 
+    def test_compares_each_case_of_locks_with_the_same_case_in_etcd(self):
+        runs = [sync(), run("etcd", "locks", "lock", 64, 1_000, "1-conn"), run("quorate", "locks", "lock", 64, 9_000),
+                run("etcd", "locks", "lock", 64, 2_000, "8-conn"), run("etcd", "locks", "lock", 16, 500, "1-conn"),
+                run("quorate", "locks", "lock", 16, 1_000)]
+        text, _ = report.page(report.Results(runs), "Here.", 5)
+        self.assertRegex(text, r"a lock for each client \| 64 \| 2,000 .* \*\*4.50x")
+        self.assertRegex(text, r"handed over \| 16 \| 500 .* \*\*2.00x")
+
+    def test_shows_what_other_work_and_a_newer_binary_cost_the_adds(self):
+        runs = [sync(), run("quorate", "waiters", "add", 10_000, 900), run("quorate", "waiters", "add", 0, 1_000),
+                run("quorate", "expiry", "add", 1_000_000, 500, work_secs=12.34),
+                run("quorate", "baseline", "add", 1, 1_000, "baseline"),
+                run("quorate", "baseline", "add", 1, 980, "quorate", cpu_us=20.6)]
+        text, _ = report.page(report.Results(runs), "Here.", 5)
+        self.assertRegex(text, r"\| 10,000 \| 900 .* \*\*0.90x")
+        self.assertIn("| 1,000,000 | 12.3 | 500 | 2,000 | 4,000 |", text)
+        self.assertIn("| **0.98x** | **1.03x** |", text)
+
     def test_prose_wraps_and_points_are_in_order(self):
         runs = [sync(), *(run("quorate", "rows", "add", rows, 50_000) for rows in (1_000_000, 1_000, 100_000))]
         text, _ = report.page(report.Results(runs), "A long sentence about the machine. " * 9, 1)

@@ -377,6 +377,20 @@ async fn a_bench_prints_one_object() {
 }
 
 #[tokio::test]
+async fn a_bench_measures_locks_and_transactions() {
+    let cluster = Cluster::start(1).await;
+    let servers = cluster.urls().join(",");
+    for load in ["--op lock --keys 2 --connections 1", "--op transaction --keys 10 --waiters 3"] {
+        let line = format!("--servers {servers} --clients 4 --secs 0.5 --warmup 0 {load}");
+        bench::measure(&Vec::from_iter(line.split(' '))).await;
+    }
+    let list = client(&cluster, &["list", "--prefix", "bench-", "--json"]).await.expect(DONE).json();
+    let rows = list["counters"].as_array().expect("rows");
+    assert!(!rows.is_empty());
+    assert_eq!(rows.iter().filter_map(|row| row["value"].as_i64()).sum::<i64>(), 0, "{list}");
+}
+
+#[tokio::test]
 async fn help_version_and_completions_go_to_stdout() {
     let version = quorate(["--version"]).await.expect(DONE).stdout;
     for text in [env!("CARGO_PKG_VERSION"), "commit ", "disk format ", "peer protocol "] {

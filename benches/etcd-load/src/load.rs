@@ -16,6 +16,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::LocalSet;
 
+use crate::actor::{Actor, name, value};
 use crate::{Op, Target};
 
 /// Time limit for each step before and after the measurement: connecting, writing the initial keys,
@@ -93,23 +94,14 @@ impl Load {
         // ever.
         let prepared = local.block_on(&runtime, within_patience("connecting", self.prepare(thread)));
         barrier.wait();
-        let clients = prepared?;
+        let actors = prepared?;
         let start = Instant::now() + self.warmup;
         let end = start + self.measured;
         let shared = Rc::new(RefCell::new(Outcome::new()?));
         local.block_on(&runtime, async {
-            let tasks: Vec<_> = clients
+            let tasks: Vec<_> = actors
                 .into_iter()
-                .map(|client| {
-                    tokio::task::spawn_local(one_client(
-                        client,
-                        self.op,
-                        self.keys,
-                        start,
-                        end,
-                        shared.clone(),
-                    ))
-                })
+                .map(|actor| tokio::task::spawn_local(one_client(actor, start, end, shared.clone())))
                 .collect();
             tokio::time::sleep_until(start.into()).await;
             let cpu = cpu_time();
@@ -127,7 +119,7 @@ impl Load {
     }
 
     /// Connects the clients of one thread. Before a run of reads, it also writes the keys.
-    async fn prepare(&self, thread: u32) -> Result<Vec<Client>, String> {
+    async fn prepare(&self, thread: u32) -> Result<Vec<Actor>, String> {
         let mut connections = Vec::new();
         for number in (thread..self.conns).step_by(self.threads as usize) {
             connections.push(
@@ -141,12 +133,17 @@ impl Load {
                 self.threads
             ));
         }
-        let share = (thread..self.clients).step_by(self.threads as usize).count();
-        let clients: Vec<_> = connections.iter().cycle().take(share).cloned().collect();
+        let indexes = (thread..self.clients).step_by(self.threads as usize);
+        let clients: Vec<_> = connections.iter().cycle().take(indexes.len()).cloned().collect();
         if self.op == Op::Get {
             self.fill(thread, &clients).await?;
         }
-        Ok(clients)
+        let (lifetime, mut actors) = (self.warmup + self.measured + 2 * PATIENCE, Vec::new());
+        for (index, client) in indexes.zip(clients) {
+            let actor = Actor::new(client, self.op, self.keys, index, lifetime).await;
+            actors.push(actor.map_err(|error| format!("creating a lease: {error}"))?);
+        }
+        Ok(actors)
     }
 
     async fn fill(&self, thread: u32, clients: &[Client]) -> Result<(), String> {
@@ -190,23 +187,10 @@ impl Outcome {
 }
 
 /// Runs one client until `end`. Operations that end before `start` are warm-up and do not count.
-async fn one_client(
-    mut client: Client,
-    op: Op,
-    keys: u32,
-    start: Instant,
-    end: Instant,
-    shared: Rc<RefCell<Outcome>>,
-) {
-    let mut number = 0;
+async fn one_client(mut actor: Actor, start: Instant, end: Instant, shared: Rc<RefCell<Outcome>>) {
     loop {
-        let key = name(fastrand::u32(0..keys));
-        number += 1;
         let begun = Instant::now();
-        let result = match op {
-            Op::Put => client.put(key, value(number), None).await.map(drop),
-            Op::Get => client.get(key, None).await.map(drop),
-        };
+        let result = actor.operate().await;
         let now = Instant::now();
         if now >= end {
             return;
@@ -255,12 +239,4 @@ fn runtime() -> Result<Runtime, String> {
 fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
-}
-
-fn name(key: u32) -> String {
-    format!("k{key:06}")
-}
-
-fn value(number: u64) -> String {
-    format!("{:08}", number % 100_000_000)
 }

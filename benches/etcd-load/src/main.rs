@@ -6,6 +6,7 @@
 //! `quorate bench --json` plus `cpu_secs`, the user and system time of this process in the measured
 //! time.
 
+mod actor;
 mod load;
 
 use std::path::PathBuf;
@@ -29,6 +30,10 @@ pub(crate) enum Op {
     Put,
     /// Read a key linearizably
     Get,
+    /// Acquire a lock, and release it. Clients share a lock if there are fewer keys than clients
+    Lock,
+    /// Check a key, and overwrite it and another one
+    Transaction,
 }
 
 /// The endpoints that the clients connect to.
@@ -71,7 +76,7 @@ struct Args {
     /// Operation that each client repeats
     #[arg(long, value_enum, default_value = "put")]
     op: Op,
-    /// Number of keys
+    /// Number of keys or locks
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     keys: u32,
     /// Use TLS, with the files ca.pem, cert.pem and key.pem in this directory

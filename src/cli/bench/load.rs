@@ -21,6 +21,7 @@ use super::Op;
 use super::answer::Answer;
 use super::find::{Finder, cause_of};
 use super::http2::Connections;
+use super::locker::Locker;
 use super::network::Network;
 use super::request::{Commands, Gets, KEY, Keys, plain};
 use super::wire::Wire;
@@ -151,6 +152,7 @@ impl Shared {
 enum Requests {
     Commands(Commands),
     Get(Gets),
+    Lock(Locker),
 }
 
 /// The connection of a client.
@@ -181,6 +183,8 @@ pub(super) struct Worker {
 enum Next {
     /// It succeeded. Continue with another one.
     Done,
+    /// It succeeded, but the operation takes a further request.
+    More,
     /// It failed. Send it again after this pause.
     Again(Duration),
     /// It cannot succeed. Continue with another one.
@@ -195,6 +199,8 @@ impl Worker {
             Op::Add => Requests::Commands(Commands::adds(plan.batch, keys)),
             Op::Order => Requests::Commands(Commands::orders(keys)),
             Op::Say => Requests::Commands(Commands::messages(keys)),
+            Op::Transaction => Requests::Commands(Commands::transfers(keys)),
+            Op::Lock => Requests::Lock(Locker::new(keys.nth(index))),
             Op::Get => Requests::Get(Gets::new(plan.read, keys)),
         };
         let mut worker = Self {
@@ -236,7 +242,7 @@ impl Worker {
                 self.shared.count(now - begun, self.plan.batch);
             }
         }
-        // The session expires by itself, so closing it may fail.
+        // The session and the lease expire by themselves, so this may fail.
         let _ = timeout(CLOSE_TIMEOUT, self.close()).await;
     }
 
@@ -244,14 +250,19 @@ impl Worker {
         match &mut self.requests {
             Requests::Commands(commands) => commands.choose(),
             Requests::Get(gets) => gets.choose(),
+            Requests::Lock(_) => {}
         }
     }
 
-    /// Sends the chosen request until it succeeds, cannot succeed, or `end` is reached. Returns
-    /// whether it succeeded.
+    /// Sends the requests of the chosen operation until it succeeds, cannot succeed, or `end` is
+    /// reached. Returns whether it succeeded.
     async fn until_answered(&mut self, begun: Instant, end: Instant) -> bool {
         let mut attempt = begun;
         loop {
+            let commands = match &self.requests {
+                Requests::Lock(locker) => u64::from(locker.is_command()),
+                Requests::Commands(_) | Requests::Get(_) => u64::from(self.plan.batch),
+            };
             let next = match self.exchange(attempt).await {
                 Ok(answer) => self.judge(&answer),
                 Err(cause) => {
@@ -261,14 +272,11 @@ impl Worker {
                 }
             };
             match next {
-                Next::Done => {
-                    self.sequence += u64::from(self.plan.batch);
-                    return true;
+                Next::Done | Next::Drop => {
+                    self.sequence += commands;
+                    return matches!(next, Next::Done);
                 }
-                Next::Drop => {
-                    self.sequence += u64::from(self.plan.batch);
-                    return false;
-                }
+                Next::More => self.sequence += commands,
                 Next::Again(pause) => sleep(pause).await,
             }
             attempt = Instant::now();
@@ -288,6 +296,7 @@ impl Worker {
         let request = match &mut self.requests {
             Requests::Commands(commands) => commands.request(self.sequence),
             Requests::Get(gets) => gets.request(),
+            Requests::Lock(locker) => locker.request(self.sequence),
         };
         wire.exchange(request, started).await.map_err(|error| format!("{}: {error}", self.address))
     }
@@ -297,23 +306,34 @@ impl Worker {
             return Next::Again(RETRY_PAUSE);
         };
         let body = wire.body(answer);
-        let failed = (answer.status != 200)
+        let failed: Option<(String, Problem)> = (answer.status != 200)
             .then(|| (cause_of(answer.status, body), serde_json::from_slice(body).unwrap_or_default()));
         let failed = failed.or_else(|| (self.plan.batch > 1).then(|| refusal_in(body)).flatten());
+        let next = match (failed, &mut self.requests) {
+            (None, Requests::Lock(locker)) => match locker.advance(body) {
+                Ok(true) => Next::Done,
+                Ok(false) => Next::More,
+                Err(error) => self.fail(answer.status, &error.to_string(), &Problem::default()),
+            },
+            (None, _) => Next::Done,
+            (Some((cause, problem)), _) => self.fail(answer.status, &cause, &problem),
+        };
         if !answer.keep {
             self.connection = Connection::Closed;
         }
-        let Some((cause, problem)): Option<(String, Problem)> = failed else {
-            return Next::Done;
-        };
+        next
+    }
+
+    /// Counts an error, and decides how to continue.
+    fn fail(&mut self, status: u16, cause: &str, problem: &Problem) -> Next {
         self.shared.count_error(format!("{}: {cause}", self.address));
-        match (answer.status, &*problem.code) {
+        let next = match (status, &*problem.code) {
             (_, code::SESSION_EXPIRED | code::SEQUENCE_ACKED | code::SEQUENCE_REUSED) => {
                 self.session = None;
                 self.connection = Connection::Closed;
                 Next::Drop
             }
-            (429, _) => Next::Again(asked_pause(&problem)),
+            (429, _) => Next::Again(asked_pause(problem)),
             (_, code::WRONG_CLUSTER) => {
                 // Other servers may belong to the right cluster. The next search shows it.
                 (self.connection, self.strayed) = (Connection::Closed, true);
@@ -322,10 +342,14 @@ impl Worker {
             (408 | 421, _) | (500.., _) => {
                 // Another server may be the primary now.
                 self.connection = Connection::Closed;
-                Next::Again(asked_pause(&problem))
+                Next::Again(asked_pause(problem))
             }
             _ => Next::Drop,
+        };
+        if let (Next::Drop, Requests::Lock(locker)) = (&next, &mut self.requests) {
+            locker.restart(problem.refusal.as_deref());
         }
+        next
     }
 
     /// Connects to the server to measure, and opens a session if there is none.
@@ -348,25 +372,25 @@ impl Worker {
         };
         let mut wire = wire.map_err(|error| format!("{}: {error}", self.address))?;
         let lines = self.shared.finder.header_lines();
-        match &mut self.requests {
-            Requests::Get(gets) => gets.connect(&self.address, &lines),
-            Requests::Commands(commands) => {
-                let session = match self.session {
-                    Some(session) => session,
-                    None => {
-                        let opened =
-                            open_session(&mut wire, &self.address, &lines, self.plan.session_ttl).await?;
-                        self.shared.created().sessions.insert(opened);
-                        let used = match self.plan.op {
-                            Op::Say => login(&self.shared, &mut wire, &self.address, &lines, opened).await?,
-                            Op::Add | Op::Get | Op::Order => 0,
-                        };
-                        (self.session, self.sequence) = (Some(opened), used + 1);
-                        opened
-                    }
+        let session = match self.session {
+            Some(session) => session,
+            // Reads need none.
+            None if self.plan.op == Op::Get => 0,
+            None => {
+                let opened = open_session(&mut wire, &self.address, &lines, self.plan.session_ttl).await?;
+                self.shared.created().sessions.insert(opened);
+                let used = match self.plan.op {
+                    Op::Say => login(&self.shared, &mut wire, &self.address, &lines, opened).await?,
+                    Op::Add | Op::Get | Op::Order | Op::Lock | Op::Transaction => 0,
                 };
-                commands.connect(&self.address, &lines, session);
+                (self.session, self.sequence) = (Some(opened), used + 1);
+                opened
             }
+        };
+        match &mut self.requests {
+            Requests::Commands(commands) => commands.connect(&self.address, &lines, session),
+            Requests::Get(gets) => gets.connect(&self.address, &lines),
+            Requests::Lock(locker) => locker.connect(&self.address, &lines, session),
         }
         self.connection = Connection::Open(wire);
         Ok(())
@@ -374,6 +398,12 @@ impl Worker {
 
     async fn close(&mut self) {
         if let (Connection::Open(wire), Some(session)) = (&mut self.connection, self.session) {
+            if let Requests::Lock(locker) = &self.requests
+                && let Some(request) = locker.revocation()
+                && wire.exchange(&request, Instant::now()).await.is_err()
+            {
+                return;
+            }
             let path = format!("/v1/sessions/{session}");
             let request = plain("DELETE", &path, &self.address, &self.shared.network().token_line(), "");
             if wire.exchange(&request, Instant::now()).await.is_ok_and(|answer| answer.status == 200) {

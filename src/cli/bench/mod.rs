@@ -12,11 +12,13 @@ mod find;
 mod http1;
 mod http2;
 mod load;
+mod locker;
 mod network;
 mod one_client;
 mod request;
 #[cfg(test)]
 mod tests;
+mod waiters;
 mod watches;
 mod wire;
 
@@ -47,12 +49,14 @@ Examples:
   quorate bench --clients 256 --secs 10 --connections 4
   quorate bench --clients 64 --secs 10 --watches 10000
   quorate bench --clients 64 --secs 10 --op get --read lease --json
+  quorate bench --clients 16 --secs 10 --op lock --keys 1
   quorate bench --clients 64 --secs 10 --clean
   quorate bench --secs 0 --clean
 
-The benchmark changes the cluster's data: --op add changes the counters bench-000 to bench-999, or
-with --keys 10, bench-0 to bench-9. --clean removes exactly these, also if an earlier run made them.
-Each add, get, order or message counts as one operation. Latencies are per request.";
+The benchmark changes the cluster's data: --op add and --op transaction change the counters
+bench-000 to bench-999, or with --keys 10, bench-0 to bench-9. --clean removes exactly these, also
+if an earlier run made them. With --op lock, each client has one lock, which it shares if there are
+fewer --keys than --clients. Latencies are per request, or from an acquire to the end of its release.";
 /// Maximum time until there is a primary and all sessions are open.
 const PATIENCE: Duration = Duration::from_secs(15);
 /// A heading in the help.
@@ -94,12 +98,15 @@ pub(crate) struct BenchArgs {
     /// Consistency of reads; only with --op get [default: linearizable]
     #[arg(long, value_name = "LEVEL", help_heading = LOAD)]
     read: Option<ReadName>,
-    /// Number of counters over which to spread the load, 1 to 10000000
+    /// Number of counters or locks over which to spread the load, 1 to 10000000
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = config::whole(1_u32..=10_000_000), help_heading = LOAD)]
     keys: u32,
     /// Number of other clients, 0 to 50000, that watch counters which do not change
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = config::whole(0_u32..=50_000), help_heading = LOAD)]
     watches: u32,
+    /// Number of other clients, 0 to 50000, that wait for a lock which is never released
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = config::whole(0_u32..=50_000), help_heading = LOAD)]
+    waiters: u32,
     /// Afterwards, also after Ctrl-C, remove the benchmark's counters and chat accounts
     #[arg(long)]
     clean: bool,
@@ -119,6 +126,10 @@ pub(crate) enum Op {
     Order,
     /// Send a chat message
     Say,
+    /// Acquire a lock, and release it
+    Lock,
+    /// Check a counter, and move 1 from it to another one
+    Transaction,
 }
 
 impl Op {
@@ -128,6 +139,8 @@ impl Op {
             Self::Get => "get",
             Self::Order => "order",
             Self::Say => "say",
+            Self::Lock => "lock",
+            Self::Transaction => "transaction",
         }
     }
 }
@@ -262,15 +275,16 @@ async fn measure(arguments: &BenchArgs, shared: &Arc<Shared>, patience: Duration
     let prepared = async {
         shared.reach().await?;
         let watches = watches::open(shared, arguments.watches).await?;
+        let waiters = waiters::queue(shared, arguments.waiters, patience).await?;
         let load = if arguments.one_client {
             Load::OneClient(one_client::prepare(shared, &plan).await?)
         } else {
             Load::Workers(prepare(shared, &plan, arguments.clients).await?)
         };
-        Ok::<_, String>((load, watches))
+        Ok::<_, String>((load, watches, waiters))
     };
-    // The watches stay open until the end of this function.
-    let (load, _watches) = tokio::select! {
+    // The watches and the waiters stay until the end of this function.
+    let (load, _watches, _waiters) = tokio::select! {
         prepared = prepared => prepared?,
         () = &mut ended => return Err(NOTHING_YET.to_owned()),
     };

@@ -40,7 +40,13 @@ impl Keys {
 
     /// The name of a random counter.
     pub(super) fn name(&mut self) -> String {
-        format!("{KEY}{:0width$}", self.next(), width = self.width())
+        let number = self.next();
+        self.nth(number)
+    }
+
+    /// The name with this number. After the last name, they begin again.
+    pub(super) fn nth(&self, number: u32) -> String {
+        format!("{KEY}{:0width$}", number % self.keys, width = self.width())
     }
 
     /// Whether [`Self::name`] can return this name.
@@ -58,20 +64,28 @@ impl Keys {
     }
 }
 
+/// In the template of a body, stands for a random key.
+const NEW_KEY: char = '?';
+/// Stands for the key before it again.
+const SAME_KEY: char = '=';
+
+/// Where the digits of a key are in a body.
+#[derive(Debug)]
+struct Digits {
+    at: usize,
+    is_new: bool,
+}
+
 /// Builds the commands of one client.
 #[derive(Debug)]
 pub(super) struct Commands {
     path: &'static str,
-    /// Number of commands in a request.
-    batch: usize,
     /// The whole request.
     bytes: Vec<u8>,
     /// Length of the part of the head that is the same in all requests.
     fixed: usize,
     body: Vec<u8>,
-    /// Position of the first key in the body, and the distance to the next one.
-    first: usize,
-    step: usize,
+    digits: Vec<Digits>,
     keys: Keys,
 }
 
@@ -79,34 +93,44 @@ impl Commands {
     /// Creates adds of 1, with `batch` of them in each request.
     pub(super) fn adds(batch: u32, keys: Keys) -> Self {
         if batch == 1 {
-            return Self::new("/v1/counter/add", r#"{"name":""#, r#"","amount":1}"#, keys);
+            return Self::new("/v1/counter/add", r#"{"name":"?","amount":1}"#, keys);
         }
-        let front = r#"{"counter":{"add":{"name":""#;
-        let mut commands = Self::new("/v1/batch", front, r#"","amount":1}}}"#, keys);
-        commands.step = commands.body.len() + 1;
-        commands.batch = batch as usize;
-        let body = [b"[", vec![&commands.body[..]; commands.batch].join(&b',').as_slice(), b"]"].concat();
-        commands.body = body;
-        commands.first += 1;
-        commands
+        let adds = vec![r#"{"counter":{"add":{"name":"?","amount":1}}}"#; batch as usize];
+        Self::new("/v1/batch", &format!("[{}]", adds.join(",")), keys)
+    }
+
+    /// Creates transactions that move 1 between two counters, under a condition that always holds.
+    pub(super) fn transfers(keys: Keys) -> Self {
+        let template = concat!(
+            r#"{"if":[{"at_least":{"counter":"?","value":-1000000000000}}],"#,
+            r#""then":[{"minus":{"counter":"=","amount":1}},{"add":{"counter":"?","amount":1}}]}"#
+        );
+        Self::new("/v1/quorate-keys/transaction", template, keys)
     }
 
     /// Creates orders that sell a stock, which the exchange never refuses. The account is the
     /// random key.
     pub(super) fn orders(keys: Keys) -> Self {
-        let front = r#"{"stock":"GameStart","side":"sell","quantity":1,"client":""#;
-        Self::new("/v1/exchange/order", front, r#""}"#, keys)
+        let template = r#"{"stock":"GameStart","side":"sell","quantity":1,"client":"?"}"#;
+        Self::new("/v1/exchange/order", template, keys)
     }
 
     /// Creates chat messages to everyone.
     pub(super) fn messages(keys: Keys) -> Self {
-        Self::new("/v1/chat/say", r#"{"text":"hello, all, from "#, r#""}"#, keys)
+        Self::new("/v1/chat/say", r#"{"text":"hello, all, from ?"}"#, keys)
     }
 
-    fn new(path: &'static str, front: &str, back: &str, keys: Keys) -> Self {
-        let body = format!("{front}{KEY}{:0width$}{back}", 0, width = keys.width()).into_bytes();
-        let first = front.len() + KEY.len();
-        Self { path, batch: 1, bytes: Vec::new(), fixed: 0, body, first, step: 0, keys }
+    fn new(path: &'static str, template: &str, keys: Keys) -> Self {
+        let (mut body, mut digits, name) = (String::new(), Vec::new(), keys.nth(0));
+        for symbol in template.chars() {
+            if matches!(symbol, NEW_KEY | SAME_KEY) {
+                digits.push(Digits { at: body.len() + KEY.len(), is_new: symbol == NEW_KEY });
+                body.push_str(&name);
+            } else {
+                body.push(symbol);
+            }
+        }
+        Self { path, bytes: Vec::new(), fixed: 0, body: body.into_bytes(), digits, keys }
     }
 
     /// Prepares the requests for a new connection to `host`. `lines` are further header lines.
@@ -124,10 +148,12 @@ impl Commands {
 
     /// Chooses the keys of the next request.
     pub(super) fn choose(&mut self) {
-        let width = self.keys.width();
-        for add in 0..self.batch {
-            let key = self.keys.next();
-            patch(&mut self.body, self.first + add * self.step, width, key);
+        let (width, mut key) = (self.keys.width(), 0);
+        for digits in &self.digits {
+            if digits.is_new {
+                key = self.keys.next();
+            }
+            patch(&mut self.body, digits.at, width, key);
         }
     }
 
@@ -251,6 +277,17 @@ mod tests {
         // A retry has the same body.
         let again = parts(adds.request(51)).1;
         assert_eq!(again, body);
+    }
+
+    #[test]
+    fn a_transfer_checks_the_counter_from_which_it_takes() {
+        let mut transfers = Commands::transfers(Keys::new(1_000_000, 7));
+        transfers.connect("h:1", "", 1);
+        transfers.choose();
+        let (_, body) = parts(transfers.request(1));
+        let checked = &body["if"][0]["at_least"]["counter"];
+        assert_eq!(checked, &body["then"][0]["minus"]["counter"]);
+        assert_ne!(checked, &body["then"][1]["add"]["counter"]);
     }
 
     #[test]
