@@ -13,4 +13,7 @@ pub fn registry() -> Registry {
         .with(chat::Chat)
         .with(jobs::Jobs)
         .with(redis::Redis)
+        .with(locks::Locks)
+        .with(keys::Keys)
+        .with(limits::Limits)
 }

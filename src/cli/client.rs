@@ -18,6 +18,8 @@ Examples:
   quorate client add hits 1                   # counter \"hits\"
   quorate client get hits --read stale --max-age 1s
   quorate client register set hello --name greeting
+  quorate client minus seats 1 --min 0
+  quorate client add logins/ada 1 --ttl 1m
   quorate client console";
 
 #[derive(Debug, Args)]
@@ -101,9 +103,8 @@ enum Action {
     #[command(flatten)]
     Single(Single),
     /// Print events, such as changes of a counter, as they happen
-    #[command(
-        after_help = "Examples:\n  quorate client watch hits --from 42\n  quorate client watch --members"
-    )]
+    #[command(after_help = "Examples:\n  quorate client watch hits --from 42\n  \
+                      quorate client watch --service register --prefix services/\n  quorate client watch --members")]
     Watch(watch::WatchArgs),
     /// Type commands interactively, with history and completion
     #[command(after_help = "Example:\n  quorate client console")]
@@ -118,9 +119,9 @@ impl Action {
     fn uses(&self) -> Uses {
         match self {
             Self::Single(single) => single.uses(),
-            Self::Watch(_) => Uses { counter: true, read: false },
-            Self::Console => Uses { counter: true, read: true },
-            Self::Loop(_) => Uses::default(),
+            Self::Watch(_) => Uses { counter: true, ..Uses::default() },
+            Self::Console => Uses { counter: true, read: true, fence: true },
+            Self::Loop(_) => Uses { fence: true, ..Uses::default() },
         }
     }
 
@@ -143,6 +144,7 @@ pub(crate) fn run(mut arguments: ClientArgs, config: &Config) -> Result<Exit, Cl
     }
     match &mut arguments.action {
         Action::Single(Single::Register(register)) => register.complete(register::read_stdin)?,
+        Action::Single(Single::Transaction(transaction)) => transaction.complete()?,
         Action::Single(single) => arguments.common.name_counter(single.counter())?,
         Action::Watch(events) => events.check(arguments.common.counter.as_deref())?,
         Action::Console | Action::Loop(_) => {}
@@ -180,7 +182,9 @@ pub(crate) fn run(mut arguments: ClientArgs, config: &Config) -> Result<Exit, Cl
         let result = match arguments.action {
             Action::Single(single) => print_single(&client, &single, &defaults, connection.output()).await,
             Action::Watch(events) => watch::run(&client, &events, topic.as_deref(), &connection).await,
-            Action::Loop(every) => repeat::run(&client, &every, &defaults, connection.output()).await,
+            Action::Loop(every) => {
+                repeat::run(&defaults.fenced(&client), &every, &defaults, connection.output()).await
+            }
             Action::Console => Ok(Exit::Done),
         };
         close(&client).await;

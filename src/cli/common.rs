@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use quorate_client::ReadLevel;
+use quorate_client::{Client, ReadLevel};
 use quorate_services::DEFAULT_NAME;
 
+use super::connect::CONNECTION;
 use super::output::CliError;
 use crate::config::{self, Config};
 
@@ -23,6 +24,14 @@ pub(crate) struct CommonFlags {
     /// Maximum age of the data in a stale read, such as 1s [default: no limit]
     #[arg(long, global = true, value_name = "TIME", value_parser = config::duration, help_heading = READS)]
     max_age: Option<Duration>,
+    /// Apply a change only while the grant of a lock with this fencing token is held [default:
+    /// QUORATE_FENCE, which `quorate lock run` sets]
+    #[arg(long, global = true, value_name = "TOKEN", value_parser = fence, help_heading = CONNECTION)]
+    fence: Option<u64>,
+}
+
+fn fence(text: &str) -> Result<u64, String> {
+    config::whole(1..=(1_u64 << 53) - 1)(text)
 }
 
 /// The common flags that have an effect on a command.
@@ -32,6 +41,8 @@ pub(crate) struct Uses {
     pub(crate) counter: bool,
     /// `--read` and `--max-age`, because the command reads.
     pub(crate) read: bool,
+    /// `--fence`, because the command changes something.
+    pub(crate) fence: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -63,27 +74,31 @@ impl CommonFlags {
     pub(crate) fn check(&self, uses: Uses) -> Result<(), CliError> {
         if self.counter.is_some() && !uses.counter {
             return Err(CliError::usage(
-                "--counter has no effect on this command; it is for add, minus, get, set, cas, delete, watch \
-                 and console. `--name` selects a register",
+                "--counter has no effect on this command; it is for add, minus, get, set, cas, delete, ttl, \
+                 expire, persist, watch and console. `--name` selects a register",
             ));
+        }
+        if self.fence.is_some() && !uses.fence {
+            return Err(CliError::usage("--fence has no effect on this command, which changes nothing"));
         }
         let flag = if self.read.is_some() { "--read" } else { "--max-age" };
         if (self.read.is_some() || self.max_age.is_some()) && !uses.read {
             return Err(CliError::usage(format!(
                 "{flag} has no effect on this command; \
-                 it is for get, list, register get, register list and console"
+                 it is for get, list, ttl, register get, register list, register ttl and console"
             )));
         }
         Ok(())
     }
 }
 
-/// The counter, the register and the read level of a command, completed with defaults.
+/// The counter, the register, the read level and the fence of a command, completed with defaults.
 #[derive(Debug, Clone)]
 pub(crate) struct Defaults {
     pub(crate) counter: String,
     pub(crate) register: String,
     pub(crate) level: ReadLevel,
+    fence: Option<u64>,
 }
 
 impl Defaults {
@@ -93,7 +108,13 @@ impl Defaults {
         };
         let read = config.pick("read", flags.read, |text| ReadName::from_str(text, false))?;
         let level = level(read.unwrap_or(ReadName::Linearizable), flags.max_age)?;
-        Ok(Self { counter: name("counter", flags.counter)?, register: name("register", None)?, level })
+        let fence = config.pick("fence", flags.fence, fence)?;
+        Ok(Self { counter: name("counter", flags.counter)?, register: name("register", None)?, level, fence })
+    }
+
+    /// Returns a handle on `client` whose commands carry the fence, if there is one.
+    pub(crate) fn fenced(&self, client: &Client) -> Client {
+        self.fence.map_or_else(|| client.clone(), |token| client.fenced(token))
     }
 
     /// Applies the flags of a line in the console.
@@ -105,7 +126,7 @@ impl Defaults {
             (None, max_age, _) => level(ReadName::Linearizable, max_age)?,
         };
         let counter = flags.counter.unwrap_or_else(|| self.counter.clone());
-        Ok(Self { counter, register: self.register.clone(), level })
+        Ok(Self { counter, register: self.register.clone(), level, fence: flags.fence.or(self.fence) })
     }
 }
 

@@ -22,7 +22,7 @@ use super::connect::{Connection, close};
 use super::delivery::DeliveryFlags;
 use super::output::{CliError, Exit, Output};
 use super::single::{Single, print_single};
-use super::{members, status, tips, words};
+use super::{flag_texts, members, status, tips, words};
 use crate::config;
 use quorate_agent::process::runtime::Runtime;
 
@@ -182,8 +182,9 @@ fn grammar() -> clap::Command {
 
 fn parse(words: Vec<String>) -> Result<Line, clap::Error> {
     let mut grammar = grammar();
-    let matches =
-        grammar.try_get_matches_from_mut(&words).map_err(|error| tips::improve_unknown(error, &words))?;
+    let matches = flag_texts::parse(&grammar, &words)
+        .map_or_else(|| grammar.try_get_matches_from_mut(&words), Ok)
+        .map_err(|error| tips::improve_unknown(error, &words))?;
     super::flags::warn_of_repeated_flag(&grammar, &words);
     Line::from_arg_matches(&matches)
 }
@@ -234,12 +235,14 @@ async fn perform(console: &mut Console<'_>, mut line: Line) -> Result<Exit, CliE
         (&line.delivery.apply(console.client), console.defaults, console.connection);
     match line.action {
         LineAction::Single(mut single) => {
-            if let Single::Register(register) = &mut single {
-                register.complete(|| {
-                    Err(CliError::usage(
-                        "--stdin is not for the console, which reads its commands from stdin",
-                    ))
-                })?;
+            let no_stdin = |word: &str| {
+                CliError::usage(format!("{word} is not for the console, which reads its commands from stdin"))
+            };
+            match &mut single {
+                Single::Register(register) => register.complete(|| Err(no_stdin("--stdin")))?,
+                Single::Transaction(transaction) if transaction.reads_stdin() => return Err(no_stdin("`-`")),
+                Single::Transaction(transaction) => transaction.complete()?,
+                _ => {}
             }
             line.common.name_counter(single.counter())?;
             print_single(client, &single, &defaults.with(line.common)?, connection.output()).await
@@ -363,7 +366,7 @@ mod tests {
     #[test]
     fn parses_a_line_like_a_command_line() {
         let line = Line::try_parse_from(["add", "-5", "--counter", "hits"]).unwrap();
-        assert!(matches!(line.action, LineAction::Single(Single::Add(add)) if add.numbers == [-5]));
+        assert!(matches!(line.action, LineAction::Single(Single::Add(add)) if add.operands.numbers == [-5]));
         assert!(matches!(Line::try_parse_from(["exit"]).unwrap().action, LineAction::Quit));
         for (line, is_valid) in [("sub", true), ("sub h 8101", true), ("sub h", false), ("sub h 0", false)] {
             assert_eq!(Line::try_parse_from(line.split(' ')).is_ok(), is_valid, "{line}");

@@ -16,25 +16,26 @@ use crate::config;
 
 const CONNECTION: [&str; 6] = ["servers", "ca", "token_file", "timeout", "cluster_id", "json"];
 const READS: [&str; 2] = ["read", "max_age"];
+const CHANGES: [&str; 2] = ["copies", "fence"];
 
 /// Hides the flags that commands of `quorate client` or of the console reject.
 pub(super) fn hide_in_client(mut command: Command) -> Command {
-    for name in ["add", "minus", "set", "cas", "delete", "watch"] {
+    for name in ["add", "minus", "set", "cas", "delete", "expire", "persist", "transaction", "watch"] {
         command = hide(command, &[name], &READS);
     }
-    for name in ["list", "loop", "register", "status", "sub", "unsub", "quit"] {
+    for name in ["list", "loop", "register", "transaction", "status", "sub", "unsub", "quit"] {
         command = hide(command, &[name], &["counter"]);
     }
     for name in ["loop", "status", "sub", "unsub", "quit"] {
         command = hide(command, &[name], &READS);
     }
-    for name in ["get", "list", "watch", "status", "sub", "unsub", "quit"] {
-        command = hide(command, &[name], &["copies"]);
+    for name in ["get", "list", "ttl", "watch", "status", "sub", "unsub", "quit"] {
+        command = hide(command, &[name], &CHANGES);
     }
-    for name in ["get", "list"] {
-        command = hide(command, &["register", name], &["copies"]);
+    for name in ["get", "list", "ttl"] {
+        command = hide(command, &["register", name], &CHANGES);
     }
-    for name in ["set", "append", "cas", "delete"] {
+    for name in ["set", "append", "cas", "delete", "expire", "persist"] {
         command = hide(command, &["register", name], &READS);
     }
     hide(command, &["register", "list"], &["name"])

@@ -22,14 +22,19 @@ mod detectors;
 mod dev;
 mod doctor;
 mod exchange;
+mod executable;
+mod flag_texts;
 mod flags;
 mod founding;
 mod handover;
 mod identity;
 mod jobs;
 mod join_token;
+mod keys;
+mod limit;
 mod lines;
 mod list;
+mod lock;
 mod login;
 mod manager;
 mod members;
@@ -51,6 +56,7 @@ mod terminal;
 mod tests;
 mod tips;
 mod token;
+mod transaction;
 mod upgrade;
 mod watch;
 mod words;
@@ -94,6 +100,7 @@ const EXAMPLE: &str = "\
 Examples:
   quorate dev up                       # a trial cluster on this machine
   quorate client add hits 1
+  quorate lock run reports -- ./write-report
   quorate chat --name ada
   quorate exchange catalog
   quorate jobs submit 'to: ada'
@@ -188,6 +195,12 @@ enum Command {
     Recover(Box<recover::RecoverArgs>),
     /// Read and change counters and registers
     Client(Box<client::ClientArgs>),
+    /// Run a command under a lock, and inspect locks
+    Lock(Box<lock::LockArgs>),
+    /// Run a command as the leader of an election, or print the leader
+    Elect(Box<lock::elect::ElectArgs>),
+    /// Take tokens from a rate limit
+    Limit(Box<limit::LimitArgs>),
     /// Chat in the terminal
     Chat(Box<chat::ChatArgs>),
     /// Buy and sell stocks
@@ -233,6 +246,10 @@ pub fn run_with_hooks(
 }
 
 fn run_services(arguments: impl IntoIterator<Item = OsString>, services: Services) -> ExitCode {
+    let arguments = Vec::from_iter(arguments);
+    if arguments == [lock::watchdog::NAME] {
+        return lock::watchdog::run();
+    }
     let cli = match parse(arguments) {
         Ok(cli) => cli,
         Err(error) => {
@@ -272,8 +289,8 @@ fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Cli
     let mut grammar = grammar();
     let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
     let words: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    let matches = grammar
-        .try_get_matches_from_mut(arguments)
+    let matches = flag_texts::parse(&grammar, &arguments)
+        .map_or_else(|| grammar.try_get_matches_from_mut(arguments), Ok)
         .map_err(|error| tips::improve_unknown(tips::with_group_tip(error, &grammar), &words))?;
     flags::warn_of_repeated_flag(&grammar, &words);
     Cli::from_arg_matches(&matches)
@@ -325,6 +342,9 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
             Ok(Exit::Done)
         }
         Command::Client(arguments) => client::run(*arguments, &Config::load(file, "client")?),
+        Command::Limit(arguments) => limit::run(*arguments, &Config::load(file, "client")?),
+        Command::Lock(arguments) => lock::run(*arguments, &Config::load(file, "client")?),
+        Command::Elect(arguments) => lock::elect::run(*arguments, &Config::load(file, "client")?),
         Command::Chat(arguments) => chat::run(*arguments, &Config::load(file, "chat")?),
         Command::Exchange(arguments) => exchange::run(*arguments, &Config::load(file, "exchange")?),
         Command::Jobs(arguments) => jobs::run(*arguments, &Config::load(file, "jobs")?),

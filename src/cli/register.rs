@@ -1,12 +1,16 @@
 //! `quorate client register`: reads and changes registers.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
-use quorate_client::{Client, Error};
-use quorate_services::register::MAX_TEXT_BYTES;
+use quorate_client::{Client, Error, RegisterReply, Reply};
+use quorate_services::keys::{Expiry, Key, Operation};
+use quorate_services::register::{MAX_REPEATED_BYTES, MAX_TEXT_BYTES};
 use quorate_text::Reader;
 use serde_json::Value;
 
 use super::common::Defaults;
+use super::keys::{self, ExpiryFlags};
 use super::lines::announce_stdin;
 use super::list::{ListArgs, more_after};
 use super::output::{CliError, Printed};
@@ -29,10 +33,16 @@ pub(crate) enum RegisterAction {
     /// Print the text of a register
     #[command(after_help = "Example:\n  quorate client register get")]
     Get,
-    /// Set a register to a text
+    /// Set a register to a text, and replace its expiry
     #[command(after_help = "Examples:\n  quorate client register set hello\n  \
+                            quorate client register set 4711 --name code/ada --ttl 30s\n  \
                             quorate client register set --stdin --name motd < motd.txt")]
-    Set(NewText),
+    Set {
+        #[command(flatten)]
+        new: NewText,
+        #[command(flatten)]
+        expiry: ExpiryFlags,
+    },
     /// Append text to a register
     #[command(after_help = "Examples:\n  quorate client register append ' world'\n  \
                             date | quorate client register append --stdin")]
@@ -56,6 +66,19 @@ pub(crate) enum RegisterAction {
     /// Delete a register
     #[command(after_help = "Example:\n  quorate client register delete")]
     Delete,
+    /// Print the time until a register expires, or `none`
+    #[command(after_help = "Example:\n  quorate client register ttl --name code/ada")]
+    Ttl,
+    /// Let a register expire after a time
+    #[command(after_help = "Example:\n  quorate client register expire 30s --name code/ada")]
+    Expire {
+        /// Time to live, such as 30s
+        #[arg(value_parser = keys::ttl)]
+        time: Duration,
+    },
+    /// Remove the expiry of a register
+    #[command(after_help = "Example:\n  quorate client register persist --name code/ada")]
+    Persist,
     /// List registers and their texts
     #[command(after_help = "Example:\n  quorate client register list --prefix user/")]
     List(ListArgs),
@@ -77,13 +100,13 @@ impl RegisterArgs {
         read: impl FnOnce() -> Result<String, CliError>,
     ) -> Result<(), CliError> {
         let unread = match &mut self.action {
-            RegisterAction::Set(NewText { text: None, stdin: false })
+            RegisterAction::Set { new: NewText { text: None, stdin: false }, .. }
             | RegisterAction::Append(NewText { text: None, stdin: false }) => {
                 return Err(CliError::usage(
                     "the text is missing; give TEXT, or --stdin to read it from stdin",
                 ));
             }
-            RegisterAction::Set(NewText { text, stdin: true })
+            RegisterAction::Set { new: NewText { text, stdin: true }, .. }
             | RegisterAction::Append(NewText { text, stdin: true }) => {
                 if text.is_some() {
                     return Err(CliError::usage("give either TEXT or --stdin. `--name` selects a register"));
@@ -116,7 +139,7 @@ impl RegisterArgs {
     }
 
     pub(super) fn changes(&self) -> bool {
-        !matches!(self.action, RegisterAction::Get | RegisterAction::List(_))
+        !matches!(self.action, RegisterAction::Get | RegisterAction::Ttl | RegisterAction::List(_))
     }
 
     /// Returns a hint that names the flag to use after an error. It may be empty.
@@ -134,15 +157,28 @@ impl RegisterArgs {
     /// Sends the command. [`Self::complete`] must have succeeded.
     pub(super) async fn perform(&self, client: &Client, defaults: &Defaults) -> Result<Printed, Error> {
         let name = self.name.as_deref().unwrap_or(&defaults.register);
-        let register = client.register(name);
+        let (register, key) = (client.register(name), Key::register(name));
         let reply = match &self.action {
-            RegisterAction::Set(new) => register.set(given(new.text.as_deref())).await?,
+            RegisterAction::Set { new, expiry } => {
+                let text = given(new.text.as_deref());
+                let Some(expiry) = expiry.given() else {
+                    return register.set(text).await.map(printed_reply);
+                };
+                let reply = client.change_key(Operation::set(key, text, expiry)).await?;
+                let repeated = (text.len() <= MAX_REPEATED_BYTES).then(|| text.to_owned());
+                return Ok(printed_text(repeated, reply.length, reply.body));
+            }
             RegisterAction::Append(new) => register.append(given(new.text.as_deref())).await?,
             RegisterAction::Cas { first, second, .. } => match second {
                 Some(text) => register.compare_and_set(first.as_deref(), text).await?,
                 None => register.compare_and_set(None, given(first.as_deref())).await?,
             },
             RegisterAction::Delete => register.delete().await?,
+            RegisterAction::Ttl => return keys::read_ttl(client, &key, defaults.level).await,
+            RegisterAction::Expire { time } => {
+                return keys::change_ttl(client, Operation::expire(key, Expiry::ttl(*time))).await;
+            }
+            RegisterAction::Persist => return keys::change_ttl(client, Operation::persist(key)).await,
             RegisterAction::Get => {
                 let reply = register.get(defaults.level).await?;
                 let note = reply.text.is_none().then(|| format!("register {name} does not exist"));
@@ -160,14 +196,19 @@ impl RegisterArgs {
                 return Ok(Printed { note: more, ..Printed::new(rows.join("\n"), reply.body) });
             }
         };
-        let note = match (&reply.text, reply.length) {
-            (None, Some(length)) => {
-                Some(format!("done; the text has {length} bytes. To print it: `register get`"))
-            }
-            _ => None,
-        };
-        Ok(Printed { note, ..Printed::new(whole(reply.data.text.unwrap_or_default()), reply.body) })
+        Ok(printed_reply(reply))
     }
+}
+
+fn printed_reply(reply: Reply<RegisterReply>) -> Printed {
+    printed_text(reply.data.text, reply.data.length, reply.body)
+}
+
+/// The result of a change: the new text, or a note if it is too long to be repeated.
+fn printed_text(text: Option<String>, length: Option<u64>, body: String) -> Printed {
+    let length = length.filter(|_| text.is_none());
+    let note = length.map(|length| format!("done; the text has {length} bytes. To print it: `register get`"));
+    Printed { note, ..Printed::new(whole(text.unwrap_or_default()), body) }
 }
 
 fn given(text: Option<&str>) -> &str {

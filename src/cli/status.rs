@@ -4,10 +4,11 @@ use std::net::IpAddr;
 
 use comfy_table::presets::{NOTHING, UTF8_FULL_CONDENSED};
 use comfy_table::{CellAlignment, ContentArrangement, Table};
+use quorate_api::log::{DetailedDelta, DetailedPage};
 use quorate_api::status::{Checkpoint, Role, ServerState};
 use quorate_api::tokens::Audit;
 use quorate_api::view::{Replica, Standing, View, Viewed};
-use quorate_client::{ClusterStatus, LogPage, LoggedDelta, MemberStatus};
+use quorate_client::{ClusterStatus, LoggedDelta, MemberStatus};
 use reqwest::Url;
 
 use super::terminal::{self, cell, line};
@@ -241,7 +242,7 @@ pub(crate) fn render_members(status: &ClusterStatus) -> String {
 }
 
 /// Formats the log, with one delta in each line.
-pub(crate) fn render_log(page: &LogPage) -> String {
+pub(crate) fn render_log(page: &DetailedPage) -> String {
     let mut table = plain_table();
     // Clusters without an authority have no principals.
     let is_secured = page.deltas.iter().any(|delta| delta.principal.is_some() || delta.hidden);
@@ -254,14 +255,15 @@ pub(crate) fn render_log(page: &LogPage) -> String {
 }
 
 /// Returns the cells of a delta, for [`LOG_COLUMNS`].
-pub(super) fn log_row(delta: &LoggedDelta) -> [String; 6] {
+pub(super) fn log_row(delta: &DetailedDelta) -> [String; 6] {
+    let fence = delta.fence.map(|token| format!(" (fence {token})")).unwrap_or_default();
     [
         delta.revision.to_string(),
         time(delta.time_ms.unwrap_or_default()),
         session(delta),
         text(delta.principal.as_deref()),
         cell(if delta.hidden { NONE } else { &delta.service }),
-        if delta.hidden { "(hidden)".to_owned() } else { cell(&delta.command.to_string()) },
+        if delta.hidden { "(hidden)".to_owned() } else { cell(&delta.command.to_string()) + &fence },
     ]
 }
 
@@ -466,10 +468,10 @@ mod tests {
 
     #[test]
     fn formats_a_log() {
-        let page: LogPage = serde_json::from_value(json!({
+        let page: DetailedPage = serde_json::from_value(json!({
             "deltas": [
                 {"revision": 7, "time_ms": 1, "session": 3, "sequence": 1, "service": "counter",
-                 "command": {"add": {"name": "hits", "amount": 5}}},
+                 "command": {"add": {"name": "hits", "amount": 5}}, "fence": 6},
                 {"revision": 8, "time_ms": 0, "session": null, "sequence": null, "service": "counter", "command": null},
             ],
             "oldest": 1, "next": 9
@@ -477,6 +479,7 @@ mod tests {
         .unwrap();
         let text = render_log(&page);
         assert!(text.contains(r#"7         1970-01-01 00:00:00.001  3/1      counter  {"add":"#), "{text}");
+        assert!(text.contains("} (fence 6)\n"), "{text}");
         assert_eq!(text.lines().count(), 3);
     }
 }

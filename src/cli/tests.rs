@@ -67,6 +67,14 @@ fn parses_documented_commands() {
         "quorate cluster snapshot",
         "quorate cluster set target-size 3",
         "quorate completions bash",
+        "quorate lock run x -- ls --try",
+        "quorate lock run x --shared --ttl 24h --wait 1m -- ls",
+        "quorate lock run x --permits 4096 --try -- ls",
+        "quorate lock list --prefix a",
+        "quorate lock release x --force",
+        "quorate elect x",
+        "quorate elect x --watch",
+        "quorate elect x --as a --ttl 1s -- ls",
     ] {
         assert!(parses(line), "{line}: {}", parse(line.split_whitespace()).unwrap_err());
     }
@@ -88,6 +96,17 @@ fn rejects_invalid_commands() {
         "quorate bench --clients 0",
         "quorate bench --op put",
         "quorate server --listen 8001",
+        "quorate lock run x",
+        "quorate lock run x --shared --permits 2 -- ls",
+        "quorate lock run x --permits 0 -- ls",
+        "quorate lock run x --try --wait 1s -- ls",
+        "quorate lock run x --ttl 999ms -- ls",
+        "quorate lock release x",
+        "quorate elect x --as a",
+        "quorate elect x --as= -- ls",
+        "quorate elect x -- ls",
+        "quorate elect x --ttl 5s",
+        "quorate elect x --watch --as a -- ls",
     ] {
         assert!(!parses(line), "{line} should be rejected");
     }

@@ -18,6 +18,9 @@ pub(crate) struct WatchArgs {
     /// Print only events of this topic, such as the name of a counter or register [default: all
     /// topics]
     topic: Option<String>,
+    /// Print only events of the topics that begin with this text
+    #[arg(long, conflicts_with = "topic")]
+    prefix: Option<String>,
     /// Service whose events to print, such as counter or register
     #[arg(long, default_value = "counter")]
     service: String,
@@ -26,7 +29,7 @@ pub(crate) struct WatchArgs {
     #[arg(long, value_name = "POSITION")]
     from: Option<Position>,
     /// Print each server that joins or leaves, instead of the events of a service
-    #[arg(long, conflicts_with_all = ["topic", "service", "from"])]
+    #[arg(long, conflicts_with_all = ["topic", "prefix", "service", "from"])]
     members: bool,
     /// Exit after this number of events [default: never]
     #[arg(long, value_name = "N", value_parser = config::whole(0..=u64::MAX))]
@@ -38,6 +41,9 @@ impl WatchArgs {
     pub(crate) fn check(&self, counter: Option<&str>) -> Result<(), CliError> {
         match (counter, &self.topic) {
             (Some(_), _) if self.members => Err(CliError::usage("--counter has no effect with --members")),
+            (Some(_), _) if self.prefix.is_some() => Err(CliError::usage(
+                "--counter selects one counter, and --prefix several; give only one of them",
+            )),
             (Some(_), _) if self.service != "counter" => Err(CliError::usage(format!(
                 "--counter is only for --service counter; give the topic of {} without a flag",
                 self.service
@@ -71,7 +77,11 @@ pub(crate) async fn run(
         return Ok(Exit::Done);
     }
     let topic = arguments.topic.as_deref().or(counter);
-    let mut watch = client.watch(&arguments.service, topic.as_slice(), arguments.from);
+    let begin = |from| match &arguments.prefix {
+        Some(prefix) => client.watch_prefix(&arguments.service, prefix, from),
+        None => client.watch(&arguments.service, topic.as_slice(), from),
+    };
+    let mut watch = begin(arguments.from);
     let mut received = false;
     let from_oldest = arguments.from.is_some_and(|from| from.revision == 0);
     while left > 0 {
@@ -87,7 +97,7 @@ pub(crate) async fn run(
                     && let Some(oldest) = error.refused().and_then(|refused| refused.oldest)
                 {
                     Output::note(&format!("events up to {oldest} are no longer kept; beginning after them"));
-                    watch = client.watch(&arguments.service, topic.as_slice(), Some(oldest));
+                    watch = begin(Some(oldest));
                     continue;
                 }
                 connection.output().refusal(&error)?;
@@ -104,7 +114,8 @@ pub(crate) async fn run(
         let line = if connection.json {
             json!(event).to_string()
         } else {
-            format!("{}\t{}\t{}", event.position, cell(&event.topic), cell(&shown(&event.data)))
+            let expired = if event.data["expired"] == true { "\texpired" } else { "" };
+            format!("{}\t{}\t{}{expired}", event.position, cell(&event.topic), cell(&shown(&event.data)))
         };
         if !Output::is_wanted(&line)? {
             return Ok(Exit::Done);

@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use quorate_client::{LogPage, LoggedDelta, Reply};
+use quorate_api::log::{DetailedDelta, DetailedPage};
+use quorate_client::Reply;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -37,7 +38,7 @@ pub(super) async fn run(mut live: Live<'_>, from: Option<u64>, limit: u32) -> Re
     let mut secured = None;
     let mut checked = Instant::now();
     loop {
-        let page = live.client.log(Some(next), Some(PAGE)).await;
+        let page = live.client.detailed_log(Some(next), Some(PAGE)).await;
         let Some(page) = live.check(page)? else {
             sleep(RETRY_PAUSE).await;
             continue;
@@ -79,8 +80,8 @@ pub(super) async fn run(mut live: Live<'_>, from: Option<u64>, limit: u32) -> Re
     }
 }
 
-fn has_principals(page: &Reply<LogPage>) -> bool {
-    let shows = |delta: &LoggedDelta| delta.principal.is_some() || delta.hidden;
+fn has_principals(page: &Reply<DetailedPage>) -> bool {
+    let shows = |delta: &DetailedDelta| delta.principal.is_some() || delta.hidden;
     page.server.starts_with("https:") || page.deltas.iter().any(shows)
 }
 

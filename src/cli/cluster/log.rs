@@ -1,6 +1,7 @@
 //! `quorate cluster log`: reads a part of the log, which may take several pages.
 
-use quorate_client::{Client, Error, LogPage};
+use quorate_api::log::DetailedPage;
+use quorate_client::{Client, Error};
 use serde_json::Value;
 
 use crate::cli::output::Printed;
@@ -19,10 +20,10 @@ pub(super) fn first_of_newest(newest: u64, limit: u32) -> u64 {
 pub(super) async fn read(client: &Client, from: Option<u64>, limit: u32) -> Result<Printed, Error> {
     let newest = client.applied_revision().await?.data;
     let begin = from.unwrap_or(first_of_newest(newest, limit));
-    let first = client.log(Some(begin), Some(limit)).await?;
+    let first = client.detailed_log(Some(begin), Some(limit)).await?;
     let (mut page, mut body) = (first.data, first.body);
     while let Some(next) = page.next.filter(|_| page.deltas.len() < limit as usize) {
-        let more = client.log(Some(next), Some(limit - page.deltas.len() as u32)).await?;
+        let more = client.detailed_log(Some(next), Some(limit - page.deltas.len() as u32)).await?;
         if more.deltas.is_empty() {
             break;
         }
@@ -35,7 +36,7 @@ pub(super) async fn read(client: &Client, from: Option<u64>, limit: u32) -> Resu
 }
 
 /// Returns a note that shows how to read older and newer commands, if there are any.
-fn other_pages(page: &LogPage, begin: u64, newest: u64, limit: u32) -> Option<String> {
+fn other_pages(page: &DetailedPage, begin: u64, newest: u64, limit: u32) -> Option<String> {
     let first = page.deltas.first().map_or(begin.min(newest + 1), |delta| delta.revision);
     let older = page.oldest.filter(|oldest| *oldest < first).map(|oldest| {
         format!("older commands: --from {}", oldest.max(first.saturating_sub(u64::from(limit))))

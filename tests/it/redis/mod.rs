@@ -165,7 +165,7 @@ async fn replies_are_like_those_of_redis() {
         ("MULTI", "-ERR MULTI is not supported: nothing is carried out until EXEC. Use SET with IFEQ"),
         ("INCR n", "-ERR not carried out, because the transaction was refused: send EXEC or DISCARD"),
         ("EXEC", "-EXECABORT Transaction discarded, because MULTI is not supported"),
-        ("SETEX v 5 w", "-ERR SETEX is not supported: keys do not expire here"),
+        ("SETEX v 5 w", "-ERR SETEX is not supported: this port cannot set or show when keys expire"),
         ("NONSENSE 5", "-ERR unknown command 'NONSENSE'"),
         (
             "SCAN 7",

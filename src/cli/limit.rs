@@ -1,0 +1,121 @@
+//! `quorate limit`: takes tokens from the buckets of rate limits.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use quorate_machine::{number, span};
+use quorate_services::limits::{MAX_TOKENS, Take};
+
+use super::connect::{ConnectFlags, close, runtime};
+use super::output::{CliError, Exit, Printed};
+use crate::config::{self, Config};
+
+const EXAMPLE: &str = "\
+Examples:
+  quorate limit take api/ada --rate 100/m --burst 20
+  quorate limit take mail --rate 5/s --wait 10s && send-mail
+
+`take` prints how many tokens are left. If there are too few, it takes none, says how long to wait,
+and exits with code 1. All callers of a bucket should give the same --rate and --burst.";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLE)]
+pub(crate) struct LimitArgs {
+    #[command(flatten)]
+    connect: ConnectFlags,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Take tokens from a bucket
+    #[command(after_help = EXAMPLE)]
+    Take(TakeArgs),
+}
+
+#[derive(Debug, Args)]
+struct TakeArgs {
+    /// Name of the bucket, 1 to 256 bytes. A new bucket is full
+    #[arg(value_parser = config::name)]
+    name: String,
+    /// How fast the bucket refills, such as 100/m, 5/s or 1/10s
+    #[arg(long, value_name = "N/TIME", value_parser = rate)]
+    rate: Rate,
+    /// Number of tokens in the full bucket [default: the N of --rate]
+    #[arg(long, value_name = "N", value_parser = config::whole(1..=MAX_TOKENS))]
+    burst: Option<u64>,
+    /// Number of tokens to take
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = config::whole(1..=MAX_TOKENS))]
+    amount: u64,
+    /// Wait up to this long for the tokens [default: do not wait]
+    #[arg(long, value_name = "TIME", value_parser = config::duration)]
+    wait: Option<Duration>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Rate {
+    tokens: u64,
+    per: Duration,
+}
+
+fn rate(text: &str) -> Result<Rate, String> {
+    let (tokens, per) = text.split_once('/').ok_or("expected tokens and a time, such as 100/m or 1/10s")?;
+    let one = if per.starts_with(char::is_alphabetic) { "1" } else { "" };
+    Ok(Rate {
+        tokens: number::parse(tokens, &(1..=MAX_TOKENS))?,
+        per: span::parse_in(&format!("{one}{per}"), &(Duration::from_millis(1)..=span::MAX))?,
+    })
+}
+
+pub(crate) fn run(arguments: LimitArgs, config: &Config) -> Result<Exit, CliError> {
+    let Action::Take(TakeArgs { name, rate, burst, amount, wait }) = arguments.action;
+    let burst = burst.unwrap_or(rate.tokens);
+    if amount > burst {
+        return Err(CliError::usage(format!(
+            "--amount is {amount}, but the full bucket holds only {burst} tokens; raise --burst"
+        )));
+    }
+    let take = Take::new(name, rate.tokens, rate.per).burst(burst).amount(amount);
+    let connection = arguments.connect.resolve(config)?;
+    let client = connection.builder().build()?;
+    super::log_to_stderr("warn")?;
+    let result = runtime()?.block_on(async {
+        let result = client.take_within(&take, wait.unwrap_or_default()).await;
+        close(&client).await;
+        result
+    });
+    match result {
+        Ok(reply) => {
+            let printed = Printed::new(reply.remaining.to_string(), reply.body);
+            connection.output().reply(&printed).map_err(|error| CliError::unseen(&error))?;
+            Ok(Exit::Done)
+        }
+        Err(error) => {
+            connection.output().refusal(&error)?;
+            match error.refused().filter(|_| error.retry_after().is_some()) {
+                // The whole message would repeat the time to wait as JSON.
+                Some(refused) => Err(CliError::failed(format!("refused (rate_limited): {}", refused.detail))),
+                None => Err(error.into()),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_is_tokens_per_time() {
+        for (text, tokens, ms) in
+            [("100/m", 100, 60_000), ("5/s", 5, 1_000), ("1/10s", 1, 10_000), ("2/1.5s", 2, 1_500)]
+        {
+            assert_eq!(rate(text), Ok(Rate { tokens, per: Duration::from_millis(ms) }));
+        }
+        for bad in ["", "100", "100/", "/m", "0/m", "-1/m", "1.5/m", "1/0s", "1/us", "1/5", "1/week", "1/m/s"]
+        {
+            assert!(rate(bad).is_err(), "{bad}");
+        }
+    }
+}
