@@ -16,7 +16,8 @@ use crate::support::{Cluster, Setup};
 const REVISION: u64 = 9;
 const STATE_HASH: u128 = 0xc0b4_94b5_0267_206b_381a_5066_8556_baad;
 
-fn unpack(to: &Path) {
+/// Creates `to/data`: the directory of the server S1, with cluster version 1.
+pub(crate) fn unpack(to: &Path) {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/pins/directory.tar.gz");
     let status = Command::new("tar").args(["xzf", file, "-C"]).arg(to).status().expect("tar can be run");
     assert!(status.success(), "tar ended with {status}");

@@ -4,11 +4,13 @@
 //! `disk/` has one golden file for each kind of file. `disk/snapshot` shows the position of the
 //! last flush and the rows of every table. sled stores the same keys and values; its own files are
 //! not pinned ([`super::directory`] opens them). `disk/built-in` shows the commands, replies and
-//! rows for tokens, backups, upgrades and restores.
+//! rows for tokens, backups, upgrades and restores, and `disk/coordination` those for locks, keys and
+//! limits.
 //!
 //! After an intended change of the format, run
 //! `UPDATE_GOLDENFILES=1 cargo test --test it pins::disk` and review the diff.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -19,9 +21,10 @@ use quorate_machine::access::{AccessCommand, Authority};
 use quorate_machine::backups::{Record, Run};
 use quorate_machine::delta::{
     ACCESS_SERVICE, Author, Command, DeltaResult, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry,
+    encode_entry_with_uptime,
 };
 use quorate_machine::detectors::{Addresses, Update};
-use quorate_machine::versions::{ServiceVersion, Versions};
+use quorate_machine::versions::{ServiceVersion, VERSION_3, Versions};
 use quorate_machine::{Machine, SessionCommand, Succession, SystemCommand};
 use quorate_service::codec;
 use quorate_service::tables::MemRows;
@@ -33,11 +36,12 @@ use quorate_storage::offline::OldCluster;
 use quorate_storage::raft_types::{Deltas, Entry, NodeInfo, Payload, TypeConfig, Vote, log_id};
 use quorate_storage::state_machine::StateMachine;
 use quorate_storage::{FORMAT_VERSION, node_disk};
+use quorate_testing::Replicas;
 use regex::Regex;
 
-/// Commands, each with the number of times that it is applied. Together they fill the tables of all
-/// services. Each one gets a log entry of its own. The first has revision 2, and the ids of members
-/// and tokens are revisions.
+/// Commands, each with the number of times that it is applied. Together they fill the tables of the
+/// services of release 0.2.0. Each one gets a log entry of its own. The first has revision 2, and the
+/// ids of members and tokens are revisions.
 const COMMANDS: &str = r#"
 1 counter/add {"name":"hits","amount":5}
 1 register/set {"name":"greeting","text":"hello"}
@@ -65,6 +69,23 @@ const COMMANDS: &str = r#"
 1 redis/enable {}
 "#;
 
+/// Like [`COMMANDS`], for the services of cluster version 3. The first has revision 1, and the ids of
+/// leases are revisions. The release has more readers to serve than one command may.
+const COORDINATION: &str = r#"
+1 locks/create_lease {"ttl_ms":600000}
+1 locks/acquire {"name":"x","lease":1,"value":"v"}
+1 locks/renew_lease {"lease":1}
+1 locks/create_lease {"ttl_ms":1000}
+1 keys/set {"register":"leased","value":"text","lease":1}
+1 keys/set {"counter":"brief","value":1,"ttl_ms":1000}
+1 limits/take {"name":"api","rate":1,"per_ms":1000}
+130 locks/acquire {"name":"x","permits":4096,"ttl_ms":600000,"wait_ms":600000}
+1 locks/release {"name":"x","token":1}
+1 locks/cancel {"name":"y","lease":1,"request":2}
+1 locks/force_release {"name":"y"}
+1 locks/revoke_lease {"lease":1}
+"#;
+
 /// The session of all commands.
 const SESSION: u64 = 1;
 
@@ -88,19 +109,21 @@ fn system(command: SystemCommand) -> Command {
     Command::sessionless(SYSTEM_SERVICE, codec::encode(&command))
 }
 
+/// The commands of a line `COUNT SERVICE/COMMAND JSON`.
+fn parse(line: &str) -> Vec<Command> {
+    let [count, path, json] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+    let (service, command) = path.split_once('/').expect("SERVICE/COMMAND");
+    let registry = registry();
+    let service = registry.resolve(service).expect("a service");
+    let body = service.command_from_json(command, json.as_bytes()).expect("a command");
+    vec![Command::sessionless(service.name(), body); count.parse().expect("a number")]
+}
+
 fn commands() -> Vec<Command> {
     let open = SessionCommand::Open { name: Some("ada".to_owned()), ttl_ms: Some(600_000) };
     let mut commands = vec![Command::sessionless(SESSION_SERVICE, codec::encode(&open))];
-    let registry = registry();
-    for line in COMMANDS.lines().skip(1) {
-        let [count, path, json] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
-        let (service, command) = path.split_once('/').expect("SERVICE/COMMAND");
-        let encoded = registry.get(service).expect("a service").command_from_json(command, json.as_bytes());
-        let body = encoded.expect("a command");
-        for _ in 0..count.parse().expect("a number") {
-            let command = Command::sessionless(service.to_owned(), body.clone());
-            commands.push(Command { session: SESSION, sequence: commands.len() as u64, ..command });
-        }
+    for command in COMMANDS.lines().skip(1).flat_map(parse) {
+        commands.push(Command { session: SESSION, sequence: commands.len() as u64, ..command });
     }
     commands.extend([
         system(SystemCommand::AllocateNodeId { name: "S2".to_owned() }),
@@ -259,12 +282,38 @@ fn the_bytes_of_a_takeover_in_the_chat_never_change() {
     check("takeover", &applied_and_restored(commands));
 }
 
+/// Shows the first row of each table when it appears, because some tables are empty again later.
+#[test]
+fn the_bytes_of_locks_keys_and_limits_never_change() {
+    let (mut replicas, mut text, mut tables) = (Replicas::new(registry()), String::new(), BTreeSet::new());
+    let open = SessionCommand::Open { name: None, ttl_ms: None };
+    let last = [Command::sessionless(SESSION_SERVICE, codec::encode(&open)), system(SystemCommand::Tick)];
+    let entries = COORDINATION.lines().skip(1).map(parse).chain(last.map(|command| vec![command]));
+    // The row of a session has the uptime only if that differs from the time.
+    replicas.outage(100);
+    for (second, entry) in (1..).zip(entries) {
+        let outcome = replicas.apply(second * 1_000, &entry).remove(0);
+        let DeltaResult::Reply(reply) = outcome.result else { panic!("entry {second}: {outcome:?}") };
+        text +=
+            &format!("{} {} -> {}\n", entry[0].service, entry[0].body.escape_ascii(), reply.escape_ascii());
+        for (key, value) in replicas.rows().iter().filter(|(key, _)| !key.starts_with(b"system\0")) {
+            let table: Vec<Vec<u8>> = key.split(|byte| *byte == 0).take(2).map(<[u8]>::to_vec).collect();
+            if tables.insert(table) {
+                text += &format!("  {}", row(key, value));
+            }
+        }
+    }
+    check("coordination", &text);
+}
+
 /// The entries and replies of these commands, the rows after them, and the rows after a restore.
 fn applied_and_restored(commands: Vec<Command>) -> String {
     let (mut rows, mut text) = (MemRows::default(), String::new());
     let mut machine = Machine::new(registry(), &rows, 0, 0).expect("a new machine");
     for (second, command) in (1..).zip(commands) {
-        let entry = encode_entry(second * 1_000, &[command]);
+        let has_uptime = machine.reader(&rows).versions().cluster >= VERSION_3;
+        let uptime = has_uptime.then(|| machine.uptime() + 900);
+        let entry = encode_entry_with_uptime(second * 1_000, uptime, &[command]);
         let outcome = machine.apply(&mut rows, &entry).expect("an intact state").remove(0);
         let DeltaResult::Reply(reply) = outcome.result else { panic!("command {second}: {outcome:?}") };
         text += &format!("{} -> {}\n", entry.escape_ascii(), reply.escape_ascii());

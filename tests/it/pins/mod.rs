@@ -30,7 +30,7 @@
 //!
 //! `api/tests/golden.rs` reads the requests and responses in these scripts, too.
 
-mod directory;
+pub(crate) mod directory;
 mod disk;
 
 use std::collections::BTreeSet;
