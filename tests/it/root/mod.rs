@@ -3,6 +3,7 @@
 
 mod disk_full;
 mod init;
+mod locks;
 mod log_disk;
 mod nodes;
 mod partitions;

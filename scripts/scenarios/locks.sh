@@ -1,0 +1,254 @@
+#!/usr/bin/env bash
+# For five minutes, eight holders read a counter and write it back, plus one, under `lock run`.
+# Meanwhile, holders and primaries are killed, paused past the TTL and cut off. No update may be lost.
+# Then the cluster has no majority for 65 s, which must end no session or lease whose client keeps
+# trying.
+#
+# With QUORATE_TEST_QUICK=1, each fault happens once, and the outage is short.
+#
+# Needs root, `ip`, `unshare` and curl. The machines are network namespaces without a connection to
+# any other network. Exit codes: 0 passed, 1 failed.
+set -euo pipefail
+
+# shellcheck source=scripts/lib/scenario.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib/scenario.sh"
+
+# The script runs again as process 1 of new namespaces. When it ends, the kernel removes the network
+# and all processes.
+if [[ -z ${SCENARIO_DIR:-} ]]; then
+    ((EUID == 0)) || die "network namespaces need root: run this script with sudo"
+    build_quorate
+    mkdir -p "$TARGET"
+    DIR=$(mktemp -d "$TARGET/cluster-locks.XXXXXX")
+    trap 'rm -rf "$DIR"' EXIT
+    ln -s "$(realpath "$BIN")" "$DIR/quorate"
+    SCENARIO_DIR=$DIR unshare --net --pid --mount-proc --kill-child "$BASH" "$0" && exit
+    tail -n 12 "$DIR"/*.log >&2
+    exit 1
+fi
+cd "$SCENARIO_DIR"
+export PATH=$PWD:$PATH XDG_CONFIG_HOME=$PWD/config NO_PROXY='*' no_proxy='*'
+export QUORATE_SERVERS=10.0.0.1:8001,10.0.0.2:8001,10.0.0.3:8001 QUORATE_INSECURE=true
+unset "${!QUORATE_DATA@}" "${!QUORATE_CONFIG@}" "${!QUORATE_FENCE@}"
+BEGUN=$(now_ms)
+
+# Machine N has the address 10.0.0.N. Times are in seconds.
+SERVER_MACHINES=(1 2 3)
+HOLDERS=(11 12 13 14 15 16 17 18)
+FAULTS=(kill_holder pause_holder freeze_holder cut_holder kill_primary pause_primary cut_primary)
+LOCK_TTL=2
+if [[ -n ${QUORATE_TEST_QUICK:-} ]]; then
+    DURATION=0 OUTAGE=8 KEPT=2 KEPT_TTL=7
+else
+    DURATION=300 OUTAGE=65 KEPT=40 KEPT_TTL=10
+fi
+
+# The holders' command. If the file `trap` exists, one of them waits between its read and its write,
+# until the file `caught` is gone. Only a lost update makes the two counters differ.
+cat >update <<'END'
+value=$(quorate client get total) || exit
+if mv trap caught 2>/dev/null; then
+    echo "$1 $PPID $$" >caught
+    while [ -e caught ]; do sleep 0.05; done
+fi
+printf '{"then": [{"set": {"counter": "total", "value": %s}}, {"add": {"counter": "updates", "amount": 1}}]}' \
+    $((value + 1)) | quorate client transaction - >/dev/null && echo $((value + 1)) >>written
+END
+
+add_machine() {
+    ip netns add "machine$1"
+    ip link add "cable$1" type veth peer name eth0 netns "machine$1"
+    ip link set "cable$1" master hub up
+    ip -n "machine$1" address add "10.0.0.$1/24" dev eth0
+    for link in lo eth0; do ip -n "machine$1" link set "$link" up; done
+}
+
+on() { ip netns exec "machine$1" "${@:2}"; }
+cut_off() { ip link set "cable$1" nomaster; }
+reconnect() { ip link set "cable$1" master hub; }
+
+# signal_all SIGNAL N: sends a signal to all processes of a machine. Some may have ended meanwhile.
+signal_all() { ip netns pids "machine$2" | xargs -r kill "-$1" 2>/dev/null || true; }
+is_off() { [[ -z $(ip netns pids "machine$1") ]]; }
+power_off() { signal_all KILL "$1" && soon is_off "$1"; }
+
+soon() { wait_until 60 "$@" >soon.out 2>&1 || die "still failing after 60 s: $*" $'\n'"$(tail -n 5 soon.out)"; }
+
+# as_server N WORD…: runs a command of quorate with the name, directory and addresses of server N.
+as_server() {
+    on "$1" quorate "${@:2}" --name "S$1" --data "d$1" --listen "10.0.0.$1:8001" --peer-listen "10.0.0.$1:9001" \
+        </dev/null >>"S$1.log" 2>&1
+}
+
+serve() {
+    as_server "$1" server --election-timeout 300ms "${@:2}" 2>/dev/null &
+    disown $!
+    soon http_get "http://10.0.0.$1:8001/v1/status"
+}
+until_ready() { soon http_get "http://10.0.0.$1:8001/readyz"; }
+
+primary_now() { quorate cluster status --json 2>/dev/null | json_field primary | grep -o '[1-3]'; }
+leader() { wait_until 60 primary_now; }
+
+keep_updating() {
+    until [[ -e stop ]]; do on "$1" quorate lock run total --ttl "${LOCK_TTL}s" -- sh update "$1" || true; done
+}
+
+written() { wc -l <written; }
+has_written() { (($(written) >= $1)); }
+updates_continue() { soon has_written $(($(written) + 2)); }
+
+# Waits until a holder is between its read and its write. Sets its machine, and the pids of its
+# `lock run` and its command.
+catch_holder() {
+    touch trap
+    soon test -s caught
+    read -r machine runner command <caught
+}
+
+has_ended() {
+    local state
+    ! read -r state _ < <(process_stat "$1") || [[ $state == [ZX] ]]
+}
+
+# Waits until others have the lock, and checks that the command which was caught has ended.
+lock_passes_on() {
+    updates_continue
+    has_ended "$command" || die "the lock has passed on, but the command of machine $machine still runs"
+    rm caught
+}
+
+# On a busy machine, a holder can lose its lock and exit before it gets its signal.
+signal_runner() { kill -s "$1" "$runner" 2>/dev/null || true; }
+
+kill_holder() {
+    catch_holder
+    signal_runner KILL
+    lock_passes_on
+}
+
+pause_holder() {
+    catch_holder
+    signal_runner STOP
+    lock_passes_on
+    signal_runner CONT
+}
+
+cut_holder() {
+    catch_holder
+    cut_off "$machine"
+    lock_passes_on
+    reconnect "$machine"
+}
+
+fenced() { cat holder*.log | grep -c '(fenced)' || true; }
+
+# Pauses a whole machine, and lets the command continue first. Only the fence stops its stale write.
+freeze_holder() {
+    local before
+    before=$(fenced)
+    until (($(fenced) > before)); do
+        catch_holder
+        signal_all STOP "$machine"
+        updates_continue
+        rm caught
+        kill -s CONT -- "-$command" 2>/dev/null || true
+        soon has_ended "$command"
+        signal_all CONT "$machine"
+        [[ -z $(sort written | uniq -d) ]] || die "the stale write of machine $machine was applied"
+    done
+}
+
+kill_primary() {
+    machine=$(leader)
+    power_off "$machine"
+    updates_continue
+    serve "$machine"
+    until_ready "$machine"
+}
+
+pause_primary() {
+    machine=$(leader)
+    signal_all STOP "$machine"
+    sleep "$LOCK_TTL"
+    updates_continue
+    signal_all CONT "$machine"
+    until_ready "$machine"
+}
+
+cut_primary() {
+    machine=$(leader)
+    cut_off "$machine"
+    sleep "$LOCK_TTL"
+    updates_continue
+    reconnect "$machine"
+    until_ready "$machine"
+}
+
+# post PATH JSON: sends a request to the server that survives the outage.
+post() { curl -fsS --max-time 1 "http://10.0.0.$survivor:8001/v1/$1" -d "$2"; }
+
+# create PATH FIELD: creates a session or a lease, and prints its id.
+create() { wait_until 60 post "$1" "{\"ttl_ms\":${KEPT_TTL}000}" | json_field "$2"; }
+keep_alive() { post "sessions/$1/keepalive" '{}'; }
+renew() { post locks/renew_lease "{\"lease\":$1}"; }
+keep_trying() { while sleep 1; do "$@" &>/dev/null || true; done; }
+has_expired() { curl -sS --max-time 2 "http://10.0.0.$survivor:8001/v1/locks/lease?lease=$1" | grep lease_ended; }
+
+step "1. Start three servers and ${#HOLDERS[@]} holders, each on a machine of its own"
+mount -t tmpfs tmpfs /run
+# Without an address of its own, the bridge would change it when a machine leaves.
+ip link add hub address 02:00:00:00:00:01 type bridge
+ip address add 10.0.0.254/24 dev hub
+ip link set hub up
+for n in "${SERVER_MACHINES[@]}" "${HOLDERS[@]}"; do add_machine "$n"; done
+as_server 1 cluster init
+serve 1
+until_ready 1
+for n in 2 3; do
+    serve "$n" --join 10.0.0.1:9001
+    until_ready "$n"
+    soon quorate cluster promote "S$n"
+done
+touch written
+for n in "${HOLDERS[@]}"; do
+    keep_updating "$n" </dev/null >>"holder$n.log" 2>&1 &
+    BACKGROUND+=($!)
+done
+updates_continue
+ok "the holders take turns"
+
+step "2. Kill, pause and cut off holders and primaries"
+end=$((SECONDS + DURATION)) rounds=0
+while ((rounds == 0 || SECONDS < end)); do
+    for fault in "${FAULTS[@]}"; do "$fault"; done
+    ok "round $((++rounds)) of ${#FAULTS[@]} faults: $(written) updates so far"
+done
+
+step "3. Check that no update is lost"
+touch stop
+wait "${BACKGROUND[@]}"
+total=$(quorate client get total --timeout 60s) updates=$(quorate client get updates --timeout 60s)
+((total == updates)) || die "$updates updates have raised the counter only to $total"
+((total >= $(written))) || die "$(written) updates were acknowledged, but the counter is $total"
+ok "$updates updates have raised the counter to $total; the fence refused $(fenced) stale writes"
+
+step "4. Take the majority away for $OUTAGE s"
+survivor=$(leader) sessions=() leases=()
+for ((n = 0; n < KEPT; n++)); do
+    sessions+=("$(create sessions session)") leases+=("$(create locks/create_lease lease)")
+    keep_trying keep_alive "${sessions[n]}" &
+    keep_trying renew "${leases[n]}" &
+done
+abandoned=$(create locks/create_lease lease)
+for n in "${SERVER_MACHINES[@]}"; do ((n == survivor)) || power_off "$n"; done
+sleep "$OUTAGE"
+for n in "${SERVER_MACHINES[@]}"; do ((n == survivor)) || serve "$n"; done
+soon has_expired "$abandoned"
+ok "the cluster serves again, and a lease that nobody renews has expired"
+for ((n = 0; n < KEPT; n++)); do
+    soon keep_alive "${sessions[n]}"
+    soon renew "${leases[n]}"
+done
+ok "all $KEPT sessions and $KEPT leases with a TTL of $KEPT_TTL s have survived"
+print_duration
