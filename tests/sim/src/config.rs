@@ -31,6 +31,8 @@ pub(crate) struct Config {
     pub(crate) drift: f64,
     /// How far a wall clock may jump from the true time.
     pub(crate) jump: Duration,
+    /// Whether the servers have locks, keys and limits, and clients use them.
+    pub(crate) coordinates: bool,
     /// A light load and no faults, to measure the simulator's speed.
     pub(crate) quiet: bool,
 }
@@ -58,6 +60,7 @@ impl Config {
             sync_time: 0..=pick(rng, &[1, 3, 10, 30]),
             drift: pick(rng, &[0.0, 0.0, 0.001, 0.2]),
             jump: Duration::from_secs(pick(rng, &[0, 0, 0, 2, 600, 86_400])),
+            coordinates: rng.random_ratio(1, 3),
             quiet: false,
         }
     }
@@ -76,6 +79,7 @@ impl Config {
             sync_time: 1..=1,
             drift: 0.0,
             jump: Duration::ZERO,
+            coordinates: false,
             quiet: true,
         }
     }
@@ -89,6 +93,7 @@ impl fmt::Display for Config {
         write!(
             f,
             "servers {servers}{witness}, spares {spares}, {mode}, heartbeat {heartbeat:?}, log-keep {log_keep}"
-        )
+        )?;
+        f.write_str(if self.coordinates { ", with locks" } else { "" })
     }
 }

@@ -1,5 +1,6 @@
 //! What the clients have asked and seen in one run. The clients write it, and the checkers read it.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -121,6 +122,8 @@ impl Watch {
 pub(crate) struct History {
     /// In the order of their calls.
     pub(crate) writes: Vec<Write>,
+    /// The fencing token of each write that has one.
+    pub(crate) fences: BTreeMap<Id, u64>,
     pub(crate) reads: Vec<Read>,
     pub(crate) watches: Vec<Watch>,
     /// The cluster's journal, ordered by revision. It is read after all clients have stopped.

@@ -13,6 +13,7 @@ mod faults;
 mod history;
 mod http;
 mod journal;
+mod ledger;
 mod liveness;
 mod run;
 mod search;

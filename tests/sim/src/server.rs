@@ -12,6 +12,9 @@ use quorate_cluster::clock::SystemClock;
 use quorate_cluster::node::{JoinError, StartError};
 use quorate_server::{Bound, Builder, FailureKind, Handle, Host, Server, ServerError};
 use quorate_services::counter::Counter;
+use quorate_services::keys::Keys;
+use quorate_services::limits::Limits;
+use quorate_services::locks::Locks;
 use tokio::sync::Notify;
 
 use crate::cluster::{Cluster, DATA, HTTP_PORT, Machine, PEER_PORT};
@@ -109,7 +112,7 @@ async fn start(cluster: &Cluster, machine: &Machine, launch: Launch) -> Result<H
 }
 
 fn configure(cluster: &Cluster, machine: &Machine, launch: Launch) -> Builder {
-    let builder = Server::builder(machine.name(), DATA)
+    let mut builder = Server::builder(machine.name(), DATA)
         .service(Counter)
         .service(Journal)
         .listen(format!("{}:{HTTP_PORT}", machine.name()))
@@ -120,6 +123,9 @@ fn configure(cluster: &Cluster, machine: &Machine, launch: Launch) -> Builder {
         .timing(cluster.config.timing)
         .log_keep(cluster.config.log_keep)
         .incarnation(launch.incarnation);
+    if cluster.config.coordinates {
+        builder = builder.service(Locks).service(Keys).service(Limits);
+    }
     match launch.gfd {
         Some(url) => builder.detector(url),
         None => builder,

@@ -2,22 +2,29 @@
 //!
 //! `hashes` and `primaries` get reports from the servers while they run, through [`Observer`].
 //! `live_majority` and `settled` judge the detectors and the manager. The others read the [`History`]
-//! at the end.
+//! or the [`Ledger`] at the end.
 
 mod durable;
 mod exactly_once;
+mod exclusion;
+mod expiry;
+mod fences;
 mod hashes;
 mod linearizable;
 pub(crate) mod live_majority;
 mod not_applied;
 mod observer;
 mod primaries;
+mod rate_limit;
 pub(crate) mod settled;
 mod stale_reads;
+mod tokens;
+mod transfers;
 mod watches;
 
 pub(crate) use self::observer::Observer;
 use crate::history::History;
+use crate::ledger::Ledger;
 use crate::world::Broken;
 
 /// Checks a history. The speed of each server's clock was within `drift` of the true speed.
@@ -29,4 +36,15 @@ pub(crate) fn check(history: &History, drift: f64) -> Result<(), Broken> {
     linearizable::check(history, drift)?;
     stale_reads::check(history, drift)?;
     watches::check(history)
+}
+
+/// Checks what the coordinating clients saw. `history` has their fenced writes.
+pub(crate) fn check_ledger(ledger: &Ledger, history: &History, drift: f64) -> Result<(), Broken> {
+    // This shows that a token identifies a grant. The next two rely on that.
+    tokens::check(ledger)?;
+    exclusion::check(ledger, drift)?;
+    fences::check(history, ledger)?;
+    expiry::check(ledger, drift)?;
+    transfers::check(ledger)?;
+    rate_limit::check(ledger, drift)
 }

@@ -2,9 +2,11 @@
 //!
 //! `mix` says what they do in this seed. `load` starts the writes and reads, which `recorder` sends
 //! through the Rust client. `repeater` repeats writes on purpose, and `watcher` follows the events.
-//! `auditor` reads from the servers that lag behind.
+//! `auditor` reads from the servers that lag behind. In some seeds, the clients of `coordination` run
+//! beside them.
 
 mod auditor;
+mod coordination;
 mod load;
 mod mix;
 mod recorder;
@@ -23,6 +25,7 @@ use quorate_client::{Client, ReadLevel, SessionMode};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use self::coordination::Coordination;
 use self::mix::Mix;
 use self::recorder::Recorder;
 use crate::checkers::{self, Observer};
@@ -47,18 +50,27 @@ pub(crate) struct Clients {
     recorder: Rc<Recorder>,
     observer: Arc<Observer>,
     load: Cell<Option<Process>>,
+    coordination: Option<Rc<Coordination>>,
 }
 
 impl Clients {
     /// Call this before the first server starts, so that all servers are observed.
     pub(crate) fn new(cluster: &'static Cluster) -> Self {
-        let mix = if cluster.config.quiet { Mix::light() } else { Mix::draw(&mut world::rng("clients")) };
+        let mut mix = if cluster.config.quiet { Mix::light() } else { Mix::draw(&mut world::rng("clients")) };
+        if cluster.config.coordinates {
+            // So that these seeds cost about as much as the others.
+            mix.pause *= 3;
+        }
         trace!("{mix:?}");
         let recorder =
             Rc::new(Recorder { mix, history: RefCell::default(), acknowledged: watch::Sender::new(0) });
         Self {
             cluster,
             host: Host::new("C1"),
+            coordination: cluster
+                .config
+                .coordinates
+                .then(|| Coordination::new(cluster, Rc::clone(&recorder))),
             recorder,
             observer: Observer::start(cluster),
             load: Cell::default(),
@@ -72,6 +84,7 @@ impl Clients {
         for _ in 0..self.recorder.mix.watches {
             self.host.spawn("watcher", watcher::run(self.cluster, Rc::clone(&self.recorder)));
         }
+        self.coordination.iter().for_each(Coordination::start);
     }
 
     /// Returns when any server has acknowledged a new write. It has no time limit.
@@ -94,6 +107,9 @@ impl Clients {
     /// Stops the clients, and checks their history. All faults must have ended.
     pub(crate) async fn finish(self) -> Result<(), Broken> {
         self.load.get().into_iter().for_each(Process::kill);
+        if let Some(coordination) = &self.coordination {
+            coordination.stop().await?;
+        }
         let history = &self.recorder.history;
         // If a watch does not catch up, its checker names the missing event.
         catches_up(|| {
@@ -105,6 +121,9 @@ impl Clients {
         let journal = self.read_journal().await;
         history.borrow_mut().journal = journal;
         checkers::check(&history.borrow(), self.cluster.config.drift)?;
+        if let Some(coordination) = &self.coordination {
+            coordination.finish().await?;
+        }
         if catches_up(|| self.observer.compare_members()).await {
             return Ok(());
         }

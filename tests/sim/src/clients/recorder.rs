@@ -48,6 +48,7 @@ impl Recorder {
     /// Sends a new write. Returns its reply, if it was acknowledged.
     pub(super) async fn write(&self, client: &Client) -> Option<Entry> {
         let (id, command) = self.begin();
+        self.history.borrow_mut().fences.extend(client.fence().map(|token| (id, token)));
         let reply = client.service::<Journal>().call(&command).await.map(|reply: Reply<Entry>| reply.data);
         self.end(id, reply.as_ref().map_or_else(failed, |reply| Outcome::Applied(*reply)));
         reply.ok()
@@ -93,6 +94,7 @@ impl Recorder {
 fn failed(error: &Error) -> Outcome {
     trace!("a write fails: {error}");
     match error {
+        _ if error.is_fenced() => Outcome::NotApplied,
         Error::Refused(refusal) if refusal.is_by_service() => refused(refusal.current.as_ref()),
         Error::Refused(_) | Error::NotApplied(_) => Outcome::NotApplied,
         Error::Unknown(_) => Outcome::Unknown,

@@ -88,8 +88,6 @@ impl Repeater {
         match &*problem.code {
             _ if problem.refusal.is_some() => refused(problem.current.as_ref()),
             code::SEQUENCE_ACKED if sequence <= self.acked() => Outcome::Unknown,
-            // Sessions end by the wall clock.
-            code::SESSION_EXPIRED if self.cluster.config.jump > TTL / 4 => Outcome::Unknown,
             code::SEQUENCE_ACKED | code::SESSION_EXPIRED | code::SEQUENCE_REUSED => Outcome::Forgotten,
             _ if problem.outcome == Some(problem::Outcome::NotApplied) => Outcome::NotApplied,
             _ => Outcome::Unknown,

@@ -60,7 +60,7 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: c_uint) ->
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
     let shown = match (CLOCKS.get(), clock) {
-        (Some(reading), libc::CLOCK_MONOTONIC) => reading.monotonic,
+        (Some(reading), libc::CLOCK_MONOTONIC | libc::CLOCK_BOOTTIME) => reading.monotonic,
         (Some(reading), libc::CLOCK_REALTIME) => reading.wall,
         _ => return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) as c_int },
     };

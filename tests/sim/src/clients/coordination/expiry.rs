@@ -1,0 +1,162 @@
+//! A client that creates a key, a lease with a key, or a session, and follows it until it has expired.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use quorate_api::session::{Open, Session};
+use quorate_client::{Client, Error, ReadLevel};
+use quorate_services::keys::{Expiry, Key, Operation};
+use quorate_services::locks::{Command, Locks};
+use rand::{random_bool, random_range};
+use reqwest::StatusCode;
+use serde::Deserialize;
+use tokio::time::sleep;
+
+use super::Coordination;
+use crate::http;
+use crate::ledger::{Finding, Life};
+use crate::world::{self, trace};
+
+/// The longest time between two requests.
+const PAUSE: Duration = Duration::from_millis(300);
+/// How often a key must be gone. A failover in between could bring it back.
+const CONFIRMATIONS: usize = 3;
+/// Time limit for a request about a session.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The reply that creates or renews a lease.
+#[derive(Deserialize)]
+struct Leased {
+    lease: u64,
+}
+
+pub(super) async fn run(shared: Rc<Coordination>) {
+    let client = shared.client();
+    while shared.pause(PAUSE).await {
+        let (index, ttl_ms) = (shared.ledger.borrow().lives.len(), random_range(1_000..1_500));
+        let kind = [Kind::Key, Kind::Key, Kind::Lease, Kind::Session][random_range(0..4)];
+        let life = Life {
+            subject: format!("{kind:?} {index}"),
+            ttl: Duration::from_millis(ttl_ms),
+            probes: Vec::new(),
+        };
+        shared.ledger.borrow_mut().lives.push(life);
+        let subject = Subject { shared: &shared, client: &client, index, ttl_ms };
+        let followed = match kind {
+            Kind::Key => subject.key().await,
+            Kind::Lease => subject.lease().await,
+            Kind::Session => subject.session().await,
+        };
+        if followed.is_none() {
+            trace!("{kind:?} {index} could not be created");
+        }
+    }
+    shared.all_has_expired.set(true);
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Kind {
+    Key,
+    Lease,
+    Session,
+}
+
+/// Something that expires. The methods that create it return `None` if that fails.
+struct Subject<'a> {
+    shared: &'a Coordination,
+    client: &'a Client,
+    /// Of its [`Life`] in the ledger.
+    index: usize,
+    ttl_ms: u64,
+}
+
+impl Subject<'_> {
+    async fn key(&self) -> Option<()> {
+        let called = world::now();
+        let key = self.set(Expiry::ttl(Duration::from_millis(self.ttl_ms))).await?;
+        self.note(called, Finding::Renewed);
+        self.follow(&key, Vec::new()).await;
+        Some(())
+    }
+
+    async fn lease(&self) -> Option<()> {
+        let (called, create) = (world::now(), Command::CreateLease { ttl_ms: self.ttl_ms });
+        let lease = self.client.service::<Locks>().call::<Leased>(&create).await.ok()?.lease;
+        self.note(called, Finding::Renewed);
+        let key = self.set(Expiry::lease(lease)).await?;
+        self.follow(&key, vec![Command::RenewLease { lease }; random_range(0..3)]).await;
+        Some(())
+    }
+
+    async fn set(&self, expiry: Expiry) -> Option<Key> {
+        let key = Key::counter(format!("expires/{}", self.index));
+        self.client.change_key(Operation::set(key.clone(), 1_i64, expiry)).await.ok().map(|_| key)
+    }
+
+    /// Reads a key until it stays gone. In between, sends the `renewals` of its lease.
+    async fn follow(&self, key: &Key, mut renewals: Vec<Command>) {
+        let mut gone = 0;
+        while gone < CONFIRMATIONS {
+            self.shared.pause(PAUSE).await;
+            let called = world::now();
+            let found = match renewals.pop_if(|_| random_bool(0.2)) {
+                Some(renewal) => self.renew(&renewal).await,
+                None => self.read(key).await,
+            };
+            match found {
+                Ok(finding) => {
+                    self.note(called, finding);
+                    gone += usize::from(finding == Finding::Gone);
+                }
+                Err(error) => trace!("a request about {} fails: {error}", key.name),
+            }
+        }
+    }
+
+    async fn read(&self, key: &Key) -> Result<Finding, Error> {
+        let exists = self.client.key(key, ReadLevel::Linearizable).await?.exists;
+        Ok(if exists { Finding::Present } else { Finding::Gone })
+    }
+
+    async fn renew(&self, renewal: &Command) -> Result<Finding, Error> {
+        match self.client.service::<Locks>().call::<Leased>(renewal).await {
+            Err(error) if error.is_refusal("lease_ended") => Ok(Finding::Gone),
+            renewed => renewed.map(|_| Finding::Renewed),
+        }
+    }
+
+    /// Keeps a session alive at growing intervals, until one is too long. The Rust client would never
+    /// let it expire.
+    async fn session(&self) -> Option<()> {
+        let http = http::port_client();
+        let post = |path: &str| {
+            let primary = self.shared.cluster.primary()?;
+            Some(http.post(format!("{}/v1/{path}", primary.url())).timeout(TIMEOUT))
+        };
+        let (called, open) = (world::now(), Open { name: None, ttl_ms: Some(self.ttl_ms) });
+        let opened: Session = http.send(post("sessions")?.json(&open)).await.ok()?.json().await.ok()?;
+        self.note(called, Finding::Renewed);
+        let mut interval = Duration::from_millis(self.ttl_ms).mul_f64(random_range(0.7..1.0));
+        loop {
+            sleep(interval).await;
+            let Some(keep_alive) = post(&format!("sessions/{}/keepalive", opened.session)) else { continue };
+            let called = world::now();
+            match http.send(keep_alive).await.map(|response| response.status()) {
+                Ok(StatusCode::OK) => self.note(called, Finding::Renewed),
+                Ok(StatusCode::GONE) => {
+                    self.note(called, Finding::Gone);
+                    return Some(());
+                }
+                _ => continue,
+            }
+            interval = interval.mul_f64(1.5);
+        }
+    }
+
+    /// Records the answer to a request.
+    fn note(&self, called: Duration, finding: Finding) {
+        let life = &mut self.shared.ledger.borrow_mut().lives[self.index];
+        trace!("{}: {finding:?}", life.subject);
+        life.probes.push((called..world::now(), finding));
+    }
+}

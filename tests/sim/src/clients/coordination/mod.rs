@@ -1,0 +1,131 @@
+//! The clients that coordinate. They use the built-in services, and record a [`Ledger`].
+//!
+//! `holders` take locks and write under their fences, and `observers` follow those locks. `expiry`
+//! lets keys, leases and sessions expire. `quotas` transfers between accounts, and takes from a rate
+//! limit.
+
+mod expiry;
+mod holders;
+mod observers;
+mod quotas;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use quorate_client::{Client, LockOptions};
+use rand::seq::SliceRandom as _;
+use tokio::task::spawn_local;
+use tokio::time::sleep;
+
+use super::recorder::Recorder;
+use super::{CATCH_UP, POLL, catches_up};
+use crate::cluster::Cluster;
+use crate::ledger::Ledger;
+use crate::world::{Broken, Host, Process, trace};
+use crate::{checkers, http};
+
+/// The names of all locks begin with this.
+const LOCK_PREFIX: &str = "lock/";
+/// The locks that the holders take. The first one is also observed as an election.
+const LOCKS: [&str; 2] = ["lock/a", "lock/b"];
+
+/// What these clients share.
+pub(super) struct Coordination {
+    cluster: &'static Cluster,
+    host: Host,
+    recorder: Rc<Recorder>,
+    ledger: RefCell<Ledger>,
+    /// Once this is set, each client only finishes what it has begun.
+    is_ending: Cell<bool>,
+    holders_have_ended: Cell<bool>,
+    all_has_expired: Cell<bool>,
+}
+
+impl Coordination {
+    pub(super) fn new(cluster: &'static Cluster, recorder: Rc<Recorder>) -> Rc<Self> {
+        Rc::new(Self {
+            cluster,
+            host: Host::new("C2"),
+            recorder,
+            ledger: RefCell::default(),
+            is_ending: Cell::default(),
+            holders_have_ended: Cell::default(),
+            all_has_expired: Cell::default(),
+        })
+    }
+
+    pub(super) fn start(self: &Rc<Self>) {
+        let shared = Rc::clone(self);
+        self.host.spawn("clients", async move {
+            spawn_local(holders::run(Rc::clone(&shared)));
+            spawn_local(expiry::run(Rc::clone(&shared)));
+            spawn_local(quotas::transfer(Rc::clone(&shared)));
+            spawn_local(quotas::take(Rc::clone(&shared)));
+            spawn_local(observers::follow_leaders(Rc::clone(&shared)));
+            observers::follow_grants(shared).await;
+        });
+    }
+
+    /// Lets the clients finish their work. All faults must have ended.
+    pub(super) async fn stop(&self) -> Result<(), Broken> {
+        self.is_ending.set(true);
+        if !catches_up(|| self.holders_have_ended.get()).await {
+            let detail = format!("a client still waits for a lock after {CATCH_UP:?}");
+            return Err(Broken::new("every waiter is served", detail));
+        }
+        if !catches_up(|| self.all_has_expired.get()).await {
+            let detail =
+                format!("after {CATCH_UP:?}, a client still follows {:?}", self.ledger.borrow().lives.last());
+            return Err(Broken::new("everything expires", detail));
+        }
+        Ok(())
+    }
+
+    /// Checks the ledger. The history must have its journal.
+    pub(super) async fn finish(&self) -> Result<(), Broken> {
+        // The event of this grant follows all events that the checkers need.
+        let last = self.grant_once().await;
+        if !catches_up(|| self.ledger.borrow().grant(last).is_some()).await {
+            let detail = format!("the watch of the locks lacks grant {last} after {CATCH_UP:?}");
+            return Err(Broken::new("watches have no gap or double", detail));
+        }
+        self.host.processes().into_iter().for_each(Process::kill);
+        checkers::check_ledger(
+            &self.ledger.borrow(),
+            &self.recorder.history.borrow(),
+            self.cluster.config.drift,
+        )
+    }
+
+    /// Takes a lock that nobody else uses, and returns its token.
+    async fn grant_once(&self) -> u64 {
+        let (client, name) = (self.client(), format!("{LOCK_PREFIX}last"));
+        loop {
+            match client.lock_with(&name, &with_permits(1)).await {
+                Ok(Some(guard)) => return guard.token(),
+                outcome => trace!("the last lock is not granted: {outcome:?}"),
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// Creates a client for the current process, with its own order of the servers.
+    fn client(&self) -> Client {
+        let mut urls = self.cluster.urls();
+        urls.shuffle(&mut rand::rng());
+        let builder = Client::builder().servers(urls).timeout(Duration::from_secs(2));
+        http::client(builder.attempt_timeout(Duration::from_millis(500)))
+    }
+
+    /// Sleeps for a random time below `most`. Returns whether the client should begin more work.
+    async fn pause(&self, most: Duration) -> bool {
+        sleep(rand::random_range(Duration::ZERO..most)).await;
+        !self.is_ending.get()
+    }
+}
+
+/// The event of a grant has its value, but not its permits. So the value repeats them.
+fn with_permits(permits: u32) -> LockOptions {
+    LockOptions::default().permits(permits).value(permits.to_string())
+}
