@@ -12,7 +12,6 @@ import signal
 import subprocess
 import sys
 import time
-from functools import partial
 from pathlib import Path
 
 import environment
@@ -24,7 +23,7 @@ ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 WARMUP = 1
 # The time that `quorate bench` gets to connect before its warm-up.
-CONNECT_SECS = 0.2
+CONNECT_SECS = 0.05
 KEYS = 1_000
 COUNTER = "counter:__rand_int__"
 # From this number of clients on, both systems are also measured with shared connections: Quorate with
@@ -46,7 +45,7 @@ parts:
   redis         the Redis port of three Quorate servers, and one Redis server with appendfsync always
   locks         lock and unlock in both: 64 clients with a lock each, and 16 with one lock
   transactions  transactions on two keys in both, by 64 clients
-  expiry        adds of 64 clients, while the servers remove many keys that have expired together
+  expiry        adds of 64 clients, while the servers remove many keys whose TTLs end together
   watches       adds of 64 clients, while other clients watch counters that do not change
   waiters       the same while other clients wait for a lock, and ten times as many leases exist
   rows          the same with more counters
@@ -86,8 +85,10 @@ WITH_ETCD = {"clients", "tls", *report.COORDINATION}
 # The servers write their tables to disk every few seconds. With many rows, this is a large part of
 # the work, so the measurement has to cover it.
 ROWS_FACTOR = 4
-# A waiter repeats its long poll after at most this many seconds, so the measurement has to cover them.
-POLL_SECS = 30
+# A waiter repeats its long poll after this many seconds, so the measurement has to cover them.
+POLL_SECS = 10
+# The expected number of keys with a TTL that the servers create in a second.
+FILL_RATE = 35_000
 
 
 def whole(low, high):
@@ -261,14 +262,15 @@ class Comparison:
             command += [f"--{flag.replace('_', '-')}"] + ([] if value is True else [value])
         return [str(word) for word in command]
 
-    def bench_during(self, cluster, key, work):
-        """Measures adds of 64 clients for as long as `work` takes. It returns its duration in seconds."""
+    def bench_expiry(self, cluster, keys, begin, last):
+        """Measures adds of 64 clients from the monotonic time `begin` until the counter `last` is removed."""
+        time.sleep(max(0, begin - time.monotonic() - WARMUP - CONNECT_SECS))
         command = self.bench_command(cluster, 2 * EXPIRY_TIMEOUT, clients=64)
         with subprocess.Popen(command, env=clean_environment(), text=True,
                               stdout=subprocess.PIPE, stderr=subprocess.PIPE) as load:
             try:
-                time.sleep(WARMUP + CONNECT_SECS)
-                secs = work()
+                cluster.await_expiry(last)
+                secs = time.monotonic() - begin
             finally:
                 # It then prints what it has measured so far.
                 load.terminate()
@@ -276,8 +278,8 @@ class Comparison:
         cluster.check()
         if load.returncode:
             raise Failed(f"the load generator failed: {' '.join(command)}\n{errors or output}")
-        self.record({**dict(zip(report.KEY, ("quorate", *key))), "round": self.round, **read_json(output),
-                     "work_secs": round(secs, 2)})
+        key = dict(zip(report.KEY, ("quorate", "expiry", "add", keys, "")))
+        self.record({**key, "round": self.round, **read_json(output), "work_secs": round(secs, 2)})
 
     def etcd_load(self, cluster, part, op, clients, keys=KEYS):
         """Measures with benches/etcd-load, once for each number of connections."""
@@ -359,18 +361,27 @@ def measure_tls(comparison):
 
 def measure_coordination(comparison, part):
     """Starts fresh servers for each case, because etcd keeps the keys of earlier locks in its index."""
-    systems = ((comparison.etcd, comparison.etcd_load), (comparison.quorate, comparison.quorate_load))
     for case in report.COORDINATION[part].cases:
-        for start, load in comparison.in_turn(systems):
-            with start() as cluster:
-                load(cluster, part, case.op, case.clients, case.keys)
+        for system in comparison.in_turn(("etcd", "quorate")):
+            with getattr(comparison, system)() as cluster:
+                load = comparison.etcd_load if system == "etcd" else comparison.quorate_load
+                for op in report.ETCD_OPS[case.op] if system == "etcd" else [case.op]:
+                    load(cluster, part, op, case.clients, case.keys)
 
 
 def measure_expiry(comparison):
+    """All keys must exist before the first TTL ends. If they do not, tries again with longer TTLs."""
     for keys in comparison.points("expiry"):
-        with comparison.quorate() as cluster:
-            lease, last = cluster.fill_lease(keys)
-            comparison.bench_during(cluster, ("expiry", "add", keys, ""), partial(cluster.expire, lease, last))
+        for attempt in range(ATTEMPTS):
+            with comparison.quorate() as cluster:
+                end = time.monotonic() + 3 ** attempt * (keys / FILL_RATE + 2 * WARMUP)
+                last = cluster.fill_expiring(keys, end)
+                if time.monotonic() + WARMUP + CONNECT_SECS < end:
+                    comparison.bench_expiry(cluster, keys, end, last)
+                    break
+            say("  the TTLs ended before all keys existed")
+        else:
+            raise Failed(f"the servers are too slow to create {keys:,} keys: use a release build, or --quick")
 
 
 def measure_baseline(comparison):

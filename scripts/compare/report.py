@@ -25,13 +25,16 @@ Part = namedtuple("Part", "title text cases")
 COORDINATION = {
     "locks": Part("Locks compared with etcd",
                   "One operation is a lock and its unlock. Each client has its own lease, which it creates once. "
-                  "etcd's clients call the lock service of its leader.",
+                  "etcd's clients call its lock service, or use a recipe of keys and watches that is tuned for "
+                  "speed.",
                   (Case("a lock for each client", "lock", 64, 64), Case("one lock, handed over", "lock", 16, 1))),
     "transactions": Part("Transactions compared with etcd",
                          "One request checks a key, and writes it and another key. Quorate moves 1 between two "
                          "counters. etcd only overwrites the keys, so it needs no read before and no retry.",
                          (Case("two keys", "transaction", 64, 1_000),)),
 }
+# For each of these operations, those of etcd-load that do the same, and what the table adds to their titles.
+ETCD_OPS = {"lock": {"lock": " (etcd's service)", "recipe": " (tuned recipe)"}, "transaction": {"transaction": ""}}
 # The parts that are curves: title, name of the points, and an introduction.
 CURVES = {
     "watches": ("Idle watches", "watches",
@@ -139,9 +142,11 @@ def coordination_section(results, part):
     title, text, cases = COORDINATION[part]
     rows = []
     for case in cases:
-        theirs, ours = (best(results, system, case.op, part)[case.clients] for system in ("etcd", "quorate"))
-        rows.append([case.title, number(case.clients), *cells(results, theirs), *cells(results, ours),
-                     ratio(results, ours, theirs)])
+        ours = best(results, "quorate", case.op, part)[case.clients]
+        for op, remark in ETCD_OPS[case.op].items():
+            theirs = best(results, "etcd", op, part)[case.clients]
+            rows.append([case.title + remark, number(case.clients), *cells(results, theirs), *cells(results, ours),
+                         ratio(results, ours, theirs)])
     return title, text, table(BESIDE_ETCD, rows), {}
 
 
@@ -149,7 +154,7 @@ def expiry_section(results):
     columns = ("ops_per_sec", "p50_us", "p99_us", "p999_us")
     rows = [[number(key[3]), number(results.median(key, "work_secs"), 1), *cells(results, key, columns)]
             for key in results.keys("quorate", "expiry")]
-    text = ("The keys belong to one lease, so they expire at the same moment, and no read finds them after it. The "
+    text = ("The TTLs of all keys end at about the same moment, and no read finds a key after that. The "
             "table shows the time until the primary has removed the last row, and the adds of 64 clients to other "
             "counters in that time.")
     head = ["keys", "removed after s", "ops/s", "p50 µs", "p99 µs", "p99.9 µs"]

@@ -8,6 +8,7 @@ import subprocess
 import threading
 import time
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from itertools import chain
 from pathlib import Path
 
 # Outside the range of ports that the kernel gives to outgoing connections.
@@ -20,7 +21,7 @@ EXIT_SECS = 0.2
 CONNECTIONS, BATCH = 8, 1_000
 # The TTL of sessions and leases that must outlive a measurement.
 HOUR_MS = 3_600_000
-# Maximum time until the servers have removed the keys of a lease.
+# Maximum time until the servers have removed the keys that expire together.
 EXPIRY_TIMEOUT = 300
 
 
@@ -83,13 +84,10 @@ class System:
         return HTTPConnection("127.0.0.1", port, timeout=timeout)
 
     def get(self, port, path):
-        return self.request(port, "GET", path)
-
-    def request(self, port, method, path, body=None):
         """Sends a request. Returns the status and the body, or (None, b"") if it fails."""
         connection = self.connect(port, timeout=5)
         try:
-            connection.request(method, path, body, self.headers)
+            connection.request("GET", path, headers=self.headers)
             response = connection.getresponse()
             return response.status, response.read()
         except (OSError, HTTPException):
@@ -239,63 +237,62 @@ class Quorate(System):
         """Creates leases that live on, but are not used."""
         self.run_all(count, lambda _: {"locks": {"create_lease": {"ttl_ms": HOUR_MS}}})
 
-    def fill_lease(self, keys):
-        """Creates a lease with this number of counters. Returns it, and the last of their names."""
-        lease = self.post("/v1/locks/create_lease", {"ttl_ms": HOUR_MS})["lease"]
-        name = "expiring-{:09}".format
-        self.run_all(keys, lambda key: {"keys": {"set": {"counter": name(key), "value": 1, "lease": lease}}})
-        return lease, name(keys - 1)
+    def fill_expiring(self, keys, end):
+        """Creates counters whose TTLs end at the monotonic time `end`, later only by the time that their
+        request took. Returns the name of the one whose row goes last."""
+        def name(key):
+            # Like the names of tokens, they are in no order.
+            return f"expiring-{key * 2_654_435_761 % 2**32:08x}"
 
-    def expire(self, lease, last):
-        """Ends a lease from `fill_lease`. Returns the seconds until the primary has removed all its counters.
-        It does that in the order of their names, so the last one's event marks the end."""
-        watch = self.connect(self.http(self.primary()), timeout=EXPIRY_TIMEOUT)
+        def command(key):
+            ttl_ms = max(1, round((end - time.monotonic()) * 1e3))
+            return {"keys": {"set": {"counter": name(key), "value": 1, "ttl_ms": ttl_ms}}}
+
+        batches = self.run_all(keys, command, lambda answer: [reply["deadline"] for reply in json.loads(answer)])
+        # Rows go in the order of their deadlines, and then of their names.
+        latest = max(map(max, batches))
+        return max(name(key) for key, deadline in enumerate(chain(*batches)) if deadline == latest)
+
+    def await_expiry(self, counter):
+        """Waits until the primary has removed the row of a counter."""
+        watch, end = self.connect(self.http(self.primary()), EXPIRY_TIMEOUT), time.monotonic() + EXPIRY_TIMEOUT
         try:
-            watch.request("GET", f"/v1/watch?service=counter&topic={last}", headers=self.headers)
-            events, begun = watch.getresponse(), time.monotonic()
-            self.post("/v1/locks/revoke_lease", {"lease": lease})
-            for line in events:
-                secs = time.monotonic() - begun
+            watch.request("GET", f"/v1/watch?service=counter&topic={counter}", headers=self.headers)
+            for line in watch.getresponse():
                 if b'"expired":true' in line:
-                    return secs
-                if secs > EXPIRY_TIMEOUT:
-                    raise Failed(f"after {EXPIRY_TIMEOUT} s, the counter {last} has not expired")
-            raise Failed(f"the watch of {last} has ended with status {events.status} before the counter expired")
+                    return
+                if time.monotonic() > end:
+                    raise Failed(f"after {EXPIRY_TIMEOUT} s, the counter {counter} has not expired")
+            raise Failed(f"the watch of {counter} has ended before the counter expired")
         except (OSError, HTTPException) as error:
-            raise Failed(f"the watch of {last} failed: {error}") from error
+            raise Failed(f"the watch of {counter} failed: {error}") from error
         finally:
             watch.close()
 
-    def post(self, path, fields):
-        """Sends one command, and returns its reply."""
-        status, answer = self.request(self.http(self.primary()), "POST", path, json.dumps(fields))
-        if status != 200:
-            raise Failed(f"POST {path} was answered with {status}: {answer[:500]!r}")
-        return json.loads(answer)
-
-    def run_all(self, count, command):
-        """Sends `command(0)` to `command(count - 1)` in batches."""
+    def run_all(self, count, command, read=None):
+        """Sends `command(0)` to `command(count - 1)` in batches. Returns what `post_all` does."""
         def batch(index):
             return json.dumps([command(number) for number in range(index * BATCH, min(count, (index + 1) * BATCH))])
 
-        self.post_all("/v1/batch", -(-count // BATCH), batch)
+        return self.post_all("/v1/batch", -(-count // BATCH), batch, read)
 
-    def post_all(self, path, count, body):
+    def post_all(self, path, count, body, read=None):
         """Sends `count` requests over several connections. Repeats those that fail, because it does no harm
-        if one is applied twice."""
-        port, errors = self.http(self.primary()), []
+        if one is applied twice. Returns what `read` makes of each answer."""
+        port, errors, results = self.http(self.primary()), [], [None] * count
 
         def work(first):
             connection = self.connect(port, timeout=30)
             try:
                 for index in range(first, count, CONNECTIONS):
-                    text, end = body(index), time.monotonic() + START_TIMEOUT
+                    end = time.monotonic() + START_TIMEOUT
                     while not errors:
-                        connection.request("POST", path, text, self.headers)
+                        connection.request("POST", path, body(index), self.headers)
                         response = connection.getresponse()
                         answer = response.read()
                         # A batch has the status 200 even if its commands were refused.
                         if response.status in (200, 201) and b'{"refused"' not in answer:
+                            results[index] = read and read(answer)
                             break
                         if response.status not in (429, 503, 504) or time.monotonic() > end:
                             raise Failed(f"POST {path} was answered with {response.status}: {answer[:500]!r}")
@@ -312,6 +309,7 @@ class Quorate(System):
             thread.join()
         if errors:
             raise Failed(f"cannot prepare the data: {errors[0]}")
+        return results
 
 
 class Etcd(System):

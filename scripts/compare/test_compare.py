@@ -41,11 +41,14 @@ class Tables(unittest.TestCase):
 
     def test_compares_each_case_of_locks_with_the_same_case_in_etcd(self):
         runs = [sync(), run("etcd", "locks", "lock", 64, 1_000, "1-conn"), run("quorate", "locks", "lock", 64, 9_000),
-                run("etcd", "locks", "lock", 64, 2_000, "8-conn"), run("etcd", "locks", "lock", 16, 500, "1-conn"),
+                run("etcd", "locks", "lock", 64, 2_000, "8-conn"), run("etcd", "locks", "recipe", 64, 3_000, "1-conn"),
+                run("etcd", "locks", "lock", 16, 200, "1-conn"), run("etcd", "locks", "recipe", 16, 500, "1-conn"),
                 run("quorate", "locks", "lock", 16, 1_000)]
         text, _ = report.page(report.Results(runs), "Here.", 5)
-        self.assertRegex(text, r"a lock for each client \| 64 \| 2,000 .* \*\*4.50x")
-        self.assertRegex(text, r"handed over \| 16 \| 500 .* \*\*2.00x")
+        self.assertRegex(text, r"each client \(etcd's service\) \| 64 \| 2,000 .* \*\*4.50x")
+        self.assertRegex(text, r"each client \(tuned recipe\) \| 64 \| 3,000 .* \*\*3.00x")
+        self.assertRegex(text, r"handed over \(etcd's service\) \| 16 \| 200 .* \*\*5.00x")
+        self.assertRegex(text, r"handed over \(tuned recipe\) \| 16 \| 500 .* \*\*2.00x")
 
     def test_shows_what_other_work_and_a_newer_binary_cost_the_adds(self):
         runs = [sync(), run("quorate", "waiters", "add", 10_000, 900), run("quorate", "waiters", "add", 0, 1_000),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use etcd_client::{Client, Compare, CompareOp, Error, LockOptions, Txn, TxnOp};
 
-use crate::Op;
+use crate::{Op, recipe};
 
 /// One client, and the operation that it repeats.
 pub(crate) struct Actor {
@@ -28,7 +28,7 @@ impl Actor {
         lifetime: Duration,
     ) -> Result<Self, Error> {
         let lease = match op {
-            Op::Lock => client.lease_grant(lifetime.as_secs().cast_signed(), None).await?.id(),
+            Op::Lock | Op::Recipe => client.lease_grant(lifetime.as_secs().cast_signed(), None).await?.id(),
             Op::Put | Op::Get | Op::Transaction => 0,
         };
         Ok(Self { client, op, keys, index, lease, operations: 0 })
@@ -44,6 +44,10 @@ impl Actor {
                 let options = LockOptions::new().with_lease(self.lease);
                 let held = self.client.lock(name(self.index % self.keys), Some(options)).await?;
                 self.client.unlock(held.key()).await.map(drop)
+            }
+            Op::Recipe => {
+                let held = recipe::lock(&mut self.client, &name(self.index % self.keys), self.lease).await?;
+                self.client.delete(held, None).await.map(drop)
             }
             Op::Transaction => {
                 let transaction = self.transaction(key);

@@ -8,6 +8,7 @@
 
 mod actor;
 mod load;
+mod recipe;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -30,8 +31,11 @@ pub(crate) enum Op {
     Put,
     /// Read a key linearizably
     Get,
-    /// Acquire a lock, and release it. Clients share a lock if there are fewer keys than clients
+    /// Acquire a lock of etcd's lock service, and release it. Clients share a lock if there are
+    /// fewer keys than clients
     Lock,
+    /// The same with a lock that the client makes of keys and watches
+    Recipe,
     /// Check a key, and overwrite it and another one
     Transaction,
 }
