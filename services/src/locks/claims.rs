@@ -75,18 +75,17 @@ impl Change<'_, '_, '_> {
         leases::change_usage(self.tables, row.owner, |_, usage| usage.claims += 1);
         let (id, deadline) = (self.context.new_id(), self.tables.uptime() + wait_ms);
         self.tables.put(&LEASE_CLAIMS, &(lease, (name.clone(), request)), &id);
-        let claim =
+        let mut claim =
             Claim { lease, owner: row.owner, request, permits, value, state: State::Waiting { deadline } };
-        let token = if is_free {
-            Some(self.grant(&name, &mut lock, id, claim))
+        if is_free {
+            self.grant(&name, &mut lock, id, &mut claim);
         } else {
             lock.waiting += 1;
-            self.tables.put(&CLAIMS, &(name.clone(), id), &claim);
-            self.tables.put(&WAIT_DEADLINES, &(deadline, id), &name);
-            None
-        };
+            self.tables.put_new(&WAIT_DEADLINES, &(deadline, id), &name);
+        }
         self.tables.put(&LOCKS, &name, &lock);
-        Ok(Reply::Claim { lease, token })
+        self.tables.put_new(&CLAIMS, &(name, id), &claim);
+        Ok(Reply::Claim { lease, token: claim.state.token() })
     }
 
     /// Returns whether the grant was held.
@@ -142,11 +141,12 @@ impl Change<'_, '_, '_> {
     /// Grants the first waiters while the lock admits them, and removes those that have ended. Then
     /// stores the lock.
     pub(super) fn serve(&mut self, name: &String, mut lock: Lock) {
-        while lock.waiting > 0 {
+        while lock.waiting > 0 && !lock.is_full() {
             let first = stored::waiters(&*self.tables, name, &lock, 1).pop();
-            let Some((id, claim @ Claim { state: State::Waiting { deadline }, .. })) = first else {
+            let Some((id, mut claim @ Claim { state: State::Waiting { deadline }, .. })) = first else {
                 return self.tables.check(false, "the waiters of a lock follow its holders");
             };
+            lock.served = id - 1;
             let is_live = is_live(&*self.tables, &claim);
             if is_live && !lock.admits(claim.permits) {
                 break;
@@ -157,7 +157,8 @@ impl Change<'_, '_, '_> {
             }
             if is_live {
                 self.dequeue(&mut lock, id, deadline);
-                self.grant(name, &mut lock, id, claim);
+                self.grant(name, &mut lock, id, &mut claim);
+                self.tables.put(&CLAIMS, &(name.clone(), id), &claim);
                 self.context.emit(claim_topic(id), &Event::Changed);
             } else {
                 self.remove(name, &mut lock, id, &claim, Cause::Expired);
@@ -170,8 +171,8 @@ impl Change<'_, '_, '_> {
         }
     }
 
-    /// Makes a claim a holder, and returns its token.
-    fn grant(&mut self, name: &str, lock: &mut Lock, id: u64, claim: Claim) -> u64 {
+    /// Makes a claim a holder. The caller stores the lock and the claim.
+    fn grant(&mut self, name: &str, lock: &mut Lock, id: u64, claim: &mut Claim) {
         self.tables.check(lock.admits(claim.permits), "the grants of a lock do not conflict");
         self.tables.check(id > lock.served, "claims are granted in the order of their arrival");
         // Each grant needs a command of its own, so tokens grow no faster than revisions. The jump of
@@ -181,9 +182,8 @@ impl Change<'_, '_, '_> {
         let (token, lease) = (self.context.id(granted), claim.lease);
         *lock = Lock { permits: claim.permits, held: lock.held + 1, served: id, ..*lock };
         self.context.emit(name, &Event::Granted { name, token, lease, value: &claim.value });
-        self.tables.put(&GRANTS, &token, &Grant { name: name.to_owned(), claim: id, lease });
-        self.tables.put(&CLAIMS, &(name.to_owned(), id), &Claim { state: State::Held { token }, ..claim });
-        token
+        self.tables.put_new(&GRANTS, &token, &Grant { name: name.to_owned(), claim: id, lease });
+        claim.state = State::Held { token };
     }
 
     fn dequeue(&mut self, lock: &mut Lock, id: u64, deadline: Millis) {

@@ -97,9 +97,6 @@ pub(super) fn end_all(tables: &mut Tables<'_>, context: &mut Context<'_>) {
 /// Removes the claims of a lease that has ended, and then the lease. If the steps run out, it stays
 /// due for the next tick.
 fn sweep(change: &mut Change<'_, '_, '_>, id: u64) {
-    if change.steps == 0 {
-        return;
-    }
     let Some(lease) = change.tables.get(&LEASES, &id) else {
         return change.tables.check(false, "every check of a lease has its lease");
     };

@@ -56,8 +56,8 @@ pub(super) fn new(tables: &Tables<'_>, context: &Context<'_>, ttl: Millis) -> Re
 
 /// Writes a lease from [`new`].
 pub(super) fn insert(tables: &mut Tables<'_>, id: u64, lease: Lease) {
-    tables.put(&LEASES, &id, &lease);
-    tables.put(&LEASE_CHECKS, &(lease.check_at, id), &());
+    tables.put_new(&LEASES, &id, &lease);
+    tables.put_new(&LEASE_CHECKS, &(lease.check_at, id), &());
     change_usage(tables, lease.owner, |_, usage| usage.leases += 1);
 }
 

@@ -69,11 +69,17 @@ pub(super) struct Lock {
     pub(super) permits: u32,
     pub(super) held: u32,
     pub(super) waiting: u64,
-    /// The id of the last claim that was granted. Waiters have larger ids.
+    /// Holders have ids up to this one, and waiters larger ones. It follows the head of the queue, so
+    /// that scans do not pass the removed rows of earlier waiters again and again.
     pub(super) served: u64,
 }
 
 impl Lock {
+    /// Whether the lock admits no claim at all.
+    pub(super) fn is_full(&self) -> bool {
+        self.held > 0 && self.held == self.permits
+    }
+
     /// Whether a claim with these permits can hold the lock together with its holders.
     pub(super) fn admits(&self, permits: u32) -> bool {
         self.held == 0 || (self.permits == permits && self.held < permits)
@@ -118,7 +124,7 @@ pub(super) struct Usage {
     pub(super) claims: u64,
 }
 
-/// The first `most` rows within `bounds`. `most` is at least 1.
+/// The first `most` rows within `bounds`.
 pub(super) fn rows<K: Key, V: DeserializeOwned>(
     tables: &impl Readable,
     table: &Table<K, V>,
@@ -126,6 +132,9 @@ pub(super) fn rows<K: Key, V: DeserializeOwned>(
     most: usize,
 ) -> Vec<(K, V)> {
     let mut found = Vec::new();
+    if most == 0 {
+        return found;
+    }
     tables.range(table, bounds, |key, value| {
         found.push((key, value));
         if found.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -141,12 +150,12 @@ pub(super) fn keys<K: Key>(tables: &impl Readable, table: &Table<K, ()>, most: u
 
 /// The oldest `most` holders of a lock, with their ids.
 pub(super) fn holders(tables: &impl Readable, name: &str, lock: &Lock, most: usize) -> Vec<(u64, Claim)> {
-    claims(tables, name, 0, lock.served, most)
+    claims(tables, name, 0, lock.served, most.min(lock.held as usize))
 }
 
 /// The first `most` waiters of a lock, with their ids.
 pub(super) fn waiters(tables: &impl Readable, name: &str, lock: &Lock, most: usize) -> Vec<(u64, Claim)> {
-    claims(tables, name, lock.served, u64::MAX, most)
+    claims(tables, name, lock.served, u64::MAX, lock.waiting.min(most as u64) as usize)
 }
 
 fn claims(tables: &impl Readable, name: &str, after: u64, last: u64, most: usize) -> Vec<(u64, Claim)> {
