@@ -49,12 +49,17 @@ impl Change<'_, '_, '_> {
             Some(lease) => (lease, leases::own(self.tables, self.context, lease)?),
             None => leases::new(self.tables, self.context, ttl_ms.unwrap_or(DEFAULT_TTL_MS))?,
         };
-        if let Some((_, claim)) = stored::find_claim(&*self.tables, &name, lease, request) {
-            if (claim.permits, &claim.value) != (permits, &value) {
+        match stored::find_claim(&*self.tables, &name, lease, request) {
+            None => {}
+            // Its wait is over, but no tick has removed it yet.
+            Some((id, claim)) if !is_live(&*self.tables, &claim) => self.end(&name, id, Cause::Expired),
+            Some((_, claim)) if (claim.permits, &claim.value) != (permits, &value) => {
                 return Err(Refusal::of("claim_exists").with("lease", lease).with("name", name));
             }
-            leases::renew(self.tables, lease, row);
-            return Ok(Reply::Claim { lease, token: claim.state.token() });
+            Some((_, claim)) => {
+                leases::renew(self.tables, lease, row);
+                return Ok(Reply::Claim { lease, token: claim.state.token() });
+            }
         }
         if request < row.first_request {
             return Err(Refusal::of("cancelled").with("lease", lease).with("first", row.first_request));

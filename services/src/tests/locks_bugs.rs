@@ -190,6 +190,18 @@ fn a_retry_renews_nothing() {
 }
 
 #[test]
+fn an_acquire_after_the_end_of_its_wait_queues_again_also_before_the_tick() {
+    let (mut cluster, _, token) = held();
+    let lease = cluster.lease(10_000);
+    for time in [0, 1_000] {
+        cluster.time = time;
+        assert_eq!(cluster.acquire(Acquire { wait_ms: 1_000, ..claim("x", lease) }), Ok(None));
+    }
+    cluster.send(&release(token)).unwrap();
+    assert_eq!(cluster.token("x", lease), Some(token + 1));
+}
+
+#[test]
 fn ticks_finish_a_release_and_a_revocation_with_many_claims() {
     let (mut cluster, _, token) = held();
     let lease = cluster.lease(10_000);
