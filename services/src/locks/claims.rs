@@ -20,6 +20,15 @@ pub(crate) fn is_held(tables: &impl Timed, token: u64) -> bool {
     live_grant(tables, token).is_some()
 }
 
+/// Raises the next token to the wall-clock time in microseconds, after a restore. No cluster grants a
+/// million locks a second. So this passes the tokens of the old cluster, however old the backup is,
+/// and those of an earlier restore. If the clock is behind, the jump of the ids remains.
+pub(super) fn skip_tokens(tables: &mut Tables<'_>, context: &Context<'_>) {
+    let by_clock = context.time().saturating_mul(1_000).saturating_sub(context.id(0));
+    let granted = tables.get(&GRANTED, &()).unwrap_or(0);
+    tables.put(&GRANTED, &(), &granted.max(by_clock));
+}
+
 /// Whether a claim is held or still waits. Otherwise it has ended, and only its rows are left.
 pub(super) fn is_live(tables: &impl Timed, claim: &Claim) -> bool {
     let is_late = matches!(claim.state, State::Waiting { deadline } if tables.has_passed(deadline));
@@ -180,8 +189,6 @@ impl Change<'_, '_, '_> {
     fn grant(&mut self, name: &str, lock: &mut Lock, id: u64, claim: &mut Claim) {
         self.tables.check(lock.admits(claim.permits), "the grants of a lock do not conflict");
         self.tables.check(id > lock.served, "claims are granted in the order of their arrival");
-        // Each grant needs a command of its own, so tokens grow no faster than revisions. The jump of
-        // the ids at a restore therefore covers them.
         let granted = self.tables.get(&GRANTED, &()).unwrap_or(0) + 1;
         self.tables.put(&GRANTED, &(), &granted);
         let (token, lease) = (self.context.id(granted), claim.lease);

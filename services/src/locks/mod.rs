@@ -95,6 +95,7 @@ impl Service for Locks {
 
     fn restored(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
         expiry::end_all(tables, context);
+        claims::skip_tokens(tables, context);
     }
 
     fn holds_fence(&self, view: &View<'_>, token: u64) -> bool {

@@ -36,7 +36,7 @@ pub(super) const WAIT_DEADLINES: Table<(Millis, u64), String> = Table::new("wait
 pub(super) const SWEPT: Table<(), Millis> = Table::new("swept");
 /// Locks with more waiters to grant or to remove than one command or tick could handle.
 pub(super) const UNSERVED: Table<String, ()> = Table::new("unserved");
-/// The number of all grants so far.
+/// The last token, without the base of the ids.
 pub(super) const GRANTED: Table<(), u64> = Table::new("granted");
 /// What each owner has.
 pub(super) const USAGE: Table<Owner, Usage> = Table::new("usage");

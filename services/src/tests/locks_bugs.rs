@@ -236,6 +236,19 @@ fn a_restore_ends_all_leases_and_its_tokens_are_larger() {
 }
 
 #[test]
+fn a_second_restore_of_a_backup_gives_larger_tokens_than_the_first() {
+    const NOW: u64 = 1_800_000_000_000;
+    let [first, second] = [NOW, NOW + 1_000].map(|now| {
+        let (mut cluster, ..) = held();
+        cluster.time = now;
+        cluster.replicas.restore(now);
+        cluster.acquire(Acquire::new("x")).unwrap().unwrap()
+    });
+    assert!(first > 1_000 * GAP, "the old cluster may have granted more locks than the gap");
+    assert!(second >= first + 1_000_000 && second < 1 << 53, "{first}, then {second}");
+}
+
+#[test]
 fn commands_replies_and_rows_keep_their_bytes() {
     let mut kit = Kit::new(Locks);
     let (session, name) = (kit.session(), || "x".to_owned());
