@@ -17,7 +17,7 @@ use tracing::warn;
 use super::clock::Moment;
 use super::lease::LeaseState;
 use super::options::LockOptions;
-use super::requests::{LONG_POLL, RETRY_PAUSE, insist, is_final, millis, urgent};
+use super::requests::{RETRY_PAUSE, insist, is_final, millis, urgent};
 use crate::problem::Received;
 use crate::{Client, Error, Refused, Result};
 
@@ -154,8 +154,7 @@ impl Claimant {
         }
         let query = Query::Claim { name: self.name.clone(), lease: lease.id, request, wait_ms: 0 };
         loop {
-            // A server that hangs delays the hand-over by no more than a holder that has died.
-            let wait = self.wait_left().min(lease.ttl).min(LONG_POLL);
+            let wait = self.wait_left().min(lease.poll_time());
             match self.client.service::<Locks>().long_poll::<Turn>(&query, wait).await {
                 Ok(turn) if turn.state == ClaimState::Waiting && !self.wait_left().is_zero() => {}
                 Ok(turn) => return Ok(turn.token),

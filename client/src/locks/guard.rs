@@ -12,7 +12,7 @@ use tracing::warn;
 
 use super::claim::{Claimant, Grant};
 use super::options::LockOptions;
-use super::requests::{LONG_POLL, is_held, plain};
+use super::requests::{is_held, plain};
 use crate::error::History;
 use crate::{Client, Error, Result};
 
@@ -198,7 +198,7 @@ impl Hold {
             biased;
             () = self.expiring(Duration::ZERO) => {}
             () = self.grant.lease.keep(client) => {}
-            () = taken_away(client, self.grant.token) => {}
+            () = taken_away(client, &self.grant) => {}
         }
         self.is_lost.send_replace(true);
     }
@@ -240,11 +240,11 @@ async fn serve(
 }
 
 /// Returns when the cluster says that a grant has ended.
-async fn taken_away(client: &Client, token: u64) {
+async fn taken_away(client: &Client, grant: &Grant) {
     loop {
         sleep(WATCH_DELAY).await;
         // A failure says nothing about the grant. If it lasts, the timer ends.
-        if matches!(is_held(client, token, LONG_POLL).await, Ok(false)) {
+        if matches!(is_held(client, grant.token, grant.lease.poll_time()).await, Ok(false)) {
             return;
         }
     }

@@ -24,6 +24,8 @@ use crate::{Client, DEFAULT_TIMEOUT, Error, Result};
 const DRIFT: u32 = 100;
 /// The longest sleep between renewals. Sleeps do not count a suspend.
 const LONGEST_SLEEP: Duration = Duration::from_secs(5);
+/// The average time between two long polls of the claims of one lease, if it has many.
+const POLL_SPACING: Duration = Duration::from_millis(10);
 
 /// A lease that the client renews in the background. Keys and locks can belong to it.
 ///
@@ -133,14 +135,18 @@ impl LeaseState {
         }
         let (at, create) = (Moment::now(), Command::CreateLease { ttl_ms: millis(ttl) });
         let created = client.service::<Locks>().call::<Created>(&create).await?;
-        Ok(Arc::new(Self {
-            id: created.lease,
-            ttl: Duration::from_millis(created.ttl_ms),
+        Ok(Arc::new(Self::new(created.lease, Duration::from_millis(created.ttl_ms), at)))
+    }
+
+    fn new(id: u64, ttl: Duration, at: Moment) -> Self {
+        Self {
+            id,
+            ttl,
             renewed: Mutex::new(Renewed { at, lapses: 0 }),
             has_ended: watch::Sender::new(false),
             keeper: tokio::sync::Mutex::new(()),
             next_request: AtomicU64::new(0),
-        }))
+        }
     }
 
     fn fields(&self) -> Value {
@@ -150,6 +156,14 @@ impl LeaseState {
     /// A request number for a new claim.
     pub(super) fn next_request(&self) -> u64 {
         self.next_request.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// How long a claim's long poll waits. It is the TTL, so that a server that hangs delays a hand-over
+    /// no longer than a holder that has died. Thousands of claims wait longer, to spare the servers.
+    pub(super) fn poll_time(&self) -> Duration {
+        // Each claim runs `keep`, which has a receiver.
+        let claims = self.has_ended.receiver_count().try_into().unwrap_or(u32::MAX);
+        self.ttl.max(POLL_SPACING * claims)
     }
 
     pub(super) fn timer(&self) -> Timer {
@@ -248,5 +262,27 @@ impl SharedLeases {
         let lease = LeaseState::create(client, ttl).await.map_err(Error::before_sending)?;
         leases.insert(ttl, Arc::clone(&lease));
         Ok(lease)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_lease_with_many_claims_lengthens_their_polls() {
+        let client = Client::builder().servers(["http://127.0.0.1:1"]).build().unwrap();
+        let lease = LeaseState::new(1, Duration::from_secs(30), Moment::now());
+        let mut claims = Vec::new();
+        for (count, seconds) in [(1, 30), (3_000, 30), (5_000, 50)] {
+            claims.resize_with(count, || {
+                let mut keep = Box::pin(tokio::task::unconstrained(lease.keep(&client)));
+                assert!(keep.as_mut().now_or_never().is_none());
+                keep
+            });
+            assert_eq!(lease.poll_time(), Duration::from_secs(seconds));
+        }
     }
 }

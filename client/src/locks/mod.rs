@@ -22,8 +22,11 @@ pub use self::lease::Lease;
 pub(crate) use self::lease::SharedLeases;
 pub use self::options::{DEFAULT_TTL, LockOptions};
 
-use self::requests::{LONG_POLL, RETRY_PAUSE, is_final};
+use self::requests::{RETRY_PAUSE, is_final};
 use crate::{Client, ListQuery, ReadLevel, Reply, Result};
+
+/// How long one long poll of an observer waits, and so how long a server that hangs can delay it.
+const LEADER_POLL: Duration = Duration::from_secs(10);
 
 /// A handle for inspecting locks, and for taking them away. Its queries are linearizable.
 #[derive(Debug, Clone)]
@@ -122,7 +125,7 @@ impl Election {
     pub async fn next_leader(&self, known: Option<&Holder>) -> Result<Option<Holder>> {
         let known = known.map(|leader| leader.token);
         loop {
-            match self.poll(known, LONG_POLL).await {
+            match self.poll(known, LEADER_POLL).await {
                 Ok(leader) if leader.as_ref().map(|leader| leader.token) == known => {}
                 Err(error) if !is_final(&self.client, &error) => {
                     warn!(election = self.name, %error, "leader request failed, retrying");

@@ -14,8 +14,6 @@ use crate::{Client, Error, Result};
 
 /// The pause after a failed request. Most failures have taken the request's time limit already.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The longest time for which one long poll waits.
-pub(super) const LONG_POLL: Duration = Duration::from_secs(30);
 
 pub(super) fn millis(time: Duration) -> Millis {
     time.as_millis().try_into().unwrap_or(Millis::MAX)
