@@ -12,6 +12,7 @@ use std::time::Duration;
 use quorate_service::Service as _;
 use quorate_services::locks::{self as service, Command, Query};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tokio::time::sleep;
 use tracing::warn;
 
@@ -22,13 +23,13 @@ pub use self::lease::Lease;
 pub(crate) use self::lease::SharedLeases;
 pub use self::options::{DEFAULT_TTL, LockOptions};
 
-use self::requests::{RETRY_PAUSE, is_final};
+use self::requests::{RETRY_PAUSE, is_final, plain, urgent};
 use crate::{Client, ListQuery, ReadLevel, Reply, Result};
 
 /// How long one long poll of an observer waits, and so how long a server that hangs can delay it.
 const LEADER_POLL: Duration = Duration::from_secs(10);
 
-/// A handle for inspecting locks, and for taking them away. Its queries are linearizable.
+/// A handle on the locks and leases of other clients. Its queries are linearizable.
 #[derive(Debug, Clone)]
 pub struct Locks {
     client: Client,
@@ -99,6 +100,23 @@ impl Locks {
     /// Whether the grant with this fencing token is held. It can end right after the answer.
     pub async fn is_held(&self, token: u64) -> Result<bool> {
         requests::is_held(&self.client, token, Duration::ZERO).await
+    }
+
+    /// Renews a lease once, such as one that another process has created with the same access token.
+    /// Refused with `lease_ended` if it is too late.
+    pub async fn renew_lease(&self, lease: u64) -> Result<()> {
+        urgent(&plain(&self.client), "renew_lease", &json!({"lease": lease})).await
+    }
+
+    /// Ends a lease, with its keys and locks. Returns false if it had ended before, which includes a
+    /// retry after a lost reply.
+    pub async fn revoke_lease(&self, lease: u64) -> Result<bool> {
+        #[derive(Deserialize)]
+        struct Revoked {
+            ended: bool,
+        }
+        let (client, fields) = (plain(&self.client), json!({"lease": lease}));
+        Ok(client.urgent_command::<Revoked>(service::Locks::NAME, "revoke_lease", &fields).await?.ended)
     }
 
     /// Ends all grants of a lock, and passes it on. Its holders may not notice that at once, but their

@@ -319,3 +319,14 @@ async fn locks_end_with_the_lease_that_their_caller_chose() {
     sleep(SECOND).await;
     assert_eq!(world.applied("revoke_lease"), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn another_client_can_renew_and_revoke_a_lease_by_its_id() {
+    let world = World::new();
+    let (lease, other) = (world.client().lease(DEFAULT_TTL).await.unwrap(), world.client().locks());
+    other.renew_lease(lease.id()).await.unwrap();
+    assert!(other.revoke_lease(lease.id()).await.unwrap());
+    assert!(!other.revoke_lease(lease.id()).await.unwrap());
+    assert!(other.renew_lease(lease.id()).await.unwrap_err().is_refusal("lease_ended"));
+    timeout(DEFAULT_TTL / 2, lease.ended()).await.unwrap();
+}
