@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::problem::{Problem, code};
-use quorate_services::locks::{Acquire, ClaimState, Command, Locks, MAX_WAIT_MS, Query};
+use quorate_service::Service as _;
+use quorate_services::locks::{Acquire, ClaimState, Command, Locks, MAX_WAIT_MS};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -152,10 +153,13 @@ impl Claimant {
             state: ClaimState,
             token: Option<u64>,
         }
-        let query = Query::Claim { name: self.name.clone(), lease: lease.id, request, wait_ms: 0 };
+        let (id, request) = (lease.id.to_string(), request.to_string());
+        // A lease read saves a round to the followers. An outdated answer would do no harm: a grant can
+        // end right after any answer, and `ended` only repeats the acquire.
+        let params = [("name", &*self.name), ("lease", &*id), ("request", &*request), ("read", "lease")];
         loop {
             let wait = self.wait_left().min(lease.poll_time());
-            match self.client.service::<Locks>().long_poll::<Turn>(&query, wait).await {
+            match self.client.long_poll::<Turn>(Locks::NAME, "claim", &params, wait).await {
                 Ok(turn) if turn.state == ClaimState::Waiting && !self.wait_left().is_zero() => {}
                 Ok(turn) => return Ok(turn.token),
                 Err(error) => self.pause_after(error).await?,

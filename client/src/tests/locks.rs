@@ -133,8 +133,10 @@ impl World {
             sleep(delay).await;
             return reply;
         }
-        let (params, began) =
-            (request.url().query().unwrap().replace("read=linearizable", ""), Instant::now());
+        let (params, began) = (
+            request.url().query().unwrap().replace("&read=lease", "").replace("read=linearizable", ""),
+            Instant::now(),
+        );
         while !is_broken() {
             let (answer, wait) = self.with(|cluster| cluster.get(&name, &params));
             if began.elapsed() >= wait {
