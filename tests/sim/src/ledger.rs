@@ -65,8 +65,18 @@ pub(crate) struct Hold {
 pub(crate) struct Life {
     pub(crate) subject: String,
     pub(crate) ttl: Duration,
-    /// The requests that were answered, each from its call to its reply. They do not overlap.
-    pub(crate) probes: Vec<(Range<Duration>, Finding)>,
+    /// They do not overlap.
+    pub(crate) probes: Vec<Probe>,
+}
+
+/// A request about a [`Life`] that was answered.
+#[derive(Debug, Clone)]
+pub(crate) struct Probe {
+    /// From the call to the reply.
+    pub(crate) time: Range<Duration>,
+    /// The revision of the answer, if the request was a read.
+    pub(crate) revision: Option<u64>,
+    pub(crate) finding: Finding,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,39 +1,47 @@
 //! Nothing expires early: a key, lease or session lives for its TTL from the call of its last
-//! renewal, whatever the wall clocks show. Once a client has seen it gone, it never reappears.
+//! renewal. Outages do not count, and neither do the wall clocks.
+//!
+//! Once a client has seen it gone, it never reappears. So a key must not vanish between two entries:
+//! a failover at that moment would bring it back.
 
 use std::time::Duration;
 
-use crate::ledger::{Finding, Ledger, Life};
+use super::uptime::Uptime;
+use crate::ledger::{Finding, Ledger, Life, Probe};
 use crate::world::Broken;
 
-/// The log has whole milliseconds.
-const ROUNDING: Duration = Duration::from_millis(1);
-
-pub(super) fn check(ledger: &Ledger, drift: f64) -> Result<(), Broken> {
-    ledger.lives.iter().try_for_each(|life| check_life(life, drift))
+pub(super) fn check(ledger: &Ledger, uptime: &Uptime) -> Result<(), Broken> {
+    ledger.lives.iter().try_for_each(|life| check_life(life, uptime))
 }
 
-fn check_life(Life { subject, ttl, probes }: &Life, drift: f64) -> Result<(), Broken> {
-    // The primary's clock may be fast.
-    let shortest = (*ttl - ROUNDING).div_f64(1.0 + drift);
-    let (mut renewed, mut gone) = (Duration::ZERO, None);
-    for (time, finding) in probes {
-        match (finding, gone) {
-            (Finding::Renewed, None) => renewed = time.start,
-            (Finding::Present, None) | (Finding::Gone, Some(_)) => {}
-            (Finding::Gone, None) if time.end >= renewed + shortest => gone = Some(time.end),
-            (Finding::Gone, None) => {
-                let detail =
-                    format!("{subject} got {ttl:?} after {renewed:?}, and is gone at {:?}", time.end);
-                return Err(Broken::new("nothing expires early", detail));
-            }
-            (Finding::Renewed | Finding::Present, Some(gone)) => {
-                let detail = format!("{subject} was gone at {gone:?}, and is back after {:?}", time.start);
-                return Err(Broken::new("nothing reappears", detail));
-            }
-        }
+fn check_life(Life { subject, ttl, probes }: &Life, uptime: &Uptime) -> Result<(), Broken> {
+    let Some(end) = probes.iter().position(|probe| probe.finding == Finding::Gone) else { return Ok(()) };
+    let (before, gone, after) = (&probes[..end], &probes[end], &probes[end + 1..]);
+    let broken = |rule, why: String| {
+        Err(Broken::new(rule, format!("{subject} is gone at {:?}, but {why}", gone.time.end)))
+    };
+
+    let renewal = before.iter().rfind(|probe| probe.finding == Finding::Renewed);
+    let renewed = renewal.map_or(Duration::ZERO, |probe| probe.time.start);
+    let lived = uptime.most(renewed..gone.time.end);
+    if lived < *ttl {
+        return broken(
+            "nothing expires early",
+            format!("it got {ttl:?} at {renewed:?}, and only {lived:?} count"),
+        );
     }
-    Ok(())
+    if let Some(revision) = gone.revision
+        && before.iter().any(|probe| probe.revision >= Some(revision))
+    {
+        return broken(
+            "only an entry ends a key",
+            format!("it was present at the same revision, {revision}"),
+        );
+    }
+    match after.iter().find(|probe| probe.finding != Finding::Gone) {
+        Some(Probe { time, .. }) => broken("nothing reappears", format!("it is back after {:?}", time.start)),
+        None => Ok(()),
+    }
 }
 
 #[cfg(test)]
@@ -43,25 +51,37 @@ mod tests {
     use super::*;
     use crate::ledger::examples::millis;
 
-    /// The rule that these probes break. Each takes 10 ms, and the TTL is 1 s.
-    fn broken(probes: &[(u64, Finding)], drift: f64) -> Option<&'static str> {
-        let probes = probes.iter().map(|&(at, finding)| (millis(at..at + 10), finding)).collect();
+    /// The rule that these probes break. Each has a time and a revision, and takes 10 ms. The TTL is 1 s.
+    fn broken(probes: &[(u64, u64, Finding)]) -> Option<&'static str> {
+        let probe =
+            |&(at, revision, finding)| Probe { time: millis(at..at + 10), revision: Some(revision), finding };
+        let probes = probes.iter().map(probe).collect();
         let life = Life { subject: "key".to_owned(), ttl: Duration::from_secs(1), probes };
-        check_life(&life, drift).err().map(|broken| broken.rule)
+        check_life(&life, &Uptime::default()).err().map(|broken| broken.rule)
     }
 
     #[test]
     fn a_ttl_counts_from_the_call_of_the_last_renewal() {
-        assert_eq!(broken(&[(0, Renewed), (500, Present), (990, Gone)], 0.0), None);
+        assert_eq!(broken(&[(0, 1, Renewed), (500, 2, Present), (990, 3, Gone)]), None);
         assert_eq!(
-            broken(&[(0, Renewed), (500, Renewed), (1_400, Gone)], 0.0),
+            broken(&[(0, 1, Renewed), (500, 2, Renewed), (1_400, 3, Gone)]),
             Some("nothing expires early")
         );
-        assert_eq!(broken(&[(0, Renewed), (500, Renewed), (1_400, Gone)], 0.2), None);
     }
 
     #[test]
     fn what_is_gone_stays_gone() {
-        assert_eq!(broken(&[(0, Renewed), (1_000, Gone), (1_100, Present)], 0.0), Some("nothing reappears"));
+        assert_eq!(
+            broken(&[(0, 1, Renewed), (1_000, 2, Gone), (1_100, 3, Present)]),
+            Some("nothing reappears")
+        );
+    }
+
+    #[test]
+    fn a_key_cannot_be_present_and_gone_at_one_revision() {
+        assert_eq!(
+            broken(&[(0, 1, Renewed), (900, 2, Present), (1_000, 2, Gone)]),
+            Some("only an entry ends a key")
+        );
     }
 }

@@ -1,8 +1,8 @@
 //! The rules that a run must keep, one in each file.
 //!
-//! `hashes` and `primaries` get reports from the servers while they run, through [`Observer`].
-//! `live_majority` and `settled` judge the detectors and the manager. The others read the [`History`]
-//! or the [`Ledger`] at the end.
+//! `hashes`, `primaries` and `uptime` get reports from the servers while they run, through
+//! [`Observer`]. `live_majority` and `settled` judge the detectors and the manager. The others read the
+//! [`History`] or the [`Ledger`] at the end.
 
 mod durable;
 mod exactly_once;
@@ -20,9 +20,11 @@ pub(crate) mod settled;
 mod stale_reads;
 mod tokens;
 mod transfers;
+mod uptime;
 mod watches;
 
 pub(crate) use self::observer::Observer;
+use self::uptime::Uptime;
 use crate::history::History;
 use crate::ledger::Ledger;
 use crate::world::Broken;
@@ -39,12 +41,17 @@ pub(crate) fn check(history: &History, drift: f64) -> Result<(), Broken> {
 }
 
 /// Checks what the coordinating clients saw. `history` has their fenced writes.
-pub(crate) fn check_ledger(ledger: &Ledger, history: &History, drift: f64) -> Result<(), Broken> {
+pub(crate) fn check_ledger(
+    ledger: &Ledger,
+    history: &History,
+    uptime: &Uptime,
+    drift: f64,
+) -> Result<(), Broken> {
     // This shows that a token identifies a grant. The next two rely on that.
     tokens::check(ledger)?;
     exclusion::check(ledger, drift)?;
     fences::check(history, ledger)?;
-    expiry::check(ledger, drift)?;
+    expiry::check(ledger, uptime)?;
     transfers::check(ledger)?;
-    rate_limit::check(ledger, drift)
+    rate_limit::check(ledger, uptime)
 }

@@ -1,14 +1,16 @@
-//! Looks into the running servers, and reports their elections and state hashes to the checkers.
+//! Looks into the running servers, and reports their elections, outages and hashes to the checkers.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_cluster::node::Node;
 use rand::RngExt as _;
 use tokio::sync::Notify;
+use tokio::time::sleep;
 
 use super::hashes::Hashes;
 use super::primaries::Primaries;
+use super::uptime::{LOOK, Uptime};
 use crate::cluster::Cluster;
 use crate::world::{self, Broken, Process};
 
@@ -25,18 +27,23 @@ pub(crate) struct Observer {
 struct Checkers {
     hashes: Hashes,
     primaries: Primaries,
+    uptime: Uptime,
 }
 
 impl Observer {
     /// Observes each server that starts from now on.
     pub(crate) fn start(cluster: &'static Cluster) -> Arc<Self> {
         let stride = 1 << world::rng("observer").random_range(0..7);
-        let observer =
-            Arc::new(Self { cluster, stride, checkers: Mutex::default(), elections: Notify::new() });
+        let uptime = Uptime::new(cluster.config.timing.election.1, cluster.config.drift);
+        let checkers = Mutex::new(Checkers { uptime, ..Checkers::default() });
+        let observer = Arc::new(Self { cluster, stride, checkers, elections: Notify::new() });
         let shared = Arc::clone(&observer);
         cluster.on_start(move |machine, node| {
             tokio::spawn(Arc::clone(&shared).follow_terms(machine.name(), node.clone()));
             tokio::spawn(Arc::clone(&shared).follow_state(machine.name(), node.clone()));
+            if cluster.config.coordinates {
+                tokio::spawn(Arc::clone(&shared).follow_service(node.clone()));
+            }
         });
         observer
     }
@@ -55,6 +62,22 @@ impl Observer {
         };
         let revisions: Option<BTreeSet<u64>> = primary.member_names().iter().map(revision_of).collect();
         revisions.is_some_and(|revisions| revisions.len() == 1)
+    }
+
+    /// How far the uptime may have advanced until now.
+    pub(crate) fn uptime(&self) -> Uptime {
+        self.checkers().uptime.clone()
+    }
+
+    /// This runs in the server's process, so a server that is paused reports nothing.
+    async fn follow_service(self: Arc<Self>, node: Node) {
+        loop {
+            node.elected_after(0).await;
+            if node.is_primary() {
+                self.checkers().uptime.note_primary(world::now());
+            }
+            sleep(LOOK).await;
+        }
     }
 
     async fn follow_terms(self: Arc<Self>, server: &'static str, node: Node) {
@@ -85,9 +108,13 @@ impl Observer {
     fn report(&self, note: impl FnOnce(&mut Checkers) -> Result<(), Broken>) {
         // A process that dies runs on until the end of its step. What it does then has not happened.
         if Process::current().is_alive()
-            && let Err(broken) = note(&mut self.checkers.lock().unwrap_or_else(PoisonError::into_inner))
+            && let Err(broken) = note(&mut self.checkers())
         {
             world::fail(broken);
         }
+    }
+
+    fn checkers(&self) -> MutexGuard<'_, Checkers> {
+        self.checkers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

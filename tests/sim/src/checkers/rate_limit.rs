@@ -1,17 +1,14 @@
 //! A rate limit holds: in any time, clients get at most a burst, and the tokens that the bucket gains
 //! meanwhile.
 
-use std::time::Duration;
-
+use super::uptime::Uptime;
 use crate::ledger::{BURST, Ledger, REFILL};
 use crate::world::Broken;
 
-pub(super) fn check(ledger: &Ledger, drift: f64) -> Result<(), Broken> {
+pub(super) fn check(ledger: &Ledger, uptime: &Uptime) -> Result<(), Broken> {
     for (index, first) in ledger.takes.iter().enumerate() {
         for (last, taken) in ledger.takes[index..].iter().zip(1_u64..) {
-            // The primary's clock may be fast, and the log has whole milliseconds.
-            let uptime = (last.end - first.start).mul_f64(1.0 + drift) + Duration::from_millis(1);
-            if taken > BURST + uptime.div_duration_f64(REFILL) as u64 {
+            if taken > BURST + uptime.most(first.start..last.end).div_duration_f64(REFILL) as u64 {
                 let detail = format!("{taken} tokens were taken from {:?} to {:?}", first.start, last.end);
                 return Err(Broken::new("rate limits hold", detail));
             }
@@ -29,7 +26,7 @@ mod tests {
     fn a_bucket_saves_no_more_than_a_burst() {
         let passes = |times: &[u64]| {
             let takes = times.iter().map(|&at| millis(at..at + 10)).collect();
-            check(&Ledger { takes, ..Ledger::default() }, 0.0).is_ok()
+            check(&Ledger { takes, ..Ledger::default() }, &Uptime::default()).is_ok()
         };
         assert!(passes(&[0, 10, 1_000, 2_000]));
         assert!(!passes(&[0, 9_000, 9_010, 9_900]));

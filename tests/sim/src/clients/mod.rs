@@ -122,7 +122,7 @@ impl Clients {
         history.borrow_mut().journal = journal;
         checkers::check(&history.borrow(), self.cluster.config.drift)?;
         if let Some(coordination) = &self.coordination {
-            coordination.finish().await?;
+            coordination.finish(&self.observer).await?;
         }
         if catches_up(|| self.observer.compare_members()).await {
             return Ok(());

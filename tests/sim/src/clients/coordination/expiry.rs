@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_api::session::{Open, Session};
 use quorate_client::{Client, Error, ReadLevel};
-use quorate_services::keys::{Expiry, Key, Operation};
+use quorate_services::keys::{Expiry, Key, Keys, Operation, Query};
 use quorate_services::locks::{Command, Locks};
 use rand::{random_bool, random_range};
 use reqwest::StatusCode;
@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::Coordination;
 use crate::http;
-use crate::ledger::{Finding, Life};
+use crate::ledger::{Finding, Life, Probe};
 use crate::world::{self, trace};
 
 /// The longest time between two requests.
@@ -28,6 +28,13 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Deserialize)]
 struct Leased {
     lease: u64,
+}
+
+/// The answer to a read of a key.
+#[derive(Deserialize)]
+struct Seen {
+    exists: bool,
+    revision: u64,
 }
 
 pub(super) async fn run(shared: Rc<Coordination>) {
@@ -100,12 +107,12 @@ impl Subject<'_> {
             self.shared.pause(PAUSE).await;
             let called = world::now();
             let found = match renewals.pop_if(|_| random_bool(0.2)) {
-                Some(renewal) => self.renew(&renewal).await,
-                None => self.read(key).await,
+                Some(renewal) => self.renew(&renewal).await.map(|finding| (finding, None)),
+                None => self.read(key).await.map(|(finding, revision)| (finding, Some(revision))),
             };
             match found {
-                Ok(finding) => {
-                    self.note(called, finding);
+                Ok((finding, revision)) => {
+                    self.record(Probe { time: called..world::now(), revision, finding });
                     gone += usize::from(finding == Finding::Gone);
                 }
                 Err(error) => trace!("a request about {} fails: {error}", key.name),
@@ -113,9 +120,10 @@ impl Subject<'_> {
         }
     }
 
-    async fn read(&self, key: &Key) -> Result<Finding, Error> {
-        let exists = self.client.key(key, ReadLevel::Linearizable).await?.exists;
-        Ok(if exists { Finding::Present } else { Finding::Gone })
+    async fn read(&self, key: &Key) -> Result<(Finding, u64), Error> {
+        let (keys, query) = (self.client.service::<Keys>(), Query::Get(key.clone()));
+        let Seen { exists, revision } = keys.ask(&query, ReadLevel::Linearizable).await?.data;
+        Ok((if exists { Finding::Present } else { Finding::Gone }, revision))
     }
 
     async fn renew(&self, renewal: &Command) -> Result<Finding, Error> {
@@ -153,10 +161,14 @@ impl Subject<'_> {
         }
     }
 
-    /// Records the answer to a request.
+    /// Records the reply to a command.
     fn note(&self, called: Duration, finding: Finding) {
+        self.record(Probe { time: called..world::now(), revision: None, finding });
+    }
+
+    fn record(&self, probe: Probe) {
         let life = &mut self.shared.ledger.borrow_mut().lives[self.index];
-        trace!("{}: {finding:?}", life.subject);
-        life.probes.push((called..world::now(), finding));
+        trace!("{}: {:?}", life.subject, probe.finding);
+        life.probes.push(probe);
     }
 }

@@ -20,10 +20,11 @@ use tokio::time::sleep;
 
 use super::recorder::Recorder;
 use super::{CATCH_UP, POLL, catches_up};
+use crate::checkers::{self, Observer};
 use crate::cluster::Cluster;
+use crate::http;
 use crate::ledger::Ledger;
 use crate::world::{Broken, Host, Process, trace};
-use crate::{checkers, http};
 
 /// The names of all locks begin with this.
 const LOCK_PREFIX: &str = "lock/";
@@ -83,7 +84,7 @@ impl Coordination {
     }
 
     /// Checks the ledger. The history must have its journal.
-    pub(super) async fn finish(&self) -> Result<(), Broken> {
+    pub(super) async fn finish(&self, observer: &Observer) -> Result<(), Broken> {
         // The event of this grant follows all events that the checkers need.
         let last = self.grant_once().await;
         if !catches_up(|| self.ledger.borrow().grant(last).is_some()).await {
@@ -94,6 +95,7 @@ impl Coordination {
         checkers::check_ledger(
             &self.ledger.borrow(),
             &self.recorder.history.borrow(),
+            &observer.uptime(),
             self.cluster.config.drift,
         )
     }
