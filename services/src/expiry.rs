@@ -13,7 +13,7 @@ use quorate_service::{Context, Extended, Millis, Refusal, Table, Tables, Timed, 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::index::Index;
+use super::index::{Deadlines, Index};
 use super::locks;
 use super::names::{self, Listing, Page};
 
@@ -21,9 +21,9 @@ use super::names::{self, Listing, Page};
 pub(super) const SERVICE: &str = "quorate-keys";
 
 /// Keys by their deadline. The names in both indexes begin with [`Content::TAG`].
-pub(super) const DEADLINES: Index = Index::of(SERVICE, "deadlines", "deadlines_swept");
+pub(super) const DEADLINES: Deadlines = Deadlines::of(SERVICE);
 /// Keys by their lease.
-pub(super) const LEASED: Index = Index::of(SERVICE, "leased", "leased_swept");
+pub(super) const LEASED: Index = Index::of(SERVICE, "leased", "leased_cursor");
 
 /// When a key expires. Stored by position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,13 +45,6 @@ impl End {
 
     fn has_come(self, tables: &impl Timed) -> bool {
         self.deadline(tables).is_none()
-    }
-
-    fn indexed(self) -> (Index, u64) {
-        match self {
-            Self::At(deadline) => (DEADLINES, deadline),
-            Self::Lease(lease) => (LEASED, lease),
-        }
     }
 }
 
@@ -136,11 +129,15 @@ impl<'a, V: Content> Slot<'a, V> {
 
     fn move_in_indexes(&self, tables: &mut Tables<'_>, end: Option<End>) {
         let tagged = || format!("{}{}", V::TAG, self.name);
-        if let Some((index, number)) = self.end.map(End::indexed) {
-            index.remove(tables, number, tagged());
+        match self.end {
+            Some(End::At(deadline)) => DEADLINES.remove(tables, deadline, tagged()),
+            Some(End::Lease(lease)) => LEASED.remove(tables, lease, tagged()),
+            None => {}
         }
-        if let Some((index, number)) = end.map(End::indexed) {
-            index.insert(tables, number, tagged());
+        match end {
+            Some(End::At(deadline)) => DEADLINES.insert(tables, deadline, tagged()),
+            Some(End::Lease(lease)) => LEASED.insert(tables, lease, tagged()),
+            None => {}
         }
     }
 }
@@ -179,7 +176,7 @@ pub(super) fn page<V: DeserializeOwned>(
     names::page_without(view, table, listing, bytes_of, |end: End| end.has_come(view))
 }
 
-/// The uptime from which a tick has rows to remove.
+/// The uptime from which a tick may have rows to remove.
 pub(super) fn next_deadline(view: &View<'_>) -> Option<Millis> {
-    if locks::ended_leases(view, 1).is_empty() { DEADLINES.first(view) } else { Some(0) }
+    if locks::ended_leases(view, 1).is_empty() { DEADLINES.next(view) } else { Some(0) }
 }

@@ -1,13 +1,11 @@
-//! An index of names by a number, such as their deadline, which ticks remove in bounded steps.
+//! Indexes of names by a number, such as their deadline, which ticks remove in bounded steps.
 //!
-//! A scan walks over every removed row that is not flushed yet. So the index remembers where the
-//! last sweep ended, and scans begin there.
-//!
-//! Invariant: nobody inserts a name under a number that was swept.
+//! A scan walks over every removed row that is not flushed yet. So an index stores where its next
+//! scan begins.
 
 use std::ops::{Bound, ControlFlow, Range};
 
-use quorate_service::{Readable, Table, Tables};
+use quorate_service::{Millis, Readable, Table, Tables, Timed as _};
 
 /// The work of one sweep, in bytes that it reads.
 pub(super) const SWEEP_BUDGET: usize = 4 << 20;
@@ -16,16 +14,17 @@ pub(super) const ROW_COST: usize = 4 << 10;
 
 type Entry = (u64, String);
 
+/// Names by a number. Invariant: nobody inserts a name under a number that was swept.
 pub(super) struct Index {
     entries: Table<Entry, ()>,
-    /// The last entry that a sweep visited.
-    swept: Table<(), Entry>,
+    /// A sweep whose numbers include this entry begins at it.
+    cursor: Table<(), Entry>,
 }
 
 impl Index {
     /// Declares an index in two tables of the service `owner`.
-    pub(super) const fn of(owner: &'static str, entries: &'static str, swept: &'static str) -> Self {
-        Self { entries: Table::of(owner, entries), swept: Table::of(owner, swept) }
+    pub(super) const fn of(owner: &'static str, entries: &'static str, cursor: &'static str) -> Self {
+        Self { entries: Table::of(owner, entries), cursor: Table::of(owner, cursor) }
     }
 
     pub(super) fn insert(&self, tables: &mut Tables<'_>, number: u64, name: String) {
@@ -34,11 +33,6 @@ impl Index {
 
     pub(super) fn remove(&self, tables: &mut Tables<'_>, number: u64, name: String) {
         tables.remove(&self.entries, &(number, name));
-    }
-
-    /// Returns the lowest number. Only for an index that is swept in ascending order.
-    pub(super) fn first(&self, tables: &impl Readable) -> Option<u64> {
-        self.scan(tables, 0..u64::MAX, 1).pop().map(|(number, _)| number)
     }
 
     /// Calls `remove` for the entries within `numbers`, until `budget` is spent. `remove` must remove
@@ -59,19 +53,69 @@ impl Index {
             last = Some(entry);
         }
         if let Some(last) = &last {
-            tables.put(&self.swept, &(), last);
+            tables.put(&self.cursor, &(), last);
         }
         entries.next().is_none()
     }
 
     fn scan(&self, tables: &impl Readable, numbers: Range<u64>, most: usize) -> Vec<Entry> {
-        let swept = tables.get(&self.swept, &()).filter(|(number, _)| numbers.contains(number));
-        let (from, to) = (swept.unwrap_or((numbers.start, String::new())), (numbers.end, String::new()));
+        let cursor = tables.get(&self.cursor, &()).filter(|(number, _)| numbers.contains(number));
+        let (from, to) = (cursor.unwrap_or((numbers.start, String::new())), (numbers.end, String::new()));
         let mut entries = Vec::new();
         tables.range(&self.entries, (Bound::Included(&from), Bound::Excluded(&to)), |entry, ()| {
             entries.push(entry);
             if entries.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         entries
+    }
+}
+
+/// Names by their deadline on the uptime.
+///
+/// Invariant: if there are entries, there is a cursor, and no entry sorts before it. So finding the
+/// next deadline takes no scan, although keys that are kept alive leave many removed entries there.
+pub(super) struct Deadlines(Index);
+
+impl Deadlines {
+    /// Declares the deadlines of the service `owner`.
+    pub(super) const fn of(owner: &'static str) -> Self {
+        Self(Index::of(owner, "deadlines", "deadlines_cursor"))
+    }
+
+    pub(super) fn insert(&self, tables: &mut Tables<'_>, deadline: Millis, name: String) {
+        tables.check(!tables.has_passed(deadline), "a new deadline is in the future");
+        let entry = (deadline, name);
+        if tables.get(&self.0.cursor, &()).is_none_or(|cursor| entry < cursor) {
+            tables.put(&self.0.cursor, &(), &entry);
+        }
+        tables.put(&self.0.entries, &entry, &());
+    }
+
+    pub(super) fn remove(&self, tables: &mut Tables<'_>, deadline: Millis, name: String) {
+        self.0.remove(tables, deadline, name);
+    }
+
+    /// The uptime at which the next sweep is due. It is early if that entry was removed.
+    pub(super) fn next(&self, tables: &impl Readable) -> Option<Millis> {
+        tables.get(&self.0.cursor, &()).map(|(deadline, _)| deadline)
+    }
+
+    /// Like [`Index::sweep`], for the deadlines that have passed.
+    pub(super) fn sweep(
+        &self,
+        tables: &mut Tables<'_>,
+        remove: impl FnMut(&mut Tables<'_>, &Entry) -> usize,
+    ) {
+        if !self.next(tables).is_some_and(|deadline| tables.has_passed(deadline)) {
+            return;
+        }
+        let (past, mut budget) = (0..tables.uptime() + 1, SWEEP_BUDGET);
+        if !self.0.sweep(tables, past, &mut budget, remove) {
+            return;
+        }
+        match self.0.scan(tables, 0..Millis::MAX, 1).first() {
+            Some(first) => tables.put(&self.0.cursor, &(), first),
+            None => tables.remove(&self.0.cursor, &()),
+        }
     }
 }

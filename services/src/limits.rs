@@ -15,7 +15,7 @@ use std::time::Duration;
 use quorate_service::{Context, Millis, Names, QueryContext, Refusal, Service, Table, Tables, Timed, View};
 use serde::{Deserialize, Serialize};
 
-use super::index::{Index, SWEEP_BUDGET};
+use super::index::Deadlines;
 use super::names;
 
 /// A time in picoseconds, so that rounding the time for one token hardly changes a rate.
@@ -24,7 +24,7 @@ const PICOS_PER_MS: Picos = 1_000_000_000;
 
 /// The uptime at which each bucket is full.
 const BUCKETS: Table<String, Picos> = Table::new("buckets");
-const DEADLINES: Index = Index::of(<Limits as Service>::NAME, "deadlines", "deadlines_swept");
+const DEADLINES: Deadlines = Deadlines::of(<Limits as Service>::NAME);
 /// Deadlines are rounded up to this, so that one tick serves many buckets.
 const SWEEP_EVERY_MS: Millis = 1_000;
 
@@ -221,16 +221,16 @@ impl Service for Limits {
     }
 
     fn next_uptime_deadline(&self, view: &View<'_>) -> Option<Millis> {
-        DEADLINES.first(view)
+        DEADLINES.next(view)
     }
 
     fn tick(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
-        let (uptime, mut budget) = (context.uptime(), SWEEP_BUDGET);
-        DEADLINES.sweep(tables, 0..uptime.saturating_add(1), &mut budget, |tables, (deadline, name)| {
+        let now = picos(context.uptime());
+        DEADLINES.sweep(tables, |tables, (deadline, name)| {
             DEADLINES.remove(tables, *deadline, name.clone());
             let full_at = tables.get(&BUCKETS, name);
             tables.check(full_at.is_some(), "each deadline has a bucket");
-            match full_at.filter(|full_at| *full_at > picos(uptime)) {
+            match full_at.filter(|full_at| *full_at > now) {
                 Some(full_at) => schedule(tables, name.clone(), full_at),
                 None => tables.remove(&BUCKETS, name),
             }

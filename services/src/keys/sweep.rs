@@ -8,8 +8,7 @@ use crate::index::{ROW_COST, SWEEP_BUDGET};
 use crate::locks;
 
 pub(super) fn past_deadlines(tables: &mut Tables<'_>, context: &mut Context<'_>) {
-    let (past, mut budget) = (0..context.uptime().saturating_add(1), SWEEP_BUDGET);
-    DEADLINES.sweep(tables, past, &mut budget, |tables, (_, tagged)| remove(tables, context, tagged));
+    DEADLINES.sweep(tables, |tables, (_, tagged)| remove(tables, context, tagged));
 }
 
 pub(super) fn ended_leases(tables: &mut Tables<'_>, context: &mut Context<'_>) {
