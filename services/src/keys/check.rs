@@ -4,7 +4,7 @@
 use quorate_service::{Millis, Refusal};
 
 use super::key::{Key, Keyed, Kind};
-use super::operation::{Expiry, Operation};
+use super::operation::{Amount, Expiry, Operation};
 use super::transaction::{Condition, MAX_OPERATIONS, Transaction};
 use super::value::Value;
 use crate::{names, register};
@@ -43,7 +43,7 @@ pub(super) fn operation(operation: &Operation) -> Result<(), Refusal> {
             value(key, &fields.value).and(expiry(fields.wanted_expiry()))
         }
         Operation::Add(Keyed { key, fields }) | Operation::Minus(Keyed { key, fields }) => {
-            kind(key, Kind::Counter).and(expiry(fields.wanted_expiry()))
+            kind(key, Kind::Counter).and(bounds(fields)).and(expiry(fields.wanted_expiry()))
         }
         Operation::Append(Keyed { key, fields }) => kind(key, Kind::Register).and(value(key, &fields.value)),
         Operation::Expire(Keyed { fields: Expiry::NONE, .. }) => {
@@ -83,6 +83,15 @@ fn kind(key: &Key, kind: Kind) -> Result<(), Refusal> {
         .with("name", &key.name)
         .with("needed", kind.service())
         .with_status(400))
+}
+
+fn bounds(amount: &Amount) -> Result<(), Refusal> {
+    match (amount.min, amount.max) {
+        (Some(min), Some(max)) if min > max => {
+            Err(Refusal::of("bad_bounds").with("min", min).with("max", max).with_status(400))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn expiry(expiry: Expiry) -> Result<(), Refusal> {

@@ -4,6 +4,7 @@ use crate::{locks, register};
 
 pub(super) fn text(key: &str) -> Option<&'static str> {
     Some(match key {
+        "bad_bounds" => "min is {min} and max is {max}, so no result would be allowed; swap them",
         "bad_expiry.both" => "a key has either a TTL or a lease; give only one of ttl_ms and lease",
         "bad_expiry.missing" => "expire needs ttl_ms or lease; to remove an expiry, use persist",
         "bad_expiry.range" => "the TTL is {ttl_ms} ms; use 1 to {max} ms (3,650 days)",
