@@ -2,8 +2,10 @@
 //!
 //! - An overflow is refused and changes nothing.
 //! - `set` creates a counter, even with the value 0. It is listed until it is deleted.
-//! - A change of the value emits an event on the topic named after the counter. A delete emits 0. A
-//!   command that leaves the value unchanged, such as adding 0, emits nothing.
+//! - Each change of the list emits an event on the topic named after the counter. A delete emits 0,
+//!   with `"deleted":true`. A command that changes nothing emits nothing.
+//! - Before cluster version 3, events show only values: they have no `deleted`, and creating or
+//!   deleting a counter with the value 0 emits nothing.
 //! - The service `keys` can give a counter an expiry. `add` and `minus` keep it, and the other commands
 //!   remove it.
 
@@ -15,6 +17,9 @@ use super::names::{self, Listing, default_name};
 
 /// The service `redis` uses it too.
 pub(super) const COUNTERS: Table<String, i64> = Table::of(Counter::NAME, "counters");
+
+/// The first cluster version in which events show whether a counter exists.
+const SHOWS_EXISTENCE_SINCE: u32 = 3;
 
 /// The service `counter`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -158,6 +163,8 @@ struct Changed<'a> {
     name: &'a str,
     value: i64,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
+    deleted: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     expired: bool,
 }
 
@@ -171,13 +178,17 @@ impl Content for i64 {
 
     fn emit_change(context: &mut Context<'_>, name: &str, previous: Option<&Self>, new: Option<&Self>) {
         let value = new.copied().unwrap_or(0);
-        if value != previous.copied().unwrap_or(0) {
-            context.emit_for(Counter::NAME, name, &Changed { name, value, expired: false });
+        let shows_existence = context.cluster_version() >= SHOWS_EXISTENCE_SINCE;
+        let is_change =
+            if shows_existence { new != previous } else { value != previous.copied().unwrap_or(0) };
+        if is_change {
+            let deleted = shows_existence && new.is_none();
+            context.emit_for(Counter::NAME, name, &Changed { name, value, deleted, expired: false });
         }
     }
 
     fn emit_expiry(context: &mut Context<'_>, name: &str) {
-        context.emit_for(Counter::NAME, name, &Changed { name, value: 0, expired: true });
+        context.emit_for(Counter::NAME, name, &Changed { name, value: 0, deleted: true, expired: true });
     }
 }
 

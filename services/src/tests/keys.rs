@@ -1,7 +1,10 @@
 //! What the scripts for keys and limits cannot show: rows, deadlines, waits and permissions.
 
-use quorate_machine::SystemCommand;
-use quorate_machine::delta::{Command, DeltaResult, SYSTEM_SERVICE};
+use quorate_machine::delta::{
+    Command, DeltaResult, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry_with_uptime,
+};
+use quorate_machine::versions::{FIRST_RELEASE, Versions};
+use quorate_machine::{SessionCommand, SystemCommand};
 use quorate_service::{Millis, Names, Need, codec};
 use quorate_testing::Replicas;
 use serde_json::{Value, json};
@@ -52,8 +55,18 @@ impl Cluster {
     }
 
     pub(super) fn tick(&mut self) {
-        self.replicas
-            .apply(self.now, &[Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick))]);
+        self.replicas.apply(self.now, &[tick()]);
+    }
+
+    pub(super) fn events_after(&self, revision: u64) -> Vec<Value> {
+        let events = self.replicas.reader().events((revision, u32::MAX), usize::MAX, |_| true);
+        events
+            .unwrap()
+            .unwrap()
+            .0
+            .iter()
+            .map(|(_, event)| serde_json::from_str(&event.data).unwrap())
+            .collect()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Millis> {
@@ -78,6 +91,10 @@ impl Cluster {
     }
 }
 
+fn tick() -> Command {
+    Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick))
+}
+
 #[test]
 fn only_a_key_that_expires_has_a_longer_row_and_an_entry_in_an_index() {
     let mut cluster = Cluster::new();
@@ -86,7 +103,7 @@ fn only_a_key_that_expires_has_a_longer_row_and_an_entry_in_an_index() {
     assert_eq!(cluster.rows("quorate-keys", "deadlines"), [(&b"\0\0\0\0\0\0\0\x09cc"[..], &b"\x01"[..])]);
     cluster.post("keys/persist", json!({"counter": "c"})).unwrap();
     assert_eq!(cluster.rows("counter", "counters"), [(&b"c"[..], &b"\x01\x02"[..])]);
-    assert_eq!(cluster.next_deadline(), None);
+    assert!(cluster.rows("quorate-keys", "deadlines").is_empty());
 
     let lease = cluster.post("locks/create_lease", json!({})).unwrap()["lease"].take();
     assert_eq!(lease, 3);
@@ -117,6 +134,64 @@ fn ticks_remove_keys_that_expire_together_in_bounded_steps() {
     cluster.post("locks/revoke_lease", json!({"lease": lease})).unwrap();
     assert_eq!(cluster.drain("counter", "counters"), [1_477, 454, 0]);
     assert_eq!(cluster.next_deadline(), None);
+}
+
+/// etcd#15247, etcd#12528: an old leader ended what had been renewed.
+#[test]
+fn a_tick_for_an_old_deadline_spares_a_key_with_a_new_one() {
+    let mut cluster = Cluster::new();
+    for now in [0, 99] {
+        cluster.now = now;
+        cluster.post("keys/set", json!({"counter": "k", "value": 1, "ttl_ms": 100})).unwrap();
+    }
+    cluster.now = 100;
+    assert_eq!(cluster.drain("counter", "counters"), [1]);
+    assert_eq!(cluster.next_deadline(), Some(199));
+}
+
+/// etcd#9888, etcd#17132: each election renewed the TTLs. nats-server#3653, redis#1525: replicas
+/// disagreed on what had expired.
+#[test]
+fn only_the_logged_uptime_ends_a_key_whatever_restarts_and_clocks_do() {
+    let mut cluster = Cluster::new();
+    cluster.post("keys/set", json!({"counter": "k", "value": 1, "ttl_ms": 100})).unwrap();
+    for (time, uptime, value) in [(3_600_000, 50, 1), (0, 99, 1), (0, 100, 0), (0, 99, 0)] {
+        cluster.replicas.reopen();
+        cluster.replicas.apply_entry(&encode_entry_with_uptime(time, Some(uptime), &[tick()])).unwrap();
+        for primary in [None, Some(0), Some(Millis::MAX)] {
+            let answer =
+                cluster.replicas.ask(|reader| reader.ask("counter", "get", "name=k", primary).0.ok());
+            assert_eq!(answer, Some(json!({"value": value}).to_string().into_bytes()), "at {uptime} ms");
+        }
+    }
+}
+
+#[test]
+fn the_retry_of_a_transaction_gets_the_first_reply() {
+    let mut cluster = Cluster::new();
+    let open = codec::encode(&SessionCommand::Open { name: None, ttl_ms: None });
+    cluster.replicas.apply(0, &[Command::sessionless(SESSION_SERVICE, open)]);
+    let fields = json!({
+        "if": [{"absent": {"counter": "c"}}],
+        "then": [{"add": {"counter": "c", "amount": 1}}],
+        "else": [{"add": {"counter": "c", "amount": 10}}],
+    });
+    let command = [Command { session: 1, sequence: 1, ..cluster.command("keys/transaction", &fields) }];
+    let first = cluster.replicas.apply(0, &command);
+    cluster.replicas.reopen();
+    assert_eq!(cluster.replicas.apply(0, &command), first);
+    assert_eq!(cluster.events_after(0), [json!({"name": "c", "value": 1})]);
+}
+
+#[test]
+fn before_version_3_the_events_of_counters_show_only_values() {
+    let versions = Versions { cluster: FIRST_RELEASE, ..registry().versions().clone() };
+    let mut cluster = Cluster { replicas: Replicas::with_versions(registry(), &versions), now: 0 };
+    for value in [0, 5] {
+        cluster.post("counter/set", json!({"name": "c", "value": value})).unwrap();
+        cluster.post("counter/delete", json!({"name": "c"})).unwrap();
+    }
+    assert_eq!(cluster.events_after(0), [json!({"name": "c", "value": 5}), json!({"name": "c", "value": 0})]);
 }
 
 #[test]

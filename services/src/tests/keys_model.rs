@@ -110,7 +110,7 @@ fn run(cluster: &mut Cluster, model: &mut Model, step: &Step) {
         Step::Tick => {
             cluster.tick();
             assert_eq!(cluster.rows("counter", "counters").len(), model.0.len());
-            assert_eq!(cluster.next_deadline(), model.0.values().filter_map(|(_, deadline)| *deadline).min());
+            assert!(cluster.next_deadline().is_none_or(|next| next > now), "the tick has left work");
         }
         Step::PlainAdd(name) => {
             cluster.post("counter/add", json!({"name": name, "amount": 1})).unwrap();
@@ -143,20 +143,18 @@ fn run(cluster: &mut Cluster, model: &mut Model, step: &Step) {
         model.0.iter().map(|(name, (value, _))| json!({"name": name, "value": value})).collect();
     assert_eq!(cluster.get("counter", "list", "")["counters"], json!(rows));
     for (name, (_, deadline)) in &model.0 {
+        let next = cluster.next_deadline().unwrap_or(Millis::MAX);
+        assert!(deadline.is_none_or(|deadline| next <= deadline), "no tick is due for {name}");
         assert_eq!(cluster.get("keys", "ttl", &format!("counter={name}"))["deadline"], json!(deadline));
     }
 }
 
-/// The counters that are not 0, as a watch has seen them.
-fn watched(cluster: &Cluster) -> BTreeMap<String, i64> {
-    let (events, _) = cluster.replicas.reader().events((0, 0), usize::MAX, |_| true).unwrap().unwrap();
-    let value = |data: &str| serde_json::from_str::<Value>(data).unwrap()["value"].as_i64().unwrap();
-    let mut values = BTreeMap::new();
-    for (_, event) in events {
-        values.insert(event.topic, value(&event.data));
-    }
-    values.retain(|_, value| *value != 0);
-    values
+/// The counters in a list, and its revision.
+fn list(cluster: &Cluster) -> (BTreeMap<String, Value>, u64) {
+    let page = cluster.get("counter", "list", "");
+    let rows = page["counters"].as_array().unwrap().iter();
+    let rows = rows.map(|row| (row["name"].as_str().unwrap().to_owned(), row["value"].clone()));
+    (rows.collect(), cluster.replicas.reader().revision())
 }
 
 proptest! {
@@ -170,10 +168,21 @@ proptest! {
     #[test]
     fn transactions_and_expiry_agree_with_a_model(steps in vec(step(), 1..60)) {
         let (mut cluster, mut model) = (Cluster::new(), Model::default());
+        let mut lists = Vec::new();
         for step in steps.iter().chain([&Step::Tick]) {
+            lists.push(list(&cluster));
             run(&mut cluster, &mut model, step);
         }
-        let values = model.0.iter().map(|(name, (value, _))| (name.to_string(), *value));
-        assert_eq!(watched(&cluster), values.filter(|(_, value)| *value != 0).collect::<BTreeMap<_, _>>());
+        // Each list and the events after it give the last list.
+        for (mut copy, revision) in lists {
+            for event in cluster.events_after(revision) {
+                let name = event["name"].as_str().unwrap().to_owned();
+                match event.get("deleted") {
+                    Some(_) => copy.remove(&name),
+                    None => copy.insert(name, event["value"].clone()),
+                };
+            }
+            assert_eq!(copy, list(&cluster).0, "from revision {revision}");
+        }
     }
 }

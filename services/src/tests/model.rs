@@ -114,11 +114,11 @@ impl Model {
             CompareAndSet { .. } => return Err("compare_failed"),
             Delete { .. } => 0,
         };
-        match command {
+        let before = match command {
             Delete { .. } => self.counters.remove(name),
             _ => self.counters.insert(name.clone(), value),
         };
-        self.changes += usize::from(value != previous);
+        self.changes += usize::from(self.counters.get(name) != before.as_ref());
         Ok(json!({"previous": previous, "value": value}))
     }
 
