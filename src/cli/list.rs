@@ -1,8 +1,9 @@
-//! The flags and the paging of `client list` and `client register list`.
+//! The flags and the paging of the commands that list names.
 
 use clap::Args;
 use quorate_client::ListQuery;
 
+use super::output::Printed;
 use crate::config;
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
@@ -21,6 +22,31 @@ pub(crate) struct ListArgs {
 impl ListArgs {
     pub(super) fn query(&self) -> ListQuery {
         ListQuery { prefix: self.prefix.clone(), after: self.after.clone(), limit: Some(self.limit) }
+    }
+}
+
+/// The flags of `client list` and `client register list`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub(crate) struct KeyListArgs {
+    #[command(flatten)]
+    pub(super) page: ListArgs,
+    /// Begin with a line that has the position of the list. `watch --from POSITION` then prints
+    /// every later change
+    #[arg(long)]
+    position: bool,
+}
+
+impl KeyListArgs {
+    /// Formats a page that was read at `revision`.
+    pub(super) fn printed(
+        &self,
+        rows: impl Iterator<Item = String>,
+        revision: u64,
+        next: Option<&str>,
+        body: &str,
+    ) -> Printed {
+        let lines = Vec::from_iter(self.position.then(|| revision.to_string()).into_iter().chain(rows));
+        Printed { note: more_after(next), ..Printed::new(lines.join("\n"), body.to_owned()) }
     }
 }
 

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::common::Defaults;
 use super::keys::{self, ExpiryFlags};
 use super::lines::announce_stdin;
-use super::list::{ListArgs, more_after};
+use super::list::KeyListArgs;
 use super::output::{CliError, Printed};
 use super::terminal::{cell, whole};
 use crate::config;
@@ -81,7 +81,7 @@ pub(crate) enum RegisterAction {
     Persist,
     /// List registers and their texts
     #[command(after_help = "Example:\n  quorate client register list --prefix user/")]
-    List(ListArgs),
+    List(KeyListArgs),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
@@ -186,14 +186,10 @@ impl RegisterArgs {
                 return Ok(Printed { note, ..Printed::new(text, reply.body) });
             }
             RegisterAction::List(list) => {
-                let reply = client.registers(&list.query(), defaults.level).await?;
-                let rows: Vec<_> = reply
-                    .registers
-                    .iter()
-                    .map(|row| format!("{}\t{}", cell(&row.name), cell(&row.text)))
-                    .collect();
-                let more = more_after(reply.next.as_deref());
-                return Ok(Printed { note: more, ..Printed::new(rows.join("\n"), reply.body) });
+                let reply = client.registers(&list.page.query(), defaults.level).await?;
+                let rows =
+                    reply.registers.iter().map(|row| format!("{}\t{}", cell(&row.name), cell(&row.text)));
+                return Ok(list.printed(rows, reply.revision, reply.next.as_deref(), &reply.body));
             }
         };
         Ok(printed_reply(reply))

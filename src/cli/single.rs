@@ -8,7 +8,7 @@ use quorate_services::keys::{Expiry, Key, Operation};
 
 use super::common::{Defaults, Uses};
 use super::keys::{self, AmountArgs, ExpiryFlags};
-use super::list::{ListArgs, more_after};
+use super::list::KeyListArgs;
 use super::operands::Operands;
 use super::output::{CliError, Exit, Output, Printed};
 use super::register::RegisterArgs;
@@ -80,7 +80,7 @@ pub(crate) enum Single {
     Register(RegisterArgs),
     /// List counters and their values
     #[command(after_help = "Example:\n  quorate client list --prefix page/")]
-    List(ListArgs),
+    List(KeyListArgs),
 }
 
 impl Single {
@@ -114,6 +114,17 @@ impl Single {
             Self::Register(register) => register.changes(),
         }
     }
+
+    /// Returns a hint that names the command to use after an error. It may be empty.
+    fn hint_after(&self, error: &Error) -> &'static str {
+        match self {
+            Self::Register(register) => register.hint_after(error),
+            Self::Expire { .. } | Self::Persist(_) if error.is_refusal("not_found") => {
+                ". For a register, use `register expire` or `register persist`"
+            }
+            _ => "",
+        }
+    }
 }
 
 /// Runs a command and prints its result.
@@ -134,7 +145,7 @@ pub(crate) async fn print_single(
         }
         Err(error) => {
             output.refusal(&error)?;
-            let hint = if let Single::Register(register) = single { register.hint_after(&error) } else { "" };
+            let hint = single.hint_after(&error);
             let error = CliError::from(error);
             return Err(CliError { message: error.message + hint, ..error });
         }
@@ -169,11 +180,9 @@ async fn perform(client: &Client, single: &Single, defaults: &Defaults) -> Resul
             return Ok(Printed::new(reply.value.to_string(), reply.body));
         }
         Single::List(list) => {
-            let reply = client.counters(&list.query(), defaults.level).await?;
-            let rows: Vec<_> =
-                reply.counters.iter().map(|row| format!("{}\t{}", cell(&row.name), row.value)).collect();
-            let more = more_after(reply.next.as_deref());
-            return Ok(Printed { note: more, ..Printed::new(rows.join("\n"), reply.body) });
+            let reply = client.counters(&list.page.query(), defaults.level).await?;
+            let rows = reply.counters.iter().map(|row| format!("{}\t{}", cell(&row.name), row.value));
+            return Ok(list.printed(rows, reply.revision, reply.next.as_deref(), &reply.body));
         }
         Single::Register(register) => return register.perform(client, defaults).await,
     };

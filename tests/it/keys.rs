@@ -41,6 +41,12 @@ async fn keys_expire_and_a_watch_from_the_list_sees_it() {
             .contains("does not exist")
     );
 
+    let position = run(&cluster, "client list --position").await.expect(0).stdout;
+    prints(&cluster, "client set empty 0", "0").await;
+    prints(&cluster, "client delete empty", "0").await;
+    let watch = format!("client watch --from {} --count 2", position.trim());
+    assert_eq!(run(&cluster, &watch).await.expect(0).stdout.matches("\tempty\t0\n").count(), 2);
+
     prints(&cluster, "client set -5", "-5").await;
     prints(&cluster, "client minus 1 --min -6", "-6").await;
     assert_eq!(run(&cluster, "client minus 1 --min -6 --json").await.expect(1).json()["current"], -6);
