@@ -67,7 +67,7 @@ pub fn decode<'a, T: Deserialize<'a>>(record: &'a [u8]) -> Result<T, CodecError>
     let mut rest = body(record)?;
     let value = take(&mut rest)?;
     if !rest.is_empty() {
-        extensions(rest)?;
+        each_extension(rest).try_for_each(|extension| extension.map(drop))?;
     }
     Ok(value)
 }
@@ -85,8 +85,12 @@ pub fn decode_extended<'a, T: Deserialize<'a>, E: Deserialize<'a>>(
     if rest.is_empty() {
         return Ok((value, None));
     }
-    let extension = extensions(rest)?.into_iter().find(|(found, _)| *found == tag);
-    Ok((value, extension.map(|(_, mut bytes)| take(&mut bytes)).transpose()?))
+    let mut wanted = None;
+    for extension in each_extension(rest) {
+        let (found, content) = extension?;
+        wanted = wanted.or((found == tag).then_some(content));
+    }
+    Ok((value, wanted.map(|mut content| take(&mut content)).transpose()?))
 }
 
 /// Maximum number of extensions of a record.
@@ -97,11 +101,14 @@ const MAX_EXTENSIONS: usize = 256;
 /// # Errors
 /// [`CodecError::Malformed`] if the bytes are something else.
 pub fn extensions(rest: &[u8]) -> Result<Vec<(u32, &[u8])>, CodecError> {
-    let read = items(rest).enumerate().map(|(place, item)| match item {
+    each_extension(rest).collect()
+}
+
+fn each_extension(rest: &[u8]) -> impl Iterator<Item = Result<(u32, &[u8]), CodecError>> {
+    items(rest).enumerate().map(|(place, item)| match item {
         Ok((EXTENSION, tag, content)) if place < MAX_EXTENSIONS => Ok((tag, content)),
         _ => Err(CodecError::Malformed(format!("{} bytes after the value", rest.len()))),
-    });
-    read.collect()
+    })
 }
 
 /// Bytes that need no allocation if there are at most `N`. They have the same encoding as text.
