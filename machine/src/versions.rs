@@ -16,7 +16,7 @@ use serde::de::value::U32Deserializer;
 use serde::de::{DeserializeOwned, Expected, Unexpected};
 use serde::{Deserialize, Serialize};
 
-use crate::delta::RESERVED_PREFIX;
+use crate::delta::{Command, RESERVED_PREFIX};
 
 /// The highest cluster version that this build supports.
 pub const CLUSTER_VERSION: u32 = VERSION_3;
@@ -91,6 +91,18 @@ impl Versions {
             true => Some(ServiceVersion { version: u32::MAX, commands: UNLIMITED }),
             false => self.services.get(service).copied(),
         }
+    }
+}
+
+/// The cluster version from which the log may contain `command`. Before it, a server with an older
+/// build would stop at the entry. From [`FIRST_RELEASE`] on, servers skip services that are too new.
+pub fn needed_to_log(command: &Command) -> u32 {
+    if command.fence.is_some() {
+        VERSION_3
+    } else if command.service.starts_with(RESERVED_PREFIX) {
+        FIRST_RELEASE
+    } else {
+        1
     }
 }
 

@@ -160,3 +160,15 @@ async fn a_fencing_token_reaches_the_log_through_every_server_from_version_3() {
     }
     cluster.finish().await;
 }
+
+/// In version 1, a server stops at the command of a service that its build lacks.
+#[tokio::test(start_paused = true)]
+async fn a_service_of_version_3_stays_out_of_the_log_of_version_1() {
+    let cluster = Cluster::start_three().await;
+    let acquire = Command::sessionless("quorate-locks", vec![1, 0]);
+    for node in cluster.nodes.all() {
+        let error = node.propose(acquire.clone(), within(5000)).await.unwrap_err();
+        assert_eq!((error.code, error.attempt), (Code::Refused, Attempt::NotApplied), "{error:?}");
+    }
+    cluster.finish().await;
+}

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -20,7 +21,7 @@ use quorate_machine::SystemCommand;
 use quorate_machine::delta::{
     self, Author, Command, DeltaResult, MAX_DELTAS_PER_ENTRY, Outcome, SYSTEM_SERVICE,
 };
-use quorate_machine::versions::VERSION_3;
+use quorate_machine::versions;
 use quorate_service::codec;
 use quorate_storage::raft_types::{Deltas, NodeId, term_of};
 use quorate_storage::state_machine::State;
@@ -56,6 +57,8 @@ pub(crate) struct Proposer {
     batcher: Batcher,
     /// Takes the commands that pass overload while the queue of `batcher` is long.
     express: Batcher,
+    /// The cluster has at least this version. Reading it from the state would take a lock.
+    version: AtomicU32,
 }
 
 /// The commands that wait for [`run`].
@@ -71,7 +74,8 @@ impl Proposer {
         admission: Arc<Admission>,
     ) -> (Arc<Self>, [Inbox; 2]) {
         let ((batcher, first), (express, second)) = (Batcher::new(), Batcher::new());
-        let proposer = Self { core, lifecycle, state, lanes, clock, admission, batcher, express };
+        let version = AtomicU32::new(1);
+        let proposer = Self { core, lifecycle, state, lanes, clock, admission, batcher, express, version };
         (Arc::new(proposer), [Inbox(first), Inbox(second)])
     }
 
@@ -86,12 +90,12 @@ impl Proposer {
             let text = format!("a batch may have at most {MAX_DELTAS_PER_ENTRY} commands");
             return Err(NodeError::not_applied(Code::BadRequest, text));
         }
-        if commands.is_empty() {
+        let Some(needed) = commands.iter().map(versions::needed_to_log).max() else {
             // The limits of the queue count commands, so an empty request would not count.
             return Ok(Vec::new());
-        }
-        if commands.iter().any(|command| command.fence.is_some()) {
-            self.check_fences()?;
+        };
+        if needed > self.version.load(Ordering::Relaxed) {
+            self.check_version(needed)?;
         }
         let commands = Arc::new(commands);
         loop {
@@ -118,14 +122,16 @@ impl Proposer {
         }
     }
 
-    /// Checks that all members understand commands with a fencing token.
-    fn check_fences(&self) -> Result<()> {
+    /// Checks that the cluster has finalized the version `needed`.
+    fn check_version(&self, needed: u32) -> Result<()> {
         let version = self.state.read(|machine| machine.versions().cluster);
-        if version.map_err(|e| self.lifecycle.broken(&e))? >= VERSION_3 {
+        let version = version.map_err(|e| self.lifecycle.broken(&e))?;
+        self.version.fetch_max(version, Ordering::Relaxed);
+        if version >= needed {
             return Ok(());
         }
-        let text = "a fenced command needs cluster version 3: nothing was done. Upgrade all servers, and \
-                    then run `quorate cluster upgrade finalize`";
+        let text = "this command is newer than the cluster's version: nothing was done. Upgrade all servers, \
+                    and then run `quorate cluster upgrade finalize`";
         Err(NodeError::not_applied(Code::Refused, text))
     }
 
