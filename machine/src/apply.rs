@@ -193,7 +193,9 @@ impl Machine {
                     return Err(unsupported(delta));
                 };
                 if command == SystemCommand::Tick {
+                    let before = rows.hash();
                     self.tick(rows)?;
+                    self.tick_did_work = rows.hash() != before;
                 }
                 let checkpoint = command == SystemCommand::Checkpoint;
                 let changes_copies = matches!(

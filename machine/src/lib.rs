@@ -141,6 +141,8 @@ pub struct Machine {
     emitted: Emitted,
     sessions: Live,
     scratch: Scratch,
+    /// Whether the last tick has changed a row.
+    tick_did_work: bool,
     at_checkpoint: bool,
     unusable: bool,
 }
@@ -173,6 +175,7 @@ impl Machine {
             emitted: Emitted::default(),
             sessions: Live::default(),
             scratch,
+            tick_did_work: false,
             at_checkpoint: false,
             unusable: false,
         };

@@ -64,6 +64,11 @@ impl<'a> Reader<'a> {
         self.earliest(sessions, |service, view| service.next_uptime_deadline(view))
     }
 
+    /// Whether ticks get work done. A faulty service can have a deadline that no tick removes.
+    pub fn ticks_make_progress(&self) -> bool {
+        self.machine.tick_did_work || self.machine.has_upkeep()
+    }
+
     /// The earliest of `next` and the deadlines of the services that may run.
     fn earliest(
         &self,

@@ -328,3 +328,15 @@ async fn a_tick_that_leaves_work_is_followed_at_once_and_commands_go_between() {
     throughout("the ticks end", SECOND, || node.status().unwrap().revision == revision).await;
     cluster.finish().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_that_no_tick_removes_does_not_flood_the_log() {
+    let cluster = start(options(3)).await;
+    let node = primary(&cluster).await;
+    let planned = node.propose(tally::plan(tally::STUCK, 0), within(1000)).await.unwrap().revision;
+    sleep(SECOND).await;
+    let ticks = node.status().unwrap().revision - planned;
+    assert!((9..=10).contains(&ticks), "{ticks} ticks in 1 s");
+    node.propose(tally::plan(0, 0), within(1000)).await.unwrap();
+    cluster.finish().await;
+}

@@ -27,7 +27,7 @@ pub(super) const TICK: Duration = Duration::from_millis(100);
 /// logged time would not be trusted.
 const LOG_TIME: Millis = 600_000;
 /// A failover loses the uptime that was not logged. So while there is a deadline, a tick is due after
-/// this many milliseconds. A failover can add three [`TICK`]s, and the sum must stay below 1 s.
+/// this many milliseconds. A failover can add up to three [`TICK`]s, and the sum must stay below 1 s.
 const LOG_UPTIME: Millis = 600;
 /// If the next deadline is far away, a tick is due after this fraction of the time until then.
 const LOG_UPTIME_FRACTION: Millis = 160;
@@ -50,7 +50,9 @@ impl Ticker {
         let interval = TICK.min(self.core.timing.election.1 / 3);
         loop {
             let term = self.core.elected_after(0).await;
-            if self.has_caught_up(term)
+            // The clock starts without a pause, which would prolong all deadlines.
+            if self.proposer.caught_up_with(term).await.is_ok()
+                && self.has_caught_up(term)
                 && let Some(silence) = self.silence()
                 && let Err(e) = self.state.read(|machine| self.clock.confirm(term, machine, silence))
             {
@@ -99,7 +101,7 @@ impl Ticker {
             let (schedule, now) =
                 self.read(|machine| Ok((Schedule::read(machine)?, self.clock.stamp(term, machine))))?;
             if schedule.is_due(now, inherits_deadline.then(|| elected.elapsed())) {
-                while self.tick().await && self.read(Schedule::read)?.has_work_left() && !self.flush_lags() {}
+                while self.tick().await && self.must_continue()? {}
             }
         }
     }
@@ -112,10 +114,14 @@ impl Ticker {
         logged.inspect_err(|error| tracing::debug!(%error, "tick not logged")).is_ok()
     }
 
-    /// Whether the next tick must wait for its usual time. Ticks can remove rows faster than a flush
-    /// writes that, and the primary would then have to reject the writes of clients.
-    fn flush_lags(&self) -> bool {
-        self.state.dirty_bytes().is_ok_and(|dirty| dirty >= 2 * FLUSH_BYTES)
+    /// Whether the last tick has left work, and the next one follows at once.
+    fn must_continue(&self) -> Result<bool, String> {
+        // Ticks can remove rows faster than a flush writes that, and the primary would then have to
+        // reject the writes of clients.
+        if self.state.dirty_bytes().is_ok_and(|dirty| dirty >= 2 * FLUSH_BYTES) {
+            return Ok(false);
+        }
+        self.read(|machine| Ok(machine.ticks_make_progress() && Schedule::read(machine)?.has_work_left()))
     }
 
     fn read<R>(&self, read: impl FnOnce(&Reader<'_>) -> Result<R, Damage>) -> Result<R, String> {

@@ -16,6 +16,8 @@ const PLAN: Table<(), (Millis, u64)> = Table::new("plan");
 
 /// The key that counts the steps of ticks.
 pub(crate) const STEPS: &str = "steps";
+/// A plan with this many steps stays due, but ticks take none of them.
+pub(crate) const STUCK: u64 = u64::MAX;
 
 pub(crate) struct Tally;
 
@@ -74,7 +76,8 @@ impl Service for Tally {
     }
 
     fn tick(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
-        if let Some((due, steps @ 1..)) = tables.get(&PLAN, &())
+        if let Some((due, steps)) = tables.get(&PLAN, &())
+            && (1..STUCK).contains(&steps)
             && due <= context.uptime()
         {
             tables.put(&PLAN, &(), &(due, steps - 1));
