@@ -4,7 +4,7 @@
 # Then the cluster has no majority for 65 s, which must end no session or lease whose client keeps
 # trying.
 #
-# With QUORATE_TEST_QUICK=1, each fault happens once, and the outage is short.
+# With QUORATE_TEST_QUICK=1, three holders get three faults, and the outage is short.
 #
 # Needs root, `ip`, `unshare` and curl. The machines are network namespaces without a connection to
 # any other network. Exit codes: 0 passed, 1 failed.
@@ -34,20 +34,21 @@ BEGUN=$(now_ms)
 
 # Machine N has the address 10.0.0.N. Times are in seconds.
 SERVER_MACHINES=(1 2 3)
-HOLDERS=(11 12 13 14 15 16 17 18)
-FAULTS=(kill_holder pause_holder freeze_holder cut_holder kill_primary pause_primary cut_primary)
 LOCK_TTL=2
 if [[ -n ${QUORATE_TEST_QUICK:-} ]]; then
-    DURATION=0 OUTAGE=8 KEPT=2 KEPT_TTL=7
+    HOLDERS=(11 12 13) DURATION=0 OUTAGE=6 KEPT=2 KEPT_TTL=5
+    # tests/it/locks/processes.rs covers the other faults of holders.
+    FAULTS=(freeze_holder cut_holder kill_primary)
 else
-    DURATION=300 OUTAGE=65 KEPT=40 KEPT_TTL=10
+    HOLDERS=(11 12 13 14 15 16 17 18) DURATION=300 OUTAGE=65 KEPT=40 KEPT_TTL=10
+    FAULTS=(kill_holder pause_holder freeze_holder cut_holder kill_primary pause_primary cut_primary)
 fi
 
 # The holders' command. If the file `trap` exists, one of them waits between its read and its write,
 # until the file `caught` is gone. Only a lost update makes the two counters differ.
 cat >update <<'END'
 value=$(quorate client get total) || exit
-if mv trap caught 2>/dev/null; then
+if [ -e trap ] && [ ! -e caught ]; then
     echo "$1 $PPID $$" >caught
     while [ -e caught ]; do sleep 0.05; done
 fi
@@ -103,6 +104,7 @@ updates_continue() { soon has_written $(($(written) + 2)); }
 catch_holder() {
     touch trap
     soon test -s caught
+    rm trap
     read -r machine runner command <caught
 }
 
@@ -190,10 +192,11 @@ post() { curl -fsS --max-time 1 "http://10.0.0.$survivor:8001/v1/$1" -d "$2"; }
 
 # create PATH FIELD: creates a session or a lease, and prints its id.
 create() { wait_until 60 post "$1" "{\"ttl_ms\":${KEPT_TTL}000}" | json_field "$2"; }
-keep_alive() { post "sessions/$1/keepalive" '{}'; }
-renew() { post locks/renew_lease "{\"lease\":$1}"; }
-keep_trying() { while sleep 1; do "$@" &>/dev/null || true; done; }
 has_expired() { curl -sS --max-time 2 "http://10.0.0.$survivor:8001/v1/locks/lease?lease=$1" | grep lease_ended; }
+
+# add_renewal PATH JSON: adds a request to those of `renew_all`. One curl sends them all, to spare the CPU.
+add_renewal() { printf '%s\n' next "url http://10.0.0.$survivor:8001/v1/$1" "data $2" fail 'max-time 2' >>renewals; }
+renew_all() { curl --no-progress-meter --parallel --parallel-max 100 --fail-early --config renewals; }
 
 step "1. Start three servers and ${#HOLDERS[@]} holders, each on a machine of its own"
 mount -t tmpfs tmpfs /run
@@ -231,14 +234,17 @@ wait "${BACKGROUND[@]}"
 total=$(quorate client get total --timeout 60s) updates=$(quorate client get updates --timeout 60s)
 ((total == updates)) || die "$updates updates have raised the counter only to $total"
 ((total >= $(written))) || die "$(written) updates were acknowledged, but the counter is $total"
-ok "$updates updates have raised the counter to $total; the fence refused $(fenced) stale writes"
+ok "$updates updates have raised the counter to $total; stale writes that the fence refused: $(fenced)"
 
 step "4. Take the majority away for $OUTAGE s"
-survivor=$(leader) sessions=() leases=()
+survivor=$(leader)
+say "url http://10.0.0.$survivor:8001/healthz" >renewals
+while sleep 0.5; do renew_all &>/dev/null || true; done &
 for ((n = 0; n < KEPT; n++)); do
-    sessions+=("$(create sessions session)") leases+=("$(create locks/create_lease lease)")
-    keep_trying keep_alive "${sessions[n]}" &
-    keep_trying renew "${leases[n]}" &
+    session=$(create sessions session)
+    lease=$(create locks/create_lease lease)
+    add_renewal "sessions/$session/keepalive" '{}'
+    add_renewal locks/renew_lease "{\"lease\":$lease}"
 done
 abandoned=$(create locks/create_lease lease)
 for n in "${SERVER_MACHINES[@]}"; do ((n == survivor)) || power_off "$n"; done
@@ -246,9 +252,6 @@ sleep "$OUTAGE"
 for n in "${SERVER_MACHINES[@]}"; do ((n == survivor)) || serve "$n"; done
 soon has_expired "$abandoned"
 ok "the cluster serves again, and a lease that nobody renews has expired"
-for ((n = 0; n < KEPT; n++)); do
-    soon keep_alive "${sessions[n]}"
-    soon renew "${leases[n]}"
-done
+soon renew_all
 ok "all $KEPT sessions and $KEPT leases with a TTL of $KEPT_TTL s have survived"
 print_duration
