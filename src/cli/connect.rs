@@ -1,6 +1,7 @@
 //! The flags for the connection to a cluster, which all client commands share.
 
-use std::path::{Path, PathBuf};
+use std::ffi::OsString;
+use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -239,6 +240,19 @@ impl ConnectFlags {
     pub(crate) fn resolve_with(self, config: &Config, timeout: Duration) -> Result<Connection, ConfigError> {
         let target = self.target.clone().resolve(config)?;
         self.connect_to(target, config, timeout)
+    }
+
+    /// Returns `--servers`, `--ca` and `--token-file`, if given, as variables for another process.
+    pub(super) fn variables(&self) -> impl Iterator<Item = (&'static str, OsString)> {
+        let TargetFlags { servers, access } = &self.target;
+        // The process may change its directory.
+        let file = |file: &Option<PathBuf>| path::absolute(file.as_ref()?).ok().map(OsString::from);
+        let variables = [
+            ("QUORATE_SERVERS", (!servers.is_empty()).then(|| servers.join(",").into())),
+            ("QUORATE_CA", file(&access.ca)),
+            ("QUORATE_TOKEN_FILE", file(&access.token_file)),
+        ];
+        variables.into_iter().filter_map(|(name, value)| Some((name, value?)))
     }
 
     /// Returns `--ca` or `--token-file`, if one of them was given.

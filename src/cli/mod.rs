@@ -199,6 +199,8 @@ enum Command {
     Lock(Box<lock::LockArgs>),
     /// Run a command as the leader of an election, or print the leader
     Elect(Box<lock::elect::ElectArgs>),
+    /// Create, renew and revoke leases
+    Lease(Box<lock::lease::LeaseArgs>),
     /// Take tokens from a rate limit
     Limit(Box<limit::LimitArgs>),
     /// Chat in the terminal
@@ -345,6 +347,7 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
         Command::Limit(arguments) => limit::run(*arguments, &Config::load(file, "client")?),
         Command::Lock(arguments) => lock::run(*arguments, &Config::load(file, "client")?),
         Command::Elect(arguments) => lock::elect::run(*arguments, &Config::load(file, "client")?),
+        Command::Lease(arguments) => lock::lease::run(*arguments, &Config::load(file, "client")?),
         Command::Chat(arguments) => chat::run(*arguments, &Config::load(file, "chat")?),
         Command::Exchange(arguments) => exchange::run(*arguments, &Config::load(file, "exchange")?),
         Command::Jobs(arguments) => jobs::run(*arguments, &Config::load(file, "jobs")?),

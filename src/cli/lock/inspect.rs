@@ -1,19 +1,25 @@
-//! `quorate lock list`, `show` and `release`.
-
-use std::io;
+//! `quorate lock list`, `show`, `held` and `release`.
 
 use clap::Subcommand;
-use quorate_client::{Error, LockRow, LockState, Locks};
+use quorate_client::{LockRow, LockState};
 use quorate_service::Millis;
 use quorate_services::locks::SHARED;
+use serde_json::json;
 
-use crate::cli::connect::{Connection, close, runtime};
+use super::request::{print_change, send};
+use crate::cli::connect::Connection;
 use crate::cli::list::{ListArgs, more_after};
 use crate::cli::output::{CliError, Exit, Printed};
 use crate::cli::status::{table, trimmed};
 use crate::cli::terminal::cell;
 use crate::config;
 
+const HELD_EXAMPLE: &str = "\
+Example:
+  quorate lock held $QUORATE_FENCE && ./deploy
+
+The exit code is 0 only if the grant is held. It can end right after the answer, so a resource that
+can compare tokens should do that instead.";
 const RELEASE_EXAMPLE: &str = "\
 Example:
   quorate lock release reports --force
@@ -33,6 +39,13 @@ pub(super) enum Action {
         #[arg(value_parser = config::name)]
         name: String,
     },
+    /// Ask whether the grant with a fencing token is held
+    #[command(after_help = HELD_EXAMPLE)]
+    Held {
+        /// The fencing token
+        #[arg(value_parser = config::whole(1..=u64::MAX))]
+        token: u64,
+    },
     /// Take a lock away from all its holders
     #[command(after_help = RELEASE_EXAMPLE)]
     Release {
@@ -46,48 +59,36 @@ pub(super) enum Action {
 }
 
 pub(super) fn run(connection: &Connection, action: &Action) -> Result<Exit, CliError> {
-    let client = connection.builder().build()?;
-    let result = runtime()?.block_on(async {
-        let result = perform(&client.locks(), action).await;
-        close(&client).await;
-        result
-    });
-    match result {
-        Ok(printed) => {
-            let is_change = matches!(action, Action::Release { .. });
-            let unwritten =
-                |error: io::Error| if is_change { CliError::unseen(&error) } else { CliError::from(error) };
-            connection.output().reply(&printed).map_err(unwritten)?;
-            Ok(Exit::Done)
-        }
-        Err(error) => {
-            connection.output().refusal(&error)?;
-            Err(error.into())
-        }
-    }
-}
-
-async fn perform(locks: &Locks, action: &Action) -> Result<Printed, Error> {
-    Ok(match action {
+    let output = connection.output();
+    match action {
         Action::List(list) => {
-            let reply = locks.list(&list.query()).await?;
+            let reply = send(connection, async |client| client.locks().list(&list.query()).await)?;
             let note = more_after(reply.next.as_deref());
-            Printed { note, ..Printed::new(lock_table(&reply.locks), reply.body) }
+            output.reply(&Printed { note, ..Printed::new(lock_table(&reply.locks), reply.body) })?;
         }
         Action::Show { name } => {
-            let reply = locks.show(name).await?;
-            Printed::new(describe(&reply), reply.body)
+            let reply = send(connection, async |client| client.locks().show(name).await)?;
+            output.reply(&Printed::new(describe(&reply), reply.body))?;
+        }
+        Action::Held { token } => {
+            let held = send(connection, async |client| client.locks().is_held(*token).await)?;
+            let text = if held { "held" } else { "not held" };
+            output.reply(&Printed::local(text.to_owned(), &json!({"held": held})))?;
+            if !held {
+                return Ok(Exit::Failed);
+            }
         }
         Action::Release { name, .. } => {
-            let reply = locks.force_release(name).await?;
+            let reply = send(connection, async |client| client.locks().force_release(name).await)?;
             let text = match reply.released {
                 0 => "nobody holds the lock".to_owned(),
                 1 => "released 1 holder".to_owned(),
                 holders => format!("released {holders} holders"),
             };
-            Printed::new(text, reply.body)
+            print_change(connection, &Printed::new(text, reply.body))?;
         }
-    })
+    }
+    Ok(Exit::Done)
 }
 
 fn lock_table(locks: &[LockRow]) -> String {

@@ -1,9 +1,11 @@
-//! `quorate lock` and `quorate elect`: run a command under a lock, and inspect locks.
+//! `quorate lock`, `elect` and `lease`: run a command under a lock, and manage locks and leases.
 
 pub(super) mod elect;
 mod group;
 mod hold;
 mod inspect;
+pub(super) mod lease;
+mod request;
 mod signals;
 mod supervisor;
 pub(super) mod watchdog;
@@ -32,7 +34,8 @@ Examples:
   quorate lock run downloads --permits 3 --wait 10m -- curl -O https://example.com/file
 
 The command gets its fencing token in QUORATE_FENCE, which `quorate client` uses as --fence. A lock
-alone excludes nobody: the resource must check the token.
+alone excludes nobody: the resource must check the token. The command also gets --servers, --ca and
+--token-file, as variables.
 
 If the lock cannot be renewed, the command's process group gets SIGTERM and then SIGKILL, before the
 lock can pass on. It gets SIGKILL if `lock run` is killed, or is paused for too long.
@@ -95,9 +98,9 @@ impl RunArgs {
 }
 
 pub(crate) fn run(arguments: LockArgs, config: &Config) -> Result<Exit, CliError> {
-    let connection = arguments.connect.resolve(config)?;
-    match arguments.action {
-        Action::Run(arguments) => hold::run(&connection, &arguments.plan()),
-        Action::Inspect(action) => inspect::run(&connection, &action),
+    let LockArgs { connect, action } = arguments;
+    match action {
+        Action::Run(arguments) => hold::run(connect, config, &arguments.plan()),
+        Action::Inspect(action) => inspect::run(&connect.resolve(config)?, &action),
     }
 }
