@@ -134,11 +134,12 @@ impl Connection {
         request: &mut Request<Body>,
     ) -> Option<SemaphorePermit<'_>> {
         let (app, kind) = (&*self.app, self.slot.kind);
-        let may_ask = kind != Kind::Reserved && app.pipeline.claimant(caller).is_some();
-        if !may_ask || !renewals::is_renewal(app, request).await {
+        if kind == Kind::Reserved || app.pipeline.claimant(caller).is_none() {
             return None;
         }
-        app.spare_for_renewals.try_acquire_many(u32::from(kind == Kind::Spare)).ok()
+        // Before the body is read, so that slow bodies cannot take all spare slots.
+        let permit = app.spare_for_renewals.try_acquire_many(u32::from(kind == Kind::Spare)).ok()?;
+        renewals::is_renewal(app, request).await.then_some(permit)
     }
 
     /// Answers one request, with integers as strings if its URL says `ints=string`.
