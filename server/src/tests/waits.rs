@@ -1,5 +1,7 @@
 //! Requests that wait: long polls, reads of keys that expire, and watches of a prefix.
 
+use quorate_cluster::node::ReadLevel;
+
 use super::*;
 
 impl Secured {
@@ -38,6 +40,21 @@ async fn a_long_poll_returns_when_its_answer_is_final_or_its_time_is_up() {
     plain.await_polls(0).await;
 }
 
+/// Each release is sent together with the polls, so it comes before, during or after their start.
+#[tokio::test]
+async fn a_long_poll_misses_no_event() {
+    let plain = Secured::plain(coordinating).await;
+    for _ in 0..30 {
+        let token = plain.acquire("", "x").await;
+        let (held, leader) =
+            (held(token, 60_000), format!("/v1/locks/leader?name=x&known={token}&wait_ms=60000"));
+        let release = plain.post("", "/v1/locks/release", json!({ "name": "x", "token": token }));
+        let all = async { tokio::join!(plain.get("", &held), release, plain.get("", &leader)) };
+        let (held, _, leader) = timeout(PATIENCE, all).await.expect("both polls return");
+        assert_eq!((held.1.get("held"), leader.1.get("leader")), (Some(&json!(false)), Some(&Value::Null)));
+    }
+}
+
 #[tokio::test]
 async fn a_long_poll_ends_with_its_client_its_token_and_its_server() {
     let secured = Secured::start(coordinating).await;
@@ -68,9 +85,19 @@ async fn a_long_poll_ends_with_its_client_its_token_and_its_server() {
 async fn a_key_is_gone_on_every_port_as_soon_as_its_time_is_up() {
     let (redis, text) = (free_address(), free_address());
     let plain = Secured::plain(|builder| coordinating(builder).redis_listen(&redis).text_listen(&text)).await;
+    // The primary's clock may stand still for a moment, so a sleep is not enough.
+    let await_uptime = async |least: u64| {
+        let (node, deadline) = (plain.server.node(), tokio::time::Instant::now() + PATIENCE);
+        loop {
+            match node.read_point(ReadLevel::Linearizable, deadline).await.unwrap().uptime {
+                Some(uptime) if uptime >= least => return uptime,
+                _ => tokio::time::sleep(Duration::from_millis(2)).await,
+            }
+        }
+    };
     let expire = async || {
         plain.post("", "/v1/keys/set", json!({ "counter": "default", "value": 5, "ttl_ms": 10 })).await;
-        tokio::time::sleep(Duration::from_millis(12)).await;
+        await_uptime(await_uptime(0).await + 10).await;
     };
     expire().await;
     assert_eq!(plain.get("", "/v1/counter/get").await.1["value"], 0);
@@ -88,7 +115,7 @@ async fn a_key_is_gone_on_every_port_as_soon_as_its_time_is_up() {
 }
 
 /// Reads a watch until an event on the topic `last`, and returns the topics so far.
-async fn topics_until(watch: &mut reqwest::Response, last: &str) -> Vec<String> {
+pub(super) async fn topics_until(watch: &mut reqwest::Response, last: &str) -> Vec<String> {
     let mut text = String::new();
     while !text.contains(&format!("event: {last}\n")) {
         let chunk = timeout(PATIENCE, watch.chunk()).await.unwrap().unwrap().expect("the watch continues");
@@ -138,4 +165,5 @@ async fn a_watch_takes_the_short_name_of_a_service() {
         plain.acquire("", name).await;
     }
     assert_eq!(topics_until(&mut watch, "xy").await, ["xy"]);
+    assert_eq!(plain.get("", "/v1/watch?service=keys").await.0, 400, "it would never show an event");
 }

@@ -27,7 +27,8 @@ use quorate_ports::sse::{Events, UNBUFFERED};
 use quorate_ports::threads::{Load, Uncounted};
 use quorate_ports::{Caller, ErrorResponse, Missing, input};
 use quorate_service::tables::Damage;
-use quorate_service::{Event, Names};
+use quorate_service::{Event, Names, Service as _};
+use quorate_services::keys::Keys;
 use tokio::time::Instant;
 
 use self::format::Format;
@@ -136,6 +137,10 @@ pub(super) async fn watch(
     app.pipeline.read_point(&caller, ReadLevel::Stale { max_age: None }).await?;
     if let Some(service) = &mut params.filter.service {
         *service = find_service(&app.node, service)?.name().to_owned();
+        if service == Keys::NAME {
+            let text = "the service keys has no events of its own; watch the service counter or register";
+            return Err(ErrorResponse::bad_request(text));
+        }
     }
     let user = app.pipeline.identify(&caller).await?;
     check_filter(&app.node, &user, &params.filter)?;
