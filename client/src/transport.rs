@@ -188,7 +188,8 @@ impl Transport {
                     if retries.history.attempts() > 0 {
                         self.moved.notify_one();
                     }
-                    if retries.route.is_pinned() {
+                    // A long poll may have begun long ago, or have gone to any server with room for it.
+                    if retries.route.is_pinned() || request.wait_until.is_some() {
                         self.servers.answered(&server);
                     } else {
                         self.servers.prefer(&server);

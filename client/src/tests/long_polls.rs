@@ -32,6 +32,20 @@ async fn a_long_poll_outlasts_the_time_limits_and_continues_at_another_server() 
 }
 
 #[tokio::test]
+async fn a_long_poll_at_another_server_does_not_move_the_commands() {
+    let with_poll = |act: fn() -> Act| {
+        Stub::start(move |seen| if seen.path == "/v1/locks/held" { act() } else { usual(seen) })
+    };
+    let full = with_poll(|| problem(429, "overloaded", "not_applied")).await;
+    let other = with_poll(|| Act::Reply(200, json!({ "held": false }))).await;
+    let client = client(&[full.url(), other.url()]).build().unwrap();
+    let first = client.counter("hits").add(1).await.unwrap().server;
+    let poll: Reply<Value> = client.long_poll("locks", "held", &[], MS).await.unwrap();
+    assert_ne!(poll.server, first);
+    assert_eq!(client.counter("hits").add(1).await.unwrap().server, first);
+}
+
+#[tokio::test]
 async fn a_renewal_does_not_wait_for_other_requests() {
     let server = Stub::start(|seen| match seen.path.as_str() {
         "/v1/counter/get" => Act::Hang,
