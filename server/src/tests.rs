@@ -6,6 +6,7 @@ mod holdings;
 mod inputs;
 mod limits;
 mod local;
+mod needs;
 mod nodes;
 mod outages;
 mod waits;

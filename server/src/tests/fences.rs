@@ -1,12 +1,10 @@
-//! The header `Quorate-Fence`, the permissions of the services for coordination, and their short names.
+//! The header `Quorate-Fence`, on single commands, in batches and on other requests.
 
 use quorate_machine::SystemCommand;
 use quorate_machine::delta::SYSTEM_SERVICE;
 use quorate_machine::versions::{FIRST_RELEASE, Versions};
 use quorate_ports::origin::Allowed;
-use quorate_service::{Context, QueryContext, Refusal, Service, Tables, View};
 use quorate_storage::node_disk::{self, Founding};
-use serde::{Deserialize, Serialize};
 
 use super::*;
 
@@ -135,94 +133,4 @@ async fn a_page_of_another_origin_may_send_a_fence() {
     let preflight = preflight.header("access-control-request-method", "POST");
     let response = preflight.header("access-control-request-headers", "quorate-fence").send().await.unwrap();
     assert_eq!(response.headers()["access-control-allow-headers"], "quorate-fence");
-}
-
-#[tokio::test]
-async fn a_transaction_needs_the_permission_for_each_key_and_the_log_hides_it_from_others() {
-    let secured = Secured::start(coordinating).await;
-    secured.create("ada", &["counter:a*=write", "counter:b*=read", "quorate-keys=write"], None).await;
-    secured.create("bob", &["counter:b*=read", "quorate-keys=read"], None).await;
-    let token = secured.acquire("admin", "x").await;
-    let run = async |condition: &str, changed: &[&str]| {
-        let then: Vec<_> =
-            changed.iter().map(|name| json!({ "add": { "counter": name, "amount": 1 } })).collect();
-        let body = json!({ "if": [{ "absent": { "counter": condition } }], "then": then }).to_string();
-        let request = secured.request("ada", "POST", "/v1/keys/transaction").header("Quorate-Fence", token);
-        answer(request.body(body)).await.0
-    };
-    assert_eq!(
-        [run("c", &["a"]).await, run("b", &["b", "a"]).await, run("b", &["a"]).await],
-        [403, 403, 200]
-    );
-    assert_eq!(secured.get("ada", "/v1/keys/get?counter=c").await.0, 403);
-    let fences = async |caller: &str| {
-        let log = secured.get(caller, "/v1/log").await.1;
-        Value::from_iter(
-            log["deltas"].as_array().unwrap().iter().filter_map(|delta| delta.get("fence").cloned()),
-        )
-    };
-    assert_eq!([fences("ada").await, fences("bob").await], [json!([token]), json!([])]);
-}
-
-#[tokio::test]
-async fn a_forced_release_needs_an_administrator_and_is_audited() {
-    let secured = Secured::start(coordinating).await;
-    let create = async |name: &str, allow: &str| {
-        let create = json!({ "create": { "name": name, "hash": Hash(hash(name)), "allow": [allow] } });
-        secured.ask("admin", "POST", "/v1/cluster/tokens", create).await.0
-    };
-    assert_eq!([create("ada", "locks=write").await, create("ops", "locks:x*=admin").await], [200, 200]);
-    assert_eq!(create("bob", "keys=write").await, 400, "it would permit nothing");
-    secured.acquire("ada", "x").await;
-    let force = json!({ "name": "x" });
-    assert_eq!(secured.ask("ada", "POST", "/v1/locks/force_release", force.clone()).await.0, 403);
-    let batch = secured.post("ops", "/v1/batch", json!([{ "locks": { "force_release": force } }])).await;
-    assert_eq!(batch[0]["released"], 1, "{batch}");
-    let audit = secured.get("admin", "/v1/cluster/audit").await.1;
-    let forced = audit["acts"].as_array().unwrap().iter().filter(|act| act["act"] == "force_release");
-    let forced: Value = forced.map(|act| json!([act["by"], act["subject"]])).collect();
-    assert_eq!(forced, json!([["ops", "x"]]));
-}
-
-/// A user's service with the short name of ours, and with a field that long polls have too.
-struct OwnLocks;
-
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Echo {
-    Echo { wait_ms: u64 },
-}
-
-impl Service for OwnLocks {
-    const NAME: &'static str = "locks";
-    type Command = Echo;
-    type Reply = u64;
-    type Query = Echo;
-    type Answer = u64;
-
-    fn apply(
-        &self,
-        _: &mut Tables<'_>,
-        _: &mut Context<'_>,
-        Echo::Echo { wait_ms }: Echo,
-    ) -> Result<u64, Refusal> {
-        Ok(wait_ms)
-    }
-
-    fn query(&self, _: &View<'_>, _: &QueryContext, Echo::Echo { wait_ms }: Echo) -> Result<u64, Refusal> {
-        Ok(wait_ms)
-    }
-}
-
-#[tokio::test]
-async fn a_users_service_keeps_its_name_its_permissions_and_its_fields() {
-    let secured = Secured::start(|builder| coordinating(builder).service(OwnLocks)).await;
-    let create = json!({ "create": { "name": "ada", "hash": Hash(hash("ada")), "allow": ["locks=write"] } });
-    secured.post("admin", "/v1/cluster/tokens", create).await;
-    assert_eq!(secured.post("ada", "/v1/locks/echo", json!({ "wait_ms": 5 })).await["value"], 5);
-    assert_eq!(secured.get("ada", "/v1/locks/echo?wait_ms=999999").await.1["value"], 999_999);
-    for (caller, wanted) in [("ada", 403), ("admin", 200)] {
-        let acquired = secured.ask(caller, "POST", "/v1/quorate-locks/acquire", json!({ "name": "x" })).await;
-        assert_eq!(acquired.0, wanted, "{acquired:?}");
-    }
 }
