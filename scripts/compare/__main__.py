@@ -74,7 +74,7 @@ POINTS = {
     "redis": ((1, 64, 256), (1, 64)),
     "expiry": ((1_000_000,), (100_000,)),
     "watches": ((0, 1, 100, 1_000, 10_000), (0, 1_000, 10_000)),
-    "waiters": ((0, 10_000), (0, 1_000)),
+    "waiters": ((10_000,), (1_000,)),
     "rows": ((1_000, 100_000, 1_000_000), (1_000, 100_000)),
     "sessions": ((0, 1_000, 10_000, 50_000), (0, 10_000)),
     "servers": ((3, 5, 7), (3, 5, 7)),
@@ -85,8 +85,8 @@ WITH_ETCD = {"clients", "tls", *report.COORDINATION}
 # The servers write their tables to disk every few seconds. With many rows, this is a large part of
 # the work, so the measurement has to cover it.
 ROWS_FACTOR = 4
-# A waiter repeats its long poll after this many seconds, so the measurement has to cover them.
-POLL_SECS = 10
+# The TTL of a waiter's lease. The measurement has to cover it, because it sets the time of renewals and polls.
+TTL_SECS = 10
 # The expected number of keys with a TTL that the servers create in a second.
 FILL_RATE = 35_000
 
@@ -384,6 +384,16 @@ def measure_expiry(comparison):
             raise Failed(f"the servers are too slow to create {keys:,} keys: use a release build, or --quick")
 
 
+def measure_waiters(comparison):
+    secs = comparison.flags.secs if comparison.flags.quick else max(comparison.flags.secs, TTL_SECS)
+    for waiters in comparison.points("waiters"):
+        cases = {"none": {}, "shared": {"waiters": waiters}, "own": {"waiters": waiters, "own_leases": True}}
+        for case, flags in comparison.in_turn(cases.items()):
+            with comparison.quorate() as cluster:
+                cluster.create_leases(report.LEASES_PER_WAITER * flags.get("waiters", 0))
+                comparison.bench(cluster, ("waiters", "add", waiters, case), secs, clients=64, **flags)
+
+
 def measure_baseline(comparison):
     for program in comparison.in_turn(("baseline", "quorate")):
         with comparison.quorate(program=program) as cluster:
@@ -414,9 +424,6 @@ def measure_curve(comparison, part):
             flags, secs = {"clients": 64}, comparison.flags.secs
             if part == "watches" and point:
                 flags["watches"] = point
-            elif part == "waiters":
-                cluster.create_leases(report.LEASES_PER_WAITER * point)
-                flags["waiters"], secs = point, secs if comparison.flags.quick else max(secs, POLL_SECS)
             elif part == "rows":
                 cluster.fill(point)
                 flags["keys"], secs = point, secs * ROWS_FACTOR
@@ -429,7 +436,7 @@ def measure_curve(comparison, part):
 
 def measure_part(comparison, part):
     comparisons = {"clients": measure_clients, "tls": measure_tls, "services": measure_services, "redis": measure_redis,
-                   "expiry": measure_expiry, "baseline": measure_baseline}
+                   "expiry": measure_expiry, "waiters": measure_waiters, "baseline": measure_baseline}
     if part in comparisons:
         comparisons[part](comparison)
     elif part in report.COORDINATION:

@@ -39,9 +39,6 @@ ETCD_OPS = {"lock": {"lock": " (etcd's service)", "recipe": " (tuned recipe)"}, 
 CURVES = {
     "watches": ("Idle watches", "watches",
                 "64 clients add to counters. Other clients watch counters that do not change."),
-    "waiters": ("Waiters and leases", "waiters",
-                "64 clients add to counters. The waiters are tasks of one Rust client, each with a long poll for the "
-                f"same lock. For each waiter, the cluster also has {LEASES_PER_WAITER} leases that nobody renews."),
     "rows": ("Many counters", "counters", "64 clients add to all counters with the same probability."),
     "sessions": ("Open sessions", "idle sessions",
                  "64 clients add to counters. The cluster also has open sessions that nobody uses."),
@@ -161,6 +158,17 @@ def expiry_section(results):
     return "Keys that expire together", text, table(head, rows), {}
 
 
+def waiters_section(results):
+    waiters = results.keys("quorate", "waiters")[0][3]
+    titles = {"none": "none", "shared": f"{waiters:,} that share a lease", "own": f"{waiters:,} with a lease each"}
+    keys = {title: ("quorate", "waiters", "add", waiters, case) for case, title in titles.items()}
+    rows = [[title, *cells(results, key), ratio(results, key, keys["none"])] for title, key in keys.items()]
+    text = ("64 clients add to counters. The waiters are tasks of one Rust client, each with a long poll for the "
+            "same lock. Their leases have a TTL of 10 s, and are renewed. For each waiter, the cluster also has "
+            f"{LEASES_PER_WAITER} leases that nobody renews.")
+    return "Waiters and leases", text, table(["waiters", "ops/s", *MEASURES, "ratio to the first row"], rows), {}
+
+
 def baseline_section(results):
     rows = []
     for batch in sorted({key[3] for key in results.keys("quorate", "baseline")}):
@@ -206,7 +214,7 @@ def curve_section(results, part):
 SECTIONS = {"clients": clients_section, "tls": tls_section,
             **{part: partial(coordination_section, part=part) for part in COORDINATION},
             "services": services_section, "redis": redis_section, "expiry": expiry_section,
-            "baseline": baseline_section}
+            "waiters": waiters_section, "baseline": baseline_section}
 
 
 def headline(results):

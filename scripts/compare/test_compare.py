@@ -51,12 +51,14 @@ class Tables(unittest.TestCase):
         self.assertRegex(text, r"handed over \(tuned recipe\) \| 16 \| 500 .* \*\*2.00x")
 
     def test_shows_what_other_work_and_a_newer_binary_cost_the_adds(self):
-        runs = [sync(), run("quorate", "waiters", "add", 10_000, 900), run("quorate", "waiters", "add", 0, 1_000),
+        waiters = {"own": 700, "shared": 900, "none": 1_000}
+        runs = [sync(), *(run("quorate", "waiters", "add", 10_000, rate, case) for case, rate in waiters.items()),
                 run("quorate", "expiry", "add", 1_000_000, 500, work_secs=12.34),
                 run("quorate", "baseline", "add", 1, 1_000, "baseline"),
                 run("quorate", "baseline", "add", 1, 980, "quorate", cpu_us=20.6)]
         text, _ = report.page(report.Results(runs), "Here.", 5)
-        self.assertRegex(text, r"\| 10,000 \| 900 .* \*\*0.90x")
+        self.assertRegex(text, r"\| 10,000 that share a lease \| 900 .* \*\*0.90x")
+        self.assertRegex(text, r"\| 10,000 with a lease each \| 700 .* \*\*0.70x")
         self.assertIn("| 1,000,000 | 12.3 | 500 | 2,000 | 4,000 |", text)
         self.assertIn("| **0.98x** | **1.03x** |", text)
 

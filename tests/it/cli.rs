@@ -380,7 +380,10 @@ async fn a_bench_prints_one_object() {
 async fn a_bench_measures_locks_and_transactions() {
     let cluster = Cluster::start(1).await;
     let servers = cluster.urls().join(",");
-    for load in ["--op lock --keys 2 --connections 1", "--op transaction --keys 10 --waiters 3"] {
+    for load in [
+        "--op lock --keys 2 --connections 1 --waiters 3",
+        "--op transaction --keys 10 --waiters 3 --own-leases",
+    ] {
         let line = format!("--servers {servers} --clients 4 --secs 0.5 --warmup 0 {load}");
         bench::measure(&Vec::from_iter(line.split(' '))).await;
     }

@@ -75,8 +75,10 @@ impl Locker {
                 )
             }
             Step::Poll { lease } => {
+                // A lease read, as in the Rust client.
+                let wait = POLL.as_millis();
                 let path =
-                    format!("/v1/quorate-locks/claim?name={name}&lease={lease}&wait_ms={}", POLL.as_millis());
+                    format!("/v1/quorate-locks/claim?name={name}&lease={lease}&wait_ms={wait}&read=lease");
                 plain("GET", &path, &self.host, &self.lines, "")
             }
             Step::Release { token } => {
@@ -145,7 +147,7 @@ mod tests {
     #[test]
     fn a_waiter_renews_its_lease_between_polls_and_only_the_release_counts() {
         let mut locker = Locker::new("x".to_owned());
-        let (queued, poll) = (r#"{"lease":7,"token":null}"#, ["GET ", "/claim?name=x&lease=7&wait_ms=500 "]);
+        let (queued, poll) = (r#"{"lease":7,"token":null}"#, ["GET ", "/claim?name=x&lease=7&wait_ms=500&"]);
         assert!(!exchange(&mut locker, ["/acquire ", r#""name":"x""#], queued));
         assert!(!exchange(&mut locker, poll, r#"{"state":"waiting","token":null}"#));
         assert!(!exchange(&mut locker, ["/acquire ", r#""lease":7}"#], queued));

@@ -107,6 +107,9 @@ pub(crate) struct BenchArgs {
     /// Number of other clients, 0 to 50000, that wait for a lock which is never released
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = config::whole(0_u32..=50_000), help_heading = LOAD)]
     waiters: u32,
+    /// Give each waiter its own lease to renew, as if it were a separate program
+    #[arg(long, requires = "waiters", help_heading = LOAD)]
+    own_leases: bool,
     /// Afterwards, also after Ctrl-C, remove the benchmark's counters and chat accounts
     #[arg(long)]
     clean: bool,
@@ -275,7 +278,7 @@ async fn measure(arguments: &BenchArgs, shared: &Arc<Shared>, patience: Duration
     let prepared = async {
         shared.reach().await?;
         let watches = watches::open(shared, arguments.watches).await?;
-        let waiters = waiters::queue(shared, arguments.waiters, patience).await?;
+        let waiters = waiters::queue(shared, arguments.waiters, arguments.own_leases, patience).await?;
         let load = if arguments.one_client {
             Load::OneClient(one_client::prepare(shared, &plan).await?)
         } else {

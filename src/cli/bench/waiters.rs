@@ -1,10 +1,10 @@
-//! The idle waiters of `--waiters`. They use the Rust client, so they renew their lease and repeat
+//! The idle waiters of `--waiters`. They use the Rust client, so they renew their leases and repeat
 //! their long polls as those of a program do.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_client::{Client, LockGuard};
+use quorate_client::{Client, DEFAULT_TTL, LockGuard, LockOptions};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -21,10 +21,12 @@ pub(super) struct Waiters {
     _guard: LockGuard,
 }
 
-/// Takes a lock, and returns when `count` others wait for it. Each step may take up to `patience`.
+/// Takes a lock, and returns when `count` others wait for it. They share one lease, unless they get
+/// `own_leases`. Each step may take up to `patience`.
 pub(super) async fn queue(
     shared: &Arc<Shared>,
     count: u32,
+    own_leases: bool,
     patience: Duration,
 ) -> Result<Option<Waiters>, String> {
     if count == 0 {
@@ -36,7 +38,13 @@ pub(super) async fn queue(
     let guard = step(patience, client.lock(&name)).await?;
     let mut tasks = JoinSet::new();
     for waiting in 1..=count {
-        tasks.spawn(wait(client.clone(), name.clone(), Arc::clone(shared)));
+        let (waiter, lock, shared) = (client.clone(), name.clone(), Arc::clone(shared));
+        tasks.spawn(async move {
+            shared.count_error(match wait(&waiter, &lock, own_leases).await {
+                Ok(()) => "an idle waiter got its lock, because the holder lost it".to_owned(),
+                Err(error) => format!("an idle waiter has failed: {error}"),
+            });
+        });
         if waiting.is_multiple_of(AT_ONCE) || waiting == count {
             step(patience, await_queue(&client, &name, waiting)).await?;
         }
@@ -64,10 +72,10 @@ async fn await_queue(client: &Client, name: &str, length: u32) -> quorate_client
     Ok(())
 }
 
-/// Waits for the lock. Counts an error if the wait ends.
-async fn wait(client: Client, name: String, shared: Arc<Shared>) {
-    shared.count_error(match client.lock(&name).await {
-        Ok(_) => "an idle waiter got its lock, because the holder lost it".to_owned(),
-        Err(error) => format!("an idle waiter has failed: {error}"),
-    });
+async fn wait(client: &Client, name: &str, own_lease: bool) -> quorate_client::Result<()> {
+    let mut options = LockOptions::default();
+    if own_lease {
+        options = options.lease(&client.lease(DEFAULT_TTL).await?);
+    }
+    client.lock_with(name, &options).await.map(drop)
 }
