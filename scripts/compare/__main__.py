@@ -1,34 +1,22 @@
 """Measures Quorate, etcd and Redis. `scripts/compare.sh` runs this program; --help describes it."""
 
 import argparse
-import csv
-import io
-import json
 import os
 import re
-import resource
 import shutil
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import environment
 import report
-from systems import EXPIRY_TIMEOUT, Etcd, Failed, Quorate, Redis, clean_environment, cpu_rate
-from systems import run as run_program
+from comparison import Comparison, say
+from parts import POINTS, measure_part
+from systems import Failed
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
-WARMUP = 1
-# The time that `quorate bench` gets to connect before its warm-up.
-CONNECT_SECS = 0.05
-KEYS = 1_000
-COUNTER = "counter:__rand_int__"
-# From this number of clients on, both systems are also measured with shared connections: Quorate with
-# this number of them to each server.
-MANY, SHARED = 8, 4
 
 DESCRIPTION = """\
 Measures the performance of Quorate, compared with etcd and Redis, on this machine.
@@ -67,28 +55,8 @@ Exit codes: 0 done, 1 failed, 2 wrong arguments.
 Example: scripts/compare.sh --quick --parts clients,watches
 """
 
-# How often a measurement is tried if the machine is suspended meanwhile.
-ATTEMPTS = 3
-# For each part: the points to measure, and those of --quick.
-POINTS = {
-    "redis": ((1, 64, 256), (1, 64)),
-    "expiry": ((1_000_000,), (100_000,)),
-    "watches": ((0, 1, 100, 1_000, 10_000), (0, 1_000, 10_000)),
-    "waiters": ((10_000,), (1_000,)),
-    "rows": ((1_000, 100_000, 1_000_000), (1_000, 100_000)),
-    "sessions": ((0, 1_000, 10_000, 50_000), (0, 10_000)),
-    "servers": ((3, 5, 7), (3, 5, 7)),
-    "flight": ((1, 16, 64, 256, 900), (1, 64, 900)),
-}
 PARTS = ("clients", "tls", "locks", "transactions", "services", *POINTS)
 WITH_ETCD = {"clients", "tls", *report.COORDINATION}
-# The servers write their tables to disk every few seconds. With many rows, this is a large part of
-# the work, so the measurement has to cover it.
-ROWS_FACTOR = 4
-# The TTL of a waiter's lease. The measurement has to cover it, because it sets the time of renewals and polls.
-TTL_SECS = 10
-# The expected number of keys with a TTL that the servers create in a second.
-FILL_RATE = 35_000
 
 
 def whole(low, high):
@@ -145,10 +113,6 @@ def read_flags():
     return flags
 
 
-def say(text):
-    print(text, file=sys.stderr, flush=True)
-
-
 def find(program, remedy):
     path = shutil.which(program)
     if not path:
@@ -177,272 +141,6 @@ def build_etcd_load():
     if subprocess.run(command, env={**os.environ, "CARGO_TARGET_DIR": str(target)}, check=False).returncode:
         raise Failed(f"cargo failed to build {manifest.parent}; see its message above")
     return binary
-
-
-def read_json(output):
-    result = json.loads(output)
-    return {name: result[name] for name in ("secs", "ops_per_sec", "p50_us", "p99_us", "p999_us", "errors")}
-
-
-class Comparison:
-    """Runs the measurements, and collects their results."""
-
-    def __init__(self, flags, programs):
-        self.flags, self.programs = flags, programs
-        self.round, self.runs = 0, []
-
-    def in_turn(self, items):
-        """The items, in reverse order in every second round."""
-        return list(items) if self.round % 2 else list(items)[::-1]
-
-    def points(self, part):
-        return self.in_turn(POINTS[part][self.flags.quick])
-
-    def quorate(self, servers=3, tls=False, program="quorate"):
-        return Quorate(self.flags.dir / "quorate", self.programs[program], servers, tls)
-
-    def etcd(self, tls=False):
-        return Etcd(self.flags.dir / "etcd", self.programs["etcd"], tls)
-
-    def redis(self):
-        return Redis(self.flags.dir / "redis", self.programs["redis-server"])
-
-    def measure(self, system, key, command, read=read_json):
-        """Runs a load generator, and records its result under this key (see report.KEY)."""
-        for _ in range(ATTEMPTS):
-            result = self.run_load(system, command, read)
-            if result:
-                self.record({**dict(zip(report.KEY, key)), "round": self.round, **result})
-                return
-            say("  the machine was suspended; measuring again")
-        raise Failed(f"the machine was suspended during each of {ATTEMPTS} measurements")
-
-    @staticmethod
-    def run_load(system, command, read):
-        """Runs a load generator, and returns its result with the CPU times. Returns None if the machine
-        was suspended."""
-        before, begun, samples = resource.getrusage(resource.RUSAGE_CHILDREN), time.monotonic(), []
-        with subprocess.Popen([str(word) for word in command], env=clean_environment(), text=True,
-                              stdout=subprocess.PIPE, stderr=subprocess.PIPE) as load:
-            try:
-                while load.poll() is None:
-                    samples.append((time.monotonic(), system.cpu_secs()))
-                    time.sleep(0.02)
-            except BaseException:
-                load.kill()
-                raise
-            output, errors = load.stdout.read(), load.stderr.read()
-        system.check()
-        if load.returncode:
-            raise Failed(f"the load generator failed: {' '.join(map(str, command))}\n{errors or output}")
-        after, result = resource.getrusage(resource.RUSAGE_CHILDREN), read(output)
-        rate = cpu_rate(samples, result["secs"])
-        if rate is None:
-            return None
-        used = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
-        result["cpu_us"] = round(rate / result["ops_per_sec"] * 1e6, 3)
-        result["load_cores"] = round(used / (time.monotonic() - begun), 2)
-        return result
-
-    def record(self, run):
-        self.runs.append(run)
-        line = "\t".join(str(run.get(column, "")) for column in report.COLUMNS)
-        with open(self.flags.dir / "runs.tsv", "a", encoding="utf-8") as file:
-            file.write(line + "\n")
-        say("  " + line.replace("\t", " "))
-
-    def bench(self, cluster, key, secs=None, **flags):
-        """Measures with `quorate bench`."""
-        self.measure(cluster, ("quorate", *key), self.bench_command(cluster, secs, **flags))
-
-    def bench_command(self, cluster, secs, **flags):
-        command = [self.programs["quorate"], "bench", "--json", "--servers", cluster.urls, "--warmup", WARMUP,
-                   "--secs", secs or self.flags.secs, *cluster.client_flags]
-        for flag, value in flags.items():
-            command += [f"--{flag.replace('_', '-')}"] + ([] if value is True else [value])
-        return [str(word) for word in command]
-
-    def bench_expiry(self, cluster, keys, begin, last):
-        """Measures adds of 64 clients from the monotonic time `begin` until the counter `last` is removed."""
-        time.sleep(max(0, begin - time.monotonic() - WARMUP - CONNECT_SECS))
-        command = self.bench_command(cluster, 2 * EXPIRY_TIMEOUT, clients=64)
-        with subprocess.Popen(command, env=clean_environment(), text=True,
-                              stdout=subprocess.PIPE, stderr=subprocess.PIPE) as load:
-            try:
-                cluster.await_expiry(last)
-                secs = time.monotonic() - begin
-            finally:
-                # It then prints what it has measured so far.
-                load.terminate()
-            output, errors = load.communicate()
-        cluster.check()
-        if load.returncode:
-            raise Failed(f"the load generator failed: {' '.join(command)}\n{errors or output}")
-        key = dict(zip(report.KEY, ("quorate", "expiry", "add", keys, "")))
-        self.record({**key, "round": self.round, **read_json(output), "work_secs": round(secs, 2)})
-
-    def etcd_load(self, cluster, part, op, clients, keys=KEYS):
-        """Measures with benches/etcd-load, once for each number of connections."""
-        for connections in (1, 8) if clients >= MANY else (1,):
-            command = [self.programs["etcd-load"], "--endpoints", cluster.urls, "--target", "leader", "--keys", keys,
-                       "--conns", connections, "--clients", clients, "--warmup", WARMUP, "--secs", self.flags.secs,
-                       "--op", op, *cluster.client_flags]
-            self.measure(cluster, ("etcd", part, op, clients, f"{connections}-conn"), command)
-
-    def quorate_load(self, cluster, part, op, clients, keys=KEYS):
-        """The same for Quorate: with a connection for each client, and with shared ones."""
-        flags = {"clients": clients, "op": op, "keys": keys}
-        self.bench(cluster, (part, op, clients, ""), **flags)
-        if clients >= MANY:
-            self.bench(cluster, (part, op, clients, f"{SHARED}-conn"), connections=SHARED, **flags)
-
-    def redis_benchmark(self, system, name, command, clients, pipeline):
-        """Measures with `redis-benchmark`, in which each client sends `pipeline` commands at once."""
-        def run(requests):
-            return ["redis-benchmark", "-p", system.redis_port, "-c", clients, "-P", pipeline, "-r", KEYS,
-                    "-n", requests, "-e", "--precision", 3, "--csv", *command]
-
-        def read(output):
-            # With -e, it prints the errors of the server before the table.
-            if "error" in output.lower():
-                raise Failed(f"{name} rejected a command of redis-benchmark: {output[:500]}")
-            row = next(csv.DictReader(io.StringIO(output)))
-            rate = float(row["rps"])
-            return {"secs": requests / rate, "ops_per_sec": rate, "errors": 0,
-                    "p50_us": round(float(row["p50_latency_ms"]) * 1e3),
-                    "p99_us": round(float(row["p99_latency_ms"]) * 1e3)}
-
-        # It takes a number of requests instead of a duration. The warm-up shows how many are needed.
-        requests = clients * pipeline * 200
-        warmup = subprocess.run([str(word) for word in run(requests)], capture_output=True, text=True, check=False)
-        if warmup.returncode:
-            raise Failed(f"redis-benchmark failed: {warmup.stderr or warmup.stdout}")
-        requests = int(read(warmup.stdout)["ops_per_sec"] * self.flags.secs)
-        key = (name, "redis", command[0], clients, f"P{pipeline}")
-        before = redis_total(system)
-        self.measure(system, key, run(requests), read)
-        # It may send a few more requests than it counts.
-        if command[0] == "INCR" and redis_total(system) - before < requests:
-            raise Failed(f"{name} has answered {requests} INCR commands, but its counters have grown by less")
-
-
-def redis_total(system):
-    """The sum of all counters that redis-benchmark uses."""
-    values = run_program("redis-cli", "-p", system.redis_port, "MGET", *(f"counter:{key:012}" for key in range(KEYS)))
-    return sum(map(int, values.split()))
-
-
-def measure_clients(comparison):
-    def quorate():
-        with comparison.quorate() as cluster:
-            for op in ("add", "get"):
-                for clients in comparison.flags.clients:
-                    comparison.quorate_load(cluster, "clients", op, clients)
-
-    def etcd():
-        with comparison.etcd() as cluster:
-            for op in ("put", "get"):
-                for clients in comparison.flags.clients:
-                    comparison.etcd_load(cluster, "clients", op, clients)
-
-    for system in comparison.in_turn((etcd, quorate)):
-        system()
-
-
-def measure_tls(comparison):
-    for system in comparison.in_turn(("etcd", "secured", "plain")):
-        with comparison.etcd(tls=True) if system == "etcd" else comparison.quorate(tls=system == "secured") as cluster:
-            for clients in (1, 64):
-                if system == "etcd":
-                    comparison.etcd_load(cluster, "tls", "put", clients)
-                else:
-                    comparison.bench(cluster, ("tls", "add", clients, system), clients=clients)
-
-
-def measure_coordination(comparison, part):
-    """Starts fresh servers for each case, because etcd keeps the keys of earlier locks in its index."""
-    for case in report.COORDINATION[part].cases:
-        for system in comparison.in_turn(("etcd", "quorate")):
-            with getattr(comparison, system)() as cluster:
-                load = comparison.etcd_load if system == "etcd" else comparison.quorate_load
-                for op in report.ETCD_OPS[case.op] if system == "etcd" else [case.op]:
-                    load(cluster, part, op, case.clients, case.keys)
-
-
-def measure_expiry(comparison):
-    """All keys must exist before the first TTL ends. If they do not, tries again with longer TTLs."""
-    for keys in comparison.points("expiry"):
-        for attempt in range(ATTEMPTS):
-            with comparison.quorate() as cluster:
-                end = time.monotonic() + 3 ** attempt * (keys / FILL_RATE + 2 * WARMUP)
-                last = cluster.fill_expiring(keys, end)
-                if time.monotonic() + WARMUP + CONNECT_SECS < end:
-                    comparison.bench_expiry(cluster, keys, end, last)
-                    break
-            say("  the TTLs ended before all keys existed")
-        else:
-            raise Failed(f"the servers are too slow to create {keys:,} keys: use a release build, or --quick")
-
-
-def measure_waiters(comparison):
-    secs = comparison.flags.secs if comparison.flags.quick else max(comparison.flags.secs, TTL_SECS)
-    for waiters in comparison.points("waiters"):
-        cases = {"none": {}, "shared": {"waiters": waiters}, "own": {"waiters": waiters, "own_leases": True}}
-        for case, flags in comparison.in_turn(cases.items()):
-            with comparison.quorate() as cluster:
-                cluster.create_leases(report.LEASES_PER_WAITER * flags.get("waiters", 0))
-                comparison.bench(cluster, ("waiters", "add", waiters, case), secs, clients=64, **flags)
-
-
-def measure_baseline(comparison):
-    for program in comparison.in_turn(("baseline", "quorate")):
-        with comparison.quorate(program=program) as cluster:
-            for batch in (1, 1_000):
-                comparison.bench(cluster, ("baseline", "add", batch, program), clients=64, batch=batch)
-
-
-def measure_services(comparison):
-    with comparison.quorate() as cluster:
-        comparison.bench(cluster, ("services", "batch", 64, ""), clients=64, batch=1_000)
-        for op in ("order", "say"):
-            comparison.bench(cluster, ("services", op, 64, ""), clients=64, op=op)
-
-
-def measure_redis(comparison):
-    for name in comparison.in_turn(("redis", "quorate")):
-        with getattr(comparison, name)() as system:
-            for pipeline in (1, 16):
-                for clients in POINTS["redis"][comparison.flags.quick]:
-                    for command in (["INCR", COUNTER], ["GET", COUNTER]):
-                        comparison.redis_benchmark(system, name, command, clients, pipeline)
-
-
-def measure_curve(comparison, part):
-    """Measures adds, with fresh servers for each point of the curve."""
-    for point in comparison.points(part):
-        with comparison.quorate(point if part == "servers" else 3) as cluster:
-            flags, secs = {"clients": 64}, comparison.flags.secs
-            if part == "watches" and point:
-                flags["watches"] = point
-            elif part == "rows":
-                cluster.fill(point)
-                flags["keys"], secs = point, secs * ROWS_FACTOR
-            elif part == "sessions":
-                cluster.open_sessions(point)
-            elif part == "flight":
-                flags = {"clients": point, "one_client": True}
-            comparison.bench(cluster, (part, "add", point, ""), secs, **flags)
-
-
-def measure_part(comparison, part):
-    comparisons = {"clients": measure_clients, "tls": measure_tls, "services": measure_services, "redis": measure_redis,
-                   "expiry": measure_expiry, "waiters": measure_waiters, "baseline": measure_baseline}
-    if part in comparisons:
-        comparisons[part](comparison)
-    elif part in report.COORDINATION:
-        measure_coordination(comparison, part)
-    else:
-        measure_curve(comparison, part)
 
 
 def find_programs(flags):

@@ -1,0 +1,177 @@
+"""Runs the load generators, and records their results."""
+
+import csv
+import io
+import json
+import resource
+import subprocess
+import sys
+import time
+
+import report
+from systems import EXPIRY_TIMEOUT, Etcd, Failed, Quorate, Redis, clean_environment, cpu_rate
+from systems import run as run_program
+
+WARMUP = 1
+# The time that `quorate bench` gets to connect before its warm-up.
+CONNECT_SECS = 0.05
+KEYS = 1_000
+# From this number of clients on, both systems are also measured with shared connections: Quorate with
+# this number of them to each server.
+MANY, SHARED = 8, 4
+# How often a measurement is tried if the machine is suspended meanwhile.
+ATTEMPTS = 3
+
+
+def say(text):
+    print(text, file=sys.stderr, flush=True)
+
+
+def read_json(output):
+    result = json.loads(output)
+    return {name: result[name] for name in ("secs", "ops_per_sec", "p50_us", "p99_us", "p999_us", "errors")}
+
+
+class Comparison:
+    """Runs the measurements, and collects their results."""
+
+    def __init__(self, flags, programs):
+        self.flags, self.programs = flags, programs
+        self.round, self.runs = 0, []
+
+    def in_turn(self, items):
+        """The items, in reverse order in every second round."""
+        return list(items) if self.round % 2 else list(items)[::-1]
+
+    def quorate(self, servers=3, tls=False, program="quorate"):
+        return Quorate(self.flags.dir / "quorate", self.programs[program], servers, tls)
+
+    def etcd(self, tls=False):
+        return Etcd(self.flags.dir / "etcd", self.programs["etcd"], tls)
+
+    def redis(self):
+        return Redis(self.flags.dir / "redis", self.programs["redis-server"])
+
+    def measure(self, system, key, command, read=read_json):
+        """Runs a load generator, and records its result under this key (see report.KEY)."""
+        for _ in range(ATTEMPTS):
+            result = self.run_load(system, command, read)
+            if result:
+                self.record({**dict(zip(report.KEY, key)), "round": self.round, **result})
+                return
+            say("  the machine was suspended; measuring again")
+        raise Failed(f"the machine was suspended during each of {ATTEMPTS} measurements")
+
+    @staticmethod
+    def run_load(system, command, read):
+        """Runs a load generator, and returns its result with the CPU times. Returns None if the machine
+        was suspended."""
+        before, begun, samples = resource.getrusage(resource.RUSAGE_CHILDREN), time.monotonic(), []
+        with subprocess.Popen([str(word) for word in command], env=clean_environment(), text=True,
+                              stdout=subprocess.PIPE, stderr=subprocess.PIPE) as load:
+            try:
+                while load.poll() is None:
+                    samples.append((time.monotonic(), system.cpu_secs()))
+                    time.sleep(0.02)
+            except BaseException:
+                load.kill()
+                raise
+            output, errors = load.stdout.read(), load.stderr.read()
+        system.check()
+        if load.returncode:
+            raise Failed(f"the load generator failed: {' '.join(map(str, command))}\n{errors or output}")
+        after, result = resource.getrusage(resource.RUSAGE_CHILDREN), read(output)
+        rate = cpu_rate(samples, result["secs"])
+        if rate is None:
+            return None
+        used = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+        result["cpu_us"] = round(rate / result["ops_per_sec"] * 1e6, 3)
+        result["load_cores"] = round(used / (time.monotonic() - begun), 2)
+        return result
+
+    def record(self, run):
+        self.runs.append(run)
+        line = "\t".join(str(run.get(column, "")) for column in report.COLUMNS)
+        with open(self.flags.dir / "runs.tsv", "a", encoding="utf-8") as file:
+            file.write(line + "\n")
+        say("  " + line.replace("\t", " "))
+
+    def bench(self, cluster, key, secs=None, **flags):
+        """Measures with `quorate bench`."""
+        self.measure(cluster, ("quorate", *key), self.bench_command(cluster, secs, **flags))
+
+    def bench_command(self, cluster, secs, **flags):
+        command = [self.programs["quorate"], "bench", "--json", "--servers", cluster.urls, "--warmup", WARMUP,
+                   "--secs", secs or self.flags.secs, *cluster.client_flags]
+        for flag, value in flags.items():
+            command += [f"--{flag.replace('_', '-')}"] + ([] if value is True else [value])
+        return [str(word) for word in command]
+
+    def bench_expiry(self, cluster, keys, begin, last):
+        """Measures adds of 64 clients from the monotonic time `begin` until the counter `last` is removed."""
+        time.sleep(max(0, begin - time.monotonic() - WARMUP - CONNECT_SECS))
+        command = self.bench_command(cluster, 2 * EXPIRY_TIMEOUT, clients=64)
+        with subprocess.Popen(command, env=clean_environment(), text=True,
+                              stdout=subprocess.PIPE, stderr=subprocess.PIPE) as load:
+            try:
+                cluster.await_expiry(last)
+                secs = time.monotonic() - begin
+            finally:
+                # It then prints what it has measured so far.
+                load.terminate()
+            output, errors = load.communicate()
+        cluster.check()
+        if load.returncode:
+            raise Failed(f"the load generator failed: {' '.join(command)}\n{errors or output}")
+        key = dict(zip(report.KEY, ("quorate", "expiry", "add", keys, "")))
+        self.record({**key, "round": self.round, **read_json(output), "work_secs": round(secs, 2)})
+
+    def etcd_load(self, cluster, part, op, clients, keys=KEYS):
+        """Measures with benches/etcd-load, once for each number of connections."""
+        for connections in (1, 8) if clients >= MANY else (1,):
+            command = [self.programs["etcd-load"], "--endpoints", cluster.urls, "--target", "leader", "--keys", keys,
+                       "--conns", connections, "--clients", clients, "--warmup", WARMUP, "--secs", self.flags.secs,
+                       "--op", op, *cluster.client_flags]
+            self.measure(cluster, ("etcd", part, op, clients, f"{connections}-conn"), command)
+
+    def quorate_load(self, cluster, part, op, clients, keys=KEYS):
+        """The same for Quorate: with a connection for each client, and with shared ones."""
+        flags = {"clients": clients, "op": op, "keys": keys}
+        self.bench(cluster, (part, op, clients, ""), **flags)
+        if clients >= MANY:
+            self.bench(cluster, (part, op, clients, f"{SHARED}-conn"), connections=SHARED, **flags)
+
+    def redis_benchmark(self, system, name, command, clients, pipeline):
+        """Measures with `redis-benchmark`, in which each client sends `pipeline` commands at once."""
+        def run(requests):
+            return ["redis-benchmark", "-p", system.redis_port, "-c", clients, "-P", pipeline, "-r", KEYS,
+                    "-n", requests, "-e", "--precision", 3, "--csv", *command]
+
+        def read(output):
+            # With -e, it prints the errors of the server before the table.
+            if "error" in output.lower():
+                raise Failed(f"{name} rejected a command of redis-benchmark: {output[:500]}")
+            row = next(csv.DictReader(io.StringIO(output)))
+            rate = float(row["rps"])
+            return {"secs": requests / rate, "ops_per_sec": rate, "errors": 0,
+                    "p50_us": round(float(row["p50_latency_ms"]) * 1e3),
+                    "p99_us": round(float(row["p99_latency_ms"]) * 1e3)}
+
+        # It takes a number of requests instead of a duration. The warm-up shows how many are needed.
+        requests = clients * pipeline * 200
+        warmup = subprocess.run([str(word) for word in run(requests)], capture_output=True, text=True, check=False)
+        if warmup.returncode:
+            raise Failed(f"redis-benchmark failed: {warmup.stderr or warmup.stdout}")
+        requests = int(read(warmup.stdout)["ops_per_sec"] * self.flags.secs)
+        key = (name, "redis", command[0], clients, f"P{pipeline}")
+        before = redis_total(system)
+        self.measure(system, key, run(requests), read)
+        # It may send a few more requests than it counts.
+        if command[0] == "INCR" and redis_total(system) - before < requests:
+            raise Failed(f"{name} has answered {requests} INCR commands, but its counters have grown by less")
+
+
+def redis_total(system):
+    """The sum of all counters that redis-benchmark uses."""
+    values = run_program("redis-cli", "-p", system.redis_port, "MGET", *(f"counter:{key:012}" for key in range(KEYS)))
+    return sum(map(int, values.split()))

@@ -1,0 +1,144 @@
+"""The parts of a comparison: which servers each one starts, and what it measures."""
+
+import time
+
+import report
+from comparison import ATTEMPTS, CONNECT_SECS, WARMUP, say
+from systems import Failed
+
+# For each part: the points to measure, and those of --quick.
+POINTS = {
+    "redis": ((1, 64, 256), (1, 64)),
+    "expiry": ((1_000_000,), (100_000,)),
+    "watches": ((0, 1, 100, 1_000, 10_000), (0, 1_000, 10_000)),
+    "waiters": ((10_000,), (1_000,)),
+    "rows": ((1_000, 100_000, 1_000_000), (1_000, 100_000)),
+    "sessions": ((0, 1_000, 10_000, 50_000), (0, 10_000)),
+    "servers": ((3, 5, 7), (3, 5, 7)),
+    "flight": ((1, 16, 64, 256, 900), (1, 64, 900)),
+}
+COUNTER = "counter:__rand_int__"
+# The servers write their tables to disk every few seconds. With many rows, this is a large part of
+# the work, so the measurement has to cover it.
+ROWS_FACTOR = 4
+# The TTL of a waiter's lease. The measurement has to cover it, because it sets the time of renewals and polls.
+TTL_SECS = 10
+# The expected number of keys with a TTL that the servers create in a second.
+FILL_RATE = 25_000
+
+
+def points(comparison, part):
+    return comparison.in_turn(POINTS[part][comparison.flags.quick])
+
+
+def measure_clients(comparison):
+    def quorate():
+        with comparison.quorate() as cluster:
+            for op in ("add", "get"):
+                for clients in comparison.flags.clients:
+                    comparison.quorate_load(cluster, "clients", op, clients)
+
+    def etcd():
+        with comparison.etcd() as cluster:
+            for op in ("put", "get"):
+                for clients in comparison.flags.clients:
+                    comparison.etcd_load(cluster, "clients", op, clients)
+
+    for system in comparison.in_turn((etcd, quorate)):
+        system()
+
+
+def measure_tls(comparison):
+    for system in comparison.in_turn(("etcd", "secured", "plain")):
+        with comparison.etcd(tls=True) if system == "etcd" else comparison.quorate(tls=system == "secured") as cluster:
+            for clients in (1, 64):
+                if system == "etcd":
+                    comparison.etcd_load(cluster, "tls", "put", clients)
+                else:
+                    comparison.bench(cluster, ("tls", "add", clients, system), clients=clients)
+
+
+def measure_coordination(comparison, part):
+    """Starts fresh servers for each case, because etcd keeps the keys of earlier locks in its index."""
+    for case in report.COORDINATION[part].cases:
+        for system in comparison.in_turn(("etcd", "quorate")):
+            with getattr(comparison, system)() as cluster:
+                load = comparison.etcd_load if system == "etcd" else comparison.quorate_load
+                for op in report.ETCD_OPS[case.op] if system == "etcd" else [case.op]:
+                    load(cluster, part, op, case.clients, case.keys)
+
+
+def measure_expiry(comparison):
+    """All keys must exist before the first TTL ends. If they do not, tries again with longer TTLs."""
+    for keys in points(comparison, "expiry"):
+        for attempt in range(ATTEMPTS):
+            with comparison.quorate() as cluster:
+                end = time.monotonic() + 3 ** attempt * (keys / FILL_RATE + 2 * WARMUP)
+                last = cluster.fill_expiring(keys, end)
+                if time.monotonic() + WARMUP + CONNECT_SECS < end:
+                    comparison.bench_expiry(cluster, keys, end, last)
+                    break
+            say("  the TTLs ended before all keys existed")
+        else:
+            raise Failed(f"the servers are too slow to create {keys:,} keys: use a release build, or --quick")
+
+
+def measure_waiters(comparison):
+    secs = comparison.flags.secs if comparison.flags.quick else max(comparison.flags.secs, TTL_SECS)
+    for waiters in points(comparison, "waiters"):
+        cases = {"none": {}, "shared": {"waiters": waiters}, "own": {"waiters": waiters, "own_leases": True}}
+        for case, flags in comparison.in_turn(cases.items()):
+            with comparison.quorate() as cluster:
+                cluster.create_leases(report.LEASES_PER_WAITER * flags.get("waiters", 0))
+                comparison.bench(cluster, ("waiters", "add", waiters, case), secs, clients=64, **flags)
+
+
+def measure_baseline(comparison):
+    for program in comparison.in_turn(("baseline", "quorate")):
+        with comparison.quorate(program=program) as cluster:
+            for batch in (1, 1_000):
+                comparison.bench(cluster, ("baseline", "add", batch, program), clients=64, batch=batch)
+
+
+def measure_services(comparison):
+    with comparison.quorate() as cluster:
+        comparison.bench(cluster, ("services", "batch", 64, ""), clients=64, batch=1_000)
+        for op in ("order", "say"):
+            comparison.bench(cluster, ("services", op, 64, ""), clients=64, op=op)
+
+
+def measure_redis(comparison):
+    for name in comparison.in_turn(("redis", "quorate")):
+        with getattr(comparison, name)() as system:
+            for pipeline in (1, 16):
+                for clients in POINTS["redis"][comparison.flags.quick]:
+                    for command in (["INCR", COUNTER], ["GET", COUNTER]):
+                        comparison.redis_benchmark(system, name, command, clients, pipeline)
+
+
+def measure_curve(comparison, part):
+    """Measures adds, with fresh servers for each point of the curve."""
+    for point in points(comparison, part):
+        with comparison.quorate(point if part == "servers" else 3) as cluster:
+            flags, secs = {"clients": 64}, comparison.flags.secs
+            if part == "watches" and point:
+                flags["watches"] = point
+            elif part == "rows":
+                cluster.fill(point)
+                flags["keys"], secs = point, secs * ROWS_FACTOR
+            elif part == "sessions":
+                cluster.open_sessions(point)
+            elif part == "flight":
+                flags = {"clients": point, "one_client": True}
+            comparison.bench(cluster, (part, "add", point, ""), secs, **flags)
+
+
+def measure_part(comparison, part):
+    comparisons = {"clients": measure_clients, "tls": measure_tls, "services": measure_services, "redis": measure_redis,
+                   "expiry": measure_expiry, "waiters": measure_waiters, "baseline": measure_baseline}
+    if part in comparisons:
+        comparisons[part](comparison)
+    elif part in report.COORDINATION:
+        measure_coordination(comparison, part)
+    else:
+        measure_curve(comparison, part)
