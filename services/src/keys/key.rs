@@ -3,14 +3,18 @@
 //! JSON has the key among the other fields: `{"counter":"hits","amount":1}`. The log stores fields
 //! by position, which cannot express that. So these types have one form for each.
 
-use std::collections::BTreeMap;
+use std::fmt;
+use std::marker::PhantomData;
 
 use quorate_service::{Names, Need, Service as _};
-use serde::de::{Error as _, IgnoredAny};
+use serde::de::value::{MapAccessDeserializer, StringDeserializer};
+use serde::de::{DeserializeSeed, Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::counter::Counter;
 use crate::register::Register;
+
+const NAME_ONE_KEY: &str = "give the name of one key, as either `counter` or `register`";
 
 /// A counter or a register. In JSON: `{"counter":NAME}` or `{"register":NAME}`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,7 +105,7 @@ impl<'de> Deserialize<'de> for Key {
         match Json::deserialize(deserializer)? {
             Json { counter: Some(name), register: None } => Ok(Self::counter(name)),
             Json { counter: None, register: Some(name) } => Ok(Self::register(name)),
-            _ => Err(D::Error::custom("give the name of the key as either `counter` or `register`")),
+            _ => Err(D::Error::custom(NAME_ONE_KEY)),
         }
     }
 }
@@ -127,25 +131,56 @@ impl<T: Serialize> Serialize for Keyed<T> {
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Keyed<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        #[derive(Deserialize)]
-        #[serde(expecting = "an object with the field `counter` or `register`")]
-        struct Json<T> {
-            #[serde(flatten)]
-            key: Key,
-            #[serde(flatten)]
-            fields: T,
-            /// With `flatten`, serde would skip a misspelled bound.
-            #[serde(flatten)]
-            unknown: BTreeMap<String, IgnoredAny>,
+        if deserializer.is_human_readable() {
+            deserializer.deserialize_map(KeyedVisitor(PhantomData))
+        } else {
+            <(Key, T)>::deserialize(deserializer).map(|(key, fields)| Self { key, fields })
         }
+    }
+}
 
-        if !deserializer.is_human_readable() {
-            return <(Key, T)>::deserialize(deserializer).map(|(key, fields)| Self { key, fields });
+/// Reads a [`Keyed`] from JSON. serde's `flatten` would copy the object first, skip a misspelled
+/// bound, and report errors without their position.
+struct KeyedVisitor<T>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for KeyedVisitor<T> {
+    type Value = Keyed<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object with the field `counter` or `register`")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, object: A) -> Result<Keyed<T>, A::Error> {
+        let mut rest = WithoutKey { object, key: None };
+        let fields = T::deserialize(MapAccessDeserializer::new(&mut rest))?;
+        rest.key.map(|key| key.with(fields)).ok_or_else(|| A::Error::custom(NAME_ONE_KEY))
+    }
+}
+
+/// The fields of an object, except the one that names the key.
+struct WithoutKey<A> {
+    object: A,
+    key: Option<Key>,
+}
+
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for WithoutKey<A> {
+    type Error = A::Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
+        while let Some(field) = self.object.next_key::<String>()? {
+            let kind = match field.as_str() {
+                "counter" if self.key.is_none() => Kind::Counter,
+                "register" if self.key.is_none() => Kind::Register,
+                // The services `counter` and `register` have the field `name`.
+                "counter" | "register" | "name" => return Err(A::Error::custom(NAME_ONE_KEY)),
+                _ => return seed.deserialize(StringDeserializer::new(field)).map(Some),
+            };
+            self.key = Some(Key { kind, name: self.object.next_value()? });
         }
-        let Json { key, fields, unknown } = Json::<T>::deserialize(deserializer)?;
-        match unknown.keys().next() {
-            None => Ok(Self { key, fields }),
-            Some(field) => Err(D::Error::custom(format_args!("unknown field `{field}`"))),
-        }
+        Ok(None)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
+        self.object.next_value_seed(seed)
     }
 }

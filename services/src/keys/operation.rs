@@ -90,6 +90,7 @@ impl Operation {
 
 /// When a key expires: after a TTL, with a lease, or never.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Expiry {
     /// The time to live, from 1 ms to 3,650 days of uptime.
@@ -116,6 +117,7 @@ impl Expiry {
 
 /// The fields of [`Operation::Set`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct NewValue {
     /// A number for a counter, or a text for a register.
@@ -134,6 +136,7 @@ impl NewValue {
 
 /// The fields of [`Operation::Add`] and [`Operation::Minus`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Amount {
     /// May be negative.
@@ -185,8 +188,11 @@ impl From<i64> for Amount {
 
 /// The only field of an operation or a condition, besides its key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, bound(deserialize = "T: Deserialize<'de>"))]
 #[non_exhaustive]
 pub struct Operand<T> {
     /// What to append, or to compare with.
+    // Without a function, serde reads a missing `Option` as null.
+    #[serde(deserialize_with = "T::deserialize")]
     pub value: T,
 }
