@@ -8,6 +8,7 @@ use quorate_client::{Client, Error};
 use quorate_machine::registry::strict;
 use quorate_services::keys::{Operation, Outcome, Transacted, Transaction, Value};
 use quorate_text::FILE_LIMIT;
+use serde::de::IgnoredAny;
 
 use super::lines::announce_stdin;
 use super::output::{CliError, Printed};
@@ -55,7 +56,7 @@ impl TransactionArgs {
             ))
         };
         let text = text.map_err(|error| invalid(error.to_string()))?;
-        self.transaction = strict::from_json(text.as_bytes()).map_err(|error| invalid(error.to_string()))?;
+        self.transaction = parse(&text).map_err(invalid)?;
         Ok(())
     }
 
@@ -79,6 +80,23 @@ impl TransactionArgs {
         }
         Ok(())
     }
+}
+
+fn parse(text: &str) -> Result<Transaction, String> {
+    if text.trim().is_empty() {
+        return Err("it is empty".to_owned());
+    }
+    if let Err(error) = serde_json::from_str::<IgnoredAny>(text) {
+        return Err(format!("it is not plain JSON, without comments or other text: {error}"));
+    }
+    strict::from_json(text.as_bytes()).map_err(|error| {
+        if error.is_syntax() {
+            // The text is JSON, so serde has found no variant of an enum, or a second one.
+            format!("each condition and operation must be an object with one field: {error}")
+        } else {
+            error.to_string()
+        }
+    })
 }
 
 /// The name of the key, its value if the reply has it, and the code of an error.

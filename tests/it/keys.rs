@@ -108,8 +108,17 @@ async fn a_transaction_file_can_come_from_any_editor() {
 
     let misspelled =
         transact(text.replace("\"amount\"", "\"amount\": 1, \"maxi\"").as_bytes()).await.expect(2);
-    assert!(misspelled.stderr.contains("unknown field `maxi` at line 2"), "{misspelled:?}");
-    transact(b"").await.expect(2);
+    let names = |part| misspelled.stderr.contains(part);
+    assert!(names("unknown field `maxi`") && names("at line 2"), "{misspelled:?}");
+    for (content, cause) in [
+        ("", "it is empty"),
+        ("// pay\n{}", "not plain JSON"),
+        (r#"{"then":[{"get":{"counter":"a"},"delete":{"counter":"a"}}]}"#, "an object with one field"),
+        (r#"{"then":[{"add":{"counter":"a","amount":"1"}}]}"#, "expected a whole number"),
+    ] {
+        let run = transact(content.as_bytes()).await.expect(2);
+        assert!(run.stderr.contains(cause), "{run:?}");
+    }
     transact(&vec![b' '; (1 << 20) + 1]).await.expect(2);
 }
 
