@@ -44,7 +44,12 @@ async fn responses_name_the_cluster_and_requests_to_another_one_are_refused() {
         let answer = cluster.http.raw(&request).await;
         assert_eq!(answer.cluster(), Some(id), "{method} {path}: {answer:?}");
     }
-    let revision = cluster.status("S1").await.unwrap()["revision"].clone();
+    // Without ticks, which the primary logs while a session is open.
+    let commands = async || {
+        let log = cluster.http.raw(&Request::new("GET", &format!("{url}/v1/log"))).await.body;
+        log.matches(r#""revision":"#).count() - log.matches(r#""command":"tick""#).count()
+    };
+    let before = commands().await;
     let other = "0123456789abcdef0123456789abcdef";
     for (method, path) in requests {
         let request = Request::new(method, &format!("{url}{path}")).body(&json!({"amount": 5}));
@@ -60,7 +65,7 @@ async fn responses_name_the_cluster_and_requests_to_another_one_are_refused() {
         let twice = request.header("quorate-cluster", id).header("quorate-cluster", id);
         assert_eq!(cluster.http.raw(&twice).await.status, 400, "{method} {path}");
     }
-    assert_eq!(cluster.status("S1").await.unwrap()["revision"], revision, "a refused request had an effect");
+    assert_eq!(commands().await, before, "a refused request had an effect");
 
     // The correct id is accepted in upper and lower case. A watch may have it in the URL.
     let add = Request::new("POST", &format!("{url}/v1/counter/add")).body(&json!({"amount": 5}));
