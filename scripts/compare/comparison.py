@@ -9,7 +9,7 @@ import sys
 import time
 
 import report
-from systems import EXPIRY_TIMEOUT, Etcd, Failed, Quorate, Redis, clean_environment, cpu_rate
+from systems import BASELINE_PORT, EXPIRY_TIMEOUT, Etcd, Failed, Quorate, Redis, clean_environment, cpu_rate
 from systems import run as run_program
 
 WARMUP = 1
@@ -43,8 +43,11 @@ class Comparison:
         """The items, in reverse order in every second round."""
         return list(items) if self.round % 2 else list(items)[::-1]
 
-    def quorate(self, servers=3, tls=False, program="quorate"):
-        return Quorate(self.flags.dir / "quorate", self.programs[program], servers, tls)
+    def quorate(self, servers=3, tls=False):
+        return Quorate(self.flags.dir / "quorate", self.programs["quorate"], servers, tls)
+
+    def baseline(self):
+        return Quorate(self.flags.dir / "baseline", self.programs["baseline"], 3, port=BASELINE_PORT)
 
     def etcd(self, tls=False):
         return Etcd(self.flags.dir / "etcd", self.programs["etcd"], tls)
@@ -100,8 +103,8 @@ class Comparison:
         """Measures with `quorate bench`."""
         self.measure(cluster, ("quorate", *key), self.bench_command(cluster, secs, **flags))
 
-    def bench_command(self, cluster, secs, **flags):
-        command = [self.programs["quorate"], "bench", "--json", "--servers", cluster.urls, "--warmup", WARMUP,
+    def bench_command(self, cluster, secs, warmup=WARMUP, **flags):
+        command = [self.programs["quorate"], "bench", "--json", "--servers", cluster.urls, "--warmup", warmup,
                    "--secs", secs or self.flags.secs, *cluster.client_flags]
         for flag, value in flags.items():
             command += [f"--{flag.replace('_', '-')}"] + ([] if value is True else [value])

@@ -25,6 +25,8 @@ ROWS_FACTOR = 4
 TTL_SECS = 10
 # The expected number of keys with a TTL that the servers create in a second.
 FILL_RATE = 25_000
+# How often a round measures the baseline and the current binary, for 1 s each.
+BASELINE_TURNS = 6
 
 
 def points(comparison, part):
@@ -94,10 +96,13 @@ def measure_waiters(comparison):
 
 
 def measure_baseline(comparison):
-    for program in comparison.in_turn(("baseline", "quorate")):
-        with comparison.quorate(program=program) as cluster:
-            for batch in (1, 1_000):
-                comparison.bench(cluster, ("baseline", "add", batch, program), clients=64, batch=batch)
+    """The machine's speed changes by more than a binary does. So both clusters run, and get load in short turns."""
+    with comparison.baseline() as old, comparison.quorate() as new:
+        clusters = (("baseline", old), ("quorate", new))
+        for batch in (1, 1_000):
+            for turn in range(BASELINE_TURNS):
+                for program, cluster in clusters[::-1] if turn % 2 else clusters:
+                    comparison.bench(cluster, ("baseline", "add", batch, program), 1, warmup=0.1, clients=64, batch=batch)
 
 
 def measure_services(comparison):

@@ -170,15 +170,18 @@ def waiters_section(results):
 
 
 def baseline_section(results):
+    def paired(column, old, new):
+        ratios = [after / before for before, after in zip(results.values(old, column), results.values(new, column))]
+        low, median, high = statistics.quantiles(ratios)
+        return f"**{median:.3f}x** ({low:.2f} to {high:.2f})"
+
     rows = []
     for batch in sorted({key[3] for key in results.keys("quorate", "baseline")}):
         old, new = (("quorate", "baseline", "add", batch, program) for program in ("baseline", "quorate"))
-        cost = results.median(new, "cpu_us") / results.median(old, "cpu_us")
-        rows.append([number(batch), *cells(results, old), *cells(results, new), ratio(results, new, old),
-                     f"**{cost:.2f}x**"])
-    head = ["adds in a request", "baseline ops/s", *MEASURES, "ops/s", *MEASURES, "ratio", "ratio of CPU"]
-    text = "64 clients add to counters. Both binaries ran in turn, with the same load generator."
-    return "Compared with an older binary", text, table(head, rows), {}
+        rows.append([number(batch), paired("ops_per_sec", old, new), paired("cpu_us", old, new)])
+    text = ("64 clients add to counters. A cluster of each binary got the load in turns of 1 s. The table compares "
+            "each turn of the current binary with that of the baseline: the median, and the quartiles.")
+    return "Compared with an older binary", text, table(["adds in a request", "ops/s", "CPU time"], rows), {}
 
 
 def services_section(results):

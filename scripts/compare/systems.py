@@ -12,7 +12,7 @@ from itertools import chain
 from pathlib import Path
 
 # Outside the range of ports that the kernel gives to outgoing connections.
-QUORATE_PORT, ETCD_PORT, REDIS_PORT = 21000, 22000, 23000
+QUORATE_PORT, ETCD_PORT, REDIS_PORT, BASELINE_PORT = 21000, 22000, 23000, 24000
 START_TIMEOUT, STOP_TIMEOUT = 60, 20
 TICKS = os.sysconf("SC_CLK_TCK")
 # Maximum time that a load generator needs to exit after its measurement.
@@ -149,13 +149,12 @@ class System:
 class Quorate(System):
     """Quorate servers without detectors, each with a Redis port."""
 
-    def __init__(self, directory, binary, count, tls=False):
+    def __init__(self, directory, binary, count, tls=False, port=QUORATE_PORT):
         super().__init__(directory, tls)
-        self.binary, self.count = binary, count
+        self.binary, self.count, self.port = binary, count, port
 
-    @staticmethod
-    def http(number):
-        return QUORATE_PORT + number
+    def http(self, number):
+        return self.port + number
 
     @property
     def urls(self):
@@ -163,7 +162,7 @@ class Quorate(System):
 
     def start(self):
         for number in range(1, self.count + 1):
-            name, peer = f"S{number}", QUORATE_PORT + 100 + number
+            name, peer = f"S{number}", self.port + 100 + number
             identity = ["--name", name, "--data", self.directory / name,
                         "--listen", f"127.0.0.1:{self.http(number)}", "--peer-listen", f"127.0.0.1:{peer}"]
             if number == 1:
@@ -186,7 +185,7 @@ class Quorate(System):
             self.client_flags = ["--ca", ca, "--token-file", token]
 
     def join_flags(self):
-        flags, token = ["--join", f"127.0.0.1:{QUORATE_PORT + 101}"], self.directory / "join.token"
+        flags, token = ["--join", f"127.0.0.1:{self.port + 101}"], self.directory / "join.token"
         if self.tls:
             token.write_text(self.ask("token", "create", "--server"))
             flags += ["--token-file", token]
@@ -211,9 +210,8 @@ class Quorate(System):
             pass
         return self.is_voter(name)
 
-    @staticmethod
-    def redis(number):
-        return QUORATE_PORT + 200 + number
+    def redis(self, number):
+        return self.port + 200 + number
 
     def primary(self):
         """The number of the primary."""

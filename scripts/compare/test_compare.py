@@ -54,13 +54,13 @@ class Tables(unittest.TestCase):
         waiters = {"own": 700, "shared": 900, "none": 1_000}
         runs = [sync(), *(run("quorate", "waiters", "add", 10_000, rate, case) for case, rate in waiters.items()),
                 run("quorate", "expiry", "add", 1_000_000, 500, work_secs=12.34),
-                run("quorate", "baseline", "add", 1, 1_000, "baseline"),
-                run("quorate", "baseline", "add", 1, 980, "quorate", cpu_us=20.6)]
+                *(run("quorate", "baseline", "add", 1, rate, "baseline") for rate in (1_000, 2_000, 500)),
+                *(run("quorate", "baseline", "add", 1, rate, "quorate", cpu_us=20.6) for rate in (900, 1_960, 550))]
         text, _ = report.page(report.Results(runs), "Here.", 5)
         self.assertRegex(text, r"\| 10,000 that share a lease \| 900 .* \*\*0.90x")
         self.assertRegex(text, r"\| 10,000 with a lease each \| 700 .* \*\*0.70x")
         self.assertIn("| 1,000,000 | 12.3 | 500 | 2,000 | 4,000 |", text)
-        self.assertIn("| **0.98x** | **1.03x** |", text)
+        self.assertIn("| 1 | **0.980x** (0.90 to 1.10) | **1.030x** (1.03 to 1.03) |", text)
 
     def test_prose_wraps_and_points_are_in_order(self):
         runs = [sync(), *(run("quorate", "rows", "add", rows, 50_000) for rows in (1_000_000, 1_000, 100_000))]
