@@ -265,11 +265,8 @@ impl Proposer {
 
     /// Writes a batch to the log if this server leads; otherwise forwards it to the primary.
     async fn send(&self, batch: &[Waiting]) -> Result<Vec<Outcome>> {
-        let forwarded = batch.first().is_some_and(|waiting| waiting.forwarded);
-        debug_assert!(
-            batch.iter().all(|waiting| waiting.forwarded == forwarded),
-            "a batch mixes forwarded and own commands"
-        );
+        // Only the primary takes such a batch. If it is rejected, `propose_all` retries the own commands.
+        let forwarded = batch.iter().any(|waiting| waiting.forwarded);
         // Enter the gate before checking who leads. After a transfer of leadership, waiting
         // commands then go to the new primary.
         let writing = self.admission.enter().await;

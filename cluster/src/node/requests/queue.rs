@@ -174,18 +174,15 @@ impl Queue {
         }
     }
 
-    /// Takes the first waiting requests, up to the limits of an entry. An entry never mixes
-    /// forwarded and own commands.
+    /// Takes the first waiting requests, up to the limits of an entry.
     pub(super) fn take_batch(&mut self) -> Vec<Waiting> {
         let (mut bytes, mut commands) = (0, 0);
-        let forwarded = self.waiting.front().is_some_and(|first| first.forwarded);
         let fits = |waiting: &&Waiting| {
             bytes += waiting.budget.bytes;
             commands += waiting.commands.len();
             // A single request may exceed the limits.
             let first = commands == waiting.commands.len();
-            waiting.forwarded == forwarded
-                && (first || bytes <= MAX_ENTRY_BYTES && commands <= MAX_DELTAS_PER_ENTRY)
+            first || bytes <= MAX_ENTRY_BYTES && commands <= MAX_DELTAS_PER_ENTRY
         };
         let count = self.waiting.iter().take_while(fits).count();
         let batch: Vec<Waiting> = self.waiting.drain(..count).collect();
@@ -260,6 +257,17 @@ mod tests {
         });
         assert_eq!(proposer.gather(true).await, CROWD_PAUSE / 2);
         assert_eq!(proposer.queue.waiting.len(), 35);
+    }
+
+    #[test]
+    fn own_and_forwarded_commands_share_an_entry() {
+        let Proposer { batcher, mut inbox, mut queue } = Proposer::after(1);
+        for forwarded in [false, true, false, true] {
+            let commands = vec![Command::sessionless("none", vec![1])];
+            drop(batcher.submit(Arc::new(commands), forwarded).expect("room"));
+        }
+        queue.take_in(&mut inbox);
+        assert_eq!(queue.take_batch().len(), 4);
     }
 
     #[tokio::test(start_paused = true)]
