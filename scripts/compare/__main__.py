@@ -21,9 +21,9 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 DESCRIPTION = """\
 Measures the performance of Quorate, compared with etcd and Redis, on this machine.
 
-Each write is on disk before its reply, in all systems. Only one system runs at a time. Each round
-starts all servers with empty disks, and every second round measures in reverse order. The tables
-show the medians of all rounds, and the CPU time of all servers for each operation.
+Each write is on disk before its reply, in all systems. Only one system has load at a time. Each
+round starts all servers with empty disks, and every second round measures in reverse order. The
+tables show the medians of all rounds, and the CPU time of all servers for each operation.
 """
 EPILOG = """\
 parts:
@@ -94,7 +94,7 @@ def read_flags():
     parser.add_argument("--baseline", metavar="PATH",
                         help="measure only adds, of this older Quorate binary and of the current one in turn")
     parser.add_argument("--quick", action="store_true",
-                        help="rough results of all parts within five minutes: one round of 1 s, fewer points")
+                        help="rough results of all parts: one round of 1 s, fewer points")
     parser.add_argument("--etcd", metavar="PATH", help="etcd binary [default: the one in the PATH]")
     parser.add_argument("--dir", type=Path, default=TARGET / "compare", metavar="DIR",
                         help="directory for the servers' data and the results, which must be on a disk "
