@@ -78,8 +78,8 @@ impl<'a> Context<'a> {
         self.at.id_base + number
     }
 
-    /// The [`Service::VERSION`] that the cluster has finalized. During an upgrade, it is still that of
-    /// the old build.
+    /// The [`VERSION`](crate::Service::VERSION) that the cluster has finalized. During an upgrade, it is
+    /// still that of the old build.
     pub fn version(&self) -> u32 {
         self.at.service_version
     }
