@@ -6,7 +6,7 @@
 # This script runs them if possible, and otherwise prints that it skips them.
 #
 # Needs cargo, rustfmt and clippy. Uses cargo-nextest, mdbook, cargo-deny, shellcheck,
-# systemd-analyze and python3 if they are installed. Exit code 0: all checks passed.
+# systemd-analyze, python3, ruff and mypy if they are installed. Exit code 0: all checks passed.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -65,6 +65,16 @@ if ((${systemd_version:-0} >= 250)); then
     verify_units
 else
     echo "SKIPPED: systemd-analyze 250 or later is not in the PATH; the units in deploy/ were not checked."
+fi
+
+step "ruff and mypy"
+if command -v ruff >/dev/null && command -v mypy >/dev/null; then
+    ruff check --quiet
+    # mypy checks the same files as ruff, except for tests.
+    mapfile -t sources < <(ruff check --show-files | xargs -d '\n' realpath --relative-to=. | grep -Ev '(^|/)(tests/|test_[^/]*$)')
+    mypy "${sources[@]}"
+else
+    echo "SKIPPED: ruff or mypy is not in the PATH; \`pip install ruff mypy\` installs them. The Python files were not checked."
 fi
 
 step "python3: tests of scripts/compare"

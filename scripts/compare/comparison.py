@@ -1,5 +1,8 @@
 """Runs the load generators, and records their results."""
 
+from __future__ import annotations
+
+import argparse
 import csv
 import io
 import json
@@ -7,9 +10,12 @@ import resource
 import subprocess
 import sys
 import time
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Any, TypeVar
 
 import report
-from systems import BASELINE_PORT, EXPIRY_TIMEOUT, Etcd, Failed, Quorate, Redis, clean_environment, cpu_rate
+from systems import BASELINE_PORT, EXPIRY_TIMEOUT, Etcd, Failed, Quorate, Redis, System, clean_environment, cpu_rate
 from systems import run as run_program
 
 WARMUP = 1
@@ -22,12 +28,18 @@ MANY, SHARED = 8, 4
 # How often a measurement is tried if the machine is suspended meanwhile.
 ATTEMPTS = 3
 
+T = TypeVar("T")
+# The values of a measurement, by the names in report.COLUMNS.
+Result = dict[str, float]
+# Turns the output of a load generator into its result.
+Reader = Callable[[str], Result]
 
-def say(text):
+
+def say(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
-def read_json(output):
+def read_json(output: str) -> Result:
     result = json.loads(output)
     return {name: result[name] for name in ("secs", "ops_per_sec", "p50_us", "p99_us", "p999_us", "errors")}
 
@@ -35,27 +47,29 @@ def read_json(output):
 class Comparison:
     """Runs the measurements, and collects their results."""
 
-    def __init__(self, flags, programs):
+    def __init__(self, flags: argparse.Namespace, programs: dict[str, str | Path]) -> None:
         self.flags, self.programs = flags, programs
-        self.round, self.runs = 0, []
+        self.round = 0
+        self.runs: list[dict[str, object]] = []
 
-    def in_turn(self, items):
+    def in_turn(self, items: Iterable[T]) -> list[T]:
         """The items, in reverse order in every second round."""
         return list(items) if self.round % 2 else list(items)[::-1]
 
-    def quorate(self, servers=3, tls=False):
+    def quorate(self, servers: int = 3, tls: bool = False) -> Quorate:
         return Quorate(self.flags.dir / "quorate", self.programs["quorate"], servers, tls)
 
-    def baseline(self):
+    def baseline(self) -> Quorate:
         return Quorate(self.flags.dir / "baseline", self.programs["baseline"], 3, port=BASELINE_PORT)
 
-    def etcd(self, tls=False):
+    def etcd(self, tls: bool = False) -> Etcd:
         return Etcd(self.flags.dir / "etcd", self.programs["etcd"], tls)
 
-    def redis(self):
+    def redis(self) -> Redis:
         return Redis(self.flags.dir / "redis", self.programs["redis-server"])
 
-    def measure(self, system, key, command, read=read_json):
+    def measure(self, system: System, key: Sequence[object], command: Sequence[object],
+                read: Reader = read_json) -> None:
         """Runs a load generator, and records its result under this key (see report.KEY)."""
         for _ in range(ATTEMPTS):
             result = self.run_load(system, command, read)
@@ -66,7 +80,7 @@ class Comparison:
         raise Failed(f"the machine was suspended during each of {ATTEMPTS} measurements")
 
     @staticmethod
-    def run_load(system, command, read):
+    def run_load(system: System, command: Sequence[object], read: Reader) -> Result | None:
         """Runs a load generator, and returns its result with the CPU times. Returns None if the machine
         was suspended."""
         before, begun, samples = resource.getrusage(resource.RUSAGE_CHILDREN), time.monotonic(), []
@@ -79,7 +93,7 @@ class Comparison:
             except BaseException:
                 load.kill()
                 raise
-            output, errors = load.stdout.read(), load.stderr.read()
+            output, errors = load.communicate()
         system.check()
         if load.returncode:
             raise Failed(f"the load generator failed: {' '.join(map(str, command))}\n{errors or output}")
@@ -92,25 +106,25 @@ class Comparison:
         result["load_cores"] = round(used / (time.monotonic() - begun), 2)
         return result
 
-    def record(self, run):
+    def record(self, run: dict[str, object]) -> None:
         self.runs.append(run)
         line = "\t".join(str(run.get(column, "")) for column in report.COLUMNS)
         with open(self.flags.dir / "runs.tsv", "a", encoding="utf-8") as file:
             file.write(line + "\n")
         say("  " + line.replace("\t", " "))
 
-    def bench(self, cluster, key, secs=None, **flags):
+    def bench(self, cluster: Quorate, key: Sequence[object], secs: int | None = None, **flags: Any) -> None:
         """Measures with `quorate bench`."""
         self.measure(cluster, ("quorate", *key), self.bench_command(cluster, secs, **flags))
 
-    def bench_command(self, cluster, secs, warmup=WARMUP, **flags):
+    def bench_command(self, cluster: Quorate, secs: int | None, warmup: float = WARMUP, **flags: object) -> list[str]:
         command = [self.programs["quorate"], "bench", "--json", "--servers", cluster.urls, "--warmup", warmup,
                    "--secs", secs or self.flags.secs, *cluster.client_flags]
         for flag, value in flags.items():
             command += [f"--{flag.replace('_', '-')}"] + ([] if value is True else [value])
         return [str(word) for word in command]
 
-    def bench_expiry(self, cluster, keys, begin, last):
+    def bench_expiry(self, cluster: Quorate, keys: int, begin: float, last: str) -> None:
         """Measures adds of 64 clients from the monotonic time `begin` until the counter `last` is removed."""
         time.sleep(max(0, begin - time.monotonic() - WARMUP - CONNECT_SECS))
         command = self.bench_command(cluster, 2 * EXPIRY_TIMEOUT, clients=64)
@@ -129,7 +143,7 @@ class Comparison:
         key = dict(zip(report.KEY, ("quorate", "expiry", "add", keys, "")))
         self.record({**key, "round": self.round, **read_json(output), "work_secs": round(secs, 2)})
 
-    def etcd_load(self, cluster, part, op, clients, keys=KEYS):
+    def etcd_load(self, cluster: Etcd, part: str, op: str, clients: int, keys: int = KEYS) -> None:
         """Measures with benches/etcd-load, once for each number of connections."""
         for connections in (1, 8) if clients >= MANY else (1,):
             command = [self.programs["etcd-load"], "--endpoints", cluster.urls, "--target", "leader", "--keys", keys,
@@ -137,20 +151,21 @@ class Comparison:
                        "--op", op, *cluster.client_flags]
             self.measure(cluster, ("etcd", part, op, clients, f"{connections}-conn"), command)
 
-    def quorate_load(self, cluster, part, op, clients, keys=KEYS):
+    def quorate_load(self, cluster: Quorate, part: str, op: str, clients: int, keys: int = KEYS) -> None:
         """The same for Quorate: with a connection for each client, and with shared ones."""
-        flags = {"clients": clients, "op": op, "keys": keys}
+        flags: dict[str, Any] = {"clients": clients, "op": op, "keys": keys}
         self.bench(cluster, (part, op, clients, ""), **flags)
         if clients >= MANY:
             self.bench(cluster, (part, op, clients, f"{SHARED}-conn"), connections=SHARED, **flags)
 
-    def redis_benchmark(self, system, name, command, clients, pipeline):
+    def redis_benchmark(self, system: Quorate | Redis, name: str, command: list[str], clients: int,
+                        pipeline: int) -> None:
         """Measures with `redis-benchmark`, in which each client sends `pipeline` commands at once."""
-        def run(requests):
+        def run(requests: int) -> list[object]:
             return ["redis-benchmark", "-p", system.redis_port, "-c", clients, "-P", pipeline, "-r", KEYS,
                     "-n", requests, "-e", "--precision", 3, "--csv", *command]
 
-        def read(output):
+        def read(output: str) -> Result:
             # With -e, it prints the errors of the server before the table.
             if "error" in output.lower():
                 raise Failed(f"{name} rejected a command of redis-benchmark: {output[:500]}")
@@ -174,7 +189,7 @@ class Comparison:
             raise Failed(f"{name} has answered {requests} INCR commands, but its counters have grown by less")
 
 
-def redis_total(system):
+def redis_total(system: Quorate | Redis) -> int:
     """The sum of all counters that redis-benchmark uses."""
     values = run_program("redis-cli", "-p", system.redis_port, "MGET", *(f"counter:{key:012}" for key in range(KEYS)))
     return sum(map(int, values.split()))

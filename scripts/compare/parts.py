@@ -3,11 +3,11 @@
 import time
 
 import report
-from comparison import ATTEMPTS, CONNECT_SECS, WARMUP, say
+from comparison import ATTEMPTS, CONNECT_SECS, WARMUP, Comparison, say
 from systems import Failed
 
 # For each part: the points to measure, and those of --quick.
-POINTS = {
+POINTS: dict[str, tuple[tuple[int, ...], tuple[int, ...]]] = {
     "redis": ((1, 64, 256), (1, 64)),
     "expiry": ((1_000_000,), (100_000,)),
     "watches": ((0, 1, 100, 1_000, 10_000), (0, 1_000, 10_000)),
@@ -29,18 +29,18 @@ FILL_RATE = 25_000
 BASELINE_TURNS = 6
 
 
-def points(comparison, part):
+def points(comparison: Comparison, part: str) -> list[int]:
     return comparison.in_turn(POINTS[part][comparison.flags.quick])
 
 
-def measure_clients(comparison):
-    def quorate():
+def measure_clients(comparison: Comparison) -> None:
+    def quorate() -> None:
         with comparison.quorate() as cluster:
             for op in ("add", "get"):
                 for clients in comparison.flags.clients:
                     comparison.quorate_load(cluster, "clients", op, clients)
 
-    def etcd():
+    def etcd() -> None:
         with comparison.etcd() as cluster:
             for op in ("put", "get"):
                 for clients in comparison.flags.clients:
@@ -50,7 +50,7 @@ def measure_clients(comparison):
         system()
 
 
-def measure_tls(comparison):
+def measure_tls(comparison: Comparison) -> None:
     for system in comparison.in_turn(("etcd", "secured", "plain")):
         with comparison.etcd(tls=True) if system == "etcd" else comparison.quorate(tls=system == "secured") as cluster:
             for clients in (1, 64):
@@ -60,7 +60,7 @@ def measure_tls(comparison):
                     comparison.bench(cluster, ("tls", "add", clients, system), clients=clients)
 
 
-def measure_coordination(comparison, part):
+def measure_coordination(comparison: Comparison, part: str) -> None:
     """Starts fresh servers for each case, because etcd keeps the keys of earlier locks in its index."""
     for case in report.COORDINATION[part].cases:
         for system in comparison.in_turn(("etcd", "quorate")):
@@ -70,7 +70,7 @@ def measure_coordination(comparison, part):
                     load(cluster, part, op, case.clients, case.keys)
 
 
-def measure_expiry(comparison):
+def measure_expiry(comparison: Comparison) -> None:
     """All keys must exist before the first TTL ends. If they do not, tries again with longer TTLs."""
     for keys in points(comparison, "expiry"):
         for attempt in range(ATTEMPTS):
@@ -85,34 +85,39 @@ def measure_expiry(comparison):
             raise Failed(f"the servers are too slow to create {keys:,} keys: use a release build, or --quick")
 
 
-def measure_waiters(comparison):
+def measure_waiters(comparison: Comparison) -> None:
     secs = comparison.flags.secs if comparison.flags.quick else max(comparison.flags.secs, TTL_SECS)
     for waiters in points(comparison, "waiters"):
-        cases = {"none": {}, "shared": {"waiters": waiters}, "own": {"waiters": waiters, "own_leases": True}}
+        cases: dict[str, dict[str, int]] = {
+            "none": {},
+            "shared": {"waiters": waiters},
+            "own": {"waiters": waiters, "own_leases": True},
+        }
         for case, flags in comparison.in_turn(cases.items()):
             with comparison.quorate() as cluster:
                 cluster.create_leases(report.LEASES_PER_WAITER * flags.get("waiters", 0))
                 comparison.bench(cluster, ("waiters", "add", waiters, case), secs, clients=64, **flags)
 
 
-def measure_baseline(comparison):
+def measure_baseline(comparison: Comparison) -> None:
     """The machine's speed changes by more than a binary does. So both clusters run, and get load in short turns."""
     with comparison.baseline() as old, comparison.quorate() as new:
         clusters = (("baseline", old), ("quorate", new))
         for batch in (1, 1_000):
             for turn in range(BASELINE_TURNS):
                 for program, cluster in clusters[::-1] if turn % 2 else clusters:
-                    comparison.bench(cluster, ("baseline", "add", batch, program), 1, warmup=0.1, clients=64, batch=batch)
+                    comparison.bench(cluster, ("baseline", "add", batch, program), 1,
+                                     warmup=0.1, clients=64, batch=batch)
 
 
-def measure_services(comparison):
+def measure_services(comparison: Comparison) -> None:
     with comparison.quorate() as cluster:
         comparison.bench(cluster, ("services", "batch", 64, ""), clients=64, batch=1_000)
         for op in ("order", "say"):
             comparison.bench(cluster, ("services", op, 64, ""), clients=64, op=op)
 
 
-def measure_redis(comparison):
+def measure_redis(comparison: Comparison) -> None:
     for name in comparison.in_turn(("redis", "quorate")):
         with getattr(comparison, name)() as system:
             for pipeline in (1, 16):
@@ -121,7 +126,7 @@ def measure_redis(comparison):
                         comparison.redis_benchmark(system, name, command, clients, pipeline)
 
 
-def measure_curve(comparison, part):
+def measure_curve(comparison: Comparison, part: str) -> None:
     """Measures adds, with fresh servers for each point of the curve."""
     for point in points(comparison, part):
         with comparison.quorate(point if part == "servers" else 3) as cluster:
@@ -138,7 +143,7 @@ def measure_curve(comparison, part):
             comparison.bench(cluster, (part, "add", point, ""), secs, **flags)
 
 
-def measure_part(comparison, part):
+def measure_part(comparison: Comparison, part: str) -> None:
     comparisons = {"clients": measure_clients, "tls": measure_tls, "services": measure_services, "redis": measure_redis,
                    "expiry": measure_expiry, "waiters": measure_waiters, "baseline": measure_baseline}
     if part in comparisons:
