@@ -10,24 +10,11 @@
 # any other network. Exit codes: 0 passed, 1 failed.
 set -euo pipefail
 
-# shellcheck source=scripts/lib/scenario.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../lib/scenario.sh"
+# shellcheck source=scripts/lib/machines.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib/machines.sh"
 
-# The script runs again as process 1 of new namespaces. When it ends, the kernel removes the network
-# and all processes.
-if [[ -z ${SCENARIO_DIR:-} ]]; then
-    ((EUID == 0)) || die "network namespaces need root: run this script with sudo"
-    build_quorate
-    mkdir -p "$TARGET"
-    DIR=$(mktemp -d "$TARGET/cluster-locks.XXXXXX")
-    trap 'rm -rf "$DIR"' EXIT
-    ln -s "$(realpath "$BIN")" "$DIR/quorate"
-    SCENARIO_DIR=$DIR unshare --net --pid --mount-proc --kill-child "$BASH" "$0" && exit
-    tail -n 12 "$DIR"/*.log >&2
-    exit 1
-fi
-cd "$SCENARIO_DIR"
-export PATH=$PWD:$PATH XDG_CONFIG_HOME=$PWD/config NO_PROXY='*' no_proxy='*'
+enter_namespaces
+export NO_PROXY='*' no_proxy='*'
 export QUORATE_SERVERS=10.0.0.1:8001,10.0.0.2:8001,10.0.0.3:8001 QUORATE_INSECURE=true
 unset "${!QUORATE_DATA@}" "${!QUORATE_CONFIG@}" "${!QUORATE_FENCE@}"
 BEGUN=$(now_ms)
@@ -56,21 +43,12 @@ printf '{"then": [{"set": {"counter": "total", "value": %s}}, {"add": {"counter"
     $((value + 1)) | quorate client transaction - >/dev/null && echo $((value + 1)) >>written
 END
 
-add_machine() {
-    ip netns add "machine$1"
-    ip link add "cable$1" type veth peer name eth0 netns "machine$1"
-    ip link set "cable$1" master hub up
-    ip -n "machine$1" address add "10.0.0.$1/24" dev eth0
-    for link in lo eth0; do ip -n "machine$1" link set "$link" up; done
-}
-
 on() { ip netns exec "machine$1" "${@:2}"; }
 cut_off() { ip link set "cable$1" nomaster; }
 reconnect() { ip link set "cable$1" master hub; }
 
 # signal_all SIGNAL N: sends a signal to all processes of a machine. Some may have ended meanwhile.
 signal_all() { ip netns pids "machine$2" | xargs -r kill "-$1" 2>/dev/null || true; }
-is_off() { [[ -z $(ip netns pids "machine$1") ]]; }
 power_off() { signal_all KILL "$1" && soon is_off "$1"; }
 
 soon() { wait_until 60 "$@" >soon.out 2>&1 || die "still failing after 60 s: $*" $'\n'"$(tail -n 5 soon.out)"; }
@@ -199,12 +177,8 @@ add_renewal() { printf '%s\n' next "url http://10.0.0.$survivor:8001/v1/$1" "dat
 renew_all() { curl --no-progress-meter --parallel --parallel-max 100 --fail-early --config renewals; }
 
 step "1. Start three servers and ${#HOLDERS[@]} holders, each on a machine of its own"
-mount -t tmpfs tmpfs /run
-# Without an address of its own, the bridge would change it when a machine leaves.
-ip link add hub address 02:00:00:00:00:01 type bridge
-ip address add 10.0.0.254/24 dev hub
-ip link set hub up
-for n in "${SERVER_MACHINES[@]}" "${HOLDERS[@]}"; do add_machine "$n"; done
+create_network
+for n in "${SERVER_MACHINES[@]}" "${HOLDERS[@]}"; do connect_machine "$n"; done
 as_server 1 cluster init
 serve 1
 until_ready 1

@@ -11,24 +11,10 @@
 # other network. Exit codes: 0 passed, 1 failed.
 set -euo pipefail
 
-# shellcheck source=scripts/lib/scenario.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../lib/scenario.sh"
+# shellcheck source=scripts/lib/machines.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib/machines.sh"
 
-# The script runs again as process 1 of new namespaces. When it ends, the kernel removes the network
-# and all processes.
-if [[ -z ${SCENARIO_DIR:-} ]]; then
-    ((EUID == 0)) || die "network namespaces need root: run this script with sudo"
-    build_quorate
-    mkdir -p "$TARGET"
-    DIR=$(mktemp -d "$TARGET/cluster-nodes.XXXXXX")
-    trap 'rm -rf "$DIR"' EXIT
-    ln -s "$(realpath "$BIN")" "$DIR/quorate"
-    SCENARIO_DIR=$DIR unshare --net --pid --mount-proc --kill-child "$BASH" "$0" && exit
-    tail -n 25 "$DIR"/*.log >&2
-    exit 1
-fi
-cd "$SCENARIO_DIR"
-export PATH=$PWD:$PATH XDG_CONFIG_HOME=$PWD/config
+enter_namespaces
 unset "${!QUORATE_DATA@}" "${!QUORATE_CONFIG@}" "${!QUORATE_SERVERS@}"
 BEGUN=$(now_ms)
 QUICK=${QUORATE_TEST_QUICK:-}
@@ -43,11 +29,7 @@ book_commands() {
 # add_machine N: connects the machine dbN, with the address 10.0.0.N and an empty disk.
 add_machine() {
     mkdir "disk$1"
-    ip netns add "machine$1"
-    ip link add "cable$1" type veth peer name eth0 netns "machine$1"
-    ip link set "cable$1" master hub up
-    ip -n "machine$1" address add "10.0.0.$1/24" dev eth0
-    for link in lo eth0; do ip -n "machine$1" link set "$link" up; done
+    connect_machine "$1"
 }
 
 # on N COMMAND: runs a command line on a machine, as root without a login.
@@ -71,7 +53,6 @@ pid_of() {
     done
     return 1
 }
-is_off() { [[ -z $(ip netns pids "machine$1") ]]; }
 has_other_server() { [[ $(pid_of "$1" server || say "$2") != "$2" ]]; }
 
 # Kills all processes of a machine. A node may have launched a server meanwhile, so callers repeat it.
@@ -134,11 +115,7 @@ settles() {
 in_turn() { if [[ -n $QUICK ]]; then wait_until 30 primary_machine; else say "${MACHINES[@]}"; fi; }
 
 step "1. Set up three machines with the commands of the book"
-mount -t tmpfs tmpfs /run
-# Without an address of its own, the bridge would change it when a machine leaves.
-ip link add hub address 02:00:00:00:00:01 type bridge
-ip address add 10.0.0.254/24 dev hub
-ip link set hub up
+create_network
 for n in "${MACHINES[@]}"; do add_machine "$n"; done
 mapfile -t book < <(book_commands)
 ((${#book[@]} == 3)) || die "the book should begin with three commands: ${book[*]}"

@@ -7,24 +7,10 @@
 # other network. Exit codes: 0 passed, 1 failed.
 set -euo pipefail
 
-# shellcheck source=scripts/lib/scenario.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../lib/scenario.sh"
+# shellcheck source=scripts/lib/machines.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib/machines.sh"
 
-# The script runs again as process 1 of new namespaces. When it ends, the kernel removes the network
-# and all processes.
-if [[ -z ${SCENARIO_DIR:-} ]]; then
-    ((EUID == 0)) || die "network namespaces need root: run this script with sudo"
-    build_quorate
-    mkdir -p "$TARGET"
-    DIR=$(mktemp -d "$TARGET/cluster-secured.XXXXXX")
-    trap 'rm -rf "$DIR"' EXIT
-    ln -s "$(realpath "$BIN")" "$DIR/quorate"
-    SCENARIO_DIR=$DIR unshare --net --pid --mount-proc --kill-child "$BASH" "$0" && exit
-    tail -n 5 "$DIR"/*.log >&2
-    exit 1
-fi
-cd "$SCENARIO_DIR"
-export PATH=$PWD:$PATH XDG_CONFIG_HOME=$PWD/config
+enter_namespaces
 BEGUN=$(now_ms)
 
 # Prints the commands of the book's section "Set up three machines", one on each line.
@@ -54,17 +40,8 @@ adds_continue() {
 }
 
 step "1. Connect three machines"
-mount -t tmpfs tmpfs /run
-ip link add hub type bridge
-ip address add 10.0.0.254/24 dev hub
-ip link set hub up
-for n in 1 2 3; do
-    ip netns add "machine$n"
-    ip link add "cable$n" type veth peer name eth0 netns "machine$n"
-    ip link set "cable$n" master hub up
-    ip -n "machine$n" address add "10.0.0.$n/24" dev eth0
-    for link in lo eth0; do ip -n "machine$n" link set "$link" up; done
-done
+create_network
+for n in 1 2 3; do connect_machine "$n"; done
 
 step "2. Run the commands of the book"
 mapfile -t commands < <(book_commands)
