@@ -10,7 +10,6 @@ use quorate_api::problem::{Problem, code};
 use quorate_service::Service as _;
 use quorate_services::locks::{Acquire, ClaimState, Command, Locks, MAX_WAIT_MS};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
@@ -33,6 +32,14 @@ pub(super) struct Grant {
     pub(super) lease: Arc<LeaseState>,
     /// The lease's lapses before the grant. One more loses the lock.
     pub(super) lapses: u64,
+}
+
+/// What the cluster said about a claim that was taken back.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Withdrawn {
+    Done,
+    /// Its grant had ended before.
+    WasLost,
 }
 
 /// What identifies a claim besides the lock, and what the cluster may know of it.
@@ -188,17 +195,21 @@ impl Claimant {
 
     /// Releases the grant with this token, or takes back a claim without one. Reports the first failure,
     /// but continues until the cluster answers, because other locks may keep the lease alive.
-    pub(super) async fn withdraw(self, token: Option<u64>, report: impl FnOnce(Result<()>)) {
+    pub(super) async fn withdraw(self, token: Option<u64>, report: impl FnOnce(Result<Withdrawn>)) {
+        #[derive(Deserialize)]
+        struct Released {
+            ended: bool,
+        }
         let Some(claim) = self.claim.filter(|claim| claim.was_made || claim.unanswered > 0) else {
-            return report(Ok(()));
+            return report(Ok(Withdrawn::Done));
         };
         // Unlike a cancel, a release does not refuse the acquires of other callers with this lease.
         let (command, fields) = match token.filter(|_| claim.unanswered == 0) {
             Some(token) => {
                 let locks = self.client.with_timeout(self.client.timeout.min(COMBINED_RELEASE));
                 let release = Command::Release { name: self.name.clone(), token };
-                if locks.service::<Locks>().call::<IgnoredAny>(&release).await.is_ok() {
-                    return report(Ok(()));
+                if let Ok(released) = locks.service::<Locks>().call::<Released>(&release).await {
+                    return report(Ok(if released.ended { Withdrawn::Done } else { Withdrawn::WasLost }));
                 }
                 ("release", json!({"name": self.name, "token": token}))
             }
@@ -206,7 +217,8 @@ impl Claimant {
         };
         let result = urgent(&self.client, command, &fields).await;
         let may_succeed_later = result.as_ref().is_err_and(|error| !is_final(&self.client, error));
-        report(result);
+        // This may repeat an attempt that has ended the grant, so its reply says nothing about a loss.
+        report(result.map(|()| Withdrawn::Done));
         if may_succeed_later {
             insist(&self.client, command, &fields).await;
         }

@@ -10,7 +10,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::claim::{Claimant, Grant};
+use super::claim::{Claimant, Grant, Withdrawn};
 use super::options::LockOptions;
 use super::requests::{is_held, plain};
 use crate::error::History;
@@ -33,7 +33,7 @@ pub struct LockGuard {
     hold: Arc<Hold>,
     /// Dropping it makes the task release the lock.
     keep: oneshot::Sender<()>,
-    released: oneshot::Receiver<Result<()>>,
+    released: oneshot::Receiver<Result<Withdrawn>>,
 }
 
 impl Client {
@@ -161,8 +161,19 @@ impl LockGuard {
     /// # Errors
     /// If the cluster does not answer in time. The client keeps trying in the background.
     pub async fn release(self) -> Result<()> {
+        self.finish().await.map(drop)
+    }
+
+    /// Like [`Self::release`], but returns false if the lock was lost before. The release's reply can
+    /// show a forced release that [`Self::is_lost`] did not know of yet.
+    ///
+    /// # Errors
+    /// As [`Self::release`].
+    pub async fn finish(self) -> Result<bool> {
+        let was_lost = self.is_lost();
         drop(self.keep);
-        self.released.await.unwrap_or_else(|_| Err(task_ended()))
+        let withdrawn = self.released.await.unwrap_or_else(|_| Err(task_ended()))?;
+        Ok(!was_lost && withdrawn == Withdrawn::Done)
     }
 }
 

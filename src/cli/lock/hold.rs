@@ -43,7 +43,8 @@ pub(super) fn run(connect: ConnectFlags, config: &Config, plan: &Plan) -> Result
     let connection = connect.resolve(config)?;
     let client = connection.builder().build()?;
     // A stderr that blocks must not delay a renewal or a signal.
-    crate::cli::role_log("warn")?;
+    // The guard's warning would only repeat this program's error.
+    crate::cli::role_log("warn,quorate_client::locks::guard=error")?;
     runtime()?.block_on(async {
         let result = hold(&client, plan, command, connection.output()).await;
         close(&client).await;
@@ -87,8 +88,11 @@ async fn run_under(
     command.env("QUORATE_FENCE", guard.token().to_string());
     match supervisor::run(&guard, plan.ttl, command, signals).await {
         Ok(Ended::Exited(code)) => {
-            release(guard).await;
-            Ok(Exit::Other(code))
+            if release(guard).await {
+                return Ok(Exit::Other(code));
+            }
+            let text = format!("lost the lock {:?} before the command exited with code {code}", plan.name);
+            Err(CliError::new(Exit::NoLock, text))
         }
         Ok(Ended::Lost(loss)) => {
             // If this fails, the lease expires.
@@ -112,11 +116,13 @@ async fn note_the_wait(name: &str) {
     pending().await
 }
 
-/// A failure is only a warning, so that scripts still get the exit code of the command.
-async fn release(guard: LockGuard) {
-    if let Err(error) = guard.release().await {
+/// Returns false if the lock was lost before. A failure is only a warning, so that scripts still get the
+/// exit code of the command.
+async fn release(guard: LockGuard) -> bool {
+    guard.finish().await.unwrap_or_else(|error| {
         Output::note(&format!("quorate: warning: cannot release the lock; it ends after its TTL: {error}"));
-    }
+        true
+    })
 }
 
 /// The exit code 75 invites a later attempt, so a refusal does not get it.

@@ -105,6 +105,14 @@ async fn nohup_also_protects_the_command() {
 }
 
 #[tokio::test]
+async fn a_loss_right_before_the_command_exits_is_reported() {
+    let cluster = Cluster::start(1).await;
+    let script = format!("'{QUORATE}' lock release x --force");
+    let lost = run_script(&cluster, "lock run x --ttl 1h", &script).await.expect(75);
+    assert!(lost.stderr.contains("lost the lock") && !lost.stderr.contains("WARN"), "{lost:?}");
+}
+
+#[tokio::test]
 async fn the_command_reads_the_terminal_and_gives_it_back() {
     let cluster = Cluster::start(1).await;
     let (input, mut typist) = std::io::pipe().expect("a pipe");
