@@ -125,9 +125,10 @@ pub(crate) async fn run(
     Ok(Exit::Done)
 }
 
-/// Returns the value in an event, or all its data if there is no value.
+/// Returns the value in an event. Returns all its data if there is no value, or if it says `what` has
+/// happened, as the events of locks do.
 fn shown(data: &Value) -> String {
-    match data.get("value").or_else(|| data.get("text")) {
+    match data.get("value").or_else(|| data.get("text")).filter(|_| data.get("what").is_none()) {
         Some(Value::String(text)) => text.clone(),
         Some(Value::Null) => String::new(),
         Some(value) => value.to_string(),
