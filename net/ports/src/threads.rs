@@ -6,18 +6,20 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
+use crate::slots::Slots;
 use crate::socket::Movable;
 
-/// If the node's own runtime serves this many connections, new ones go to the second runtime while
-/// that has fewer.
+/// If this many connections are in use, new ones go to the second runtime while that has fewer.
 const MANY: usize = 80;
 
 /// Chooses the runtime for each connection: the node's own, or a second one if there are many
 /// connections.
 ///
 /// Clients' connections use most of a primary's CPU time, so a second thread helps. But with few clients, waking
-/// that thread would only add latency. Watches do not count, because they are idle most of the time.
+/// that thread would only add latency. So watches, long polls and the resting connections in clients'
+/// pools do not count.
 pub struct Threads {
+    slots: Arc<Slots>,
     second: Option<Handle>,
     /// The load of this runtime, and of the second one.
     live: [Load; 2],
@@ -42,8 +44,8 @@ impl Load {
 
 impl Threads {
     /// Without a `second` runtime, all connections run on the current one.
-    pub fn new(second: Option<Handle>) -> Self {
-        Self { second, live: Default::default() }
+    pub fn new(slots: &Arc<Slots>, second: Option<Handle>) -> Self {
+        Self { slots: Arc::clone(slots), second, live: Default::default() }
     }
 
     /// Serves a connection in a new task.
@@ -56,8 +58,8 @@ impl Threads {
         F: Future<Output = ()> + Send + 'static,
     {
         let [here, there] = &self.live;
-        let here_now = here.0.load(Ordering::Relaxed);
-        let is_busy = here_now >= MANY && there.0.load(Ordering::Relaxed) < here_now;
+        let [here_now, there_now] = [here, there].map(|load| load.0.load(Ordering::Relaxed));
+        let is_busy = here_now + there_now >= MANY + self.slots.resting() && there_now < here_now;
         let second = self.second.as_ref().filter(|_| is_busy);
         let load = if second.is_some() { there.clone() } else { here.clone() };
         let counted = load.add();

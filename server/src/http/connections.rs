@@ -43,7 +43,7 @@ pub(super) async fn serve(
     mut stop: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let slots = Arc::clone(&app.slots);
-    let threads = Threads::new(app.options.second_runtime.clone());
+    let threads = Threads::new(&slots, app.options.second_runtime.clone());
     let reject = |stream| port.reject(stream);
     let mut acceptor = Acceptor::new(&slots, &listener, &reject);
     loop {

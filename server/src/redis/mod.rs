@@ -118,7 +118,7 @@ impl RedisPort {
     ) {
         let (slots, port) = (Arc::clone(&self.slots), Arc::new(self));
         let tls = keyring.map(|keyring| Tls::new(keyring, LIMITS.port, second_runtime.clone(), NEEDS_TLS));
-        let (tls, threads) = (Arc::new(tls), Threads::new(second_runtime));
+        let (tls, threads) = (Arc::new(tls), Threads::new(&slots, second_runtime));
         let reject = |stream| {
             if tls.is_none() {
                 hang_up(stream, format!("-ERR {FULL}\r\n").as_bytes());

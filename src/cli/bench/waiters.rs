@@ -14,6 +14,8 @@ use super::load::Shared;
 const AT_ONCE: u32 = 64;
 /// The pause between two looks at the queue.
 const PAUSE: Duration = Duration::from_millis(5);
+/// The time for the last long polls to arrive, and for the client's spare connections to come to rest.
+const SETTLING: Duration = Duration::from_secs(3);
 
 /// A lock that is held, and the tasks that wait for it. Dropping this ends them.
 pub(super) struct Waiters {
@@ -49,6 +51,7 @@ pub(super) async fn queue(
             step(patience, await_queue(&client, &name, waiting)).await?;
         }
     }
+    sleep(SETTLING).await;
     Ok(Some(Waiters { _tasks: tasks, _guard: guard }))
 }
 
