@@ -286,8 +286,10 @@ impl Inner {
         }
         let waiters = std::mem::take(&mut state.waiters);
         let callback = SyncCallback::new(self, state.written, state.mark(), waiters);
-        if let Err(e) = state.log.sync(callback) {
-            // The dropped callback notifies the waiters; `progress` notifies callers of `sync`.
+        // A dropped callback notifies the waiters; `progress` notifies callers of `sync`.
+        if self.progress.failure().is_none()
+            && let Err(e) = state.log.sync(callback)
+        {
             self.progress.fail(&e);
         }
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::medium::Medium;
-use crate::simulated::SimDisk;
+use crate::simulated::{Part, SimDisk};
 
 /// A server's directory, and the medium of its log.
 struct Fixture {
@@ -272,6 +272,21 @@ async fn a_failed_log_takes_no_more_writes(fixture: Fixture) {
     assert!(log.sync().await.is_err());
     assert!(log.purge(log_id(1, 1)).await.is_err());
     assert!(log.truncate_after(None).await.is_err());
+}
+
+/// Otherwise the server would report that somebody has deleted the file.
+#[tokio::test]
+async fn a_file_that_a_failed_sync_could_not_create_is_not_listed() {
+    let disk = SimDisk::new(1);
+    let fixture = Fixture::on(Some(disk.clone()));
+    let mut log = fixture.open();
+    append(&mut log, entries(1, 0..1)).await;
+    let files = log.files();
+    disk.set_failing(Part::Log, true);
+    let overflowing = start(&mut log, vec![entry_of(1, 1, 40 << 10)]).await;
+    let waiting = start(&mut log, entries(1, 2..3)).await;
+    assert!(overflowing.await.unwrap().is_err() && waiting.await.unwrap().is_err());
+    assert_eq!(log.files(), files);
 }
 
 async fn a_rejected_entry_ends_the_log_but_loses_nothing(fixture: Fixture) {
