@@ -22,7 +22,7 @@ use openraft::{OptionalSend, type_config::alias::SnapshotOf};
 use quorate_storage::raft_types::{NodeId, NodeInfo, TypeConfig, Vote};
 use quorate_storage::state_machine::SnapshotHandle;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use self::addresses::{Addresses, DialMember};
 use crate::acknowledged::Acknowledged;
@@ -58,6 +58,8 @@ pub(crate) struct PeerNetwork {
     pub(crate) quorum_lost: Arc<AtomicBool>,
     /// Whether it pauses its heartbeats for that reason.
     pub(crate) silent: Arc<AtomicBool>,
+    /// Until when the replies to this server's last request for votes may arrive.
+    votes_due: Arc<Mutex<Option<Instant>>>,
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
 }
@@ -77,8 +79,20 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
 
 impl PeerNetwork {
     pub(crate) fn new(dial: Arc<dyn Dial>, cluster: ClusterId, node: NodeId) -> Self {
-        let (addresses, acknowledged, confirmations, control, quorum_lost, silent) = Default::default();
-        Self { dial, addresses, acknowledged, confirmations, control, quorum_lost, silent, cluster, node }
+        let (addresses, acknowledged, confirmations, control, quorum_lost, silent, votes_due) =
+            Default::default();
+        Self {
+            dial,
+            addresses,
+            acknowledged,
+            confirmations,
+            control,
+            quorum_lost,
+            silent,
+            votes_due,
+            cluster,
+            node,
+        }
     }
 
     /// Creates a link to one member. With `heartbeats`, it carries nothing else.
@@ -90,6 +104,7 @@ impl PeerNetwork {
             confirmations: self.confirmations.clone(),
             quorum_lost: Arc::clone(&self.quorum_lost),
             silent: Arc::clone(&self.silent),
+            votes_due: Arc::clone(&self.votes_due),
             node: self.node,
             target,
             heartbeats,
@@ -133,6 +148,7 @@ pub(crate) struct Link {
     confirmations: Confirmations,
     quorum_lost: Arc<AtomicBool>,
     silent: Arc<AtomicBool>,
+    votes_due: Arc<Mutex<Option<Instant>>>,
     node: NodeId,
     target: NodeId,
     /// Whether the link carries only heartbeats.
@@ -143,6 +159,10 @@ impl Link {
     async fn call(&self, request: Request, action: RPCTypes, limit: Duration) -> Result<Reply, Rpc> {
         self.check_target()?;
         self.control.call(&request, limit).await.map_err(|e| self.error(action, e))
+    }
+
+    fn votes_due(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.votes_due.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn error(&self, action: RPCTypes, error: CallError) -> Rpc {
@@ -294,6 +314,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
         let vote = request.vote;
+        *self.votes_due() = Some(Instant::now() + option.hard_ttl());
         match self.call(Request::Vote(request.into()), RPCTypes::Vote, option.hard_ttl()).await? {
             Reply::Vote(reply) => self.check_vote(&vote, &reply.vote).map(|()| reply.into()),
             _ => Err(self.unexpected()),
@@ -305,6 +326,11 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
+        // openraft's election timeout includes the sync of the candidate's own vote. After a slow sync,
+        // it would give up each election at the moment that it asks for the votes.
+        if self.votes_due().is_some_and(|due| Instant::now() < due) {
+            return Err(Unreachable::from_string("this server still waits for votes").into());
+        }
         let vote = request.vote;
         match self.call(Request::PreVote(request.into()), RPCTypes::Vote, option.hard_ttl()).await? {
             Reply::Vote(reply) => self.check_vote(&vote, &reply.vote).map(|()| reply.into()),

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use quorate_storage::simulated::Part;
 use tokio::time::Instant;
 
 use crate::support::client::{Client, Load};
@@ -26,6 +27,24 @@ async fn a_killed_primary_is_replaced_and_comes_back_as_a_backup() {
     cluster.converge().await;
     summary.check(&cluster.nodes);
     assert!(summary.adds > 0 && summary.reads.fresh > 0 && summary.reads.stale > 0, "{summary:?}");
+    cluster.finish().await;
+}
+
+/// The other server lacks an entry, so only the slow one can win.
+#[tokio::test(start_paused = true)]
+async fn a_candidate_wins_although_its_sync_takes_longer_than_an_election() {
+    let cluster = Cluster::start_three().await;
+    let old = cluster.primary().await;
+    let [slow, behind] = <[String; 2]>::try_from(cluster.others(&old)).unwrap();
+    cluster.net.isolate(&behind);
+    cluster.node(&old).propose(tally::add("hits"), within(5000)).await.unwrap();
+    cluster.disk(&slow).sim().set_sync_time(Part::Log, Duration::from_secs(3));
+    cluster.kill(&old).await;
+    cluster.net.heal();
+    eventually("the slow server leads", async || cluster.node(&slow).is_primary()).await;
+    cluster.disk(&slow).sim().heal();
+    cluster.start(&old).await;
+    cluster.converge().await;
     cluster.finish().await;
 }
 
