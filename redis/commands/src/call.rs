@@ -1,0 +1,332 @@
+//! Parsed commands.
+//!
+//! The log stores these types by position: append new variants, and never change the fields of an
+//! existing one.
+
+use std::ops::Deref;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::glob;
+use crate::keyspace::Database;
+use crate::limits::{check_count, check_database, check_key, check_value};
+use crate::reply::Reply;
+use crate::time::{Time, Unit};
+
+/// A key, a value or a pattern: any bytes. JSON shows them as [text](crate::readable) if it can.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Word(#[serde(with = "crate::readable")] pub Bytes);
+
+impl Deref for Word {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl From<&[u8]> for Word {
+    fn from(bytes: &[u8]) -> Self {
+        Self(Bytes::copy_from_slice(bytes))
+    }
+}
+
+/// A command that reads or changes keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Call {
+    /// The database that the client has selected.
+    pub database: Database,
+    /// What the command does there.
+    pub action: Action,
+}
+
+/// What a [`Call`] does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    /// It changes nothing.
+    Read(Read),
+    /// It may change keys.
+    Write(Write),
+}
+
+/// A command that changes nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[expect(missing_docs, reason = "the fields are the arguments of the Redis command")]
+pub enum Read {
+    /// `GET`.
+    Get { key: Word },
+    /// `MGET`.
+    GetAll { keys: Vec<Word> },
+    /// `GETRANGE` and `SUBSTR`.
+    GetRange { key: Word, start: i64, end: i64 },
+    /// `STRLEN`.
+    Length { key: Word },
+    /// `DIGEST`.
+    Digest { key: Word },
+    /// `EXISTS` and `TOUCH`.
+    Exists { keys: Vec<Word> },
+    /// `TYPE`.
+    Type { key: Word },
+    /// `TTL`, `PTTL`, `EXPIRETIME` and `PEXPIRETIME`.
+    Ttl { key: Word, unit: Unit },
+    /// `KEYS`.
+    Keys { pattern: Word },
+    /// `SCAN`. The interpreter has no cursors, and returns all keys at once. See
+    /// [`scan_page`](crate::scan_page).
+    Scan(Scan),
+    /// `RANDOMKEY`.
+    RandomKey,
+    /// `DBSIZE`. The interpreter lists the keys to count them.
+    Size,
+    /// `TIME`.
+    Time,
+}
+
+/// A command that may change keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[expect(missing_docs, reason = "the fields are the arguments of the Redis command")]
+pub enum Write {
+    /// `INCR`, `INCRBY`, `DECR` and `DECRBY`.
+    Increase { key: Word, by: i64 },
+    /// `INCRBYFLOAT`. `by` is the client's text.
+    IncreaseFloat { key: Word, by: Word },
+    /// `SET` and `GETSET`. With `get`, the reply is the previous value.
+    Set { key: Word, value: Word, only_if: Condition, ttl: NewTtl, get: bool },
+    /// `SETEX` and `PSETEX`.
+    SetExpiring { key: Word, value: Word, time: Time },
+    /// `MSET`; with `only_new`, `MSETNX` and `SETNX`.
+    SetAll { pairs: Vec<(Word, Word)>, only_new: bool },
+    /// `SETRANGE`.
+    SetRange { key: Word, offset: u64, value: Word },
+    /// `APPEND`.
+    Append { key: Word, value: Word },
+    /// `GETDEL`.
+    GetDelete { key: Word },
+    /// `GETEX`.
+    GetExpire { key: Word, ttl: NewTtl },
+    /// `DEL` and `UNLINK`.
+    Delete { keys: Vec<Word> },
+    /// `DELEX` and `DELIFEQ`.
+    DeleteIf { key: Word, only_if: Condition },
+    /// `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`.
+    Expire { key: Word, time: Time, only_if: ExpireIf },
+    /// `PERSIST`.
+    Persist { key: Word },
+    /// `RENAME`; without `replace`, `RENAMENX`.
+    Rename { key: Word, to: Word, replace: bool },
+    /// `COPY`. `database` is that of the copy.
+    Copy { key: Word, to: Word, database: Database, replace: bool },
+    /// `MOVE`.
+    Move { key: Word, database: Database },
+    /// `FLUSHDB`; with `all`, `FLUSHALL`.
+    Flush { all: bool },
+}
+
+/// The condition of `SET` or `DELEX`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Condition {
+    /// No condition.
+    Always,
+    /// `NX`: the key is absent.
+    Absent,
+    /// `XX`: the key exists.
+    Present,
+    /// `IFEQ`: the key has this value.
+    Equal(Word),
+    /// `IFNE`: the key is absent, or has another value.
+    NotEqual(Word),
+    /// `IFDEQ`: the value has this digest.
+    DigestEqual(Word),
+    /// `IFDNE`: the key is absent, or its value has another digest.
+    DigestNotEqual(Word),
+}
+
+/// What `SET` or `GETEX` does to the deadline.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NewTtl {
+    /// The deadline stays.
+    Keep,
+    /// The key no longer expires.
+    Remove,
+    /// The key expires at this time, which must be positive.
+    Set(Time),
+    /// The time is not a number. `GETEX` reports that only if the key exists.
+    NotANumber,
+}
+
+/// The condition of `EXPIRE`. A key without a deadline counts as expiring last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ExpireIf {
+    /// No condition.
+    Always,
+    /// `NX`: the key has no deadline.
+    Persistent,
+    /// `XX`: the key has a deadline.
+    Expiring,
+    /// `GT`: the new deadline is later.
+    Later,
+    /// `LT`: the new deadline is earlier.
+    Earlier,
+    /// `XX` with `LT`.
+    ExpiringAndEarlier,
+}
+
+/// The arguments of `SCAN`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Scan {
+    /// 0 begins a scan.
+    pub cursor: u64,
+    /// `*` if the client gave none.
+    pub pattern: Word,
+    /// The number of keys to visit.
+    pub count: u32,
+    /// Whether the client wants strings. There are no other keys.
+    pub strings: bool,
+}
+
+/// Keys that a call uses, and for which its client needs a permission.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Access<'a> {
+    /// The database of the keys.
+    pub database: Database,
+    /// The keys.
+    pub target: Target<'a>,
+    /// Whether the call may change the keys. It may read them in any case.
+    pub writes: bool,
+}
+
+/// The keys of an [`Access`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Target<'a> {
+    /// One key. It may be longer than a key can be.
+    Key(&'a [u8]),
+    /// All keys that begin with these bytes.
+    Prefix(Vec<u8>),
+}
+
+impl Call {
+    /// Whether the call may change keys.
+    pub fn writes(&self) -> bool {
+        matches!(self.action, Action::Write(_))
+    }
+
+    /// Whether only an administrator may make the call.
+    pub fn needs_admin(&self) -> bool {
+        matches!(self.action, Action::Write(Write::Flush { .. }))
+    }
+
+    /// Calls `visit` for all keys that the call uses. See also [`Self::needs_admin`].
+    pub fn visit_accesses<'a>(&'a self, mut visit: impl FnMut(Access<'a>)) {
+        let here = self.database;
+        let mut access = |database, target, writes| visit(Access { database, target, writes });
+        match &self.action {
+            Action::Read(read) => read.visit_targets(|target| access(here, target, false)),
+            Action::Write(write) => match write {
+                Write::Increase { key, .. }
+                | Write::IncreaseFloat { key, .. }
+                | Write::Set { key, .. }
+                | Write::SetExpiring { key, .. }
+                | Write::SetRange { key, .. }
+                | Write::Append { key, .. }
+                | Write::GetDelete { key }
+                | Write::GetExpire { key, .. }
+                | Write::DeleteIf { key, .. }
+                | Write::Expire { key, .. }
+                | Write::Persist { key } => access(here, Target::Key(key), true),
+                Write::SetAll { pairs, .. } => {
+                    pairs.iter().for_each(|(key, _)| access(here, Target::Key(key), true));
+                }
+                Write::Delete { keys } => keys.iter().for_each(|key| access(here, Target::Key(key), true)),
+                Write::Rename { key, to, .. } => {
+                    access(here, Target::Key(key), true);
+                    access(here, Target::Key(to), true);
+                }
+                Write::Copy { key, to, database, .. } => {
+                    access(here, Target::Key(key), false);
+                    access(*database, Target::Key(to), true);
+                }
+                Write::Move { key, database } => {
+                    access(here, Target::Key(key), true);
+                    access(*database, Target::Key(key), true);
+                }
+                Write::Flush { .. } => access(here, Target::Prefix(Vec::new()), true),
+            },
+        }
+    }
+
+    /// Checks the limits that do not depend on the state. The parser and the interpreter both do this.
+    pub fn check(&self) -> Result<(), Reply> {
+        check_database(self.database)?;
+        match &self.action {
+            Action::Read(read) => read.check(),
+            Action::Write(write) => write.check(),
+        }
+    }
+}
+
+impl Read {
+    fn visit_targets<'a>(&'a self, mut visit: impl FnMut(Target<'a>)) {
+        match self {
+            Self::Get { key }
+            | Self::GetRange { key, .. }
+            | Self::Length { key }
+            | Self::Digest { key }
+            | Self::Type { key }
+            | Self::Ttl { key, .. } => visit(Target::Key(key)),
+            Self::GetAll { keys } | Self::Exists { keys } => {
+                keys.iter().for_each(|key| visit(Target::Key(key)))
+            }
+            Self::Keys { pattern } | Self::Scan(Scan { pattern, .. }) => {
+                visit(Target::Prefix(glob::prefix(pattern)));
+            }
+            Self::RandomKey | Self::Size => visit(Target::Prefix(Vec::new())),
+            Self::Time => {}
+        }
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Reply> {
+        match self {
+            Self::GetAll { keys } | Self::Exists { keys } => check_count(keys.len()),
+            Self::Keys { pattern } | Self::Scan(Scan { pattern, .. }) => glob::check(pattern),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Write {
+    fn check(&self) -> Result<(), Reply> {
+        let check_pair = |key: &Word, value: &Word| check_key(key).and_then(|()| check_value(value.len()));
+        match self {
+            Self::Increase { key, .. } | Self::IncreaseFloat { key, .. } => check_key(key),
+            Self::Set { key, value, .. }
+            | Self::SetExpiring { key, value, .. }
+            | Self::SetRange { key, value, .. }
+            | Self::Append { key, value } => check_pair(key, value),
+            Self::SetAll { pairs, .. } => {
+                check_count(pairs.len())?;
+                pairs.iter().try_for_each(|(key, value)| check_pair(key, value))
+            }
+            Self::Delete { keys } => check_count(keys.len()),
+            Self::Rename { to, .. } => check_key(to),
+            Self::Copy { to, database, .. } => check_database(*database).and_then(|()| check_key(to)),
+            Self::Move { database, .. } => check_database(*database),
+            // These create no key.
+            Self::GetDelete { .. }
+            | Self::GetExpire { .. }
+            | Self::DeleteIf { .. }
+            | Self::Expire { .. }
+            | Self::Persist { .. }
+            | Self::Flush { .. } => Ok(()),
+        }
+    }
+}
