@@ -23,12 +23,14 @@ struct Layer {
 const PURE: &[&str] = &["tokio", "sled", "openraft", "rand"];
 
 /// The crates from the bottom up.
-const LAYERS: [Layer; 19] = [
+const LAYERS: [Layer; 21] = [
     Layer { name: "text", below: &[], without: PURE },
     Layer { name: "service", below: &[], without: PURE },
     Layer { name: "machine", below: &["service"], without: PURE },
     Layer { name: "testing", below: &["machine"], without: &[] },
-    Layer { name: "services", below: &["service"], without: PURE },
+    Layer { name: "redis", below: &[], without: PURE },
+    Layer { name: "lua", below: &["redis"], without: &["tokio", "sled", "openraft"] },
+    Layer { name: "services", below: &["service", "redis"], without: PURE },
     Layer { name: "storage", below: &["machine", "text"], without: &[] },
     Layer { name: "tls", below: &["text"], without: &["tokio", "sled", "openraft", "aws-lc-rs"] },
     Layer { name: "cluster", below: &["storage", "tls"], without: &["aws-lc-rs"] },
@@ -42,7 +44,8 @@ const LAYERS: [Layer; 19] = [
     Layer { name: "backup", below: &["api", "tls"], without: &["openraft", "sled", "aws-lc-rs"] },
     Layer { name: "ports", below: &["cluster", "control", "api"], without: &["clap"] },
     Layer { name: "agent", below: &["client", "ports"], without: &["clap"] },
-    Layer { name: "server", below: &["backup", "ports", "services"], without: &["clap"] },
+    // Only the feature `scripts` adds Lua.
+    Layer { name: "server", below: &["backup", "ports", "services", "lua"], without: &["clap", "mlua"] },
     // The simulator, a test stub and an example.
     Layer { name: "sim", below: &["agent", "server"], without: &[] },
     Layer { name: "testkit", below: &[], without: &[] },
