@@ -132,6 +132,9 @@ pub enum Request {
     CanReplace,
     /// Like `ProposeFor`, with the fencing token of each command. It is sent only from cluster version 3.
     ProposeFenced(Vec<(Author, Option<u64>, Command)>),
+    /// A request for the primary's [`ScriptRunner`](crate::node::ScriptRunner). Answered like `Propose`.
+    /// It is sent only from cluster version 3.
+    Script(Command),
 }
 
 /// The reply to a [`Request`].

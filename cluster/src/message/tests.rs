@@ -116,6 +116,7 @@ fn requests() -> Vec<Request> {
             Some(9),
             Command::sessionless("counter", vec![1, 2]),
         )]),
+        Request::Script(Command::sessionless("counter", vec![1, 2])),
     ]
 }
 

@@ -35,7 +35,7 @@ mod start;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -70,6 +70,7 @@ use self::requests::copies::Copies;
 pub use self::requests::copies::{CopyWait, TooFewCopies};
 use self::requests::leader_clock::LeaderClock;
 use self::requests::mode::Mode;
+pub use self::requests::proposer::scripts::{SCRIPT_SERVICE, ScriptRunner, Submitted, Turn};
 use self::requests::proposer::{self, Proposer};
 use self::requests::reader::Reader;
 pub use self::requests::reader::{ReadLevel, ReadPoint};
@@ -194,10 +195,34 @@ impl Node {
     /// [`MAX_DELTAS_PER_ENTRY`]: quorate_machine::delta::MAX_DELTAS_PER_ENTRY
     pub async fn propose_all(
         &self,
-        commands: Vec<Command>,
+        commands: impl Into<Arc<Vec<Command>>>,
         deadline: impl Into<Instant>,
     ) -> Result<Vec<Outcome>> {
-        self.parts.proposer.propose_all(commands, deadline.into()).await
+        self.parts.proposer.propose_all(commands.into(), deadline.into()).await
+    }
+
+    /// From now on, `runner` answers the commands of [`SCRIPT_SERVICE`] while this server leads. Only
+    /// the first call has an effect.
+    pub fn set_script_runner(&self, runner: Weak<dyn ScriptRunner>) {
+        self.parts.proposer.set_script_runner(runner);
+    }
+
+    /// Queues a command for this server's log, without waiting. It is never forwarded.
+    ///
+    /// # Errors
+    /// When this server accepts no commands now. Nothing was applied.
+    pub fn submit(&self, command: Command) -> Result<Submitted> {
+        self.parts.proposer.submit(command)
+    }
+
+    /// Waits for a turn at the proposer. Callers get their turns in order.
+    pub fn turn(&self) -> impl Future<Output = Turn> + use<> {
+        Arc::clone(&self.parts.proposer).turn()
+    }
+
+    /// Returns the current uptime, if this server is the primary and its uptime runs.
+    pub fn uptime(&self) -> Option<Millis> {
+        self.parts.clock.uptime.if_running(self.parts.core.term())
     }
 
     /// Prepares to wait until `voters` voters have a command on disk, or all of them with `None`.

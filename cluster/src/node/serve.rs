@@ -77,6 +77,10 @@ impl PeerHandler {
                     commands.into_iter().map(|(author, fence, command)| Command { author, fence, ..command });
                 self.propose(from, commands.collect()).await
             }
+            Request::Script(request) => {
+                self.check_serves(from)?;
+                parts.proposer.run_script(request).await.map(|outcome| Reply::Propose(vec![outcome]))
+            }
             Request::ReadIndex { lease } => {
                 self.check_serves(from)?;
                 parts.reader.read_index(lease, Instant::now() + LIMIT).await.map(Reply::from)
@@ -209,6 +213,7 @@ fn is_open_to_removed(request: &Request) -> bool {
         Request::Propose(_)
         | Request::ProposeFor(_)
         | Request::ProposeFenced(_)
+        | Request::Script(_)
         | Request::ReadIndex { .. }
         | Request::Members(_) => true,
         _ => false,

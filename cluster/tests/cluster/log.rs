@@ -25,7 +25,7 @@ async fn a_page_of_long_commands_ends_early_and_the_next_page_continues() {
     let before = node.status().unwrap().revision;
     let put = |n: usize| tally::put(&format!("text{n}"), 400_000);
     node.propose(tally::put("long", 3_000_000), within(10_000)).await.unwrap();
-    node.propose_all((0..3).map(put).collect(), within(10_000)).await.unwrap();
+    node.propose_all(Vec::from_iter((0..3).map(put)), within(10_000)).await.unwrap();
     for n in 3..6 {
         node.propose(put(n), within(10_000)).await.unwrap();
     }
@@ -45,7 +45,7 @@ async fn a_restarted_server_shows_the_same_log() {
     let cluster = Cluster::single(Options::default()).await;
     let node = cluster.node("S1");
     for n in 0..50 {
-        let adds = (0..=n % 4).map(|_| tally::add(&format!("key{n}"))).collect();
+        let adds: Vec<_> = (0..=n % 4).map(|_| tally::add(&format!("key{n}"))).collect();
         node.propose_all(adds, within(10_000)).await.unwrap();
         if n == 30 {
             node.state().flush().await.unwrap();

@@ -61,7 +61,7 @@ async fn a_batch_stays_in_one_log_entry_through_every_server() {
     let load = Load::start(&cluster.nodes, 3).await;
     for name in cluster.names() {
         for size in [100, 4095] {
-            let batch = (0..size).map(|_| tally::add(&name)).collect();
+            let batch: Vec<_> = (0..size).map(|_| tally::add(&name)).collect();
             let outcomes = cluster.node(&name).propose_all(batch, within(10_000)).await.unwrap();
             let first = outcomes[0].revision;
             for (n, outcome) in outcomes.iter().enumerate() {
@@ -69,7 +69,7 @@ async fn a_batch_stays_in_one_log_entry_through_every_server() {
             }
         }
     }
-    let too_many = (0..=MAX_DELTAS_PER_ENTRY).map(|_| tally::add("hits")).collect();
+    let too_many: Vec<_> = (0..=MAX_DELTAS_PER_ENTRY).map(|_| tally::add("hits")).collect();
     let error = cluster.node("S1").propose_all(too_many, within(1000)).await.unwrap_err();
     assert_eq!((error.code, error.attempt), (Code::BadRequest, Attempt::NotApplied));
     let summary = load.stop().await;

@@ -102,7 +102,7 @@ pub(super) async fn close_foreign(
     let close = |&session: &u64| {
         Command::sessionless(SESSION_SERVICE, codec::encode(&SessionCommand::Close { session }))
     };
-    Ok(app.node.propose_all(ids.iter().map(close).collect(), deadline()).await?)
+    Ok(app.node.propose_all(Vec::from_iter(ids.iter().map(close)), deadline()).await?)
 }
 
 fn check_open(app: &App, ids: &[u64]) -> Result<(), ErrorResponse> {

@@ -7,6 +7,8 @@
 //! Renewals and releases pass overload. They overtake a long queue in a second one, and they are sent
 //! again on their own if their batch is rejected.
 
+pub(crate) mod scripts;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -28,9 +30,10 @@ use quorate_storage::state_machine::State;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
+use self::scripts::{SCRIPT_SERVICE, Scripts};
 use super::admission::Admission;
 use super::leader_clock::{LeaderClock, Stamp};
-use super::queue::{Batcher, LARGE, Queue, Waiting};
+use super::queue::{Batcher, LARGE, Pending, Queue, Waiting};
 use crate::error::{Attempt, Code, NodeError};
 use crate::message::{Reply, Request};
 use crate::node::shared::core::{Core, RETRY_PAUSE};
@@ -59,6 +62,7 @@ pub(crate) struct Proposer {
     express: Batcher,
     /// The cluster has at least this version. Reading it from the state would take a lock.
     version: AtomicU32,
+    scripts: Scripts,
 }
 
 /// The commands that wait for [`run`].
@@ -74,8 +78,9 @@ impl Proposer {
         admission: Arc<Admission>,
     ) -> (Arc<Self>, [Inbox; 2]) {
         let ((batcher, first), (express, second)) = (Batcher::new(), Batcher::new());
-        let version = AtomicU32::new(1);
-        let proposer = Self { core, lifecycle, state, lanes, clock, admission, batcher, express, version };
+        let (version, scripts) = (AtomicU32::new(1), Scripts::default());
+        let proposer =
+            Self { core, lifecycle, state, lanes, clock, admission, batcher, express, version, scripts };
         (Arc::new(proposer), [Inbox(first), Inbox(second)])
     }
 
@@ -83,7 +88,7 @@ impl Proposer {
     /// an outcome for each.
     pub(crate) async fn propose_all(
         &self,
-        commands: Vec<Command>,
+        commands: Arc<Vec<Command>>,
         deadline: Instant,
     ) -> Result<Vec<Outcome>> {
         if commands.len() > MAX_DELTAS_PER_ENTRY {
@@ -97,7 +102,6 @@ impl Proposer {
         if needed > self.version.load(Ordering::Relaxed) {
             self.check_version(needed)?;
         }
-        let commands = Arc::new(commands);
         loop {
             if self.lifecycle.draining() {
                 let error = NodeError::not_applied(
@@ -106,7 +110,13 @@ impl Proposer {
                 );
                 return Err(error.with_primary(self.core.leader_url()).retry_after(50));
             }
-            let result = self.attempt(Arc::clone(&commands), deadline, false).await;
+            let result = match &commands[..] {
+                // Boxed, so that it does not make the future of other commands larger.
+                [request] if request.service == SCRIPT_SERVICE => {
+                    Box::pin(self.attempt_script(request.clone(), deadline)).await
+                }
+                _ => self.attempt(Arc::clone(&commands), deadline, false).await,
+            };
             // Retry only errors after which certainly nothing was applied.
             let retry = matches!(&result, Err(e) if e.attempt == Attempt::NotApplied && match e.code {
                 Code::NotPrimary | Code::NoPrimary => true,
@@ -192,28 +202,22 @@ impl Proposer {
         deadline: Instant,
         forwarded: bool,
     ) -> Result<Vec<Outcome>> {
+        self.check_accepts()?;
+        let overtakes =
+            self.batcher.is_long() && commands.iter().all(|command| self.passes_overload(command));
+        let batcher = if overtakes { &self.express } else { &self.batcher };
+        outcomes(batcher.submit(commands, forwarded)?, deadline).await
+    }
+
+    /// Checks that commands may enter the queue.
+    fn check_accepts(&self) -> Result<()> {
         self.lifecycle.check_fence()?;
         // If the entry in flight is not committed, all commands that wait for it end with an
         // unknown outcome.
         if self.core.is_leader() {
             self.admission.check_commits()?;
         }
-        let overtakes =
-            self.batcher.is_long() && commands.iter().all(|command| self.passes_overload(command));
-        let batcher = if overtakes { &self.express } else { &self.batcher };
-        let receiver = batcher.submit(commands, forwarded)?;
-        match timeout_at(deadline, receiver).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(NodeError::unknown(
-                Code::ShuttingDown,
-                "this server stopped before the command was finished",
-            )),
-            Err(_) => Err(NodeError::unknown(
-                Code::Timeout,
-                "no majority of the servers stored the command in time. To learn whether it was applied, \
-                 retry with the same session and sequence number",
-            )),
-        }
+        Ok(())
     }
 
     /// Writes one command as a separate log entry. On the primary.
@@ -340,9 +344,6 @@ impl Proposer {
 
     /// Forwards the commands to the primary, node `id`.
     async fn forward(&self, id: NodeId, batch: &[Waiting]) -> Result<Vec<Outcome>> {
-        let Some(info) = self.core.member(id) else {
-            return Err(self.core.no_primary());
-        };
         let commands = || batch.iter().flat_map(|waiting| waiting.commands.iter());
         let request = if commands().any(|command| command.fence.is_some()) {
             Request::ProposeFenced(commands().map(|c| (c.author, c.fence, c.clone())).collect())
@@ -351,10 +352,18 @@ impl Proposer {
         } else {
             Request::Propose(commands().cloned().collect())
         };
+        self.ask_primary(id, &request).await
+    }
+
+    /// Sends a request that has outcomes to the primary, node `id`.
+    async fn ask_primary(&self, id: NodeId, request: &Request) -> Result<Vec<Outcome>> {
+        let Some(info) = self.core.member(id) else {
+            return Err(self.core.no_primary());
+        };
         let lane = self.lanes.to(id, &info);
         let answer = tokio::select! {
             biased;
-            answer = lane.call(&request, FORWARD_TIMEOUT) => answer,
+            answer = lane.call(request, FORWARD_TIMEOUT) => answer,
             // Stop waiting when another server has become the primary. A hanging primary would
             // otherwise block the few slots in flight, and commands for its successor could not be
             // sent.
@@ -383,6 +392,21 @@ impl Proposer {
                 Err(NodeError::unknown(Code::Timeout, text))
             }
         }
+    }
+}
+
+/// Waits for the outcomes of queued commands.
+async fn outcomes(pending: Pending, deadline: Instant) -> Result<Vec<Outcome>> {
+    match timeout_at(deadline, pending).await {
+        Ok(Ok(result)) => result,
+        Ok(Err(_)) => {
+            Err(NodeError::unknown(Code::ShuttingDown, "this server stopped before the command was finished"))
+        }
+        Err(_) => Err(NodeError::unknown(
+            Code::Timeout,
+            "no majority of the servers stored the command in time. To learn whether it was applied, retry \
+             with the same session and sequence number",
+        )),
     }
 }
 

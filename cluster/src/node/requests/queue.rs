@@ -1,8 +1,8 @@
 //! The proposer's queue: its limits, and how waiting commands are combined into log entries.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_machine::delta::{Command, MAX_DELTAS_PER_ENTRY, Outcome};
@@ -37,10 +37,20 @@ const CROWD_PAUSE: Duration = Duration::from_millis(2);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
+/// Receives the outcomes of queued commands.
+pub(super) type Pending = oneshot::Receiver<Result<Vec<Outcome>>>;
+
 /// The sending side of the proposer's inbox.
 pub(super) struct Batcher {
     waiting: mpsc::Sender<Waiting>,
     waiting_bytes: Arc<AtomicUsize>,
+    hold: Mutex<Option<Hold>>,
+}
+
+/// Requests that are kept out of the inbox while scripts have their turn.
+struct Hold {
+    blocks: Box<dyn Fn(&Command) -> bool + Send>,
+    held: Vec<Waiting>,
 }
 
 /// Commands that stay together in one entry: one client's request or batch, or a batch from a
@@ -69,7 +79,7 @@ impl Drop for Budget {
 impl Batcher {
     pub(super) fn new() -> (Self, mpsc::Receiver<Waiting>) {
         let (waiting, inbox) = mpsc::channel(MAX_WAITING);
-        (Self { waiting, waiting_bytes: Arc::default() }, inbox)
+        (Self { waiting, waiting_bytes: Arc::default(), hold: Mutex::default() }, inbox)
     }
 
     /// Whether a new request would have to wait for several entries.
@@ -82,22 +92,60 @@ impl Batcher {
     ///
     /// # Errors
     /// `Overloaded` when the queue is full.
-    pub(super) fn submit(
-        &self,
-        commands: Arc<Vec<Command>>,
-        forwarded: bool,
-    ) -> Result<oneshot::Receiver<Result<Vec<Outcome>>>> {
+    pub(super) fn submit(&self, commands: Arc<Vec<Command>>, forwarded: bool) -> Result<Pending> {
+        let (waiting, pending) = self.admit(commands, forwarded)?;
+        // The lock stays held, so that no request enters the inbox after a hold has begun to block it.
+        match self.lock_hold().as_mut().filter(|hold| waiting.commands.iter().any(&hold.blocks)) {
+            Some(hold) if hold.held.len() < MAX_WAITING => hold.held.push(waiting),
+            Some(_) => return Err(overloaded()),
+            None => self.waiting.try_send(waiting).map_err(|_| overloaded())?,
+        }
+        Ok(pending)
+    }
+
+    /// Like [`Self::submit`], for commands that no hold blocks, and that are not forwarded.
+    pub(super) fn submit_past_hold(&self, commands: Arc<Vec<Command>>) -> Result<Pending> {
+        let (waiting, pending) = self.admit(commands, true)?;
+        self.waiting.try_send(waiting).map(|()| pending).map_err(|_| overloaded())
+    }
+
+    /// Holds back each new request with a command that `blocks` accepts, until [`Self::release`].
+    pub(super) fn hold(&self, blocks: Box<dyn Fn(&Command) -> bool + Send>) {
+        let mut hold = self.lock_hold();
+        let held = hold.take().map(|hold| hold.held).unwrap_or_default();
+        *hold = Some(Hold { blocks, held });
+    }
+
+    /// Queues the requests that were held back, in their order.
+    pub(super) fn release(&self) {
+        let mut hold = self.lock_hold();
+        for waiting in hold.take().into_iter().flat_map(|hold| hold.held) {
+            if let Err(full) = self.waiting.try_send(waiting) {
+                let _ = full.into_inner().reply.send(Err(overloaded()));
+            }
+        }
+    }
+
+    fn lock_hold(&self) -> MutexGuard<'_, Option<Hold>> {
+        self.hold.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts the commands against the size of the queue.
+    fn admit(&self, commands: Arc<Vec<Command>>, forwarded: bool) -> Result<(Waiting, Pending)> {
         let bytes = commands.iter().map(Command::size).sum();
         let before = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
         let budget = Budget { bytes, total: Arc::clone(&self.waiting_bytes) };
-        let (reply, receiver) = oneshot::channel();
-        let full = before + bytes > MAX_WAITING_BYTES;
-        if full || self.waiting.try_send(Waiting { commands, forwarded, reply, budget }).is_err() {
-            let text = "too many commands are waiting on this server; retry later";
-            return Err(NodeError::not_applied(Code::Overloaded, text).retry_after(50));
+        if before + bytes > MAX_WAITING_BYTES {
+            return Err(overloaded());
         }
-        Ok(receiver)
+        let (reply, pending) = oneshot::channel();
+        Ok((Waiting { commands, forwarded, reply, budget }, pending))
     }
+}
+
+fn overloaded() -> NodeError {
+    let text = "too many commands are waiting on this server; retry later";
+    NodeError::not_applied(Code::Overloaded, text).retry_after(50)
 }
 
 /// The commands for the next entries.
@@ -268,6 +316,21 @@ mod tests {
         }
         queue.take_in(&mut inbox);
         assert_eq!(queue.take_batch().len(), 4);
+    }
+
+    #[test]
+    fn held_requests_follow_the_others_in_their_order() {
+        let (batcher, mut inbox) = Batcher::new();
+        let request = |body: u8| Arc::new(vec![Command::sessionless("none", vec![body])]);
+        let mut queued =
+            || Vec::from_iter(std::iter::from_fn(|| Some(inbox.try_recv().ok()?.commands[0].body[0])));
+        batcher.hold(Box::new(|command| command.body[0] % 2 == 1));
+        (1..=4).for_each(|body| drop(batcher.submit(request(body), false).expect("room")));
+        drop(batcher.submit_past_hold(request(5)).expect("room"));
+        assert_eq!(queued(), [2, 4, 5]);
+        batcher.release();
+        drop(batcher.submit(request(7), false).expect("room"));
+        assert_eq!(queued(), [1, 3, 7]);
     }
 
     #[tokio::test(start_paused = true)]
