@@ -1,11 +1,11 @@
-//! Counts the distinct keys of some tables, and keeps the count current.
+//! Counts the distinct keys of some tables by class, and keeps the counts current.
 //!
-//! The first count proceeds in steps, so that commands can run in between. Invariant: `keys` is the
-//! number of keys before `next` that have a row in at least one of the tables. The count exists only
-//! in memory, and does not affect the state hash.
+//! The first count proceeds in steps, so that commands can run in between. Invariant: `counts` covers the
+//! keys before `next`, each in the class of its row in the first table that has one. The counts exist only
+//! in memory, and do not affect the state hash.
 
-use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::{Bound, ControlFlow};
 
@@ -14,66 +14,91 @@ use quorate_service::tables::{Rows, end_of};
 /// One step reads about this many bytes of each table.
 const STEP_BYTES: usize = 32 << 10;
 
+/// Returns the class of a row, from the index of its table, its key there, and its value.
+pub type Classify = fn(usize, &[u8], &[u8]) -> usize;
+/// The numbers of keys by class.
+pub type Counts = BTreeMap<usize, u64>;
+
 pub(super) struct KeyCount {
     /// The prefixes of the tables' rows.
     tables: Vec<Vec<u8>>,
+    classify: Classify,
     /// The first key that is not counted yet. `None` when all are.
     next: Option<Vec<u8>>,
-    keys: Cell<u64>,
+    counts: RefCell<Counts>,
 }
 
 impl KeyCount {
-    pub(super) fn new(tables: &[Vec<u8>]) -> Self {
-        Self { tables: tables.to_vec(), next: Some(Vec::new()), keys: Cell::new(0) }
+    pub(super) fn new(tables: &[Vec<u8>], classify: Classify) -> Self {
+        Self { tables: tables.to_vec(), classify, next: Some(Vec::new()), counts: RefCell::default() }
     }
 
     pub(super) fn is_of(&self, tables: &[Vec<u8>]) -> bool {
         self.tables == tables
     }
 
-    /// Counts further keys. Returns the total when all are counted.
-    pub(super) fn step(&mut self, rows: &dyn Rows) -> io::Result<Option<u64>> {
-        let Some(from) = &self.next else { return Ok(Some(self.keys.get())) };
-        let (mut found, mut unread) = (BTreeSet::new(), BTreeSet::new());
-        for table in &self.tables {
+    /// Counts further keys. Returns the counts when all are counted.
+    pub(super) fn step(&mut self, rows: &dyn Rows) -> io::Result<Option<Counts>> {
+        let Some(from) = &self.next else { return Ok(Some(self.counts.borrow().clone())) };
+        let (mut found, mut unread) = (BTreeMap::new(), BTreeSet::new());
+        for (index, table) in self.tables.iter().enumerate() {
             let (first, mut bytes) = ([&table[..], from].concat(), 0);
             let end = end_of(table);
             rows.scan(Bound::Included(&first), Bound::Excluded(&end), &mut |row, value| {
-                let key = row[table.len()..].to_vec();
+                let key = &row[table.len()..];
                 if bytes >= STEP_BYTES {
-                    unread.insert(key);
+                    unread.insert(key.to_vec());
                     return ControlFlow::Break(());
                 }
                 bytes += row.len() + value.len();
-                found.insert(key);
+                found.entry(key.to_vec()).or_insert_with(|| (self.classify)(index, key, value));
                 ControlFlow::Continue(())
             })?;
         }
         self.next = unread.pop_first();
-        let counted = found.iter().filter(|key| self.has_passed(key)).count();
-        self.keys.update(|keys| keys + counted as u64);
-        Ok(self.next.is_none().then(|| self.keys.get()))
+        for (_, class) in found.into_iter().filter(|(key, _)| self.has_passed(key)) {
+            self.move_key(None, Some(class));
+        }
+        Ok(self.next.is_none().then(|| self.counts.borrow().clone()))
     }
 
-    /// Updates the count before `row` is written (`will_exist`) or removed.
-    pub(super) fn before_change(&self, rows: &dyn Rows, row: &[u8], will_exist: bool) -> io::Result<()> {
-        let Some(key) = self.counted_key(row) else { return Ok(()) };
-        if rows.get(row)?.is_some() == will_exist {
+    /// Updates the counts before `row` gets this value, or is removed.
+    pub(super) fn before_change(&self, rows: &dyn Rows, row: &[u8], value: Option<&[u8]>) -> io::Result<()> {
+        let Some((changed, key)) = self.counted_key(row) else { return Ok(()) };
+        let old = rows.get(row)?.map(|old| (self.classify)(changed, key, &old));
+        let new = value.map(|new| (self.classify)(changed, key, new));
+        if old == new {
             return Ok(());
         }
-        for other in self.tables.iter().filter(|table| !row.starts_with(table)) {
-            if rows.get(&[other, key].concat())?.is_some() {
-                return Ok(());
+        let mut hidden = None;
+        for (index, table) in self.tables.iter().enumerate().filter(|(index, _)| *index != changed) {
+            if let Some(other) = rows.get(&[table, key].concat())? {
+                if index < changed {
+                    return Ok(());
+                }
+                hidden = Some((self.classify)(index, key, &other));
+                break;
             }
         }
-        self.keys.update(|keys| if will_exist { keys + 1 } else { keys - 1 });
+        self.move_key(old.or(hidden), new.or(hidden));
         Ok(())
     }
 
-    /// Returns the key of `row` within its table, if the count depends on that row.
-    pub(super) fn counted_key<'a>(&self, row: &'a [u8]) -> Option<&'a [u8]> {
-        let key = self.tables.iter().find_map(|table| row.strip_prefix(&table[..]))?;
-        self.has_passed(key).then_some(key)
+    fn move_key(&self, from: Option<usize>, to: Option<usize>) {
+        let mut counts = self.counts.borrow_mut();
+        if let Some(class) = to {
+            *counts.entry(class).or_default() += 1;
+        }
+        if let Some(class) = from {
+            *counts.entry(class).or_default() -= 1;
+        }
+    }
+
+    /// Returns the index of the row's table and its key there, if the counts depend on that row.
+    pub(super) fn counted_key<'a>(&self, row: &'a [u8]) -> Option<(usize, &'a [u8])> {
+        let mut tables = self.tables.iter().enumerate();
+        let found = tables.find_map(|(index, table)| Some((index, row.strip_prefix(&table[..])?)));
+        found.filter(|(_, key)| self.has_passed(key))
     }
 
     fn has_passed(&self, key: &[u8]) -> bool {
@@ -93,26 +118,29 @@ mod tests {
         /// The third table is not counted. The rows are so large that a count takes several steps.
         #[test]
         fn the_count_is_exact_although_rows_change_between_its_steps(
-            rounds in vec(vec((0..3_u8, 0..24_u8, any::<bool>()), 20..60), 13),
+            rounds in vec(vec((0..3_u8, 0..24_u8, proptest::option::of(0..2_u8)), 20..60), 13),
         ) {
-            let (mut rows, mut model) = (MemRows::default(), BTreeSet::new());
-            let (mut count, mut total) = (KeyCount::new(&[vec![0, 0], vec![1, 0]]), None);
+            let (mut rows, mut model) = (MemRows::default(), BTreeMap::new());
+            let mut count = KeyCount::new(&[vec![0, 0], vec![1, 0]], |_, _, value| value[0].into());
+            let mut counts = None;
             for changes in rounds {
-                for (table, key, will_exist) in changes {
-                    let row = [table, 0, key];
-                    count.before_change(&rows, &row, will_exist).unwrap();
-                    if will_exist {
-                        rows.put(&row, &[0; STEP_BYTES / 2]).unwrap();
-                        model.insert(row);
-                    } else {
-                        rows.remove(&row).unwrap();
-                        model.remove(&row);
+                for (table, key, class) in changes {
+                    let (row, value) = ([table, 0, key], class.map(|class| vec![class; STEP_BYTES / 2]));
+                    count.before_change(&rows, &row, value.as_deref()).unwrap();
+                    match value {
+                        Some(value) => rows.put(&row, &value).unwrap(),
+                        None => rows.remove(&row).unwrap(),
                     }
+                    model.insert((table, key), class);
                 }
-                total = count.step(&rows).unwrap();
+                counts = count.step(&rows).unwrap();
             }
-            let keys: BTreeSet<u8> = model.iter().filter(|row| row[0] < 2).map(|row| row[2]).collect();
-            prop_assert_eq!(total, Some(keys.len() as u64));
+            let class_of = |key| (0..2).find_map(|table| *model.get(&(table, key))?);
+            for class in 0..2 {
+                let expected = (0..24).filter(|key| class_of(*key) == Some(class)).count() as u64;
+                let counted = counts.as_ref().map(|counts| counts.get(&class.into()).copied().unwrap_or(0));
+                prop_assert_eq!(counted, Some(expected));
+            }
         }
     }
 }

@@ -28,6 +28,7 @@ use quorate_service::tables::{EachRow, Rows, row_hash};
 
 use self::cache::RowCache;
 use self::key_count::KeyCount;
+pub use self::key_count::{Classify, Counts};
 pub use self::overlay::Overlay;
 use self::overlay::{Dirty, Value};
 use self::row_key::RowKey;
@@ -102,9 +103,9 @@ impl OverlaidRows {
     ///
     /// # Errors
     /// If a row cannot be read.
-    pub fn count_keys(&mut self, tables: &[Vec<u8>]) -> io::Result<Option<u64>> {
+    pub fn count_keys(&mut self, tables: &[Vec<u8>], classify: Classify) -> io::Result<Option<Counts>> {
         let begun = self.key_count.take().filter(|count| count.is_of(tables));
-        let mut count = begun.unwrap_or_else(|| KeyCount::new(tables));
+        let mut count = begun.unwrap_or_else(|| KeyCount::new(tables, classify));
         let total = count.step(self)?;
         self.key_count = Some(count);
         Ok(total)
@@ -248,7 +249,7 @@ impl Rows for OverlaidRows {
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         if let Some(count) = &self.key_count {
-            count.before_change(self, key, true)?;
+            count.before_change(self, key, Some(value))?;
         }
         let hash = row_hash(key, value);
         let row = RowKey::from(key);
@@ -281,7 +282,7 @@ impl Rows for OverlaidRows {
 
     fn remove(&mut self, key: &[u8]) -> io::Result<()> {
         if let Some(count) = &self.key_count {
-            count.before_change(self, key, false)?;
+            count.before_change(self, key, None)?;
         }
         let row = RowKey::from(key);
         let Some(dirty) = self.find_mut(&row) else {

@@ -41,6 +41,7 @@ use crate::fs::{File, FileSystem, Part};
 use crate::log::DeltaLog;
 use crate::medium::Medium;
 use crate::raft_types::{LogId, StoredMembership};
+use crate::rows::{Classify, Counts};
 use crate::store::{FlushMeta, Store};
 use crate::task::Blocking;
 
@@ -240,14 +241,14 @@ impl State {
         Ok(read(&replica.reader(), hash))
     }
 
-    /// Counts the distinct keys in the tables whose rows begin with these prefixes. Commands run during
-    /// the first count. Later calls for the same tables return at once.
+    /// Counts the distinct keys in the tables whose rows begin with these prefixes, by class. Commands run
+    /// during the first count. Later calls for the same tables return at once, and must classify alike.
     ///
     /// # Errors
     /// As [`Self::read_hashed`].
-    pub async fn count_keys(&self, tables: &[Vec<u8>]) -> io::Result<u64> {
+    pub async fn count_keys(&self, tables: &[Vec<u8>], classify: Classify) -> io::Result<Counts> {
         loop {
-            if let Some(keys) = self.replica()?.count_keys(tables)? {
+            if let Some(keys) = self.replica()?.count_keys(tables, classify)? {
                 return Ok(keys);
             }
             tokio::task::yield_now().await;

@@ -11,7 +11,7 @@ use quorate_service::tables::Rows as _;
 use super::damaged;
 use crate::log::LogMark;
 use crate::raft_types::{LogId, Payload, StoredMembership};
-use crate::rows::{OverlaidRows, Overlay};
+use crate::rows::{Classify, Counts, OverlaidRows, Overlay};
 use crate::sometimes;
 use crate::store::{FlushMeta, Store};
 
@@ -169,8 +169,12 @@ impl Replica {
     }
 
     /// See [`OverlaidRows::count_keys`].
-    pub(super) fn count_keys(&mut self, tables: &[Vec<u8>]) -> io::Result<Option<u64>> {
-        self.rows.count_keys(tables)
+    pub(super) fn count_keys(
+        &mut self,
+        tables: &[Vec<u8>],
+        classify: Classify,
+    ) -> io::Result<Option<Counts>> {
+        self.rows.count_keys(tables, classify)
     }
 
     /// See [`OverlaidRows::cache_frozen`].
