@@ -2,9 +2,10 @@
 
 use quorate_service::codec;
 use quorate_service::tables::{Damage, Rows, Tables};
-use quorate_service::{Context, Moment, Refusal};
+use quorate_service::{Context, Moment, POSTPONED, Refusal};
 
 use super::access::{self, AccessCommand};
+use super::budget::{self, Budget};
 use super::limits::Call;
 use super::replies::{self, Admission};
 use super::sessions::{self, SessionCommand, SessionReply};
@@ -45,6 +46,7 @@ impl Machine {
     fn apply_entry(&mut self, rows: &mut dyn Rows, entry: &[u8]) -> Result<Vec<Outcome>, ApplyError> {
         self.check_build()?;
         self.at_checkpoint = false;
+        self.budget = Budget::default();
         let deltas = EntryReader::new(entry).map_err(ApplyError::Entry)?;
         // An entry without deltas has no revision of its own, so it must not change the rows.
         if deltas.left() > 0 {
@@ -117,8 +119,13 @@ impl Machine {
             let result = self.run(rows, delta, target)?;
             return Ok(Outcome { revision: self.revision, result });
         }
+        let identity = match target {
+            Target::Service { place, .. } => self.registry.at(place).identity(delta.body),
+            _ => delta.body,
+        };
+        let hash = replies::command_hash(identity, seed);
         let mut tables = Tables::new(rows, &self.scratch, sessions::NAMESPACE);
-        let admission = self.sessions.admit(&mut tables, delta, seed, self.revision, self.clocks);
+        let admission = self.sessions.admit(&mut tables, delta, hash, self.revision, self.clocks);
         intact(tables)?;
         match admission.map_err(ApplyError::Replies)? {
             Admission::Answer(mut outcome) => {
@@ -132,9 +139,17 @@ impl Machine {
                 }
                 Ok(outcome)
             }
-            Admission::Apply(body_hash) => {
+            Admission::Apply => {
                 let outcome = Outcome { revision: self.revision, result: self.run(rows, delta, target)? };
-                self.sessions.remember(delta, body_hash, &outcome, self.versions.cluster < FIRST_RELEASE);
+                let is_transient = match (&outcome.result, target) {
+                    (DeltaResult::Refused(refusal), Target::Service { place, .. }) => {
+                        refusal.code == POSTPONED || self.registry.at(place).is_transient(refusal)
+                    }
+                    _ => false,
+                };
+                if !is_transient {
+                    self.sessions.remember(delta, hash, &outcome, self.versions.cluster < FIRST_RELEASE);
+                }
                 Ok(outcome)
             }
         }
@@ -274,12 +289,19 @@ impl Machine {
         place: usize,
         version: u32,
     ) -> Result<DeltaResult, ApplyError> {
+        let (spender, mut spent) = ((place, delta.author.principal), 0);
+        if self.budget.postpones(spender) {
+            return Ok(DeltaResult::Refused(budget::refusal().into()));
+        }
         let apply = |service: &dyn ErasedService, tables: &mut Tables<'_>, context: &mut Context<'_>| {
-            service.apply(tables, context, delta.body)
+            let result = service.apply(tables, context, delta.body);
+            spent = context.spent();
+            result
         };
         let principal = Some(delta.author.principal).filter(|principal| *principal != 0);
         let call = Call { place, version, session: delta.session, principal, command: Some(delta.body) };
         let result = self.call(rows, call, apply)?.unwrap_or_else(|full| Ok(Err(full)));
+        self.budget.spend(spender, spent);
         if self.emitted.is_much() {
             self.store_events(rows)?;
         }

@@ -30,6 +30,7 @@
 pub mod access;
 mod apply;
 pub mod backups;
+mod budget;
 mod checkpoints;
 pub mod delta;
 pub mod detectors;
@@ -63,6 +64,7 @@ use quorate_service::tables::{Damage, Rows, Scratch};
 pub use quorate_service::{Position, Waits};
 
 pub use self::apply::{passes_overload, supports};
+use self::budget::Budget;
 pub use self::checkpoints::{Checkpoint, Interval};
 pub use self::events::{Compacted, MAX_EVENTS};
 pub use self::last_events::EventFilter;
@@ -139,6 +141,7 @@ pub struct Machine {
     events: events::Kept,
     /// The events of the current entry; empty between entries.
     emitted: Emitted,
+    budget: Budget,
     sessions: Live,
     scratch: Scratch,
     /// Whether the last tick has changed a row.
@@ -173,6 +176,7 @@ impl Machine {
             data_hash: None,
             events,
             emitted: Emitted::default(),
+            budget: Budget::default(),
             sessions: Live::default(),
             scratch,
             tick_did_work: false,

@@ -55,10 +55,15 @@ pub(super) fn hash_seed(delta: &Delta<'_>) -> u64 {
     delta.fence.map_or(service, |token| xxh3_64_with_seed(&token.to_le_bytes(), service))
 }
 
+/// The hash by which a session recognises a retry, from the command's identity.
+pub(super) fn command_hash(identity: &[u8], seed: u64) -> u64 {
+    xxh3_64_with_seed(identity, seed)
+}
+
 /// Whether a session admits a delta.
 pub(super) enum Admission {
-    /// Apply the delta, then pass the outcome and this hash to [`Live::remember`].
-    Apply(u64),
+    /// Apply the delta, then pass the outcome to [`Live::remember`].
+    Apply,
     /// Apply nothing, and return this outcome.
     Answer(Outcome),
 }
@@ -69,7 +74,7 @@ impl Live {
         &mut self,
         tables: &mut Tables<'_>,
         delta: &Delta<'_>,
-        seed: u64,
+        body_hash: u64,
         revision: u64,
         now: Clocks,
     ) -> Result<Admission, CodecError> {
@@ -88,7 +93,6 @@ impl Live {
             sometimes::LATE_COPY.reach();
             return answer(DeltaResult::SequenceAcked);
         }
-        let body_hash = xxh3_64_with_seed(delta.body, seed);
         // A sequence above the highest one so far cannot be a retry. This is the common case.
         if delta.sequence <= session.max_sequence {
             let mut kept = self.fresh_index.find(&self.fresh, delta.sequence)?;
@@ -115,7 +119,7 @@ impl Live {
         self.forget_acked(tables, delta)?;
         match &self.open {
             Some((_, session)) if session.replies < MAX_REPLIES && session.reply_bytes < MAX_REPLY_BYTES => {
-                Ok(Admission::Apply(body_hash))
+                Ok(Admission::Apply)
             }
             _ => answer(DeltaResult::SessionFull),
         }

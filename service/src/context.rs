@@ -9,6 +9,10 @@ use crate::events::Emitted;
 /// A time in milliseconds since the Unix epoch, or a duration in milliseconds.
 pub type Millis = u64;
 
+/// The code of the refusal for a command that its log entry has no room for. See [`Context::spend`].
+#[doc(hidden)]
+pub const POSTPONED: &str = "quorate_postponed";
+
 /// The revision, clocks, id base and principal of a delta. Equal on all replicas.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default)]
@@ -28,6 +32,7 @@ pub struct Context<'a> {
     service: &'static str,
     at: Moment,
     session: u64,
+    spent: usize,
     pub(crate) emitted: &'a mut Emitted,
 }
 
@@ -44,7 +49,7 @@ impl<'a> Context<'a> {
     /// Creates a context for `service`. `emitted` collects the published events.
     #[doc(hidden)]
     pub fn new(service: &'static str, at: Moment, session: u64, emitted: &'a mut Emitted) -> Self {
-        Self { service, at, session, emitted }
+        Self { service, at, session, spent: 0, emitted }
     }
 
     /// The revision of the current command.
@@ -98,6 +103,19 @@ impl<'a> Context<'a> {
     /// other token gets it. `None` if the cluster is not secured, or if no client sent a command.
     pub fn principal(&self) -> Option<u64> {
         self.at.principal
+    }
+
+    /// Charges the log entry for work, in bytes that were read or written. When its budget is spent,
+    /// the machine refuses further commands of this service and principal with [`POSTPONED`].
+    #[doc(hidden)]
+    pub fn spend(&mut self, bytes: usize) {
+        self.spent += bytes;
+    }
+
+    /// The sum of what was passed to [`Self::spend`].
+    #[doc(hidden)]
+    pub fn spent(&self) -> usize {
+        self.spent
     }
 
     /// Publishes `event` on `topic`. Watches receive events in order. Control characters in the

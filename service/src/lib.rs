@@ -60,9 +60,9 @@ mod refusal;
 mod service;
 pub mod tables;
 
-#[doc(hidden)]
-pub use self::context::Moment;
 pub use self::context::{Context, Millis, QueryContext};
+#[doc(hidden)]
+pub use self::context::{Moment, POSTPONED};
 pub use self::events::{Event, MAX_EVENT_BYTES, Position};
 pub use self::needs::Names;
 #[doc(hidden)]

@@ -61,6 +61,17 @@ pub trait Service: Send + Sync + 'static {
         query: Self::Query,
     ) -> Result<Self::Answer, Refusal>;
 
+    /// What HTTP sends for a query. It can say more than an [`Self::Answer`] whose type is released.
+    #[doc(hidden)]
+    fn http_answer(
+        &self,
+        tables: &View<'_>,
+        context: &QueryContext,
+        query: Self::Query,
+    ) -> Result<impl Serialize, Refusal> {
+        self.query(tables, context, query)
+    }
+
     /// The text for the refusals that [`Refusal::of`] creates with this key. `{name}` stands for the
     /// parameter `name`, and `{name:?}` quotes it. Texts are not part of the state, so a later build
     /// may reword them.
@@ -153,6 +164,19 @@ pub trait Service: Send + Sync + 'static {
     /// Whether an overloaded server still accepts a command. Return true only for small commands
     /// that keep or release what a client already holds, such as the renewal of a lease.
     fn passes_overload(&self, _command: &Self::Command) -> bool {
+        false
+    }
+
+    /// The part of an encoded command by which a session recognises a retry.
+    #[doc(hidden)]
+    fn identity<'a>(&self, body: &'a [u8]) -> &'a [u8] {
+        body
+    }
+
+    /// Whether a session must not store this refusal, so that the command can be sent again with the
+    /// same sequence. The command must have changed nothing.
+    #[doc(hidden)]
+    fn is_transient(&self, _refusal: &Refusal) -> bool {
         false
     }
 

@@ -142,6 +142,12 @@ pub trait ErasedService: Send + Sync {
     /// [`Service::passes_overload`] of an encoded command.
     fn passes_overload(&self, body: &[u8]) -> bool;
 
+    /// [`Service::identity`].
+    fn identity<'a>(&self, body: &'a [u8]) -> &'a [u8];
+
+    /// [`Service::is_transient`].
+    fn is_transient(&self, refusal: &Refusal) -> bool;
+
     /// [`Service::holds_fence`].
     fn holds_fence(&self, tables: &View<'_>, token: u64) -> bool;
 
@@ -258,7 +264,7 @@ impl<S: Service> ErasedService for S {
         params: &str,
     ) -> Result<Result<Vec<u8>, Refusal>, BadRequest> {
         let query: S::Query = decode_query(name, params)?;
-        match Service::query(self, tables, context, query) {
+        match Service::http_answer(self, tables, context, query) {
             Ok(answer) => {
                 let json = serde_json::to_vec(&answer).map_err(|e| BadRequest::Fields(e.to_string()))?;
                 Ok(Ok(json))
@@ -305,6 +311,14 @@ impl<S: Service> ErasedService for S {
 
     fn passes_overload(&self, body: &[u8]) -> bool {
         codec::decode(body).is_ok_and(|command| Service::passes_overload(self, &command))
+    }
+
+    fn identity<'a>(&self, body: &'a [u8]) -> &'a [u8] {
+        Service::identity(self, body)
+    }
+
+    fn is_transient(&self, refusal: &Refusal) -> bool {
+        Service::is_transient(self, refusal)
     }
 
     fn holds_fence(&self, tables: &View<'_>, token: u64) -> bool {

@@ -17,50 +17,59 @@ const TAG: u32 = 1;
 
 /// Reads rows together with their extensions.
 pub trait Extended: Timed {
+    /// Returns what `decode` makes of the record at `key`, or `None` if there is no row.
+    fn get_record<K: Key, V, R>(
+        &self,
+        table: &Table<K, V>,
+        key: &K,
+        decode: impl Fn(&[u8]) -> Result<R, CodecError>,
+    ) -> Option<R>;
+
+    /// Calls `each` with what `decode` makes of the rows within `bounds`, in key order, until it breaks.
+    fn range_records<K: Key, V, R>(
+        &self,
+        table: &Table<K, V>,
+        bounds: (Bound<&K>, Bound<&K>),
+        decode: impl Fn(&[u8]) -> Result<R, CodecError>,
+        each: impl FnMut(K, R) -> ControlFlow<()>,
+    );
+
     /// Returns the value at `key` and its extension, or `None` if there is no row.
     fn get_extended<K: Key, V: DeserializeOwned, E: DeserializeOwned>(
         &self,
         table: &Table<K, V>,
         key: &K,
-    ) -> Option<(V, Option<E>)>;
-
-    /// Calls `each` for the rows within `bounds`, in key order, until it breaks.
-    fn range_extended<K: Key, V: DeserializeOwned, E: DeserializeOwned>(
-        &self,
-        table: &Table<K, V>,
-        bounds: (Bound<&K>, Bound<&K>),
-        each: impl FnMut(K, (V, Option<E>)) -> ControlFlow<()>,
-    );
+    ) -> Option<(V, Option<E>)> {
+        self.get_record(table, key, |record| codec::decode_extended(record, TAG))
+    }
 }
 
 macro_rules! extended {
     ($($what:ty),*) => {$(
         impl Extended for $what {
-            fn get_extended<K: Key, V: DeserializeOwned, E: DeserializeOwned>(
+            fn get_record<K: Key, V, R>(
                 &self,
                 table: &Table<K, V>,
                 key: &K,
-            ) -> Option<(V, Option<E>)> {
-                self.scope.get(self.rows, self.scratch, table, key, decode::<V, E>)
+                decode: impl Fn(&[u8]) -> Result<R, CodecError>,
+            ) -> Option<R> {
+                self.scope.get(self.rows, self.scratch, table, key, decode)
             }
 
-            fn range_extended<K: Key, V: DeserializeOwned, E: DeserializeOwned>(
+            fn range_records<K: Key, V, R>(
                 &self,
                 table: &Table<K, V>,
                 bounds: (Bound<&K>, Bound<&K>),
-                each: impl FnMut(K, (V, Option<E>)) -> ControlFlow<()>,
+                decode: impl Fn(&[u8]) -> Result<R, CodecError>,
+                each: impl FnMut(K, R) -> ControlFlow<()>,
             ) {
-                self.scope.range(self.rows, table, bounds, decode::<V, E>, each);
+                self.scope.range(self.rows, table, bounds, decode, each);
             }
         }
     )*};
 }
 
 extended!(View<'_>, Tables<'_>);
-
-fn decode<V: DeserializeOwned, E: DeserializeOwned>(record: &[u8]) -> Result<(V, Option<E>), CodecError> {
-    codec::decode_extended(record, TAG)
-}
 
 impl Tables<'_> {
     /// Sets the value at `key`, and its extension.
@@ -72,11 +81,20 @@ impl Tables<'_> {
         value: &V,
         extension: Option<&E>,
     ) {
-        self.write(table, key, |rows, scratch, row| {
-            let mut record = scratch.encode(value);
+        self.put_record(table, key, |record| {
+            codec::encode_into(value, record);
             if let Some(extension) = extension {
-                codec::extend(&mut record, TAG, extension);
+                codec::extend(record, TAG, extension);
             }
+        });
+    }
+
+    /// Sets the row at `key` to the record that `encode` appends to an empty buffer.
+    #[doc(hidden)]
+    pub fn put_record<K: Key, V>(&mut self, table: &Table<K, V>, key: &K, encode: impl FnOnce(&mut Vec<u8>)) {
+        self.write(table, key, |rows, scratch, row| {
+            let mut record = scratch.empty();
+            encode(&mut record);
             rows.put(row, &record)
         });
     }

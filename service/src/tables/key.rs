@@ -20,6 +20,16 @@ impl Key for String {
     }
 }
 
+impl Key for Vec<u8> {
+    fn encode_into(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self);
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        Some(bytes.to_vec())
+    }
+}
+
 impl Key for () {
     fn encode_into(&self, _: &mut Vec<u8>) {}
 

@@ -69,9 +69,15 @@ impl Scratch {
     /// Encodes `value` into the buffer.
     #[doc(hidden)]
     pub fn encode(&self, value: &impl Serialize) -> RefMut<'_, Vec<u8>> {
+        let mut buffer = self.empty();
+        codec::encode_into(value, &mut buffer);
+        buffer
+    }
+
+    /// The buffer for a value.
+    pub(super) fn empty(&self) -> RefMut<'_, Vec<u8>> {
         let mut buffer = self.value.borrow_mut();
         buffer.clear();
-        codec::encode_into(value, &mut buffer);
         buffer
     }
 }

@@ -71,7 +71,7 @@ impl Timed for View<'_> {
     }
 
     fn remaining(&self, deadline: Millis) -> Millis {
-        deadline.saturating_sub(self.uptime.max(self.primary_uptime.unwrap_or(0)))
+        deadline.saturating_sub(self.current_uptime())
     }
 }
 
@@ -90,6 +90,12 @@ impl View<'_> {
     #[must_use]
     pub fn at_uptime(self, uptime: Millis, primary_uptime: Option<Millis>) -> Self {
         Self { uptime, primary_uptime, ..self }
+    }
+
+    /// The uptime on the primary's clock if it is known, or else the logged one.
+    #[doc(hidden)]
+    pub fn current_uptime(&self) -> Millis {
+        self.uptime.max(self.primary_uptime.unwrap_or(0))
     }
 
     /// Makes the query a long poll. The server holds the answer back, and repeats the query after the
