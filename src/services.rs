@@ -16,4 +16,5 @@ pub fn registry() -> Registry {
         .with(locks::Locks)
         .with(keys::Keys)
         .with(limits::Limits)
+        .with(keyspace::Store)
 }

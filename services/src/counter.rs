@@ -9,14 +9,15 @@
 //! - The service `keys` can give a counter an expiry. `add` and `minus` keep it, and the other commands
 //!   remove it.
 
+use quorate_service::codec::{self, CodecError};
 use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, View};
 use serde::{Deserialize, Serialize};
 
-use super::expiry::{self, Content, Slot};
+use super::expiry::{self, Content, End, Slot};
 use super::names::{self, Listing, default_name};
 
-/// The service `redis` uses it too.
-pub(super) const COUNTERS: Table<String, i64> = Table::of(Counter::NAME, "counters");
+/// The name of the table.
+pub(super) const TABLE: &str = "counters";
 
 /// The first cluster version in which events show whether a counter exists.
 const SHOWS_EXISTENCE_SINCE: u32 = 3;
@@ -170,7 +171,15 @@ struct Changed<'a> {
 
 impl Content for i64 {
     const TAG: char = 'c';
-    const TABLE: Table<String, Self> = COUNTERS;
+    const TABLE: Table<String, Self> = Table::of(Counter::NAME, TABLE);
+
+    fn encode(&self, record: &mut Vec<u8>) {
+        codec::encode_into(self, record);
+    }
+
+    fn decode(record: &[u8]) -> Result<(Self, Option<End>), CodecError> {
+        expiry::decode(record)
+    }
 
     fn size(&self) -> usize {
         size_of::<Self>()
@@ -223,10 +232,10 @@ impl Service for Counter {
         match query {
             Query::Get { name } => {
                 names::check(&name)?;
-                Ok(Answer::Get { value: expiry::get(view, &COUNTERS, &name).unwrap_or(0) })
+                Ok(Answer::Get { value: expiry::get(view, &name).unwrap_or(0) })
             }
             Query::List(listing) => {
-                let page = expiry::page(view, &COUNTERS, &listing, i64::size)?;
+                let page = expiry::page(view, &listing)?;
                 let counters = page.rows.into_iter().map(|(name, value)| Row { name, value }).collect();
                 Ok(Answer::List { counters, next: page.next })
             }

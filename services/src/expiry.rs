@@ -1,5 +1,5 @@
-//! The rows of counters and registers, which can expire. Every service reads and writes them
-//! through this module.
+//! The rows of counters, registers and the other keys of Redis, which can expire. Every service reads
+//! and writes them through this module.
 //!
 //! Expiry is lazy. A key is absent as soon as the logged uptime reaches its deadline, or its lease
 //! ends. The next tick or the next write removes its row and emits the event, whichever comes first.
@@ -9,13 +9,13 @@
 //!   the same bytes as before cluster version 3.
 //! - A row has an entry in [`DEADLINES`] or [`LEASED`] if and only if it has that kind of end.
 
+use quorate_service::codec::{self, CodecError};
 use quorate_service::{Context, Extended, Millis, Refusal, Table, Tables, Timed, View};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::index::{Deadlines, Index};
 use super::locks;
-use super::names::{self, Listing, Page};
+use super::names::{self, Listed, Listing, Page};
 
 /// The service that owns the indexes, and whose ticks remove expired rows.
 pub(super) const SERVICE: &str = "quorate-keys";
@@ -25,6 +25,9 @@ pub(super) const DEADLINES: Deadlines = Deadlines::of(SERVICE);
 /// Keys by their lease.
 pub(super) const LEASED: Index = Index::of(SERVICE, "leased", "leased_cursor");
 
+/// The tag of the extension that contains the [`End`].
+const END: u32 = 1;
+
 /// When a key expires. Stored by position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum End {
@@ -32,27 +35,41 @@ pub(super) enum End {
     At(Millis),
     /// When this lease ends.
     Lease(u64),
+    /// At the uptime `deadline`, which a client gave as this Unix time.
+    Dated { deadline: Millis, unix: Millis },
 }
 
 impl End {
     /// The uptime at which the key expires, unless its lease is renewed. `None` if it has expired.
     pub(super) fn deadline(self, tables: &impl Timed) -> Option<Millis> {
         match self {
-            Self::At(deadline) => (!tables.has_passed(deadline)).then_some(deadline),
+            Self::At(deadline) | Self::Dated { deadline, .. } => {
+                (!tables.has_passed(deadline)).then_some(deadline)
+            }
             Self::Lease(lease) => locks::lease_deadline(tables, lease),
         }
     }
 
-    fn has_come(self, tables: &impl Timed) -> bool {
+    pub(super) fn has_come(self, tables: &impl Timed) -> bool {
         self.deadline(tables).is_none()
     }
 }
 
-/// What a row contains: the number of a counter, or the text of a register.
-pub(super) trait Content: Serialize + DeserializeOwned + PartialEq {
+/// Decodes the value of a record, which may borrow from it, and the end.
+pub(super) fn decode<'a, T: Deserialize<'a>>(record: &'a [u8]) -> Result<(T, Option<End>), CodecError> {
+    codec::decode_extended(record, END)
+}
+
+/// What a row contains, such as the number of a counter.
+pub(super) trait Content: PartialEq + Sized {
     /// Distinguishes a counter from a register of the same name.
     const TAG: char;
     const TABLE: Table<String, Self>;
+
+    /// Appends the record, without the end.
+    fn encode(&self, record: &mut Vec<u8>);
+
+    fn decode(record: &[u8]) -> Result<(Self, Option<End>), CodecError>;
 
     /// The size in bytes.
     fn size(&self) -> usize;
@@ -75,7 +92,7 @@ pub(super) struct Slot<'a, V> {
 impl<'a, V: Content> Slot<'a, V> {
     #[inline]
     pub(super) fn read(tables: &impl Extended, name: &'a String) -> Self {
-        let (stored, end) = tables.get_extended::<_, _, End>(&V::TABLE, name).unzip();
+        let (stored, end) = tables.get_record(&V::TABLE, name, V::decode).unzip();
         let end = end.flatten();
         Self { name, stored, end, has_expired: end.is_some_and(|end| end.has_come(tables)) }
     }
@@ -111,7 +128,12 @@ impl<'a, V: Content> Slot<'a, V> {
         let end = value.and(end);
         match value {
             _ if value == self.stored.as_ref() && end == self.end => {}
-            Some(value) => tables.put_extended(&V::TABLE, self.name, value, end.as_ref()),
+            Some(value) => tables.put_record(&V::TABLE, self.name, |record| {
+                value.encode(record);
+                if let Some(end) = &end {
+                    codec::extend(record, END, end);
+                }
+            }),
             None => tables.remove(&V::TABLE, self.name),
         }
         if end != self.end {
@@ -130,12 +152,16 @@ impl<'a, V: Content> Slot<'a, V> {
     fn move_in_indexes(&self, tables: &mut Tables<'_>, end: Option<End>) {
         let tagged = || format!("{}{}", V::TAG, self.name);
         match self.end {
-            Some(End::At(deadline)) => DEADLINES.remove(tables, deadline, tagged()),
+            Some(End::At(deadline) | End::Dated { deadline, .. }) => {
+                DEADLINES.remove(tables, deadline, tagged());
+            }
             Some(End::Lease(lease)) => LEASED.remove(tables, lease, tagged()),
             None => {}
         }
         match end {
-            Some(End::At(deadline)) => DEADLINES.insert(tables, deadline, tagged()),
+            Some(End::At(deadline) | End::Dated { deadline, .. }) => {
+                DEADLINES.insert(tables, deadline, tagged());
+            }
             Some(End::Lease(lease)) => LEASED.insert(tables, lease, tagged()),
             None => {}
         }
@@ -157,23 +183,16 @@ pub(super) fn remove_expired<V: Content>(
 }
 
 /// Returns the value of a key, or `None` if it is absent.
-pub(super) fn get<V: DeserializeOwned>(
-    view: &View<'_>,
-    table: &Table<String, V>,
-    name: &String,
-) -> Option<V> {
-    let (value, end) = view.get_extended::<_, _, End>(table, name)?;
-    end.is_none_or(|end| !end.has_come(view)).then_some(value)
+pub(super) fn get<V: Content>(view: &View<'_>, name: &String) -> Option<V> {
+    Slot::read(view, name).into_value()
 }
 
 /// Like [`names::page`], without the keys that have expired.
-pub(super) fn page<V: DeserializeOwned>(
-    view: &View<'_>,
-    table: &Table<String, V>,
-    listing: &Listing,
-    bytes_of: impl Fn(&V) -> usize,
-) -> Result<Page<V>, Refusal> {
-    names::page_without(view, table, listing, bytes_of, |end: End| end.has_come(view))
+pub(super) fn page<V: Content>(view: &View<'_>, listing: &Listing) -> Result<Page<V>, Refusal> {
+    names::page_of_records(view, &V::TABLE, listing, |record| {
+        let (value, end) = V::decode(record)?;
+        Ok(Listed { bytes: value.size(), value: end.is_none_or(|end| !end.has_come(view)).then_some(value) })
+    })
 }
 
 /// The uptime from which a tick may have rows to remove.

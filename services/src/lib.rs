@@ -1,8 +1,8 @@
 //! The services that come with Quorate: types of their commands, replies, queries and answers, and
 //! the logic that applies them.
 //!
-//! The services depend only on [`quorate_service`], `std` and `serde`, and on nothing that could
-//! differ between replicas.
+//! The services depend on nothing that could differ between replicas: no disk, network, clock or
+//! randomness.
 //!
 //! ```
 //! use quorate_services::counter::Command;
@@ -16,6 +16,7 @@ pub mod counter;
 pub mod exchange;
 pub mod jobs;
 pub mod keys;
+pub mod keyspace;
 pub mod limits;
 pub mod locks;
 pub mod redis;
@@ -26,6 +27,7 @@ mod expiry;
 mod index;
 mod letters;
 mod names;
+mod strings;
 
 #[cfg(test)]
 mod tests;

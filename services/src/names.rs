@@ -2,7 +2,8 @@
 
 use std::ops::{Bound, ControlFlow};
 
-use quorate_service::{Extended as _, Refusal, Table, View};
+use quorate_service::codec::{self, CodecError};
+use quorate_service::{Extended, Key, Refusal, Table, View};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -93,11 +94,31 @@ fn default_rows() -> u32 {
     DEFAULT_ROWS
 }
 
+impl Listing {
+    pub(super) fn check(&self) -> Result<(), Refusal> {
+        if (1..=MAX_ROWS).contains(&self.limit) {
+            return Ok(());
+        }
+        let detail =
+            format!("the limit is {}; use 1 to {MAX_ROWS}, and `after` to get the next ones", self.limit);
+        Err(Refusal::new("bad_limit", detail).with_status(400))
+    }
+}
+
 /// One page of a list, ordered by the bytes of the names.
-pub(super) struct Page<V> {
-    pub(super) rows: Vec<(String, V)>,
+pub(super) struct Page<V, K = String> {
+    pub(super) rows: Vec<(K, V)>,
     /// The last name that the page covers, if more rows follow it.
-    pub(super) next: Option<String>,
+    pub(super) next: Option<K>,
+    /// How many bytes were read.
+    pub(super) bytes: usize,
+}
+
+/// A row, as a page sees it.
+pub(super) struct Listed<V> {
+    /// `None` leaves the row out. So a page can be short or empty, although more rows follow.
+    pub(super) value: Option<V>,
+    pub(super) bytes: usize,
 }
 
 /// Reads the page of `table` that `listing` selects. `bytes_of` gives the size of a value.
@@ -107,47 +128,60 @@ pub(super) fn page<V: DeserializeOwned>(
     listing: &Listing,
     bytes_of: impl Fn(&V) -> usize,
 ) -> Result<Page<V>, Refusal> {
-    page_without(view, table, listing, bytes_of, |(): ()| false)
+    page_of_records(view, table, listing, |record| {
+        codec::decode(record).map(|value| Listed { bytes: bytes_of(&value), value: Some(value) })
+    })
 }
 
-/// Like [`page`], but leaves out the rows for whose extension `is_gone` holds. So the page can be
-/// short or empty, although more rows follow.
-pub(super) fn page_without<V: DeserializeOwned, E: DeserializeOwned>(
+/// Like [`page`], with a function that decodes the rows.
+pub(super) fn page_of_records<V>(
     view: &View<'_>,
     table: &Table<String, V>,
     listing: &Listing,
-    bytes_of: impl Fn(&V) -> usize,
-    is_gone: impl Fn(E) -> bool,
+    decode: impl Fn(&[u8]) -> Result<Listed<V>, CodecError>,
 ) -> Result<Page<V>, Refusal> {
-    if !(1..=MAX_ROWS).contains(&listing.limit) {
-        let detail =
-            format!("the limit is {}; use 1 to {MAX_ROWS}, and `after` to get the next ones", listing.limit);
-        return Err(Refusal::new("bad_limit", detail).with_status(400));
-    }
-    let from = match &listing.after {
-        Some(after) if *after >= listing.prefix => Bound::Excluded(after),
-        _ => Bound::Included(&listing.prefix),
-    };
-    let end = end_of(&listing.prefix);
-    let to = end.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-    let mut page = Page { rows: Vec::new(), next: None };
-    let (mut bytes, mut left_out) = (0, None);
-    view.range_extended(table, (from, to), |name, (value, extension): (V, Option<E>)| {
-        if page.rows.len() >= listing.limit as usize || bytes >= MAX_PAGE_BYTES {
-            page.next = left_out.take().or_else(|| page.rows.last().map(|(last, _)| last.clone()));
+    listing.check()?;
+    let Listing { prefix, after, limit } = listing;
+    let end = end_of(prefix);
+    Ok(page_within(view, table, bounds(prefix, after.as_ref(), end.as_ref()), *limit as usize, decode))
+}
+
+/// The bounds of the names from `prefix` to `end` that follow `after`.
+pub(super) fn bounds<'a, K: Ord>(
+    prefix: &'a K,
+    after: Option<&'a K>,
+    end: Option<&'a K>,
+) -> (Bound<&'a K>, Bound<&'a K>) {
+    let from = after.filter(|after| *after >= prefix).map_or(Bound::Included(prefix), Bound::Excluded);
+    (from, end.map_or(Bound::Unbounded, Bound::Excluded))
+}
+
+/// Reads at most `limit` rows within `bounds`.
+pub(super) fn page_within<K: Key + Clone + AsRef<[u8]>, V>(
+    tables: &impl Extended,
+    table: &Table<K, V>,
+    bounds: (Bound<&K>, Bound<&K>),
+    limit: usize,
+    decode: impl Fn(&[u8]) -> Result<Listed<V>, CodecError>,
+) -> Page<V, K> {
+    let mut page = Page { rows: Vec::new(), next: None, bytes: 0 };
+    let mut left_out = None;
+    tables.range_records(table, bounds, decode, |name: K, row| {
+        if page.rows.len() >= limit || page.bytes >= MAX_PAGE_BYTES {
+            page.next = left_out.take().or_else(|| page.rows.last().map(|(last, _): &(K, V)| last.clone()));
             return ControlFlow::Break(());
         }
-        bytes += name.len() + bytes_of(&value);
-        if extension.is_some_and(&is_gone) {
-            bytes += LEFT_OUT_BYTES;
-            left_out = Some(name);
-        } else {
+        page.bytes += name.as_ref().len() + row.bytes;
+        if let Some(value) = row.value {
             left_out = None;
             page.rows.push((name, value));
+        } else {
+            page.bytes += LEFT_OUT_BYTES;
+            left_out = Some(name);
         }
         ControlFlow::Continue(())
     });
-    Ok(page)
+    page
 }
 
 /// The smallest text that is greater than every text with this prefix, or `None` if there is none.

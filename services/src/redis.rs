@@ -5,33 +5,27 @@
 //!   row.
 //! - `counter` and `register` can create both kinds with the same name. Then the key has the
 //!   counter's value, and a delete removes both.
+//! - A register can have a binary value. To return it as a text is refused with the code `binary`.
 //! - An append always makes a register. If its text is a whole number, [`Command::Increase`] makes
 //!   it a counter again.
 //! - `SET` removes the expiry that the service `keys` gave a key. The other commands keep it, also if
 //!   they change the kind.
 //!
+//! From cluster version 3 on, the Redis port uses the service [`keyspace`](crate::keyspace) instead.
+//!
 //! Older builds do not know this service, and would stop at its first command. So a server proposes
 //! [`Command::Enable`] when all members have the service, and no other command before that.
 
-use std::borrow::Cow;
-use std::collections::BTreeSet;
-use std::fmt;
-
-use quorate_service::{
-    Context, Extended, Names, QueryContext, Refusal, Service, Table, Tables, Timed as _, View,
-};
-use serde::de::{Deserializer, Visitor};
+use quorate_redis::Value;
+use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, Timed as _, View};
 use serde::{Deserialize, Serialize};
 
-use super::counter::COUNTERS;
-use super::expiry::{self, End, Slot};
 use super::names::{self, Listing};
-use super::register::{self, Register};
+use super::strings::{self, Named};
+use super::{expiry, register};
 
 /// Has a row if all members have this service.
 const ENABLED: Table<(), bool> = Table::new("enabled");
-/// The registers, without their texts.
-const LENGTHS: Table<String, Length> = Table::of(Register::NAME, register::TABLE);
 
 /// Maximum number of keys in one command.
 pub const MAX_KEYS: usize = 1_000;
@@ -150,83 +144,14 @@ pub struct Keys {
     pub next: Option<String>,
 }
 
-/// What a key has.
-struct Value<'a> {
-    key: &'a String,
-    counter: Slot<'a, i64>,
-    /// Only read if there is no counter.
-    register: Option<Slot<'a, String>>,
-}
-
-impl<'a> Value<'a> {
-    fn read(tables: &impl Extended, key: &'a String) -> Self {
-        let counter = Slot::<i64>::read(tables, key);
-        let register = counter.value().is_none().then(|| Slot::read(tables, key));
-        Self { key, counter, register }
-    }
-
-    /// The text that clients see; `None` if the key is absent.
-    fn text(&self) -> Option<Cow<'_, str>> {
-        match &self.register {
-            None => self.counter.value().map(|number| Cow::Owned(number.to_string())),
-            Some(register) => register.value().map(|text| Cow::Borrowed(text.as_str())),
-        }
-    }
-
-    /// The number, which is 0 if the key is absent; `None` if the key has another text.
-    fn number(&self) -> Option<i64> {
-        match &self.register {
-            None => self.counter.value().copied(),
-            Some(register) => register.value().map_or(Some(0), |text| whole_number(text)),
-        }
-    }
-
-    fn end(&self) -> Option<End> {
-        self.register.as_ref().map_or(self.counter.end(), Slot::end)
-    }
-
-    fn meets(&self, condition: &Condition) -> bool {
-        match condition {
-            Condition::Always => true,
-            Condition::Absent => self.text().is_none(),
-            Condition::Present => self.text().is_some(),
-            Condition::Equal(wanted) => self.text().as_deref() == Some(wanted.as_str()),
-        }
-    }
-
-    /// Makes the key a counter.
-    fn write_number(self, tables: &mut Tables<'_>, context: &mut Context<'_>, number: i64, end: Option<End>) {
-        if let Some(register) = self.register {
-            register.remove(tables, context);
-        }
-        self.counter.write(tables, context, Some(&number), end);
-    }
-
-    /// Makes the key a register. `None` removes it.
-    fn write_text(
-        self,
-        tables: &mut Tables<'_>,
-        context: &mut Context<'_>,
-        text: Option<String>,
-        end: Option<End>,
-    ) {
-        // A register can exist beside the counter.
-        let register = self.register.unwrap_or_else(|| Slot::read(tables, self.key));
-        self.counter.remove(tables, context);
-        register.write(tables, context, text.as_ref(), end);
-    }
-}
-
 /// Returns the number that a text stands for, if it is written as Redis writes numbers: without a
 /// plus sign and without superfluous zeros.
 pub fn whole_number(text: &str) -> Option<i64> {
-    let digits = text.strip_prefix('-').unwrap_or(text);
-    let is_canonical = text == "0" || digits.starts_with(|first: char| ('1'..='9').contains(&first));
-    if is_canonical { text.parse().ok() } else { None }
+    quorate_redis::whole_number(text.as_bytes())
 }
 
 impl Service for Redis {
-    const NAME: &'static str = "redis";
+    const NAME: &'static str = strings::SERVICE;
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -254,11 +179,11 @@ impl Service for Redis {
             }
             Command::Append { key, text } => {
                 names::check(&key)?;
-                let value = Value::read(tables, &key);
-                let whole = [value.text().as_deref().unwrap_or_default(), &text].concat();
-                let (length, end) = (whole.len(), value.end());
+                let row = Named::read(tables, &key);
+                let whole = [&row.bytes().unwrap_or_default()[..], text.as_bytes()].concat();
+                let (length, end) = (whole.len(), row.end());
                 register::check_length(length)?;
-                value.write_text(tables, context, Some(whole), end);
+                row.write(tables, context, Some(Value::Bytes(whole.into())), end);
                 Ok(Reply::Number { value: length as i64 })
             }
             Command::Delete { keys } => {
@@ -323,11 +248,10 @@ fn refusal_text(key: &str) -> Option<&'static str> {
 /// Returns the text of a key, or `None` if it is absent.
 ///
 /// # Errors
-/// A [`Refusal`], if the key is invalid.
+/// A [`Refusal`], if the key is invalid, or its value is binary.
 pub fn get(view: &View<'_>, key: &String) -> Result<Option<String>, Refusal> {
     names::check(key)?;
-    let Value { counter, register, .. } = Value::read(view, key);
-    Ok(register.map_or_else(|| counter.value().map(i64::to_string), Slot::into_value))
+    Named::read(view, key).bytes().map(|bytes| register::text_of(key, bytes)).transpose()
 }
 
 /// Returns the length of a key's text in bytes, or `None` if the key is absent.
@@ -336,18 +260,16 @@ pub fn get(view: &View<'_>, key: &String) -> Result<Option<String>, Refusal> {
 /// A [`Refusal`], if the key is invalid.
 pub fn length(view: &View<'_>, key: &String) -> Result<Option<usize>, Refusal> {
     names::check(key)?;
-    Ok(match expiry::get(view, &COUNTERS, key) {
-        Some(number) => Some(number.to_string().len()),
-        None => expiry::get(view, &LENGTHS, key).map(|length| length.0),
-    })
+    Ok(Named::read(view, key).bytes().map(|bytes| bytes.len()))
 }
 
-/// The prefixes of the rows of all tables that contain keys.
+/// The prefixes of the rows of counters and registers.
 pub fn key_tables() -> [Vec<u8>; 2] {
-    [COUNTERS.prefix(Redis::NAME), LENGTHS.prefix(Redis::NAME)]
+    let [counters, registers, _] = strings::key_tables();
+    [counters, registers]
 }
 
-/// Whether the tables of [`key_tables`] contain expired keys, which a tick will remove.
+/// Whether the tables contain expired keys, which a tick will remove.
 pub fn has_expired_rows(view: &View<'_>) -> bool {
     expiry::next_deadline(view).is_some_and(|deadline| view.has_passed(deadline))
 }
@@ -365,30 +287,36 @@ fn set(
     only_if: &Condition,
     get: bool,
 ) -> Result<Reply, Refusal> {
-    let value = Value::read(tables, key);
-    let holds = value.meets(only_if);
+    let row = Named::read(tables, key);
+    let current = row.value();
+    let holds = match only_if {
+        Condition::Always => true,
+        Condition::Absent => current.is_none(),
+        Condition::Present => current.is_some(),
+        Condition::Equal(wanted) => current.as_ref().is_some_and(|value| value.bytes() == wanted.as_bytes()),
+    };
     let reply = match (get, holds) {
-        (true, _) => Reply::Previous { previous: previous(&value)? },
+        (true, _) => Reply::Previous { previous: current.map(|value| previous(key, value)).transpose()? },
         (false, true) => Reply::Done {},
         (false, false) => Reply::NotSet {},
     };
-    match whole_number(&text) {
-        _ if !holds => {}
-        Some(number) => value.write_number(tables, context, number, None),
-        None => value.write_text(tables, context, Some(text), None),
+    if holds {
+        let value = whole_number(&text).map_or_else(|| Value::Bytes(text.into()), Value::Number);
+        row.write(tables, context, Some(value), None);
     }
     Ok(reply)
 }
 
 /// Returns the text for the reply to a `SET` with `GET`.
-fn previous(value: &Value<'_>) -> Result<Option<String>, Refusal> {
-    match value.text() {
-        Some(text) if text.len() > MAX_PREVIOUS_BYTES => Err(Refusal::of("too_large.previous")
-            .with("bytes", text.len())
+fn previous(key: &str, value: Value) -> Result<String, Refusal> {
+    let bytes = value.into_bytes();
+    if bytes.len() > MAX_PREVIOUS_BYTES {
+        return Err(Refusal::of("too_large.previous")
+            .with("bytes", bytes.len())
             .with("max", MAX_PREVIOUS_BYTES)
-            .with_status(413)),
-        text => Ok(text.map(Cow::into_owned)),
+            .with_status(413));
     }
+    register::text_of(key, bytes)
 }
 
 fn increase(
@@ -397,23 +325,23 @@ fn increase(
     key: &String,
     by: i64,
 ) -> Result<Reply, Refusal> {
-    let value = Value::read(tables, key);
-    let Some(before) = value.number() else {
+    let row = Named::read(tables, key);
+    let Some(before) = row.value().map_or(Some(0), |value| value.number()) else {
         return Err(Refusal::of("not_a_number"));
     };
     let Some(after) = before.checked_add(by) else {
         return Err(Refusal::of("overflow").with_current(before));
     };
-    let end = value.end();
-    value.write_number(tables, context, after, end);
+    let end = row.end();
+    row.write(tables, context, Some(Value::Number(after)), end);
     Ok(Reply::Number { value: after })
 }
 
 /// Removes the counter and the register with this name. Returns whether there was one.
 fn remove(tables: &mut Tables<'_>, context: &mut Context<'_>, key: &String) -> bool {
-    let value = Value::read(tables, key);
-    let existed = value.text().is_some();
-    value.write_text(tables, context, None, None);
+    let row = Named::read(tables, key);
+    let existed = row.value().is_some();
+    row.write(tables, context, None, None);
     existed
 }
 
@@ -426,41 +354,14 @@ fn too_many_keys(keys: usize) -> Refusal {
 /// # Errors
 /// A [`Refusal`], if the limit is invalid.
 pub fn keys(view: &View<'_>, listing: &Listing) -> Result<Keys, Refusal> {
-    let counters = expiry::page(view, &COUNTERS, listing, |_| size_of::<i64>())?;
-    let registers = expiry::page(view, &LENGTHS, listing, |length| length.0)?;
-    // Beyond the end of an incomplete page, the other page may lack keys between its own.
-    let end = [&counters.next, &registers.next].into_iter().flatten().min().cloned();
-    let counters = counters.rows.into_iter().map(|(key, _)| key);
-    let registers = registers.rows.into_iter().map(|(key, _)| key);
-    let all: BTreeSet<String> =
-        counters.chain(registers).filter(|key| end.as_ref().is_none_or(|end| key <= end)).collect();
-    let found = all.len();
-    let keys: Vec<String> = all.into_iter().take(listing.limit as usize).collect();
-    let next = if keys.len() < found { keys.last().cloned() } else { end };
-    Ok(Keys { keys, next })
-}
-
-/// The length of a stored text. Reads the text without copying it.
-struct Length(usize);
-
-impl<'de> Deserialize<'de> for Length {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(LengthVisitor).map(Self)
-    }
-}
-
-struct LengthVisitor;
-
-impl Visitor<'_> for LengthVisitor {
-    type Value = usize;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text")
-    }
-
-    fn visit_str<E>(self, text: &str) -> Result<usize, E> {
-        Ok(text.len())
-    }
+    listing.check()?;
+    let after = listing.after.as_ref().map(String::as_bytes);
+    let page = strings::list_named(view, listing.prefix.as_bytes(), after, listing.limit as usize);
+    let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
+    Ok(Keys {
+        keys: page.rows.iter().map(|(name, ())| text(name)).collect(),
+        next: page.next.as_deref().map(text),
+    })
 }
 
 #[cfg(test)]

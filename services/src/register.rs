@@ -9,16 +9,23 @@
 //!   null, with a `length` of null. A command that leaves the text unchanged emits nothing.
 //! - The service `keys` can give a register an expiry. `append` keeps it, and the other commands remove
 //!   it.
+//! - The service `keys` and Redis clients can store bytes that are not UTF-8, and Redis clients up to
+//!   1 MiB. Replies and events have only the `length` of such a binary value, and events also
+//!   `"binary":true`. `get` refuses it with the code `binary`. Over HTTP, `list` has it in a list of its
+//!   own.
 
+use quorate_redis::{Bytes, Word};
+use quorate_service::codec::{self, CodecError, Raw};
 use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, View};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::expiry::{self, Content, Slot};
+use super::expiry::{self, Content, End, Slot};
 use super::names::{self, Listing, default_name};
 
-const REGISTERS: Table<String, String> = Table::of(Register::NAME, TABLE);
-/// The name of the table. The service `redis` uses it too.
+/// The name of the table.
 pub(super) const TABLE: &str = "registers";
+/// The tag of the extension that contains a binary value.
+const BINARY: u32 = 2;
 
 /// Maximum size of a register's text, in bytes.
 pub const MAX_TEXT_BYTES: usize = 1 << 18;
@@ -87,7 +94,7 @@ fn required<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>
 }
 
 /// The reply to a [`Command`]. If a length is present without its text, the text is longer than
-/// [`MAX_REPEATED_BYTES`].
+/// [`MAX_REPEATED_BYTES`], or the value is binary.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
     /// The text before the command; null if there was none or it is omitted.
@@ -125,7 +132,7 @@ pub enum Answer {
     },
     /// Answers [`Query::List`].
     List {
-        /// One page of registers.
+        /// One page of registers, without those that have binary values.
         registers: Vec<Row>,
         /// The name to pass as `after` for the next page; null on the last page.
         next: Option<String>,
@@ -141,34 +148,76 @@ pub struct Row {
     pub text: String,
 }
 
-/// The event that a change of a register emits.
+/// An [`Answer`], with the registers of its page that have binary values.
 #[derive(Serialize)]
+struct FullAnswer {
+    #[serde(flatten)]
+    answer: Answer,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    binary: Vec<BinaryRow>,
+}
+
+#[derive(Serialize)]
+struct BinaryRow {
+    name: String,
+    value: Word,
+}
+
+/// The event that a change of a register emits.
+#[derive(Default, Serialize)]
 struct Changed<'a> {
     name: &'a str,
     text: Option<&'a str>,
     length: Option<u64>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
+    binary: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     expired: bool,
 }
 
-impl Content for String {
+/// The value of a register: any bytes.
+///
+/// Invariant: its record begins with a text, so a service that reads the table as texts finds no damage.
+/// For a binary value that text is empty, and the bytes are in an extension.
+#[derive(PartialEq)]
+pub(super) struct Data(pub(super) Bytes);
+
+impl Content for Data {
     const TAG: char = 'r';
-    const TABLE: Table<String, Self> = REGISTERS;
+    const TABLE: Table<String, Self> = Table::of(Register::NAME, TABLE);
+
+    fn encode(&self, record: &mut Vec<u8>) {
+        let text = str::from_utf8(&self.0);
+        codec::encode_into(text.unwrap_or_default(), record);
+        if text.is_err() {
+            codec::extend(record, BINARY, &Raw(&self.0));
+        }
+    }
+
+    fn decode(record: &[u8]) -> Result<(Self, Option<End>), CodecError> {
+        let (mut bytes, end): (&[u8], _) = expiry::decode(record)?;
+        if bytes.is_empty() {
+            bytes = codec::decode_extended::<&[u8], _>(record, BINARY)?.1.unwrap_or(bytes);
+        }
+        Ok((Self(Bytes::copy_from_slice(bytes)), end))
+    }
 
     fn size(&self) -> usize {
-        self.len()
+        self.0.len()
     }
 
     fn emit_change(context: &mut Context<'_>, name: &str, previous: Option<&Self>, new: Option<&Self>) {
         if new != previous {
-            let text = new.map(String::as_str);
-            let event = Changed { name, text: repeated(text), length: length(text), expired: false };
+            let bytes = new.map(|new| &new.0[..]);
+            let binary = bytes.is_some_and(|bytes| str::from_utf8(bytes).is_err());
+            let event =
+                Changed { name, text: repeated(bytes), length: length(bytes), binary, expired: false };
             context.emit_for(Register::NAME, name, &event);
         }
     }
 
     fn emit_expiry(context: &mut Context<'_>, name: &str) {
-        context.emit_for(Register::NAME, name, &Changed { name, text: None, length: None, expired: true });
+        context.emit_for(Register::NAME, name, &Changed { name, expired: true, ..Changed::default() });
     }
 }
 
@@ -187,8 +236,8 @@ impl Service for Register {
     ) -> Result<Reply, Refusal> {
         let name = command.name().clone();
         names::check(&name)?;
-        let slot = Slot::<String>::read(tables, &name);
-        let previous = slot.value().map(String::as_str);
+        let slot = Slot::<Data>::read(tables, &name);
+        let previous = slot.value().map(|data| &data.0[..]);
         let appends = matches!(command, Command::Append { .. });
         let text = text_after(command, previous)?;
         let reply = Reply {
@@ -198,22 +247,21 @@ impl Service for Register {
             length: length(text.as_deref()),
         };
         let end = slot.end().filter(|_| appends);
-        slot.write(tables, context, text.as_ref(), end);
+        slot.write(tables, context, text.map(|text| Data(text.into())).as_ref(), end);
         Ok(reply)
     }
 
     fn query(&self, view: &View<'_>, _: &QueryContext, query: Query) -> Result<Answer, Refusal> {
-        match query {
-            Query::Get { name } => {
-                names::check(&name)?;
-                Ok(Answer::Get { text: expiry::get(view, &REGISTERS, &name) })
-            }
-            Query::List(listing) => {
-                let page = expiry::page(view, &REGISTERS, &listing, String::len)?;
-                let registers = page.rows.into_iter().map(|(name, text)| Row { name, text }).collect();
-                Ok(Answer::List { registers, next: page.next })
-            }
-        }
+        answer(view, query).map(|full| full.answer)
+    }
+
+    fn http_answer(
+        &self,
+        view: &View<'_>,
+        _: &QueryContext,
+        query: Query,
+    ) -> Result<impl Serialize, Refusal> {
+        answer(view, query)
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {
@@ -236,9 +284,44 @@ impl Service for Register {
     }
 }
 
+fn answer(view: &View<'_>, query: Query) -> Result<FullAnswer, Refusal> {
+    let mut binary = Vec::new();
+    let answer = match query {
+        Query::Get { name } => {
+            names::check(&name)?;
+            let text = expiry::get::<Data>(view, &name).map(|data| text_of(&name, data.0)).transpose()?;
+            Answer::Get { text }
+        }
+        Query::List(listing) => {
+            let page = expiry::page::<Data>(view, &listing)?;
+            let mut registers = Vec::with_capacity(page.rows.len());
+            for (name, data) in page.rows {
+                match String::from_utf8(data.0.into()) {
+                    Ok(text) => registers.push(Row { name, text }),
+                    Err(other) => binary.push(BinaryRow { name, value: Word(other.into_bytes().into()) }),
+                }
+            }
+            Answer::List { registers, next: page.next }
+        }
+    };
+    Ok(FullAnswer { answer, binary })
+}
+
+/// Returns the value of the register `name` as a text. The refusal carries a short binary value.
+pub(super) fn text_of(name: &str, bytes: Bytes) -> Result<String, Refusal> {
+    String::from_utf8(bytes.into()).map_err(|other| {
+        let bytes = Word(other.into_bytes().into());
+        let refusal = Refusal::of("binary").with("name", name).with("bytes", bytes.len());
+        if bytes.len() <= MAX_REPEATED_BYTES { refusal.with_current(bytes) } else { refusal }
+    })
+}
+
 /// The services `keys` and `redis` use these texts too.
 pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
     Some(match key {
+        "binary" => {
+            "the register {name:?} holds {bytes} bytes of binary data, not a text; read it with keys/get"
+        }
         "compare_failed.absent" => {
             "the register does not exist, so nothing was changed. Read it again before you retry"
         }
@@ -255,23 +338,23 @@ pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
 }
 
 /// Returns the register's text after the command.
-fn text_after(command: Command, previous: Option<&str>) -> Result<Option<String>, Refusal> {
+fn text_after(command: Command, previous: Option<&[u8]>) -> Result<Option<Vec<u8>>, Refusal> {
     match command {
         Command::Set { text, .. } => {
             check_length(text.len())?;
-            Ok(Some(text))
+            Ok(Some(text.into()))
         }
         Command::Append { text, .. } => {
             let previous = previous.unwrap_or_default();
             check_length(previous.len() + text.len())?;
-            Ok(Some([previous, &text].concat()))
+            Ok(Some([previous, text.as_bytes()].concat()))
         }
         Command::CompareAndSet { expect, text, .. } => {
             check_length(text.len())?;
-            if expect.as_deref() != previous {
+            if expect.as_ref().map(String::as_bytes) != previous {
                 return Err(compare_failed(previous));
             }
-            Ok(Some(text))
+            Ok(Some(text.into()))
         }
         Command::Delete { .. } => Ok(None),
     }
@@ -284,8 +367,8 @@ pub(super) fn check_length(length: usize) -> Result<(), Refusal> {
     Err(Refusal::of("too_large.text").with("bytes", length).with("max", MAX_TEXT_BYTES).with_status(413))
 }
 
-/// The refusal carries the current text, unless that is too long to repeat.
-fn compare_failed(current: Option<&str>) -> Refusal {
+/// The refusal carries the current text, unless that is binary or too long to repeat.
+fn compare_failed(current: Option<&[u8]>) -> Refusal {
     let refusal = match current {
         None => Refusal::of("compare_failed.absent"),
         Some(text) => Refusal::of("compare_failed.differs").with("bytes", text.len()),
@@ -296,10 +379,10 @@ fn compare_failed(current: Option<&str>) -> Refusal {
     }
 }
 
-fn repeated(text: Option<&str>) -> Option<&str> {
-    text.filter(|text| text.len() <= MAX_REPEATED_BYTES)
+fn repeated(text: Option<&[u8]>) -> Option<&str> {
+    str::from_utf8(text.filter(|text| text.len() <= MAX_REPEATED_BYTES)?).ok()
 }
 
-fn length(text: Option<&str>) -> Option<u64> {
+fn length(text: Option<&[u8]>) -> Option<u64> {
     text.map(|text| text.len() as u64)
 }

@@ -60,17 +60,14 @@ pub(super) fn number(key: &Key, value: &Value) -> Result<i64, Refusal> {
 }
 
 /// Returns the value as that of the register `key`.
-pub(super) fn text<'a>(key: &Key, value: &'a Value) -> Result<&'a str, Refusal> {
-    let refusal = || Refusal::of("bad_value.text").with("name", &key.name).with_status(400);
-    let text = value.as_text().ok_or_else(refusal)?;
-    register::check_length(text.len())?;
-    Ok(text)
+pub(super) fn bytes<'a>(key: &Key, value: &'a Value) -> Result<&'a [u8], Refusal> {
+    value.as_bytes().ok_or_else(|| Refusal::of("bad_value.text").with("name", &key.name).with_status(400))
 }
 
 fn value(key: &Key, value: &Value) -> Result<(), Refusal> {
     match key.kind {
         Kind::Counter => number(key, value).map(drop),
-        Kind::Register => text(key, value).map(drop),
+        Kind::Register => register::check_length(bytes(key, value)?.len()),
     }
 }
 

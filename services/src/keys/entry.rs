@@ -7,6 +7,7 @@ use super::key::{Key, Kind};
 use super::outcome::Outcome;
 use super::value::Value;
 use crate::expiry::{End, Slot};
+use crate::register::Data;
 
 /// A key that was read.
 pub(super) struct Entry<'a> {
@@ -19,7 +20,7 @@ pub(super) struct Entry<'a> {
 
 enum Row<'a> {
     Counter(Slot<'a, i64>),
-    Register(Slot<'a, String>),
+    Register(Slot<'a, Data>),
 }
 
 impl<'a> Entry<'a> {
@@ -31,8 +32,8 @@ impl<'a> Entry<'a> {
                 Self { key, value, end: slot.end(), row: Row::Counter(slot) }
             }
             Kind::Register => {
-                let slot = Slot::<String>::read(tables, &key.name);
-                let value = slot.value().map(|text| Value::from(text.as_str()));
+                let slot = Slot::<Data>::read(tables, &key.name);
+                let value = slot.value().map(|data| Value::Bytes(data.0.to_vec()));
                 Self { key, value, end: slot.end(), row: Row::Register(slot) }
             }
         }
@@ -77,8 +78,8 @@ impl<'a> Entry<'a> {
                 slot.write(tables, context, number.as_ref(), end);
             }
             Row::Register(slot) => {
-                let text = value.map(|value| check::text(self.key, value)).transpose()?;
-                slot.write(tables, context, text.map(str::to_owned).as_ref(), end);
+                let bytes = value.map(|value| check::bytes(self.key, value)).transpose()?;
+                slot.write(tables, context, bytes.map(|bytes| Data(bytes.to_vec().into())).as_ref(), end);
             }
         }
         Ok(Outcome { previous, ..describe(tables, self.key, value, end) })
@@ -93,7 +94,7 @@ fn describe(tables: &impl Timed, key: &Key, value: Option<&Value>, end: Option<E
         None => outcome.value = (key.kind == Kind::Counter).then_some(Value::Number(0)),
     }
     match end {
-        Some(End::At(deadline)) => outcome.deadline = Some(deadline),
+        Some(End::At(deadline) | End::Dated { deadline, .. }) => outcome.deadline = Some(deadline),
         Some(End::Lease(lease)) => outcome.lease = Some(lease),
         None => {}
     }

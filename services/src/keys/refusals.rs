@@ -9,7 +9,7 @@ pub(super) fn text(key: &str) -> Option<&'static str> {
         "bad_expiry.missing" => "expire needs ttl_ms or lease; to remove an expiry, use persist",
         "bad_expiry.range" => "the TTL is {ttl_ms} ms; use 1 to {max} ms (3,650 days)",
         "bad_value.number" => "the value for the counter {name:?} is no number; write it without quotes",
-        "bad_value.text" => "the value for the register {name:?} is no text; write it in quotes, in UTF-8",
+        "bad_value.text" => "the value for the register {name:?} is no text; write it in quotes",
         "not_found" => "the {kind} {name:?} does not exist, so nothing was changed",
         "out_of_bounds.max" => {
             "the counter {name:?} is {value}, and {sum} would be above the maximum of {bound}, so nothing was \

@@ -13,7 +13,7 @@ use super::outcome::{Outcome, Transacted};
 use super::transaction::{Condition, OnError, Transaction};
 use super::value::Value;
 use crate::expiry::End;
-use crate::locks;
+use crate::{locks, register};
 
 /// Maximum size of the stored values that one transaction reads, in bytes. Each condition and each
 /// operation reads its key. This bounds the time of a delta.
@@ -139,8 +139,10 @@ fn apply(
             (Value::Number(sum), end)
         }
         Operation::Append(Keyed { key, fields }) => {
-            let text = entry.value.as_ref().and_then(Value::as_text).unwrap_or_default();
-            (Value::from([text, check::text(key, &fields.value)?].concat()), entry.end)
+            let previous = entry.value.as_ref().and_then(Value::as_bytes).unwrap_or_default();
+            let more = check::bytes(key, &fields.value)?;
+            register::check_length(previous.len() + more.len())?;
+            (Value::Bytes([previous, more].concat()), entry.end)
         }
         Operation::Expire(Keyed { fields, .. }) => (existing(&entry)?, new_end(tables, context, *fields)?),
         Operation::Persist(_) => (existing(&entry)?, None),

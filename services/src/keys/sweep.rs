@@ -6,6 +6,8 @@ use quorate_service::{Context, Tables};
 use crate::expiry::{self, Content, DEADLINES, LEASED};
 use crate::index::{ROW_COST, SWEEP_BUDGET};
 use crate::locks;
+use crate::register::Data;
+use crate::strings::Other;
 
 pub(super) fn past_deadlines(tables: &mut Tables<'_>, context: &mut Context<'_>) {
     DEADLINES.sweep(tables, |tables, (_, tagged)| remove(tables, context, tagged));
@@ -25,11 +27,10 @@ pub(super) fn ended_leases(tables: &mut Tables<'_>, context: &mut Context<'_>) {
 }
 
 fn remove(tables: &mut Tables<'_>, context: &mut Context<'_>, tagged: &str) -> usize {
-    match tagged.strip_prefix(<i64 as Content>::TAG) {
-        Some(name) => expiry::remove_expired::<i64>(tables, context, name),
-        None => {
-            let name = tagged.strip_prefix(<String as Content>::TAG).unwrap_or_default();
-            expiry::remove_expired::<String>(tables, context, name)
-        }
+    let mut name = tagged.chars();
+    match name.next() {
+        Some(<i64 as Content>::TAG) => expiry::remove_expired::<i64>(tables, context, name.as_str()),
+        Some(Data::TAG) => expiry::remove_expired::<Data>(tables, context, name.as_str()),
+        _ => expiry::remove_expired::<Other>(tables, context, name.as_str()),
     }
 }

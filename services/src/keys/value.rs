@@ -2,19 +2,20 @@
 
 use std::fmt;
 
+use quorate_redis::readable;
 use quorate_service::codec::Raw;
-use serde::de::value::SeqAccessDeserializer;
-use serde::de::{self, SeqAccess, Unexpected, Visitor};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{self, MapAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The value of a key. In JSON, it is a number, a string, or, for bytes that are not UTF-8, a list of
-/// numbers.
+/// The value of a key. In JSON, it is a number, a string, or `{"base64":"…"}` for bytes that are not
+/// UTF-8.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Value {
     /// The value of a counter.
     Number(i64),
-    /// The value of a register, which accepts only UTF-8.
+    /// The value of a register: a text, or any other bytes.
     Bytes(Vec<u8>),
 }
 
@@ -27,12 +28,17 @@ impl Value {
         }
     }
 
-    /// The text, if these are bytes in UTF-8.
-    pub fn as_text(&self) -> Option<&str> {
+    /// The bytes, unless it is a number.
+    pub fn as_bytes(&self) -> Option<&[u8]> {
         match self {
             Self::Number(_) => None,
-            Self::Bytes(bytes) => str::from_utf8(bytes).ok(),
+            Self::Bytes(bytes) => Some(bytes),
         }
+    }
+
+    /// The text, if these are bytes in UTF-8.
+    pub fn as_text(&self) -> Option<&str> {
+        str::from_utf8(self.as_bytes()?).ok()
     }
 }
 
@@ -54,6 +60,12 @@ impl From<&str> for Value {
     }
 }
 
+impl From<Vec<u8>> for Value {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self::Bytes(bytes)
+    }
+}
+
 /// The form in the log. Stored by position.
 #[derive(Serialize, Deserialize)]
 enum Stored<B> {
@@ -67,10 +79,7 @@ impl Serialize for Value {
             (Self::Number(number), false) => Stored::<Raw<'_>>::Number(*number).serialize(serializer),
             (Self::Bytes(bytes), false) => Stored::Bytes(Raw(bytes)).serialize(serializer),
             (Self::Number(number), true) => serializer.serialize_i64(*number),
-            (Self::Bytes(bytes), true) => match self.as_text() {
-                Some(text) => serializer.serialize_str(text),
-                None => serializer.serialize_bytes(bytes),
-            },
+            (Self::Bytes(bytes), true) => readable::serialize(bytes, serializer),
         }
     }
 }
@@ -93,7 +102,7 @@ impl<'de> Visitor<'de> for Json {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a signed 64-bit number or a text")
+        f.write_str("a signed 64-bit number, a text, or an object with the field `base64`")
     }
 
     fn visit_i64<E>(self, number: i64) -> Result<Value, E> {
@@ -110,7 +119,7 @@ impl<'de> Visitor<'de> for Json {
         Ok(text.into())
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, bytes: A) -> Result<Value, A::Error> {
-        Vec::deserialize(SeqAccessDeserializer::new(bytes)).map(Value::Bytes)
+    fn visit_map<A: MapAccess<'de>>(self, object: A) -> Result<Value, A::Error> {
+        readable::deserialize(MapAccessDeserializer::new(object)).map(|bytes| Value::Bytes(bytes.into()))
     }
 }

@@ -25,7 +25,7 @@ use crate::{chat, counter, exchange, jobs, limits, locks, redis, register};
 fn registry() -> Registry {
     let numbers = Registry::new().with(counter::Counter).with(register::Register);
     let first = numbers.with(exchange::Exchange).with(chat::Chat).with(jobs::Jobs).with(redis::Redis);
-    first.with(locks::Locks).with(crate::keys::Keys).with(limits::Limits)
+    first.with(locks::Locks).with(crate::keys::Keys).with(limits::Limits).with(crate::keyspace::Store)
 }
 
 // After an intended change, run `UPDATE_GOLDENFILES=1 cargo test -p quorate-services` and review

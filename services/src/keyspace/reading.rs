@@ -1,0 +1,84 @@
+//! Reads keys outside the log. This works in every cluster version.
+
+use quorate_redis::{Action, Call, Database, Entry, Key, Lookup, Now, Page, Read, Reply, query};
+use quorate_service::{Millis, Refusal, View};
+
+use super::condition::Condition;
+use super::meter::Meter;
+use super::transaction;
+
+/// The keys of a view, for one command. Its refusals have no text yet.
+pub struct Reading<'a> {
+    view: &'a View<'a>,
+    now: Now,
+    meter: Meter,
+}
+
+impl<'a> Reading<'a> {
+    /// `unix` is the current time, in milliseconds since the Unix epoch. The view knows the uptime.
+    pub fn new(view: &'a View<'a>, unix: Millis) -> Self {
+        Self { view, now: Now { uptime: view.current_uptime(), unix }, meter: Meter::default() }
+    }
+}
+
+impl Lookup for Reading<'_> {
+    type Error = Refusal;
+
+    fn now(&self) -> Now {
+        self.now
+    }
+
+    fn get(&mut self, key: Key<'_>) -> Result<Option<Entry>, Refusal> {
+        self.meter.get(self.view, key)
+    }
+
+    fn scan(
+        &mut self,
+        database: Database,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Page, Refusal> {
+        self.meter.scan(self.view, database, prefix, after, limit)
+    }
+
+    fn spend(&mut self, steps: usize) -> Result<(), Refusal> {
+        self.meter.step(steps)
+    }
+}
+
+/// Answers a read at the Unix time `unix`.
+///
+/// # Errors
+/// If it reads too much.
+pub fn read(view: &View<'_>, unix: Millis, database: Database, read: &Read) -> Result<Reply, Refusal> {
+    query(&mut Reading::new(view, unix), database, read)
+}
+
+/// Like [`Command::Multi`](super::Command::Multi), for calls that write nothing.
+///
+/// # Errors
+/// If it reads too much.
+pub fn read_all(
+    view: &View<'_>,
+    unix: Millis,
+    conditions: &[Condition],
+    calls: &[Call],
+) -> Result<Reply, Refusal> {
+    transaction::run(&mut Reading::new(view, unix), conditions, calls, |keys, call| match &call.action {
+        Action::Read(read) => query(keys, call.database, read),
+        Action::Write(_) => Ok(Reply::error("a transaction that writes must go through the log")),
+    })
+}
+
+/// `WATCH`: returns the conditions that the keys stay as they are.
+///
+/// # Errors
+/// If it reads too much.
+pub fn watch<'k>(
+    view: &View<'_>,
+    keys: impl IntoIterator<Item = Key<'k>>,
+) -> Result<Vec<Condition>, Refusal> {
+    let mut meter = Meter::default();
+    keys.into_iter().map(|key| Ok(Condition::of(key, meter.get(view, key)?.as_ref()))).collect()
+}
