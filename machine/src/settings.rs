@@ -23,6 +23,8 @@ const CHANGED: Table<(), u64> = Table::new("settings_changed");
 /// The accepted target sizes: the number of data servers that vote.
 const TARGET_SIZES: RangeInclusive<usize> = 1..=9;
 const STABILIZATIONS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3_600);
+/// Maximum number of names in `redis-master-names`, and maximum length of each in bytes.
+const MASTER_NAMES: (usize, usize) = (32, 128);
 
 /// A setting that this build knows.
 struct Known {
@@ -35,7 +37,7 @@ struct Known {
     check: fn(&str) -> Result<(), String>,
 }
 
-const KNOWN: [Known; 8] = [
+const KNOWN: [Known; 9] = [
     Known {
         name: BACKUP_SCHEDULE,
         since: FIRST_RELEASE,
@@ -51,6 +53,12 @@ const KNOWN: [Known; 8] = [
     Known { name: MAX_STATE_SIZE, since: VERSION_3, default: "", check: |value| state_size(value).map(drop) },
     Known { name: MODE, since: 1, default: "active", check: |value| one_of(value, &["active", PASSIVE]) },
     Known { name: PRINCIPAL_SHARE, since: VERSION_3, default: "", check: |value| share(value).map(drop) },
+    Known {
+        name: REDIS_MASTER_NAMES,
+        since: VERSION_3,
+        default: "",
+        check: |value| master_names(value).map(drop),
+    },
     Known { name: RESTART, since: 1, default: ALWAYS, check: |value| one_of(value, &[ALWAYS, "never"]) },
     Known { name: STABILIZATION, since: 1, default: "5s", check: |value| stabilization(value).map(drop) },
     Known { name: TARGET_SIZE, since: 1, default: "3", check: |value| target_size(value).map(drop) },
@@ -64,6 +72,7 @@ const MODE: &str = "mode";
 const OFF: &str = "off";
 const PASSIVE: &str = "passive";
 const PRINCIPAL_SHARE: &str = "principal-share";
+const REDIS_MASTER_NAMES: &str = "redis-master-names";
 const RESTART: &str = "restart";
 const STABILIZATION: &str = "stabilization";
 const TARGET_SIZE: &str = "target-size";
@@ -103,6 +112,18 @@ fn share(value: &str) -> Result<Share, String> {
     let percent = number::parse(value.strip_suffix('%').unwrap_or(value), &(1..=100));
     let share = percent.map(|percent| Share { percent });
     share.map_err(|_| "it must be off, or a percentage from 1% to 100%".to_owned())
+}
+
+fn master_names(value: &str) -> Result<Vec<String>, String> {
+    let names: Vec<String> = value.split(',').map(str::to_owned).collect();
+    let (most, length) = MASTER_NAMES;
+    if names.len() <= most && names.iter().all(|name| Settings::is_redis_master_name(name)) {
+        return Ok(names);
+    }
+    Err(format!(
+        "it must be 1 to {most} names with commas between them, such as cache,locks. A name has 1 to {length} \
+         ASCII characters, and no spaces"
+    ))
 }
 
 /// The part of each shared limit that one principal may use: of the sessions, watches, connections
@@ -157,7 +178,7 @@ impl Settings {
     pub fn check(name: &str, value: &str) -> Result<(), String> {
         secrets::refuse("a setting", &format!("{name} {value}"))?;
         known(name, value)?;
-        if name == BACKUP_SCHEDULE || is_canonical(value) {
+        if [BACKUP_SCHEDULE, REDIS_MASTER_NAMES].contains(&name) || is_canonical(value) {
             return Ok(());
         }
         Err(format!(
@@ -206,6 +227,16 @@ impl Settings {
     /// The part of each shared limit that one principal may use.
     pub fn principal_share(&self) -> Share {
         self.parsed(PRINCIPAL_SHARE, share)
+    }
+
+    /// The names under which the Redis port lists its master, besides the built-in ones.
+    pub fn redis_master_names(&self) -> Vec<String> {
+        self.parsed(REDIS_MASTER_NAMES, master_names)
+    }
+
+    /// Whether [`Self::redis_master_names`] can contain this name.
+    pub fn is_redis_master_name(name: &str) -> bool {
+        (1..=MASTER_NAMES.1).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic())
     }
 
     /// Whether dead servers are restarted automatically.
@@ -301,6 +332,19 @@ mod tests {
         }
         for bad in ["", "0%", "101%", "05%", "5%%", "half"] {
             assert!(with(PRINCIPAL_SHARE, bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn the_names_of_the_master_are_a_list_of_words() {
+        let value = "cache-01,locks";
+        assert_eq!(Settings::check(REDIS_MASTER_NAMES, value), Ok(()));
+        let settings =
+            Settings { revision: 1, values: [(REDIS_MASTER_NAMES.to_owned(), value.to_owned())].into() };
+        assert_eq!(settings.redis_master_names(), ["cache-01", "locks"]);
+        assert!(Settings::default().redis_master_names().is_empty());
+        for bad in ["", "a,", "a, b", "ä", &"x".repeat(129), &["x"; 33].join(",")] {
+            assert!(Settings::check(REDIS_MASTER_NAMES, bad).is_err(), "{bad}");
         }
     }
 

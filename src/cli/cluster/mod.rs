@@ -169,6 +169,8 @@ Settings:
                        [default: active]
   principal-share      part of the sessions, watches, connections and cursors that one token may
                        hold, 1% to 100%, or off [default: off]
+  redis-master-names   further names under which the Redis port lists the primary as a Sentinel,
+                       such as cache,locks [default: none]
   restart              whether managers restart dead servers: always or never [default: always]
   stabilization        how long a server must be dead or ready before a manager changes its
                        membership, 100ms to 1h [default: 5s]
