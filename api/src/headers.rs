@@ -32,6 +32,9 @@ pub const NODE: &str = "quorate-node";
 pub const STANDING: &str = "quorate-standing";
 /// `Quorate-Text`: the `HOST:PORT` of a server's text port, if it has one.
 pub const TEXT: &str = "quorate-text";
+/// `Quorate-Redis`: in the answer to `GET /readyz`, the `IP:PORT` on which a server's Redis port
+/// listens, if it has one.
+pub const REDIS: &str = "quorate-redis";
 
 /// The content type of a [`Problem`](crate::problem::Problem).
 pub const PROBLEM_JSON: &str = "application/problem+json";
