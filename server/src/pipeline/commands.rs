@@ -1,6 +1,7 @@
 //! The commands of services: checks their permissions, calls the hooks, and proposes them.
 
 use std::slice;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_api::service::FENCED;
@@ -10,13 +11,18 @@ use quorate_machine::versions::VERSION_3;
 use quorate_ports::Caller;
 use quorate_service::{Refusal, Service as _, codec};
 use quorate_services::redis::{self, Redis};
+use tokio::time::Instant;
 
 use super::lookups::{PermissionCheck, catch_up};
 use super::{Pipeline, RequestError, deadline};
 use crate::access::User;
+use crate::hooks::Call;
 
 /// How many times a command is proposed, if tokens are revoked while it waits.
 const MAX_PROPOSALS: usize = 8;
+
+/// For each command of a request, why it is not proposed, or else its call for the hooks.
+pub(super) type Screening<E> = Vec<Result<Option<Box<Call>>, E>>;
 
 impl Pipeline {
     /// Executes a command, and calls the hooks before and after it.
@@ -77,39 +83,51 @@ impl Pipeline {
     ) -> Result<Vec<Result<Outcome, E>>, RequestError> {
         let user = self.identify(caller).await?;
         self.admit().await?;
+        let (admitted, screening) = self.screen(caller, &user, commands.into_iter()).await?;
+        let outcomes = self.propose(caller, user, admitted).await?;
+        Ok(self.merge(screening, outcomes.into_iter().map(Ok)))
+    }
+
+    /// Checks each command and calls its first hook. Returns those that may be proposed.
+    pub(super) async fn screen<E: From<RequestError>>(
+        &self,
+        caller: &Caller,
+        user: &User,
+        commands: impl ExactSizeIterator<Item = Result<Command, E>>,
+    ) -> Result<(Vec<Command>, Screening<E>), RequestError> {
         let registry = self.node.state().registry();
-        let (mut admitted, mut calls) = (Vec::with_capacity(commands.len()), Vec::new());
-        let mut errors = Vec::with_capacity(commands.len());
-        let mut permissions = PermissionCheck::new(self, &user);
+        let (mut admitted, mut screening) =
+            (Vec::with_capacity(commands.len()), Vec::with_capacity(commands.len()));
+        let mut permissions = PermissionCheck::new(self, user);
         for command in commands {
             let permitted = match command {
                 Ok(command) => permissions.check(&command).await.map(|()| command).map_err(E::from),
-                invalid => invalid,
+                Err(invalid) => Err(invalid),
             };
-            let hooked = permitted.and_then(|command| {
+            screening.push(permitted.and_then(|command| {
                 let call = self.hooked.before(registry, &command).map_err(RequestError::of_hook)?;
-                Ok((command, call))
-            });
-            errors.push(match hooked {
-                Ok((command, call)) => {
-                    admitted.push(command);
-                    calls.push(call);
-                    None
-                }
-                Err(error) => Some(error),
-            });
+                admitted.push(command);
+                Ok(call.map(Box::new))
+            }));
         }
         self.prepare(caller, &admitted).await?;
-        let outcomes = self.propose(caller, user, admitted).await?;
-        for (call, outcome) in calls.iter().zip(&outcomes) {
-            self.hooked.after(registry, call.as_ref(), &outcome.result);
-        }
-        let mut outcomes = outcomes.into_iter();
-        let results = errors.into_iter().map(|error| match error {
-            Some(error) => Err(error),
-            None => outcomes.next().ok_or_else(|| no_outcome().into()),
+        Ok((admitted, screening))
+    }
+
+    /// Puts the results of the proposed commands between the errors of the others, and calls their
+    /// second hook.
+    pub(super) fn merge<E: From<RequestError>>(
+        &self,
+        screening: Screening<E>,
+        mut results: impl Iterator<Item = Result<Outcome, RequestError>>,
+    ) -> Vec<Result<Outcome, E>> {
+        let merged = screening.into_iter().map(|screened| {
+            let call = screened?;
+            let outcome = results.next().unwrap_or_else(|| Err(no_outcome()))?;
+            self.hooked.after(self.node.state().registry(), call.as_deref(), &outcome.result);
+            Ok(outcome)
         });
-        Ok(results.collect())
+        merged.collect()
     }
 
     /// Does what some commands need before they are proposed. Their permissions have been checked.
@@ -180,23 +198,37 @@ impl Pipeline {
         user: User,
         commands: Vec<Command>,
     ) -> Result<Vec<Outcome>, RequestError> {
+        self.propose_until(caller, &user, Arc::new(commands), deadline()).await
+    }
+
+    /// Like [`Self::propose`], for a caller that keeps the commands for further attempts.
+    pub(super) async fn propose_until(
+        &self,
+        caller: &Caller,
+        user: &User,
+        commands: Arc<Vec<Command>>,
+        deadline: Instant,
+    ) -> Result<Vec<Outcome>, RequestError> {
         if matches!(user, User::Unlimited) {
-            return Ok(self.node.propose_all(commands, deadline()).await?);
+            return Ok(self.node.propose_all(commands, deadline).await?);
         }
         // Boxed, so that it does not make the future of other requests larger.
-        Box::pin(self.propose_for(caller, user, commands)).await
+        Box::pin(self.propose_for(caller, user.clone(), commands, deadline)).await
     }
 
     async fn propose_for(
         &self,
         caller: &Caller,
         mut user: User,
-        mut commands: Vec<Command>,
+        mut commands: Arc<Vec<Command>>,
+        deadline: Instant,
     ) -> Result<Vec<Outcome>, RequestError> {
-        let (deadline, mut left) = (deadline(), MAX_PROPOSALS);
+        let mut left = MAX_PROPOSALS;
         loop {
-            commands.iter_mut().for_each(|command| command.author = user.author());
-            let outcomes = self.node.propose_all(commands.clone(), deadline).await?;
+            if commands.iter().any(|command| command.author != user.author()) {
+                Arc::make_mut(&mut commands).iter_mut().for_each(|command| command.author = user.author());
+            }
+            let outcomes = self.node.propose_all(Arc::clone(&commands), deadline).await?;
             // The commands were in one entry, and only another request can change the permissions. So
             // this is the outcome of all or of none.
             let stale = outcomes.iter().find(|outcome| outcome.result == DeltaResult::PermissionsChanged);
@@ -233,6 +265,6 @@ pub(crate) fn push_reply(
     })
 }
 
-fn no_outcome() -> RequestError {
+pub(super) fn no_outcome() -> RequestError {
     RequestError::internal("the command has no outcome")
 }

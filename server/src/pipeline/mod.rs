@@ -18,6 +18,7 @@
 //! | `sessions` | opens, extends and closes sessions |
 //! | `admin` | changes tokens, and records administrative acts |
 //! | `reads` | waits until the state is fresh enough for a query |
+//! | `failover` | waits and retries for clients that cannot do that themselves |
 
 mod admin;
 mod auth;
@@ -25,6 +26,7 @@ mod auth_failures;
 mod commands;
 mod copies;
 mod error;
+mod failover;
 pub(crate) mod lookups;
 mod reads;
 mod sessions;
@@ -44,6 +46,7 @@ use self::auth_failures::AuthFailures;
 pub(crate) use self::commands::push_reply;
 pub(crate) use self::copies::PendingCopies;
 pub(crate) use self::error::{ErrorKind, RequestError};
+use self::failover::Failover;
 pub(crate) use self::sessions::{MAX_SEQUENCE, check_session_name};
 use crate::access::Known;
 use crate::hooks::Hooked;
@@ -92,12 +95,13 @@ pub(crate) struct Pipeline {
     redis_enabled: Arc<AtomicBool>,
     known: Known,
     auth_failures: Arc<AuthFailures>,
+    failover: Arc<Failover>,
 }
 
 impl Pipeline {
     pub(crate) fn new(node: Node, hooked: Hooked) -> Self {
-        let (known, auth_failures) = (Known::default(), Arc::default());
-        Self { node, hooked, redis_enabled: Arc::default(), known, auth_failures }
+        let (known, auth_failures, failover) = (Known::default(), Arc::default(), Arc::default());
+        Self { node, hooked, redis_enabled: Arc::default(), known, auth_failures, failover }
     }
 
     /// The requests without a valid token. The ports report them, because they know the addresses.
@@ -107,6 +111,10 @@ impl Pipeline {
 
     pub(crate) fn node(&self) -> &Node {
         &self.node
+    }
+
+    pub(crate) fn hooked(&self) -> &Hooked {
+        &self.hooked
     }
 
     /// Whether the cluster is secured, so that callers need tokens.

@@ -1,0 +1,237 @@
+//! Proposes commands again and again until their outcomes are known, in order and each at most once.
+//!
+//! A command keeps its session and sequence as long as any attempt may still apply it. What the
+//! machine defers is always the end of the commands that were proposed together, so proposing that end
+//! again keeps the order.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_cluster::error::{Attempt, Code};
+use quorate_machine::delta::{Command, DeltaResult, Outcome, SESSION_SERVICE};
+use quorate_machine::{SessionCommand, SessionReply};
+use quorate_service::{POSTPONED, codec};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::pool::{Pool, ROUND, Reservation};
+use crate::pipeline::{ErrorKind, RequestError, deadline};
+
+/// The pause between two attempts.
+pub(super) const PAUSE: Duration = Duration::from_millis(10);
+
+/// The cluster, as one principal sees it through this server.
+pub(super) trait Log {
+    /// Proposes the commands as part of one entry. Returns an outcome for each.
+    async fn propose(
+        &self,
+        commands: Arc<Vec<Command>>,
+        deadline: Instant,
+    ) -> Result<Vec<Outcome>, RequestError>;
+
+    /// Whether this server shuts down, so that further attempts would fail.
+    fn is_stopping(&self) -> bool;
+}
+
+/// Whether a change of the primary can cause the error, so that a later attempt may succeed.
+pub(super) fn is_of_failover(error: &RequestError) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::Node(Code::NoPrimary | Code::NotPrimary | Code::Misdirected | Code::ShuttingDown)
+    )
+}
+
+/// Has `commands` applied in order, and returns a result for each. Those without a session get one
+/// from `pool`. Each outcome that arrives extends the `deadline` for the rest.
+pub(super) async fn finish(
+    log: &impl Log,
+    pool: Option<&Pool>,
+    mut commands: Vec<Command>,
+    deadline: Instant,
+) -> Vec<Result<Outcome, RequestError>> {
+    let total = commands.len();
+    let mut run = Run { log, deadline, doubt: None, results: Vec::with_capacity(total) };
+    // An internal session can defer a command while the client's own session takes the next one. So
+    // the two kinds are not proposed together.
+    while let Some(is_bare) = commands.first().map(|command| command.session == 0) {
+        let alike = commands.iter().take(ROUND).take_while(|command| (command.session == 0) == is_bare);
+        let later = commands.split_off(alike.count());
+        let part = std::mem::replace(&mut commands, later);
+        if let Err(error) = run.finish_part(pool.filter(|_| is_bare), part).await {
+            let error = run.doubt.take().unwrap_or(error);
+            run.results.resize(total - commands.len(), Err(error.clone()));
+            run.results.resize(total, Err(not_proposed(error)));
+            break;
+        }
+    }
+    run.results
+}
+
+/// The commands of one caller on their way.
+struct Run<'a, L> {
+    log: &'a L,
+    deadline: Instant,
+    /// The error of an attempt that may have applied the current commands, or may still apply them.
+    doubt: Option<RequestError>,
+    results: Vec<Result<Outcome, RequestError>>,
+}
+
+/// What follows from an outcome.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Next {
+    /// The client gets it.
+    Answer,
+    /// The command is proposed again as it is.
+    Repeat,
+    /// The command gets a new sequence, because it can never be applied under its old one.
+    Renumber,
+}
+
+impl<L: Log> Run<'_, L> {
+    /// Adds the outcomes of at most [`ROUND`] commands to the results. An error applies to all that have
+    /// none yet.
+    async fn finish_part(&mut self, pool: Option<&Pool>, commands: Vec<Command>) -> Result<(), RequestError> {
+        let (mut commands, mut reservation, mut next) = (Arc::new(commands), None, Next::Renumber);
+        loop {
+            if next == Next::Renumber {
+                // The old round must be able to end while this waits for room.
+                drop(reservation.take());
+                self.doubt = None;
+                if let Some(pool) = pool {
+                    reservation = self.number(pool, Arc::make_mut(&mut commands).as_mut_slice()).await?;
+                }
+            }
+            let mut outcomes = self.propose(&commands).await?;
+            let mut deferred = 0;
+            for outcome in &outcomes {
+                let follows = self.judge(outcome, reservation.as_mut());
+                deferred = match follows {
+                    Next::Answer => 0,
+                    _ if follows == next => deferred + 1,
+                    _ => 1,
+                };
+                next = follows;
+            }
+            let deferred = outcomes.split_off(outcomes.len() - deferred);
+            let done = outcomes.len();
+            self.results.extend(outcomes.into_iter().map(Ok));
+            if done > 0 {
+                self.deadline = deadline();
+            }
+            let Some(cause) = deferred.first().and_then(|first| RequestError::of_result(&first.result))
+            else {
+                return Ok(());
+            };
+            Arc::make_mut(&mut commands).drain(..done);
+            if done == 0 && !self.pause().await {
+                return Err(cause);
+            }
+        }
+    }
+
+    fn judge(&self, outcome: &Outcome, reservation: Option<&mut Reservation<'_>>) -> Next {
+        match (&outcome.result, reservation.map(|reservation| &mut reservation.seen)) {
+            (DeltaResult::Refused(refusal), _) if refusal.code == POSTPONED => Next::Repeat,
+            (DeltaResult::PermissionsChanged, _) => Next::Repeat,
+            (DeltaResult::SessionFull, Some(seen)) => {
+                seen.is_full = true;
+                Next::Renumber
+            }
+            (
+                DeltaResult::SessionExpired | DeltaResult::SequenceAcked | DeltaResult::SequenceReused,
+                Some(seen),
+            ) => {
+                seen.is_lost = true;
+                if self.doubt.is_some() { Next::Answer } else { Next::Renumber }
+            }
+            (DeltaResult::Reply(_), Some(seen)) => {
+                // An outcome without a revision does not come from the log.
+                seen.is_alive |= outcome.revision != 0;
+                Next::Answer
+            }
+            _ => Next::Answer,
+        }
+    }
+
+    /// Gives the commands sequences from `pool`. If the cluster has no session left, they get none, and
+    /// are applied all the same.
+    async fn number<'p>(
+        &self,
+        pool: &'p Pool,
+        commands: &mut [Command],
+    ) -> Result<Option<Reservation<'p>>, RequestError> {
+        let reservation = match pool.try_reserve(commands.len()) {
+            // Boxed, because it is rare, and would make the future of every write larger.
+            None => Box::pin(timeout_at(self.deadline, pool.reserve(commands.len(), self.open())))
+                .await
+                .map_err(|_| too_late())??,
+            reservation => reservation,
+        };
+        match &reservation {
+            Some(reservation) => reservation.stamp(commands),
+            None => {
+                for command in commands {
+                    (command.session, command.sequence, command.acked) = (0, 0, 0);
+                }
+            }
+        }
+        Ok(reservation)
+    }
+
+    /// Opens a session; `None` if the cluster refuses. It has no name, so a server never continues the
+    /// session of its predecessor, whose commands may still be on their way.
+    async fn open(&self) -> Result<Option<u64>, RequestError> {
+        let open = codec::encode(&SessionCommand::Open { name: None, ttl_ms: None });
+        let commands = Arc::new(vec![Command::sessionless(SESSION_SERVICE, open)]);
+        let mut run = Run { log: self.log, deadline: self.deadline, doubt: None, results: Vec::new() };
+        let outcome = run.propose(&commands).await.map_err(not_proposed)?.pop();
+        Ok(match outcome.map(|outcome| outcome.result) {
+            Some(DeltaResult::Reply(reply)) => {
+                codec::decode(&reply).ok().map(|reply: SessionReply| reply.session)
+            }
+            _ => None,
+        })
+    }
+
+    /// Proposes the commands until an attempt has outcomes.
+    async fn propose(&mut self, commands: &Arc<Vec<Command>>) -> Result<Vec<Outcome>, RequestError> {
+        loop {
+            let error = match self.log.propose(Arc::clone(commands), self.deadline).await {
+                Ok(outcomes) => return Ok(outcomes),
+                Err(error) => error,
+            };
+            if error.attempt() == Attempt::Unknown {
+                self.doubt = Some(error.clone());
+            }
+            // A session that is opened twice does no harm: the first one expires.
+            let counts_once = |command: &Command| command.session != 0 || command.service == SESSION_SERVICE;
+            let goes_on = match self.doubt {
+                Some(_) => matches!(error.kind(), ErrorKind::Node(_)) && commands.iter().all(counts_once),
+                None => is_of_failover(&error),
+            };
+            if !goes_on || !self.pause().await {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Waits before the next attempt. Returns false if there can be none.
+    async fn pause(&self) -> bool {
+        // An attempt that begins at the deadline could only end with an unknown outcome.
+        let has_time = Instant::now() + 2 * PAUSE < self.deadline && !self.log.is_stopping();
+        if has_time {
+            sleep(PAUSE).await;
+        }
+        has_time
+    }
+}
+
+/// The error for commands that were not proposed, because an earlier step ended with `error`.
+fn not_proposed(error: RequestError) -> RequestError {
+    if error.attempt() == Attempt::Unknown { too_late() } else { error }
+}
+
+fn too_late() -> RequestError {
+    let text = "the cluster did not finish earlier commands in time, so this one was not sent: nothing was \
+                done. Retry, or use another server";
+    RequestError::new(ErrorKind::Node(Code::NoPrimary), text)
+}
