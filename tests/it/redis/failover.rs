@@ -1,0 +1,142 @@
+//! What a client of the Redis port sees of a failover. The orders in which messages can get lost are
+//! tested in `server/src/pipeline/failover/`.
+
+use std::cell::Cell;
+
+use futures_util::future::join_all;
+use serde_json::json;
+
+use super::Redis;
+use crate::support::{Cluster, Setup};
+
+/// How many commands a client sends together.
+const PIPELINE: u64 = 5;
+
+fn setup() -> Setup {
+    Setup { redis: true, ..Setup::default() }
+}
+
+fn port(cluster: &Cluster, name: &str) -> u16 {
+    cluster.server(name).redis.as_ref().expect("a Redis port").number
+}
+
+async fn connect(cluster: &Cluster, name: &str) -> Redis {
+    Redis::connect(&format!("127.0.0.1:{}", port(cluster, name))).await
+}
+
+/// Counts on 4 connections to each of the `servers` while `fault` runs, and checks every reply.
+async fn count_through(cluster: &Cluster, servers: &[String], key: &str, fault: impl Future<Output = ()>) {
+    let (rounds, is_over) = (&Cell::new(0), &Cell::new(false));
+    let clients = servers.iter().flat_map(|name| [name; 4]).enumerate().map(async |(client, name)| {
+        let (mut redis, mut count) = (connect(cluster, name).await, 0);
+        while !is_over.get() {
+            let key = format!("{key}{client}");
+            redis.send(format!("INCR {key}\r\n").repeat(PIPELINE as usize)).await;
+            for _ in 0..PIPELINE {
+                count += 1;
+                assert_eq!(redis.reply().await.expect("a reply"), format!(":{count}"), "on {name}");
+            }
+            if client % 4 == 0 {
+                assert_eq!(redis.say(&format!("GET {key}")).await, format!("\"{count}\""), "on {name}");
+            }
+            rounds.set(rounds.get() + 1);
+        }
+    });
+    let progress = async || {
+        let goal = rounds.get() + 50;
+        let probe = async || if rounds.get() >= goal { Ok(()) } else { Err(rounds.get().to_string()) };
+        cluster.until("the clients count", probe).await;
+    };
+    let faults = async {
+        progress().await;
+        fault.await;
+        progress().await;
+        is_over.set(true);
+    };
+    tokio::join!(join_all(clients), faults);
+}
+
+/// Waits until `server` follows another primary than `old`.
+async fn until_replaced(cluster: &Cluster, server: &str, old: &str) {
+    let probe = async || match cluster.status(server).await?["primary"].as_str() {
+        Some(primary) if primary != old => Ok(()),
+        other => Err(format!("{other:?}")),
+    };
+    cluster.until("there is a new primary", probe).await;
+}
+
+fn others(cluster: &Cluster, name: &str) -> Vec<String> {
+    cluster.names().into_iter().filter(|other| other != name).collect()
+}
+
+#[tokio::test]
+async fn writes_count_once_and_in_order_while_the_primary_is_paused_or_killed() {
+    let cluster = Cluster::with(setup()).await;
+    let primary = cluster.primary().await;
+    count_through(&cluster, &cluster.names(), "paused", async {
+        cluster.pause(&primary);
+        until_replaced(&cluster, &others(&cluster, &primary)[0], &primary).await;
+        cluster.resume(&primary);
+    })
+    .await;
+    let primary = cluster.primary().await;
+    count_through(&cluster, &others(&cluster, &primary), "killed", async { cluster.kill9(&primary) }).await;
+}
+
+/// The answer that names a server as the master.
+fn address(cluster: &Cluster, name: &str) -> String {
+    format!("[\"127.0.0.1\" \"{}\"]", port(cluster, name))
+}
+
+/// Waits until a sentinel's answer contains all `parts`. A busy machine can delay what it learns.
+async fn until_answer(cluster: &Cluster, redis: &mut Redis, question: &str, parts: &[&str]) {
+    let probe = async || match redis.say(&format!("SENTINEL {question}")).await {
+        answer if parts.iter().all(|part| answer.contains(part)) => Ok(()),
+        answer => Err(answer),
+    };
+    cluster.until(&format!("the answer to {question} has {parts:?}"), probe).await;
+}
+
+#[tokio::test]
+async fn every_server_is_a_sentinel_and_announces_the_new_primary() {
+    let cluster = Cluster::with(setup().steady()).await;
+    let primary = cluster.primary().await;
+    let followers = others(&cluster, &primary);
+    let mut redis = connect(&cluster, &followers[0]).await;
+    let at = |name: &str| format!("\"ip\" \"127.0.0.1\" \"port\" \"{}\"", port(&cluster, name));
+    let master =
+        [&at(&primary), "\"flags\" \"master\"", "\"num-slaves\" \"2\" \"num-other-sentinels\" \"2\""];
+    until_answer(&cluster, &mut redis, "MASTER orders", &master).await;
+    until_answer(&cluster, &mut redis, "get-master-addr-by-name x", &[&address(&cluster, &primary)]).await;
+    until_answer(&cluster, &mut redis, "SENTINELS x", &[&at(&primary), &at(&followers[1])]).await;
+    until_answer(&cluster, &mut redis, "SLAVES x", &[&at(&followers[0]), &at(&followers[1])]).await;
+    cluster
+        .client()
+        .build()
+        .expect("a client")
+        .set_setting("redis-master-names", &json!("cache"))
+        .await
+        .expect("a setting");
+    let names = ["cache", "mymaster", "orders"].map(|name| format!("\"name\" \"{name}\" {}", at(&primary)));
+    until_answer(&cluster, &mut redis, "MASTERS", &names.each_ref().map(String::as_str)).await;
+    for wrong in ["SENTINEL MASTER", "SENTINEL FAILOVER x", "SUBSCRIBE news", "PSUBSCRIBE +sdown __key*"] {
+        assert!(redis.say(wrong).await.starts_with("-ERR "), "{wrong}");
+    }
+
+    let mut subscriber = connect(&cluster, &followers[0]).await;
+    assert_eq!(subscriber.say("SUBSCRIBE +switch-master").await, "[\"subscribe\" \"+switch-master\" :1]");
+    assert_eq!(subscriber.say("PSUBSCRIBE [-+]odown").await, "[\"psubscribe\" \"[-+]odown\" :2]");
+    assert_eq!(subscriber.say("PUNSUBSCRIBE").await, "[\"punsubscribe\" \"[-+]odown\" :1]");
+    cluster.terminate(&primary).await;
+    let message = subscriber.reply().await.expect("a message");
+    let new = cluster.primary().await;
+    let switch = format!("cache 127.0.0.1 {} 127.0.0.1 {}", port(&cluster, &primary), port(&cluster, &new));
+    assert_eq!(message, format!("[\"message\" \"+switch-master\" \"{switch}\"]"));
+    assert_eq!(redis.say("SENTINEL GET-MASTER-ADDR-BY-NAME x").await, address(&cluster, &new));
+    until_answer(&cluster, &mut redis, "REPLICAS x", &["\"flags\" \"s_down,slave\""]).await;
+
+    // A primary that has just lost its majority must not name itself.
+    let mut redis = connect(&cluster, &new).await;
+    followers.iter().filter(|name| **name != new).for_each(|name| cluster.kill9(name));
+    assert_eq!(redis.say("SENTINEL GET-MASTER-ADDR-BY-NAME x").await, "nil");
+}
