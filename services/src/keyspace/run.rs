@@ -15,7 +15,7 @@ use super::writing::Writing;
 /// The code of the refusal for a script whose condition does not hold. No session stores it.
 pub const CONFLICT: &str = "conflict";
 
-/// A step of a flush ends after this much [work](Meter::work): about 1,000 keys, or 4 MiB of values.
+/// A step of a flush ends after this much [work](Meter::work): about 1,500 keys, or 4 MiB of values.
 const FLUSH_WORK: usize = 8 << 20;
 
 pub(super) fn command(
@@ -55,7 +55,7 @@ fn script(
     effects: Vec<Effect>,
 ) -> Result<(), Refusal> {
     if !transaction::may_run(keys, conditions, effects.len())? {
-        return Err(Refusal::of(CONFLICT));
+        return Err(Refusal::of("conflict"));
     }
     effects.into_iter().try_for_each(|effect| match effect {
         Effect::Put { database, key, value, expiry } => {

@@ -6,6 +6,7 @@ mod exchange_model;
 mod jobs_model;
 mod keys;
 mod keys_model;
+mod keyspace;
 mod locks_bugs;
 mod locks_model;
 mod locks_support;

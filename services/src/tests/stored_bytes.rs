@@ -68,7 +68,7 @@ fn keys_commands() {
     check("get", json!({"register": "r"}), &[vec![1], register.clone()]);
     let set = json!({"counter": "c", "value": 5, "ttl_ms": 9, "lease": null});
     check("set", set, &[vec![2], counter.clone(), vec![0, 10, 1, 9, 0]]);
-    let set = json!({"register": "r", "value": [0, 255], "ttl_ms": null, "lease": 7});
+    let set = json!({"register": "r", "value": {"base64": "AP8="}, "ttl_ms": null, "lease": 7});
     check("set", set, &[vec![2], register.clone(), vec![1, 2, 0, 255, 0, 1, 7]]);
     let amount = json!({"counter": "c", "amount": 1, "min": -3, "max": 5, "ttl_ms": 9, "lease": 7});
     check("add", amount.clone(), &[vec![3], counter.clone(), vec![2, 1, 5, 1, 10, 1, 9, 1, 7]]);
