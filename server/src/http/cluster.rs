@@ -6,8 +6,9 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::Uri;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{AppendHeaders, IntoResponse as _, Response};
 use quorate_api::cluster::{ClusterStatus, MemberStatus, Membership, Snapshot};
+use quorate_api::headers;
 use quorate_api::log::{DetailedDelta, DetailedPage, LogQuery, LoggedDelta};
 use quorate_api::membership::{self, Members, MembersChange, Transfer};
 use quorate_api::problem::code;
@@ -326,7 +327,8 @@ pub(super) async fn healthz(State(app): Shared, uri: Uri) -> Response {
     app.options.alive(&uri, Some(Replica { node_id, cluster_id, standing }))
 }
 
-/// `GET /readyz`: the server has caught up and knows a primary.
+/// `GET /readyz`: the server has caught up and knows a primary. The other servers learn its Redis
+/// port from the answer.
 pub(super) async fn readyz(State(app): Shared) -> Answer {
     app.node.check_ready().map_err(|reason| match app.pipeline.is_secured() {
         // Strangers may ask, too, and the reason can contain the names and addresses of servers.
@@ -337,7 +339,8 @@ pub(super) async fn readyz(State(app): Shared) -> Answer {
         ),
         false => ErrorResponse::not_ready(reason),
     })?;
-    Ok("ready\n".into_response())
+    let redis = AppendHeaders(app.options.redis.clone().map(|address| (headers::REDIS, address)));
+    Ok((redis, "ready\n").into_response())
 }
 
 pub(super) async fn parse<T: DeserializeOwned>(app: &App, body: Body) -> Result<T, ErrorResponse> {

@@ -126,6 +126,7 @@ mod tests {
             metrics_open: false,
             insecure: false,
             text: None,
+            redis: None,
             routes: axum::Router::new(),
         };
         let (listener, medium) = (listener.into(), Medium::default());

@@ -12,6 +12,7 @@ use super::*;
 use crate::backups::Backups;
 use crate::http::{self, HttpOptions};
 use crate::redis::RedisPort;
+use crate::scripts::Scripts;
 
 /// A further port of a server, with low limits.
 struct SmallPort {
@@ -49,6 +50,7 @@ impl SmallPort {
             metrics_open: false,
             insecure: false,
             text: None,
+            redis: None,
             routes: axum::Router::new(),
         };
         let backups = Backups::start(pipeline.clone(), Credentials::default(), stopped.clone());
@@ -60,7 +62,9 @@ impl SmallPort {
         let (secured, pipeline, listener) = Self::server(share).await;
         let (address, (stop, stopped)) = (listener.local_addr().unwrap().to_string(), watch::channel(false));
         let limits = Limits { port: "redis", slots, spare: 0, silence: 600, stall: 600 };
-        tokio::spawn(RedisPort::new(pipeline, limits).serve(listener, None, None, stopped));
+        let scripts = Scripts::start(pipeline.clone(), false);
+        let port = RedisPort::new(pipeline, limits, listener.local_addr().unwrap(), None, scripts);
+        tokio::spawn(port.serve(listener, None, None, stopped));
         (secured, Self { address, _stop: stop })
     }
 

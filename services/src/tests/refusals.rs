@@ -23,7 +23,8 @@ fn between<'a>(text: &'a str, start: &str, end: char) -> Vec<&'a str> {
 fn every_key_has_a_text_with_known_parameters() {
     for service in registry().iter() {
         let name = service.name();
-        let source = [source(name.trim_start_matches("quorate-")), source("names")].concat();
+        let own = source(name.trim_start_matches("quorate-"));
+        let source = if own.contains("names::") { own + &source("names") } else { own };
         let keys = between(&source, "Refusal::of(\"", '"');
         assert_eq!(keys.len(), source.matches("Refusal::of(").count(), "{name}: a key is not a literal");
         let parameters = between(&source, ".with(\"", '"');
