@@ -105,7 +105,7 @@ pub struct RegisterReply {
     /// The text before the command, if the service returns it.
     #[serde(default)]
     pub previous: Option<String>,
-    /// The text after the command. `None` after a delete, or if the text is longer than 4 KiB.
+    /// The text after the command. `None` after a delete, or if the text is binary or above 1 KiB.
     #[serde(default)]
     pub text: Option<String>,
     /// The length in bytes of the text after the command.
@@ -168,7 +168,7 @@ impl Register {
         self.send(register::Command::Delete { name: self.name.clone() }).await
     }
 
-    /// Reads the text.
+    /// Reads the text. A binary value is refused with `binary`; [`Client::key`] reads it.
     pub async fn get(&self, level: ReadLevel) -> Result<Reply<RegisterText>> {
         self.client.query("register", "get", &[("name", &self.name)], level).await
     }
@@ -235,7 +235,7 @@ impl Client {
         self.list("counter", list, level).await
     }
 
-    /// Lists registers.
+    /// Lists registers. Those with binary values are only in the [`body`](Reply::body), as `binary`.
     pub async fn registers(&self, list: &ListQuery, level: ReadLevel) -> Result<Reply<RegisterRows>> {
         self.list("register", list, level).await
     }

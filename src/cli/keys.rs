@@ -94,6 +94,11 @@ fn printed_ttl(reply: Reply<Outcome>) -> Printed {
     Printed { note, ..Printed::new(ttl, reply.body) }
 }
 
+/// A value as text. A binary value has the form that it has in JSON.
+pub(super) fn shown(value: &Value) -> String {
+    value.as_text().map_or_else(|| serde_json::to_string(value).unwrap_or_default(), str::to_owned)
+}
+
 /// Formats milliseconds as a TIME in seconds, such as `29.5s`.
 fn seconds(ms: u64) -> String {
     let number = format!("{}.{:03}", ms / 1_000, ms % 1_000);

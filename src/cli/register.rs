@@ -1,5 +1,6 @@
 //! `quorate client register`: reads and changes registers.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -7,6 +8,7 @@ use quorate_client::{Client, Error, RegisterReply, Reply};
 use quorate_services::keys::{Expiry, Key, Operation};
 use quorate_services::register::{MAX_REPEATED_BYTES, MAX_TEXT_BYTES};
 use quorate_text::Reader;
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::common::Defaults;
@@ -180,20 +182,52 @@ impl RegisterArgs {
             }
             RegisterAction::Persist => return keys::change_ttl(client, Operation::persist(key)).await,
             RegisterAction::Get => {
-                let reply = register.get(defaults.level).await?;
+                let reply = match register.get(defaults.level).await {
+                    Err(error) if error.is_refusal("binary") => {
+                        return get_binary(client, &key, defaults).await;
+                    }
+                    reply => reply?,
+                };
                 let note = reply.text.is_none().then(|| format!("register {name} does not exist"));
                 let text = whole(reply.data.text.unwrap_or_default());
                 return Ok(Printed { note, ..Printed::new(text, reply.body) });
             }
             RegisterAction::List(list) => {
                 let reply = client.registers(&list.page.query(), defaults.level).await?;
-                let rows =
-                    reply.registers.iter().map(|row| format!("{}\t{}", cell(&row.name), cell(&row.text)));
+                let mut rows = binary_rows(&reply.body);
+                rows.extend(reply.registers.iter().map(|row| (row.name.clone(), row.text.clone())));
+                let rows = rows.iter().map(|(name, value)| format!("{}\t{}", cell(name), cell(value)));
                 return Ok(list.printed(rows, reply.revision, reply.next.as_deref(), &reply.body));
             }
         };
         Ok(printed_reply(reply))
     }
+}
+
+async fn get_binary(client: &Client, key: &Key, defaults: &Defaults) -> Result<Printed, Error> {
+    let reply = client.key(key, defaults.level).await?;
+    // The register may have changed since the first query.
+    let is_binary = reply.value.as_ref().is_some_and(|value| value.as_text().is_none());
+    let note = is_binary.then(|| format!("register {} holds binary data", key.name));
+    let value = whole(reply.value.as_ref().map(keys::shown).unwrap_or_default());
+    Ok(Printed { note, ..Printed::new(value, reply.body) })
+}
+
+/// The binary values in the body of a list, by name.
+fn binary_rows(body: &str) -> BTreeMap<String, String> {
+    #[derive(Default, Deserialize)]
+    struct Page {
+        binary: Vec<Row>,
+    }
+    #[derive(Deserialize)]
+    struct Row {
+        name: String,
+        value: quorate_services::keys::Value,
+    }
+
+    // A page without binary values lacks the field.
+    let page: Page = serde_json::from_str(body).unwrap_or_default();
+    page.binary.into_iter().map(|row| (row.name, keys::shown(&row.value))).collect()
 }
 
 fn printed_reply(reply: Reply<RegisterReply>) -> Printed {

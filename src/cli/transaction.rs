@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use quorate_client::{Client, Error};
 use quorate_machine::registry::strict;
-use quorate_services::keys::{Operation, Outcome, Transacted, Transaction, Value};
+use quorate_services::keys::{Operation, Outcome, Transacted, Transaction};
 use quorate_text::FILE_LIMIT;
 use serde::de::IgnoredAny;
 
+use super::keys;
 use super::lines::announce_stdin;
 use super::output::{CliError, Printed};
 use super::terminal::cell;
@@ -101,10 +102,7 @@ fn parse(text: &str) -> Result<Transaction, String> {
 
 /// The name of the key, its value if the reply has it, and the code of an error.
 fn row(operation: &Operation, outcome: &Outcome) -> String {
-    let value = match &outcome.value {
-        Some(Value::Number(number)) => number.to_string(),
-        other => cell(other.as_ref().and_then(Value::as_text).unwrap_or_default()),
-    };
+    let value = cell(&outcome.value.as_ref().map(keys::shown).unwrap_or_default());
     let error = outcome.error.as_ref().map(|code| format!("\t{}", cell(code))).unwrap_or_default();
     format!("{}\t{value}{error}", cell(&operation.key().name))
 }

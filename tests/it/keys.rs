@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use quorate_client::ReadLevel;
+use quorate_services::keys::{Expiry, Key, Operation};
 use serde_json::json;
 
 use crate::support::cli::{Run, with_environment};
@@ -86,6 +88,27 @@ async fn the_fence_of_the_environment_applies_to_each_change_and_to_no_read() {
     assert!(run(&cluster, "client register set x --fence 5").await.expect(1).stderr.contains("fenced"));
     assert_eq!(run_with(&cluster, "client get", &stale).await.expect(0).stdout, "0\n");
     run_with(&cluster, "client add 1", &[("QUORATE_FENCE", "soon")]).await.expect(2);
+}
+
+#[tokio::test]
+async fn a_binary_value_is_shown_as_such() {
+    let cluster = Cluster::start(1).await;
+    let (client, key, bytes) =
+        (cluster.client().build().expect("a client"), Key::register("b"), vec![0x80_u8, 0xff, 0]);
+    client.change_key(Operation::set(key.clone(), bytes.clone(), Expiry::NONE)).await.expect("a set");
+    let read = client.key(&key, ReadLevel::Linearizable).await.expect("a read");
+    assert_eq!(read.value, Some(bytes.into()));
+    let text = client.register("b").get(ReadLevel::Linearizable).await;
+    assert!(text.is_err_and(|error| error.is_refusal("binary")));
+
+    let shown = r#"{"base64":"gP8A"}"#;
+    let get = run(&cluster, "client register get --name b").await.expect(0);
+    assert!(get.stdout == format!("{shown}\n") && get.stderr.contains("binary data"), "{get:?}");
+    for name in ["a", "c"] {
+        client.register(name).set("text").await.expect("a set");
+    }
+    let list = run(&cluster, "client register list").await.expect(0);
+    assert_eq!(list.stdout, format!("a\ttext\nb\t{shown}\nc\ttext\n"));
 }
 
 #[tokio::test]
