@@ -15,6 +15,7 @@ use quorate_machine::versions::VERSION_3;
 use quorate_ports::{Caller, ErrorResponse};
 use quorate_service::Service as _;
 use quorate_services::keys::Keys;
+use quorate_services::keyspace::Store;
 use quorate_tls::{Keyring, Secret, fingerprint};
 
 use super::cluster::parse;
@@ -172,10 +173,13 @@ fn grant(app: &App, text: &str) -> Result<Grant, ErrorResponse> {
     let grant: Grant = text.parse().map_err(ErrorResponse::bad_request)?;
     let registry = app.node.state().registry();
     if let Some(service) = grant.service.as_deref().and_then(|name| registry.resolve(name)) {
-        if service.name() == Keys::NAME {
-            let text =
-                format!("{text:?} would permit nothing: keys needs permissions for counter and register");
-            return Err(ErrorResponse::bad_request(text));
+        let instead = match service.name() {
+            Keys::NAME => Some("keys needs permissions for counter and register"),
+            Store::NAME => Some("keyspace needs permissions for redis"),
+            _ => None,
+        };
+        if let Some(instead) = instead {
+            return Err(ErrorResponse::bad_request(format!("{text:?} would permit nothing: {instead}")));
         }
         return Ok(Grant { service: Some(service.name().to_owned()), ..grant });
     }

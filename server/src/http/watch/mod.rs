@@ -29,6 +29,7 @@ use quorate_ports::{Caller, ErrorResponse, Missing, input};
 use quorate_service::tables::Damage;
 use quorate_service::{Event, Names, Service as _};
 use quorate_services::keys::Keys;
+use quorate_services::keyspace::Store;
 use tokio::time::Instant;
 
 use self::format::Format;
@@ -137,8 +138,10 @@ pub(super) async fn watch(
     app.pipeline.read_point(&caller, ReadLevel::Stale { max_age: None }).await?;
     if let Some(service) = &mut params.filter.service {
         *service = find_service(&app.node, service)?.name().to_owned();
-        if service == Keys::NAME {
-            let text = "the service keys has no events of its own; watch the service counter or register";
+        if service == Keys::NAME || service == Store::NAME {
+            let name = app.node.state().registry().short_name(service);
+            let text =
+                format!("the service {name} has no events of its own; watch the service counter or register");
             return Err(ErrorResponse::bad_request(text));
         }
     }
