@@ -4,8 +4,8 @@
 //! `disk/` has one golden file for each kind of file. `disk/snapshot` shows the position of the
 //! last flush and the rows of every table. sled stores the same keys and values; its own files are
 //! not pinned ([`super::directory`] opens them). `disk/built-in` shows the commands, replies and
-//! rows for tokens, backups, upgrades and restores, and `disk/coordination` those for locks, keys and
-//! limits.
+//! rows for tokens, backups, upgrades and restores, `disk/coordination` those for locks, keys and limits,
+//! and `disk/keyspace` those for the keys of Redis.
 //!
 //! After an intended change of the format, run
 //! `UPDATE_GOLDENFILES=1 cargo test --test it pins::disk` and review the diff.
@@ -85,6 +85,19 @@ const COORDINATION: &str = r#"
 1 locks/force_release {"name":"y"}
 1 locks/revoke_lease {"lease":1}
 "#;
+
+/// Like [`COORDINATION`], for the keys of Redis. The crate `quorate-redis` pins the bytes of all calls.
+const KEYSPACE: &str = r#"
+1 keys/set {"register":"binary","value":{"base64":"AP8="},"ttl_ms":600000}
+1 keyspace/call {"database":1,"action":{"write":{"increase":{"key":"grün","by":5}}}}
+1 keyspace/multi {"conditions":[CONDITION"never"}],"calls":[{"database":0,"action":{"read":"time"}}]}
+1 keyspace/multi {"conditions":[CONDITION{"at":1}},CONDITION{"after":{"millis":2,"since":3}}},CONDITION{"dated":4}}],"calls":[]}
+1 keyspace/script {"request":[1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16],"conditions":[],"reply":{"integer":1},"effects":[EFFECTS]}
+1 keyspace/flush {"database":2,"all":true,"after":"k"}
+"#;
+/// The beginning of a condition in [`KEYSPACE`].
+const CONDITION: &str = r#"{"database":1,"key":"k","digest":null,"ends":"#;
+const EFFECTS: &str = r#"{"flush":3},{"remove":{"database":1,"key":"k"}},{"put":{"database":0,"key":"dated","value":"7","expiry":{"at":600000}}}"#;
 
 /// The session of all commands.
 const SESSION: u64 = 1;
@@ -282,13 +295,23 @@ fn the_bytes_of_a_takeover_in_the_chat_never_change() {
     check("takeover", &applied_and_restored(commands));
 }
 
-/// Shows the first row of each table when it appears, because some tables are empty again later.
+#[test]
+fn the_bytes_of_the_keyspace_never_change() {
+    let lines = KEYSPACE.replace("CONDITION", CONDITION).replace("EFFECTS", EFFECTS);
+    check("keyspace", &applied_with_new_tables(lines.lines().skip(1).map(parse)));
+}
+
 #[test]
 fn the_bytes_of_locks_keys_and_limits_never_change() {
-    let (mut replicas, mut text, mut tables) = (Replicas::new(registry()), String::new(), BTreeSet::new());
     let open = SessionCommand::Open { name: None, ttl_ms: None };
     let last = [Command::sessionless(SESSION_SERVICE, codec::encode(&open)), system(SystemCommand::Tick)];
     let entries = COORDINATION.lines().skip(1).map(parse).chain(last.map(|command| vec![command]));
+    check("coordination", &applied_with_new_tables(entries));
+}
+
+/// Shows the first row of each table when it appears, because some tables are empty again later.
+fn applied_with_new_tables(entries: impl Iterator<Item = Vec<Command>>) -> String {
+    let (mut replicas, mut text, mut tables) = (Replicas::new(registry()), String::new(), BTreeSet::new());
     // The row of a session has the uptime only if that differs from the time.
     replicas.outage(100);
     for (second, entry) in (1..).zip(entries) {
@@ -303,7 +326,7 @@ fn the_bytes_of_locks_keys_and_limits_never_change() {
             }
         }
     }
-    check("coordination", &text);
+    text
 }
 
 /// The entries and replies of these commands, the rows after them, and the rows after a restore.
@@ -338,7 +361,8 @@ fn every_table_has_a_pinned_row() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let pins = all_text(&root.join("tests/it/pins/disk"));
     let sources = all_text(&root.join("machine/src")) + &all_text(&root.join("services/src"));
-    let declaration = Regex::new(r#"Table::(?:new\(|of\([^,]+, )"(\w+)""#).expect("a pattern");
+    let declaration =
+        Regex::new(r#"(?:Table::new\(|Table::of\([^,]+, |TABLE: &str = )"(\w+)""#).expect("a pattern");
     let tables: Vec<&str> =
         declaration.captures_iter(&sources).map(|found| found.extract::<1>().1[0]).collect();
     assert!(tables.contains(&"counters") && tables.contains(&"sessions"), "{tables:?}");
