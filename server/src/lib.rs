@@ -28,10 +28,13 @@ mod checkup;
 mod hooks;
 #[doc(hidden)]
 pub mod http;
+#[cfg_attr(not(feature = "scripts"), allow(dead_code, reason = "only scripts use some of its methods"))]
 mod pipeline;
 #[doc(hidden)]
 pub mod ports;
 mod redis;
+#[cfg_attr(not(feature = "scripts"), path = "scripts/absent.rs")]
+mod scripts;
 mod server;
 mod status;
 #[cfg(test)]

@@ -44,6 +44,7 @@ impl Server {
             text_listen: None,
             text_caller: Caller::Anonymous,
             redis_listen: None,
+            redis_scripts: true,
             advertise: None,
             peer_advertise: None,
             join: Vec::new(),
@@ -82,6 +83,7 @@ pub struct Builder {
     pub(super) text_listen: Option<String>,
     pub(super) text_caller: Caller,
     pub(super) redis_listen: Option<String>,
+    pub(super) redis_scripts: bool,
     pub(super) advertise: Option<String>,
     pub(super) peer_advertise: Option<String>,
     pub(super) join: Vec<String>,
@@ -178,9 +180,17 @@ impl Builder {
     }
 
     /// Also serves the Redis port, at this `HOST:PORT`. All servers of the cluster need the service
-    /// `quorate_services::redis::Redis`, even those without the port.
+    /// `quorate_services::redis::Redis`, even those without the port. Expiry, transactions and scripts
+    /// also need `quorate_services::keys::Keys` and `quorate_services::keyspace::Store`.
     pub fn redis_listen(mut self, address: impl ToString) -> Self {
         self.redis_listen = Some(address.to_string());
+        self
+    }
+
+    /// Whether the server runs the Lua scripts of Redis clients; by default it does. That needs the cargo
+    /// feature `scripts`. Scripts run on the primary, even if it has no Redis port.
+    pub fn redis_scripts(mut self, is_on: bool) -> Self {
+        self.redis_scripts = is_on;
         self
     }
 

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::LOG_TARGET;
 use super::error::ServerError;
+use crate::scripts::Scripts;
 use crate::status::own_status;
 
 /// A primary that shuts down waits this long for another server to take over the leadership.
@@ -29,6 +30,8 @@ pub(super) struct Running {
     pub(super) stop: watch::Sender<bool>,
     /// The tasks that finish the requests in progress after a stop.
     pub(super) ports: Vec<JoinHandle<()>>,
+    /// While this exists, the node can run the scripts of other servers.
+    pub(super) scripts: Scripts,
 }
 
 /// A running server. [`Handle::shutdown`] stops it in order. If the handle is dropped instead, the
@@ -88,7 +91,7 @@ impl Handle {
     /// # Errors
     /// [`ServerError::Hangs`] if the shutdown takes longer than `limit`.
     pub async fn shutdown(mut self, limit: Duration) -> Result<(), ServerError> {
-        let Some(Running { node, stop, ports, .. }) = self.running.take() else { return Ok(()) };
+        let Some(Running { node, stop, ports, scripts, .. }) = self.running.take() else { return Ok(()) };
         let waited_for = watch::Sender::new("another server to take over the leadership");
         let stopping = async {
             if node.failed().now_or_never().is_none() {
@@ -100,6 +103,7 @@ impl Handle {
             waited_for.send_replace("the requests in progress");
             // A panic in one of these tasks has been logged, and has stopped the node.
             join_all(ports).await;
+            drop(scripts);
             waited_for.send_replace("its disk, to flush the state and close the log");
             node.shutdown().await;
         };

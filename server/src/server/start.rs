@@ -24,6 +24,7 @@ use crate::http::view::ViewSource;
 use crate::http::{self, HttpOptions};
 use crate::pipeline::Pipeline;
 use crate::redis::{self, RedisPort};
+use crate::scripts::Scripts;
 use crate::text_port::TextPort;
 
 impl Bound {
@@ -54,7 +55,8 @@ impl Bound {
         let is_secured = options.keyring()?.is_some();
         let (keys, aliases) = (Keys::default(), options.allowed.hosts());
         let text = text_listener.as_ref().map(|(_, address)| address.clone());
-        let http_options = options.http_options(&info, &keys, insecure, text)?;
+        let redis = redis_listener.as_ref().map(|(_, address)| address.to_string());
+        let http_options = options.http_options(&info, &keys, insecure, text, redis)?;
         let (url, peer, own) = (info.url.clone(), info.peer.clone(), info.clone());
         let starting = Node::start(options.node_options(info, peer_listener));
         let node = tokio::select! {
@@ -87,9 +89,11 @@ impl Bound {
             let served = node.clone();
             task::spawn_vital("text port", serving, move |cause| served.fail(cause));
         }
+        let scripts = Scripts::start(pipeline.clone(), options.redis_scripts);
         let redis_port = redis_listener.map(|(listener, address)| {
-            tracing::info!(target: LOG_TARGET, listen = address, "redis port started");
-            let port = RedisPort::new(pipeline.clone(), redis::limits());
+            tracing::info!(target: LOG_TARGET, listen = address.to_string(), "redis port started");
+            let client = options.host.http.clone().or_else(|| Client::new(Arc::clone(&keys)).ok());
+            let port = RedisPort::new(pipeline.clone(), redis::limits(), address, client, scripts.clone());
             let serving = port.serve(listener, keyring.clone(), options.second_runtime, stop.subscribe());
             let served = node.clone();
             task::spawn_vital("redis port", serving, move |cause| served.fail(cause))
@@ -106,7 +110,7 @@ impl Bound {
         let http_port = task::spawn_vital("HTTP port", serving, move |cause| served.fail(cause));
         let ports = redis_port.into_iter().chain([http_port]).collect();
         let (pid, incarnation) = (options.host.pid, options.incarnation);
-        Ok(Handle::new(Running { node, pid, incarnation, insecure, stop, ports }, url, peer))
+        Ok(Handle::new(Running { node, pid, incarnation, insecure, stop, ports, scripts }, url, peer))
     }
 }
 
@@ -131,13 +135,14 @@ impl Builder {
         }
     }
 
-    /// `keys` are set when the node has started. `text` is the address of the text port.
+    /// `keys` are set when the node has started. `text` and `redis` are the addresses of these ports.
     fn http_options(
         &self,
         info: &NodeInfo,
         keys: &Keys,
         insecure: bool,
         text: Option<String>,
+        redis: Option<String>,
     ) -> Result<HttpOptions, ServerError> {
         Ok(HttpOptions {
             name: info.name.clone(),
@@ -152,6 +157,7 @@ impl Builder {
             metrics_open: self.metrics_open,
             insecure,
             text,
+            redis,
             routes: self.routes.clone(),
         })
     }

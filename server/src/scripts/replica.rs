@@ -1,0 +1,52 @@
+//! The committed keys of this server, as a worker reads them.
+//!
+//! Each read locks the state by itself, so a script never keeps `apply` waiting. Two reads may see
+//! different revisions: the conditions of the script's transaction detect that.
+
+use quorate_cluster::error::{Code, NodeError};
+use quorate_lua::Aborted;
+use quorate_redis::{Database, Entry, Key, Lookup as _, Now, Page};
+use quorate_service::{Refusal, Service as _};
+use quorate_services::keyspace::{Reading, Store};
+
+use crate::pipeline::Pipeline;
+
+pub(super) struct Replica {
+    pipeline: Pipeline,
+    /// The time stands still for the scripts of a batch.
+    pub(super) now: Now,
+}
+
+impl Replica {
+    /// Reads the primary's clocks, which may be ahead of the logged ones.
+    pub(super) fn now(pipeline: &Pipeline) -> Result<Self, NodeError> {
+        let logged = pipeline.look(|reader| Ok((reader.uptime(), reader.time())));
+        let (uptime, time) = logged.map_err(|error| NodeError::not_applied(Code::Failed, error.detail()))?;
+        let node = pipeline.node();
+        let now = Now { uptime: node.uptime().unwrap_or(0).max(uptime), unix: node.wall().max(time) };
+        Ok(Self { pipeline: pipeline.clone(), now })
+    }
+
+    /// Returns a key. Its deadline may have passed since the last entry.
+    pub(super) fn get(&self, key: Key<'_>) -> Result<Option<Entry>, Aborted> {
+        self.read(|keys| keys.get(key))
+    }
+
+    pub(super) fn scan(
+        &self,
+        database: Database,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Page, Aborted> {
+        self.read(|keys| keys.scan(database, prefix, after, limit))
+    }
+
+    fn read<R>(&self, read: impl FnOnce(&mut Reading<'_>) -> Result<R, Refusal>) -> Result<R, Aborted> {
+        let looked = (self.pipeline)
+            .look(|reader| reader.view(Store::NAME, |view| read(&mut Reading::new(view, self.now.unix))));
+        let failed = |cause: &str| Aborted::Other(format!("ERR {cause}"));
+        let result = looked.map_err(|error| failed(error.detail()))?;
+        result.map_err(|refusal| failed(&refusal.rendered(|key| Store.refusal_text(key)).detail))
+    }
+}

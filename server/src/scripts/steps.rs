@@ -1,0 +1,114 @@
+//! Runs the steps of a job, and the commands that its scripts call.
+
+use bytes::Bytes;
+use quorate_lua::{Aborted, Limits, Sandbox, Script};
+use quorate_redis::{Call, Database, Lookup as _, MAX_REPLY_BYTES, Parsed, Rejected, Reply, execute, find};
+use quorate_service::codec;
+use quorate_services::keyspace::call_needs;
+use tokio::time::Instant;
+
+use super::overlay::{Overlay, exceeded};
+use super::request::{Eval, Step, Work};
+use crate::access::User;
+
+/// Runs `work` for `user`, and returns its reply.
+///
+/// # Errors
+/// At a limit. The writes to `keys` must then be discarded.
+pub(super) fn run(
+    work: &Work,
+    user: &User,
+    keys: &mut Overlay<'_>,
+    sandbox: &mut Sandbox,
+    limits: Limits,
+) -> Result<Reply, Aborted> {
+    for condition in &work.watched {
+        if !condition.matches(keys.get(condition.key())?.as_ref(), keys.now().uptime) {
+            return Ok(Reply::NullArray);
+        }
+    }
+    let (begun, mut replies, mut bytes) = (Instant::now(), Vec::with_capacity(work.steps.len()), 0);
+    for step in &work.steps {
+        // The sandbox limits each script, and not their sum.
+        if !replies.is_empty() && begun.elapsed() > limits.time {
+            return Err(Aborted::Time(limits.time));
+        }
+        let reply = match step {
+            Step::Call(call) => execute_for(user, keys, call)?,
+            Step::Eval(database, eval) => evaluate(eval, *database, user, keys, sandbox)?,
+            Step::Compile(source) => Script::new(source.clone())
+                .and_then(|script| sandbox.compile(&script).map(|()| Reply::bulk(script.sha().to_owned())))
+                .unwrap_or_else(|error| error),
+            Step::Done(reply) => reply.clone(),
+        };
+        if work.steps.len() > 1 {
+            bytes += codec::encode(&reply).len();
+            if bytes > MAX_REPLY_BYTES {
+                return Err(exceeded(format_args!("{} MiB of replies", MAX_REPLY_BYTES >> 20)));
+            }
+        }
+        replies.push(reply);
+    }
+    Ok(Reply::Array(replies))
+}
+
+fn evaluate(
+    eval: &Eval,
+    mut database: Database,
+    user: &User,
+    keys: &mut Overlay<'_>,
+    sandbox: &mut Sandbox,
+) -> Result<Reply, Aborted> {
+    let script = match Script::new(eval.script.clone()) {
+        Ok(script) => script,
+        Err(error) => return Ok(error),
+    };
+    let is_read_only = eval.is_read_only || script.is_read_only();
+    sandbox.run(
+        &script,
+        &eval.keys,
+        &eval.arguments,
+        &mut |words| match parse(&words, database, is_read_only) {
+            Ok(Parsed::Call(call)) => execute_for(user, keys, &call),
+            Ok(Parsed::Select(selected)) => {
+                database = selected;
+                Ok(Reply::OK)
+            }
+            Ok(Parsed::Other) => Ok(Reply::error("This Redis command is not allowed from script")),
+            Ok(Parsed::Reply(reply)) | Err(reply) => Ok(reply),
+        },
+    )
+}
+
+/// Parses the arguments of `redis.call`. The errors have the words of Redis.
+fn parse(words: &[Bytes], database: Database, is_read_only: bool) -> Result<Parsed, Reply> {
+    let words = Vec::from_iter(words.iter().map(|word| &word[..]));
+    let spec = find(&words).map_err(|rejected| match rejected {
+        Rejected::Unknown => Reply::error("Unknown Redis command called from script"),
+        Rejected::Arity(_) => Reply::error("Wrong number of args calling Redis command from script"),
+        Rejected::Unsupported(error) => error,
+    })?;
+    if is_read_only && spec.has("write") {
+        return Err(Reply::error("Write commands are not allowed from read-only scripts."));
+    }
+    match spec.name {
+        // Nothing that the script has written is replicated yet.
+        "WAIT" => Ok(Parsed::Reply(Reply::Integer(0))),
+        "WAITAOF" => Ok(Parsed::Reply(Reply::Array(vec![Reply::Integer(0); 2]))),
+        _ => spec.parse(database, &words),
+    }
+}
+
+/// Runs a call if `user` has the permissions for it.
+fn execute_for(user: &User, keys: &mut Overlay<'_>, call: &Call) -> Result<Reply, Aborted> {
+    let mut checked = Ok(());
+    call_needs(call, &mut |need| {
+        if checked.is_ok() {
+            checked = user.check(need.service, need.names, need.level);
+        }
+    });
+    match checked {
+        Ok(()) => execute(keys, call),
+        Err(missing) => Ok(Reply::Error(format!("NOPERM {missing}"))),
+    }
+}
