@@ -110,7 +110,7 @@ impl User {
     }
 
     /// Checks each need that `state` passes to its argument. The error is the first missing one.
-    fn check_needs(&self, state: impl FnOnce(&mut dyn FnMut(Need<'_>))) -> Result<(), Missing> {
+    pub(crate) fn check_needs(&self, state: impl FnOnce(&mut dyn FnMut(Need<'_>))) -> Result<(), Missing> {
         let mut checked = Ok(());
         state(&mut |need| {
             if checked.is_ok() {

@@ -1,102 +1,114 @@
-//! What the server tells about itself: `HELLO`, `INFO`, `COMMAND` and `CONFIG`.
+//! What never changes about the port: the replies to `HELLO`, `COMMAND`, `CONFIG` and `FUNCTION`.
 
-use quorate_cluster::node::Node;
+use quorate_ports::slots::Limits;
+use quorate_redis::{
+    COMMANDS, DATABASES, MAX_VALUE_BYTES, Protocol, REDIS_VERSION, Reply, Spec, glob_matches,
+};
 
-use super::command::{COMMANDS, Spec};
-use super::glob;
-use super::request::Words;
-use super::value::{Protocol, Value};
+use super::clients::version_of;
+use super::command::subcommand;
+use super::errors::{quote, unknown_subcommand};
 
-/// The version of Redis whose behaviour the commands follow. Clients choose features by it.
-const REDIS_VERSION: &str = "7.0.0";
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// Maximum number of names that `COMMAND INFO` and `CONFIG GET` take.
+const MAX_NAMES: usize = 128;
+/// A longer pattern matches no setting.
+const MAX_PATTERN: usize = 256;
 
 /// The reply to `HELLO`.
-pub(super) fn hello(protocol: Protocol, connection: u64) -> Value {
-    let version = if protocol == Protocol::Resp3 { 3 } else { 2 };
+pub(super) fn hello(protocol: Protocol, connection: i64) -> Reply {
     let entries = [
-        ("server", Value::text("redis")),
-        ("version", Value::text(REDIS_VERSION)),
-        ("proto", Value::Integer(version)),
-        ("id", Value::Integer(connection as i64)),
-        ("mode", Value::text("standalone")),
-        ("role", Value::text("master")),
-        ("modules", Value::List(Vec::new())),
+        ("server", Reply::bulk("redis")),
+        ("version", Reply::bulk(REDIS_VERSION)),
+        ("proto", Reply::Integer(version_of(protocol))),
+        ("id", Reply::Integer(connection)),
+        ("mode", Reply::bulk("standalone")),
+        ("role", Reply::bulk("master")),
+        ("modules", Reply::Array(Vec::new())),
     ];
-    Value::Map(entries.into_iter().map(|(key, value)| (Value::text(key), value)).collect())
+    Reply::Map(entries.into_iter().map(|(key, value)| (Reply::bulk(key), value)).collect())
 }
 
-/// The reply to `INFO`, with all sections or with the given ones.
-pub(super) fn info(node: &Node, sections: Words<'_>) -> Value {
-    let all = sections.iter().all(|section| {
-        [&b"all"[..], b"default", b"everything"].iter().any(|all| section.eq_ignore_ascii_case(all))
-    });
-    let (ready, serves) = (node.ready(), node.serves());
-    let role =
-        if serves { "role:master".to_owned() } else { "role:slave\r\nmaster_link_status:up".to_owned() };
-    let server = format!(
-        "redis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\nquorate_version:{VERSION}\r\n\
-         quorate_server:{}\r\nquorate_cluster:{}",
-        node.name(),
-        node.cluster_id()
-    );
-    let mut text = String::new();
-    for (name, body) in [
-        ("Server", server),
-        ("Persistence", format!("loading:{}\r\naof_enabled:1", u8::from(!ready))),
-        ("Replication", role),
-        ("Cluster", "cluster_enabled:0".to_owned()),
-    ] {
-        if all || sections.iter().any(|section| section.eq_ignore_ascii_case(name.as_bytes())) {
-            text.extend(["# ", name, "\r\n", &body, "\r\n\r\n"]);
+/// The settings of Redis that have a true value here.
+fn settings(limits: Limits) -> [(&'static str, String); 10] {
+    [
+        ("appendfsync", "always".to_owned()),
+        ("appendonly", "yes".to_owned()),
+        ("databases", DATABASES.to_string()),
+        ("maxclients", limits.slots.to_string()),
+        ("maxmemory", "0".to_owned()),
+        ("maxmemory-policy", "noeviction".to_owned()),
+        ("notify-keyspace-events", String::new()),
+        ("proto-max-bulk-len", MAX_VALUE_BYTES.to_string()),
+        ("save", String::new()),
+        ("timeout", limits.silence.to_string()),
+    ]
+}
+
+/// The reply to `CONFIG`. `SET` succeeds only if it changes nothing.
+pub(super) fn config(arguments: &[&[u8]], limits: Limits) -> Reply {
+    let (name, rest) = subcommand(arguments);
+    let settings = settings(limits);
+    match (&*name, rest.as_chunks()) {
+        (b"GET", _) if (1..=MAX_NAMES).contains(&rest.len()) => {
+            let patterns = rest.iter().filter(|pattern| pattern.len() <= MAX_PATTERN);
+            let patterns: Vec<_> = patterns.map(|pattern| pattern.to_ascii_lowercase()).collect();
+            let is_wanted =
+                |name: &str| patterns.iter().any(|pattern| glob_matches(pattern, name.as_bytes()));
+            let found = settings.into_iter().filter(|(name, _)| is_wanted(name));
+            Reply::Map(found.map(|(name, value)| (Reply::bulk(name), Reply::bulk(value))).collect())
         }
+        (b"SET", (pairs @ [_, ..], [])) => {
+            let is_set = |[name, value]: &[&[u8]; 2]| {
+                settings
+                    .iter()
+                    .any(|set| name.eq_ignore_ascii_case(set.0.as_bytes()) && *value == set.1.as_bytes())
+            };
+            pairs.iter().find(|pair| !is_set(pair)).map_or(Reply::OK, |[name, _]| {
+                Reply::error(format!(
+                    "CONFIG SET failed: '{}' cannot be changed here; `quorate cluster set` changes the \
+                     cluster's settings",
+                    quote(name)
+                ))
+            })
+        }
+        _ => unknown_subcommand("CONFIG", arguments, "GET and SET"),
     }
-    Value::text(text)
-}
-
-/// The settings that programs ask for, such as redis-benchmark.
-const SETTINGS: [(&str, &str); 3] = [("appendfsync", "always"), ("appendonly", "yes"), ("save", "")];
-
-/// The reply to `CONFIG GET PATTERN…`.
-pub(super) fn config(words: Words<'_>) -> Value {
-    if !words.at(1).eq_ignore_ascii_case(b"get") || words.len() < 3 {
-        return Value::error("only CONFIG GET is supported; `quorate cluster set` changes settings");
-    }
-    let patterns = words.skip(2);
-    let wanted = |name: &str| {
-        patterns
-            .iter()
-            .any(|pattern| glob::matches(&String::from_utf8_lossy(pattern).to_ascii_lowercase(), name))
-    };
-    let found = SETTINGS.iter().filter(|(name, _)| wanted(name));
-    Value::Map(found.map(|(name, value)| (Value::text(*name), Value::text(*value))).collect())
 }
 
 /// The reply to `COMMAND`.
-pub(super) fn command(words: Words<'_>) -> Value {
-    match &*words.at(1).to_ascii_uppercase() {
-        b"" => Value::List(COMMANDS.iter().map(describe).collect()),
-        b"COUNT" => Value::Integer(COMMANDS.len() as i64),
-        b"LIST" => {
-            Value::List(COMMANDS.iter().map(|spec| Value::text(spec.name.to_ascii_lowercase())).collect())
-        }
-        b"INFO" => {
-            let one = |name: &[u8]| {
-                let spec = COMMANDS.iter().find(|spec| name.eq_ignore_ascii_case(spec.name.as_bytes()));
-                spec.map_or(Value::Null, describe)
-            };
-            Value::List(words.skip(2).iter().map(one).collect())
+pub(super) fn command(arguments: &[&[u8]]) -> Reply {
+    let (name, rest) = subcommand(arguments);
+    match (&*name, rest.len()) {
+        (b"" | b"INFO", 0) => Reply::Array(COMMANDS.iter().map(describe).collect()),
+        (b"COUNT", 0) => Reply::Integer(COMMANDS.len() as i64),
+        (b"LIST", 0) => Reply::Array(COMMANDS.iter().map(name_of).collect()),
+        (b"INFO", ..=MAX_NAMES) => {
+            let find =
+                |name: &[u8]| COMMANDS.iter().find(|spec| name.eq_ignore_ascii_case(spec.name.as_bytes()));
+            Reply::Array(rest.iter().map(|name| find(name).map_or(Reply::Null, describe)).collect())
         }
         // redis-cli asks for these at its start, for hints while typing.
-        b"DOCS" => Value::Map(Vec::new()),
-        _ => Value::error("unknown subcommand; COMMAND has COUNT, DOCS, INFO and LIST"),
+        (b"DOCS", _) => Reply::Map(Vec::new()),
+        _ => unknown_subcommand("COMMAND", arguments, "COUNT, DOCS, INFO and LIST"),
     }
 }
 
-fn describe(spec: &Spec) -> Value {
+fn name_of(spec: &Spec) -> Reply {
+    Reply::bulk(spec.name.to_ascii_lowercase())
+}
+
+fn describe(spec: &Spec) -> Reply {
     let (first, last, step) = spec.keys;
-    let flags = spec.flags.iter().copied().map(Value::Simple).collect();
-    let numbers = [first, last, step].map(Value::Integer);
-    let name = Value::text(spec.name.to_ascii_lowercase());
-    Value::List([name, Value::Integer(spec.arity), Value::List(flags)].into_iter().chain(numbers).collect())
+    let flags = Reply::Array(spec.flags.iter().copied().map(Reply::simple).collect());
+    let keys = [first, last, step].map(Reply::Integer);
+    Reply::Array([name_of(spec), Reply::Integer(spec.arity), flags].into_iter().chain(keys).collect())
+}
+
+/// The reply to `FUNCTION`. Test suites remove all functions before they begin.
+pub(super) fn function(arguments: &[&[u8]]) -> Reply {
+    match &*subcommand(arguments).0 {
+        b"FLUSH" => Reply::OK,
+        b"LIST" => Reply::Array(Vec::new()),
+        _ => Reply::error("FUNCTION is not supported: there are no functions; use EVAL"),
+    }
 }

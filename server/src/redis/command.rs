@@ -1,309 +1,115 @@
-//! The commands that read and change keys: what they are called, and how their words are parsed.
+//! Finds the command of a request, and the session that the client gave for it.
 
-use quorate_machine::secrets;
-use quorate_service::Names;
-use quorate_services::redis::{Command, Condition, MAX_KEYS, whole_number};
+use bytes::Bytes;
+use quorate_machine::number::whole;
+use quorate_redis::{Database, Parsed, Rejected, Reply, Spec};
 
-use super::request::Words;
-use super::value::Value;
+use super::errors::quote;
+use crate::pipeline::MAX_SEQUENCE;
+use crate::scripts::{Eval, Item, Stamp};
 
-/// A description of a command, for the check of its arguments and for `COMMAND`.
-#[derive(Debug)]
-pub(crate) struct Spec {
-    /// In upper case.
-    pub(crate) name: &'static str,
-    /// The number of words with the command; if negative, the minimum.
-    pub(crate) arity: i64,
-    pub(crate) flags: &'static [&'static str],
-    /// The first key, the last one from the start or from the end, and the step between keys.
-    pub(super) keys: (i64, i64, i64),
+/// The server keeps the replies to this many of a session's latest sequences, unless the client
+/// acknowledges more.
+const KEPT: u64 = 1_024;
+
+/// A known command with the right number of arguments.
+#[derive(Clone, Copy)]
+pub(super) struct Command<'a> {
+    pub(super) spec: &'static Spec,
+    /// The name and the arguments.
+    pub(super) words: &'a [&'a [u8]],
+    /// From `QUORATE SESSION`. If that has no command, it is the command itself.
+    pub(super) stamp: Option<Stamp>,
 }
 
-const READ: &[&str] = &["readonly", "fast"];
-const WRITE: &[&str] = &["write", "fast"];
-const OTHER: &[&str] = &["fast", "loading", "stale"];
-const NO_KEYS: (i64, i64, i64) = (0, 0, 0);
-const ONE_KEY: (i64, i64, i64) = (1, 1, 1);
-const ALL_KEYS: (i64, i64, i64) = (1, -1, 1);
-
-const fn spec(name: &'static str, arity: i64, flags: &'static [&'static str], keys: (i64, i64, i64)) -> Spec {
-    Spec { name, arity, flags, keys }
-}
-
-/// All commands. The most frequent ones come first.
-pub(crate) static COMMANDS: [Spec; 30] = [
-    spec("GET", 2, READ, ONE_KEY),
-    spec("SET", -3, WRITE, ONE_KEY),
-    spec("INCR", 2, WRITE, ONE_KEY),
-    spec("INCRBY", 3, WRITE, ONE_KEY),
-    spec("DECR", 2, WRITE, ONE_KEY),
-    spec("DECRBY", 3, WRITE, ONE_KEY),
-    spec("APPEND", 3, WRITE, ONE_KEY),
-    spec("DEL", -2, WRITE, ALL_KEYS),
-    spec("MGET", -2, READ, ALL_KEYS),
-    spec("EXISTS", -2, READ, ALL_KEYS),
-    spec("STRLEN", 2, READ, ONE_KEY),
-    spec("TYPE", 2, READ, ONE_KEY),
-    spec("SCAN", -2, READ, NO_KEYS),
-    spec("DBSIZE", 1, READ, NO_KEYS),
-    spec("PING", -1, OTHER, NO_KEYS),
-    spec("ECHO", 2, OTHER, NO_KEYS),
-    spec("QUORATE", -2, OTHER, NO_KEYS),
-    spec("HELLO", -1, OTHER, NO_KEYS),
-    spec("AUTH", -2, OTHER, NO_KEYS),
-    spec("SELECT", 2, OTHER, NO_KEYS),
-    spec("CLIENT", -2, OTHER, NO_KEYS),
-    spec("COMMAND", -1, OTHER, NO_KEYS),
-    spec("CONFIG", -2, OTHER, NO_KEYS),
-    spec("INFO", -1, OTHER, NO_KEYS),
-    spec("CLUSTER", -2, OTHER, NO_KEYS),
-    spec("QUIT", -1, OTHER, NO_KEYS),
-    spec("RESET", 1, OTHER, NO_KEYS),
-    // These are refused, but their connection has to remember them.
-    spec("MULTI", 1, OTHER, NO_KEYS),
-    spec("EXEC", 1, OTHER, NO_KEYS),
-    spec("DISCARD", 1, OTHER, NO_KEYS),
-];
-
-/// A query.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Read {
-    Get(String),
-    GetAll(Vec<String>),
-    Exists(Vec<String>),
-    Length(String),
-    Type(String),
-    Scan(Scan),
-}
-
-impl Read {
-    /// The keys for which the client needs a permission.
-    pub(super) fn names(&self) -> Names<'_> {
-        match self {
-            Self::Get(key) | Self::Length(key) | Self::Type(key) => Names::Prefix(key),
-            Self::GetAll(keys) | Self::Exists(keys) => Names::Each(keys),
-            Self::Scan(_) => Names::All,
-        }
-    }
-}
-
-/// The arguments of `SCAN`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Scan {
-    pub(super) cursor: u64,
-    pub(super) pattern: Option<String>,
-    pub(super) count: u32,
-    /// Whether the keys are of the wanted type: all are strings.
-    pub(super) strings: bool,
-}
-
-/// A parsed command.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Parsed {
-    Write(Command),
-    Read(Read),
-    /// `DBSIZE`.
-    Size,
-    /// A command for the connection itself.
+/// What a command does, unless it begins or ends a transaction.
+pub(super) enum Meaning {
+    /// It reads or changes keys.
+    Keys(Item),
+    /// Its reply depends on no state.
+    Known(Reply),
+    Select(Database),
+    /// It concerns the connection or the server.
     Other,
 }
 
-/// Finds the command, and checks the number of its arguments.
-pub(super) fn find(words: Words<'_>) -> Result<&'static Spec, Value> {
-    let name = words.at(0);
-    let Some(spec) = COMMANDS.iter().find(|spec| name.eq_ignore_ascii_case(spec.name.as_bytes())) else {
-        return Err(unsupported(name));
-    };
-    let (given, arity) = (words.len() as i64, spec.arity);
-    if given == arity || arity < 0 && given >= -arity { Ok(spec) } else { Err(wrong_number(spec.name)) }
-}
+impl<'a> Command<'a> {
+    /// Finds the command of a request. In a transaction, an error makes `EXEC` fail.
+    pub(super) fn find(words: &'a [&'a [u8]]) -> Result<Self, Reply> {
+        let spec = spec_of(words)?;
+        let arguments = match words {
+            [_, what] if spec.name == "QUORATE" && what.eq_ignore_ascii_case(b"open") => None,
+            [_, arguments @ ..] if spec.name == "QUORATE" => Some(arguments),
+            _ => None,
+        };
+        let Some(arguments) = arguments else { return Ok(Self { spec, words, stamp: None }) };
+        let (stamp, inner) = session(arguments)?;
+        if inner.is_empty() {
+            return Ok(Self { spec, words, stamp: Some(stamp) });
+        }
+        match spec_of(inner)? {
+            Spec { name: "QUORATE", .. } => {
+                Err(Reply::error("QUORATE SESSION takes a command for keys, such as INCR"))
+            }
+            spec => Ok(Self { spec, words: inner, stamp: Some(stamp) }),
+        }
+    }
 
-pub(super) fn wrong_number(name: &str) -> Value {
-    Value::error(format!("wrong number of arguments for '{}' command", name.to_ascii_lowercase()))
-}
+    pub(super) fn arguments(&self) -> &'a [&'a [u8]] {
+        self.words.get(1..).unwrap_or_default()
+    }
 
-/// Parses the arguments of a command from [`find`].
-pub(super) fn parse(name: &str, words: Words<'_>) -> Result<Parsed, Value> {
-    let key = || text(words.at(1));
-    let increase =
-        |by: i64| -> Result<Parsed, Value> { Ok(Parsed::Write(Command::Increase { key: key()?, by })) };
-    match name {
-        "GET" => Ok(Parsed::Read(Read::Get(key()?))),
-        "SET" => set(words),
-        "INCR" => increase(1),
-        "DECR" => increase(-1),
-        "INCRBY" => increase(number(words.at(2))?),
-        "DECRBY" => match number(words.at(2))?.checked_neg() {
-            Some(by) => increase(by),
-            None => Err(Value::error("decrement would overflow")),
-        },
-        "APPEND" => Ok(Parsed::Write(Command::Append { key: key()?, text: text(words.at(2))? })),
-        "DEL" => Ok(Parsed::Write(Command::Delete { keys: keys(words)? })),
-        "MGET" => Ok(Parsed::Read(Read::GetAll(keys(words)?))),
-        "EXISTS" => Ok(Parsed::Read(Read::Exists(keys(words)?))),
-        "STRLEN" => Ok(Parsed::Read(Read::Length(key()?))),
-        "TYPE" => Ok(Parsed::Read(Read::Type(key()?))),
-        "SCAN" => scan(words),
-        "DBSIZE" => Ok(Parsed::Size),
-        _ => Ok(Parsed::Other),
+    /// The bytes of all words.
+    pub(super) fn size(&self) -> usize {
+        self.words.iter().map(|word| word.len()).sum()
+    }
+
+    pub(super) fn owned_words(&self) -> Vec<Bytes> {
+        self.words.iter().copied().map(Bytes::copy_from_slice).collect()
+    }
+
+    /// Parses the arguments, for a client that has selected `database`.
+    pub(super) fn meaning(&self, database: Database) -> Meaning {
+        match self.spec.parse(database, self.words) {
+            Ok(Parsed::Call(call)) => Meaning::Keys(Item::Call(call)),
+            Ok(Parsed::Reply(reply)) | Err(reply) => Meaning::Known(reply),
+            Ok(Parsed::Select(database)) => Meaning::Select(database),
+            Ok(Parsed::Other) if self.spec.name.starts_with("EVAL") => Eval::parse(self.owned_words())
+                .map_or_else(Meaning::Known, |eval| Meaning::Keys(Item::Eval(eval))),
+            Ok(Parsed::Other) => Meaning::Other,
+        }
     }
 }
 
-/// Converts a word to text, because keys and values are texts.
-pub(super) fn text(word: &[u8]) -> Result<String, Value> {
-    std::str::from_utf8(word).map(str::to_owned).map_err(|_| {
-        Value::error("keys and values must be UTF-8 here; encode binary data as text, for example as Base64")
+fn spec_of(words: &[&[u8]]) -> Result<&'static Spec, Reply> {
+    quorate_redis::find(words).map_err(|rejected| match rejected {
+        Rejected::Unknown => {
+            Reply::error(format!("unknown command '{}'", quote(words.first().copied().unwrap_or_default())))
+        }
+        Rejected::Unsupported(error) => error,
+        Rejected::Arity(spec) => Reply::wrong_arity(spec.name),
     })
 }
 
-fn keys(words: Words<'_>) -> Result<Vec<String>, Value> {
-    let keys = words.skip(1);
-    if keys.len() > MAX_KEYS {
-        return Err(Value::error(format!("a command takes at most {MAX_KEYS} keys; send several commands")));
+/// Parses `SESSION ID SEQ [ACKED]`, and returns the words that follow.
+fn session<'a>(arguments: &'a [&'a [u8]]) -> Result<(Stamp, &'a [&'a [u8]]), Reply> {
+    let number = |place: usize| std::str::from_utf8(arguments.get(place)?).ok().and_then(whole);
+    let is_session = arguments.first().is_some_and(|what| what.eq_ignore_ascii_case(b"session"));
+    let (true, Some(session @ 1..), Some(sequence @ 1..=MAX_SEQUENCE)) = (is_session, number(1), number(2))
+    else {
+        return Err(Reply::error(format!(
+            "use QUORATE OPEN, or QUORATE SESSION ID SEQ [ACKED] [COMMAND ...], with numbers from 1 and SEQ up \
+             to {MAX_SEQUENCE}"
+        )));
+    };
+    match number(3) {
+        None => Ok((Stamp { session, sequence, acked: sequence.saturating_sub(KEPT) }, &arguments[3..])),
+        Some(acked) if acked < sequence => Ok((Stamp { session, sequence, acked }, &arguments[4..])),
+        Some(_) => Err(Reply::error("ACKED must be lower than SEQ, whose reply cannot have arrived")),
     }
-    keys.iter().map(text).collect()
 }
 
-fn number(word: &[u8]) -> Result<i64, Value> {
-    let number = std::str::from_utf8(word).ok().and_then(whole_number);
-    number.ok_or_else(|| Value::error("value is not an integer or out of range"))
-}
-
-fn syntax_error() -> Value {
-    Value::error("syntax error")
-}
-
-fn set(words: Words<'_>) -> Result<Parsed, Value> {
-    let (key, new) = (text(words.at(1))?, text(words.at(2))?);
-    let (mut only_if, mut get) = (Condition::Always, false);
-    let mut options = words.skip(3).iter();
-    while let Some(option) = options.next() {
-        let condition = match &*option.to_ascii_uppercase() {
-            b"NX" => Condition::Absent,
-            b"XX" => Condition::Present,
-            b"IFEQ" => Condition::Equal(text(options.next().ok_or_else(syntax_error)?)?),
-            b"GET" => {
-                get = true;
-                continue;
-            }
-            b"EX" | b"PX" | b"EXAT" | b"PXAT" | b"KEEPTTL" => {
-                return Err(Value::error(
-                    "SET with an expiry is not supported: this port cannot set when keys expire",
-                ));
-            }
-            _ => return Err(syntax_error()),
-        };
-        if only_if != Condition::Always {
-            return Err(syntax_error());
-        }
-        only_if = condition;
-    }
-    Ok(Parsed::Write(Command::Set { key, text: new, only_if, get }))
-}
-
-/// The number of keys that `SCAN` looks at by default, and at most.
-const SCAN_COUNTS: (u32, u32) = (10, 1_000);
-
-fn scan(words: Words<'_>) -> Result<Parsed, Value> {
-    let cursor = std::str::from_utf8(words.at(1)).ok().and_then(|text| text.parse().ok());
-    let cursor = cursor.ok_or_else(|| Value::error("invalid cursor"))?;
-    let mut scan = Scan { cursor, pattern: None, count: SCAN_COUNTS.0, strings: true };
-    let mut options = words.skip(2).iter();
-    while let Some(option) = options.next() {
-        let argument = options.next().ok_or_else(syntax_error)?;
-        match &*option.to_ascii_uppercase() {
-            b"MATCH" => scan.pattern = Some(text(argument)?),
-            b"COUNT" => match number(argument)? {
-                count if count >= 1 => scan.count = count.min(SCAN_COUNTS.1.into()) as u32,
-                _ => return Err(syntax_error()),
-            },
-            b"TYPE" => scan.strings = argument.eq_ignore_ascii_case(b"string"),
-            _ => return Err(syntax_error()),
-        }
-    }
-    Ok(Parsed::Read(Read::Scan(scan)))
-}
-
-/// Commands of Redis that have no exact meaning here, with the reason.
-const UNSUPPORTED: &[(&str, &[&str])] = &[
-    (
-        "this port cannot set or show when keys expire",
-        &[
-            "EXPIRE",
-            "EXPIREAT",
-            "EXPIRETIME",
-            "GETEX",
-            "PERSIST",
-            "PEXPIRE",
-            "PEXPIREAT",
-            "PEXPIRETIME",
-            "PSETEX",
-            "PTTL",
-            "SETEX",
-            "TTL",
-        ],
-    ),
-    (
-        "the server runs no scripts",
-        &["EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO", "FCALL", "FUNCTION", "SCRIPT"],
-    ),
-    (
-        "there are no channels; GET /v1/watch on the HTTP port sends the changes of keys",
-        &["MONITOR", "PSUBSCRIBE", "PUBLISH", "PUBSUB", "SPUBLISH", "SSUBSCRIBE", "SUBSCRIBE"],
-    ),
-    ("there are no transactions; use SET with IFEQ", &["UNWATCH", "WATCH"]),
-    ("it would block the server; use SCAN", &["KEYS", "RANDOMKEY"]),
-    ("it would delete everything at once; use SCAN and DEL", &["FLUSHALL", "FLUSHDB"]),
-    (
-        "all keys are strings",
-        &[
-            "BLPOP",
-            "BRPOP",
-            "HDEL",
-            "HGET",
-            "HGETALL",
-            "HINCRBY",
-            "HMGET",
-            "HMSET",
-            "HSET",
-            "LLEN",
-            "LPOP",
-            "LPUSH",
-            "LRANGE",
-            "RPOP",
-            "RPUSH",
-            "SADD",
-            "SCARD",
-            "SISMEMBER",
-            "SMEMBERS",
-            "SPOP",
-            "SREM",
-            "XADD",
-            "XRANGE",
-            "XREAD",
-            "ZADD",
-            "ZCARD",
-            "ZRANGE",
-            "ZREM",
-            "ZSCORE",
-        ],
-    ),
-    ("numbers are whole here", &["INCRBYFLOAT"]),
-    ("send several SET commands in a pipeline, or a batch to the HTTP port", &["MSET", "MSETNX"]),
-    ("use SET with NX or GET", &["GETSET", "SETNX"]),
-];
-
-/// Maximum number of characters of an unknown name that an error repeats.
-const MAX_NAME: usize = 64;
-
-fn unsupported(name: &[u8]) -> Value {
-    let upper = name.to_ascii_uppercase();
-    for (reason, names) in UNSUPPORTED {
-        if let Some(name) = names.iter().find(|name| name.as_bytes() == upper) {
-            return Value::error(format!("{name} is not supported: {reason}"));
-        }
-    }
-    // Before the name is cut, which would disguise a token.
-    let name: String = secrets::redact(&String::from_utf8_lossy(name)).chars().take(MAX_NAME).collect();
-    Value::error(format!("unknown command '{name}'"))
+/// Splits off the subcommand, in upper case.
+pub(super) fn subcommand<'a>(arguments: &'a [&'a [u8]]) -> (Vec<u8>, &'a [&'a [u8]]) {
+    arguments.split_first().map(|(name, rest)| (name.to_ascii_uppercase(), rest)).unwrap_or_default()
 }

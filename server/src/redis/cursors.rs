@@ -6,6 +6,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use quorate_ports::shares::{Claimant, TokenHash, reserve};
 
 /// Maximum number of cursors, without the reserve of the administrators.
@@ -20,7 +21,7 @@ pub(super) struct Cursors(Mutex<Positions>);
 struct Positions {
     next: u64,
     /// The last key that was returned, by cursor.
-    keys: HashMap<u64, String>,
+    keys: HashMap<u64, Bytes>,
     /// Each has at least one cursor.
     owners: HashMap<Option<TokenHash>, Owner>,
 }
@@ -42,7 +43,7 @@ impl Cursors {
     }
 
     /// Returns a cursor for what follows `key`.
-    pub(super) fn after(&self, key: String, claimant: Claimant) -> u64 {
+    pub(super) fn after(&self, key: Bytes, claimant: Claimant) -> u64 {
         let positions = &mut *self.positions();
         let cursor = positions.next;
         positions.next += 1;
@@ -59,7 +60,7 @@ impl Cursors {
     }
 
     /// Returns the key after which `cursor` continues. A cursor can be used again, for retries.
-    pub(super) fn key(&self, cursor: u64) -> Option<String> {
+    pub(super) fn key(&self, cursor: u64) -> Option<Bytes> {
         self.positions().keys.get(&cursor).cloned()
     }
 
@@ -113,7 +114,7 @@ mod tests {
     use quorate_machine::Settings;
 
     fn open(cursors: &Cursors, claimant: Claimant, count: usize) -> Vec<u64> {
-        (0..count).map(|n| cursors.after(n.to_string(), claimant)).collect()
+        (0..count).map(|n| cursors.after(n.to_string().into(), claimant)).collect()
     }
 
     fn known(cursors: &Cursors, opened: &[u64]) -> usize {
@@ -125,8 +126,8 @@ mod tests {
         let cursors = Cursors::new();
         let all = open(&cursors, Claimant::default(), MAX_CURSORS + 1);
         assert_eq!(cursors.key(all[0]), None);
-        assert_eq!(cursors.key(all[1]).as_deref(), Some("1"));
-        assert_eq!(cursors.key(all[1]).as_deref(), Some("1"), "a retry");
+        assert_eq!(cursors.key(all[1]), Some("1".into()));
+        assert_eq!(cursors.key(all[1]), Some("1".into()), "a retry");
         assert_eq!(cursors.key(0), None);
     }
 

@@ -1,5 +1,7 @@
 //! Binds a server's addresses, and checks that only a secured cluster is open to other machines.
 
+use std::net::{Ipv4Addr, SocketAddr};
+
 use quorate_ports::socket::Listener;
 use quorate_service::Service as _;
 use quorate_services::redis::Redis;
@@ -21,15 +23,16 @@ impl Builder {
         let (listener, address) = listen(&self.listen).await?;
         let (peer_listener, peer_address) = listen(&self.peer_listen).await?;
         let text_listener = match &self.text_listen {
-            Some(address) => Some(listen(address).await?),
+            Some(address) => Some(listen(address).await.map(|(listener, at)| (listener, at.to_string()))?),
             None => None,
         };
         let redis_listener = match &self.redis_listen {
             Some(_) if self.registry.get(Redis::NAME).is_none() => return Err(ServerError::NoRedisService),
-            Some(address) => Some(listen(address).await?),
+            Some(address) => Some(listen(address).await.map(|(listener, at)| (listener.into(), at))?),
             None => None,
         };
-        let info = self.info(&address, &peer_address)?;
+        let address = address.to_string();
+        let info = self.info(&address, &peer_address.to_string())?;
         let (listener, peer_listener) = (listener.into(), peer_listener.into());
         let bound =
             Bound { options: self, info, listener, address, peer_listener, text_listener, redis_listener };
@@ -69,10 +72,18 @@ pub struct Bound {
     pub(super) address: String,
     pub(super) peer_listener: Listener,
     pub(super) text_listener: Option<(TcpListener, String)>,
-    pub(super) redis_listener: Option<(TcpListener, String)>,
+    pub(super) redis_listener: Option<(Listener, SocketAddr)>,
 }
 
 impl Bound {
+    /// Gives a simulated server a Redis port, which `listener` has at the port 6379. This method is not
+    /// stable.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_simulated_redis(self, listener: Listener) -> Self {
+        Self { redis_listener: Some((listener, (Ipv4Addr::UNSPECIFIED, 6379).into())), ..self }
+    }
+
     /// The URL at which clients will reach the server.
     pub fn url(&self) -> &str {
         &self.info.url
@@ -120,17 +131,17 @@ impl Bound {
         if self.options.is_secured()? {
             return Ok(None);
         }
-        let redis = self.redis_listener.as_ref().map(|(listener, _)| listener);
+        let redis = self.redis_listener.as_ref().and_then(|(listener, _)| listener.tcp());
         Ok([self.listener.tcp(), self.peer_listener.tcp(), redis].into_iter().flatten().find_map(exposed))
     }
 }
 
 /// Listens on `address`. Returns the listener with its actual address.
-async fn listen(address: &str) -> Result<(TcpListener, String), ServerError> {
+async fn listen(address: &str) -> Result<(TcpListener, SocketAddr), ServerError> {
     let bound = async {
         let listener = TcpListener::bind(address).await?;
         let address = listener.local_addr()?;
-        Ok((listener, address.to_string()))
+        Ok((listener, address))
     };
     bound.await.map_err(|error| ServerError::Listen { address: address.to_owned(), error })
 }

@@ -1,0 +1,130 @@
+//! Carries out the commands for keys: in batches, or by themselves.
+
+use std::io;
+use std::mem::take;
+
+use quorate_redis::{Action, Call, Read, Reply, Write::Flush};
+use quorate_services::keyspace;
+use tokio::task::coop::consume_budget;
+
+use super::Connection;
+use super::batch::{Batch, Job};
+use crate::pipeline::RequestError;
+use crate::redis::command::Command;
+use crate::redis::errors::lacks_primary;
+use crate::redis::writes::Write;
+use crate::scripts::Item;
+
+impl Connection<'_> {
+    /// Has `item` carried out, which is the meaning of `command`.
+    pub(super) async fn submit(&mut self, item: Item, command: &Command<'_>) -> io::Result<()> {
+        let (port, stamp) = (self.port, command.stamp.unwrap_or_default());
+        let job = match item {
+            // As in Redis, this needs no other server.
+            Item::Call(Call { action: Action::Read(Read::Time), .. }) => {
+                let unix = port.pipeline.node().wall();
+                let parts = [unix / 1_000, unix % 1_000 * 1_000].map(|part| Reply::bulk(part.to_string()));
+                self.answer(Reply::Array(parts.into()));
+                return Ok(());
+            }
+            Item::Call(Call { action: Action::Write(Flush { all }), database }) => {
+                self.finish_batch().await?;
+                let flushed =
+                    Box::pin(port.writes.flush(&self.caller, stamp, (!all).then_some(database))).await;
+                self.answer(flushed.unwrap_or_else(Reply::from));
+                return Ok(());
+            }
+            Item::Eval(eval) if command.stamp.is_some() => {
+                self.finish_batch().await?;
+                let result = Box::pin(port.scripts.eval(&self.caller, stamp, self.database, eval)).await;
+                self.answer(result.unwrap_or_else(Reply::from));
+                return Ok(());
+            }
+            Item::Eval(eval) => Job::Script(eval),
+            Item::Call(call) if call.writes() => {
+                Job::Write(Write { stamp, command: keyspace::Command::Call(call) }, None)
+            }
+            Item::Call(call) => Job::Read(call),
+        };
+        self.add_to_batch(job, command.size()).await
+    }
+
+    /// Adds a job whose request has this many bytes.
+    pub(super) async fn add_to_batch(&mut self, job: Job, bytes: usize) -> io::Result<()> {
+        if !self.batch.takes(&job) {
+            self.finish_batch().await?;
+        }
+        self.batch.push(job, bytes);
+        Ok(())
+    }
+
+    /// Carries out the batch, and collects its replies.
+    pub(super) async fn finish_batch(&mut self) -> io::Result<()> {
+        let (port, jobs) = (self.port, self.batch.len());
+        if jobs == 0 {
+            return Ok(());
+        }
+        let mut batch = take(&mut self.batch);
+        if let Some(error) = self.outage.clone() {
+            self.refuse_all(&mut batch, jobs, error);
+        } else if !batch.writes.is_empty() {
+            let results = port.writes.run(&self.caller, &batch.writes).await;
+            for (result, outline) in results.zip(take(&mut batch.outlines)) {
+                let result = self.note_outage(result);
+                let reply = match outline {
+                    Some(outline) => outline.fill(result),
+                    None => result.unwrap_or_else(Reply::from),
+                };
+                self.answer_job(&mut batch, &reply);
+            }
+        } else if !batch.scripts.is_empty() {
+            let scripts = take(&mut batch.scripts);
+            for result in Box::pin(port.scripts.eval_each(&self.caller, self.database, scripts)).await {
+                let reply = self.note_outage(result).unwrap_or_else(Reply::from);
+                self.answer_job(&mut batch, &reply);
+            }
+        } else {
+            self.finish_reads(batch).await?;
+        }
+        Ok(())
+    }
+
+    async fn finish_reads(&mut self, mut batch: Batch) -> io::Result<()> {
+        let (port, caller, calls) = (self.port, self.caller.clone(), take(&mut batch.reads));
+        let state = match self.note_outage(port.reads.begin(&caller).await) {
+            Ok(state) => state,
+            Err(error) => {
+                self.refuse_all(&mut batch, calls.len(), error);
+                return Ok(());
+            }
+        };
+        for call in &calls {
+            let reply = state.answer(call).await.unwrap_or_else(Reply::from);
+            self.answer_job(&mut batch, &reply);
+            if self.wire.is_full() {
+                self.wire.send().await?;
+            }
+            consume_budget().await;
+        }
+        Ok(())
+    }
+
+    pub(super) fn note_outage<T>(&mut self, result: Result<T, RequestError>) -> Result<T, RequestError> {
+        if let Err(error) = &result
+            && lacks_primary(error)
+        {
+            self.outage = Some(error.clone());
+        }
+        result
+    }
+
+    fn refuse_all(&mut self, batch: &mut Batch, jobs: usize, error: RequestError) {
+        let error = Reply::from(error);
+        (0..jobs).for_each(|_| self.answer_job(batch, &error));
+    }
+
+    fn answer_job(&mut self, batch: &mut Batch, reply: &Reply) {
+        self.wire.reply(reply);
+        batch.note_answer(|known| self.wire.reply(known));
+    }
+}

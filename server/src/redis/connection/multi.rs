@@ -1,0 +1,176 @@
+//! `WATCH`, `MULTI`, `EXEC` and `DISCARD`.
+//!
+//! A transaction with a script goes to the primary's worker. Any other one that writes is one command in
+//! the log. One that only reads is answered from this server's state.
+
+use std::io;
+use std::mem::take;
+
+use quorate_redis::{Call, Database, Reply};
+use quorate_services::keyspace::{self, Condition};
+
+use super::Connection;
+use super::batch::Job;
+use crate::access::User;
+use crate::pipeline::RequestError;
+use crate::redis::command::{Command, Meaning};
+use crate::redis::reads::check_call;
+use crate::redis::request::Request;
+use crate::redis::transaction::{Deferred, Queue, Transaction, aborted};
+use crate::redis::writes::Write;
+use crate::scripts::{Item, Stamp};
+
+/// How a transaction is carried out.
+enum Plan {
+    Read(Vec<Condition>, Vec<Call>),
+    Write(Write),
+    Script(Stamp, Vec<Condition>, Vec<(Database, Item)>),
+}
+
+impl Plan {
+    fn of(stamp: Stamp, conditions: Vec<Condition>, items: Vec<(Database, Item)>) -> Self {
+        if items.iter().any(|(_, item)| matches!(item, Item::Eval(_))) {
+            return Self::Script(stamp, conditions, items);
+        }
+        let call = |(_, item)| if let Item::Call(call) = item { Some(call) } else { None };
+        let calls: Vec<_> = items.into_iter().filter_map(call).collect();
+        if calls.iter().any(Call::writes) {
+            Self::Write(Write { stamp, command: keyspace::Command::Multi { conditions, calls } })
+        } else {
+            Self::Read(conditions, calls)
+        }
+    }
+}
+
+impl Connection<'_> {
+    pub(super) async fn watch(&mut self, keys: &[&[u8]]) -> io::Result<()> {
+        if self.transaction.queue.is_some() {
+            self.answer(Reply::error("WATCH inside MULTI is not allowed"));
+            return Ok(());
+        }
+        self.finish_batch().await?;
+        let watched = self.add_watches(keys).await;
+        self.transaction.is_unguarded |= watched.is_err();
+        self.answer(watched.err().unwrap_or(Reply::OK));
+        Ok(())
+    }
+
+    async fn add_watches(&mut self, keys: &[&[u8]]) -> Result<(), Reply> {
+        let new: Vec<_> =
+            keys.iter().copied().filter(|key| !self.transaction.watches(self.database, key)).collect();
+        self.reserve(&new)?;
+        let conditions = async {
+            self.outage.clone().map_or(Ok(()), Err)?;
+            self.port.reads.begin(&self.caller).await?.watch(self.database, &new).await
+        };
+        let conditions = conditions.await;
+        let conditions = self.note_outage(conditions)?;
+        self.transaction.watch(conditions)
+    }
+
+    fn reserve(&mut self, words: &[&[u8]]) -> Result<(), Reply> {
+        self.transaction.reserve(words, &self.port.memory, || self.port.pipeline.claimant(&self.caller))
+    }
+
+    pub(super) fn multi(&mut self, command: &Command<'_>) {
+        if self.transaction.queue.is_some() {
+            return self.answer(Reply::error("MULTI calls can not be nested"));
+        }
+        let stamp = command.stamp.unwrap_or_default();
+        self.transaction.queue = Some(Queue { stamp, database: self.database, ..Queue::default() });
+        self.answer(Reply::OK);
+    }
+
+    pub(super) fn discard(&mut self) {
+        if self.transaction.queue.is_none() {
+            return self.answer(Reply::error("DISCARD without MULTI"));
+        }
+        self.transaction = Transaction::default();
+        self.answer(Reply::OK);
+    }
+
+    /// Adds a command of `user` to the open transaction.
+    pub(super) fn enqueue(&mut self, command: &Command<'_>, user: &User) {
+        match self.try_enqueue(command, user) {
+            Ok(()) => self.answer(Reply::simple("QUEUED")),
+            Err(error) => self.fail_transaction(error),
+        }
+    }
+
+    fn try_enqueue(&mut self, command: &Command<'_>, user: &User) -> Result<(), Reply> {
+        // After a failure, nothing will run, so nothing is kept.
+        let Some(Queue { has_failed: false, database, .. }) = self.transaction.queue else { return Ok(()) };
+        let meaning = command.meaning(database);
+        if let Meaning::Keys(Item::Call(call)) = &meaning {
+            check_call(user, call).map_err(RequestError::from)?;
+        }
+        self.reserve(command.words)?;
+        self.transaction.queue.as_mut().map_or(Ok(()), |queue| queue.push(command, meaning))
+    }
+
+    /// Answers a request that is refused before it is carried out or queued.
+    pub(super) fn reject(&mut self, request: &Request<'_>, error: Reply) {
+        let name = request.as_ref().ok().and_then(|words| words.first().copied()).unwrap_or_default();
+        if name.eq_ignore_ascii_case(b"exec") && self.transaction.queue.is_some() {
+            self.transaction = Transaction::default();
+            return self.answer(aborted(error));
+        }
+        self.fail_transaction(error);
+    }
+
+    /// Gives an error, and makes the open transaction fail, if there is one.
+    fn fail_transaction(&mut self, error: Reply) {
+        if self.transaction.queue.is_some() {
+            self.transaction = Transaction::default();
+            self.transaction.queue = Some(Queue { has_failed: true, ..Queue::default() });
+        }
+        self.answer(error);
+    }
+
+    pub(super) async fn exec(&mut self, command: &Command<'_>) -> io::Result<()> {
+        let Some(queue) = self.transaction.queue.take() else {
+            self.answer(Reply::error("EXEC without MULTI"));
+            return Ok(());
+        };
+        let transaction = take(&mut self.transaction);
+        if queue.has_failed || transaction.is_unguarded {
+            let failed =
+                Reply::Error("EXECABORT Transaction discarded because of previous errors.".to_owned());
+            self.answer(if queue.has_failed { failed } else { Reply::NullArray });
+            return Ok(());
+        }
+        let (bytes, Queue { stamp, database, items, outline, deferred, .. }) = (transaction.size(), queue);
+        let plan = match Plan::of(command.stamp.unwrap_or(stamp), transaction.into_conditions(), items) {
+            // Later requests do not depend on the outcome, so they can share its entry.
+            Plan::Write(write) if database == self.database && deferred.is_empty() => {
+                return self.add_to_batch(Job::Write(write, Some(outline)), bytes).await;
+            }
+            plan => plan,
+        };
+        self.finish_batch().await?;
+        let result = self.run_plan(plan).await;
+        let mut reply = outline.fill(self.note_outage(result));
+        if let Reply::Array(replies) = &mut reply {
+            self.select(database);
+            for Deferred { place, spec, words } in deferred {
+                let words: Vec<&[u8]> = words.iter().map(|word| &word[..]).collect();
+                let answer = self.ask_server(&Command { spec, words: &words, stamp: None }).await;
+                if let Some(reply) = replies.get_mut(place) {
+                    *reply = answer;
+                }
+            }
+        }
+        self.answer(reply);
+        Ok(())
+    }
+
+    async fn run_plan(&mut self, plan: Plan) -> Result<Reply, RequestError> {
+        self.outage.clone().map_or(Ok(()), Err)?;
+        let (port, caller) = (self.port, &self.caller);
+        match plan {
+            Plan::Read(watched, calls) => port.reads.begin(caller).await?.answer_all(&watched, &calls).await,
+            Plan::Write(write) => port.writes.run_one(caller, &write).await,
+            Plan::Script(stamp, watched, items) => port.scripts.exec(caller, stamp, watched, items).await,
+        }
+    }
+}

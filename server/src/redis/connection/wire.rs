@@ -1,0 +1,112 @@
+//! The bytes of a connection: reads input within the port's limits, and collects and sends replies.
+
+use std::io;
+use std::time::Duration;
+
+use quorate_machine::secrets;
+use quorate_ports::pipelined::Pipelined;
+use quorate_ports::stream::Stream;
+use quorate_redis::{Protocol, Reply};
+use tokio::io::AsyncReadExt as _;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout_at};
+
+use crate::redis::request::RequestReader;
+use crate::redis::stats::Tally;
+
+/// The smallest free space in the buffer for input, in bytes.
+const ROOM: usize = 4 << 10;
+/// The size up to which a connection needs no permission for its buffer, in bytes. Most pipelines
+/// fit.
+pub(super) const SMALL: usize = 64 << 10;
+/// How long a larger request may take to arrive.
+const LARGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Replies are sent as soon as they have this many bytes, even if more follow.
+const MAX_UNSENT: usize = 1 << 20;
+
+pub(super) struct Wire<'a> {
+    pub(super) stream: Pipelined,
+    /// The protocol of the replies that are written now.
+    pub(super) protocol: Protocol,
+    pub(super) tally: Tally,
+    /// The encoded replies.
+    out: Vec<u8>,
+    /// The port's permits for large requests.
+    permits: &'a Semaphore,
+    /// The permit for the current request, and until when the request must have arrived.
+    large: Option<(SemaphorePermit<'a>, Instant)>,
+}
+
+impl<'a> Wire<'a> {
+    pub(super) fn new(stream: Pipelined, permits: &'a Semaphore) -> Self {
+        let (protocol, tally, out) = Default::default();
+        Self { stream, protocol, tally, out, permits, large: None }
+    }
+
+    /// Waits for more input. Returns false at its end. No input is lost if this is cancelled.
+    pub(super) async fn read_more(&mut self, requests: &mut RequestReader) -> io::Result<bool> {
+        requests.reclaim();
+        let (expected, input) = (requests.expected(), requests.input());
+        if self.large.is_none() && input.capacity() > 2 * SMALL {
+            input.shrink_to_fit();
+        }
+        if expected <= SMALL {
+            self.large = None;
+        } else if self.large.is_none() {
+            // An error means that the semaphore is closed, which never happens.
+            let permit = self.permits.acquire().await.map_err(io::Error::other)?;
+            self.large = Some((permit, Instant::now() + LARGE_TIMEOUT));
+        }
+        let before = input.len();
+        if input.capacity() - before < ROOM {
+            input.reserve_exact(expected.saturating_sub(before) + before.clamp(ROOM, SMALL));
+        }
+        let reading = self.stream.read_buf(input);
+        let read = match &self.large {
+            None => reading.await?,
+            Some((_, deadline)) => {
+                timeout_at(*deadline, reading).await.map_err(|_| io::ErrorKind::TimedOut)??
+            }
+        };
+        // Take the rest of a long pipeline, too.
+        while input.len() == input.capacity() && input.len() < SMALL {
+            input.reserve(input.len());
+            if self.stream.read_arrived(input) == 0 {
+                break;
+            }
+        }
+        self.tally.input_bytes += input.len() - before;
+        Ok(read > 0)
+    }
+
+    /// Notes that a request is answered. A large one that follows waits for its turn, and has a time limit
+    /// of its own.
+    pub(super) fn end_request(&mut self) {
+        self.large = None;
+    }
+
+    /// Adds a reply to those that the next [`Self::send`] writes.
+    pub(super) fn reply(&mut self, reply: &Reply) {
+        self.tally.errors += usize::from(matches!(reply, Reply::Error(_)));
+        reply.write(self.protocol, secrets::redact, &mut self.out);
+    }
+
+    /// Whether the replies should be sent before more are added.
+    pub(super) fn is_full(&self) -> bool {
+        self.out.len() >= MAX_UNSENT
+    }
+
+    /// Writes the collected replies.
+    pub(super) async fn send(&mut self) -> io::Result<()> {
+        self.stream.send(&self.out).await?;
+        self.tally.output_bytes += self.out.len();
+        self.out.clear();
+        self.out.shrink_to(SMALL);
+        Ok(())
+    }
+
+    /// Returns the stream, and the replies that were not sent.
+    pub(super) fn into_parts(self) -> (Stream, Vec<u8>) {
+        (self.stream.into_stream(), self.out)
+    }
+}

@@ -1,0 +1,75 @@
+//! What all connections of the Redis port use.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use quorate_ports::client::Client;
+use quorate_ports::pipelined::BLOCKS_OF_PORT;
+use quorate_ports::shares::Quota;
+use quorate_ports::slots::{Limits, Slots};
+use tokio::sync::Semaphore;
+
+use super::clients::Clients;
+use super::reads::Reads;
+use super::sentinel::Sentinel;
+use super::stats::Stats;
+use super::writes::Writes;
+use crate::pipeline::Pipeline;
+use crate::scripts::Scripts;
+
+/// Maximum number of large requests that are being read at the same time.
+const MAX_LARGE: usize = 64;
+
+pub(super) struct Shared {
+    pub(super) pipeline: Pipeline,
+    pub(super) limits: Limits,
+    /// Where the port listens.
+    pub(super) address: SocketAddr,
+    pub(super) slots: Arc<Slots>,
+    /// The memory for requests that wait: behind unread replies, or in a transaction.
+    pub(super) memory: Arc<Quota>,
+    /// Has a permit for each large request that may be read.
+    pub(super) large: Semaphore,
+    pub(super) reads: Reads,
+    pub(super) writes: Writes,
+    pub(super) scripts: Scripts,
+    pub(super) sentinel: Sentinel,
+    pub(super) clients: Clients,
+    pub(super) stats: Stats,
+}
+
+impl Shared {
+    pub(super) fn new(
+        pipeline: Pipeline,
+        limits: Limits,
+        address: SocketAddr,
+        client: Option<Client>,
+        scripts: Scripts,
+    ) -> Self {
+        Self {
+            limits,
+            address,
+            slots: Slots::with_reserve(limits, pipeline.is_secured()),
+            memory: Quota::new(BLOCKS_OF_PORT),
+            large: Semaphore::new(MAX_LARGE),
+            reads: Reads::new(pipeline.clone()),
+            writes: Writes::new(pipeline.clone()),
+            scripts,
+            sentinel: Sentinel::new(pipeline.clone(), address, client),
+            clients: Clients::default(),
+            stats: Stats::new(),
+            pipeline,
+        }
+    }
+
+    /// Ends the connections and the cursors of tokens that have ended.
+    pub(super) async fn follow_revocations(&self) -> Infallible {
+        let held = || &self.slots.tokens() | &self.reads.cursors.tokens();
+        let end = |tokens: &_| {
+            self.slots.end_held_by(tokens);
+            self.reads.cursors.end_held_by(tokens);
+        };
+        self.pipeline.follow_revocations(held, end).await
+    }
+}

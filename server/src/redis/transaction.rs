@@ -1,0 +1,190 @@
+//! What a connection collects from `WATCH` and `MULTI` until `EXEC`, and the reply to `EXEC`.
+//!
+//! As in Redis, a command that is refused while it is queued makes `EXEC` fail. A command with a wrong
+//! argument is queued, and has its error in the reply to `EXEC`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_cluster::error::Attempt;
+use quorate_ports::shares::{Claimant, Permit, Quota};
+use quorate_redis::{Database, Reply, Spec};
+use quorate_services::keyspace::{Condition, MAX_OPERATIONS};
+
+use super::command::{Command, Meaning};
+use crate::pipeline::{ErrorKind, RequestError};
+use crate::scripts::{Item, Stamp};
+
+/// Maximum size of the commands and the watched keys, in bytes.
+const MAX_BYTES: usize = 8 << 20;
+/// What a word costs besides its bytes.
+const WORD_BYTES: usize = 64;
+/// The unit in which a transaction takes memory from the port, in bytes. The first one is free.
+const BLOCK: usize = 64 << 10;
+/// Maximum number of commands for the server or the connection, such as `INFO`. Their replies can be long.
+const MAX_DEFERRED: usize = 16;
+
+/// The watched keys of a connection, and its commands since `MULTI`.
+#[derive(Default)]
+pub(super) struct Transaction {
+    watched: BTreeMap<(Database, Bytes), Condition>,
+    /// Whether a `WATCH` has failed. The client may have sent `EXEC` already, which must not run unguarded.
+    pub(super) is_unguarded: bool,
+    /// `None` before `MULTI`.
+    pub(super) queue: Option<Queue>,
+    bytes: usize,
+    blocks: Vec<Permit>,
+}
+
+/// The commands since `MULTI`.
+#[derive(Default)]
+pub(super) struct Queue {
+    /// Whether a command was refused.
+    pub(super) has_failed: bool,
+    pub(super) stamp: Stamp,
+    /// The database that is selected after these commands.
+    pub(super) database: Database,
+    /// The commands for keys, each with the database that is selected for it.
+    pub(super) items: Vec<(Database, Item)>,
+    pub(super) outline: Outline,
+    /// The commands for the server or the connection. They run after the others.
+    pub(super) deferred: Vec<Deferred>,
+}
+
+/// A queued command that does not go through the log.
+pub(super) struct Deferred {
+    /// Its place in the reply to `EXEC`.
+    pub(super) place: usize,
+    pub(super) spec: &'static Spec,
+    pub(super) words: Vec<Bytes>,
+}
+
+/// The reply to `EXEC`, with a gap for each of the [`Queue::items`].
+#[derive(Default)]
+pub(super) struct Outline(Vec<Option<Reply>>);
+
+impl Transaction {
+    /// Counts words that are about to be watched or queued against the limits. `claimant` finds out
+    /// whose share of the port's `memory` they use.
+    pub(super) fn reserve(
+        &mut self,
+        words: &[&[u8]],
+        memory: &Arc<Quota>,
+        claimant: impl Fn() -> Option<Claimant>,
+    ) -> Result<(), Reply> {
+        let bytes = self.bytes + words.iter().map(|word| word.len() + WORD_BYTES).sum::<usize>();
+        if bytes > MAX_BYTES {
+            return Err(Reply::error(format!("a transaction has at most {MAX_BYTES} bytes; split it")));
+        }
+        while self.blocks.len() < bytes / BLOCK {
+            let block = memory.take(claimant().ok_or_else(RequestError::unauthenticated)?).map_err(|_| {
+                Reply::error("this server has no more room for long transactions: split it, or retry later")
+            })?;
+            self.blocks.push(block);
+        }
+        self.bytes = bytes;
+        Ok(())
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn watches(&self, database: Database, key: &[u8]) -> bool {
+        self.watched.contains_key(&(database, Bytes::copy_from_slice(key)))
+    }
+
+    /// Adds conditions for keys that are not watched yet.
+    pub(super) fn watch(&mut self, conditions: Vec<Condition>) -> Result<(), Reply> {
+        if self.watched.len() + conditions.len() > MAX_OPERATIONS {
+            return Err(Reply::error(format!("a connection watches at most {MAX_OPERATIONS} keys")));
+        }
+        self.watched.extend(conditions.into_iter().map(|seen| ((seen.database, seen.key.clone()), seen)));
+        Ok(())
+    }
+
+    pub(super) fn into_conditions(self) -> Vec<Condition> {
+        self.watched.into_values().collect()
+    }
+}
+
+impl Queue {
+    /// Queues a command. An error is the reason why it cannot be part of a transaction.
+    pub(super) fn push(&mut self, command: &Command<'_>, meaning: Meaning) -> Result<(), Reply> {
+        let place = self.outline.0.len();
+        if place == MAX_OPERATIONS {
+            return Err(Reply::error(format!(
+                "a transaction has at most {MAX_OPERATIONS} commands; split it"
+            )));
+        }
+        let known = match (command.spec.name, command.stamp, meaning) {
+            ("QUORATE", Some(stamp), _) => {
+                self.stamp = stamp;
+                Some(Reply::OK)
+            }
+            (_, Some(_), _) => {
+                return Err(Reply::error(
+                    "a transaction counts once as a whole: use QUORATE SESSION with EXEC",
+                ));
+            }
+            (_, _, Meaning::Keys(item)) => {
+                self.items.push((self.database, item));
+                None
+            }
+            (_, _, Meaning::Known(reply)) => Some(reply),
+            (_, _, Meaning::Select(database)) => {
+                self.database = database;
+                Some(Reply::OK)
+            }
+            // `EXEC` ends all watches anyway.
+            ("UNWATCH", ..) => Some(Reply::OK),
+            (name, ..) if matches!(name, "AUTH" | "HELLO") || name.ends_with("SUBSCRIBE") => {
+                return Err(Reply::error("Command not allowed inside a transaction"));
+            }
+            _ if self.deferred.len() == MAX_DEFERRED => {
+                return Err(Reply::error(format!(
+                    "a transaction has at most {MAX_DEFERRED} commands for the server, such as INFO or SCRIPT"
+                )));
+            }
+            _ => {
+                self.deferred.push(Deferred { place, spec: command.spec, words: command.owned_words() });
+                Some(Reply::Null)
+            }
+        };
+        self.outline.0.push(known);
+        Ok(())
+    }
+}
+
+impl Outline {
+    /// Returns the reply to `EXEC`. `result` is that of the items: the array of their replies, unless a
+    /// watched key has changed, or they were refused.
+    pub(super) fn fill(self, result: Result<Reply, RequestError>) -> Reply {
+        match result {
+            Ok(Reply::Array(replies)) => {
+                let mut replies = replies.into_iter();
+                Reply::Array(
+                    self.0.into_iter().filter_map(|known| known.or_else(|| replies.next())).collect(),
+                )
+            }
+            Ok(other) => other,
+            Err(error) if is_refusal(&error) => aborted(error.into()),
+            Err(error) => error.into(),
+        }
+    }
+}
+
+/// Whether the transaction itself was refused. Other errors keep their codes, by which clients decide
+/// whether and where to retry.
+fn is_refusal(error: &RequestError) -> bool {
+    matches!(error.kind(), ErrorKind::Forbidden | ErrorKind::Refusal(_) | ErrorKind::Hook(_))
+        && error.attempt() == Attempt::NotApplied
+}
+
+/// The reply to an `EXEC` that has done nothing because of an error.
+pub(super) fn aborted(error: Reply) -> Reply {
+    let Reply::Error(cause) = error else { return error };
+    let cause = cause.strip_prefix("ERR ").unwrap_or(&cause);
+    Reply::Error(format!("EXECABORT Transaction discarded because of: {cause}"))
+}

@@ -1,0 +1,223 @@
+//! Proposes the commands that change keys, in a form that the cluster's version knows.
+//!
+//! A command has two forms if `legacy` can express it. A session recognises a retry by its bytes, and
+//! the cluster may be finalized between two attempts. So if the session knows the sequence under other
+//! bytes, the other form is sent as well. That only fetches a reply: a session never applies a sequence
+//! twice.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use quorate_machine::delta::{Command, DeltaResult, Outcome};
+use quorate_ports::Caller;
+use quorate_redis::{Database, Reply};
+use quorate_service::{Refusal, Service as _, codec};
+use quorate_services::keys::Keys;
+use quorate_services::keyspace::{self, Applied, Flush, Store};
+use quorate_services::redis::Redis;
+
+use super::legacy;
+use crate::pipeline::{Pipeline, RequestError};
+use crate::scripts::Stamp;
+
+/// A command for the log.
+pub(super) struct Write {
+    pub(super) stamp: Stamp,
+    pub(super) command: keyspace::Command,
+}
+
+/// The service that carries out a [`Write`].
+#[derive(Clone, Copy)]
+enum Form {
+    Keyspace,
+    Legacy,
+}
+
+impl Write {
+    /// Returns `None` if the command does not have this form.
+    fn encode(&self, form: Form) -> Option<Command> {
+        let command = match (form, &self.command) {
+            (Form::Keyspace, command) => Command::sessionless(Store::NAME, codec::encode(command)),
+            (Form::Legacy, keyspace::Command::Call(call)) => {
+                Command::sessionless(Redis::NAME, codec::encode(&legacy::command(call)?))
+            }
+            (Form::Legacy, _) => return None,
+        };
+        let Stamp { session, sequence, acked } = self.stamp;
+        Some(Command { session, sequence, acked, ..command })
+    }
+}
+
+/// An [`Outcome`], with the form of its command.
+struct Done(Form, Outcome);
+
+impl Done {
+    fn applied(&self) -> Result<Applied, RequestError> {
+        let Self(form, Outcome { result, .. }) = self;
+        let DeltaResult::Reply(reply) = result else {
+            return RequestError::of_result(result).map_or(Ok(Applied::Reply(Reply::Null)), Err);
+        };
+        let applied = match form {
+            Form::Keyspace => codec::decode(reply),
+            Form::Legacy => codec::decode(reply).map(|reply| Applied::Reply(legacy::reply(reply))),
+        };
+        applied.map_err(|error| RequestError::internal(format!("the reply cannot be read: {error}")))
+    }
+
+    fn reply(&self) -> Result<Reply, RequestError> {
+        Ok(match self.applied()? {
+            Applied::Reply(reply) => reply,
+            Applied::Flushed { .. } => Reply::OK,
+        })
+    }
+}
+
+/// What the writes of all connections share.
+pub(super) struct Writes {
+    pipeline: Pipeline,
+    /// Whether the cluster is known to have finalized the service `quorate-keyspace`.
+    has_keyspace: AtomicBool,
+}
+
+impl Writes {
+    pub(super) fn new(pipeline: Pipeline) -> Self {
+        Self { pipeline, has_keyspace: AtomicBool::new(false) }
+    }
+
+    /// Carries out writes in order, and returns a result for each.
+    pub(super) async fn run(
+        &self,
+        caller: &Caller,
+        writes: &[Write],
+    ) -> impl Iterator<Item = Result<Reply, RequestError>> + use<> {
+        self.propose(caller, writes).await.into_iter().map(|done| done?.reply())
+    }
+
+    pub(super) async fn run_one(&self, caller: &Caller, write: &Write) -> Result<Reply, RequestError> {
+        self.propose_one(caller, write).await?.reply()
+    }
+
+    /// Removes all keys of a database, or of all, step by step. A client's session covers the first step.
+    pub(super) async fn flush(
+        &self,
+        caller: &Caller,
+        stamp: Stamp,
+        database: Option<Database>,
+    ) -> Result<Reply, RequestError> {
+        self.pipeline.read_point_in_time(caller).await?;
+        let before = self.pipeline.look(|reader| Ok(reader.revision()))?;
+        let mut step = Write { stamp, command: keyspace::Command::Flush(Flush::of(database)) };
+        let mut done = self.propose_one(caller, &step).await?;
+        while let Applied::Flushed { rest: Some(rest) } = done.applied()? {
+            if done.1.revision <= before {
+                // To continue could remove keys that were written after the first attempt had ended.
+                return Ok(incomplete("this is a retry. Send the command with a new sequence number"));
+            }
+            step = Write { stamp: Stamp::default(), command: keyspace::Command::Flush(rest) };
+            done = match self.propose_one(caller, &step).await.and_then(|done| done.applied().map(|_| done)) {
+                Ok(done) => done,
+                Err(error) => return Ok(incomplete(error.detail())),
+            };
+        }
+        Ok(Reply::OK)
+    }
+
+    async fn propose_one(&self, caller: &Caller, write: &Write) -> Result<Done, RequestError> {
+        self.propose(caller, std::slice::from_ref(write)).await.remove(0)
+    }
+
+    /// Returns a result for each write.
+    async fn propose(&self, caller: &Caller, writes: &[Write]) -> Vec<Result<Done, RequestError>> {
+        // The rare steps are boxed, so that they take no memory in every connection.
+        let form = if self.has_keyspace.load(Ordering::Relaxed) {
+            Form::Keyspace
+        } else {
+            match Box::pin(self.form_for(caller, writes)).await {
+                Ok(form) => form,
+                Err(error) => return writes.iter().map(|_| Err(error.clone())).collect(),
+            }
+        };
+        let mut results = self.propose_as(form, caller, writes).await;
+        for (write, result) in writes.iter().zip(&mut results) {
+            if matches!(result, Ok(Done(_, Outcome { result: DeltaResult::SequenceReused, .. })))
+                && let Some(first) = Box::pin(self.ask_in_other_form(form, caller, write)).await
+            {
+                *result = Ok(first);
+            }
+        }
+        results
+    }
+
+    async fn propose_as(
+        &self,
+        form: Form,
+        caller: &Caller,
+        writes: &[Write],
+    ) -> Vec<Result<Done, RequestError>> {
+        let (mut commands, mut lacking) = (Vec::with_capacity(writes.len()), Vec::new());
+        for (place, write) in writes.iter().enumerate() {
+            match write.encode(form) {
+                Some(command) => commands.push(command),
+                None => lacking.push(place),
+            }
+        }
+        let outcomes = self.pipeline.run_in_order(caller, commands).await;
+        let mut results: Vec<_> = outcomes.into_iter().map(|outcome| Ok(Done(form, outcome?))).collect();
+        lacking.into_iter().for_each(|place| results.insert(place, Err(self.too_new())));
+        results
+    }
+
+    /// Asks the session of `write` for the reply to an attempt that was not in the form `tried`.
+    async fn ask_in_other_form(&self, tried: Form, caller: &Caller, write: &Write) -> Option<Done> {
+        let other = match tried {
+            Form::Keyspace => Form::Legacy,
+            Form::Legacy => {
+                self.pipeline.read_point_in_time(caller).await.ok()?;
+                self.check_keyspace().ok()?.then_some(Form::Keyspace)?
+            }
+        };
+        let outcome = self.pipeline.run_in_order(caller, vec![write.encode(other)?]).await.pop()?;
+        outcome.ok().map(|outcome| Done(other, outcome))
+    }
+
+    /// Chooses the form for `writes`. Before it refuses one, it makes sure that the upgrade was not just
+    /// finalized.
+    async fn form_for(&self, caller: &Caller, writes: &[Write]) -> Result<Form, RequestError> {
+        if !self.check_keyspace()? && writes.iter().any(|write| write.encode(Form::Legacy).is_none()) {
+            self.pipeline.read_point_in_time(caller).await?;
+        }
+        Ok(if self.check_keyspace()? { Form::Keyspace } else { Form::Legacy })
+    }
+
+    /// Whether the services for all commands are finalized in this server's state.
+    fn check_keyspace(&self) -> Result<bool, RequestError> {
+        let is_finalized = |name| self.pipeline.look(|reader| Ok(reader.versions().of(name).is_some()));
+        let has_keyspace = self.has_services() && is_finalized(Store::NAME)? && is_finalized(Keys::NAME)?;
+        self.has_keyspace.fetch_or(has_keyspace, Ordering::Relaxed);
+        Ok(has_keyspace)
+    }
+
+    /// Whether this program has the services for all commands. The ticks of `keys` remove expired keys.
+    fn has_services(&self) -> bool {
+        let registry = self.pipeline.node().state().registry();
+        [Store::NAME, Keys::NAME].iter().all(|name| registry.get(name).is_some())
+    }
+
+    /// The error for a command that has no legacy form.
+    fn too_new(&self) -> RequestError {
+        let (needs, remedy) = if self.has_services() {
+            ("cluster version 3", "Upgrade all servers")
+        } else {
+            ("the services keyspace::Store and keys::Keys of quorate_services", "Add them to all servers")
+        };
+        let text = format!(
+            "this command needs {needs}: nothing was done. {remedy}, and then run `quorate cluster upgrade \
+             finalize`. Until then, only SET without an expiry, INCR, DECR, APPEND and DEL can change keys: in \
+             database 0, with UTF-8, and outside MULTI"
+        );
+        Refusal::new("too_new", text).into()
+    }
+}
+
+fn incomplete(cause: &str) -> Reply {
+    Reply::Error(format!("UNKNOWN some keys were removed, and others may remain: {cause}"))
+}
