@@ -64,7 +64,7 @@ impl RequestError {
     }
 
     /// A fault of this server, after which the command's outcome is unknown.
-    pub(super) fn internal(detail: impl AsRef<str>) -> Self {
+    pub(crate) fn internal(detail: impl AsRef<str>) -> Self {
         Self::new(ErrorKind::Internal, detail).unknown()
     }
 
@@ -125,7 +125,7 @@ impl RequestError {
     }
 
     /// Marks the client's command as not applied, because the error concerns an earlier step.
-    pub(super) fn not_applied(mut self) -> Self {
+    pub(crate) fn not_applied(mut self) -> Self {
         self.0.attempt = Attempt::NotApplied;
         self
     }
