@@ -234,6 +234,16 @@ pub struct Services {
 /// # Errors
 /// [`ServerError`].
 pub fn run(args: ServerArgs, services: Services) -> Result<(), ServerError> {
+    run_with(args, services, |builder| builder)
+}
+
+/// Like [`run`]. `adjust` applies the settings that [`ServerArgs`] has no field for, because a new field
+/// would break programs.
+pub(crate) fn run_with(
+    args: ServerArgs,
+    services: Services,
+    adjust: impl FnOnce(Builder) -> Builder,
+) -> Result<(), ServerError> {
     check_files()?;
     keep_private();
     let runtime = runtime()?;
@@ -241,7 +251,7 @@ pub fn run(args: ServerArgs, services: Services) -> Result<(), ServerError> {
     // First, so that a signal cannot start the time limit without also starting the shutdown.
     let signals = runtime.block_on(async { Signals::listen() }).map_err(cannot_listen)?;
     stopping::end_in_time().map_err(cannot_listen)?;
-    let result = runtime.block_on(serve(args, services, second.handle().clone(), signals));
+    let result = runtime.block_on(serve(args, services, adjust, second.handle().clone(), signals));
     // A client that is still reading must not delay the exit.
     second.shutdown_background();
     result
@@ -290,6 +300,7 @@ fn second_runtime() -> Result<tokio::runtime::Runtime, ServerError> {
 async fn serve(
     args: ServerArgs,
     services: Services,
+    adjust: impl FnOnce(Builder) -> Builder,
     second: Handle,
     mut signals: Signals,
 ) -> Result<(), ServerError> {
@@ -297,7 +308,7 @@ async fn serve(
     let (token, text_token) =
         (join_token(&args)?, args.text_token_file.as_deref().map(read_token).transpose()?);
     let certificate = args.http_certificate.as_ref().map(|(chain, key)| HttpCertificate::open(chain, key));
-    let mut builder = builder(args, services).second_runtime(second);
+    let mut builder = adjust(builder(args, services)).second_runtime(second);
     if let Some(certificate) = certificate {
         builder = builder.http_certificate(certificate.map_err(ServerError::Certificate)?);
     }

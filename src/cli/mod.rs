@@ -307,9 +307,10 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
     match cli.command {
         Command::Dev(arguments) => dev::run(*arguments, file, &services.registry),
         Command::Server(flags) => {
-            let arguments = flags.resolve(&Config::load(file, "server")?)?;
+            let config = Config::load(file, "server")?;
+            let (redis_scripts, arguments) = (flags.redis_scripts(&config)?, flags.resolve(&config)?);
             role_log(&arguments.log_level)?;
-            crate::server::run(arguments, services)?;
+            crate::server::run_with(arguments, services, |builder| builder.redis_scripts(redis_scripts))?;
             Ok(Exit::Done)
         }
         Command::Lfd(flags) => {

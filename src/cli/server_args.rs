@@ -82,9 +82,13 @@ pub(crate) struct ServerFlags {
     /// [default: none]
     #[arg(long, value_name = "FILE", help_heading = ADDRESSES)]
     text_token_file: Option<PathBuf>,
-    /// Address for Redis clients, which can use counters and registers [default: none]
+    /// Address for Redis clients [default: none]
     #[arg(long, value_name = "IP:PORT", value_parser = addresses::socket, help_heading = ADDRESSES)]
     redis_listen: Option<SocketAddr>,
+    /// Whether Redis clients can run Lua scripts. Scripts run on the primary, so give all servers the same
+    /// value [default: on]
+    #[arg(long, value_name = "on|off", value_parser = switch)]
+    redis_scripts: Option<bool>,
     /// Address of the global fault detector, such as 127.0.0.1:8101. `quorate cluster status` shows
     /// its view [default: the local detector's --gfd, or none]
     #[arg(long, value_name = "HOST:PORT", help_heading = ADDRESSES)]
@@ -114,8 +118,22 @@ fn role(text: &str) -> Result<args::Role, String> {
     }
 }
 
+fn switch(text: &str) -> Result<bool, String> {
+    match text {
+        "on" => Ok(true),
+        "off" => Ok(false),
+        _ => Err(format!("`{text}` is not valid; expected on or off")),
+    }
+}
+
 impl ServerFlags {
+    pub(crate) fn redis_scripts(&self, config: &Config) -> Result<bool, ConfigError> {
+        Ok(config.pick("redis-scripts", self.redis_scripts, switch)?.unwrap_or(true))
+    }
+
     pub(crate) fn resolve(self, config: &Config) -> Result<args::ServerArgs, ConfigError> {
+        // A detector must notice a wrong value before it launches the server.
+        self.redis_scripts(config)?;
         let insecure = self.identity.insecure(config)?;
         let identity = self.identity.resolve(config, false)?;
         let join = config.pick_list("join", self.join)?;
