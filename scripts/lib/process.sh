@@ -44,7 +44,7 @@ BUILD_PROFILE=release
 build() {
     local binary=$TARGET/$1/quorate flags=(--profile "$1" --locked --quiet)
     # jemalloc would make this build half as long again.
-    [[ $1 != quick ]] || flags+=(--no-default-features)
+    [[ $1 != quick ]] || flags+=(--no-default-features --features scripts)
     if command -v cargo >/dev/null; then
         [[ -x $binary ]] || say "Building $binary; the first time, this takes some minutes." >&2
         cargo build "${flags[@]}" --manifest-path "$ROOT/Cargo.toml" --bin quorate >&2 ||
