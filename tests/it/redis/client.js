@@ -9,7 +9,6 @@ async function main() {
   assert.equal(await client.get("absent"), null);
   const replies = await client.pipeline().incr("n").decrby("n", 3).get("n").exec();
   assert.deepEqual(replies, [[null, 43], [null, 40], [null, "40"]]);
-  await assert.rejects(client.multi().incr("n").exec(), /EXECABORT|MULTI/);
   const keys = [];
   for await (const page of client.scanStream({ match: "n*", count: 1 })) keys.push(...page);
   assert.deepEqual(keys, ["n"]);

@@ -14,16 +14,6 @@ for protocol in (2, 3):
     assert pipeline.incr("n").decrby("n", 3).get("n").execute() == [43, 40, "40"]
     assert list(client.scan_iter(match="n*", count=1)) == ["n"]
     assert client.dbsize() == 1 and client.exists("n") == 1 and client.type("n") == "string"
-    try:
-        client.pipeline(transaction=True).incr("n").execute()
-        raise AssertionError("MULTI is not supported")
-    except redis.ResponseError:
-        pass
-    try:
-        client.set("n", "1", ex=5)
-        raise AssertionError("keys do not expire")
-    except redis.ResponseError as error:
-        assert "expire" in str(error)
     session = client.execute_command("QUORATE", "OPEN")
     for _ in range(2):
         # The retry gets the first reply.

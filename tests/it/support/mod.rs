@@ -29,7 +29,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use self::http::{Http, Keys, Numbered, Reply};
-use self::process::Server;
+use self::process::{Port, Server};
 use self::proxy::Proxy;
 use self::sink::Sink;
 
@@ -91,6 +91,8 @@ pub(crate) struct Setup {
     /// Whether a [`Proxy`] stands in front of each server. The server then advertises the proxy's
     /// URL.
     pub(crate) proxied: bool,
+    /// Whether each server has a Redis port, which it keeps when it restarts.
+    pub(crate) redis: bool,
     /// Whether the cluster is secured. [`Cluster::http`], [`Cluster::client`] and [`Cluster::keys`]
     /// then act as its administrator.
     pub(crate) secured: bool,
@@ -108,6 +110,7 @@ impl Default for Setup {
             servers: 3,
             flags: Vec::new(),
             proxied: false,
+            redis: false,
             // scripts/test.sh repeats some tests with this variable.
             secured: std::env::var_os("QUORATE_TEST_TLS").is_some(),
             places: BTreeMap::new(),
@@ -157,6 +160,7 @@ impl Cluster {
         for name in (1..=setup.servers).map(|n| format!("S{n}")) {
             let mut server = Server::new(&name, dir.path());
             (server.sink, server.secured) = (setup.sink.clone(), setup.secured);
+            server.redis = setup.redis.then(Port::reserve);
             if let Some(program) = &setup.program {
                 server.program.clone_from(program);
             }

@@ -53,6 +53,7 @@ pub(crate) struct Server {
     pub(crate) name: String,
     pub(crate) listen: Port,
     pub(crate) peer: Port,
+    pub(crate) redis: Option<Port>,
     pub(crate) data: PathBuf,
     /// The URL that the server advertises, if it differs from that of `listen`.
     pub(crate) advertise: Option<String>,
@@ -74,6 +75,7 @@ impl Server {
             name: name.to_owned(),
             listen: Port::reserve(),
             peer: Port::reserve(),
+            redis: None,
             data: dir.join(name),
             advertise: None,
             program: env!("CARGO_BIN_EXE_quorate").into(),
@@ -145,6 +147,9 @@ impl Server {
         let mut command = self.command(&["server"]);
         if !join.is_empty() {
             command.args(["--join", join]);
+        }
+        if let Some(port) = &self.redis {
+            command.args(["--redis-listen", &port.address()]);
         }
         *child = Some(command.args(flags).spawn().expect("quorate can be run"));
     }

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::PathBuf;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::cli::{Run, quorate_command};
 use super::{Cluster, until};
 
-/// A running `quorate` process whose output goes to files. Killed when dropped.
+/// A running process whose output goes to files. Killed when dropped.
 pub(crate) struct Running {
     pub(crate) name: &'static str,
     pub(crate) child: Child,
@@ -19,12 +19,18 @@ pub(crate) struct Running {
 }
 
 impl Running {
+    /// Starts `quorate`.
     pub(crate) fn start(name: &'static str, words: &[&str]) -> Self {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let mut command = quorate_command();
+        command.args(words);
+        Self::spawn(name, command)
+    }
+
+    pub(crate) fn spawn(name: &'static str, mut command: Command) -> Self {
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let file = |what: &str| File::create(dir.path().join(what)).expect("a file");
-        command.args(words).stdin(Stdio::piped()).stdout(file("stdout")).stderr(file("stderr"));
-        Self { name, child: command.spawn().expect("quorate can be run"), dir }
+        command.stdin(Stdio::piped()).stdout(file("stdout")).stderr(file("stderr"));
+        Self { name, child: command.spawn().expect("the program can be run"), dir }
     }
 
     fn file(&self, what: &str) -> PathBuf {
