@@ -14,6 +14,7 @@ use crate::world::{self, Host, Process, Rng, trace};
 
 pub(crate) const PEER_PORT: u16 = 9000;
 pub(crate) const HTTP_PORT: u16 = 8000;
+pub(crate) const REDIS_PORT: u16 = 6379;
 /// The data directory on each machine.
 pub(crate) const DATA: &str = "/data";
 

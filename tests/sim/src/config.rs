@@ -33,12 +33,14 @@ pub(crate) struct Config {
     pub(crate) jump: Duration,
     /// Whether the servers have locks, keys and limits, and clients use them.
     pub(crate) coordinates: bool,
+    /// Whether the servers have a Redis port, and clients use it.
+    pub(crate) redis: bool,
     /// A light load and no faults, to measure the simulator's speed.
     pub(crate) quiet: bool,
 }
 
 impl Config {
-    pub(crate) fn draw() -> Self {
+    pub(crate) fn draw(seed: u64) -> Self {
         let rng = &mut world::rng("cluster");
         let servers = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 6, 7]);
         let heartbeat = Duration::from_millis(pick(rng, &[50, 100, 100, 100, 200]));
@@ -61,6 +63,8 @@ impl Config {
             drift: pick(rng, &[0.0, 0.0, 0.001, 0.2]),
             jump: Duration::from_secs(pick(rng, &[0, 0, 0, 2, 600, 86_400])),
             coordinates: rng.random_ratio(1, 3),
+            // Not drawn, so that it is easy to select these seeds.
+            redis: seed % 5 == 3,
             quiet: false,
         }
     }
@@ -80,6 +84,7 @@ impl Config {
             drift: 0.0,
             jump: Duration::ZERO,
             coordinates: false,
+            redis: false,
             quiet: true,
         }
     }
@@ -94,6 +99,7 @@ impl fmt::Display for Config {
             f,
             "servers {servers}{witness}, spares {spares}, {mode}, heartbeat {heartbeat:?}, log-keep {log_keep}"
         )?;
-        f.write_str(if self.coordinates { ", with locks" } else { "" })
+        f.write_str(if self.coordinates { ", with locks" } else { "" })?;
+        f.write_str(if self.redis { ", with Redis clients" } else { "" })
     }
 }

@@ -5,6 +5,7 @@
 //! faults, and always gives the same run. `README.md` has a map of the modules.
 
 mod agent;
+mod appends;
 mod checkers;
 mod clients;
 mod cluster;

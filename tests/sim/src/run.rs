@@ -141,7 +141,7 @@ impl Run {
 
     /// The script of a run. It has a host of its own, which no fault touches.
     async fn direct(self) -> Result<(), Broken> {
-        let config = if self.quiet { Config::quiet() } else { Config::draw() };
+        let config = if self.quiet { Config::quiet() } else { Config::draw(self.seed) };
         trace!("{config:?}");
         faults::tell(None, &config);
         net::set_latency(config.latency);

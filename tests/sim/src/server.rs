@@ -13,11 +13,14 @@ use quorate_cluster::node::{JoinError, StartError};
 use quorate_server::{Bound, Builder, FailureKind, Handle, Host, Server, ServerError};
 use quorate_services::counter::Counter;
 use quorate_services::keys::Keys;
+use quorate_services::keyspace::Store;
 use quorate_services::limits::Limits;
 use quorate_services::locks::Locks;
+use quorate_services::redis::Redis;
+use quorate_services::register::Register;
 use tokio::sync::Notify;
 
-use crate::cluster::{Cluster, DATA, HTTP_PORT, Machine, PEER_PORT};
+use crate::cluster::{Cluster, DATA, HTTP_PORT, Machine, PEER_PORT, REDIS_PORT};
 use crate::http;
 use crate::journal::Journal;
 use crate::world::{self, Broken, Process, net, trace};
@@ -125,6 +128,11 @@ fn configure(cluster: &Cluster, machine: &Machine, launch: Launch) -> Builder {
         .incarnation(launch.incarnation);
     if cluster.config.coordinates {
         builder = builder.service(Locks).service(Keys).service(Limits);
+    } else if cluster.config.redis {
+        builder = builder.service(Keys);
+    }
+    if cluster.config.redis {
+        builder = builder.service(Register).service(Redis).service(Store);
     }
     match launch.gfd {
         Some(url) => builder.detector(url),
@@ -146,7 +154,8 @@ fn bind(cluster: &Cluster, machine: &Machine, builder: Builder) -> Result<Bound,
         log: cluster.config.log.clone(),
         pid: Process::current().id(),
     };
-    builder.bind_simulated(host, listener, peer_listener)
+    let bound = builder.bind_simulated(host, listener, peer_listener)?;
+    Ok(if cluster.config.redis { bound.with_simulated_redis(listen(REDIS_PORT)?) } else { bound })
 }
 
 /// Checks that a fault explains why the server ends, and returns the exit code.

@@ -2,7 +2,7 @@
 //!
 //! `hashes`, `primaries` and `uptime` get reports from the servers while they run, through
 //! [`Observer`]. `live_majority` and `settled` judge the detectors and the manager. The others read the
-//! [`History`] or the [`Ledger`] at the end.
+//! [`History`], the [`Ledger`] or the [`Appends`](crate::appends::Appends) at the end.
 
 mod durable;
 mod exactly_once;
@@ -16,6 +16,7 @@ mod not_applied;
 mod observer;
 mod primaries;
 mod rate_limit;
+mod redis;
 pub(crate) mod settled;
 mod stale_reads;
 mod tokens;
@@ -24,6 +25,7 @@ mod uptime;
 mod watches;
 
 pub(crate) use self::observer::Observer;
+pub(crate) use self::redis::check as check_redis;
 use self::uptime::Uptime;
 use crate::history::History;
 use crate::ledger::Ledger;

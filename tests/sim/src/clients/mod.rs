@@ -2,14 +2,15 @@
 //!
 //! `mix` says what they do in this seed. `load` starts the writes and reads, which `recorder` sends
 //! through the Rust client. `repeater` repeats writes on purpose, and `watcher` follows the events.
-//! `auditor` reads from the servers that lag behind. In some seeds, the clients of `coordination` run
-//! beside them.
+//! `auditor` reads from the servers that lag behind. In some seeds, the clients of `coordination` or
+//! `redis` run beside them.
 
 mod auditor;
 mod coordination;
 mod load;
 mod mix;
 mod recorder;
+mod redis;
 mod repeater;
 mod watcher;
 
@@ -28,6 +29,7 @@ use tokio::time::{Instant, sleep};
 use self::coordination::Coordination;
 use self::mix::Mix;
 use self::recorder::Recorder;
+use self::redis::RedisClients;
 use crate::checkers::{self, Observer};
 use crate::cluster::Cluster;
 use crate::http;
@@ -51,13 +53,14 @@ pub(crate) struct Clients {
     observer: Arc<Observer>,
     load: Cell<Option<Process>>,
     coordination: Option<Rc<Coordination>>,
+    redis: Option<Rc<RedisClients>>,
 }
 
 impl Clients {
     /// Call this before the first server starts, so that all servers are observed.
     pub(crate) fn new(cluster: &'static Cluster) -> Self {
         let mut mix = if cluster.config.quiet { Mix::light() } else { Mix::draw(&mut world::rng("clients")) };
-        if cluster.config.coordinates {
+        if cluster.config.coordinates || cluster.config.redis {
             // So that these seeds cost about as much as the others.
             mix.pause *= 3;
         }
@@ -71,6 +74,7 @@ impl Clients {
                 .config
                 .coordinates
                 .then(|| Coordination::new(cluster, Rc::clone(&recorder))),
+            redis: cluster.config.redis.then(|| RedisClients::new(cluster)),
             recorder,
             observer: Observer::start(cluster),
             load: Cell::default(),
@@ -85,6 +89,7 @@ impl Clients {
             self.host.spawn("watcher", watcher::run(self.cluster, Rc::clone(&self.recorder)));
         }
         self.coordination.iter().for_each(Coordination::start);
+        self.redis.iter().for_each(RedisClients::start);
     }
 
     /// Returns when any server has acknowledged a new write. It has no time limit.
@@ -109,6 +114,9 @@ impl Clients {
         self.load.get().into_iter().for_each(Process::kill);
         if let Some(coordination) = &self.coordination {
             coordination.stop().await?;
+        }
+        if let Some(redis) = &self.redis {
+            redis.finish().await?;
         }
         let history = &self.recorder.history;
         // If a watch does not catch up, its checker names the missing event.
