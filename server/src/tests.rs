@@ -9,6 +9,7 @@ mod local;
 mod needs;
 mod nodes;
 mod outages;
+mod redis;
 mod waits;
 
 use std::time::Duration;
@@ -21,18 +22,22 @@ use quorate_api::tokens::Hash;
 use quorate_cluster::clock::SystemClock;
 use quorate_cluster::error::Code;
 use quorate_cluster::founding::secure_on;
+use quorate_machine::SystemCommand;
 use quorate_machine::access::{AccessCommand, Authority, Level};
-use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult};
+use quorate_machine::delta::{ACCESS_SERVICE, Command, DeltaResult, SYSTEM_SERVICE};
+use quorate_machine::versions::{FIRST_RELEASE, Versions};
 use quorate_ports::Caller;
 use quorate_service::codec;
 use quorate_services::chat::Chat;
 use quorate_services::counter::Counter;
 use quorate_services::keys::Keys;
+use quorate_services::keyspace::Store;
 use quorate_services::locks::Locks;
 use quorate_services::redis::Redis;
 use quorate_services::register::Register;
 use quorate_storage::identity::Identity;
 use quorate_storage::medium::Medium;
+use quorate_storage::node_disk::{self, Founding};
 use quorate_storage::raft_types::NodeInfo;
 use quorate_tls::rustls::ClientConfig;
 use quorate_tls::{Role, Secret, Subject, distrusting_config};
@@ -68,9 +73,9 @@ fn builder(name: &str, dir: &TempDir) -> crate::Builder {
     Server::builder(name, dir.path().join(name)).service(Counter).service(Register).service(Redis)
 }
 
-/// Adds the services for locks and for keys that expire.
+/// Adds the services for locks, for keys that expire, and for all commands of Redis.
 fn coordinating(builder: crate::Builder) -> crate::Builder {
-    builder.service(Locks).service(Keys)
+    builder.service(Locks).service(Keys).service(Store)
 }
 
 struct Secured {
@@ -97,6 +102,24 @@ impl Secured {
         let dir = tempfile::tempdir().unwrap();
         let bound = configure(builder("S1", &dir)).bind().await.unwrap();
         bound.init_cluster().await.unwrap();
+        let server = bound.start().await.unwrap();
+        await_ready(&server).await;
+        Self { server, http: Self::http_client(), dir }
+    }
+
+    /// Like [`Self::plain`], in a cluster that has not finalized version 3.
+    async fn before_version_3(configure: impl FnOnce(crate::Builder) -> crate::Builder) -> Self {
+        let model = Self::plain(|builder| builder).await;
+        let state = model.server.node().state();
+        let versions = Versions { cluster: FIRST_RELEASE, ..state.registry().versions().clone() };
+        let init = codec::encode(&SystemCommand::Init { base: 0, versions });
+        let identity = Identity::read(state.dir()).unwrap().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let bound = configure(builder("S1", &dir)).bind().await.unwrap();
+        let (url, peer) = (bound.url().to_owned(), bound.peer().to_owned());
+        let info = NodeInfo { name: "S1".to_owned(), url, peer, witness: false };
+        let founding = Founding { info, commands: vec![Command::sessionless(SYSTEM_SERVICE, init)] };
+        node_disk::create(&dir.path().join("S1"), &identity, Some(founding)).await.unwrap();
         let server = bound.start().await.unwrap();
         await_ready(&server).await;
         Self { server, http: Self::http_client(), dir }
@@ -489,59 +512,6 @@ fn free_address() -> String {
 }
 
 #[tokio::test]
-async fn redis_clients_send_their_token_as_the_password() {
-    let address = free_address();
-    let secured = Secured::start(|builder| builder.redis_listen(&address)).await;
-    secured.create("ada", &["redis:a*=write"], None).await;
-    let (ada, admin) = (token("ada"), token("admin"));
-    let requests = format!(
-        "PING\r\nINCR a\r\nAUTH wrong\r\nAUTH bob {ada}\r\nAUTH {ada}\r\nPING\r\nINCR a\r\nINCR b\r\nEXISTS a b\r\n\
-         EXISTS a\r\nDBSIZE\r\nRESET\r\nEXISTS a\r\nAUTH admin {admin}\r\nDBSIZE\r\n"
-    );
-    let answers = lines(&address, &requests, 15).await;
-    let words: Vec<&str> = answers.iter().filter_map(|line| line.split(' ').next()).collect();
-    let wanted = [
-        "-NOAUTH",
-        "-NOAUTH",
-        "-WRONGPASS",
-        "-WRONGPASS",
-        "+OK",
-        "+PONG",
-        ":1",
-        "-NOPERM",
-        "-NOPERM",
-        ":1",
-        "-NOPERM",
-        "+RESET",
-        "-NOAUTH",
-        "+OK",
-        ":1",
-    ];
-    assert_eq!(words, wanted, "{answers:?}");
-    let mut stream = TcpStream::connect(&address).await.unwrap();
-    let hello = format!("HELLO 3\r\nHELLO 3 AUTH default {ada} SETNAME x\r\n");
-    stream.write_all(hello.as_bytes()).await.unwrap();
-    let mut answer = vec![0; 4096];
-    let mut length = 0;
-    while !answer[..length].windows(5).any(|bytes| bytes == b"proto") {
-        length += timeout(PATIENCE, stream.read(&mut answer[length..])).await.unwrap().unwrap();
-    }
-    let answer = String::from_utf8_lossy(&answer[..length]);
-    assert!(answer.starts_with("-NOAUTH") && answer.contains("\r\n%"), "{answer}");
-}
-
-#[tokio::test]
-async fn a_refused_redis_command_changes_nothing() {
-    let address = free_address();
-    let secured = Secured::start(|builder| builder.redis_listen(&address)).await;
-    secured.create("reader", &["*=read"], None).await;
-    let answers = lines(&address, &format!("AUTH {}\r\nSET a 1\r\n", token("reader")), 2).await;
-    assert!(answers[1].starts_with("-NOPERM"), "{answers:?}");
-    let log = secured.ask("admin", "GET", "/v1/log", Value::Null).await.1;
-    assert!(!log["deltas"].as_array().unwrap().iter().any(|delta| delta["service"] == "redis"), "{log}");
-}
-
-#[tokio::test]
 async fn clients_of_the_text_port_act_for_its_token() {
     for (name, wanted) in [("ada", "<C1, S1, 1, 1, reply>"), ("unknown", "refused>")] {
         let address = free_address();
@@ -550,37 +520,6 @@ async fn clients_of_the_text_port_act_for_its_token() {
         let answers = lines(&address, "<C1, S1, 1, add 1, request>\n", 1).await;
         assert!(answers[0].ends_with(wanted), "{answers:?}");
     }
-}
-
-#[tokio::test]
-async fn every_redis_command_for_keys_needs_its_permission() {
-    let address = free_address();
-    let secured = Secured::start(|builder| builder.redis_listen(&address)).await;
-    secured.create("reader", &["*=read"], None).await;
-    secured.create("other", &["redis:other*=write"], None).await;
-    for spec in &crate::redis::command::COMMANDS {
-        let writes = spec.flags.contains(&"write");
-        if !writes && !spec.flags.contains(&"readonly") {
-            continue;
-        }
-        let request = spec.name.to_owned() + &" 0".repeat(spec.arity.unsigned_abs() as usize - 1);
-        let callers = [
-            ("unknown", Some("-NOAUTH")),
-            ("other", Some("-NOPERM")),
-            ("reader", writes.then_some("-NOPERM")),
-            ("admin", None),
-        ];
-        for (caller, wanted) in callers {
-            let answers = lines(&address, &format!("AUTH {}\r\n{request}\r\n", token(caller)), 2).await;
-            let error = answers[1].split(' ').next().filter(|word| word.starts_with('-'));
-            assert_eq!(error, wanted, "{request} by {caller}");
-        }
-    }
-    let large = lines(&address, "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$200000\r\n", 1).await;
-    assert!(
-        large[0].starts_with("-NOAUTH"),
-        "the value of an unauthenticated caller is not awaited: {large:?}"
-    );
 }
 
 #[tokio::test]

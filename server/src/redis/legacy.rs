@@ -1,14 +1,13 @@
 //! The writes that the service `redis` can carry out. They work before cluster version 3 is
 //! finalized, and in programs that lack the service `quorate-keyspace`.
 
-use bytes::Bytes;
-use quorate_redis::{Action, Call, Condition, NewTtl, Reply, Write};
+use quorate_redis::{Action, Call, Condition, NewTtl, Reply, Word, Write};
 use quorate_services::redis::{self, Command};
 
 /// The command of the service `redis` that does the same as `call`, if there is one.
 pub(super) fn command(call: &Call) -> Option<Command> {
     let Call { database: 0, action: Action::Write(write) } = call else { return None };
-    let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).ok();
+    let text = |bytes: &Word| String::from_utf8(bytes.to_vec()).ok();
     Some(match write {
         Write::Increase { key, by } => Command::Increase { key: text(key)?, by: *by },
         Write::Append { key, value } => Command::Append { key: text(key)?, text: text(value)? },

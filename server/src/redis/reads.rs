@@ -4,10 +4,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_cluster::node::ReadPoint;
 use quorate_ports::Caller;
-use quorate_redis::{Action, Call, DATABASES, Database, Key, Page, Read, Reply, Scan, scan_page};
+use quorate_redis::{Action, Call, DATABASES, Database, Key, Page, Read, Reply, Scan, Word, scan_page};
 use quorate_service::{Level, Refusal, Service as _, View};
 use quorate_services::keyspace::{self, Condition, Reading, Size, Store};
 use quorate_services::redis::{self, Redis};
@@ -140,7 +139,7 @@ impl Linearized<'_> {
     }
 
     /// `KEYS` is a whole scan. Other commands run between its pages.
-    async fn keys(&self, call: &Call, pattern: &Bytes) -> Result<Reply, RequestError> {
+    async fn keys(&self, call: &Call, pattern: &Word) -> Result<Reply, RequestError> {
         let scan = Scan { cursor: 0, pattern: pattern.clone(), count: u32::MAX, strings: true };
         let (mut found, mut bytes, mut after) = (Vec::new(), 0, None);
         loop {

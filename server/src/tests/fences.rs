@@ -1,10 +1,6 @@
 //! The header `Quorate-Fence`, on single commands, in batches and on other requests.
 
-use quorate_machine::SystemCommand;
-use quorate_machine::delta::SYSTEM_SERVICE;
-use quorate_machine::versions::{FIRST_RELEASE, Versions};
 use quorate_ports::origin::Allowed;
-use quorate_storage::node_disk::{self, Founding};
 
 use super::*;
 
@@ -100,20 +96,7 @@ async fn a_fence_is_never_ignored_on_a_request_that_changes_something() {
 
 #[tokio::test]
 async fn no_fence_is_logged_before_cluster_version_3() {
-    let plain = Secured::plain(|builder| builder).await;
-    let node = plain.server.node();
-    let versions = Versions { cluster: FIRST_RELEASE, ..node.state().registry().versions().clone() };
-    let init = codec::encode(&SystemCommand::Init { base: 0, versions });
-    let identity = Identity::read(node.state().dir()).unwrap().unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let bound = builder("S1", &dir).bind().await.unwrap();
-    let (url, peer) = (bound.url().to_owned(), bound.peer().to_owned());
-    let info = NodeInfo { name: "S1".to_owned(), url, peer, witness: false };
-    let founding = Founding { info, commands: vec![Command::sessionless(SYSTEM_SERVICE, init)] };
-    node_disk::create(&dir.path().join("S1"), &identity, Some(founding)).await.unwrap();
-    let old = Secured { server: bound.start().await.unwrap(), http: plain.http.clone(), dir };
-    await_ready(&old.server).await;
-
+    let old = Secured::before_version_3(|builder| builder).await;
     let single =
         answer(old.request("", "POST", "/v1/counter/add").header("Quorate-Fence", 7).body(ADD)).await;
     let batch = old.ask("", "POST", "/v1/batch", json!([add_item(None), add_item(Some(7))])).await;

@@ -47,16 +47,9 @@ async fn the_crate_redis_works() {
             }
             let deleted: i64 = connection.del("n")?;
             assert_eq!(deleted, 1);
-            // An atomic pipeline would panic in builds with overflow checks: this version of the
-            // crate expects that MULTI succeeds.
-            for command in [&mut redis::cmd("MULTI"), redis::cmd("INCR").arg("n")] {
-                assert!(command.query::<()>(&mut connection).is_err());
-            }
-            let aborted =
-                redis::cmd("EXEC").query::<()>(&mut connection).expect_err("there is no transaction");
-            assert_eq!(aborted.code(), Some("EXECABORT"));
-            let exists: bool = connection.exists("n")?;
-            assert!(!exists);
+            let replies: (i64, bool, i64) =
+                redis::pipe().atomic().incr("m", 1).expire("m", 60).del("m").query(&mut connection)?;
+            assert_eq!(replies, (1, true, 1));
         }
         Ok(())
     };

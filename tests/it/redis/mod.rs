@@ -1,6 +1,10 @@
 //! The Redis port.
 
 mod clients;
+mod differential;
+mod failover;
+mod libraries;
+mod transactions;
 
 use std::io;
 use std::process::{Child, Command, Stdio};
@@ -63,7 +67,10 @@ impl Redis {
                     let mut text = vec![0; length + 2];
                     self.0.read_exact(&mut text).await?;
                     text.truncate(length);
-                    shown += &format!("{:?}", String::from_utf8(text).expect("UTF-8"));
+                    shown += &match String::from_utf8(text) {
+                        Ok(text) => format!("{text:?}"),
+                        Err(binary) => format!("b\"{}\"", binary.as_bytes().escape_ascii()),
+                    };
                 }
                 (kind @ (b'*' | b'%'), Some(length)) => {
                     shown += "[";
@@ -142,6 +149,23 @@ const LIKE_REDIS: &[(&str, &str)] = &[
     ("DISCARD", "-ERR DISCARD without MULTI"),
     ("CLIENT SETNAME me", "+OK"),
     ("CLIENT GETNAME", "\"me\""),
+    ("CLIENT SETNAME 'a b'", "-ERR Client names cannot contain spaces, newlines or special characters."),
+    ("SELECT 15", "+OK"),
+    (r#"SET "\xff\x00" "\x80\r\n" EX 1000"#, "+OK"),
+    (r#"GET "\xff\x00""#, r#"b"\x80\r\n""#),
+    (r#"SCAN 0 MATCH "\xff?""#, r#"["0" [b"\xff\x00"]]"#),
+    ("KEYS *", r#"[b"\xff\x00"]"#),
+    ("DBSIZE", ":1"),
+    ("FLUSHDB", "+OK"),
+    ("DBSIZE", ":0"),
+    ("SELECT 16", "-ERR DB index is out of range"),
+    ("SELECT 0", "+OK"),
+    ("DBSIZE", ":3"),
+    ("WAIT 0 0", ":0"),
+    ("WAIT 1 -1", "-ERR timeout is negative"),
+    ("CONFIG GET maxmemory-p*", r#"["maxmemory-policy" "noeviction"]"#),
+    ("CONFIG SET maxmemory 0", "+OK"),
+    ("FUNCTION FLUSH", "+OK"),
     ("HELLO 4", "-NOPROTO unsupported protocol version"),
 ];
 
@@ -161,25 +185,31 @@ async fn replies_are_like_those_of_redis() {
         ("SET v w IFEQ z", "+OK"),
         ("CONFIG GET save", "[\"save\" \"\"]"),
         ("CONFIG GET appendonly", "[\"appendonly\" \"yes\"]"),
-        ("COMMAND COUNT", ":30"),
-        ("MULTI", "-ERR MULTI is not supported: nothing is carried out until EXEC. Use SET with IFEQ"),
-        ("INCR n", "-ERR not carried out, because the transaction was refused: send EXEC or DISCARD"),
-        ("EXEC", "-EXECABORT Transaction discarded, because MULTI is not supported"),
-        ("SETEX v 5 w", "-ERR SETEX is not supported: this port cannot set or show when keys expire"),
+        ("COMMAND INFO mset none", "[[\"mset\" :-3 [+write +fast] :1 :-1 :2] nil]"),
+        ("CLIENT SETINFO lib-name tests", "+OK"),
+        ("WAITAOF 1 0 0", "[:1 :0]"),
+        ("HGET h f", "-ERR HGET is not supported: all keys are strings, and there are no hashes"),
         ("NONSENSE 5", "-ERR unknown command 'NONSENSE'"),
         (
             "SCAN 7",
             "-ERR unknown cursor: it comes from another server or from before a restart, or it is too old. Begin again with 0",
         ),
-        (
-            "SET \"\\xff\" 1",
-            "-ERR keys and values must be UTF-8 here; encode binary data as text, for example as Base64",
-        ),
     ] {
         assert_eq!(redis.say(line).await, expected, "{line}");
     }
-    let info = redis.say("INFO").await;
-    assert!(info.contains("role:master") && info.contains("loading:0"), "{info}");
+    for wrong in ["CONFIG SET maxmemory 1", "CLIENT MAINT_NOTIFICATIONS ON", "COMMAND X", "WAITAOF 2 0 0"] {
+        assert!(redis.say(wrong).await.starts_with("-ERR "), "{wrong}");
+    }
+    assert_eq!(redis.say("EXPIRE v 1000").await, ":1");
+    for (line, parts) in [
+        ("INFO", &["role:master", "loading:0", "connected_clients:1\\r", "db0:keys=3,expires=1,"][..]),
+        ("INFO commandSTATS stats", &["cmdstat_strlen:calls=1,", "keyspace_misses:2\\r"]),
+        ("CLIENT INFO", &[" name=me ", " db=0 ", " resp=2 lib-name=tests "]),
+        ("ROLE", &["[\"master\" :"]),
+    ] {
+        let reply = redis.say(line).await;
+        assert!(parts.iter().all(|part| reply.contains(part)), "{reply}");
+    }
     let hello = redis.say("HELLO 3").await;
     assert!(hello.contains("\"proto\" :3"), "{hello}");
     redis.send("GET nothing\r\nRESET\r\nGET nothing\r\n").await;
@@ -373,7 +403,7 @@ async fn malformed_input_ends_only_its_connection() {
     for (input, expected) in [
         ("*1\r\n".repeat(100_000), "-ERR Protocol error: expected '$', got '*'"),
         ("PING\r\n*1\r\n$x\r\n".to_owned(), "+PONG"),
-        ("*1\r\n$9999999\r\n".to_owned(), "-ERR Protocol error: a request has at most"),
+        ("*1\r\n$999999999\r\n".to_owned(), "-ERR Protocol error: invalid length"),
         ("GET /v1/x HTTP/1.1\r\n".to_owned(), "-ERR wrong number of arguments for 'get' command"),
         (
             "POST / HTTP/1.1\r\nContent-Length: 8\r\n\r\nINCR n\r\n".to_owned(),
@@ -387,9 +417,57 @@ async fn malformed_input_ends_only_its_connection() {
         let reply = redis.reply().await.expect("a reply");
         assert!(reply.starts_with(expected), "{:.40}: {reply}", input);
     }
-    let value = "x".repeat(262_145);
-    other.send(format!("*3\r\n$3\r\nSET\r\n$1\r\nv\r\n$262145\r\n{value}\r\n")).await;
-    let refused = other.reply().await.expect("a reply");
-    assert!(refused.starts_with("-ERR the text would take 262145 bytes"), "{refused}");
-    assert_eq!(other.say("EXISTS n v").await, ":0");
+    assert_eq!(other.say("EXISTS n").await, ":0");
+}
+
+#[tokio::test]
+async fn a_value_above_the_limit_gets_an_error_and_the_connection_stays_open() {
+    let cluster = cluster(1).await;
+    let mut redis = Redis::to(&cluster, "S1").await;
+    for length in [1 << 20, (1 << 20) + 1, 20 << 20] {
+        let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nv\r\n${length}\r\n{}", "x".repeat(length));
+        let reply = redis.say(&set).await;
+        let error = format!("-ERR string exceeds maximum allowed size: the value has {length} bytes");
+        assert!(reply.starts_with(if length == 1 << 20 { "+OK" } else { &error }), "{reply}");
+        assert_eq!(redis.say("STRLEN v").await, ":1048576");
+    }
+}
+
+#[tokio::test]
+async fn a_large_database_is_listed_and_flushed_in_steps() {
+    let cluster = cluster(1).await;
+    let mut redis = Redis::to(&cluster, "S1").await;
+    for thousand in 0..4 {
+        let pairs: String = (0..1_000).map(|n| format!(" k{thousand}.{n} 1")).collect();
+        assert_eq!(redis.say(&format!("MSET{pairs}")).await, "+OK");
+    }
+    assert_eq!(redis.say("KEYS k*").await.split(' ').count(), 4_000);
+    let flush = format!("QUORATE SESSION {} 1 FLUSHALL", &redis.say("QUORATE OPEN").await[1..]);
+    assert_eq!(redis.say(&flush).await, "+OK");
+    assert_eq!(redis.say("DBSIZE").await, ":0");
+    assert_eq!(redis.say("SET z 1").await, "+OK");
+    let retry = redis.say(&flush).await;
+    assert!(retry.starts_with("-UNKNOWN") && retry.contains("this is a retry"), "{retry}");
+    assert_eq!(redis.say("DBSIZE").await, ":1");
+}
+
+#[tokio::test]
+async fn a_follower_knows_the_time_to_live_and_the_number_of_copies() {
+    let cluster = cluster(3).await;
+    let primary = cluster.primary().await;
+    let followers: Vec<String> = cluster.names().into_iter().filter(|name| *name != primary).collect();
+    let mut redis = Redis::to(&cluster, &followers[0]).await;
+    assert_eq!(redis.say("SET k v PX 1000000").await, "+OK");
+    let revision = async || cluster.status(&primary).await.expect("a status")["revision"].as_u64();
+    let (before, first) = (revision().await, redis.say("PTTL k").await);
+    let falls = async || match redis.say("PTTL k").await {
+        left if left == first => Err(left),
+        _ => Ok(()),
+    };
+    cluster.until("the TTL falls", falls).await;
+    assert_eq!(revision().await, before, "no command was needed");
+    assert_eq!(redis.say("WAIT 2 0").await, ":2");
+    cluster.kill9(&followers[1]);
+    assert_eq!(redis.say("INCR n").await, ":1");
+    assert_eq!([redis.say("WAIT 2 50").await, redis.say("WAITAOF 1 1 0").await], [":1", "[:1 :1]"]);
 }

@@ -1,0 +1,182 @@
+//! The Redis port: what each token may do, the limits of its memory, and clusters before version 3.
+
+use quorate_redis::COMMANDS;
+
+use super::*;
+
+/// Sends requests that are separated by semicolons, with the token of `caller` if there is one. Returns
+/// all lines of the replies.
+async fn talk(address: &str, caller: &str, requests: &str) -> Vec<String> {
+    let login = if caller.is_empty() { "PING".to_owned() } else { format!("AUTH {}", token(caller)) };
+    let requests = format!("{login}\r\n{}\r\nQUIT\r\n", requests.replace("; ", "\r\n"));
+    let (mut stream, mut replies) = (TcpStream::connect(address).await.unwrap(), String::new());
+    stream.write_all(requests.as_bytes()).await.unwrap();
+    timeout(PATIENCE, stream.read_to_string(&mut replies)).await.unwrap().unwrap();
+    let lines: Vec<_> = replies.lines().map(str::to_owned).collect();
+    lines[1..lines.len() - 1].to_vec()
+}
+
+/// Like [`talk`], but returns only the first word of each line.
+async fn codes(address: &str, caller: &str, requests: &str) -> String {
+    let lines = talk(address, caller, requests).await;
+    lines.iter().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ")
+}
+
+async fn secured() -> (Secured, String) {
+    let address = free_address();
+    (Secured::start(|builder| coordinating(builder).redis_listen(&address)).await, address)
+}
+
+#[tokio::test]
+async fn redis_clients_send_their_token_as_the_password() {
+    let (secured, address) = secured().await;
+    secured.create("ada", &["redis:a*=write"], None).await;
+    let (ada, admin) = (token("ada"), token("admin"));
+    let requests = format!(
+        "PING\r\nINCR a\r\nAUTH wrong\r\nAUTH bob {ada}\r\nAUTH {ada}\r\nPING\r\nINCR a\r\nINCR b\r\nEXISTS a b\r\n\
+         EXISTS a\r\nDBSIZE\r\nRESET\r\nEXISTS a\r\nAUTH admin {admin}\r\nDBSIZE\r\n"
+    );
+    let answers = lines(&address, &requests, 15).await;
+    let words: Vec<&str> = answers.iter().filter_map(|line| line.split(' ').next()).collect();
+    let wanted = [
+        "-NOAUTH",
+        "-NOAUTH",
+        "-WRONGPASS",
+        "-WRONGPASS",
+        "+OK",
+        "+PONG",
+        ":1",
+        "-NOPERM",
+        "-NOPERM",
+        ":1",
+        "-NOPERM",
+        "+RESET",
+        "-NOAUTH",
+        "+OK",
+        ":1",
+    ];
+    assert_eq!(words, wanted, "{answers:?}");
+    let mut stream = TcpStream::connect(&address).await.unwrap();
+    let hello = format!("HELLO 3\r\nHELLO 3 AUTH default {ada} SETNAME x\r\n");
+    stream.write_all(hello.as_bytes()).await.unwrap();
+    let mut answer = vec![0; 4096];
+    let mut length = 0;
+    while !answer[..length].windows(5).any(|bytes| bytes == b"proto") {
+        length += timeout(PATIENCE, stream.read(&mut answer[length..])).await.unwrap().unwrap();
+    }
+    let answer = String::from_utf8_lossy(&answer[..length]);
+    assert!(answer.starts_with("-NOAUTH") && answer.contains("\r\n%"), "{answer}");
+}
+
+#[tokio::test]
+async fn a_refused_redis_command_changes_nothing() {
+    let (secured, address) = secured().await;
+    secured.create("reader", &["*=read"], None).await;
+    let answers = lines(&address, &format!("AUTH {}\r\nSET a 1\r\n", token("reader")), 2).await;
+    assert!(answers[1].starts_with("-NOPERM"), "{answers:?}");
+    let log = secured.ask("admin", "GET", "/v1/log", Value::Null).await.1;
+    assert!(
+        !log["deltas"].as_array().unwrap().iter().any(|delta| delta.to_string().contains("keyspace")),
+        "{log}"
+    );
+}
+
+#[tokio::test]
+async fn every_redis_command_for_keys_needs_its_permission() {
+    let (secured, address) = secured().await;
+    secured.create("reader", &["*=read"], None).await;
+    secured.create("other", &["redis:other*=write"], None).await;
+    secured.create("writer", &["redis=write"], None).await;
+    let for_keys = COMMANDS.iter().filter(|spec| spec.has("write") || spec.has("readonly"));
+    for spec in for_keys.filter(|spec| !spec.name.starts_with("EVAL")) {
+        let argument = if spec.name == "SCAN" { " 0" } else { " 1" };
+        let request = spec.name.to_owned() + &argument.repeat(spec.arity.unsigned_abs() as usize - 1);
+        for (caller, refusal) in [
+            ("unknown", Some("-NOAUTH")),
+            ("other", Some("-NOPERM")),
+            ("reader", spec.has("write").then_some("-NOPERM")),
+            ("writer", spec.has("admin").then_some("-NOPERM")),
+            ("admin", None),
+        ] {
+            let replies = codes(&address, caller, &request).await;
+            let found = replies.split(' ').find(|code| ["-NOAUTH", "-NOPERM"].contains(code));
+            assert_eq!(found, refusal, "{request} by {caller}");
+        }
+    }
+    for length in [200_000, 2_000_000] {
+        let reply = lines(&address, &format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${length}\r\n"), 1).await;
+        assert!(reply[0].starts_with("-NOAUTH"), "a stranger's value is not awaited: {reply:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_token_lists_watches_and_queues_only_the_keys_of_its_prefix() {
+    let (secured, address) = secured().await;
+    secured.create("ada", &["redis:a:*=write"], None).await;
+    assert_eq!(codes(&address, "admin", "MSET a:1 x b:1 y").await, "+OK");
+    for (requests, wanted) in [
+        ("SCAN 0 MATCH a:*", "*2 $1 0 *1 $3 a:1"),
+        ("KEYS a:?", "*1 $3 a:1"),
+        ("SCAN 0 MATCH a*; KEYS *", "-NOPERM -NOPERM"),
+        ("MULTI; INCR a:n; GET b:1; EXEC; EXISTS a:n", "+OK +QUEUED -NOPERM -EXECABORT :0"),
+        ("WATCH b:1; MULTI; INCR a:n; EXEC; EXISTS a:n", "-NOPERM +OK +QUEUED *-1 :0"),
+        ("WATCH a:1; MULTI; INCR a:n; EXEC", "+OK +OK +QUEUED *1 :1"),
+    ] {
+        assert_eq!(codes(&address, "ada", requests).await, wanted, "{requests}");
+    }
+}
+
+#[tokio::test]
+async fn a_token_learns_nothing_about_the_keys_and_connections_of_others() {
+    let (secured, address) = secured().await;
+    secured.create("ada", &["redis:a:*=write"], None).await;
+    secured.create("bob", &["redis=write"], None).await;
+    let mut bob = TcpStream::connect(&address).await.unwrap();
+    bob.write_all(format!("AUTH {}\r\nSET b 1\r\n", token("bob")).as_bytes()).await.unwrap();
+    timeout(PATIENCE, bob.read_exact(&mut [0; 10])).await.unwrap().unwrap();
+    for (caller, sees) in [("ada", false), ("admin", true)] {
+        let text = talk(&address, caller, "CLIENT LIST; INFO all").await.join("\n");
+        assert!(text.contains(&format!("user={caller}")), "{text}");
+        assert_eq!([text.contains("user=bob"), text.contains("db0:keys=1,")], [sees; 2], "{text}");
+    }
+}
+
+#[tokio::test]
+async fn long_transactions_count_against_the_share_of_their_token() {
+    let (secured, address) = secured().await;
+    secured.create("ada", &["redis=write"], None).await;
+    secured.post("admin", "/v1/cluster/settings", json!({ "principal-share": "1%" })).await;
+    let set = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1000000\r\n{}; ", "x".repeat(1_000_000));
+    let transaction = |sets| format!("MULTI; {}EXEC", set.repeat(sets));
+    assert_eq!(codes(&address, "ada", &transaction(3)).await, "+OK +QUEUED +QUEUED -ERR -EXECABORT");
+    assert_eq!(codes(&address, "ada", &transaction(2)).await, "+OK +QUEUED +QUEUED *2 +OK +OK");
+    let replies = talk(&address, "admin", &transaction(9)).await;
+    assert!(replies[9].starts_with("-ERR a transaction has at most 8388608 bytes"), "{replies:?}");
+}
+
+#[tokio::test]
+async fn a_retry_counts_once_although_the_cluster_is_finalized_in_between() {
+    let address = free_address();
+    let old = Secured::before_version_3(|builder| coordinating(builder).redis_listen(&address)).await;
+    let session = codes(&address, "", "QUORATE OPEN").await.replace(':', "");
+    let once = format!("QUORATE SESSION {session} 1 INCR n");
+    let requests = format!("{once}; SET t a NX; SET t b EX 9; APPEND t c; GET t; TTL t; DEL t");
+    assert_eq!(codes(&address, "", &requests).await, ":1 +OK -ERR :2 $2 ac :-1 :1");
+    let refused = talk(&address, "", "MULTI; INCR n; EXEC").await;
+    assert!(refused[2].starts_with("-EXECABORT") && refused[2].contains("upgrade finalize"), "{refused:?}");
+
+    let node = old.server.node();
+    let finalize = SystemCommand::Finalize(node.state().registry().versions().clone());
+    node.run_system(&finalize, tokio::time::Instant::now() + PATIENCE).await.unwrap();
+    let requests = format!("SET t b EX 9; {once}; QUORATE SESSION {session} 1 DECR n; INCR n");
+    assert_eq!(codes(&address, "", &requests).await, "+OK :1 -UNKNOWN :2");
+}
+
+#[tokio::test]
+async fn a_program_with_only_the_service_redis_keeps_its_commands() {
+    let address = free_address();
+    let _server = Secured::plain(|builder| builder.redis_listen(&address)).await;
+    let replies = talk(&address, "", "INCR n; GET n; EXPIRE n 9").await;
+    assert_eq!(replies[..3], [":1", "$1", "1"]);
+    assert!(replies[3].starts_with("-ERR this command needs the services keyspace::Store"), "{replies:?}");
+}
