@@ -147,7 +147,7 @@ impl RegisterArgs {
     /// Returns a hint that names the flag to use after an error. It may be empty.
     pub(super) fn hint_after(&self, error: &Error) -> &'static str {
         let current = error.refused().and_then(|refused| refused.current.as_ref());
-        let absent = error.is_refusal("compare_failed") && current.is_none_or(Value::is_null);
+        let absent = error.is_refusal("compare_failed") && current.is_some_and(Value::is_null);
         match self.action {
             RegisterAction::Cas { absent: false, .. } if absent => {
                 ". To set a register that does not exist: `register cas --absent NEW`"

@@ -130,6 +130,7 @@ pub(crate) async fn run(
 fn shown(data: &Value) -> String {
     match data.get("value").or_else(|| data.get("text")).filter(|_| data.get("what").is_none()) {
         Some(Value::String(text)) => text.clone(),
+        Some(Value::Null) if data["binary"] == true => format!("({} bytes of binary data)", data["length"]),
         Some(Value::Null) => String::new(),
         Some(value) => value.to_string(),
         None => data.to_string(),

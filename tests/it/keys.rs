@@ -104,6 +104,10 @@ async fn a_binary_value_is_shown_as_such() {
     let shown = r#"{"base64":"gP8A"}"#;
     let get = run(&cluster, "client register get --name b").await.expect(0);
     assert!(get.stdout == format!("{shown}\n") && get.stderr.contains("binary data"), "{get:?}");
+    let watch = run(&cluster, "client watch --service register --from 0 --count 1").await.expect(0);
+    assert!(watch.stdout.ends_with("\tb\t(3 bytes of binary data)\n"), "{watch:?}");
+    let cas = run(&cluster, "client register cas old new --name b").await.expect(1);
+    assert!(cas.stderr.contains("compare_failed") && !cas.stderr.contains("--absent"), "{cas:?}");
     for name in ["a", "c"] {
         client.register(name).set("text").await.expect("a set");
     }
