@@ -6,7 +6,8 @@
 # This script runs them if possible, and otherwise prints that it skips them.
 #
 # Needs cargo, rustfmt and clippy. Uses cargo-nextest, mdbook, cargo-deny, shellcheck,
-# systemd-analyze, python3, ruff and mypy if they are installed. Exit code 0: all checks passed.
+# systemd-analyze, python3, ruff, mypy and ESLint if they are installed. Exit code 0: all checks
+# passed.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -77,6 +78,13 @@ else
     echo "SKIPPED: ruff or mypy is not in the PATH; \`pip install ruff mypy\` installs them. The Python files were not checked."
 fi
 
+step "ESLint"
+if command -v eslint >/dev/null; then
+    eslint tests/it/redis
+else
+    echo "SKIPPED: eslint is not in the PATH; .ci/run installs it. The JavaScript of the tests was not checked."
+fi
+
 step "python3: tests of scripts/compare"
 if command -v python3 >/dev/null; then
     python3 -B -m unittest discover --buffer scripts/compare
@@ -126,6 +134,8 @@ lint() {
     nice -n 19 cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
     # In the workspace, other crates turn the client's feature `tls` on.
     nice -n 19 cargo clippy --package quorate-client --no-default-features --locked --quiet -- -D warnings
+    # The same holds for the server's feature `scripts`.
+    nice -n 19 cargo clippy --package quorate-server --locked --quiet -- -D warnings
     RUSTDOCFLAGS='-D warnings' nice -n 19 cargo doc --workspace --no-deps --locked --quiet
 }
 # In a process group of its own, so that the trap can end all of it.
@@ -160,6 +170,7 @@ add_test() {
 add_test openssl_gets openssl openssl version
 add_test an_expiring_http_certificate openssl openssl version
 add_test the_expected_replies_are_those_of_redis redis-server redis-server --version
+add_test random_commands_get_the_replies_of_redis redis-server redis-server --version
 add_test scheduled_backups_to_s3 "moto for python3" python3 -c 'import moto.server'
 can_package() { can_isolate && grep -qw overlay /proc/filesystems && cargo deb --version && command -v dpkg-shlibdeps; }
 add_test the_debian_package "root on Debian, and cargo-deb" can_package
@@ -169,8 +180,12 @@ add_test zsh_offers_files zsh zsh --version
 add_test fish_offers_files fish fish --version
 add_test redis_cli_works redis-cli redis-cli --version
 add_test redis_benchmark_works redis-benchmark redis-benchmark --version
-add_test redis_py_works "redis-py 5 for python3" python3 -c 'import redis; redis.Redis(protocol=3)'
+add_test redis_py_works "redis-py 5 or later for python3" python3 -c 'import redis; redis.Redis(protocol=3)'
 add_test ioredis_works "ioredis for node, in NODE_PATH" node -e 'require("ioredis")'
+has_libraries() {
+    python3 -c 'import django, flask_session, limits, redis' && node -e 'require("connect-redis"), require("redlock")'
+}
+add_test redis::libraries:: "the packages that tests/it/redis/libraries/ pins" has_libraries
 
 step "tests that need other programs or root: ${ignored[*]}"
 if ((${#ignored[@]})); then run_tests --ignored "${ignored[@]}"; fi
