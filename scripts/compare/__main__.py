@@ -31,6 +31,7 @@ parts:
   tls           writes of both with TLS and authenticated clients, and of Quorate without
   services      batches of 1,000 adds, orders of the exchange, and chat messages
   redis         the Redis port of three Quorate servers, and one Redis server with appendfsync always
+  scripts       the Lua script of a rate limiter and plain INCR, by 64 clients on 1,000 keys and on one
   locks         lock and unlock in both: 64 clients with a lock each, and 16 with one lock
   transactions  transactions on two keys in both, by 64 clients
   expiry        adds of 64 clients, while the servers remove many keys whose TTLs end together
@@ -48,14 +49,15 @@ DIR contains the results: runs.tsv with each run, results.md with the tables, an
 have read them, --publish puts the tables and plots into docs/book/src/performance.md.
 
 Needs Linux and Python 3.9. The parts clients, tls, locks and transactions need etcd, and protoc
-to build benches/etcd-load; the part redis needs redis-server, redis-cli and redis-benchmark.
-Without QUORATE_BIN, the path of a binary, the script builds one with cargo.
+to build benches/etcd-load; the parts redis and scripts, and --baseline, need redis-server,
+redis-cli and redis-benchmark. Without QUORATE_BIN, the path of a binary, the script builds one with
+cargo.
 
 Exit codes: 0 done, 1 failed, 2 wrong arguments.
 Example: scripts/compare.sh --quick --parts clients,watches
 """
 
-PARTS = ("clients", "tls", "locks", "transactions", "services", *POINTS)
+PARTS = ("clients", "tls", "locks", "transactions", "services", "scripts", *POINTS)
 WITH_ETCD = {"clients", "tls", *report.COORDINATION}
 
 
@@ -92,7 +94,7 @@ def read_flags():
     parser.add_argument("--tls", action="store_true",
                         help="measure only the part tls, which needs openssl 3")
     parser.add_argument("--baseline", metavar="PATH",
-                        help="measure only adds, of this older Quorate binary and of the current one in turn")
+                        help="measure only adds and INCR, of this older Quorate binary and of the current one in turn")
     parser.add_argument("--quick", action="store_true",
                         help="rough results of all parts: one round of 1 s, fewer points")
     parser.add_argument("--etcd", metavar="PATH", help="etcd binary [default: the one in the PATH]")
@@ -105,7 +107,7 @@ def read_flags():
     if flags.tls and flags.parts:
         parser.error("--tls is short for --parts tls: give only one of them")
     if flags.baseline and (flags.tls or flags.parts):
-        parser.error("--baseline measures only adds: leave out --parts and --tls")
+        parser.error("--baseline measures only adds and INCR: leave out --parts and --tls")
     flags.parts = ["baseline"] if flags.baseline else ["tls"] if flags.tls else flags.parts or list(PARTS)
     flags.secs = flags.secs or (1 if flags.quick else 5)
     flags.rounds = flags.rounds or (1 if flags.quick else 3)
@@ -150,7 +152,7 @@ def find_programs(flags):
     if WITH_ETCD & set(flags.parts):
         remedy = "install it (Debian: apt-get install etcd-server), give --etcd PATH"
         programs["etcd"] = find(flags.etcd or "etcd", remedy)
-    if "redis" in flags.parts:
+    if {"redis", "scripts", "baseline"} & set(flags.parts):
         for program in ("redis-server", "redis-cli", "redis-benchmark"):
             programs[program] = find(program, "install it (Debian: apt-get install redis)")
     if flags.baseline:

@@ -22,6 +22,8 @@ WARMUP = 1
 # The time that `quorate bench` gets to connect before its warm-up.
 CONNECT_SECS = 0.05
 KEYS = 1_000
+# redis-benchmark replaces this with the number of a key.
+RANDOM = "__rand_int__"
 # From this number of clients on, both systems are also measured with shared connections: Quorate with
 # this number of them to each server.
 MANY, SHARED = 8, 4
@@ -158,11 +160,14 @@ class Comparison:
         if clients >= MANY:
             self.bench(cluster, (part, op, clients, f"{SHARED}-conn"), connections=SHARED, **flags)
 
-    def redis_benchmark(self, system: Quorate | Redis, name: str, command: list[str], clients: int,
-                        pipeline: int) -> None:
-        """Measures with `redis-benchmark`, in which each client sends `pipeline` commands at once."""
+    def redis_benchmark(self, system: Quorate | Redis, key: Sequence[object], command: list[str], clients: int,
+                        pipeline: int = 1, keys: int = KEYS, secs: int | None = None) -> None:
+        """Measures with `redis-benchmark`, in which each client sends `pipeline` commands at once. Each
+        command but GET must add 1 to the key that ends with RANDOM."""
+        name, counter = key[0], next(word for word in command if word.endswith(RANDOM))
+
         def run(requests: int) -> list[object]:
-            return ["redis-benchmark", "-p", system.redis_port, "-c", clients, "-P", pipeline, "-r", KEYS,
+            return ["redis-benchmark", "-p", system.redis_port, "-c", clients, "-P", pipeline, "-r", keys,
                     "-n", requests, "-e", "--precision", 3, "--csv", *command]
 
         def read(output: str) -> Result:
@@ -180,16 +185,15 @@ class Comparison:
         warmup = subprocess.run([str(word) for word in run(requests)], capture_output=True, text=True, check=False)
         if warmup.returncode:
             raise Failed(f"redis-benchmark failed: {warmup.stderr or warmup.stdout}")
-        requests = int(read(warmup.stdout)["ops_per_sec"] * self.flags.secs)
-        key = (name, "redis", command[0], clients, f"P{pipeline}")
-        before = redis_total(system)
+        requests = int(read(warmup.stdout)["ops_per_sec"] * (secs or self.flags.secs))
+        before = redis_total(system, counter)
         self.measure(system, key, run(requests), read)
         # It may send a few more requests than it counts.
-        if command[0] == "INCR" and redis_total(system) - before < requests:
-            raise Failed(f"{name} has answered {requests} INCR commands, but its counters have grown by less")
+        if command[0] != "GET" and redis_total(system, counter) - before < requests:
+            raise Failed(f"{name} has answered {requests} commands, but its counters have grown by less")
 
 
-def redis_total(system: Quorate | Redis) -> int:
-    """The sum of all counters that redis-benchmark uses."""
-    values = run_program("redis-cli", "-p", system.redis_port, "MGET", *(f"counter:{key:012}" for key in range(KEYS)))
-    return sum(map(int, values.split()))
+def redis_total(system: Quorate | Redis, counter: str) -> int:
+    """The sum of all counters that redis-benchmark makes of this name."""
+    names = (counter.replace(RANDOM, f"{number:012}") for number in range(KEYS))
+    return sum(map(int, run_program("redis-cli", "-p", system.redis_port, "MGET", *names).split()))

@@ -3,8 +3,8 @@
 import time
 
 import report
-from comparison import ATTEMPTS, CONNECT_SECS, WARMUP, Comparison, say
-from systems import Failed
+from comparison import ATTEMPTS, CONNECT_SECS, KEYS, RANDOM, WARMUP, Comparison, say
+from systems import HOUR_MS, Failed, run
 
 # For each part: the points to measure, and those of --quick.
 POINTS: dict[str, tuple[tuple[int, ...], tuple[int, ...]]] = {
@@ -17,7 +17,16 @@ POINTS: dict[str, tuple[tuple[int, ...], tuple[int, ...]]] = {
     "servers": ((3, 5, 7), (3, 5, 7)),
     "flight": ((1, 16, 64, 256, 900), (1, 64, 900)),
 }
-COUNTER = "counter:__rand_int__"
+COUNTER = f"counter:{RANDOM}"
+# A rate limiter with a fixed window. It returns the count, and the time that is left of the window.
+LIMITER = """
+local count, left = redis.call('INCR', KEYS[1]), redis.call('PTTL', KEYS[1])
+if left < 0 then
+    left = tonumber(ARGV[1])
+    redis.call('PEXPIRE', KEYS[1], left)
+end
+return {count, left}
+"""
 # The servers write their tables to disk every few seconds. With many rows, this is a large part of
 # the work, so the measurement has to cover it.
 ROWS_FACTOR = 4
@@ -103,11 +112,14 @@ def measure_baseline(comparison: Comparison) -> None:
     """The machine's speed changes by more than a binary does. So both clusters run, and get load in short turns."""
     with comparison.baseline() as old, comparison.quorate() as new:
         clusters = (("baseline", old), ("quorate", new))
-        for batch in (1, 1_000):
+        for op, size in report.BASELINE:
             for turn in range(BASELINE_TURNS):
                 for program, cluster in clusters[::-1] if turn % 2 else clusters:
-                    comparison.bench(cluster, ("baseline", "add", batch, program), 1,
-                                     warmup=0.1, clients=64, batch=batch)
+                    key = ("baseline", op, size, program)
+                    if op == "add":
+                        comparison.bench(cluster, key, 1, warmup=0.1, clients=64, batch=size)
+                    else:
+                        comparison.redis_benchmark(cluster, ("quorate", *key), [op, COUNTER], 64, size, secs=1)
 
 
 def measure_services(comparison: Comparison) -> None:
@@ -123,7 +135,17 @@ def measure_redis(comparison: Comparison) -> None:
             for pipeline in (1, 16):
                 for clients in POINTS["redis"][comparison.flags.quick]:
                     for command in (["INCR", COUNTER], ["GET", COUNTER]):
-                        comparison.redis_benchmark(system, name, command, clients, pipeline)
+                        key = (name, "redis", command[0], clients, f"P{pipeline}")
+                        comparison.redis_benchmark(system, key, command, clients, pipeline)
+
+
+def measure_scripts(comparison: Comparison) -> None:
+    with comparison.quorate() as cluster:
+        sha = run("redis-cli", "-p", cluster.redis_port, "SCRIPT", "LOAD", LIMITER).strip()
+        commands = {"INCR": ["INCR", COUNTER], "limiter": ["EVALSHA", sha, "1", f"limit:{RANDOM}", str(HOUR_MS)]}
+        for keys in (KEYS, 1):
+            for op, command in comparison.in_turn(commands.items()):
+                comparison.redis_benchmark(cluster, ("quorate", "scripts", op, keys, ""), command, 64, keys=keys)
 
 
 def measure_curve(comparison: Comparison, part: str) -> None:
@@ -145,7 +167,8 @@ def measure_curve(comparison: Comparison, part: str) -> None:
 
 def measure_part(comparison: Comparison, part: str) -> None:
     comparisons = {"clients": measure_clients, "tls": measure_tls, "services": measure_services, "redis": measure_redis,
-                   "expiry": measure_expiry, "waiters": measure_waiters, "baseline": measure_baseline}
+                   "scripts": measure_scripts, "expiry": measure_expiry, "waiters": measure_waiters,
+                   "baseline": measure_baseline}
     if part in comparisons:
         comparisons[part](comparison)
     elif part in report.COORDINATION:

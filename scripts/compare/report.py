@@ -35,6 +35,9 @@ COORDINATION = {
 }
 # For each of these operations, those of etcd-load that do the same, and what the table adds to their titles.
 ETCD_OPS = {"lock": {"lock": " (etcd's service)", "recipe": " (tuned recipe)"}, "transaction": {"transaction": ""}}
+# What is compared with an older binary: the operation, and how many of them a client sends at once.
+BASELINE = {("add", 1): "add", ("add", 1_000): "1,000 adds in a batch",
+            ("INCR", 1): "`INCR`", ("INCR", 16): "16 `INCR` in a pipeline"}
 # The parts that are curves: title, name of the points, and an introduction.
 CURVES = {
     "watches": ("Idle watches", "watches",
@@ -176,12 +179,12 @@ def baseline_section(results):
         return f"**{median:.3f}x** ({low:.2f} to {high:.2f})"
 
     rows = []
-    for batch in sorted({key[3] for key in results.keys("quorate", "baseline")}):
-        old, new = (("quorate", "baseline", "add", batch, program) for program in ("baseline", "quorate"))
-        rows.append([number(batch), paired("ops_per_sec", old, new), paired("cpu_us", old, new)])
+    for op, size in sorted({key[2:4] for key in results.keys("quorate", "baseline")}, key=list(BASELINE).index):
+        old, new = (("quorate", "baseline", op, size, program) for program in ("baseline", "quorate"))
+        rows.append([BASELINE[op, size], paired("ops_per_sec", old, new), paired("cpu_us", old, new)])
     text = ("64 clients add to counters. A cluster of each binary got the load in turns of 1 s. The table compares "
             "each turn of the current binary with that of the baseline: the median, and the quartiles.")
-    return "Compared with an older binary", text, table(["adds in a request", "ops/s", "CPU time"], rows), {}
+    return "Compared with an older binary", text, table(["request", "ops/s", "CPU time"], rows), {}
 
 
 def services_section(results):
@@ -205,6 +208,16 @@ def redis_section(results):
     return "Compared with Redis", text, table(head, rows), {"redis": ("INCR, by number of clients", lines)}
 
 
+def scripts_section(results):
+    rows = []
+    for limiter in results.keys("quorate", "scripts", "limiter"):
+        plain = ("quorate", "scripts", "INCR", *limiter[3:])
+        rows.append([number(limiter[3]), *cells(results, plain), *cells(results, limiter), ratio(results, limiter, plain)])
+    text = ("64 clients of `redis-benchmark` sent `INCR` to the primary, or `EVALSHA` with the script of a rate limiter. "
+            "The script calls `INCR` and `PTTL`, and `PEXPIRE` for a new key.")
+    return "Redis scripts", text, table(["keys", "INCR ops/s", *MEASURES, "script ops/s", *MEASURES, "ratio"], rows), {}
+
+
 def curve_section(results, part):
     title, name, text = CURVES[part]
     keys = results.keys("quorate", part)
@@ -216,8 +229,8 @@ def curve_section(results, part):
 
 SECTIONS = {"clients": clients_section, "tls": tls_section,
             **{part: partial(coordination_section, part=part) for part in COORDINATION},
-            "services": services_section, "redis": redis_section, "expiry": expiry_section,
-            "waiters": waiters_section, "baseline": baseline_section}
+            "services": services_section, "redis": redis_section, "scripts": scripts_section,
+            "expiry": expiry_section, "waiters": waiters_section, "baseline": baseline_section}
 
 
 def headline(results):

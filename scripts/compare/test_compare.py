@@ -60,7 +60,14 @@ class Tables(unittest.TestCase):
         self.assertRegex(text, r"\| 10,000 that share a lease \| 900 .* \*\*0.90x")
         self.assertRegex(text, r"\| 10,000 with a lease each \| 700 .* \*\*0.70x")
         self.assertIn("| 1,000,000 | 12.3 | 500 | 2,000 | 4,000 |", text)
-        self.assertIn("| 1 | **0.980x** (0.90 to 1.10) | **1.030x** (1.03 to 1.03) |", text)
+        self.assertIn("| add | **0.980x** (0.90 to 1.10) | **1.030x** (1.03 to 1.03) |", text)
+
+    def test_compares_a_script_with_incr_on_as_many_keys(self):
+        rates = {("INCR", 1): 2_000, ("limiter", 1): 1_000, ("INCR", 1_000): 4_000, ("limiter", 1_000): 3_000}
+        runs = [sync(), *(run("quorate", "scripts", op, keys, rate) for (op, keys), rate in rates.items())]
+        text, _ = report.page(report.Results(runs), "Here.", 5)
+        self.assertRegex(text, r"\| 1 \| 2,000 .* \*\*0.50x")
+        self.assertRegex(text, r"\| 1,000 \| 4,000 .* \*\*0.75x")
 
     def test_prose_wraps_and_points_are_in_order(self):
         runs = [sync(), *(run("quorate", "rows", "add", rows, 50_000) for rows in (1_000_000, 1_000, 100_000))]
