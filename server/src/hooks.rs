@@ -1,11 +1,17 @@
 //! Hooks: callbacks that a server runs before each command and after its reply.
 
+mod keyspace;
+pub(crate) mod legacy;
+
+use std::borrow::Cow;
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use quorate_machine::Registry;
 use quorate_machine::delta::{Command, DeltaResult};
-use quorate_service::Refusal;
+use quorate_service::{Refusal, Service as _};
+use quorate_services::keyspace::Store;
+use quorate_services::redis::Redis;
 use serde_json::Value;
 
 /// A command that a client sent to this server.
@@ -26,8 +32,12 @@ pub struct Call {
 impl Call {
     /// Decodes a command. Returns `None` if this build does not know it.
     pub(crate) fn decode(registry: &Registry, command: &Command) -> Option<Self> {
-        // A command is `{"add":{…}}`, or `"reset"` if it has no fields.
-        let (name, fields) = match registry.get(&command.service)?.command_to_json(&command.body).ok()? {
+        Self::of_json(command, registry.get(&command.service)?.command_to_json(&command.body).ok()?)
+    }
+
+    /// `json` describes the command: `{"add":{…}}`, or `"reset"` if it has no fields.
+    fn of_json(command: &Command, json: Value) -> Option<Self> {
+        let (name, fields) = match json {
             Value::Object(fields) => fields.into_iter().next().unwrap_or_default(),
             Value::String(name) => (name, Value::Null),
             _ => return None,
@@ -39,6 +49,14 @@ impl Call {
             command: name,
             fields,
         })
+    }
+
+    /// The call under the service's name that hooks know.
+    fn as_shown(&self) -> Cow<'_, Self> {
+        if self.service != Store::NAME {
+            return Cow::Borrowed(self);
+        }
+        Cow::Owned(Self { service: Redis::NAME.to_owned(), ..self.clone() })
     }
 }
 
@@ -72,8 +90,13 @@ impl Hooked {
     /// Runs [`Hooks::before_call`] for a command. Returns the call, for [`Hooked::after`].
     pub(crate) fn before(&self, registry: &Registry, command: &Command) -> Result<Option<Call>, Refusal> {
         let Some(hooks) = &self.0 else { return Ok(None) };
-        let Some(call) = Call::decode(registry, command) else { return Ok(None) };
-        hooks.before_call(&call).map(|()| Some(call))
+        let call = match &*command.service {
+            Store::NAME => keyspace::command(&command.body).and_then(|json| Call::of_json(command, json)),
+            _ => Call::decode(registry, command),
+        };
+        let Some(call) = call else { return Ok(None) };
+        let verdict = hooks.before_call(&call.as_shown());
+        verdict.map(|()| Some(call))
     }
 
     /// Like [`Hooked::before`], for a batch. An error contains the index of the refused command.
@@ -94,6 +117,10 @@ impl Hooked {
     pub(crate) fn after(&self, registry: &Registry, call: Option<&Call>, result: &DeltaResult) {
         let (Some(hooks), Some(call)) = (&self.0, call) else { return };
         let reply = match result {
+            DeltaResult::Reply(reply) if call.service == Store::NAME => {
+                let Some(reply) = keyspace::reply(&call.command, &call.fields, reply) else { return };
+                reply
+            }
             DeltaResult::Reply(reply) => {
                 let mut json = Vec::new();
                 let readable =
@@ -107,6 +134,6 @@ impl Hooked {
             // The service did not see the command: its session refused it.
             _ => return,
         };
-        hooks.after_reply(call, &reply);
+        hooks.after_reply(&call.as_shown(), &reply);
     }
 }

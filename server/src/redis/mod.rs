@@ -11,7 +11,7 @@
 //! | `errors` | gives errors the codes of Redis |
 //! | `transaction` | what `WATCH` and `MULTI` collect |
 //! | `reads`, `cursors` | answer from this server's state; the cursors of `SCAN` |
-//! | `writes`, `legacy` | propose commands; their form before cluster version 3 |
+//! | `writes` | proposes commands, in a form that the cluster's version knows |
 //! | `wait` | `WAIT` and `WAITAOF` |
 //! | `about`, `info`, `stats`, `clients` | `COMMAND` and `CONFIG`; `INFO` and `ROLE`; counters; `CLIENT` |
 //! | `sentinel` | tells clients which server is the primary |
@@ -23,7 +23,6 @@ mod connection;
 mod cursors;
 mod errors;
 mod info;
-mod legacy;
 mod port;
 mod reads;
 mod request;

@@ -1,6 +1,6 @@
 //! Proposes the commands that change keys, in a form that the cluster's version knows.
 //!
-//! A command has two forms if `legacy` can express it. A session recognises a retry by its bytes, and
+//! A command has two forms if [`legacy`] can express it. A session recognises a retry by its bytes, and
 //! the cluster may be finalized between two attempts. So if the session knows the sequence under other
 //! bytes, the other form is sent as well. That only fetches a reply: a session never applies a sequence
 //! twice.
@@ -15,7 +15,7 @@ use quorate_services::keys::Keys;
 use quorate_services::keyspace::{self, Applied, Flush, Store};
 use quorate_services::redis::Redis;
 
-use super::legacy;
+use crate::hooks::legacy;
 use crate::pipeline::{Pipeline, RequestError};
 use crate::scripts::Stamp;
 

@@ -1,8 +1,12 @@
 //! The Redis port: what each token may do, the limits of its memory, and clusters before version 3.
 
+use std::sync::{Arc, Mutex};
+
 use quorate_redis::COMMANDS;
+use quorate_service::Refusal;
 
 use super::*;
+use crate::{Call, Hooks};
 
 /// Sends requests that are separated by semicolons, with the token of `caller` if there is one. Returns
 /// all lines of the replies.
@@ -76,7 +80,7 @@ async fn a_refused_redis_command_changes_nothing() {
     assert!(answers[1].starts_with("-NOPERM"), "{answers:?}");
     let log = secured.ask("admin", "GET", "/v1/log", Value::Null).await.1;
     assert!(
-        !log["deltas"].as_array().unwrap().iter().any(|delta| delta.to_string().contains("keyspace")),
+        !log["deltas"].as_array().unwrap().iter().any(|delta| delta["service"] == "quorate-keyspace"),
         "{log}"
     );
 }
@@ -179,4 +183,45 @@ async fn a_program_with_only_the_service_redis_keeps_its_commands() {
     let replies = talk(&address, "", "INCR n; GET n; EXPIRE n 9").await;
     assert_eq!(replies[..3], [":1", "$1", "1"]);
     assert!(replies[3].starts_with("-ERR this command needs the services keyspace::Store"), "{replies:?}");
+}
+
+/// Refuses the key `locked`, and records all other calls with their replies.
+#[derive(Debug, Default)]
+struct Audit(Mutex<Vec<Value>>);
+
+impl Hooks for Audit {
+    fn before_call(&self, call: &Call) -> Result<(), Refusal> {
+        let is_locked = call.service == "redis" && call.fields.to_string().contains("locked");
+        if is_locked { Err(Refusal::new("locked", "it is locked")) } else { Ok(()) }
+    }
+
+    fn after_reply(&self, call: &Call, reply: &Result<Value, Refusal>) {
+        let reply = reply.clone().unwrap_or_else(|refusal| json!([refusal.code, refusal.detail]));
+        self.0.lock().unwrap().push(json!([call.service, call.command, call.fields, reply]));
+    }
+}
+
+#[tokio::test]
+async fn hooks_see_the_same_calls_with_both_services_and_all_other_writes() {
+    let (mut seen, address, audit) = (Vec::new(), free_address(), Arc::new(Audit::default()));
+    let _new =
+        Secured::plain(|builder| coordinating(builder).hooks(audit.clone()).redis_listen(&address)).await;
+    let old_address = free_address();
+    let _old = Secured::plain(|builder| builder.hooks(audit.clone()).redis_listen(&old_address)).await;
+    for address in [&old_address, &address] {
+        let requests =
+            "SET t a GET; SET t b NX; SET t c GET; INCR t; INCR n; APPEND t d; DEL t n; SET locked 1";
+        assert_eq!(codes(address, "", requests).await, "$-1 $-1 $1 a -ERR :1 :2 :2 -ERR");
+        seen.push(std::mem::take(&mut *audit.0.lock().unwrap()));
+    }
+    assert_eq!((seen[0].len(), &seen[0]), (7, &seen[1]));
+
+    let requests = "SETEX locked 9 a; MULTI; INCR n; INCR locked; EXEC; EXPIRE n 9; MSET a 1 b 2; FLUSHDB";
+    assert_eq!(codes(&address, "", requests).await, "-ERR +OK +QUEUED +QUEUED -EXECABORT :0 +OK +OK");
+    let fields = [
+        json!({ "key": "n", "keys": ["n"], "flushes": false }),
+        json!({ "key": null, "keys": ["a", "b"], "flushes": false }),
+        json!({ "key": null, "keys": [], "flushes": true }),
+    ];
+    assert_eq!(*audit.0.lock().unwrap(), fields.map(|fields| json!(["redis", "write", fields, {}])));
 }

@@ -1,11 +1,11 @@
-//! The writes that the service `redis` can carry out. They work before cluster version 3 is
-//! finalized, and in programs that lack the service `quorate-keyspace`.
+//! The writes that the service `redis` can express. Hooks always see them in this form. The Redis port
+//! also sends it before cluster version 3 is finalized, and in programs without `quorate-keyspace`.
 
 use quorate_redis::{Action, Call, Condition, NewTtl, Reply, Word, Write};
 use quorate_services::redis::{self, Command};
 
 /// The command of the service `redis` that does the same as `call`, if there is one.
-pub(super) fn command(call: &Call) -> Option<Command> {
+pub(crate) fn command(call: &Call) -> Option<Command> {
     let Call { database: 0, action: Action::Write(write) } = call else { return None };
     let text = |bytes: &Word| String::from_utf8(bytes.to_vec()).ok();
     Some(match write {
@@ -27,7 +27,7 @@ pub(super) fn command(call: &Call) -> Option<Command> {
 }
 
 /// Converts the reply to a [`command`].
-pub(super) fn reply(reply: redis::Reply) -> Reply {
+pub(crate) fn reply(reply: redis::Reply) -> Reply {
     match reply {
         redis::Reply::Done {} => Reply::OK,
         redis::Reply::NotSet {} => Reply::Null,
