@@ -116,5 +116,8 @@ async fn hold(shared: &Coordination, guard: LockGuard) {
 
 async fn write(shared: &Coordination, fenced: &Client) {
     let count = if random_bool(0.03) { BURST } else { 1 };
-    join_all((0..count).map(|_| shared.recorder.write(fenced))).await;
+    // By itself, the client goes to the primary, so no fence would be forwarded.
+    let client =
+        if random_bool(0.3) { fenced.node(pick(&shared.cluster.machines).name()) } else { fenced.clone() };
+    join_all((0..count).map(|_| shared.recorder.write(&client))).await;
 }
