@@ -134,8 +134,9 @@ lint() {
     nice -n 19 cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
     # In the workspace, other crates turn the client's feature `tls` on.
     nice -n 19 cargo clippy --package quorate-client --no-default-features --locked --quiet -- -D warnings
-    # The same holds for the server's feature `scripts`.
-    nice -n 19 cargo clippy --package quorate-server --locked --quiet -- -D warnings
+    # The same holds for the server's feature `scripts`. This checks most libraries again, for which CI
+    # has no time.
+    [[ -n ${CI:-} ]] || nice -n 19 cargo clippy --package quorate-server --locked --quiet -- -D warnings
     RUSTDOCFLAGS='-D warnings' nice -n 19 cargo doc --workspace --no-deps --locked --quiet
 }
 # In a process group of its own, so that the trap can end all of it.
