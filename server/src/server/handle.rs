@@ -103,6 +103,10 @@ impl Handle {
             waited_for.send_replace("the requests in progress");
             // A panic in one of these tasks has been logged, and has stopped the node.
             join_all(ports).await;
+            #[cfg_attr(
+                not(feature = "scripts"),
+                expect(clippy::drop_non_drop, reason = "it is empty there")
+            )]
             drop(scripts);
             waited_for.send_replace("its disk, to flush the state and close the log");
             node.shutdown().await;
