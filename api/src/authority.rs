@@ -6,6 +6,7 @@ use crate::tokens::Hash;
 
 /// The body of `POST /v1/cluster/authority`, such as `{"replace":"begin"}`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AuthorityChange {
     /// The step to do.
@@ -14,6 +15,7 @@ pub struct AuthorityChange {
 
 /// A step of the replacement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
     /// Creates a new authority. The servers also trust the earlier one.
@@ -24,6 +26,7 @@ pub enum Step {
 
 /// The answer to `POST /v1/cluster/authority`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct AuthorityChanged {
     /// The SHA-256 hash of the new authority's public key.
     pub authority: Hash,

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// The body of `POST /v1/cluster/backups`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateBackup {
     /// An absolute path on the server's machine, a `file://` URL or an `s3://` URL.
@@ -14,6 +15,7 @@ pub struct CreateBackup {
 
 /// The answer to `POST /v1/cluster/backups`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Created {
     /// The new backup.
@@ -26,6 +28,7 @@ pub struct Created {
 
 /// A complete backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Backup {
     /// Its path or URL.
@@ -38,6 +41,7 @@ pub struct Backup {
 
 /// What a backup contains.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 
 pub struct Manifest {
     /// The version of the backup's format.
@@ -58,6 +62,7 @@ pub struct Manifest {
 
 /// The answer to `GET /v1/cluster/backups`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct BackupStatus {
     /// The destination of the schedule, or else that of the last backup.

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The whole answer to `POST /v1/cluster/checkup`. A value is absent if it does not apply, or if the
 /// server is too old to measure it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Report {
@@ -29,6 +30,7 @@ pub struct Report {
 
 /// One server's measurements. A value is absent if it does not apply, or cannot be measured.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Checkup {
     /// The server's name.
@@ -63,6 +65,7 @@ pub struct Checkup {
 
 /// The connection from one member to another.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Link {
     /// The name of the other member.

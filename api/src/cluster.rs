@@ -13,6 +13,7 @@ use crate::view::View;
 
 /// The answer to `GET /v1/cluster`: the cluster as the server that answers sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ClusterStatus {
     /// The cluster's id: 32 hexadecimal digits.
@@ -53,6 +54,7 @@ pub struct ClusterStatus {
 
 /// The Raft membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Membership {
     /// The id (`term-index`) of the log entry that set this membership. A change can name it as its
@@ -69,6 +71,7 @@ pub struct Membership {
 
 /// The status of one member of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct MemberStatus {
     /// The status that the member itself reports.
@@ -98,6 +101,7 @@ impl Deref for MemberStatus {
 
 /// The answer to `POST /v1/cluster/snapshot`: the snapshot file that the server has written.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Snapshot {
     /// The server's name.

@@ -19,6 +19,9 @@
 //! So responses are parsed leniently: unknown fields are ignored, and a field that another version
 //! may omit is an `Option` or has a default. Requests are parsed strictly, because an unknown field
 //! may be a mistake that changes their meaning.
+//!
+//! **Schemas.** With the feature `schemas`, the types that a server reads and writes implement
+//! `schemars::JsonSchema`. Their doc comments become the descriptions in `GET /v1/openapi.json`.
 
 pub mod authority;
 pub mod backup;
@@ -34,6 +37,7 @@ pub mod log;
 pub mod manager;
 pub mod membership;
 pub mod nodes;
+pub mod paths;
 pub mod problem;
 pub mod service;
 pub mod session;

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 /// The parameters in the URL.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LogQuery {
     /// The first revision of the page; by default the oldest one that is still kept.
@@ -17,6 +18,7 @@ pub struct LogQuery {
 
 /// A page of the log.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct LogPage {
     /// The deltas, in the order of their revisions. There may be fewer than `limit` if they are
@@ -30,6 +32,7 @@ pub struct LogPage {
 
 /// One delta: a command in the log. A hidden one only has its revision.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct LoggedDelta {
     /// The delta's revision.
@@ -60,6 +63,7 @@ pub struct LoggedDelta {
 
 /// A [`LogPage`] with all that a server says about each delta.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct DetailedPage {
@@ -73,6 +77,7 @@ pub struct DetailedPage {
 
 /// A [`LoggedDelta`] with further fields. It dereferences to that.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct DetailedDelta {
     /// The fields that every server sends.

@@ -9,6 +9,7 @@ use crate::view::Health;
 /// The answer to `GET /v1/rm`: the cluster as the manager sees it, and the manager's next
 /// decisions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ManagerStatus {
     /// Whether the manager only shows its decisions and does not execute them.
     pub dry_run: bool,
@@ -58,6 +59,7 @@ pub struct ManagerStatus {
 
 /// A planned membership change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Next {
     /// The change, as a phrase such as `remove S3 (node 3)`.
     pub change: String,
@@ -68,6 +70,7 @@ pub struct Next {
 /// A member, as the manager observes it. Times are in milliseconds, and absent if the condition
 /// does not hold now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Observed {
     /// The member's name.
     pub name: String,
@@ -87,6 +90,7 @@ pub struct Observed {
 
 /// The answer to `GET /v1/hello`: the addresses that a client needs to start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Hello {
     /// `active`: any server accepts requests. `passive`: only the primary does.
     pub mode: Option<String>,
@@ -100,6 +104,7 @@ pub struct Hello {
 
 /// A server that clients can use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct HelloServer {
     /// The server's name.
     pub name: String,

@@ -24,6 +24,7 @@ words! {
 
 /// The body of `POST /v1/cluster/members`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct MembersChange {
     /// The kind of the change.
@@ -55,6 +56,7 @@ impl MembersChange {
 
 /// The body of `POST /v1/cluster/transfer`, which makes another server the primary.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Transfer {
     /// The name of the next primary. If it is absent, the current primary chooses a server.
@@ -70,6 +72,7 @@ pub struct Transfer {
 
 /// The answer to both requests: the membership after the change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Members {
     /// The membership's log id (`term-index`).

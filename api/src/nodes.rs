@@ -4,10 +4,11 @@
 use serde::{Deserialize, Serialize};
 
 /// The path for both `GET` and `POST`.
-pub const PATH: &str = "/v1/cluster/nodes";
+pub const PATH: &str = crate::paths::cluster::NODES;
 
 /// The answer to `GET` and `POST /v1/cluster/nodes`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Nodes {
@@ -18,6 +19,7 @@ pub struct Nodes {
 
 /// A member of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Node {
@@ -38,6 +40,7 @@ pub struct Node {
 
 /// The URLs of a node's detectors and manager, such as `https://10.0.0.1:8201`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Detectors {
     /// The local fault detector.
@@ -58,6 +61,7 @@ impl Detectors {
 /// The body of `POST /v1/cluster/nodes`, which a node sends to its own server. The request is
 /// idempotent, and needs cluster version 3.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Publish {

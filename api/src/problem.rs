@@ -13,6 +13,7 @@ use crate::watch::Position;
 /// A field that is absent or has an unexpected type stays empty. So the JSON of any other program
 /// can be parsed too, and then has an empty `code`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Problem {
     /// The kind of the error, for programs: one of the constants in [`code`].
@@ -52,6 +53,7 @@ pub struct Problem {
 
 /// Whether a failed attempt may have applied its command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
     /// The command was certainly not applied.

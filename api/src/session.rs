@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The body of `POST /v1/sessions`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Open {
     /// A name for the session. Until the session expires, a later request with the same name gets
@@ -19,6 +20,7 @@ pub struct Open {
 
 /// The answer to each of the three requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Session {
     /// The id of the session, from 1.
     pub session: u64,
@@ -33,6 +35,7 @@ pub const MAX_SESSIONS_PER_REQUEST: usize = 1_000;
 
 /// The parameters of `GET /v1/cluster/sessions`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct SessionQuery {
@@ -46,6 +49,7 @@ pub struct SessionQuery {
 
 /// The answer to `GET /v1/cluster/sessions`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct SessionPage {
@@ -62,6 +66,7 @@ pub struct SessionPage {
 
 /// A session, as administrators see it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct OpenSession {
@@ -81,6 +86,7 @@ pub struct OpenSession {
 
 /// A token that holds sessions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct SessionOwner {
@@ -92,6 +98,7 @@ pub struct SessionOwner {
 
 /// The body of `POST /v1/cluster/sessions`, such as `{"close":{"sessions":[17]}}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum CloseSessions {
@@ -109,6 +116,7 @@ pub enum CloseSessions {
 
 /// The answer to `POST /v1/cluster/sessions`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct SessionsClosed {

@@ -52,8 +52,24 @@ impl<'de> Deserialize<'de> for SettingsChange {
     }
 }
 
+#[cfg(feature = "schemas")]
+impl schemars::JsonSchema for SettingsChange {
+    fn schema_name() -> std::borrow::Cow<'static, str> {
+        "SettingsChange".into()
+    }
+
+    fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+        schemars::json_schema!({
+            "description": "New values by the names of their settings.",
+            "type": "object",
+            "additionalProperties": {"type": ["string", "number"]},
+        })
+    }
+}
+
 /// The answer: all settings after the change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Settings {
     /// The values by name, as strings.

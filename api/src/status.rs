@@ -42,6 +42,7 @@ words! {
 ///
 /// If the server is away, only its name, node id and addresses are known.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ServerStatus {
     /// The server's name, such as `S1`. It never changes.
@@ -101,6 +102,7 @@ pub struct ServerStatus {
 
 /// A checkpoint, as one replica reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Checkpoint {
     /// The checkpoint's number, from 1.
     pub number: u64,
@@ -112,6 +114,7 @@ pub struct Checkpoint {
 
 /// The answer to `GET /v1/status`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct OwnStatus {
     /// The part that `GET /v1/cluster` contains too. `revision` and `state_hash` are an atomic
@@ -151,6 +154,7 @@ pub struct OwnStatus {
 
 /// The state that a cluster took over from an earlier one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Predecessor {
     /// The id of the earlier cluster; absent after a restore from a snapshot file.
@@ -165,6 +169,7 @@ pub struct Predecessor {
 
 /// A member that a server tries to reach.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Sought {
     /// The member's name.
     pub name: String,

@@ -8,7 +8,11 @@ use serde::{Deserialize, Serialize, Serializer};
 
 /// A SHA-256 hash. In JSON, it has 64 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Hash(pub [u8; 32]);
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct Hash(
+    #[cfg_attr(feature = "schemas", schemars(with = "String", regex(pattern = "^[0-9a-fA-F]{64}$")))]
+    pub  [u8; 32],
+);
 
 impl fmt::Display for Hash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -40,6 +44,7 @@ impl<'de> Deserialize<'de> for Hash {
 ///
 /// The client creates the secret of a new token, and sends only the hash.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum TokenChange {
     /// Creates a token for callers.
@@ -79,6 +84,7 @@ pub enum TokenChange {
 
 /// The answer to `POST /v1/cluster/tokens`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct TokenChanged {
     /// The revision of the change.
     pub revision: u64,
@@ -89,6 +95,7 @@ pub struct TokenChanged {
 
 /// The answer to `GET /v1/cluster/tokens`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Tokens {
     /// The tokens of callers, in the order of their creation.
@@ -97,6 +104,7 @@ pub struct Tokens {
 
 /// A token of callers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Token {
     /// Its name.
@@ -112,6 +120,7 @@ pub struct Token {
 
 /// The answer to `GET /v1/cluster/join-tokens`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct JoinTokens {
@@ -121,6 +130,7 @@ pub struct JoinTokens {
 
 /// A token with which servers can join.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct JoinToken {
@@ -137,6 +147,7 @@ pub struct JoinToken {
 
 /// The answer to `GET /v1/cluster/audit`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Audit {
     /// The last administrative acts, oldest first.
@@ -145,6 +156,7 @@ pub struct Audit {
 
 /// An administrative act.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Act {
     /// The revision at which it was recorded.

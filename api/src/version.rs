@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The answer to both requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ClusterVersion {
     /// The cluster version that was finalized.
@@ -18,6 +19,7 @@ pub struct ClusterVersion {
 
 /// The program of one member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ServerVersion {
     /// The server's name.

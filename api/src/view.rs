@@ -7,6 +7,7 @@ use crate::words::words;
 
 /// All servers that were ever reported to the global fault detector.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct View {
     /// The number of the view's last change. Each change increases it by one.
     pub revision: u64,
@@ -16,6 +17,7 @@ pub struct View {
 
 /// The answer to `GET /v1/managers`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Managers {
     /// The number of replication managers that follow the view.
@@ -24,6 +26,7 @@ pub struct Managers {
 
 /// A server in the view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Viewed {
     /// The server's name.
     pub name: String,
@@ -56,6 +59,7 @@ pub struct Viewed {
 /// A local fault detector's report on its server: the body of `POST /v1/report`, and the answer to
 /// a heartbeat of the global fault detector.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Report {
     /// The detector's name.
     pub lfd: String,
@@ -85,6 +89,7 @@ pub struct Report {
 /// A heartbeat: the parameters in the URL of `GET /healthz` (to a server) and `GET /v1/heartbeat`
 /// (to a local detector).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Heartbeat {
     /// The name of the detector that sends the heartbeat.
@@ -108,6 +113,7 @@ words! {
 /// The host and the data directory for which a local fault detector runs. The fields are empty in
 /// reports of older versions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Origin {
     /// The host's name.
     pub host: String,
@@ -119,6 +125,7 @@ pub struct Origin {
 
 /// The identity of a server's replica, as the server itself reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Replica {
     /// The Raft node id.
     pub node_id: u64,

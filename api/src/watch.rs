@@ -96,6 +96,21 @@ impl<'de> Deserialize<'de> for Position {
     }
 }
 
+#[cfg(feature = "schemas")]
+impl schemars::JsonSchema for Position {
+    fn schema_name() -> std::borrow::Cow<'static, str> {
+        "Position".into()
+    }
+
+    fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+        schemars::json_schema!({
+            "description": "`REVISION.N` for one event, or `REVISION` for all events of a command.",
+            "type": "string",
+            "pattern": r"^[0-9]+(\.[0-9]+)?$",
+        })
+    }
+}
+
 /// One event of a watch.
 ///
 /// Its fields have the same names in the stream of server-sent events and as a JSON object: `id`,
