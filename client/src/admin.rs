@@ -1,5 +1,6 @@
 //! Requests of administrators about what others hold: sessions and join tokens.
 
+use quorate_api::paths;
 use quorate_api::session::{CloseSessions, SessionPage, SessionsClosed};
 use quorate_api::tokens::JoinTokens;
 
@@ -10,7 +11,7 @@ impl Client {
     /// The tokens with which servers can join, without their secrets. To revoke one, pass its name to
     /// [`Client::change_token`].
     pub async fn join_tokens(&self) -> Result<Reply<JoinTokens>> {
-        self.get(vec!["v1", "cluster", "join-tokens"], Vec::new()).await
+        self.get(paths::cluster::JOIN_TOKENS, Vec::new()).await
     }
 
     /// A page of the open sessions with ids above `after`: all of them, or those of the token `owner`.
@@ -18,13 +19,13 @@ impl Client {
     pub async fn sessions(&self, owner: Option<&str>, after: u64, limit: u32) -> Result<Reply<SessionPage>> {
         let mut query = vec![("after", after.to_string()), ("limit", limit.to_string())];
         query.extend(owner.map(|owner| ("owner", owner.to_owned())));
-        self.get(vec!["v1", "cluster", "sessions"], query).await
+        self.get(paths::cluster::SESSIONS, query).await
     }
 
     /// Closes sessions of any token. Their clients cannot learn the outcome of commands in flight.
     pub async fn close_sessions(&self, close: &CloseSessions) -> Result<Reply<SessionsClosed>> {
         // A session that was closed is unknown the second time.
-        let request = Request::post(vec!["v1", "cluster", "sessions"], body(close), Repeat::Harmful);
+        let request = Request::post(paths::cluster::SESSIONS, body(close), Repeat::Harmful);
         decode(self.call(&request, self.deadline()).await?, true)
     }
 }

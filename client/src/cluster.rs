@@ -13,6 +13,7 @@ use quorate_api::cluster::{ClusterStatus, Snapshot};
 use quorate_api::log::{DetailedPage, LogPage};
 use quorate_api::membership::{MemberOp, Members, MembersChange, Transfer};
 use quorate_api::nodes::Nodes;
+use quorate_api::paths;
 use quorate_api::settings::{Settings, SettingsChange};
 use quorate_api::status::{OwnStatus, ServerStatus};
 use quorate_api::tokens::{Audit, TokenChange, TokenChanged, Tokens};
@@ -77,7 +78,7 @@ impl Client {
     /// # }
     /// ```
     pub async fn cluster(&self) -> Result<Reply<ClusterStatus>> {
-        let reply: Reply<ClusterStatus> = self.get(vec!["v1", "cluster"], Vec::new()).await?;
+        let reply: Reply<ClusterStatus> = self.get(paths::CLUSTER, Vec::new()).await?;
         if reply.cluster_id.is_none() && reply.servers.is_empty() {
             let cause = "its JSON has neither `cluster_id` nor `servers`".to_owned();
             return Err(unreadable_reply(&reply.server, cause, false));
@@ -88,7 +89,7 @@ impl Client {
     /// The members, with the addresses of their detectors if `quorate node` runs them. This also works
     /// without a primary.
     pub async fn nodes(&self) -> Result<Reply<Nodes>> {
-        self.get(vec!["v1", "cluster", "nodes"], Vec::new()).await
+        self.get(paths::cluster::NODES, Vec::new()).await
     }
 
     /// A page of the log from revision `from` on, or from the oldest delta that is still kept. The
@@ -106,12 +107,12 @@ impl Client {
     async fn log_page<T: DeserializeOwned>(&self, from: Option<u64>, limit: Option<u32>) -> Result<Reply<T>> {
         let from = from.map(|from| ("from", from.to_string()));
         let limit = limit.map(|limit| ("limit", limit.min(LOG_PAGE).to_string()));
-        self.get(vec!["v1", "log"], from.into_iter().chain(limit).collect()).await
+        self.get(paths::LOG, from.into_iter().chain(limit).collect()).await
     }
 
     /// The last revision that the answering server has applied. This also works without a primary.
     pub async fn applied_revision(&self) -> Result<Reply<u64>> {
-        let reply: Reply<ServerStatus> = self.get(vec!["v1", "status"], Vec::new()).await?;
+        let reply: Reply<ServerStatus> = self.get(paths::STATUS, Vec::new()).await?;
         let Reply { data, body, server, attempts } = reply;
         match data.revision {
             Some(revision) => Ok(Reply { data: revision, body, server, attempts }),
@@ -145,55 +146,53 @@ impl Client {
             if_membership: if_membership.map(str::to_owned),
             ..MembersChange::new(change.into())
         };
-        self.change("members", &change).await
+        self.change(paths::cluster::MEMBERS, &change).await
     }
 
     /// Transfers the leadership to the server `to`, or to one that the primary chooses. With
     /// `if_membership`, this is only done if the membership still has this log id.
     pub async fn transfer(&self, to: Option<&str>, if_membership: Option<&str>) -> Result<Reply<Members>> {
         let (to, if_membership) = (to.map(str::to_owned), if_membership.map(str::to_owned));
-        self.change("transfer", &Transfer { to, if_membership, if_settings: None }).await
+        self.change(paths::cluster::TRANSFER, &Transfer { to, if_membership, if_settings: None }).await
     }
 
     /// Makes a server write its state to a snapshot file.
     pub async fn snapshot(&self) -> Result<Reply<Snapshot>> {
         // A snapshot takes long. A retry would start a second one on another server.
-        let request =
-            Request::post(vec!["v1", "cluster", "snapshot"], Bytes::from_static(b"{}"), Repeat::Harmful);
+        let request = Request::post(paths::cluster::SNAPSHOT, Bytes::from_static(b"{}"), Repeat::Harmful);
         self.administer(&request).await
     }
 
     /// Makes a server write a backup to `to`: an absolute path on its machine, or a `file://` or `s3://`
     /// URL. This can take minutes, so use [`Client::with_timeout`].
     pub async fn create_backup(&self, to: &str) -> Result<Reply<Created>> {
-        self.change("backups", &CreateBackup { to: to.to_owned() }).await
+        self.change(paths::cluster::BACKUPS, &CreateBackup { to: to.to_owned() }).await
     }
 
     /// The schedule of backups, and the age of the newest one.
     pub async fn backups(&self) -> Result<Reply<BackupStatus>> {
-        self.get(vec!["v1", "cluster", "backups"], Vec::new()).await
+        self.get(paths::cluster::BACKUPS, Vec::new()).await
     }
 
     /// The cluster version, and the programs of all members.
     pub async fn version(&self) -> Result<Reply<ClusterVersion>> {
-        self.get(vec!["v1", "cluster", "version"], Vec::new()).await
+        self.get(paths::cluster::VERSION, Vec::new()).await
     }
 
     /// Finalizes an upgrade. The old program cannot run afterwards.
     pub async fn finalize_upgrade(&self) -> Result<Reply<ClusterVersion>> {
-        self.administer(&Request::bare(Method::POST, vec!["v1", "cluster", "finalize"])).await
+        self.administer(&Request::bare(Method::POST, paths::cluster::FINALIZE)).await
     }
 
     /// The status of the server at `url`, and of no other.
     pub async fn status_of(&self, url: &str) -> Result<Reply<OwnStatus>> {
-        self.ask_only(url, Request::get(vec!["v1", "status"], Vec::new())).await
+        self.ask_only(url, Request::get(paths::STATUS, Vec::new())).await
     }
 
     /// Makes the server at `url` measure its disk and its connections. This takes up to 10 seconds.
     pub async fn checkup(&self, url: &str) -> Result<Reply<Checkup>> {
         // Only a request that is not repeated may take longer than one attempt.
-        self.ask_only(url, Request::post(vec!["v1", "cluster", "checkup"], Bytes::new(), Repeat::Harmful))
-            .await
+        self.ask_only(url, Request::post(paths::cluster::CHECKUP, Bytes::new(), Repeat::Harmful)).await
     }
 
     async fn ask_only<T: DeserializeOwned>(&self, url: &str, request: Request<'_>) -> Result<Reply<T>> {
@@ -207,16 +206,16 @@ impl Client {
         let change = SettingsChange::one(name, value.clone());
         // The server tests the destination of a schedule, which can take longer than one attempt.
         if name == "backup-schedule" {
-            return self.change("settings", &change).await;
+            return self.change(paths::cluster::SETTINGS, &change).await;
         }
         // Setting the same value twice has the same effect as setting it once.
-        let request = Request::post(vec!["v1", "cluster", "settings"], body(&change), Repeat::Harmless);
+        let request = Request::post(paths::cluster::SETTINGS, body(&change), Repeat::Harmless);
         self.administer(&request).await
     }
 
     /// The tokens of callers, without their secrets.
     pub async fn tokens(&self) -> Result<Reply<Tokens>> {
-        self.get(vec!["v1", "cluster", "tokens"], Vec::new()).await
+        self.get(paths::cluster::TOKENS, Vec::new()).await
     }
 
     /// Creates, rotates or revokes a token.
@@ -229,7 +228,7 @@ impl Client {
             // A token that was revoked is unknown the second time.
             TokenChange::Revoke { .. } => Repeat::Harmful,
         };
-        self.administer(&Request::post(vec!["v1", "cluster", "tokens"], body(change), repeat)).await
+        self.administer(&Request::post(paths::cluster::TOKENS, body(change), repeat)).await
     }
 
     /// Replaces the authority of a secured cluster. This takes two steps. Between them, all callers
@@ -237,19 +236,23 @@ impl Client {
     pub async fn replace_authority(&self, replace: Step) -> Result<Reply<AuthorityChanged>> {
         // Each step has the same effect if it is repeated.
         let request = body(&AuthorityChange { replace });
-        let request = Request::post(vec!["v1", "cluster", "authority"], request, Repeat::Harmless);
+        let request = Request::post(paths::cluster::AUTHORITY, request, Repeat::Harmless);
         self.administer(&request).await
     }
 
     /// The last administrative acts, oldest first.
     pub async fn audit(&self) -> Result<Reply<Audit>> {
-        self.get(vec!["v1", "cluster", "audit"], Vec::new()).await
+        self.get(paths::cluster::AUDIT, Vec::new()).await
     }
 
     /// Sends a change. It may take long, but if no server accepts it (there is no
     /// primary, for example), this fails earlier.
-    async fn change<T: DeserializeOwned>(&self, what: &str, change: &impl Serialize) -> Result<Reply<T>> {
-        let request = Request::post(vec!["v1", "cluster", what], body(change), Repeat::Harmful);
+    async fn change<T: DeserializeOwned>(
+        &self,
+        path: &'static str,
+        change: &impl Serialize,
+    ) -> Result<Reply<T>> {
+        let request = Request::post(path, body(change), Repeat::Harmful);
         self.administer(&Request { patience: Some(DEFAULT_TIMEOUT), ..request }).await
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_api::manager::Hello;
+use quorate_api::paths;
 use quorate_api::problem::{Problem, code};
 use quorate_api::view::{Health, Standing, View, Viewed};
 use reqwest::Url;
@@ -83,7 +84,7 @@ impl Transport {
     /// Returns the view of the first known GFD that has one.
     pub(super) async fn view(&self) -> Option<View> {
         for gfd in self.servers.directories().iter().filter(|directory| directory.is_gfd) {
-            let view = self.fetch::<View>(&gfd.url, "view", Instant::now() + ASK_LIMIT).await;
+            let view = self.fetch::<View>(&gfd.url, paths::gfd::VIEW, Instant::now() + ASK_LIMIT).await;
             // The view of a GFD that has just started is empty.
             if let Some(view) = view.ok().flatten().filter(|view| !view.members.is_empty()) {
                 return Some(view);
@@ -104,10 +105,10 @@ impl Transport {
     async fn consult(&self, url: &Url, until: Instant) -> Result<bool, String> {
         // Each address has a key. The likeliest servers sort first.
         let (is_gfd, mut listed): (bool, Vec<(bool, String)>) =
-            if let Some(view) = self.fetch::<View>(url, "view", until).await? {
+            if let Some(view) = self.fetch::<View>(url, paths::gfd::VIEW, until).await? {
                 let ours = view.members.into_iter().filter(|server| self.is_ours(server));
                 (true, ours.map(|server| (server.state != Health::Alive, server.url)).collect())
-            } else if let Some(hello) = self.fetch::<Hello>(url, "hello", until).await? {
+            } else if let Some(hello) = self.fetch::<Hello>(url, paths::manager::HELLO, until).await? {
                 (false, hello.servers.into_iter().map(|server| (!server.ready, server.url)).collect())
             } else {
                 return Ok(false);
@@ -128,14 +129,14 @@ impl Transport {
         Ok(true)
     }
 
-    /// Sends `GET /v1/NAME` once. Returns `None` if the process has no such document.
+    /// Sends `GET path` once. Returns `None` if the process has no such document.
     async fn fetch<T: DeserializeOwned>(
         &self,
         url: &Url,
-        name: &str,
+        path: &'static str,
         until: Instant,
     ) -> Result<Option<T>, String> {
-        let cause = match self.attempt(&Request::get(vec!["v1", name], Vec::new()), url, until).await {
+        let cause = match self.attempt(&Request::get(path, Vec::new()), url, until).await {
             Attempt::Reply(body) => return Ok(serde_json::from_slice(&body).ok()),
             Attempt::Verdict(_, Verdict::Final(_) | Verdict::SessionLost(_)) => return Ok(None),
             Attempt::Verdict(_, Verdict::Retry { problem, .. }) => problem.detail,

@@ -97,9 +97,8 @@ pub(super) async fn call(
                 let (inner, ticket) = (Arc::clone(inner), Arc::clone(ticket));
                 let body = command.body.clone().unwrap_or_default();
                 let (copies, fence) = (command.copies, command.fence);
-                let path: Vec<String> = command.path.iter().map(ToString::to_string).collect();
+                let path = command.path.detached();
                 attempts.spawn(async move {
-                    let path = path.iter().map(String::as_str).collect();
                     let request = Request {
                         ticket: Some(&ticket),
                         copies,

@@ -82,6 +82,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_api::batch::{Fenced, Outcome};
+use quorate_api::paths;
 use quorate_api::problem::{Problem, code};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -125,7 +126,7 @@ use error::History;
 use group::Duplicates;
 use locks::SharedLeases;
 use problem::Received;
-use request::{Answer, Repeat, Request};
+use request::{Answer, Path, Repeat, Request};
 use servers::Route;
 use session::Sessions;
 use ticket::Ticket;
@@ -344,7 +345,7 @@ impl Client {
         command: &str,
         body: &(impl Serialize + ?Sized),
     ) -> Result<Reply<T>> {
-        let (_, answer) = self.send(vec!["v1", service, command], encode(body)?, 1, self.fence).await?;
+        let (_, answer) = self.send(Path::service(service, command), encode(body)?, 1, self.fence).await?;
         decode(answer, true)
     }
 
@@ -356,7 +357,7 @@ impl Client {
         command: &str,
         body: &(impl Serialize + ?Sized),
     ) -> Result<Reply<T>> {
-        let request = Request::post(vec!["v1", service, command], encode(body)?, Repeat::Harmless);
+        let request = Request::post(Path::service(service, command), encode(body)?, Repeat::Harmless);
         decode(self.call(&Request { is_urgent: true, ..request }, self.deadline()).await?, true)
     }
 
@@ -388,7 +389,7 @@ impl Client {
         }
         let items: Vec<_> = commands.iter().map(|command| Fenced::new(command, self.fence)).collect();
         // Each command is a delta of its own, so a batch uses one sequence for each command.
-        let (ticket, answer) = self.send(vec!["v1", "batch"], encode(&items)?, count as u32, None).await?;
+        let (ticket, answer) = self.send(paths::BATCH.into(), encode(&items)?, count as u32, None).await?;
         let reply: Reply<Vec<Outcome<Value>>> = decode(answer, true)?;
         let results: Vec<BatchResult> = reply.data.into_iter().map(batch_result).collect();
         let problems = results.iter().filter_map(|result| result.as_ref().err());
@@ -435,7 +436,7 @@ impl Client {
         let mut pairs: Vec<(&str, String)> =
             params.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
         level.add_to(&mut pairs);
-        self.get(vec!["v1", service, query], pairs).await
+        decode(self.call(&Request::get(Path::service(service, query), pairs), self.deadline()).await?, false)
     }
 
     /// Closes the session. Wait for the replies of all commands first: the outcome of commands in
@@ -450,7 +451,7 @@ impl Client {
 
     async fn send(
         &self,
-        path: Vec<&str>,
+        path: Path<'_>,
         body: Bytes,
         count: u32,
         fence: Option<u64>,
@@ -496,7 +497,7 @@ impl Client {
 
     async fn get<T: DeserializeOwned>(
         &self,
-        path: Vec<&str>,
+        path: &'static str,
         query: Vec<(&str, String)>,
     ) -> Result<Reply<T>> {
         let answer = self.call(&Request::get(path, query), self.deadline()).await?;

@@ -6,7 +6,7 @@ use quorate_api::service::{MAX_WAIT, WAIT_MS};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::request::Request;
+use crate::request::{Path, Request};
 use crate::{Client, Reply, Result, decode};
 
 impl Client {
@@ -42,7 +42,8 @@ impl Client {
         let params = params.iter().filter(|(key, _)| *key != WAIT_MS);
         let params = params.map(|(key, value)| (*key, (*value).to_owned())).collect();
         let until = Instant::now() + wait.min(MAX_WAIT);
-        let request = Request { wait_until: Some(until), ..Request::get(vec!["v1", service, query], params) };
+        let request =
+            Request { wait_until: Some(until), ..Request::get(Path::service(service, query), params) };
         decode(self.call(&request, until + self.timeout).await?, false)
     }
 }

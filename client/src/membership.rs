@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_api::cluster::{ClusterStatus, MemberStatus};
+use quorate_api::paths;
 use quorate_api::status::Role;
 use reqwest::Url;
 use tokio::sync::watch;
@@ -92,7 +93,7 @@ impl Transport {
 
     /// Fetches the membership from any server. Returns the primary's address, if it serves clients.
     pub(super) async fn fetch_members(&self, deadline: Instant) -> Result<Option<Url>, Error> {
-        let answer = self.call(&Request::get(vec!["v1", "cluster"], Vec::new()), deadline).await?;
+        let answer = self.call(&Request::get(paths::CLUSTER, Vec::new()), deadline).await?;
         let status: ClusterStatus = serde_json::from_slice(&answer.body).unwrap_or_default();
         let members = members(&status);
         let primary = members.iter().find(|member| Some(&member.name) == status.primary.as_ref());
@@ -112,7 +113,7 @@ impl Transport {
 
     /// Checks whether an address can be reached, and to which cluster its server belongs.
     async fn try_server(&self, url: &Url, is_primary: bool) {
-        let request = Request::get(vec!["healthz"], Vec::new());
+        let request = Request::get(paths::HEALTH, Vec::new());
         match self.attempt(&request, url, Instant::now() + TRY_LIMIT).await {
             // Commands to the primary need no forwarding.
             Attempt::Reply(_) if is_primary => self.servers.prefer(url),

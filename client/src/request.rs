@@ -1,11 +1,12 @@
 //! Requests, independent of the server that gets them, and their replies.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_api::copies::Copies;
-use quorate_api::headers;
 use quorate_api::service::{FENCED_QUERY, WAIT_MS};
+use quorate_api::{headers, paths};
 use reqwest::{Method, RequestBuilder, Url};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -39,11 +40,42 @@ impl Numbers {
     }
 }
 
+/// The path of a request.
+#[derive(Debug)]
+pub(crate) enum Path<'a> {
+    /// One of [`paths`].
+    Fixed(Cow<'static, str>),
+    /// A service, and one of its commands or queries. The URL escapes both.
+    Service(Cow<'a, str>, Cow<'a, str>),
+}
+
+impl<'a> Path<'a> {
+    pub(crate) fn service(service: &'a str, name: &'a str) -> Self {
+        Self::Service(service.into(), name.into())
+    }
+
+    /// A copy that borrows nothing.
+    pub(crate) fn detached(&self) -> Path<'static> {
+        match self {
+            Self::Fixed(path) => Path::Fixed(path.clone()),
+            Self::Service(service, name) => {
+                Path::Service(service.to_string().into(), name.to_string().into())
+            }
+        }
+    }
+}
+
+impl<P: Into<Cow<'static, str>>> From<P> for Path<'_> {
+    fn from(path: P) -> Self {
+        Self::Fixed(path.into())
+    }
+}
+
 /// A request to any server.
 #[derive(Debug)]
 pub(crate) struct Request<'a> {
     pub(crate) method: Method,
-    pub(crate) path: Vec<&'a str>,
+    pub(crate) path: Path<'a>,
     pub(crate) query: Vec<(&'a str, String)>,
     pub(crate) body: Option<Bytes>,
     pub(crate) ticket: Option<&'a Ticket>,
@@ -66,10 +98,10 @@ pub(crate) struct Request<'a> {
 
 impl<'a> Request<'a> {
     /// Creates a request that changes nothing.
-    pub(crate) fn get(path: Vec<&'a str>, query: Vec<(&'a str, String)>) -> Self {
+    pub(crate) fn get(path: impl Into<Path<'a>>, query: Vec<(&'a str, String)>) -> Self {
         Self {
             method: Method::GET,
-            path,
+            path: path.into(),
             query,
             body: None,
             ticket: None,
@@ -85,12 +117,12 @@ impl<'a> Request<'a> {
     }
 
     /// Creates a request with a body. `repeat` says whether it can be retried.
-    pub(crate) fn post(path: Vec<&'a str>, body: Bytes, repeat: Repeat) -> Self {
+    pub(crate) fn post(path: impl Into<Path<'a>>, body: Bytes, repeat: Repeat) -> Self {
         Self { method: Method::POST, body: Some(body), repeat, ..Self::get(path, Vec::new()) }
     }
 
     /// Creates a request without a body that can be retried.
-    pub(crate) fn bare(method: Method, path: Vec<&'a str>) -> Self {
+    pub(crate) fn bare(method: Method, path: impl Into<Path<'a>>) -> Self {
         Self { method, repeat: Repeat::Harmless, ..Self::get(path, Vec::new()) }
     }
 
@@ -117,7 +149,13 @@ impl<'a> Request<'a> {
     pub(super) fn url(&self, server: &Url) -> Url {
         let mut url = server.clone();
         if let Ok(mut segments) = url.path_segments_mut() {
-            segments.pop_if_empty().extend(&self.path);
+            let split = |path| str::split_terminator(path, '/').skip(1);
+            match &self.path {
+                Path::Fixed(path) => segments.pop_if_empty().extend(split(&**path)),
+                Path::Service(service, name) => {
+                    segments.pop_if_empty().extend(split(paths::API)).extend([service, name])
+                }
+            };
         }
         if !self.query.is_empty() {
             url.query_pairs_mut().extend_pairs(&self.query);

@@ -4,6 +4,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_api::session as api;
 use reqwest::Method;
@@ -101,7 +102,7 @@ impl Sessions {
             api::Open { name: self.name().map(str::to_owned), ttl_ms: Some(self.ttl.as_millis() as u64) };
         // A retry for a named session returns the same session. For an anonymous one, it may leave
         // an unused session, which expires by itself.
-        let request = Request::post(vec!["v1", "sessions"], body(&open), Repeat::Harmless);
+        let request = Request::post(paths::SESSIONS, body(&open), Repeat::Harmless);
         let answer = transport.call(&request, deadline).await?;
         let opened: api::Session = serde_json::from_slice(&answer.body).map_err(|error| {
             let cause =
@@ -138,8 +139,7 @@ impl Sessions {
         if !session.lose() {
             return Ok(());
         }
-        let id = session.id().to_string();
-        match transport.call(&Request::bare(Method::DELETE, vec!["v1", "sessions", &id]), deadline).await {
+        match transport.call(&Request::bare(Method::DELETE, paths::session(session.id())), deadline).await {
             Ok(_) => Ok(()),
             // The session is already closed, by an earlier attempt or because it expired.
             Err(error) if matches!(error.code(), Some(code::SESSION_EXPIRED | code::NOT_FOUND)) => Ok(()),
@@ -166,9 +166,7 @@ async fn keep_alive(
         else {
             return;
         };
-        let id = id.to_string();
-        let path = vec!["v1", "sessions", &id, "keepalive"];
-        let request = Request { is_urgent: true, ..Request::bare(Method::POST, path) };
+        let request = Request { is_urgent: true, ..Request::bare(Method::POST, paths::keep_alive(id)) };
         due = Instant::now() + interval;
         match transport.call(&request, due).await {
             Ok(_) => {}

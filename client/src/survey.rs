@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_api::paths;
 use tokio::time::Instant;
 
 use super::request::Request;
@@ -14,7 +15,7 @@ use super::{Client, servers};
 /// because it stays with the cluster that happened to answer first.
 pub async fn mixed_clusters(client: Client, limit: Duration) -> Option<String> {
     let (transport, until) = (&client.inner.transport, Instant::now() + limit);
-    let (route, request) = (transport.servers.route(), Request::get(vec!["healthz"], Vec::new()));
+    let (route, request) = (transport.servers.route(), Request::get(paths::HEALTH, Vec::new()));
     let attempts = join_all(route.urls().iter().map(|url| transport.attempt(&request, url, until))).await;
     let first = transport.cluster_id()?;
     let is_mixed = attempts

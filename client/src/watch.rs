@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
+use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_api::watch::{Event, Position};
 use serde_json::Value;
@@ -254,7 +255,7 @@ impl Watch {
         if last_event_id.is_none() {
             query.extend(position.map(|position| ("from", position)));
         }
-        let request = Request::get(vec!["v1", "watch"], query);
+        let request = Request::get(paths::WATCH, query);
         let server = route.current().clone();
         let transport = &self.client.inner.transport;
         let failed = match transport.open_stream(&request, &server, last_event_id).await {

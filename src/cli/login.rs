@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use clap::Args;
+use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_api::status::Role;
 use quorate_client::internals::parse_server;
@@ -83,7 +84,7 @@ async fn introduce(url: &str, yes: bool) -> Result<String, CliError> {
         .tls_backend_preconfigured(quorate_tls::rustls::ClientConfig::clone(&config))
         .build()
         .map_err(CliError::failed)?;
-    let answer = client.get(format!("{url}/healthz")).send().await;
+    let answer = client.get(paths::url(url, paths::HEALTH)).send().await;
     let cannot = |cause: &str| CliError::failed(format!("cannot log in to {url}: {cause}"));
     answer.map_err(|error| {
         cannot(&format!("{}. For a proxy with its own certificate, add --ca", chain(&error)))

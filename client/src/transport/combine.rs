@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_api::batch::{Fenced, RawCommand, RawOutcome, Sequences};
+use quorate_api::paths;
 use quorate_api::problem::Problem;
 use reqwest::Url;
 use serde_json::value::RawValue;
@@ -27,7 +28,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Attempt, Transport};
 use crate::error::AttemptEnd;
 use crate::problem::{Verdict, judge};
-use crate::request::{Numbers, Repeat, Request};
+use crate::request::{Numbers, Path, Repeat, Request};
 use crate::ticket::Session;
 
 /// The number of commands that are sent to a server as requests of their own.
@@ -200,10 +201,10 @@ impl Combiner {
 fn parts<'r>(request: &'r Request<'_>) -> Option<(&'r Arc<Session>, u64, [&'r str; 2], &'r Bytes)> {
     let (session, sequence) =
         request.ticket.filter(|_| request.combine && request.copies.is_none())?.single()?;
-    let [_, service, command] = request.path[..] else { return None };
+    let Path::Service(service, command) = &request.path else { return None };
     // The server only accepts an object, but in a batch it would also accept a list.
     let fields = request.body.as_ref().filter(|body| body.starts_with(b"{"))?;
-    (fields.len() <= BATCH_BYTES_MAX).then_some((session, sequence, [service, command], fields))
+    (fields.len() <= BATCH_BYTES_MAX).then_some((session, sequence, [&**service, &**command], fields))
 }
 
 impl Lane {
@@ -286,7 +287,7 @@ impl Batch {
         };
         let until = self.commands.iter().map(|command| command.until).max().unwrap_or_else(Instant::now);
         let request =
-            Request { numbers: Some(numbers), ..Request::post(vec!["v1", "batch"], body, Repeat::Harmless) };
+            Request { numbers: Some(numbers), ..Request::post(paths::BATCH, body, Repeat::Harmless) };
         let attempt = transport.attempt(&request, server, until).await;
         let results = match &attempt {
             Attempt::Reply(answer) => {

@@ -14,6 +14,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_api::paths;
 use reqwest::Url;
 use tokio::time::Instant;
 
@@ -97,7 +98,7 @@ async fn connect(server: &Url, limit: Duration, access: &Access) -> Option<reqwe
         .http2_initial_connection_window_size(ALL_ANSWERS_WINDOW)
         .build()
         .ok()?;
-    let answer = client.get(server.join("healthz").ok()?).timeout(limit).send().await.ok()?;
+    let answer = client.get(server.join(paths::HEALTH).ok()?).timeout(limit).send().await.ok()?;
     answer.bytes().await.ok()?;
     Some(client)
 }

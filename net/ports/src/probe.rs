@@ -7,7 +7,7 @@ use std::{fmt, io};
 
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
-use quorate_api::headers;
+use quorate_api::{headers, paths};
 use reqwest::Url;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -64,7 +64,7 @@ impl fmt::Display for Responder {
 
 /// Asks the process at `url` what it is. Returns `None` if it does not answer within `limit`.
 async fn identify(client: &Client, url: &Url, limit: Duration) -> Option<Responder> {
-    let mut answer = match client.send(client.get(url.join("healthz").ok()?).timeout(limit)).await {
+    let mut answer = match client.send(client.get(url.join(paths::HEALTH).ok()?).timeout(limit)).await {
         Ok(answer) => answer,
         // A simulated network has no foreign programs.
         Err(error) if error.is_timeout() || client.is_simulated() => return None,
@@ -96,7 +96,8 @@ async fn may_be_ours(answer: &mut reqwest::Response) -> bool {
 async fn speaks_http(url: &Url) -> io::Result<bool> {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let mut stream = TcpStream::connect((host, url.port_or_known_default().unwrap_or_default())).await?;
-    stream.write_all(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await?;
+    let request = format!("GET {} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n", paths::HEALTH);
+    stream.write_all(request.as_bytes()).await?;
     let mut begin = [0; 5];
     stream.read_exact(&mut begin).await?;
     Ok(begin == *b"HTTP/")

@@ -10,6 +10,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::{Method, Request, StatusCode, Uri, Version};
 use axum::response::{IntoResponse as _, Response};
+use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_ports::slots::{Acceptor, ConnectionSlot, Kind, Limits};
 use quorate_ports::socket::Listener;
@@ -29,8 +30,8 @@ pub(super) const LIMITS: Limits = Limits { port: "http", slots: 14_304, spare: 3
 /// those that show the server's state.
 pub(super) fn urgent(_: &Method, uri: &Uri) -> bool {
     let path = uri.path();
-    matches!(path, "/healthz" | "/readyz" | "/metrics" | "/v1/status" | "/v1/cluster")
-        || path.starts_with("/v1/cluster/")
+    matches!(path, paths::HEALTH | paths::READY | paths::METRICS | paths::STATUS)
+        || paths::is_within(path, paths::CLUSTER)
 }
 
 /// Serves `router` on `listener` until `stop` becomes true, and then finishes the requests in

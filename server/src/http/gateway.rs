@@ -9,7 +9,7 @@ use axum::extract::{Extension, Path, Request, State};
 use axum::http::{HeaderMap, Uri};
 use quorate_api::problem::code;
 use quorate_api::service::FENCED_QUERY;
-use quorate_api::{batch, headers};
+use quorate_api::{batch, headers, paths};
 use quorate_cluster::node::Node;
 use quorate_machine::delta::{Command, DeltaResult, MAX_DELTAS_PER_ENTRY, Outcome};
 use quorate_machine::number::whole;
@@ -75,7 +75,7 @@ pub(super) fn number(headers: &HeaderMap, name: &str) -> Result<Option<u64>, Err
 /// Nearly all requests have such a path. This shortcut avoids axum's routing, which costs as much
 /// as a handler.
 pub(super) fn named<'a>(app: &'a App, uri: &'a Uri) -> Option<(&'a Arc<dyn ErasedService>, &'a str)> {
-    let (service, name) = uri.path().strip_prefix("/v1/")?.split_once('/')?;
+    let (service, name) = uri.path().strip_prefix(paths::API)?.split_once('/')?;
     let service = app.node.state().registry().resolve(service)?;
     // axum decodes a name with escapes.
     (!name.contains(['/', '%'])).then_some((service, name))

@@ -9,6 +9,7 @@ use axum::http::uri::PathAndQuery;
 use axum::http::{Request, Uri};
 use axum::response::{IntoResponse as _, Response};
 use quorate_api::headers::PROBLEM_JSON;
+use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_ports::ErrorResponse;
 use quorate_ports::sse::Events;
@@ -22,7 +23,7 @@ pub(super) struct StringInts;
 pub(super) fn take_ints(request: &mut Request<Body>) -> Result<bool, ErrorResponse> {
     let Some(query) = request.uri().query().filter(|query| query.contains("ints=")) else { return Ok(false) };
     // Probes and metrics are not JSON, and ignore all parameters.
-    if !request.uri().path().starts_with("/v1/") {
+    if !request.uri().path().starts_with(paths::API) {
         return Ok(false);
     }
     let (mine, rest): (Vec<&str>, Vec<&str>) = query.split('&').partition(|pair| pair.starts_with("ints="));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::http::Request;
 use axum::http::header::EXPECT;
+use quorate_api::paths;
 use quorate_machine::passes_overload;
 use tokio::time::timeout;
 
@@ -27,7 +28,7 @@ pub(super) async fn is_renewal(app: &App, request: &mut Request<Body>) -> bool {
     *request.body_mut() = Body::from(fields.clone());
     let Some((service, name)) = gateway::named(app, request.uri()) else {
         // These keep a session alive, or close it.
-        return request.uri().path().starts_with("/v1/sessions/");
+        return request.uri().path().strip_prefix(paths::SESSIONS).is_some_and(|id| id.starts_with('/'));
     };
     let command = service.command_from_json(name, &fields);
     command.is_ok_and(|command| passes_overload(app.node.state().registry(), service.name(), &command))

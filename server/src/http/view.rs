@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_api::paths;
 use quorate_api::view::{Managers, View};
 use quorate_ports::client::{Client, chain};
 use quorate_ports::identity::Kind;
@@ -31,12 +32,12 @@ impl ViewSource {
     /// # Errors
     /// A message if the detector does not answer.
     pub(super) async fn get(&self) -> Result<View, String> {
-        self.fetch("view").await
+        self.fetch(paths::gfd::VIEW).await
     }
 
     /// Fetches the number of managers that follow the view. Fails like [`Self::get`].
     pub(super) async fn managers(&self) -> Result<u64, String> {
-        self.fetch("managers").await.map(|Managers { managers }| managers)
+        self.fetch(paths::gfd::MANAGERS).await.map(|Managers { managers }| managers)
     }
 
     async fn fetch<T: DeserializeOwned>(&self, path: &str) -> Result<T, String> {
@@ -55,7 +56,7 @@ impl ViewSource {
     }
 
     async fn ask<T: DeserializeOwned>(&self, path: &str) -> reqwest::Result<T> {
-        let url = format!("{}v1/{path}", self.url);
+        let url = paths::url(&self.url, path);
         self.client.send(self.client.get(url)).await?.error_for_status()?.json().await
     }
 }

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use quorate_api::headers;
+use quorate_api::{headers, paths};
 use quorate_cluster::node::Node;
 use quorate_ports::client::Client;
 use reqwest::Url;
@@ -32,7 +32,7 @@ impl Finder {
     /// `None` if it has no text port, runs an older build, or does not answer.
     pub(super) async fn describe(&self, url: &str) -> Option<String> {
         let url = Url::parse(url).ok()?;
-        let request = self.client.as_ref()?.get(url.join("healthz").ok()?).timeout(ASK);
+        let request = self.client.as_ref()?.get(url.join(paths::HEALTH).ok()?).timeout(ASK);
         let answer = request.header(headers::CLUSTER, &self.cluster_id).send().await.ok()?;
         let header = |name: &str| answer.headers().get(name)?.to_str().ok();
         Some(place(header(headers::NAME)?, header(headers::TEXT)?, url.host_str()?))

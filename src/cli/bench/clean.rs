@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_client::internals::Received;
 use quorate_client::{BatchCommand, Client, ListQuery, ReadLevel};
@@ -104,8 +105,7 @@ async fn close(shared: &Shared, session: u64, patience: Duration) -> Result<(), 
 async fn close_once(shared: &Shared, session: u64, turn: &mut u64) -> Result<(), String> {
     let address;
     (*turn, address) = shared.finder.primary(*turn).await?;
-    let request =
-        plain("DELETE", &format!("/v1/sessions/{session}"), &address, &shared.finder.header_lines(), "");
+    let request = plain("DELETE", &paths::session(session), &address, &shared.finder.header_lines(), "");
     let failed = |error| format!("{address}: {error}");
     let mut wire = Wire::open(shared.network(), &address).await.map_err(failed)?;
     let answer = wire.exchange(&request, Instant::now()).await.map_err(failed)?;

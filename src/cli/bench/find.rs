@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_api::headers;
 use quorate_api::problem::code;
 use quorate_api::status::Role;
+use quorate_api::{headers, paths};
 use quorate_client::ClusterStatus;
 use quorate_client::internals::{PEER_PORT, Pin, Received, is_loopback, means_wrong_address, parse_server};
 use tokio::sync::Mutex;
@@ -253,7 +253,7 @@ struct Fetched {
 /// Sends `GET /v1/cluster`. Fails if the process is not a Quorate server, and lists none.
 async fn fetch(network: &Network, server: &str) -> Result<Fetched, String> {
     let mut wire = Wire::open(network, server).await.map_err(|error| plain_cause(&error))?;
-    let request = plain("GET", "/v1/cluster", server, &network.token_line(), "");
+    let request = plain("GET", paths::CLUSTER, server, &network.token_line(), "");
     let answer = wire.exchange(&request, Instant::now()).await.map_err(|error| match error.kind() {
         ErrorKind::UnexpectedEof => format!("{error}; {PEER_PORT}"),
         _ => plain_cause(&error),

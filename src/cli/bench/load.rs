@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use quorate_api::batch::Outcome;
-use quorate_api::headers;
 use quorate_api::problem::{Problem, code};
 use quorate_api::session::{Open, Session};
+use quorate_api::{headers, paths};
 use quorate_client::{ChatLogin, Client, ClientBuilder};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -404,7 +404,7 @@ impl Worker {
             {
                 return;
             }
-            let path = format!("/v1/sessions/{session}");
+            let path = paths::session(session);
             let request = plain("DELETE", &path, &self.address, &self.shared.network().token_line(), "");
             if wire.exchange(&request, Instant::now()).await.is_ok_and(|answer| answer.status == 200) {
                 self.shared.created().sessions.remove(&session);
@@ -415,7 +415,7 @@ impl Worker {
 
 async fn open_session(wire: &mut Wire, address: &str, lines: &str, ttl: Duration) -> Result<u64, String> {
     let body = json!(Open { name: None, ttl_ms: Some(ttl.as_millis() as u64) }).to_string();
-    let request = plain("POST", "/v1/sessions", address, lines, &body);
+    let request = plain("POST", paths::SESSIONS, address, lines, &body);
     let answer =
         wire.exchange(&request, Instant::now()).await.map_err(|error| format!("{address}: {error}"))?;
     let body = wire.body(&answer);
@@ -439,7 +439,7 @@ async fn login(
     // Before the request, because its reply may be lost.
     shared.created().accounts.insert(name.clone());
     let lines = format!("{lines}{}: {session}\r\n{}: 1\r\n", headers::SESSION, headers::SEQUENCE);
-    let request = plain("POST", "/v1/chat/login", address, &lines, &body);
+    let request = plain("POST", &paths::service("chat", "login"), address, &lines, &body);
     let answer =
         wire.exchange(&request, Instant::now()).await.map_err(|error| format!("{address}: {error}"))?;
     if !serde_json::from_slice(wire.body(&answer)).is_ok_and(|login: ChatLogin| login.created)

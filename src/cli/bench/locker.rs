@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_api::headers;
+use quorate_api::{headers, paths};
 use quorate_services::locks::MAX_WAIT_MS;
 use serde::Deserialize;
 
@@ -77,8 +77,8 @@ impl Locker {
             Step::Poll { lease } => {
                 // A lease read, as in the Rust client.
                 let wait = POLL.as_millis();
-                let path =
-                    format!("/v1/quorate-locks/claim?name={name}&lease={lease}&wait_ms={wait}&read=lease");
+                let claim = paths::service("quorate-locks", "claim");
+                let path = format!("{claim}?name={name}&lease={lease}&wait_ms={wait}&read=lease");
                 plain("GET", &path, &self.host, &self.lines, "")
             }
             Step::Release { token } => {
@@ -98,7 +98,7 @@ impl Locker {
             headers::ACKED,
             sequence - 1
         );
-        plain("POST", &format!("/v1/quorate-locks/{command}"), &self.host, &lines, body)
+        plain("POST", &paths::service("quorate-locks", command), &self.host, &lines, body)
     }
 
     /// Takes the body of a successful answer. Returns whether it completes an operation.
@@ -128,7 +128,7 @@ impl Locker {
     /// The request that revokes the lease, so that the client leaves no lock behind.
     pub(super) fn revocation(&self) -> Option<Vec<u8>> {
         let body = format!(r#"{{"lease":{}}}"#, self.lease?);
-        Some(plain("POST", "/v1/quorate-locks/revoke_lease", &self.host, &self.lines, &body))
+        Some(plain("POST", &paths::service("quorate-locks", "revoke_lease"), &self.host, &self.lines, &body))
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::io::Write;
 
+use quorate_api::paths;
+
 use super::super::common::ReadName;
 
 /// Prefix of the counters' names. A number of fixed width follows it, so that a name can be changed
@@ -79,7 +81,7 @@ struct Digits {
 /// Builds the commands of one client.
 #[derive(Debug)]
 pub(super) struct Commands {
-    path: &'static str,
+    path: String,
     /// The whole request.
     bytes: Vec<u8>,
     /// Length of the part of the head that is the same in all requests.
@@ -93,10 +95,10 @@ impl Commands {
     /// Creates adds of 1, with `batch` of them in each request.
     pub(super) fn adds(batch: u32, keys: Keys) -> Self {
         if batch == 1 {
-            return Self::new("/v1/counter/add", r#"{"name":"?","amount":1}"#, keys);
+            return Self::new(paths::service("counter", "add"), r#"{"name":"?","amount":1}"#, keys);
         }
         let adds = vec![r#"{"counter":{"add":{"name":"?","amount":1}}}"#; batch as usize];
-        Self::new("/v1/batch", &format!("[{}]", adds.join(",")), keys)
+        Self::new(paths::BATCH.to_owned(), &format!("[{}]", adds.join(",")), keys)
     }
 
     /// Creates transactions that move 1 between two counters, under a condition that always holds.
@@ -105,22 +107,22 @@ impl Commands {
             r#"{"if":[{"at_least":{"counter":"?","value":-1000000000000}}],"#,
             r#""then":[{"minus":{"counter":"=","amount":1}},{"add":{"counter":"?","amount":1}}]}"#
         );
-        Self::new("/v1/quorate-keys/transaction", template, keys)
+        Self::new(paths::service("quorate-keys", "transaction"), template, keys)
     }
 
     /// Creates orders that sell a stock, which the exchange never refuses. The account is the
     /// random key.
     pub(super) fn orders(keys: Keys) -> Self {
         let template = r#"{"stock":"GameStart","side":"sell","quantity":1,"client":"?"}"#;
-        Self::new("/v1/exchange/order", template, keys)
+        Self::new(paths::service("exchange", "order"), template, keys)
     }
 
     /// Creates chat messages to everyone.
     pub(super) fn messages(keys: Keys) -> Self {
-        Self::new("/v1/chat/say", r#"{"text":"hello, all, from ?"}"#, keys)
+        Self::new(paths::service("chat", "say"), r#"{"text":"hello, all, from ?"}"#, keys)
     }
 
-    fn new(path: &'static str, template: &str, keys: Keys) -> Self {
+    fn new(path: String, template: &str, keys: Keys) -> Self {
         let (mut body, mut digits, name) = (String::new(), Vec::new(), keys.nth(0));
         for symbol in template.chars() {
             if matches!(symbol, NEW_KEY | SAME_KEY) {
@@ -190,7 +192,7 @@ impl Gets {
             ReadName::Lease => "lease",
             ReadName::Stale => "stale",
         };
-        let front = format!("GET /v1/counter/get?name={KEY}");
+        let front = format!("GET {}?name={KEY}", paths::service("counter", "get"));
         self.at = front.len();
         let key = format!("{:0width$}", 0, width = self.keys.width());
         self.bytes = format!("{front}{key}&read={read} HTTP/1.1\r\nhost: {host}\r\n{lines}\r\n").into_bytes();

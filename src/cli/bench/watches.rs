@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use quorate_api::paths;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -50,7 +51,8 @@ async fn connect(network: &Network, server: &str, index: usize) -> io::Result<Bo
     let mut stream = network.connect(server, Version::Http1).await?;
     let topic = format!("bench-idle-{index}");
     let request = format!(
-        "GET /v1/watch?service=counter&topic={topic} HTTP/1.1\r\nhost: {server}\r\n{}\r\n",
+        "GET {}?service=counter&topic={topic} HTTP/1.1\r\nhost: {server}\r\n{}\r\n",
+        paths::WATCH,
         network.token_line()
     );
     stream.write_all(request.as_bytes()).await?;

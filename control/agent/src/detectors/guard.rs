@@ -11,6 +11,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use futures_util::future::BoxFuture;
+use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_ports::Caller;
 use quorate_ports::ErrorResponse;
@@ -26,9 +27,6 @@ const REFUSED: Duration = Duration::from_secs(1);
 const ASK: Duration = Duration::from_secs(1);
 /// Maximum number of answers that are kept.
 const MAX_KNOWN: usize = 256;
-
-/// Only a detector may send this request, because its receiver then believes that it hears one.
-const HEARTBEAT: &str = "/v1/heartbeat";
 
 /// Returns the URLs of servers.
 pub(crate) type Servers = Box<dyn Fn() -> BoxFuture<'static, Vec<String>> + Send + Sync>;
@@ -65,20 +63,21 @@ impl Guard {
     /// Checks whether the sender of a request with this head may send it.
     pub(crate) async fn check(&self, request: &Parts) -> Result<(), ErrorResponse> {
         let is_member = matches!(request.extensions.get(), Some(Caller::Member(_)));
-        if is_member || request.uri.path() == "/healthz" {
+        if is_member || request.uri.path() == paths::HEALTH {
             return Ok(());
         }
-        if request.uri.path() == HEARTBEAT {
+        // The receiver of a heartbeat believes that it hears a detector.
+        if request.uri.path() == paths::lfd::HEARTBEAT {
             let text =
                 "in a secured cluster, only detectors with a certificate send heartbeats: nothing was done";
             return Err(ErrorResponse::new(403, code::FORBIDDEN, text));
         }
         // Only an administrator may list the tokens.
-        self.ask(request, if request.method == Method::GET { "v1/status" } else { "v1/cluster/tokens" })
+        self.ask(request, if request.method == Method::GET { paths::STATUS } else { paths::cluster::TOKENS })
             .await?;
         // This alone would not check the token, because the server's metrics may be open.
-        if request.uri.path() == "/metrics" {
-            self.ask(request, "metrics").await?;
+        if request.uri.path() == paths::METRICS {
+            self.ask(request, paths::METRICS).await?;
         }
         Ok(())
     }
@@ -97,7 +96,7 @@ impl Guard {
         }
         let client = self.client().map_err(|error| ErrorResponse::new(500, code::FAILED, error))?;
         for server in (self.servers)().await {
-            let url = format!("{}/{path}", over_tls(&server).trim_end_matches('/'));
+            let url = paths::url(over_tls(&server), path);
             let Ok(answer) = client.get(url).header(AUTHORIZATION, header).send().await else { continue };
             let result = match answer.status() {
                 StatusCode::UNAUTHORIZED => {

@@ -4,11 +4,11 @@
 use std::fmt;
 use std::time::Duration;
 
-use quorate_api::headers;
 use quorate_api::lfd::Launch;
 use quorate_api::membership::{MemberOp, MembersChange, Transfer};
 use quorate_api::problem::{Outcome, Problem, code};
 use quorate_api::settings::SettingsChange;
+use quorate_api::{headers, paths};
 use quorate_control::policy::{Change, Down, Seen};
 use quorate_ports::client::{Client, chain};
 use serde::Serialize;
@@ -71,13 +71,13 @@ impl Act {
 
     /// Sends the request to the primary.
     pub(super) async fn carry_out(self, client: Client) -> Result<(), Failed> {
-        let (url, cluster) = (format!("{}/v1/cluster", self.leader), Some(&*self.cluster));
+        let (url, cluster) = (|path| paths::url(&self.leader, path), Some(&*self.cluster));
         match &self.request {
             Request::Members(body) => {
-                post(&client, &format!("{url}/members"), cluster, body, CHANGE_LIMIT).await
+                post(&client, &url(paths::cluster::MEMBERS), cluster, body, CHANGE_LIMIT).await
             }
             Request::Transfer(body) => {
-                post(&client, &format!("{url}/transfer"), cluster, body, CHANGE_LIMIT).await
+                post(&client, &url(paths::cluster::TRANSFER), cluster, body, CHANGE_LIMIT).await
             }
         }
     }
@@ -90,7 +90,7 @@ pub(super) async fn set(
     name: &str,
     value: &str,
 ) -> Result<(), Failed> {
-    let url = format!("{}/v1/cluster/settings", leader.url);
+    let url = paths::url(&leader.url, paths::cluster::SETTINGS);
     post(client, &url, Some(&cluster.cluster_id), &SettingsChange::one(name, value), LAUNCH_LIMIT).await
 }
 
@@ -98,7 +98,8 @@ pub(super) async fn set(
 /// launched the server since `down.incarnation`.
 pub(super) async fn launch(client: Client, lfd: String, down: Down, first: bool) {
     let body = Launch { after: Some(down.incarnation) };
-    if let Err(error) = post(&client, &format!("{lfd}/v1/launch"), None, &body, LAUNCH_LIMIT).await {
+    if let Err(error) = post(&client, &paths::url(&lfd, paths::lfd::LAUNCH), None, &body, LAUNCH_LIMIT).await
+    {
         // The request is repeated, but its failure is logged only once.
         if first {
             tracing::warn!(server = down.name, lfd, %error, "server launch failed, retrying");

@@ -8,6 +8,7 @@ use axum::middleware::from_fn;
 use axum::routing::get;
 use axum::{Json, Router};
 use quorate_api::manager::{Hello, HelloServer, ManagerStatus, Next, Observed};
+use quorate_api::paths;
 use quorate_control::detect::view::View;
 use quorate_control::policy::{Plan, Seen};
 use quorate_ports::ClusterHeader;
@@ -112,9 +113,9 @@ pub(super) struct Shared {
 
 pub(super) fn router(shared: Arc<Shared>) -> Router {
     Router::new()
-        .route("/v1/rm", get(show))
-        .route("/v1/hello", get(hello))
-        .route("/healthz", get(async || alive(Kind::Rm, None)))
+        .route(paths::manager::STATUS, get(show))
+        .route(paths::manager::HELLO, get(hello))
+        .route(paths::HEALTH, get(async || alive(Kind::Rm, None)))
         .route_layer(from_fn(input::no_params))
         .with_state(shared)
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use quorate_api::cluster::{ClusterStatus, MemberStatus};
+use quorate_api::paths;
 use quorate_api::status::{Role, ServerState};
 use quorate_client::internals::events;
 use quorate_cluster::node::CAUGHT_UP;
@@ -185,7 +186,7 @@ pub(super) async fn cluster(
 
 async fn ask(client: &Client, url: &str) -> Option<Cluster> {
     let answer = async {
-        let answer = client.send(client.get(format!("{url}/v1/cluster")).timeout(ASK)).await?;
+        let answer = client.send(client.get(paths::url(url, paths::CLUSTER)).timeout(ASK)).await?;
         answer.error_for_status()?.json::<ClusterStatus>().await
     };
     let status: reqwest::Result<ClusterStatus> = answer.await;
@@ -199,7 +200,7 @@ async fn ask(client: &Client, url: &str) -> Option<Cluster> {
 /// not answer. Returns only if another process uses the global detector's address at the start,
 /// because then waiting does not help.
 pub(super) async fn follow(client: Client, gfd: Url, viewed: impl Fn(Option<View>)) -> DetectorError {
-    let url = format!("{gfd}v1/view/watch?from={MANAGER}");
+    let url = format!("{}?from={MANAGER}", paths::url(&gfd, paths::gfd::WATCH));
     let mut followed = false;
     let mut problem = LastingProblem::default();
     loop {

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_api::nodes::{Detectors, Node, Nodes, PATH, Publish};
+use quorate_api::nodes::{Detectors, Node, Nodes, Publish};
+use quorate_api::paths;
 use quorate_cluster::key_files::KeysOn;
 use quorate_ports::client::Client;
 use quorate_storage::fs::FileSystem;
@@ -118,5 +119,5 @@ impl Members {
 }
 
 fn endpoint(server: &str) -> String {
-    format!("{}{PATH}", server.trim_end_matches('/'))
+    paths::url(server, paths::cluster::NODES)
 }

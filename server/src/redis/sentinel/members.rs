@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_api::headers;
+use quorate_api::{headers, paths};
 use quorate_cluster::node::Node;
 use quorate_ports::client::Client;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
@@ -150,7 +150,7 @@ impl Members {
 
     async fn ask(&self, url: &str) -> Report {
         let Some(client) = &self.client else { return Report::failed(Health::Down) };
-        let request = client.get(format!("{}/readyz", url.trim_end_matches('/')));
+        let request = client.get(paths::url(url, paths::READY));
         match client.send(request.header(headers::CLUSTER, self.node.cluster_id())).await {
             Ok(answer) if answer.status().is_success() => {
                 let listens = answer.headers().get(headers::REDIS);

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::time::Instant;
 
+use quorate_api::paths;
 use quorate_ports::client::{Client, chain};
 use quorate_ports::identity::Kind;
 use quorate_ports::probe::mistaken;
@@ -91,7 +92,7 @@ async fn send(
     changes: &mut watch::Receiver<Published>,
 ) -> Result<(), NotDelivered> {
     let report = views::report(changes.borrow_and_update().server.clone());
-    let url = format!("{}v1/report", args.gfd);
+    let url = paths::url(&args.gfd, paths::gfd::REPORT);
     let other = async || {
         let what = mistaken(client, &args.gfd, Kind::Gfd, args.timeout).await;
         what.map(|what| NotDelivered::Refused(format!("--gfd: {what}")))
