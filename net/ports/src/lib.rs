@@ -11,6 +11,7 @@
 //! - [`tls`] secures the connections, if the cluster has a certificate authority (CA).
 //! - [`ClusterHeader`] and [`identity`] name the cluster and the process that answer. Another process
 //!   calls them with a [`client`], and finds out with a [`probe`] what listens at an address.
+//! - [`metrics`] answers a scrape of Prometheus.
 //! - [`outlet`] and [`transcript`] write a process's log and stdout without blocking it.
 
 mod caller;
@@ -22,6 +23,7 @@ mod http2;
 pub mod identity;
 pub mod input;
 pub mod line;
+pub mod metrics;
 pub mod origin;
 pub mod outlet;
 mod parse_errors;

@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use quorate_api::headers::PROBLEM_JSON;
+use quorate_api::paths;
 use quorate_api::problem::{Outcome, Problem, code};
 use quorate_api::status::Role;
 use quorate_client::{CacheStats, Client, ClusterStatus, Error, Exchange, MemberStatus, OrdersQuery};
@@ -22,6 +23,7 @@ use quorate_ports::Port;
 use quorate_ports::bind_hint;
 use quorate_ports::identity::{Kind, alive};
 use quorate_ports::input;
+use quorate_ports::metrics::Scrape;
 use quorate_ports::origin::Allowed;
 use quorate_ports::outlet;
 use serde::{Deserialize, Serialize};
@@ -78,7 +80,7 @@ pub(super) async fn serve(
         .route("/orders/{numbers}", get(numbered))
         .route("/leader", get(leader))
         .route("/cache", get(cached))
-        .route("/healthz", get(async || alive(Kind::Front, None)))
+        .route(paths::HEALTH, get(async || alive(Kind::Front, None)))
         .route_layer(from_fn(input::no_params))
         .fallback(async || problem(StatusCode::NOT_FOUND, code::NOT_FOUND, ADDRESSES))
         .method_not_allowed_fallback(async || {
@@ -92,9 +94,9 @@ pub(super) async fn serve(
     }
     let known = client.clone();
     let cluster = move || known.cluster_id().and_then(ClusterHeader::new);
-    let port = Port::new(allowed, |_, uri| uri.path() == "/healthz", cluster);
+    let port = Port::new(allowed, |_, uri| uri.path() == paths::HEALTH, cluster);
     tokio::select! {
-        never = web::serve(listener.into(), Kind::Front, router, port, None) => match never {},
+        never = web::serve(listener.into(), Kind::Front, router, Scrape::default, port, None) => match never {},
         () = stopped => {}
     }
     let _ = client.close().await;

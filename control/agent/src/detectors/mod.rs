@@ -6,6 +6,7 @@ pub(crate) mod guard;
 pub(crate) mod keys;
 pub(crate) mod lasting;
 pub mod lfd;
+mod states;
 mod watchers;
 pub mod web;
 

@@ -8,13 +8,14 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{DefaultBodyLimit, Request};
-use axum::http::header;
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{any, get};
+use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_ports::identity::Kind;
 use quorate_ports::input;
+use quorate_ports::metrics::Scrape;
 use quorate_ports::slots::{Acceptor, Limits, Slots};
 use quorate_ports::socket::Listener;
 use quorate_ports::tls::Tls;
@@ -64,12 +65,13 @@ impl Drop for Handshakes {
     }
 }
 
-/// Serves `router` until the future is dropped. `kind` is the kind of this process. In a secured
-/// cluster, `secured` has the keys for TLS, and decides who may use the port.
+/// Serves `router` and `metrics` until the future is dropped. `kind` is the kind of this process. In a
+/// secured cluster, `secured` has the keys for TLS, and decides who may use the port.
 pub async fn serve(
     listener: Listener,
     kind: Kind,
     router: Router,
+    metrics: impl Fn() -> Scrape + Clone + Send + Sync + 'static,
     port: Port,
     secured: Option<(Keyring, Guard)>,
 ) -> Infallible {
@@ -81,8 +83,8 @@ pub async fn serve(
     let router = router
         .route_layer(from_fn(input::no_session))
         // A client that sends commands here by mistake gets an error that names the right port.
-        .route("/v1/{*path}", any(async move || not_a_server(kind)))
-        .route("/metrics", get(metrics).route_layer(from_fn(input::no_params)))
+        .route(&format!("{}{{*path}}", paths::API), any(async move || not_a_server(kind)))
+        .route(paths::METRICS, get(async move || metrics()).route_layer(from_fn(input::no_params)))
         .layer(DefaultBodyLimit::max(MAX_BODY))
         .layer(from_fn(whole));
     let (slots, port) = (Slots::new(LIMITS.within(QUARTERS)), Arc::new(port));
@@ -119,12 +121,6 @@ fn not_a_server(kind: Kind) -> Response {
          address of a server"
     );
     ErrorResponse::new(404, code::NOT_A_SERVER, text).into_response()
-}
-
-/// `GET /metrics`, in the text format of Prometheus.
-async fn metrics() -> Response {
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], quorate_ports::outlet::lost_lines())
-        .into_response()
 }
 
 /// Reads the whole body before the request is handled.

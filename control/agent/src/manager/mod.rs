@@ -9,6 +9,7 @@
 mod act;
 mod http;
 mod look;
+mod metrics;
 mod roster;
 
 use std::collections::BTreeMap;
@@ -36,6 +37,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use self::act::{Act, Failed};
 use self::http::Published;
 use self::look::{Cluster, Server};
+use self::metrics::Metrics;
 use self::roster::Roster;
 use crate::detectors::guard::{Guard, Servers};
 use crate::detectors::{DetectorError, keys, listen, terminated, web};
@@ -100,6 +102,7 @@ struct Manager {
     asked: BTreeMap<String, (u64, Instant)>,
     published: watch::Sender<Published>,
     roster: Arc<Mutex<Roster>>,
+    metrics: Metrics,
 }
 
 /// A change in progress.
@@ -189,7 +192,10 @@ pub(crate) async fn serve(
     let known = published.subscribe();
     let servers: Servers = Box::new(move || Box::pin(std::future::ready(known.borrow().urls())));
     let secured = keyring.map(|keyring| (keyring.clone(), Guard::new(keyring, servers)));
-    let serving = web::serve(listener, Kind::Rm, router, port, secured);
+    let metrics = Metrics::default();
+    let (counted, known) = (metrics.clone(), published.subscribe());
+    let scrape = move || counted.scrape(&known.borrow().status);
+    let serving = web::serve(listener, Kind::Rm, router, scrape, port, secured);
     tracing::info!(listen = %address, gfd = %args.gfd, dry_run = args.dry_run, "replication manager started");
     let manager = Manager {
         args,
@@ -205,6 +211,7 @@ pub(crate) async fn serve(
         asked: BTreeMap::new(),
         published,
         roster,
+        metrics,
     };
     tokio::select! {
         never = serving => match never {},
@@ -274,6 +281,7 @@ impl Manager {
         if stands_by {
             plan.notes.push("this manager stands by: only the one in the primary's node acts".to_owned());
         }
+        self.metrics.acting.set(i64::from(!stands_by && !self.args.dry_run));
         lock(&self.roster).observed(&seen, cluster.as_ref());
         self.publish(cluster.as_ref(), view, &seen, &plan);
         if self.args.dry_run {
@@ -317,6 +325,7 @@ impl Manager {
         };
         self.published
             .send_modify(|published| (published.status.doing, published.status.last) = (None, Some(last)));
+        self.metrics.finished(&change, result.is_ok());
         let texts = LogTexts::of(&change);
         match result {
             Ok(()) => {
@@ -362,6 +371,7 @@ impl Manager {
             tokio::spawn(act::launch(self.client.clone(), member.lfd_url.clone(), down.clone(), first));
             // The request is repeated until the server is alive, but logged only once.
             if first {
+                self.metrics.launches.inc();
                 tracing::info!(
                     server = down.name,
                     incarnation = down.incarnation,

@@ -5,6 +5,7 @@
 //! sends heartbeats to the server itself.
 
 mod in_node;
+mod metrics;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -22,6 +23,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures_util::Stream;
+use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_api::view::Heartbeat;
 use quorate_api::view::Managers;
@@ -48,6 +50,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
 
 pub(crate) use self::in_node::InNode;
+use self::metrics::Metrics;
 use super::guard::{Guard, Servers};
 use super::lasting::{LOG_AGAIN, LastingProblem};
 use super::watchers::{Watcher, Watchers};
@@ -104,6 +107,7 @@ struct Gfd {
     /// By URL of the local detector: when the rejection of its reports was last logged.
     refused: Mutex<BTreeMap<String, Instant>>,
     watchers: Watchers,
+    metrics: Metrics,
 }
 
 /// Runs the global fault detector until SIGTERM, SIGINT or SIGQUIT.
@@ -155,17 +159,20 @@ pub(crate) async fn serve(
         last_reports: Mutex::default(),
         refused: Mutex::default(),
         watchers: Watchers::default(),
+        metrics: Metrics::default(),
     });
     let cluster = gfd.cluster.subscribe();
     let port = Port::new(gfd.args.allowed.clone(), urgent, move || cluster.borrow().clone());
     let router = Router::new()
-        .route("/v1/report", post(report))
-        .route("/v1/view", get(view))
-        .route("/v1/managers", get(managers))
-        .route("/healthz", get(async || alive(Kind::Gfd, None)))
+        .route(paths::gfd::REPORT, post(report))
+        .route(paths::gfd::VIEW, get(view))
+        .route(paths::gfd::MANAGERS, get(managers))
+        .route(paths::HEALTH, get(async || alive(Kind::Gfd, None)))
         .route_layer(from_fn(input::no_params))
-        .route("/v1/view/watch", get(watch_view))
+        .route(paths::gfd::WATCH, get(watch_view))
         .with_state(Arc::clone(&gfd));
+    let scraped = Arc::clone(&gfd);
+    let scrape = move || scraped.metrics.scrape(&scraped.view.borrow(), scraped.watchers.managers());
     let view = gfd.view.subscribe();
     let servers: Servers = Box::new(move || {
         let servers: Vec<String> = view.borrow().members.iter().map(|member| member.url.clone()).collect();
@@ -174,7 +181,7 @@ pub(crate) async fn serve(
     let secured = keyring.map(|keyring| (keyring.clone(), Guard::new(keyring, servers)));
     tracing::info!(listen = %address, "global fault detector started");
     tokio::select! {
-        never = web::serve(listener, Kind::Gfd, router, port, secured) => match never {},
+        never = web::serve(listener, Kind::Gfd, router, scrape, port, secured) => match never {},
         never = in_node::follow(&gfd, in_node) => match never {},
         never = print_members(transcript, gfd.view.subscribe()) => match never {},
     }
@@ -188,9 +195,9 @@ pub(crate) const MANAGER: &str = "RM";
 fn urgent(method: &Method, uri: &Uri) -> bool {
     let manager = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "from=RM"));
     match uri.path() {
-        "/v1/report" => method == Method::POST,
-        "/v1/view" | "/healthz" => true,
-        "/v1/view/watch" => manager,
+        paths::gfd::REPORT => method == Method::POST,
+        paths::gfd::VIEW | paths::HEALTH => true,
+        paths::gfd::WATCH => manager,
         _ => false,
     }
 }
@@ -230,6 +237,7 @@ impl Gfd {
             if let Some(cluster) = cluster_of(views.view()) {
                 self.cluster.send_replace(Some(cluster));
             }
+            self.metrics.changed(&self.view.borrow(), views.view());
             // Sent while the lock is held, so that the newest view is sent last.
             self.view.send_replace(views.view().clone());
         }
@@ -264,6 +272,7 @@ impl Gfd {
     /// Rejects a report of the detector at this URL. Logs the first rejection, and then one every
     /// [`LOG_AGAIN`].
     fn refuse(&self, lfd_url: &str, conflict: Conflict) -> Refusal {
+        self.metrics.refused.inc();
         let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
         refused.retain(|_, at| at.elapsed() < LOG_AGAIN);
         if !refused.contains_key(lfd_url) && refused.len() < MAX_LFDS {
@@ -394,6 +403,7 @@ impl Watching {
 
     fn beat(&mut self, lfd: &str, heard: &mpsc::Sender<Heard>) {
         self.number += 1;
+        self.gfd.metrics.heartbeats.inc();
         let args = &self.gfd.args;
         args.transcript.heartbeat_sent(self.number, NAME, lfd);
         let request = Heartbeat { from: NAME.to_owned(), number: self.number };
@@ -402,7 +412,8 @@ impl Watching {
             let (client, url, request, heard) =
                 (client.clone(), self.server.clone(), request.clone(), heard.clone());
             tokio::spawn(async move {
-                if let Ok((headers, _)) = beat(&client, Kind::Gfd, &url, "healthz", &request, limit).await {
+                if let Ok((headers, _)) = beat(&client, Kind::Gfd, &url, paths::HEALTH, &request, limit).await
+                {
                     // If the queue is full, there are enough answers.
                     let _ = heard
                         .try_send(Heard::Server(Responder::read(&headers), ServerIdentity::read(&headers)));
@@ -411,7 +422,7 @@ impl Watching {
         }
         let (Some(url), heard) = (self.lfd.clone(), heard.clone()) else { return };
         tokio::spawn(async move {
-            let answer = beat(&client, Kind::Gfd, &url, "v1/heartbeat", &request, limit).await;
+            let answer = beat(&client, Kind::Gfd, &url, paths::lfd::HEARTBEAT, &request, limit).await;
             let report = answer.and_then(|(_, body)| Ok(views::read_report(serde_json::from_slice(&body)?)?));
             if let Ok(report) = report {
                 let _ = heard.try_send(Heard::Detector(url, report));

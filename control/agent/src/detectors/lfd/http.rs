@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use quorate_api::lfd::{self, Done, Launch, LfdStatus};
+use quorate_api::paths;
 use quorate_api::view::Heartbeat;
 use quorate_control::detect::supervisor::Restart;
 use quorate_control::detect::view::Report;
@@ -57,13 +58,13 @@ pub(super) struct Shared {
 
 pub(super) fn router(shared: Arc<Shared>) -> Router {
     Router::new()
-        .route("/v1/lfd", get(show))
-        .route("/v1/launch", post(launch))
-        .route("/v1/stop", post(stop))
-        .route("/v1/hold", post(hold))
-        .route("/healthz", get(healthz))
+        .route(paths::lfd::STATUS, get(show))
+        .route(paths::lfd::LAUNCH, post(launch))
+        .route(paths::lfd::STOP, post(stop))
+        .route(paths::lfd::HOLD, post(hold))
+        .route(paths::HEALTH, get(healthz))
         .route_layer(from_fn(input::no_params))
-        .route("/v1/heartbeat", get(heartbeat))
+        .route(paths::lfd::HEARTBEAT, get(heartbeat))
         .with_state(shared)
 }
 

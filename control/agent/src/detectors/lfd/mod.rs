@@ -7,6 +7,7 @@
 mod held;
 mod http;
 pub(crate) mod in_node;
+mod metrics;
 mod monitor;
 mod process;
 mod reports;
@@ -19,6 +20,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_api::paths;
 use quorate_api::view::View;
 use quorate_control::detect::accrual::{Accrual, Health};
 use quorate_control::detect::supervisor::{Restart, Supervisor};
@@ -35,6 +37,7 @@ use tokio::sync::{mpsc, watch};
 
 use self::http::{Published, Shared, router};
 use self::in_node::{InNode, NodeError};
+use self::metrics::Metrics;
 use super::guard::{Guard, Servers};
 use super::lasting::LastingProblem;
 use super::{DetectorError, keys, listen, over_tls, terminated, web};
@@ -96,6 +99,7 @@ struct Lfd<L: Launcher> {
     heartbeats: u64,
     answers: mpsc::Sender<Answered>,
     published: watch::Sender<Published>,
+    metrics: Metrics,
     in_node: Option<InNode>,
 }
 
@@ -164,11 +168,20 @@ pub(crate) async fn serve(
     });
     let (calls, inbox) = mpsc::channel(MAX_CALLS);
     let (answers, answered) = mpsc::channel(MAX_CALLS);
-    let gfd_heard = watch::Sender::new(None);
+    let gfd_heard = watch::Sender::new(None::<Instant>);
     // Known from the start, so that a running server can be adopted.
     let keys = keys::known(keys::open(&medium, &args.data)?.as_ref());
     let client = keys::client(host, &keys)?;
     let reporting = reports::run(args.clone(), client.clone(), published.clone(), gfd_heard.subscribe());
+    let metrics = Metrics::default();
+    let scrape = {
+        let (metrics, published, heard) = (metrics.clone(), published.subscribe(), gfd_heard.subscribe());
+        let timeout = args.timeout;
+        move || {
+            let is_watched = heard.borrow().is_some_and(|heard| heard.elapsed() <= timeout);
+            metrics.scrape(&published.borrow(), is_watched)
+        }
+    };
     let shared = Shared { calls, published: published.subscribe(), gfd_heard, transcript: args.transcript };
     let allowed = args.allowed.clone().with_advertised(args.url.as_deref());
     let known = published.subscribe();
@@ -192,7 +205,7 @@ pub(crate) async fn serve(
         }
         let secured = keyring.clone().map(|keyring| (keyring.clone(), Guard::new(keyring, servers)));
         Ok::<Infallible, DetectorError>(tokio::select! {
-            never = web::serve(listener, Kind::Lfd, router(Arc::new(shared)), port, secured) => never,
+            never = web::serve(listener, Kind::Lfd, router(Arc::new(shared)), scrape, port, secured) => never,
             never = reporting => never,
             never = keys::follow(keyring) => never,
         })
@@ -214,6 +227,7 @@ pub(crate) async fn serve(
         heartbeats: 0,
         answers,
         published,
+        metrics,
         in_node,
     };
     tracing::info!(listen = %address, "local fault detector started");
@@ -226,7 +240,7 @@ pub(crate) async fn serve(
 /// Returns the servers that can check a token: this detector's own one, and those in the view.
 fn servers(client: &Client, args: &LfdArgs) -> Servers {
     let (client, own, limit) = (client.clone(), args.heartbeat_url.to_string(), args.timeout);
-    let view = format!("{}v1/view", args.gfd);
+    let view = paths::url(&args.gfd, paths::gfd::VIEW);
     Box::new(move || {
         let asking = client.send(client.get(&view).timeout(limit));
         let mut servers = vec![own.clone()];

@@ -4,6 +4,7 @@ use std::fmt::Arguments;
 use std::future::pending;
 use std::time::Instant;
 
+use quorate_api::paths;
 use quorate_api::view::Heartbeat;
 use quorate_control::detect::accrual::{Accrual, Health};
 use quorate_ports::ClusterHeader;
@@ -77,6 +78,7 @@ impl<L: Launcher> Lfd<L> {
         {
             // The signal fails if the process has just exited.
             let _ = process.kill();
+            self.metrics.kills.inc();
             tracing::error!(pid = process.pid(), server = self.args.server, "server hangs, killing it");
         }
     }
@@ -93,8 +95,10 @@ impl<L: Launcher> Lfd<L> {
         let request = Heartbeat { from: args.name.clone(), number: self.heartbeats };
         let (url, limit, incarnation) =
             (args.heartbeat_url.clone(), args.timeout, self.supervisor.incarnation());
+        let (metrics, sent) = (self.metrics.clone(), Instant::now());
         tokio::spawn(async move {
-            if let Ok((headers, _)) = beat(&client, Kind::Lfd, &url, "healthz", &request, limit).await {
+            if let Ok((headers, _)) = beat(&client, Kind::Lfd, &url, paths::HEALTH, &request, limit).await {
+                metrics.answered(sent.elapsed());
                 // If the queue is full, there are enough answers.
                 let _ = answers.try_send(Answered { incarnation, says: ServerIdentity::read(&headers) });
             }

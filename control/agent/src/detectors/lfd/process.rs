@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_api::paths;
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_control::detect::accrual::Accrual;
 use quorate_ports::ClusterHeader;
@@ -70,6 +71,7 @@ impl<L: Launcher> Lfd<L> {
             None => {
                 let incarnation = self.supervisor.launched(now, SystemClock.wall());
                 self.accrual = None;
+                self.metrics.launches.inc();
                 self.print(format_args!("launching {}", self.args.server));
                 match self.launcher.launch(&self.args.command, incarnation) {
                     Ok(process) => {
@@ -109,7 +111,7 @@ impl<L: Launcher> Lfd<L> {
     /// Asks the process at the server's address what it is. Returns its answer if it is this
     /// detector's server.
     async fn ask(&self) -> Option<ServerIdentity> {
-        let url = self.args.heartbeat_url.join("healthz").ok()?;
+        let url = self.args.heartbeat_url.join(paths::HEALTH).ok()?;
         let answer = self.client.send(self.client.get(url).timeout(self.args.timeout)).await.ok()?;
         let who = Responder::read(answer.headers());
         let says = ServerIdentity::read(answer.headers()).filter(|says| says.name == self.args.server);
@@ -154,6 +156,7 @@ impl<L: Launcher> Lfd<L> {
     pub(super) fn ended(&mut self, how: &str) {
         (self.process, self.accrual, self.replica) = (None, None, None);
         self.supervisor.ended(Instant::now());
+        self.metrics.exits.inc();
         if self.args.adopt_only {
             // The service manager gets the exit code, and decides whether a fenced server rejoins.
             tracing::warn!(server = self.args.server, "server exited, waiting for it to be started again");
