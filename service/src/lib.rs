@@ -57,6 +57,7 @@ mod context;
 pub mod events;
 mod needs;
 mod refusal;
+mod schemas;
 mod service;
 pub mod tables;
 
@@ -68,6 +69,7 @@ pub use self::needs::Names;
 #[doc(hidden)]
 pub use self::needs::{Level, Need};
 pub use self::refusal::{Reason, Refusal};
+pub use self::schemas::Schemas;
 pub use self::service::{Lookup, Service};
 #[doc(hidden)]
 pub use self::tables::{Extended, Waits};

@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use crate::context::{Context, Millis, QueryContext};
 use crate::needs::{Names, Need};
 use crate::refusal::Refusal;
+use crate::schemas::Schemas;
 use crate::tables::{Tables, View};
 
 /// A deterministic state machine with typed tables.
@@ -26,6 +27,9 @@ pub trait Service: Send + Sync + 'static {
     /// behaviour of an existing command changes, and keep the old behaviour while
     /// [`Context::version`] is lower.
     const VERSION: u32 = 1;
+    /// Whether [`Self::api_schemas`] leaves no type to trace. The code for that is then not compiled.
+    #[doc(hidden)]
+    const HAS_ALL_API_SCHEMAS: bool = false;
     /// The commands that `apply` executes.
     type Command: Serialize + DeserializeOwned + Send;
     /// The reply of `apply`. For an enum, the JSON object contains the fields of the variant, so each
@@ -77,6 +81,14 @@ pub trait Service: Send + Sync + 'static {
     /// may reword them.
     fn refusal_text(&self, _key: &str) -> Option<&'static str> {
         None
+    }
+
+    /// JSON Schemas of the service's types, for `GET /v1/openapi.json`, `quorate call` and the
+    /// dashboard. Without a schema, Quorate traces a type's `Deserialize`. That finds names and types,
+    /// but no doc comments, defaults or limits.
+    // Without `self`, so that a method with this name in another trait does not become ambiguous.
+    fn api_schemas() -> Schemas {
+        Schemas::new()
     }
 
     /// The logged time at which `tick` must run next; `None` if nothing is scheduled. Must be fast:

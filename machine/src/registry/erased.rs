@@ -8,7 +8,8 @@ use serde::de::DeserializeOwned;
 use serde_json::error::Category;
 
 use super::batch::{self, EncodedCommands, encode_command};
-use super::params::ParamsDeserializer;
+use super::describe::{ServiceDescription, describe};
+use super::params::{ParamsDeserializer, is_path_word};
 use super::reply::Fields;
 use super::strict;
 use crate::delta::{EncodedReply, RESERVED_PREFIX};
@@ -36,6 +37,9 @@ pub trait ErasedService: Send + Sync {
 
     /// The version, and the number of commands.
     fn service_version(&self) -> ServiceVersion;
+
+    /// Describes the service under the name that it has in paths. `None` if it is internal.
+    fn api_description(&self, name: &str) -> Option<ServiceDescription>;
 
     /// [`Service::refusal_text`].
     fn refusal_text(&self, key: &str) -> Option<&'static str>;
@@ -166,6 +170,10 @@ impl<S: Service> ErasedService for S {
 
     fn service_version(&self) -> ServiceVersion {
         ServiceVersion::with_commands::<S::Command>(S::VERSION)
+    }
+
+    fn api_description(&self, name: &str) -> Option<ServiceDescription> {
+        describe::<S>(name)
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {
@@ -353,8 +361,7 @@ fn decode_query<Q: DeserializeOwned>(name: &str, params: &str) -> Result<Q, BadR
 
 /// Rejects names that would need escapes in JSON, because they are inserted without them.
 fn check_name(name: &str) -> Result<(), BadRequest> {
-    let word = !name.is_empty() && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
-    if word {
+    if is_path_word(name) {
         Ok(())
     } else {
         Err(BadRequest::UnknownName(format!("no command or query is called {name:?}")))

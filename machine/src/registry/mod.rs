@@ -2,6 +2,7 @@
 //! API).
 
 mod batch;
+mod describe;
 mod erased;
 mod params;
 mod reply;
@@ -10,6 +11,7 @@ pub mod strict;
 use std::sync::Arc;
 
 pub use self::batch::EncodedCommands;
+pub use self::describe::{OperationDescription, ServiceDescription};
 pub use self::erased::{BadRequest, ErasedService};
 pub use self::params::from_params;
 use crate::access::AccessCommand;
@@ -110,6 +112,12 @@ impl Registry {
     /// The shortest name that [resolves](Self::resolve) to the service `name`.
     pub fn short_name<'a>(&self, name: &'a str) -> &'a str {
         name.strip_prefix(RESERVED_PREFIX).filter(|short| self.get(short).is_none()).unwrap_or(name)
+    }
+
+    /// Describes the services that HTTP offers, in order. This takes some milliseconds, and runs their
+    /// `Deserialize` code, so call it on demand, and keep the result.
+    pub fn describe(&self) -> Vec<ServiceDescription> {
+        self.iter().filter_map(|service| service.api_description(self.short_name(service.name()))).collect()
     }
 
     /// The index of the service with this name.

@@ -23,6 +23,11 @@ pub fn from_params<'de, T: Deserialize<'de>>(params: &'de str) -> Result<T, Erro
         .map_err(|error| naming_field::<T, _>(error, || serde_path_to_error::deserialize(second)))
 }
 
+/// Whether a command or a query with this name can be the last segment of a path.
+pub(super) fn is_path_word(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_')
+}
+
 /// Deserializes an enum from the name of a variant and URL-encoded fields.
 pub(super) struct ParamsDeserializer<'a> {
     name: &'a str,
