@@ -23,12 +23,16 @@
 //! **Schemas.** With the feature `schemas`, the types that a server reads and writes implement
 //! `schemars::JsonSchema`. Their doc comments become the descriptions in `GET /v1/openapi.json`.
 
+pub mod activity;
 pub mod authority;
 pub mod backup;
 pub mod batch;
 pub mod checkup;
 pub mod cluster;
 pub mod copies;
+pub mod dev;
+pub mod doctor;
+pub mod events;
 pub mod headers;
 mod lenient;
 pub mod lfd;
@@ -37,6 +41,7 @@ pub mod log;
 pub mod manager;
 pub mod membership;
 pub mod nodes;
+pub mod overview;
 pub mod paths;
 pub mod problem;
 pub mod service;
@@ -47,4 +52,5 @@ pub mod tokens;
 pub mod version;
 pub mod view;
 pub mod watch;
+pub mod whoami;
 mod words;

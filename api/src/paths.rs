@@ -54,6 +54,10 @@ pub mod cluster {
     pub const BACKUPS: &str = "/v1/cluster/backups";
     /// Measures a server's disk and connections.
     pub const CHECKUP: &str = "/v1/cluster/checkup";
+    /// Kills, pauses, resumes or starts a process of a `quorate dev` cluster.
+    pub const DEV: &str = "/v1/cluster/dev";
+    /// The findings of `quorate doctor`.
+    pub const DOCTOR: &str = "/v1/cluster/doctor";
     /// What has happened to the cluster, such as elections and repairs.
     pub const EVENTS: &str = "/v1/cluster/events";
     /// Finalizes an upgrade.
@@ -64,6 +68,8 @@ pub mod cluster {
     pub const MEMBERS: &str = "/v1/cluster/members";
     /// The members with the addresses of their detectors.
     pub const NODES: &str = "/v1/cluster/nodes";
+    /// The health of the cluster in one answer.
+    pub const OVERVIEW: &str = "/v1/cluster/overview";
     /// Lists or closes the sessions of all tokens.
     pub const SESSIONS: &str = "/v1/cluster/sessions";
     /// Changes the cluster's settings.
@@ -76,6 +82,8 @@ pub mod cluster {
     pub const TRANSFER: &str = "/v1/cluster/transfer";
     /// The cluster version, and each server's program.
     pub const VERSION: &str = "/v1/cluster/version";
+    /// The name and the permissions of the caller's token.
+    pub const WHOAMI: &str = "/v1/cluster/whoami";
 }
 
 /// The paths of a local fault detector (LFD).
