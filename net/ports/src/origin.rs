@@ -3,13 +3,16 @@
 //!
 //! Any web page can make a browser send requests to any address that the browser can reach. The
 //! browser names the page's origin in `Origin` and `Sec-Fetch-Site`, which pages cannot set. So a
-//! request from another origin is refused, unless `--allow-origin` names that origin.
+//! request from another origin is refused, unless `--allow-origin` names that origin. A server
+//! also accepts the dashboard of another member.
 //!
 //! A page can also make its own host name resolve to one of our addresses ("DNS rebinding"). The
 //! browser then sees the same origin. So `Host` must be an IP address, `localhost`, an advertised
 //! name, or a name from `--allow-host`. An attacker controls none of these names.
 //!
 //! Programs such as `curl` send neither `Origin` nor `Sec-Fetch-Site`, and are not affected.
+
+mod members;
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -20,6 +23,7 @@ use axum::response::{IntoResponse as _, Response};
 use quorate_api::problem::code;
 use quorate_text::shell;
 
+pub use self::members::MemberOrigins;
 use crate::problem::ErrorResponse;
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -41,6 +45,8 @@ const MAX_HOST: usize = 253;
 pub struct Allowed {
     origins: Vec<Origin>,
     hosts: Vec<Host>,
+    /// Set if the port serves the dashboard. Only requests from other origins look at it.
+    members: Option<MemberOrigins>,
     /// Whether the port uses TLS, so that the URLs of its own pages begin with `https://`.
     over_tls: bool,
 }
@@ -184,6 +190,7 @@ impl Allowed {
         Ok(Self {
             origins: origins.iter().map(origin).collect::<Result<_, _>>()?,
             hosts: hosts.iter().map(host).collect::<Result<_, _>>()?,
+            members: None,
             over_tls: false,
         })
     }
@@ -199,6 +206,12 @@ impl Allowed {
             self.hosts.extend(Authority::parse(address).map(|address| Host::from(address.host)));
         }
         self
+    }
+
+    /// Also accepts requests from the dashboards of `members`, and links to this port's dashboard.
+    #[must_use]
+    pub fn with_dashboard(self, members: MemberOrigins) -> Self {
+        Self { members: Some(members), ..self }
     }
 
     /// The accepted host names and addresses, apart from those that are always accepted.
@@ -225,6 +238,10 @@ impl Allowed {
         }
     }
 
+    fn trusts(&self, page: &Origin) -> bool {
+        self.origins.contains(page) || self.members.as_ref().is_some_and(|members| members.contains(page))
+    }
+
     /// Decides by the head of a request whether to execute it.
     pub fn check(&self, request: &Request<Body>) -> Verdict {
         let headers = request.headers();
@@ -234,6 +251,7 @@ impl Allowed {
         };
         let origin = match self.check_origin(headers, sent_to.as_ref()) {
             Ok(origin) => origin,
+            Err(_) if self.members.is_some() && members::is_link_to_dashboard(request) => None,
             Err(problem) => return Verdict::refused(problem),
         };
         if let Some(refused) = check_encoding(headers) {
@@ -320,7 +338,7 @@ impl Allowed {
             if own {
                 continue;
             }
-            if !origin.is_some_and(|origin| self.origins.contains(&origin)) {
+            if !origin.is_some_and(|origin| self.trusts(&origin)) {
                 return Err(foreign(
                     &format!("from a web page of the origin {value:?}"),
                     value.to_str().ok(),
@@ -329,7 +347,7 @@ impl Allowed {
             page = Some(value.clone());
         }
         let mut sites = headers.get_all(SEC_FETCH_SITE).iter();
-        // If `--allow-origin` names the page's origin, its site does not matter.
+        // If the page's origin is trusted, its site does not matter.
         if page.is_none()
             && let Some(site) = sites.find(|site| !matches!(site.as_bytes(), b"none" | b"same-origin"))
         {
