@@ -25,6 +25,10 @@
 pub mod access;
 mod backups;
 mod checkup;
+#[doc(hidden)]
+pub mod dev;
+#[doc(hidden)]
+pub mod doctor;
 mod hooks;
 #[doc(hidden)]
 pub mod http;

@@ -1,21 +1,17 @@
 //! `quorate doctor`: collects facts about a cluster or about data directories, and prints findings.
 
-mod finding;
 mod offline;
-mod rules;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
+use quorate_api::doctor::{Finding, Findings};
 use quorate_api::problem::code;
 use quorate_client::{Client, Error};
 use quorate_machine::Registry;
-use serde::Serialize;
+use quorate_server::doctor::{CHECKUP_LIMIT, Facts};
 
-use self::finding::Finding;
-use self::rules::Facts;
 use super::admin::AdminFlags;
 use super::connect::runtime;
 use super::output::{CliError, Exit, Printed};
@@ -30,9 +26,6 @@ Examples:
 Each server measures its disk and its connections for two seconds.
 Exit codes: 0 no findings; 1 findings, or the check itself failed.";
 
-/// Time limit for the measurements of one server.
-const CHECKUP_LIMIT: Duration = Duration::from_secs(15);
-
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
 pub(crate) struct DoctorArgs {
@@ -44,28 +37,23 @@ pub(crate) struct DoctorArgs {
     connect: AdminFlags,
 }
 
-/// What `--json` prints.
-#[derive(Serialize)]
-struct Report<'a> {
-    findings: &'a [Finding],
-}
-
 pub(crate) fn run(arguments: DoctorArgs, config: &Config, registry: &Registry) -> Result<Exit, CliError> {
     let connection = match arguments.offline.is_empty() {
         true => arguments.connect.resolve(config)?,
         false => arguments.connect.resolve_offline(config)?,
     };
     let runtime = runtime()?;
-    let mut findings = match arguments.offline.is_empty() {
+    let findings = match arguments.offline.is_empty() {
         true => runtime.block_on(collect(&connection.builder().build()?))?.findings(),
         false => runtime.block_on(offline::findings(&arguments.offline, registry))?,
     };
-    findings.sort_by_key(|finding| finding.severity);
     let (text, exit) = match findings.is_empty() {
         true => ("no findings".to_owned(), Exit::Done),
         false => (findings.iter().map(Finding::to_string).collect::<Vec<_>>().join("\n\n"), Exit::Failed),
     };
-    connection.output().reply(&Printed::local(whole(text), &Report { findings: &findings }))?;
+    let mut report = Findings::default();
+    report.findings = findings;
+    connection.output().reply(&Printed::local(whole(text), &report))?;
     Ok(exit)
 }
 
@@ -77,7 +65,6 @@ async fn collect(client: &Client) -> Result<Facts, Error> {
         Err(error) if error.code() == Some(code::UNKNOWN_SERVICE) => Vec::new(),
         Err(error) => return Err(error),
     };
-    let nodes = nodes.into_iter().filter(|node| node.detectors.is_some()).map(|node| node.name).collect();
     let patient = client.with_timeout(CHECKUP_LIMIT);
     let urls: Vec<_> = cluster
         .servers
@@ -99,5 +86,6 @@ async fn collect(client: &Client) -> Result<Facts, Error> {
             }
         }
     }
-    Ok(Facts { cluster: cluster.data, version: version.data, backups: backups.data, nodes, reports, silent })
+    let (cluster, version, backups) = (cluster.data, version.data, backups.data);
+    Ok(Facts { cluster, version, backups, nodes, reports, silent, ..Facts::default() })
 }

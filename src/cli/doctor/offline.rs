@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use quorate_api::doctor::Finding;
 use quorate_control::hashes::{disagreement, first_difference};
 use quorate_machine::Registry;
+use quorate_server::doctor::finding;
 use quorate_storage::node_disk::DiskError;
 use quorate_storage::offline::Inspection;
 
-use super::finding::{self, Finding};
 use crate::cli::output::{CliError, Output};
 
 pub(super) async fn findings(dirs: &[PathBuf], registry: &Registry) -> Result<Vec<Finding>, CliError> {

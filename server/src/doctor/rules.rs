@@ -3,6 +3,9 @@
 use quorate_api::backup::BackupStatus;
 use quorate_api::checkup::{Checkup, Link, Report};
 use quorate_api::cluster::ClusterStatus;
+use quorate_api::dev::DevProcess;
+use quorate_api::doctor::{Finding, Severity};
+use quorate_api::nodes::Node;
 use quorate_api::status::{ServerState, ServerStatus};
 use quorate_api::version::ClusterVersion;
 use quorate_api::view::Health;
@@ -11,7 +14,7 @@ use quorate_machine::versions::FIRST_RELEASE;
 use quorate_storage::ram;
 use quorate_tls::HttpCertificate;
 
-use super::finding::{self, Finding};
+use super::{advice, finding};
 
 /// The shortest session lasts a second.
 const MAX_CLOCK_OFFSET_MS: u64 = 500;
@@ -32,19 +35,28 @@ const STATE_WARN_PERCENT: u64 = 80;
 
 /// What the servers have reported.
 #[derive(Debug, Default)]
-pub(super) struct Facts {
-    pub(super) cluster: ClusterStatus,
-    pub(super) version: ClusterVersion,
-    pub(super) backups: BackupStatus,
-    /// The names of the servers that `quorate node` runs.
-    pub(super) nodes: Vec<String>,
-    pub(super) reports: Vec<Report>,
-    /// A sentence for each server that sent no checkup.
-    pub(super) silent: Vec<String>,
+pub struct Facts {
+    /// The status of the cluster.
+    pub cluster: ClusterStatus,
+    /// The programs of the servers.
+    pub version: ClusterVersion,
+    /// The schedule, and the newest backup.
+    pub backups: BackupStatus,
+    /// The members. Those that `quorate node` runs have detectors.
+    pub nodes: Vec<Node>,
+    /// The processes, if they are known to be those of `quorate dev`.
+    pub dev: Option<Vec<DevProcess>>,
+    /// The measurements of the servers.
+    pub reports: Vec<Report>,
+    /// A sentence for each server that did not answer.
+    pub silent: Vec<String>,
+    /// Why the manager did not answer, if it was asked.
+    pub manager_error: Option<String>,
 }
 
 impl Facts {
-    pub(super) fn findings(&self) -> Vec<Finding> {
+    /// Applies all rules. Errors come first.
+    pub fn findings(&self) -> Vec<Finding> {
         // Advice that can cost data, or that may be impossible, needs more evidence.
         let unreachable = if self.all_live() { finding::PARTLY_UNREACHABLE } else { finding::UNREACHABLE };
         // In cluster version 1, servers that differ only in the texts of refusals converge by themselves.
@@ -64,7 +76,7 @@ impl Facts {
             finding::HTTP_CERTIFICATE.given(self.each_report(http_certificate)),
             finding::NOT_SETTLED.given(self.not_settled().into_iter().chain(self.idle_servers())),
             finding::TWO_VOTERS.given(self.two_voters()),
-            finding::LOW_RESOURCES.given(self.each(low_resources)),
+            finding::LOW_RESOURCES.given(self.each(low_resources).into_iter().chain(self.full_disks())),
             finding::LOW_MEMORY.given(self.each_report(low_memory)),
             finding::STATE_SIZE.given(self.reports.iter().find_map(state_size)),
             finding::SLOW_DISK.given(self.each(slow_disk)),
@@ -73,11 +85,32 @@ impl Facts {
             finding::MIXED_VERSIONS.given(self.mixed_versions()),
             not_finalized.given(self.not_finalized()),
             finding::NO_DETECTOR.given(self.no_detector()),
-            finding::NO_MANAGER.given(self.no_manager()),
+            finding::NO_MANAGER.given(self.no_manager().into_iter().chain(self.manager_error.clone())),
             finding::NO_BACKUP.given(self.no_backup()),
         ];
-        let findings = findings.into_iter().flatten();
-        if self.nodes.is_empty() { findings.collect() } else { findings.map(Finding::for_nodes).collect() }
+        let mut findings: Vec<Finding> = findings.into_iter().flatten().collect();
+        findings.sort_by_key(|finding| finding.severity != Severity::Error);
+        for finding in &mut findings {
+            match &self.dev {
+                Some(processes) => advice::for_dev(finding, processes),
+                None if self.has_nodes() => advice::for_nodes(finding),
+                None => {}
+            }
+        }
+        findings
+    }
+
+    /// Returns only what is wrong at this moment. This needs neither measurements nor versions.
+    pub(crate) fn acute_findings(&self) -> Vec<Finding> {
+        let mut findings = self.findings();
+        // Without a primary, the lack of redundancy is no news.
+        let is_moot = |found: &Finding| self.cluster.primary.is_none() && finding::NOT_SETTLED.is(found);
+        findings.retain(|found| !finding::NO_BACKUP.is(found) && !is_moot(found));
+        findings
+    }
+
+    fn has_nodes(&self) -> bool {
+        self.nodes.iter().any(|node| node.detectors.is_some())
     }
 
     /// Applies a rule to each server.
@@ -169,10 +202,12 @@ impl Facts {
     /// Finds servers that have a detector, but cannot take part. The cluster may be settled without them.
     fn idle_servers(&self) -> impl Iterator<Item = String> {
         self.cluster.view.iter().flat_map(|view| &view.members).filter_map(|seen| match &seen.replica {
-            _ if seen.state == Health::Dead && !seen.lfd_silent && seen.held => Some(format!(
-                "{} is held down, according to {}. To start it, send POST /v1/launch to {}",
-                seen.name, seen.lfd, seen.lfd_url
-            )),
+            _ if seen.state == Health::Dead && !seen.lfd_silent && seen.held && self.dev.is_none() => {
+                Some(format!(
+                    "{} is held down, according to {}. To start it, send POST /v1/launch to {}",
+                    seen.name, seen.lfd, seen.lfd_url
+                ))
+            }
             _ if seen.state == Health::Dead && !seen.lfd_silent => {
                 Some(format!("{} is down, according to {}", seen.name, seen.lfd))
             }
@@ -186,6 +221,14 @@ impl Facts {
     fn two_voters(&self) -> Option<String> {
         let [first, second] = &self.cluster.membership.voters[..] else { return None };
         Some(format!("only {first} and {second} vote"))
+    }
+
+    /// Finds full disks of servers without measurements.
+    fn full_disks(&self) -> impl Iterator<Item = String> {
+        let unmeasured = self.servers().filter(|server| self.checkups().all(|it| it.name != server.name));
+        unmeasured
+            .filter(|server| server.disk_low == Some(true))
+            .map(|server| format!("{}: its disk has less free space than its reserve", server.name))
     }
 
     fn clock_offsets(&self) -> impl Iterator<Item = String> {
@@ -244,7 +287,7 @@ impl Facts {
     }
 
     fn no_manager(&self) -> Vec<String> {
-        if self.nodes.is_empty() {
+        if !self.has_nodes() {
             let managers = self.checkups().filter_map(|server| server.managers).max();
             let text = "no manager is connected to the global fault detector";
             return Vec::from_iter((managers == Some(0)).then(|| text.to_owned()));
@@ -318,127 +361,5 @@ fn low_resources(server: &Checkup) -> Option<String> {
     low.into_iter().flatten().reduce(|first, next| format!("{first}; {next}"))
 }
 
-/// scripts/scenarios/doctor.sh causes the findings. These tests check exact limits, and the advice.
 #[cfg(test)]
-mod tests {
-    use quorate_api::cluster::MemberStatus;
-
-    use super::*;
-
-    fn findings(change: impl FnOnce(&mut Facts)) -> Vec<Finding> {
-        let mut facts = Facts::default();
-        (facts.cluster.primary, facts.cluster.settled) = (Some("S1".to_owned()), Some(true));
-        facts.version.version = FIRST_RELEASE;
-        facts.backups.age_ms = Some(3 * 3_600_000);
-        for name in ["S1", "S2", "S3"].map(str::to_owned) {
-            facts.cluster.membership.voters.push(name.clone());
-            let (revision, state_hash) = (Some(7), Some("a".to_owned()));
-            let server = ServerStatus { name, revision, state_hash, ..ServerStatus::default() };
-            facts.cluster.servers.push(MemberStatus { server, ..MemberStatus::default() });
-        }
-        let links = vec![Link { round_trip_us: Some(30_000), clock_offset_ms: Some(510), ..Link::default() }];
-        let mut report = Report::default();
-        report.checkup = Checkup { managers: Some(1), election_timeout_ms: 150, links, ..Checkup::default() };
-        (report.memory_bytes, report.memory_limit_bytes) = (Some(499), Some(1_000));
-        (report.state_bytes, report.state_limit_bytes) = (Some(799), Some(1_000));
-        report.http_certificate_secs = Some(14 * 24 * 3_600);
-        facts.reports.push(report);
-        change(&mut facts);
-        facts.findings()
-    }
-
-    fn codes(change: impl FnOnce(&mut Report)) -> Vec<&'static str> {
-        findings(|facts| change(&mut facts.reports[0])).iter().map(|finding| finding.code).collect()
-    }
-
-    /// Returns the text of the only finding.
-    fn text(change: impl FnOnce(&mut Facts)) -> String {
-        let [finding] = <[_; 1]>::try_from(findings(change)).unwrap();
-        finding.to_string()
-    }
-
-    #[test]
-    fn a_finding_appears_only_beyond_its_limit() {
-        assert!(codes(|_| ()).is_empty());
-        assert!(text(|facts| facts.backups.every_ms = Some(3_600_000)).contains("[no_backup]"));
-        assert_eq!(codes(|it| it.checkup.inodes_free = Some(999)), ["low_resources"]);
-        assert_eq!(codes(|it| it.checkup.links[0].round_trip_us = Some(31_000)), ["timeouts"]);
-        assert_eq!(codes(|it| it.checkup.links[0].round_trip_us = Some(1_000)), ["clock_offset"]);
-        assert_eq!(codes(|it| it.memory_bytes = Some(500)), ["low_memory"]);
-        assert_eq!(codes(|it| it.state_bytes = Some(800)), ["state_size"]);
-        for left in [14 * 24 * 3_600 - 1, 0, -1] {
-            assert_eq!(codes(|it| it.http_certificate_secs = Some(left)), ["http_certificate"]);
-        }
-    }
-
-    #[test]
-    fn a_server_that_is_held_down_is_reported_with_its_remedy() {
-        let seen = |name: &str, state: &str| {
-            serde_json::json!({"name": name, "lfd": "L", "lfd_url": "http://l", "url": "http://s", "state": state,
-                "incarnation": 3, "held": true, "lfd_silent": false, "since_ms": 9,
-                "origin": {"host": "h", "boot": "b", "dir": "/d"}, "replica": null})
-        };
-        let members = [seen("S1", "alive"), seen("S2", "alive"), seen("S3", "dead")];
-        let view = serde_json::from_value(serde_json::json!({"revision": 7, "members": members})).unwrap();
-        let text = text(|facts| facts.cluster.view = Some(view));
-        assert!(text.contains("S3 is held down") && text.contains("/v1/launch to http://l"), "{text}");
-    }
-
-    #[test]
-    fn each_node_needs_its_own_manager() {
-        let second_has_none = |facts: &mut Facts| {
-            let mut report = facts.reports[0].clone();
-            (report.checkup.name, report.checkup.managers) = ("S2".to_owned(), Some(0));
-            facts.reports.push(report);
-        };
-        assert!(findings(second_has_none).is_empty(), "separate servers share a manager");
-        let text = text(|facts| {
-            second_has_none(facts);
-            facts.nodes = facts.cluster.membership.voters.clone();
-        });
-        assert!(text.contains("S2: no manager") && text.contains("`quorate node`"), "{text}");
-        assert!(!text.contains("quorate rm --listen"), "{text}");
-    }
-
-    #[test]
-    fn only_a_server_that_answers_nobody_may_be_removed() {
-        let silent = |revision| {
-            text(|facts| {
-                facts.silent.push("no measurements from S2".to_owned());
-                facts.cluster.servers[1].server.revision = revision;
-            })
-        };
-        assert!(!silent(Some(7)).contains("remove"));
-        assert!(silent(None).contains("cluster remove"));
-    }
-
-    #[test]
-    fn only_a_final_verdict_brings_the_advice_to_empty_directories() {
-        let advises = |hashes: [Option<&str>; 3], no_majority_at| {
-            let text = text(|facts| {
-                facts.reports[0].no_majority_at = no_majority_at;
-                for (member, hash) in facts.cluster.servers.iter_mut().zip(hashes) {
-                    member.server.state_hash = hash.map(str::to_owned);
-                }
-            });
-            assert!(text.contains("[hashes_differ]"), "{text}");
-            text.contains("empty directories")
-        };
-        assert!(!advises([Some("a"), Some("b"), Some("a")], None));
-        assert!(!advises([Some("a"), Some("b"), None], None));
-        assert!(advises([Some("a"), Some("b"), Some("c")], None));
-        assert!(advises([Some("a"), None, None], Some(3)));
-        let converging =
-            text(|facts| (facts.version.version, facts.reports[0].no_majority_at) = (1, Some(3)));
-        assert!(!converging.contains("empty directories"));
-    }
-
-    #[test]
-    fn no_return_is_offered_to_a_program_from_before_the_conversion() {
-        let upgraded_from = |version| {
-            text(|facts| (facts.version.version, facts.version.pending) = (version, vec!["more".to_owned()]))
-        };
-        assert!(!upgraded_from(1).contains("return"));
-        assert!(upgraded_from(2).contains("you can return"));
-    }
-}
+mod tests;
