@@ -13,6 +13,8 @@
 //! polls of one claim.
 
 mod answer;
+#[doc(hidden)]
+pub mod census;
 mod claims;
 mod command;
 mod events;
