@@ -95,7 +95,7 @@ impl KeyCount {
     }
 
     /// Returns the index of the row's table and its key there, if the counts depend on that row.
-    pub(super) fn counted_key<'a>(&self, row: &'a [u8]) -> Option<(usize, &'a [u8])> {
+    fn counted_key<'a>(&self, row: &'a [u8]) -> Option<(usize, &'a [u8])> {
         let mut tables = self.tables.iter().enumerate();
         let found = tables.find_map(|(index, table)| Some((index, row.strip_prefix(&table[..])?)));
         found.filter(|(_, key)| self.has_passed(key))

@@ -67,8 +67,8 @@ pub struct OverlaidRows {
     cache: RefCell<RowCache>,
     store: Box<dyn Store>,
     hash: u128,
-    /// `None` until [`Self::count_keys`] is called.
-    key_count: Option<KeyCount>,
+    /// One for each set of tables that [`Self::count_keys`] was called for.
+    key_counts: Vec<KeyCount>,
 }
 
 impl OverlaidRows {
@@ -83,7 +83,7 @@ impl OverlaidRows {
             cache: RefCell::default(),
             store,
             hash,
-            key_count: None,
+            key_counts: Vec::new(),
         }
     }
 
@@ -104,10 +104,10 @@ impl OverlaidRows {
     /// # Errors
     /// If a row cannot be read.
     pub fn count_keys(&mut self, tables: &[Vec<u8>], classify: Classify) -> io::Result<Option<Counts>> {
-        let begun = self.key_count.take().filter(|count| count.is_of(tables));
+        let begun = self.key_counts.extract_if(.., |count| count.is_of(tables)).next();
         let mut count = begun.unwrap_or_else(|| KeyCount::new(tables, classify));
         let total = count.step(self)?;
-        self.key_count = Some(count);
+        self.key_counts.push(count);
         Ok(total)
     }
 
@@ -248,7 +248,7 @@ impl Rows for OverlaidRows {
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        if let Some(count) = &self.key_count {
+        for count in &self.key_counts {
             count.before_change(self, key, Some(value))?;
         }
         let hash = row_hash(key, value);
@@ -274,14 +274,16 @@ impl Rows for OverlaidRows {
 
     fn put_new(&mut self, key: &[u8], value: &[u8]) {
         debug_assert!(matches!(self.get(key), Ok(None) | Err(_)), "the row exists");
-        // This method looks nothing up, so the keys must be counted again.
-        self.key_count.take_if(|count| count.counted_key(key).is_some());
+        if self.key_counts.iter().any(|count| count.before_change(self, key, Some(value)).is_err()) {
+            // This method cannot fail. The next count starts anew, and meets the same error.
+            self.key_counts.clear();
+        }
         let hash = row_hash(key, value);
         self.insert(key.len(), RowKey::from(key), value, hash, None);
     }
 
     fn remove(&mut self, key: &[u8]) -> io::Result<()> {
-        if let Some(count) = &self.key_count {
+        for count in &self.key_counts {
             count.before_change(self, key, None)?;
         }
         let row = RowKey::from(key);
