@@ -30,6 +30,7 @@ pub mod identity;
 pub mod log;
 pub mod medium;
 pub mod node_disk;
+pub mod observer;
 pub mod offline;
 pub mod presence;
 pub mod raft_types;

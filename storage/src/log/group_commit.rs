@@ -5,7 +5,7 @@
 //! wait for it.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use openraft::storage::IOFlushed;
@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::mark::MarkFile;
 use super::{Inner, LogMark};
+use crate::observer::Observer;
 use crate::raft_types::TypeConfig;
 use crate::sometimes;
 
@@ -29,6 +30,7 @@ pub(super) struct SyncProgress {
     mark: Mutex<MarkFile>,
     /// The end of the log on disk.
     synced: Mutex<LogMark>,
+    pub(super) observer: OnceLock<Arc<dyn Observer>>,
 }
 
 impl SyncProgress {
@@ -39,7 +41,15 @@ impl SyncProgress {
             failing: Notify::new(),
             mark: Mutex::new(mark),
             synced: Mutex::new(synced),
+            observer: OnceLock::new(),
         })
+    }
+
+    /// Calls the observer, if there is one.
+    pub(super) fn report(&self, report: impl FnOnce(&dyn Observer)) {
+        if let Some(observer) = self.observer.get() {
+            report(&**observer);
+        }
     }
 
     /// Reserves the next sync. Returns false if one is running.
@@ -150,7 +160,10 @@ impl SyncCallback {
                 Err(e) => Err(io::Error::new(e.kind(), e.to_string())),
             });
         }
-        *self.progress.running() = None;
+        let begun = self.progress.running().take();
+        if let Some(begun) = begun {
+            self.progress.report(|observer| observer.synced(begun.elapsed()));
+        }
         if let Some(log) = self.log.upgrade() {
             log.start_sync(&mut log.lock());
         }

@@ -8,6 +8,7 @@
 //! - Only a purge removes entries that this server knows to be committed.
 //! - A failed write or sync ends the log: all later calls fail, and the node stops.
 
+mod commit_times;
 mod committed;
 mod conversion;
 mod extent;
@@ -31,7 +32,9 @@ use futures_util::{Stream, TryStreamExt as _, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
+use self::commit_times::CommitTimes;
 use self::extent::{Extent, payload_size};
 use self::group_commit::{SyncCallback, SyncProgress, failed};
 pub(crate) use self::mark::FILE as MARK_FILE;
@@ -40,6 +43,7 @@ pub(crate) use self::renewal::{DAMAGED as DAMAGED_DIR, begin_after};
 use self::segments::{SegmentLog, Writer};
 pub(crate) use self::segments::{intact_batches, segment_number};
 pub use self::tail::{LostTail, TornTail};
+use crate::observer::Observer;
 use crate::raft_types::{Entry, LogId, TypeConfig, Vote, term_of};
 use crate::sometimes;
 
@@ -120,6 +124,7 @@ struct State {
     written: u64,
     /// Callbacks for the next sync.
     waiters: Vec<IOFlushed<TypeConfig>>,
+    times: CommitTimes,
 }
 
 impl State {
@@ -132,7 +137,7 @@ impl State {
 impl DeltaLog {
     /// Wraps the records of `log`, which ends at byte `end`.
     fn from_parts(log: SegmentLog, end: u64, mark: MarkFile, writer: Writer) -> Self {
-        let state = State { log, end, written: 0, waiters: Vec::new() };
+        let state = State { log, end, written: 0, waiters: Vec::new(), times: CommitTimes::default() };
         let inner = Arc::new(Inner {
             progress: SyncProgress::new(mark, state.mark()),
             state: Mutex::new(state),
@@ -173,6 +178,23 @@ impl DeltaLog {
     /// The duration of the current sync so far; `None` if none is running.
     pub fn sync_time(&self) -> Option<Duration> {
         self.inner.progress.sync_time()
+    }
+
+    /// From now on, reports to `observer` what this log and its state machine do. Only the first call
+    /// has an effect.
+    pub fn report_to(&self, observer: Arc<dyn Observer>) {
+        self.inner.progress.observer.get_or_init(|| observer);
+    }
+
+    /// Calls the observer, if there is one.
+    pub(crate) fn report(&self, report: impl FnOnce(&dyn Observer)) {
+        self.inner.progress.report(report);
+    }
+
+    /// When this server learned that the entry `index` is committed. Right only for one of the latest
+    /// entries.
+    pub fn committed_at(&self, index: u64) -> Option<Instant> {
+        self.inner.lock().times.committed_at(index)
     }
 
     /// The end of the log, synced or not.
@@ -376,6 +398,7 @@ impl RaftLogStorage<TypeConfig> for DeltaLog {
             if known || Some(committed) > log.last {
                 return Ok(None);
             }
+            state.times.committed(committed.index, |time| self.report(|observer| observer.committed(time)));
             state.log.commit(committed).map(Some)
         })
     }
@@ -389,7 +412,14 @@ impl RaftLogStorage<TypeConfig> for DeltaLog {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        self.write(Some(callback), |state| state.log.append(entries).map(Some))
+        let begun = Instant::now();
+        self.write(Some(callback), |state| {
+            let end = state.log.append(entries)?;
+            if let Some(last) = state.log.extent().last {
+                state.times.appended(last.index, begun);
+            }
+            Ok(Some(end))
+        })
     }
 
     /// Fails if it would remove an entry that this server knows to be committed: see
@@ -403,6 +433,7 @@ impl RaftLogStorage<TypeConfig> for DeltaLog {
             }
             self.check_removable(state, last)?;
             sometimes::TRUNCATION.reach();
+            state.times.truncated(keep);
             state.log.truncate(keep).map(Some)
         })
     }

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use quorate_machine::delta::Outcome;
+use tokio::time::Instant;
 
 use super::{Applied, FLUSH_BYTES, FULL_BYTES, State, damaged};
 use crate::raft_types::{Entry, LogId, Payload};
@@ -39,7 +40,7 @@ impl State {
             sometimes::APPLY_WAITS.reach();
             room.await;
         }
-        let sink = self.shared.events.get();
+        let (begun, sink) = (Instant::now(), self.shared.events.get());
         let (outcomes, revision, checkpoints, events) = {
             let mut replica = self.replica()?;
             if sink.is_some_and(|sink| sink.wants_events()) {
@@ -61,6 +62,12 @@ impl State {
             self.shared.flush_wanted.notify_one();
             self.shared.checkpoints.send_replace(checkpoints);
         }
+        self.shared.log.report(|observer| {
+            observer.applied(begun.elapsed(), outcomes.len());
+            if matches!(payload, Payload::Blank) {
+                observer.elected();
+            }
+        });
         self.shared.log.note_applied(log_id);
         self.positions().push(log_id.index, revision);
         self.shared.applied.send_replace(Applied { log_id: Some(log_id), revision });

@@ -109,7 +109,9 @@ impl State {
         };
         let meta = self.run(writing).await?;
         sometimes::FLUSH.reach();
-        self.shared.flush_ms.store(begun.elapsed().as_millis() as u64, Ordering::Relaxed);
+        let time = begun.elapsed();
+        self.shared.flush_ms.store(time.as_millis() as u64, Ordering::Relaxed);
+        self.shared.log.report(|observer| observer.flushed(time));
         let mut next = Some(0);
         while let Some(from) = next {
             next = self.replica()?.cache_frozen(from);
