@@ -33,6 +33,7 @@ pub mod node;
 pub mod open_files;
 pub mod repeated;
 pub mod sometimes;
+pub mod stages;
 pub mod transport;
 
 mod acknowledged;

@@ -3,6 +3,7 @@
 //! A vote must be answered within the election timeout, and a heartbeat within the heartbeat
 //! interval. A new connection with TLS takes three more round trips, so it must exist beforehand.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,8 +36,10 @@ pub(crate) async fn watch(core: Arc<Core>, lanes: Arc<Lanes>) {
         let others =
             members.iter().filter(|(id, _)| **id != core.id && voters.contains(id) && !core.is_removed());
         let measured =
-            others.map(async |(id, info)| Some((slow_round_trip(&lanes, *id, info, limit).await?, *id)));
-        let slowest = join_all(measured).await.into_iter().flatten().max();
+            others.map(async |(id, info)| Some((*id, round_trip(&lanes, *id, info, limit).await?)));
+        let times: BTreeMap<_, _> = join_all(measured).await.into_iter().flatten().collect();
+        let slowest = times.iter().map(|(id, time)| (*time, *id)).max().filter(|(time, _)| *time >= limit);
+        core.note_round_trips(times);
         core.note_slow_link(slowest.map(|(time, id)| advice(&core, id, time)));
         if let Some((time, id)) = slowest
             && (core.working_leader().is_none() || core.is_leader() && !core.alive(id))
@@ -48,8 +51,8 @@ pub(crate) async fn watch(core: Arc<Core>, lanes: Arc<Lanes>) {
     }
 }
 
-/// Returns the shortest round trip to a member if it answers, but never within `limit`.
-async fn slow_round_trip(lanes: &Lanes, id: NodeId, info: &NodeInfo, limit: Duration) -> Option<Duration> {
+/// Returns the round trip to a member, if it answers. Above `limit`, it is the shortest of several.
+async fn round_trip(lanes: &Lanes, id: NodeId, info: &NodeInfo, limit: Duration) -> Option<Duration> {
     let (lane, ping) = (lanes.control(id, info), Request::Hello(Hello::of(lanes.cluster())));
     let mut shortest = Duration::MAX;
     for _ in 0..PINGS {
@@ -57,7 +60,7 @@ async fn slow_round_trip(lanes: &Lanes, id: NodeId, info: &NodeInfo, limit: Dura
         lane.call(&ping, PING_LIMIT).await.ok()?;
         shortest = shortest.min(sent.elapsed());
         if shortest < limit {
-            return None;
+            break;
         }
     }
     Some(shortest)

@@ -33,7 +33,7 @@ pub(crate) struct Stamp {
 pub(crate) struct LeaderClock {
     core: Arc<Core>,
     lanes: Arc<Lanes>,
-    clock: Arc<dyn Clock>,
+    pub(crate) clock: Arc<dyn Clock>,
     logged: LoggedClock,
     pub(crate) uptime: UptimeClock,
 }

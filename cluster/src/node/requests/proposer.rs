@@ -10,6 +10,7 @@
 pub(crate) mod scripts;
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -33,13 +34,14 @@ use tokio::time::{Instant, timeout_at};
 use self::scripts::{SCRIPT_SERVICE, Scripts};
 use super::admission::Admission;
 use super::leader_clock::{LeaderClock, Stamp};
-use super::queue::{Batcher, LARGE, Pending, Queue, Waiting};
+use super::queue::{Batcher, Done, LARGE, Pending, Queue, Waiting};
 use crate::error::{Attempt, Code, NodeError};
 use crate::message::{Reply, Request};
 use crate::node::shared::core::{Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
 use crate::node::shared::lifecycle::Lifecycle;
 use crate::sometimes;
+use crate::stages::{self, Stage};
 use crate::transport::lane::CallError;
 
 /// Maximum number of entries, or of messages to the primary, in flight.
@@ -113,7 +115,8 @@ impl Proposer {
             let result = match &commands[..] {
                 // Boxed, so that it does not make the future of other commands larger.
                 [request] if request.service == SCRIPT_SERVICE => {
-                    Box::pin(self.attempt_script(request.clone(), deadline)).await
+                    Box::pin(stages::during(Stage::Script, self.attempt_script(request.clone(), deadline)))
+                        .await
                 }
                 _ => self.attempt(Arc::clone(&commands), deadline, false).await,
             };
@@ -206,7 +209,10 @@ impl Proposer {
         let overtakes =
             self.batcher.is_long() && commands.iter().all(|command| self.passes_overload(command));
         let batcher = if overtakes { &self.express } else { &self.batcher };
-        outcomes(batcher.submit(commands, forwarded)?, deadline).await
+        let done = outcomes(batcher.submit(commands, forwarded)?, deadline).await;
+        let (outcomes, batch) = done.inspect_err(|_| stages::end(Stage::Unanswered))?;
+        stages::add_batch(&batch);
+        Ok(outcomes)
     }
 
     /// Checks that commands may enter the queue.
@@ -252,19 +258,25 @@ impl Proposer {
     /// Sends a batch to the log here or to the primary, and passes the outcomes to the waiting
     /// callers.
     async fn dispatch(&self, batch: Vec<Waiting>) {
-        match self.send(&batch).await {
+        match self.send_timed(&batch).await {
             Err(error) if (error.code, error.attempt) == (Code::Overloaded, Attempt::NotApplied) => {
                 let (passing, rejected): (Vec<_>, Vec<_>) = batch.into_iter().partition(|waiting| {
                     waiting.commands.iter().all(|command| self.passes_overload(command))
                 });
                 answer(rejected, Err(error));
                 if !passing.is_empty() {
-                    let outcomes = self.send(&passing).await;
+                    let outcomes = self.send_timed(&passing).await;
                     answer(passing, outcomes);
                 }
             }
             outcomes => answer(batch, outcomes),
         }
+    }
+
+    /// Like [`Self::send`], and also returns the times of the batch.
+    async fn send_timed(&self, batch: &[Waiting]) -> Result<Done> {
+        let (outcomes, times) = stages::timed(pin!(self.send(batch))).await;
+        Ok((outcomes?, times))
     }
 
     /// Writes a batch to the log if this server leads; otherwise forwards it to the primary.
@@ -280,7 +292,8 @@ impl Proposer {
             }
             Some(id) if !forwarded && self.core.working_leader() == Some(id) => {
                 drop(writing);
-                self.forward(id, batch).await
+                stages::end(Stage::Queue);
+                self.forward(id, batch).await.inspect(|_| stages::end(Stage::Forward))
             }
             Some(_) if forwarded => Err(self.core.not_primary()),
             _ => Err(self.core.no_primary()),
@@ -313,8 +326,14 @@ impl Proposer {
         let entry = delta::encode_entry_with_uptime(time, uptime, commands);
         let _in_flight = self.clock.uptime.begin_entry();
         sometimes::ENTRY.reach();
+        stages::end(Stage::Queue);
         match self.core.raft.client_write(Deltas(entry)).await {
-            Ok(written) => Ok(written.data.0),
+            Ok(written) => {
+                let committed = self.state.log().committed_at(written.log_id.index);
+                stages::end_at(Stage::Commit, committed.unwrap_or_else(Instant::now));
+                stages::end(Stage::Apply);
+                Ok(written.data.0)
+            }
             Err(RaftError::Fatal(e)) => {
                 self.lifecycle.fail(&e);
                 Err(NodeError::unknown(
@@ -396,7 +415,7 @@ impl Proposer {
 }
 
 /// Waits for the outcomes of queued commands.
-async fn outcomes(pending: Pending, deadline: Instant) -> Result<Vec<Outcome>> {
+async fn outcomes(pending: Pending, deadline: Instant) -> Result<Done> {
     match timeout_at(deadline, pending).await {
         Ok(Ok(result)) => result,
         Ok(Err(_)) => {
@@ -411,21 +430,21 @@ async fn outcomes(pending: Pending, deadline: Instant) -> Result<Vec<Outcome>> {
 }
 
 /// Passes the outcomes of a batch, or its error, to the waiting callers.
-fn answer(batch: Vec<Waiting>, outcomes: Result<Vec<Outcome>>) {
+fn answer(batch: Vec<Waiting>, outcomes: Result<Done>) {
     let expected: usize = batch.iter().map(|waiting| waiting.commands.len()).sum();
-    let outcomes = outcomes.and_then(|outcomes| match outcomes.len() == expected {
-        true => Ok(outcomes),
+    let outcomes = outcomes.and_then(|done| match done.0.len() == expected {
+        true => Ok(done),
         false => Err(NodeError::unknown(
             Code::Failed,
             "the number of outcomes differs from the number of commands",
         )),
     });
     match outcomes {
-        Ok(outcomes) => {
+        Ok((outcomes, times)) => {
             let mut outcomes = outcomes.into_iter();
             for waiting in batch {
                 let own = outcomes.by_ref().take(waiting.commands.len()).collect();
-                let _ = waiting.reply.send(Ok(own));
+                let _ = waiting.reply.send(Ok((own, times)));
             }
         }
         Err(e) => {

@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use crate::error::{Code, NodeError};
+use crate::stages::Stages;
 
 /// Maximum number of requests that wait in the inbox.
 const MAX_WAITING: usize = 16_384;
@@ -37,8 +38,10 @@ const CROWD_PAUSE: Duration = Duration::from_millis(2);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
+/// The outcomes of commands, and the times of the batch that they were part of.
+pub(super) type Done = (Vec<Outcome>, Stages);
 /// Receives the outcomes of queued commands.
-pub(super) type Pending = oneshot::Receiver<Result<Vec<Outcome>>>;
+pub(super) type Pending = oneshot::Receiver<Result<Done>>;
 
 /// The sending side of the proposer's inbox.
 pub(super) struct Batcher {
@@ -60,7 +63,7 @@ pub(super) struct Waiting {
     /// Whether the commands came from a follower. They are not forwarded again, so that they cannot
     /// go round in circles.
     pub(super) forwarded: bool,
-    pub(super) reply: oneshot::Sender<Result<Vec<Outcome>>>,
+    pub(super) reply: oneshot::Sender<Result<Done>>,
     budget: Budget,
 }
 

@@ -27,6 +27,7 @@ use crate::node::shared::core::{Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
 use crate::node::shared::lifecycle::Lifecycle;
 use crate::sometimes;
+use crate::stages::{self, Stage};
 use crate::transport::lane::CallError;
 
 /// Maximum number of reads that wait for a round.
@@ -135,7 +136,9 @@ impl Reader {
         };
         let sent = Instant::now();
         loop {
-            match self.catch_up(lease, deadline).await {
+            let caught_up = self.catch_up(lease, deadline).await;
+            stages::end(Stage::CatchUp);
+            match caught_up {
                 Ok(uptime) => {
                     let stale = matches!(level, ReadLevel::Stale { .. });
                     return Ok(ReadPoint { age: stale.then(|| sent.elapsed()), uptime });
@@ -152,7 +155,8 @@ impl Reader {
     /// Waits until this server has applied more than `revision`.
     pub(crate) async fn await_entry_after(&self, revision: u64, deadline: Instant) -> Result<()> {
         let mut applied = self.state.applied();
-        match timeout_at(deadline, applied.wait_for(|applied| applied.revision > revision)).await {
+        let reached = timeout_at(deadline, applied.wait_for(|applied| applied.revision > revision));
+        match stages::during(Stage::CatchUp, reached).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(NodeError::not_applied(Code::ShuttingDown, "this server is shutting down")),
             Err(_) => {
@@ -194,7 +198,7 @@ impl Reader {
             let text = "too many reads are waiting on this server; retry later";
             return Err(NodeError::not_applied(Code::Overloaded, text).retry_after(50));
         }
-        match timeout_at(deadline, receiver).await {
+        match stages::during(Stage::Confirm, timeout_at(deadline, receiver)).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(NodeError::not_applied(Code::ShuttingDown, "this server is shutting down")),
             Err(_) => {

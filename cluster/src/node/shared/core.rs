@@ -23,6 +23,7 @@ use crate::error::{Code, NodeError};
 use crate::message::Removal;
 use crate::node::options::Timing;
 use crate::raft_network::PeerNetwork;
+use crate::stages::{self, Stage};
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
@@ -52,6 +53,8 @@ pub(crate) struct Core {
     pub(crate) last_search: LastSearch,
     /// Advice for the operator while the link to a voter is too slow for the timeouts.
     slow_link: Mutex<Option<String>>,
+    /// The round trips to the other voters that have answered the latest ping.
+    round_trips: Mutex<BTreeMap<NodeId, Duration>>,
     pub(crate) acknowledged: Acknowledged,
     pub(crate) confirmations: Confirmations,
     /// Whether this server leads but gets no answer from a majority. Its heartbeats then say so.
@@ -83,6 +86,7 @@ impl Core {
             removed: watch::Sender::new(None),
             last_search: LastSearch::default(),
             slow_link: Mutex::default(),
+            round_trips: Mutex::default(),
             acknowledged: network.acknowledged.clone(),
             confirmations: network.confirmations.clone(),
             quorum_lost: Arc::clone(&network.quorum_lost),
@@ -233,7 +237,7 @@ impl Core {
                 }
             }
         };
-        let _ = tokio::time::timeout(limit, changes).await;
+        let _ = stages::during(Stage::Primary, tokio::time::timeout(limit, changes)).await;
     }
 
     /// Returns as soon as a node other than `id` is known to be the leader.
@@ -311,6 +315,16 @@ impl Core {
     /// Records the advice for a link that is too slow, or that there is no such link.
     pub(crate) fn note_slow_link(&self, advice: Option<String>) {
         *self.slow_link.lock().unwrap_or_else(PoisonError::into_inner) = advice;
+    }
+
+    /// Records the results of the latest pings.
+    pub(crate) fn note_round_trips(&self, times: BTreeMap<NodeId, Duration>) {
+        *self.round_trips.lock().unwrap_or_else(PoisonError::into_inner) = times;
+    }
+
+    /// Returns the round trips to the other voters that have answered the latest ping.
+    pub(crate) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
+        self.round_trips.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Describes what prevents an election and what the operator can do, if this server knows.

@@ -201,10 +201,12 @@ impl Lifecycle {
     /// Waits until there is a primary, for at most `limit`. Fails earlier if this server cannot
     /// answer reads.
     pub(crate) async fn await_primary(&self, limit: Duration) -> Result<()> {
-        let end = Instant::now() + limit;
+        // Nearly every request finds a primary, and need not read the clock.
+        let mut end = None;
         while self.core.working_leader().is_none() {
             self.check_readable()?;
-            if Instant::now() >= end {
+            let now = Instant::now();
+            if now >= *end.get_or_insert(now + limit) {
                 return Err(self.core.no_primary());
             }
             self.core.leader_may_change(RETRY_PAUSE).await;

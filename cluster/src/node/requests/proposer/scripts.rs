@@ -54,7 +54,7 @@ impl Submitted {
     /// # Errors
     /// Those of [`Node::propose`](crate::node::Node::propose), after one attempt on this server.
     pub async fn outcome(self, deadline: Instant) -> Result<Outcome> {
-        outcomes(self.0, deadline).await?.pop().ok_or_else(no_outcome)
+        outcomes(self.0, deadline).await?.0.pop().ok_or_else(no_outcome)
     }
 }
 
