@@ -25,7 +25,7 @@ pub use quorate_machine::number::bytes;
 use quorate_machine::number::{self, Whole};
 use quorate_machine::span;
 pub use quorate_machine::span::parse as duration;
-use quorate_ports::outlet;
+use quorate_ports::outlet::{self, LogFormat};
 use quorate_ports::transcript::Transcript;
 
 use crate::nearest::nearest;
@@ -57,6 +57,7 @@ const KEYS: &[&str] = &[
     "insecure",
     "join",
     "listen",
+    "log-format",
     "log-keep",
     "log-level",
     "metrics-open",
@@ -96,6 +97,7 @@ const OF_SECTION: &[(&str, &[&str])] = &[
             "insecure",
             "join",
             "listen",
+            "log-format",
             "log-keep",
             "log-level",
             "metrics-open",
@@ -142,6 +144,7 @@ const OF_SECTION: &[(&str, &[&str])] = &[
             "detector-timeout",
             "gfd",
             "listen",
+            "log-format",
             "log-level",
             "name",
             "restart",
@@ -156,11 +159,26 @@ const OF_SECTION: &[(&str, &[&str])] = &[
             "identity",
             "insecure",
             "listen",
+            "log-format",
             "log-level",
             "transcript",
         ],
     ),
-    ("rm", &["ca", "gfd", "identity", "insecure", "listen", "log-level", "rm", "token-file", "transcript"]),
+    (
+        "rm",
+        &[
+            "ca",
+            "gfd",
+            "identity",
+            "insecure",
+            "listen",
+            "log-format",
+            "log-level",
+            "rm",
+            "token-file",
+            "transcript",
+        ],
+    ),
 ];
 
 /// Variables that are not settings. Scripts, tests and the commands of job workers use them.
@@ -255,16 +273,21 @@ impl Config {
     /// Reads the environment, and the file, if `file` or `QUORATE_CONFIG` names one. `section` is
     /// the file's table for the command.
     pub fn load(file: Option<&Path>, section: &'static str) -> Result<Self, ConfigError> {
-        let environment = std::env::vars_os()
-            .filter_map(|(key, value)| Some((key.into_string().ok()?, value)))
-            .filter(|(key, _)| key.starts_with(PREFIX))
-            // A file of variables that was saved on Windows leaves a CR on each value.
-            .map(|(key, value)| {
-                (key, value.to_str().map(quorate_text::trim).map_or(value.clone(), Into::into))
-            })
-            .filter(|(_, value)| !value.is_empty())
-            .collect();
-        Self::from_parts(environment, file, section)
+        Self::from_parts(variables(), file, section)
+    }
+
+    /// Like [`Self::load`], for a server, detector, manager or node. It first selects the format of the
+    /// log, so that the warnings and errors about the other settings have that format.
+    pub(crate) fn load_for_role(
+        file: Option<&Path>,
+        section: &'static str,
+        format: Option<LogFormat>,
+    ) -> Result<Self, ConfigError> {
+        let mut config = Self { environment: variables(), section, ..Self::default() };
+        let read = config.read(file);
+        config.pick("log-format", format, str::parse)?.unwrap_or_default().select();
+        note_unknown_variables();
+        read.and_then(|()| config.check_keys()).map(|()| config)
     }
 
     fn from_parts(
@@ -272,29 +295,30 @@ impl Config {
         file: Option<&Path>,
         section: &'static str,
     ) -> Result<Self, ConfigError> {
-        debug_assert!(SECTIONS.contains(&section));
-        let path = match file {
-            Some(file) => Some(file.to_owned()),
-            None => {
-                environment.get("QUORATE_CONFIG").map(|file| expand_home(file.into())).transpose().map_err(
-                    |cause| ConfigError::Value {
-                        origin: "environment variable QUORATE_CONFIG".to_owned(),
-                        cause,
-                    },
-                )?
-            }
-        };
         let mut config = Self { environment, section, ..Self::default() };
-        if let Some(path) = path {
-            let text = quorate_text::read(&path, quorate_text::FILE_LIMIT)
-                .map_err(|cause| ConfigError::Unreadable { path: path.clone(), cause })?;
-            config.file = text
-                .parse()
-                .map_err(|cause| ConfigError::NoToml { path: path.clone(), cause: Box::new(cause) })?;
-            config.path = path;
-            config.check_keys()?;
-        }
+        config.read(file)?;
+        config.check_keys()?;
         Ok(config)
+    }
+
+    /// Reads the file, if `file` or `QUORATE_CONFIG` names one.
+    fn read(&mut self, file: Option<&Path>) -> Result<(), ConfigError> {
+        debug_assert!(SECTIONS.contains(&self.section));
+        let path = match (file, self.environment.get("QUORATE_CONFIG")) {
+            (Some(file), _) => file.to_owned(),
+            (None, Some(file)) => expand_home(file.into()).map_err(|cause| ConfigError::Value {
+                origin: "environment variable QUORATE_CONFIG".to_owned(),
+                cause,
+            })?,
+            (None, None) => return Ok(()),
+        };
+        let text = quorate_text::read(&path, quorate_text::FILE_LIMIT)
+            .map_err(|cause| ConfigError::Unreadable { path: path.clone(), cause })?;
+        self.file = text
+            .parse()
+            .map_err(|cause| ConfigError::NoToml { path: path.clone(), cause: Box::new(cause) })?;
+        self.path = path;
+        Ok(())
     }
 
     /// Rejects unknown settings. Otherwise, a typing error would silently select the default.
@@ -442,6 +466,24 @@ impl Config {
             cause: "expected a string, an integer, true, false, or a list of strings".to_owned(),
         })?;
         Ok((origin, text))
+    }
+}
+
+/// Returns the variables of Quorate that have a value.
+fn variables() -> BTreeMap<String, OsString> {
+    std::env::vars_os()
+        .filter_map(|(key, value)| Some((key.into_string().ok()?, value)))
+        .filter(|(key, _)| key.starts_with(PREFIX))
+        // A file of variables that was saved on Windows leaves a CR on each value.
+        .map(|(key, value)| (key, value.to_str().map(quorate_text::trim).map_or(value.clone(), Into::into)))
+        .filter(|(_, value)| !value.is_empty())
+        .collect()
+}
+
+/// Prints the warnings of [`warn_of_unknown_variables`].
+pub(crate) fn note_unknown_variables() {
+    for warning in warn_of_unknown_variables() {
+        outlet::note(format!("quorate: warning: {warning}\n"));
     }
 }
 

@@ -1,12 +1,11 @@
 //! Logging: writes `tracing` events and panics to stderr through the [`outlet`].
 
 use std::backtrace::{Backtrace, BacktraceStatus};
-use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};
 use std::panic::PanicHookInfo;
 use std::sync::Once;
 
-use quorate_ports::outlet;
+use quorate_ports::outlet::{self, LogFormat};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
@@ -18,8 +17,8 @@ const QUIET: &str =
     "openraft=error,openraft::raft=off,openraft::core::heartbeat=off,openraft::core::sm::handle=off";
 const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
 
-/// Sends the log of this process to stderr. `directives` is a level, or a list such as
-/// `quorate=debug,info`.
+/// Sends the log of this process to stderr, in the selected [`LogFormat`]. `directives` is a level, or a
+/// list such as `quorate=debug,info`.
 ///
 /// # Errors
 /// If `directives` is invalid; the text explains why.
@@ -37,12 +36,14 @@ pub(crate) fn start(directives: &str) -> Result<(), String> {
     let filter = EnvFilter::try_new(&directives).map_err(|error| format!("{directives}: {error}"))?;
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_ansi(io::stderr().is_terminal())
         // Otherwise it reports a failed write to stderr with `eprintln!`, which can panic.
         .log_internal_errors(false)
         .with_writer(ToOutlet);
     // A second call in one process (a test) keeps the first log.
-    let _ = subscriber.try_init();
+    let _ = match LogFormat::current() {
+        LogFormat::Text => subscriber.with_ansi(io::stderr().is_terminal()).try_init(),
+        LogFormat::Json => subscriber.json().flatten_event(true).with_span_list(false).try_init(),
+    };
     Ok(())
 }
 
@@ -66,16 +67,15 @@ fn describe(panic: &PanicHookInfo<'_>) -> String {
     let text = payload.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no message");
     let thread = std::thread::current();
-    let mut event = format!("panicked cause={text:?} thread={:?}", thread.name().unwrap_or("unnamed"));
-    if let Some(location) = panic.location() {
-        // Writing to a string cannot fail.
-        let _ = write!(event, " at={location}");
-    }
+    let at = panic.location().map(ToString::to_string).unwrap_or_default();
+    let fields = [("cause", text), ("thread", thread.name().unwrap_or("unnamed")), ("at", &at)];
+    let format = LogFormat::current();
+    let mut lines = format.line("ERROR", "panicked", &fields);
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
-        let _ = write!(event, "\n{backtrace}");
+        lines += &format.line("ERROR", &format!("backtrace:\n{backtrace}"), &[]);
     }
-    outlet::log_line("ERROR", &event)
+    lines
 }
 
 /// Passes the line of each event to the outlet.

@@ -10,11 +10,13 @@ use quorate_agent::detectors::gfd::GfdArgs;
 use quorate_agent::detectors::lfd::LfdArgs;
 use quorate_control::detect::supervisor::Restart;
 use quorate_ports::origin::Allowed;
+use quorate_ports::outlet::LogFormat;
 use quorate_ports::transcript::Transcript;
 
 use super::addresses::{self, Exposure};
 use super::allow::AllowFlags;
 use super::flags::expand_paths;
+use super::log_flags::LogFlags;
 use super::output::CliError;
 use super::server_args::ServerFlags;
 use crate::config::{self, Config, ConfigError};
@@ -23,7 +25,6 @@ use crate::server::args::{ServerArgs, is_secured};
 
 const HEARTBEAT: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(1);
-const LOG_LEVEL: &str = "info";
 
 /// The flags that both detectors have.
 #[derive(Debug, Clone, Default, Args)]
@@ -42,10 +43,8 @@ struct DetectorFlags {
     /// Print each heartbeat on stdout; an LFD also prints deaths, launches and its members
     #[arg(long)]
     transcript: bool,
-    /// Log level on stderr: error, warn, info, debug, trace, off, or directives such as
-    /// info,openraft=debug [default: info]
-    #[arg(long, value_name = "LEVEL")]
-    log_level: Option<String>,
+    #[command(flatten)]
+    log: LogFlags,
     #[command(flatten)]
     allow: AllowFlags,
 }
@@ -86,9 +85,7 @@ impl DetectorFlags {
             heartbeat,
             timeout,
             transcript: config.transcript(self.transcript)?,
-            log_level: config
-                .pick("log-level", self.log_level, config::parsed)?
-                .unwrap_or_else(|| LOG_LEVEL.to_owned()),
+            log_level: self.log.level(config)?,
             allowed: self.allow.resolve(config)?,
         })
     }
@@ -132,7 +129,8 @@ impl HostFlags {
 
 impl GfdFlags {
     /// Returns the detector's arguments and its log level.
-    pub(super) fn resolve(self, config: &Config) -> Result<(GfdArgs, String), ConfigError> {
+    pub(super) fn resolve(self, file: Option<&Path>) -> Result<(GfdArgs, String), ConfigError> {
+        let config = &self.detector.log.load(file, "gfd")?;
         let Common { listen, heartbeat, timeout, transcript, log_level, allowed } =
             self.detector.resolve(config)?;
         let identity = self.identity.resolve(config, listen)?;
@@ -182,22 +180,22 @@ struct Launched {
 
 /// Returns what a server with this command line and this configuration would do.
 pub(super) fn launched(command: &[OsString], config: &Config) -> Result<ServerArgs, CliError> {
+    Ok(server_flags(command)?.resolve(config)?)
+}
+
+fn server_flags(command: &[OsString]) -> Result<ServerFlags, CliError> {
     let launched = expand_paths(Launched::command())
         .try_get_matches_from(command)
         .and_then(|matches| Launched::from_arg_matches(&matches))
         .map_err(|error| CliError::usage(format!("in the command after --: {error}")))?;
-    Ok(launched.flags.resolve(config)?)
+    Ok(launched.flags)
 }
 
 impl LfdFlags {
-    /// Returns the detector's arguments and its log level. `server` is the configuration in `file`
-    /// for the server.
-    pub(super) fn resolve(
-        self,
-        config: &Config,
-        server: &Config,
-        file: Option<&Path>,
-    ) -> Result<(LfdArgs, String), CliError> {
+    /// Returns the detector's arguments and its log level.
+    pub(super) fn resolve(self, file: Option<&Path>) -> Result<(LfdArgs, String), CliError> {
+        let config = &self.detector.log.load(file, "lfd")?;
+        let server = &config.of_section("server");
         if self.command.first().is_none_or(|first| first != "server") {
             let text = "the command after -- must begin with `server`, for example: \
                         quorate lfd … -- server --name S1 --data d1 --listen … --peer-listen …";
@@ -219,6 +217,10 @@ impl LfdFlags {
         addresses::check_exposed("--listen", listen, exposure)?;
         let gfd: String = config.require("gfd", self.gfd, config::parsed)?;
         let mut command = self.command;
+        // The server writes to the detector's stderr.
+        if LogFormat::current() == LogFormat::Json && server_flags(&command)?.log.format(server)?.is_none() {
+            command.push("--log-format=json".into());
+        }
         if launched.gfd.is_none() {
             command.extend(["--gfd".into(), OsString::from(&gfd)]);
         }

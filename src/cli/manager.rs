@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_api::manager::ManagerStatus;
+use quorate_api::paths;
 use quorate_ports::client::{Client, Keys, chain};
 use quorate_ports::identity::Kind;
 use quorate_ports::probe::why;
@@ -17,6 +18,7 @@ use reqwest::header::CONTENT_TYPE;
 use super::allow::AllowFlags;
 use super::connect::{Access, AccessFlags, runtime};
 use super::detectors::HostFlags;
+use super::log_flags::LogFlags;
 use super::output::{CliError, Exit, Output};
 use super::{addresses, admin, role_log};
 use crate::config::{self, Config};
@@ -24,7 +26,6 @@ use crate::node::store::Store;
 use quorate_agent::detectors::refused;
 use quorate_agent::manager::RmArgs;
 
-const LOG_LEVEL: &str = "info";
 const DEFAULT_RM: &str = "127.0.0.1:8102";
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -50,14 +51,19 @@ pub(super) struct RmFlags {
     /// Print the manager's changes on stdout. It always prints the live and ready servers
     #[arg(long)]
     transcript: bool,
-    /// Log level on stderr: error, warn, info, debug, trace, off, or directives such as
-    /// info,openraft=debug [default: info]
-    #[arg(long, value_name = "LEVEL")]
-    log_level: Option<String>,
+    #[command(flatten)]
+    log: LogFlags,
     #[command(flatten)]
     allow: AllowFlags,
     #[command(flatten)]
     identity: HostFlags,
+}
+
+impl RmFlags {
+    /// Returns whether the command runs a manager.
+    pub(super) fn is_role(&self) -> bool {
+        self.action.is_none()
+    }
 }
 
 #[derive(Debug, Clone, Subcommand)]
@@ -80,8 +86,9 @@ enum RmAction {
     },
 }
 
-pub(super) fn run(flags: RmFlags, config: &Config) -> Result<Exit, CliError> {
+pub(super) fn run(flags: RmFlags, file: Option<&Path>) -> Result<Exit, CliError> {
     if let Some(RmAction::Explain { rm, data, access, json }) = flags.action {
+        let config = &Config::load(file, "rm")?;
         let rm: Option<String> = config.pick("rm", rm, config::parsed)?;
         let access = access.resolve(config)?;
         let node = match data {
@@ -100,6 +107,7 @@ pub(super) fn run(flags: RmFlags, config: &Config) -> Result<Exit, CliError> {
         let rm = addresses::url_of("--rm", &rm)?;
         return explain(&rm, ask_with_login(&rm, logged_in, &access), json);
     }
+    let config = &flags.log.load(file, "rm")?;
     let gfd: String = config.require("gfd", flags.gfd, config::parsed)?;
     let listen = config.require("listen", flags.listen, addresses::socket)?;
     let arguments = RmArgs {
@@ -111,8 +119,7 @@ pub(super) fn run(flags: RmFlags, config: &Config) -> Result<Exit, CliError> {
         allowed: flags.allow.resolve(config)?,
         identity: flags.identity.resolve(config, listen)?,
     };
-    let log_level = config.pick("log-level", flags.log_level, config::parsed)?;
-    role_log(log_level.as_deref().unwrap_or(LOG_LEVEL))?;
+    role_log(&flags.log.level(config)?)?;
     quorate_agent::detectors::run(quorate_agent::manager::run(arguments)).map_err(CliError::failed)?;
     Ok(Exit::Done)
 }
@@ -185,7 +192,7 @@ async fn ask(rm: &Url, access: &Access) -> Result<Vec<u8>, String> {
 }
 
 async fn request(client: &Client, rm: &Url, token: Option<&str>) -> Result<Vec<u8>, String> {
-    let mut request = client.get(format!("{rm}v1/rm")).timeout(ASK_TIMEOUT);
+    let mut request = client.get(paths::url(rm, paths::manager::STATUS)).timeout(ASK_TIMEOUT);
     if let Some(token) = token {
         request = request.bearer_auth(token);
     }

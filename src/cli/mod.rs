@@ -35,6 +35,7 @@ mod limit;
 mod lines;
 mod list;
 mod lock;
+mod log_flags;
 mod login;
 mod manager;
 mod members;
@@ -227,6 +228,18 @@ enum Command {
     },
 }
 
+impl Command {
+    /// Returns whether the command runs a server, detector, manager or node.
+    fn is_role(&self) -> bool {
+        match self {
+            Self::Server(_) | Self::Lfd(_) | Self::Gfd(_) => true,
+            Self::Rm(flags) => flags.is_role(),
+            Self::Node(arguments) => arguments.is_role(),
+            _ => false,
+        }
+    }
+}
+
 /// Runs the command line, with the services that ship with Quorate. Returns the exit code of the
 /// process.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
@@ -300,35 +313,35 @@ fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Cli
 
 fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
     children::reap_as_init();
-    for warning in config::warn_of_unknown_variables() {
-        Output::note(&format!("quorate: warning: {warning}"));
+    // A role does this when it knows the format of its log.
+    if !cli.command.is_role() {
+        config::note_unknown_variables();
     }
     let file = cli.config.as_deref();
     match cli.command {
         Command::Dev(arguments) => dev::run(*arguments, file, &services.registry),
         Command::Server(flags) => {
-            let config = Config::load(file, "server")?;
+            let config = flags.log.load(file, "server")?;
             let (redis_scripts, arguments) = (flags.redis_scripts(&config)?, flags.resolve(&config)?);
             role_log(&arguments.log_level)?;
             crate::server::run_with(arguments, services, |builder| builder.redis_scripts(redis_scripts))?;
             Ok(Exit::Done)
         }
         Command::Lfd(flags) => {
-            let (arguments, log_level) =
-                flags.resolve(&Config::load(file, "lfd")?, &Config::load(file, "server")?, file)?;
+            let (arguments, log_level) = flags.resolve(file)?;
             role_log(&log_level)?;
             quorate_agent::detectors::run(quorate_agent::detectors::lfd::run(arguments))
                 .map_err(CliError::failed)?;
             Ok(Exit::Done)
         }
         Command::Gfd(flags) => {
-            let (arguments, log_level) = flags.resolve(&Config::load(file, "gfd")?)?;
+            let (arguments, log_level) = flags.resolve(file)?;
             role_log(&log_level)?;
             quorate_agent::detectors::run(quorate_agent::detectors::gfd::run(arguments))
                 .map_err(CliError::failed)?;
             Ok(Exit::Done)
         }
-        Command::Rm(flags) => manager::run(*flags, &Config::load(file, "rm")?),
+        Command::Rm(flags) => manager::run(*flags, file),
         Command::Node(arguments) => node::run(*arguments, file, &services.registry),
         Command::Cluster(arguments) => cluster::run(*arguments, file, &services.registry),
         Command::Token(arguments) => token::run(*arguments, &Config::load(file, "cluster")?),

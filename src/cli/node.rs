@@ -51,6 +51,13 @@ pub(super) struct NodeArgs {
     flags: RunFlags,
 }
 
+impl NodeArgs {
+    /// Returns whether the command runs a node.
+    pub(super) fn is_role(&self) -> bool {
+        self.action.is_none()
+    }
+}
+
 #[derive(Debug, Subcommand)]
 enum Action {
     /// Create a secured cluster on the first machine, and print the command with which others join
@@ -69,7 +76,7 @@ pub(super) fn run(arguments: NodeArgs, file: Option<&Path>, registry: &Registry)
 }
 
 fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<(), CliError> {
-    let config = Config::load(file, "server")?;
+    let config = flags.log.load(file, "server")?;
     let data = flags.machine.data(&config)?;
     // Before the switch, because only root may be able to read the file.
     let token = join::read_token(flags.token_file(&config)?.as_deref());
@@ -82,8 +89,7 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
     let mut settings = flags.settings(&config, &data, has_joined)?;
     let is_secured = crate::server::args::is_secured(&data).unwrap_or(token.is_some());
     parts::check_exposed(&settings, is_secured, has_joined)?;
-    let parts =
-        |settings: &Settings| Parts::new(settings, &data, is_secured, flags.log_level.as_deref(), file);
+    let parts = |settings: &Settings| Parts::new(settings, &data, is_secured, &flags.log, file);
     super::role_log(&parts(&settings)?.server.log_level)?;
 
     let token = match token {

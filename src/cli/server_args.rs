@@ -10,6 +10,7 @@ use quorate_server::{DISK_RESERVE, LOG_KEEP, ServerError, Timing};
 use super::addresses::{self, Exposure};
 use super::allow::AllowFlags;
 use super::identity::{ADDRESSES, IDENTITY, IdentityFlags};
+use super::log_flags::LogFlags;
 use crate::config::{self, Config, ConfigError};
 use crate::server::args;
 
@@ -25,7 +26,6 @@ pub type InitArgs = args::InitArgs;
 #[deprecated(since = "0.2.0", note = "use `quorate::server::args::Role`")]
 pub type Role = args::Role;
 
-const DEFAULT_LOG_LEVEL: &str = "info";
 // Headings in the help.
 const DISK: &str = "Disk";
 const SECURED: &str = "Secured clusters";
@@ -67,10 +67,8 @@ pub(crate) struct ServerFlags {
     /// [default: 100ms]
     #[arg(long, value_name = "TIME", value_parser = config::duration, help_heading = TIMING)]
     heartbeat: Option<Duration>,
-    /// Log level on stderr: error, warn, info, debug, trace, off, or directives such as
-    /// info,openraft=debug [default: info]
-    #[arg(long, value_name = "LEVEL")]
-    log_level: Option<String>,
+    #[command(flatten)]
+    pub(super) log: LogFlags,
     /// Print heartbeats, requests with the state before and after, checkpoints and roles on stdout
     #[arg(long)]
     transcript: bool,
@@ -87,7 +85,7 @@ pub(crate) struct ServerFlags {
     redis_listen: Option<SocketAddr>,
     /// Whether Redis clients can run Lua scripts. Scripts run on the primary, so give all servers the same
     /// value [default: on]
-    #[arg(long, value_name = "on|off", value_parser = switch)]
+    #[arg(long, value_name = "on|off", value_parser = switch, help_heading = ADDRESSES)]
     redis_scripts: Option<bool>,
     /// Address of the global fault detector, such as 127.0.0.1:8101. `quorate cluster status` shows
     /// its view [default: the local detector's --gfd, or none]
@@ -134,6 +132,7 @@ impl ServerFlags {
     pub(crate) fn resolve(self, config: &Config) -> Result<args::ServerArgs, ConfigError> {
         // A detector must notice a wrong value before it launches the server.
         self.redis_scripts(config)?;
+        self.log.format(config)?;
         let insecure = self.identity.insecure(config)?;
         let identity = self.identity.resolve(config, false)?;
         let join = config.pick_list("join", self.join)?;
@@ -170,9 +169,7 @@ impl ServerFlags {
                 .unwrap_or(LOG_KEEP),
             election_timeout,
             heartbeat,
-            log_level: config
-                .pick("log-level", self.log_level, config::parsed)?
-                .unwrap_or_else(|| DEFAULT_LOG_LEVEL.to_owned()),
+            log_level: self.log.level(config)?,
             gfd: config
                 .pick("gfd", self.gfd, config::parsed::<String>)?
                 .map(|gfd| addresses::url_of("--gfd", &gfd))

@@ -50,7 +50,7 @@ impl Systemd {
     /// Returns whether the message was sent.
     fn send(&self, message: &str) -> bool {
         let sent = self.socket.send_to_addr(message.as_bytes(), &self.address);
-        sent.inspect_err(|error| tracing::debug!(%error, message, "cannot notify systemd")).is_ok()
+        sent.inspect_err(|error| tracing::debug!(%error, notice = message, "cannot notify systemd")).is_ok()
     }
 
     /// Sends the notifications. The local fault detector sets `stage` in each turn of its loop, so the

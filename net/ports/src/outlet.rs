@@ -12,7 +12,6 @@
 //! - [`finish`] waits for the queues at the end of the process, within a time limit.
 
 use std::collections::VecDeque;
-use std::fmt::Write as _;
 use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,9 +22,10 @@ use quorate_machine::secrets;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use tokio::time::Instant;
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
+pub use self::format::LogFormat;
+
+mod format;
 #[cfg(test)]
 mod tests;
 
@@ -55,20 +55,6 @@ pub fn stdout() -> &'static Outlet {
     &STDOUT
 }
 
-/// The numbers of lost lines, as metrics in the text format of Prometheus.
-pub fn lost_lines() -> String {
-    let mut text = String::new();
-    for (what, outlet) in [("log", stderr()), ("transcript", stdout())] {
-        let (name, lost) = (format!("quorate_{what}_lines_lost_total"), outlet.lost());
-        let _ = write!(
-            text,
-            "# HELP {name} Lines of the {what} that were dropped or could not be written\n# TYPE {name} \
-             counter\n{name} {lost}\n"
-        );
-    }
-    text
-}
-
 /// Declares that this process serves others: from now on, [`note`] does not wait for its line to be
 /// written.
 pub fn never_wait() {
@@ -78,7 +64,7 @@ pub fn never_wait() {
 /// Writes a line to stderr. Unless this process serves others, this waits until the line is
 /// written, so that later output comes after it.
 pub fn note(line: String) {
-    STDERR.write(line.into_bytes());
+    STDERR.write(LogFormat::current().note(line).into_bytes());
     if !SERVES.load(Ordering::Relaxed) {
         STDERR.flush(NOTE_LIMIT);
     }
@@ -289,16 +275,8 @@ impl Missing {
     /// The log line that reports the missing lines.
     fn report(&self, what: &str) -> String {
         let cause = self.cause.as_deref().unwrap_or("the queue was full, because nothing read the stream");
-        log_line("WARN", &format!("{} {what} were lost cause={cause:?}", self.lines))
+        LogFormat::current().line("WARN", &format!("{} {what} were lost", self.lines), &[("cause", cause)])
     }
-}
-
-/// Formats a line of the log. The log's filter does not apply to it.
-pub fn log_line(level: &str, text: &str) -> String {
-    let mut time = String::new();
-    // Writing to a string does not fail.
-    let _ = SystemTime.format_time(&mut Writer::new(&mut time));
-    format!("{time} {level:>5} quorate: {text}\n")
 }
 
 /// Notes when the thread ends, even by a panic. The next line then starts a new one.

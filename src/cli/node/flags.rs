@@ -9,6 +9,7 @@ use quorate_storage::identity::{Identity, valid_name};
 use quorate_text::shell;
 use quorate_tls::{Keyring, Role};
 
+use crate::cli::log_flags::LogFlags;
 use crate::cli::output::CliError;
 use crate::config::{self, Config, ConfigError};
 use crate::node::addresses::{self, Addresses, Host, Ports, machine_name};
@@ -133,10 +134,8 @@ pub(super) struct RunFlags {
     /// Accept connections from other machines although the cluster is not secured
     #[arg(long)]
     insecure: bool,
-    /// Log level on stderr: error, warn, info, debug, trace, off, or directives such as
-    /// info,openraft=debug [default: info]
-    #[arg(long, value_name = "LEVEL")]
-    pub(super) log_level: Option<String>,
+    #[command(flatten)]
+    pub(super) log: LogFlags,
 }
 
 impl RunFlags {

@@ -9,6 +9,7 @@ use quorate_control::detect::supervisor::Restart;
 
 use crate::cli::addresses::url_of;
 use crate::cli::detectors::{Common, launched};
+use crate::cli::log_flags::LogFlags;
 use crate::cli::output::CliError;
 use crate::config::Config;
 use crate::node::store::{Settings, Store};
@@ -32,7 +33,7 @@ impl Parts {
         settings: &Settings,
         data: &Path,
         is_secured: bool,
-        log_level: Option<&str>,
+        log: &LogFlags,
         file: Option<&Path>,
     ) -> Result<Self, CliError> {
         let Settings { name, addresses, .. } = settings;
@@ -41,7 +42,7 @@ impl Parts {
         if is_secured {
             command.extend(["--token-file".into(), store.token_file().into()]);
         }
-        command.extend(log_level.map(|level| format!("--log-level={level}").into()));
+        command.extend(log.arguments().map(OsString::from));
         let server = launched(&command, &Config::load(file, "server")?)?;
         command.extend(file.into_iter().flat_map(|file| ["--config".into(), file.into()]));
 
