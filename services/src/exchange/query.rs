@@ -6,22 +6,24 @@ use quorate_service::{Refusal, View};
 
 use super::apply::opening;
 use super::stored::{BY_CLIENT, BY_STOCK, COUNT, Entry, ORDERS, STOCKS, Stock};
-use super::{Answer, Listing, OPENING, Order, StockRow, Wanted, names};
+use super::{Answer, Listing, MAX_ORDERS, OPENING, Order, StockRow, Wanted, names};
 
 /// Maximum number of orders read for one answer.
 pub(super) const MAX_SCAN: usize = 10_000;
-/// Maximum number of orders in one answer.
-pub(super) const MAX_ORDERS: u32 = 1_000;
 
 pub(super) fn catalog(view: &View<'_>, listing: &Listing) -> Result<Answer, Refusal> {
+    listing.check()?;
     if view.get(&COUNT, &()).is_none() {
         let mut names: Vec<&str> = OPENING.to_vec();
         names.sort_unstable();
         names.retain(|name| {
             name.starts_with(&listing.prefix) && listing.after.as_deref().is_none_or(|after| *name > after)
         });
-        let stocks = names.into_iter().map(|name| StockRow::new(name.to_owned(), opening())).collect();
-        return Ok(Answer::Catalog { stocks, next: None });
+        let limit = listing.limit as usize;
+        let next = (names.len() > limit).then(|| names[limit - 1].to_owned());
+        let stocks =
+            names.into_iter().take(limit).map(|name| StockRow::new(name.to_owned(), opening())).collect();
+        return Ok(Answer::Catalog { stocks, next });
     }
     let page = names::page(view, &STOCKS, listing, |_| size_of::<Stock>())?;
     let stocks = page.rows.into_iter().map(|(name, stock)| StockRow::new(name, stock)).collect();
