@@ -10,7 +10,8 @@
 //!   remove it.
 
 use quorate_service::codec::{self, CodecError};
-use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, View};
+use quorate_service::{Context, Names, QueryContext, Refusal, Schemas, Service, Table, Tables, View};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::expiry::{self, Content, End, Slot};
@@ -28,13 +29,14 @@ pub struct Counter;
 
 /// A command of the service `counter`. Stored by position: append new variants, and never change
 /// the fields of an existing one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
     /// Adds an amount, which may be negative.
     Add {
         /// Counter name.
         #[serde(default = "default_name")]
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         name: String,
         /// The amount to add.
         amount: i64,
@@ -43,6 +45,7 @@ pub enum Command {
     Minus {
         /// Counter name.
         #[serde(default = "default_name")]
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         name: String,
         /// The amount to subtract.
         amount: i64,
@@ -51,6 +54,7 @@ pub enum Command {
     Set {
         /// Counter name.
         #[serde(default = "default_name")]
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         name: String,
         /// The new value.
         value: i64,
@@ -59,6 +63,7 @@ pub enum Command {
     CompareAndSet {
         /// Counter name.
         #[serde(default = "default_name")]
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         name: String,
         /// The expected value.
         expect: i64,
@@ -69,6 +74,7 @@ pub enum Command {
     Delete {
         /// Counter name.
         #[serde(default = "default_name")]
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         name: String,
     },
 }
@@ -109,7 +115,7 @@ fn overflow(refusal: Refusal, amount: i64, previous: i64) -> Refusal {
 }
 
 /// The reply to a [`Command`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Reply {
     /// The value before the command.
     pub previous: i64,
@@ -118,13 +124,14 @@ pub struct Reply {
 }
 
 /// A query of the service `counter`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Query {
     /// Returns the value of one counter.
     Get {
         /// Counter name.
         #[serde(default = "default_name")]
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         name: String,
     },
     /// Lists counters, ordered by name.
@@ -132,7 +139,7 @@ pub enum Query {
 }
 
 /// The answer to a [`Query`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(untagged)]
 pub enum Answer {
     /// Answers [`Query::Get`].
@@ -149,8 +156,8 @@ pub enum Answer {
     },
 }
 
-/// A counter in the answer to [`Query::List`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+/// A counter in the answer to the query `list`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Row {
     /// Counter name.
     pub name: String,
@@ -203,6 +210,7 @@ impl Content for i64 {
 
 impl Service for Counter {
     const NAME: &'static str = "counter";
+    const HAS_ALL_API_SCHEMAS: bool = true;
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -240,6 +248,12 @@ impl Service for Counter {
                 Ok(Answer::List { counters, next: page.next })
             }
         }
+    }
+
+    fn api_schemas() -> Schemas {
+        crate::schemas::of::<Self, Answer>("Signed 64-bit numbers by name.")
+            .answer_to(&["get"], "Get")
+            .answer_to(&["list"], "List")
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {

@@ -27,6 +27,7 @@ mod expiry;
 mod index;
 mod letters;
 mod names;
+mod schemas;
 mod strings;
 
 #[cfg(test)]

@@ -12,7 +12,10 @@
 
 use std::time::Duration;
 
-use quorate_service::{Context, Millis, Names, QueryContext, Refusal, Service, Table, Tables, Timed, View};
+use quorate_service::{
+    Context, Millis, Names, QueryContext, Refusal, Schemas, Service, Table, Tables, Timed, View,
+};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::index::Deadlines;
@@ -38,30 +41,35 @@ pub const MAX_PERIOD_MS: Millis = 3_650 * 24 * 3_600_000;
 pub struct Limits;
 
 /// A command of the service `limits`. Stored by position.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Command {
     /// Takes tokens from a bucket. If it has too few, takes none: the refusal `rate_limited` then has
-    /// a [`Shortage`] as its current value.
+    /// `remaining` and `retry_after_ms` in its current value.
     Take(Take),
 }
 
 /// The fields of [`Command::Take`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Take {
     /// The name of the bucket.
+    #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
     pub name: String,
     /// The bucket gains this many tokens in each period, evenly.
+    #[schemars(range(min = 1, max = MAX_TOKENS))]
     pub rate: u64,
-    /// The period.
+    /// The period, in milliseconds.
+    #[schemars(range(min = 1, max = MAX_PERIOD_MS))]
     pub per_ms: Millis,
     /// How many tokens the full bucket holds. Null: as many as `rate`.
+    #[schemars(range(min = 1, max = MAX_TOKENS))]
     pub burst: Option<u64>,
     /// How many tokens to take; 1 by default.
     #[serde(default = "one")]
+    #[schemars(range(min = 1, max = MAX_TOKENS))]
     pub amount: u64,
 }
 
@@ -113,7 +121,7 @@ impl Take {
 }
 
 /// The reply to [`Command::Take`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Taken {
     /// The whole tokens that are left.
@@ -133,19 +141,20 @@ pub struct Shortage {
 }
 
 /// A query of the service `limits`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum Query {
     /// Returns the state of a bucket.
     Get {
         /// The name of the bucket.
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         name: String,
     },
 }
 
 /// The answer to [`Query::Get`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Bucket {
     /// The time until the bucket is full; 0 if it is full.
@@ -161,6 +170,7 @@ struct Changed<'a> {
 
 impl Service for Limits {
     const NAME: &'static str = "quorate-limits";
+    const HAS_ALL_API_SCHEMAS: bool = true;
     type Command = Command;
     type Reply = Taken;
     type Query = Query;
@@ -205,6 +215,10 @@ impl Service for Limits {
         Ok(Bucket {
             full_in_ms: view.get(&BUCKETS, &name).map_or(0, |full_at| view.remaining(millis(full_at))),
         })
+    }
+
+    fn api_schemas() -> Schemas {
+        crate::schemas::of::<Self, Bucket>("Rate limits: token buckets by name.")
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {

@@ -17,7 +17,10 @@
 //! [`Command::Enable`] when all members have the service, and no other command before that.
 
 use quorate_redis::Value;
-use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, Timed as _, View};
+use quorate_service::{
+    Context, Names, QueryContext, Refusal, Schemas, Service, Table, Tables, Timed as _, View,
+};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::names::{self, Listing};
@@ -39,7 +42,7 @@ pub struct Redis;
 
 /// A command of the service `redis`. Stored by position: append new variants, and never change the
 /// fields of an existing one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
     /// Records that all members of the cluster have this service.
@@ -47,8 +50,10 @@ pub enum Command {
     /// `SET`: sets the text of a key if the condition holds.
     Set {
         /// The key.
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         key: String,
         /// The new text.
+        #[schemars(length(max = register::MAX_TEXT_BYTES))]
         text: String,
         /// The condition.
         only_if: Condition,
@@ -58,6 +63,7 @@ pub enum Command {
     /// `INCRBY` and its relatives: adds to a whole number. An absent key counts as 0.
     Increase {
         /// The key.
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         key: String,
         /// The amount to add, which may be negative.
         by: i64,
@@ -65,19 +71,23 @@ pub enum Command {
     /// `APPEND`: appends to the text of a key. An absent key counts as empty.
     Append {
         /// The key.
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         key: String,
         /// The text to append.
+        #[schemars(length(max = register::MAX_TEXT_BYTES))]
         text: String,
     },
     /// `DEL`: removes keys.
     Delete {
-        /// The keys, at most [`MAX_KEYS`].
+        /// The keys, at most 1,000.
+        #[schemars(length(max = MAX_KEYS), inner(length(min = 1, max = names::MAX_NAME_BYTES)))]
         keys: Vec<String>,
     },
 }
 
-/// The condition of [`Command::Set`]. Stored by position, like the commands.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The condition of the command `set`.
+// Stored by position, like the commands.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
     /// No condition.
@@ -91,7 +101,7 @@ pub enum Condition {
 }
 
 /// The reply to a [`Command`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Reply {
     /// The command was carried out.
     Done {},
@@ -110,12 +120,13 @@ pub enum Reply {
 }
 
 /// A query of the service `redis`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Query {
     /// Returns the text of a key.
     Get {
         /// The key.
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         key: String,
     },
     /// Lists keys, in order. A page may end before its limit.
@@ -123,7 +134,7 @@ pub enum Query {
 }
 
 /// The answer to a [`Query`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(untagged)]
 pub enum Answer {
     /// Answers [`Query::Get`].
@@ -136,7 +147,7 @@ pub enum Answer {
 }
 
 /// One page of keys.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Keys {
     /// The keys, in order.
     pub keys: Vec<String>,
@@ -152,6 +163,7 @@ pub fn whole_number(text: &str) -> Option<i64> {
 
 impl Service for Redis {
     const NAME: &'static str = strings::SERVICE;
+    const HAS_ALL_API_SCHEMAS: bool = true;
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -202,6 +214,18 @@ impl Service for Redis {
             Query::Get { key } => Ok(Answer::Text { text: get(view, &key)? }),
             Query::Keys(listing) => keys(view, &listing).map(Answer::Keys),
         }
+    }
+
+    fn api_schemas() -> Schemas {
+        crate::schemas::of::<Self, Answer>(
+            "Counters and registers as Redis clients see them. It is meant for the Redis port.",
+        )
+        .reply_to(&["enable", "set"], "Done")
+        .reply_to(&["set"], "NotSet")
+        .reply_to(&["set"], "Previous")
+        .reply_to(&["increase", "append", "delete"], "Number")
+        .answer_to(&["get"], "Text")
+        .answer_to(&["keys"], "Keys")
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {

@@ -16,7 +16,8 @@
 
 use quorate_redis::{Bytes, Word};
 use quorate_service::codec::{self, CodecError, Raw};
-use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, View};
+use quorate_service::{Context, Names, QueryContext, Refusal, Schemas, Service, Table, Tables, View};
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::expiry::{self, Content, End, Slot};
@@ -38,41 +39,49 @@ pub struct Register;
 
 /// A command of the service `register`. Stored by position: append new variants, and never change
 /// the fields of an existing one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
     /// Sets the text.
     Set {
         /// Register name.
         #[serde(default = "default_name")]
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         name: String,
         /// The new text.
+        #[schemars(length(max = MAX_TEXT_BYTES))]
         text: String,
     },
     /// Appends to the text; an absent register counts as empty.
     Append {
         /// Register name.
         #[serde(default = "default_name")]
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         name: String,
         /// The text to append.
+        #[schemars(length(max = MAX_TEXT_BYTES))]
         text: String,
     },
     /// Sets the text if the current text is `expect`.
     CompareAndSet {
         /// Register name.
         #[serde(default = "default_name")]
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         name: String,
         /// The expected text; null if the register must be absent. Required, so that a forgotten
         /// field is not read as null.
         #[serde(deserialize_with = "required")]
+        #[schemars(schema_with = "Option::<String>::json_schema")]
         expect: Option<String>,
         /// The new text.
+        #[schemars(length(max = MAX_TEXT_BYTES))]
         text: String,
     },
     /// Removes the register.
     Delete {
         /// Register name.
         #[serde(default = "default_name")]
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         name: String,
     },
 }
@@ -95,7 +104,7 @@ fn required<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>
 
 /// The reply to a [`Command`]. If a length is present without its text, the text is longer than
 /// [`MAX_REPEATED_BYTES`], or the value is binary.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Reply {
     /// The text before the command; null if there was none or it is omitted.
     pub previous: Option<String>,
@@ -108,13 +117,14 @@ pub struct Reply {
 }
 
 /// A query of the service `register`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Query {
     /// Returns the text of one register.
     Get {
         /// Register name.
         #[serde(default = "default_name")]
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         name: String,
     },
     /// Lists registers, ordered by name. A page may end before its limit, after 1 MiB of text.
@@ -139,8 +149,8 @@ pub enum Answer {
     },
 }
 
-/// A register in the answer to [`Query::List`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+/// A register in the answer to the query `list`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Row {
     /// Register name.
     pub name: String,
@@ -149,17 +159,31 @@ pub struct Row {
 }
 
 /// An [`Answer`], with the registers of its page that have binary values.
-#[derive(Serialize)]
-struct FullAnswer {
-    #[serde(flatten)]
-    answer: Answer,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    binary: Vec<BinaryRow>,
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+enum FullAnswer {
+    Get {
+        /// The text; null if the register is absent.
+        text: Option<String>,
+    },
+    List {
+        /// One page of registers, without those that have binary values.
+        registers: Vec<Row>,
+        /// The name to pass as `after` for the next page; null on the last page.
+        next: Option<String>,
+        /// The registers of the page that have binary values, if there are any.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        binary: Vec<BinaryRow>,
+    },
 }
 
-#[derive(Serialize)]
+/// A register whose value is not UTF-8.
+#[derive(Serialize, JsonSchema)]
 struct BinaryRow {
+    /// Register name.
     name: String,
+    /// The whole value.
+    #[schemars(schema_with = "crate::schemas::binary")]
     value: Word,
 }
 
@@ -223,6 +247,7 @@ impl Content for Data {
 
 impl Service for Register {
     const NAME: &'static str = "register";
+    const HAS_ALL_API_SCHEMAS: bool = true;
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -252,7 +277,10 @@ impl Service for Register {
     }
 
     fn query(&self, view: &View<'_>, _: &QueryContext, query: Query) -> Result<Answer, Refusal> {
-        answer(view, query).map(|full| full.answer)
+        Ok(match answer(view, query)? {
+            FullAnswer::Get { text } => Answer::Get { text },
+            FullAnswer::List { registers, next, .. } => Answer::List { registers, next },
+        })
     }
 
     fn http_answer(
@@ -262,6 +290,12 @@ impl Service for Register {
         query: Query,
     ) -> Result<impl Serialize, Refusal> {
         answer(view, query)
+    }
+
+    fn api_schemas() -> Schemas {
+        crate::schemas::of::<Self, FullAnswer>("Texts by name.")
+            .answer_to(&["get"], "Get")
+            .answer_to(&["list"], "List")
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {
@@ -285,26 +319,25 @@ impl Service for Register {
 }
 
 fn answer(view: &View<'_>, query: Query) -> Result<FullAnswer, Refusal> {
-    let mut binary = Vec::new();
-    let answer = match query {
+    Ok(match query {
         Query::Get { name } => {
             names::check(&name)?;
             let text = expiry::get::<Data>(view, &name).map(|data| text_of(&name, data.0)).transpose()?;
-            Answer::Get { text }
+            FullAnswer::Get { text }
         }
         Query::List(listing) => {
             let page = expiry::page::<Data>(view, &listing)?;
             let mut registers = Vec::with_capacity(page.rows.len());
+            let mut binary = Vec::new();
             for (name, data) in page.rows {
                 match String::from_utf8(data.0.into()) {
                     Ok(text) => registers.push(Row { name, text }),
                     Err(other) => binary.push(BinaryRow { name, value: Word(other.into_bytes().into()) }),
                 }
             }
-            Answer::List { registers, next: page.next }
+            FullAnswer::List { registers, next: page.next, binary }
         }
-    };
-    Ok(FullAnswer { answer, binary })
+    })
 }
 
 /// Returns the value of the register `name` as a text. The refusal carries a short binary value.

@@ -8,6 +8,7 @@
 //! | `shared` | the Raft handle, connections to peers, the node's tasks |
 //! | `peers` | the addresses, identity and reachability of the other servers |
 //! | `requests` | commands and reads of clients |
+//! | `events` | what has happened to the cluster |
 //! | `consensus` | replication, snapshots, fencing, leadership transfer |
 //! | `security` | certificates and the certificate authority (CA) |
 //! | `directory` | opening, creating and watching the data directory |
@@ -20,6 +21,7 @@
 
 mod consensus;
 mod directory;
+mod events;
 mod maintenance;
 mod membership;
 mod options;
@@ -55,6 +57,9 @@ use self::consensus::leadership::Leadership;
 use self::directory::file_watch::FileWatch;
 pub use self::directory::join::{JoinError, parse_cluster_id};
 pub use self::directory::open::StartError;
+use self::events::file::EventFile;
+use self::events::journal::Journal;
+use self::events::primary::Elections;
 use self::maintenance::checkpoints::Checkpoints;
 use self::membership::joins::Joins;
 use self::membership::operations::Membership;
@@ -63,13 +68,14 @@ use self::peers::member_search::MemberSearch;
 use self::peers::senders::Senders;
 use self::reports::log_view::LogView;
 pub use self::reports::log_view::{LogPage, LoggedDelta};
+pub use self::reports::peers::PeerReport;
 pub use self::reports::status::{ClusterStatus, MemberStatus};
 pub use self::reports::survey::Ping;
 use self::requests::admission::Admission;
 use self::requests::copies::Copies;
 pub use self::requests::copies::{CopyWait, TooFewCopies};
 use self::requests::leader_clock::LeaderClock;
-use self::requests::mode::Mode;
+use self::requests::mode::{Mode, settings};
 pub use self::requests::proposer::scripts::{SCRIPT_SERVICE, ScriptRunner, Submitted, Turn};
 use self::requests::proposer::{self, Proposer};
 use self::requests::reader::Reader;
@@ -78,15 +84,19 @@ use self::security::ca_rotation::CaRotation;
 pub use self::security::keys::{subject_of, write_authority};
 pub use self::shared::core::CAUGHT_UP;
 use self::shared::core::Core;
-use self::shared::lanes::Lanes;
+use self::shared::lanes::{ASK, Lanes};
 use self::shared::lifecycle::Lifecycle;
 pub use self::shared::missing_members::MissingMember;
+use crate::clock::Clock;
 use crate::error::{Code, NodeError};
 use crate::failure::{Failure, FailureKind};
+use crate::message::events::{Cursor, EventId, EventPage, Phase};
 use crate::message::{MembersReply, MembersRequest};
 
 /// Time limit for the check, after a failure, whether the node's files are missing.
 const PRESENCE_LIMIT: Duration = Duration::from_secs(2);
+/// Time limit for writing the last events at a shutdown.
+const SAVE_LIMIT: Duration = Duration::from_millis(500);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
@@ -116,6 +126,9 @@ struct Parts {
     membership: Membership,
     checkpoints: Arc<Checkpoints>,
     file_watch: Arc<FileWatch>,
+    journal: Arc<Journal>,
+    event_file: Arc<EventFile>,
+    elections: Arc<Elections>,
     log_view: LogView,
     ca_rotation: CaRotation,
     keyring: Option<Keyring>,
@@ -125,6 +138,7 @@ impl Node {
     /// Waits until the node has failed and must stop. Returns the cause.
     pub async fn failed(&self) -> Failure {
         let failure = self.parts.lifecycle.failed().await;
+        self.parts.journal.record_stop(&format!("it has failed: {failure}"));
         if let Some(only_copy) = self.parts.fencing.only_copy().await {
             return only_copy;
         }
@@ -148,6 +162,7 @@ impl Node {
     /// Rejects new requests from now on, because the server is shutting down.
     pub fn drain(&self) {
         self.parts.lifecycle.drain();
+        self.parts.journal.record_stop("it was told to shut down");
     }
 
     /// Returns whether [`Node::drain`] was called.
@@ -168,6 +183,7 @@ impl Node {
         if let Err(e) = self.parts.state.close().await {
             tracing::warn!(error = %e, "flush failed, the log will be replayed at the next start");
         }
+        let _ = tokio::time::timeout(SAVE_LIMIT, self.parts.event_file.save()).await;
         self.parts.lifecycle.stop();
         if let Err(e) = self.parts.core.raft.shutdown().await {
             tracing::warn!(error = %e, "Raft node did not stop cleanly");
@@ -262,7 +278,14 @@ impl Node {
     /// `BadRequest` if the setting or the value is invalid; otherwise those of [`Self::propose`].
     pub async fn set(&self, name: &str, value: &str, deadline: impl Into<Instant>) -> Result<()> {
         let command = SystemCommand::Set { name: name.to_owned(), value: value.to_owned() };
-        self.run_system(&command, deadline).await
+        let revision = self.apply_system(&command, deadline.into()).await?;
+        // The revision of the settings shows whether the value is new, once it is applied here.
+        let is_applied =
+            self.await_entry_after(revision.saturating_sub(1), Instant::now() + ASK).await.is_ok();
+        if !(is_applied && settings(&self.parts.state).is_ok_and(|now| now.revision < revision)) {
+            self.parts.journal.record_setting(revision, name, value);
+        }
+        Ok(())
     }
 
     /// Applies a command of the built-in service `system`.
@@ -270,9 +293,15 @@ impl Node {
     /// # Errors
     /// `BadRequest` if the command is refused; otherwise those of [`Self::propose`].
     pub async fn run_system(&self, command: &SystemCommand, deadline: impl Into<Instant>) -> Result<()> {
+        self.apply_system(command, deadline.into()).await.map(drop)
+    }
+
+    /// Returns the revision of the command.
+    async fn apply_system(&self, command: &SystemCommand, deadline: Instant) -> Result<u64> {
         let command = Command::sessionless(SYSTEM_SERVICE, codec::encode(command));
-        match self.propose(command, deadline).await?.result {
-            DeltaResult::Reply(_) => Ok(()),
+        let Outcome { revision, result } = self.propose(command, deadline).await?;
+        match result {
+            DeltaResult::Reply(_) => Ok(revision),
             DeltaResult::Refused(refusal) => Err(NodeError::not_applied(Code::BadRequest, refusal.detail)),
             other => Err(NodeError::unknown(Code::Failed, format!("unexpected outcome: {other:?}"))),
         }
@@ -336,6 +365,21 @@ impl Node {
             return Err(removed);
         }
         self.parts.log_view.page(from, limit, shows).await
+    }
+
+    /// Returns the cluster's events that this server has learned of after `cursor`. With the cursor of
+    /// another process, it returns all.
+    ///
+    /// # Errors
+    /// When this server was removed, and so no longer gets events.
+    pub fn events(&self, cursor: Option<Cursor>) -> Result<EventPage> {
+        self.parts.core.removed_error().map_or_else(|| Ok(self.parts.journal.page(cursor, usize::MAX)), Err)
+    }
+
+    /// Records something that this server has done. `kind` is a word of the HTTP API.
+    pub fn record_event(&self, kind: &str, cause: &str) {
+        let id = EventId::new(format!("{kind}{}", self.node_id()), self.wall(), Phase::Begin);
+        self.parts.journal.record_own(id, kind, cause);
     }
 
     /// Changes the membership. The node forwards the request to the primary if this server is a
@@ -402,6 +446,11 @@ impl Node {
     /// Reads this server's wall clock.
     pub fn wall(&self) -> Millis {
         self.parts.clock.wall()
+    }
+
+    /// Returns the wall clock itself, for code that must not keep the node alive.
+    pub fn clock(&self) -> Arc<dyn Clock> {
+        Arc::clone(&self.parts.clock.clock)
     }
 
     /// Returns the server's name.

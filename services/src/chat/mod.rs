@@ -17,7 +17,7 @@ mod refusals;
 mod stored;
 mod types;
 
-use quorate_service::{Context, Names, QueryContext, Refusal, Service, Tables, View};
+use quorate_service::{Context, Names, QueryContext, Refusal, Schemas, Service, Tables, View};
 
 use self::query::{MAX_HISTORY, MAX_PAGE};
 use self::stored::{ACCOUNTS, Account, LOGINS, STATE, State};
@@ -46,6 +46,7 @@ pub struct Chat;
 
 impl Service for Chat {
     const NAME: &'static str = "chat";
+    const HAS_ALL_API_SCHEMAS: bool = true;
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -116,6 +117,17 @@ impl Service for Chat {
             apply::log_out(tables, context, &name, &device);
         }
         apply::forget_takeover(tables, context.session());
+    }
+
+    fn api_schemas() -> Schemas {
+        crate::schemas::of::<Self, Answer>("Accounts, and messages to everybody or to one account.")
+            .reply_to(&["login"], "LoggedIn")
+            .reply_to(&["say"], "Said")
+            .reply_to(&["mark"], "Marked")
+            .reply_to(&["logout", "delete", "retain", "forget"], "Done")
+            .answer_to(&["inbox"], "Inbox")
+            .answer_to(&["history"], "History")
+            .answer_to(&["accounts"], "Accounts")
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {

@@ -14,7 +14,7 @@ mod refusals;
 mod stored;
 mod types;
 
-use quorate_service::{Context, Names, QueryContext, Refusal, Service, Tables, View};
+use quorate_service::{Context, Names, QueryContext, Refusal, Schemas, Service, Tables, View};
 
 use self::stored::Stock;
 pub use self::types::{Answer, Command, NewStock, Order, Query, Reply, Side, StockRow, Wanted};
@@ -29,6 +29,8 @@ const OPENING_PRICE: u64 = 10_000;
 /// Maximum number of stocks in one load, which is a single command. It is low in tests, which reach
 /// it.
 pub const MAX_LOAD: usize = if cfg!(test) { 6 } else { 256 };
+/// Maximum number of orders in one answer.
+const MAX_ORDERS: u32 = 1_000;
 const DEFAULT_ORDERS: u32 = 100;
 
 /// The service `exchange`.
@@ -37,6 +39,7 @@ pub struct Exchange;
 
 impl Service for Exchange {
     const NAME: &'static str = "exchange";
+    const HAS_ALL_API_SCHEMAS: bool = true;
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -82,6 +85,16 @@ impl Service for Exchange {
             Query::Catalog(listing) => query::catalog(view, &listing),
             Query::Orders(wanted) => query::orders(view, &wanted),
         }
+    }
+
+    fn api_schemas() -> Schemas {
+        crate::schemas::of::<Self, Answer>("A stock exchange: a catalog of stocks, and a log of orders.")
+            .reply_to(&["order"], "Ordered")
+            .reply_to(&["add_stock", "reprice"], "Stock")
+            .reply_to(&["load"], "Loaded")
+            .answer_to(&["lookup"], "Lookup")
+            .answer_to(&["catalog"], "Catalog")
+            .answer_to(&["orders"], "Orders")
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {

@@ -1,12 +1,13 @@
 //! The commands, replies, queries and answers of the service `exchange`.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::stored::{Entry, Stock};
-use super::{DEFAULT_ORDERS, Listing};
+use super::{DEFAULT_ORDERS, Listing, MAX_LOAD, MAX_ORDERS, names};
 
 /// The direction of an order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Side {
     /// The client buys from the exchange.
@@ -17,19 +18,22 @@ pub enum Side {
 
 /// A command of the service `exchange`. Stored by position: append new variants, and never change
 /// the fields of an existing one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
     /// Buys or sells shares of a stock.
     Order {
         /// Stock name.
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         stock: String,
         /// The direction of the order.
         side: Side,
         /// Number of shares, at least 1.
+        #[schemars(range(min = 1))]
         quantity: u64,
         /// The client's name. Empty: the name is derived from the session.
         #[serde(default)]
+        #[schemars(length(max = names::MAX_NAME_BYTES))]
         client: String,
     },
     /// Adds a stock to the catalog.
@@ -37,31 +41,36 @@ pub enum Command {
     /// Changes the price of a stock.
     Reprice {
         /// Stock name.
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         stock: String,
         /// The new price, in cents.
+        #[schemars(range(min = 1))]
         price: u64,
     },
     /// Replaces the catalog. Refused after the first order.
     Load {
         /// The stocks of the new catalog.
+        #[schemars(length(min = 1, max = MAX_LOAD))]
         stocks: Vec<NewStock>,
     },
 }
 
 /// A stock that is added to the catalog.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewStock {
     /// Stock name.
+    #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
     pub name: String,
     /// Price, in cents.
+    #[schemars(range(min = 1))]
     pub price: u64,
     /// Number of shares on offer.
     pub quantity: u64,
 }
 
 /// The reply to a [`Command`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Reply {
     /// Replies to [`Command::Order`].
     Ordered(Order),
@@ -75,7 +84,7 @@ pub enum Reply {
 }
 
 /// An order in the log.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Order {
     /// Order number. Numbers begin at 0 and have no gap.
     pub number: u64,
@@ -101,7 +110,7 @@ impl Order {
 }
 
 /// A stock in the catalog, and the event that a change of it emits.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StockRow {
     /// Stock name.
     pub name: String,
@@ -128,12 +137,13 @@ impl StockRow {
 }
 
 /// A query of the service `exchange`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Query {
     /// Returns one stock.
     Lookup {
         /// Stock name.
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         name: String,
     },
     /// Lists the catalog, ordered by name.
@@ -143,7 +153,7 @@ pub enum Query {
 }
 
 /// The conditions of [`Query::Orders`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Wanted {
     /// Order numbers, separated by commas.
@@ -166,6 +176,7 @@ pub struct Wanted {
     pub until_ms: Option<u64>,
     /// Maximum number of results, from 1 to 1,000.
     #[serde(default = "default_orders")]
+    #[schemars(range(min = 1, max = MAX_ORDERS))]
     pub limit: u32,
 }
 
@@ -174,7 +185,7 @@ fn default_orders() -> u32 {
 }
 
 /// The answer to a [`Query`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(untagged)]
 pub enum Answer {
     /// Answers [`Query::Lookup`].

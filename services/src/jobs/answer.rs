@@ -1,11 +1,12 @@
 //! The replies, answers and events of the service `jobs`.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Counts, Phase, State};
 
 /// The reply to a [`super::Command`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Reply {
     /// Replies to [`super::Command::Submit`].
     Submitted {
@@ -46,7 +47,7 @@ pub enum Reply {
 }
 
 /// The state of a membership.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Standing {
     /// Member id.
     pub member: u64,
@@ -65,7 +66,7 @@ pub struct Standing {
 }
 
 /// A job as a worker gets it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Claim {
     /// Job id.
     pub id: u64,
@@ -81,7 +82,7 @@ pub struct Claim {
 }
 
 /// A job without its payload and result.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobRow {
     /// Job id.
     pub id: u64,
@@ -115,8 +116,8 @@ pub struct JobRow {
     pub error: Option<String>,
 }
 
-/// A queue in the answer to [`super::Query::Queues`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A queue in the answer to the query `queues`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct QueueRow {
     /// Queue name.
     pub name: String,
@@ -128,8 +129,8 @@ pub struct QueueRow {
     pub phase: Phase,
 }
 
-/// A worker in the answer to [`super::Query::Ring`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A worker in the answer to the query `ring`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberRow {
     /// Worker name.
     pub name: String,
@@ -156,7 +157,7 @@ pub struct MemberRow {
 }
 
 /// The answer to a [`super::Query`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(untagged)]
 pub enum Answer {
     /// Answers [`super::Query::Status`].

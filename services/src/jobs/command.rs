@@ -1,47 +1,59 @@
 //! The commands and queries of the service `jobs`, with their defaults and limits.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Listing, Phase, State};
+use super::query::MAX_ROWS;
+use super::{Listing, Phase, State, names};
 
 /// A command of the service `jobs`. Stored by position: append new variants, and never change the
 /// fields of an existing one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
     /// Puts a job into a queue.
     Submit {
         /// Queue name. A new queue is created.
         #[serde(default = "default_queue")]
+        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
         queue: String,
         /// The text that the worker gets.
+        #[schemars(length(max = MAX_PAYLOAD_BYTES))]
         payload: String,
         /// Jobs of one key run one after the other, in the order of their submission. The worker
         /// that owns the key runs them.
         #[serde(default)]
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         key: Option<String>,
         /// Priority, from 0 to 9. The highest runs first.
         #[serde(default = "default_priority")]
+        #[schemars(range(max = MAX_PRIORITY))]
         priority: u8,
         /// Delay before the job may start, in milliseconds.
         #[serde(default)]
+        #[schemars(range(max = MAX_DELAY_MS))]
         delay_ms: u64,
         /// The job becomes a dead letter after this many failed attempts.
         #[serde(default = "default_attempts")]
+        #[schemars(range(min = 1, max = MAX_ATTEMPTS))]
         attempts: u32,
         /// Pause before the second attempt, in milliseconds. It doubles for each further attempt,
-        /// up to [`MAX_BACKOFF_MS`].
+        /// up to 5 minutes.
         #[serde(default = "default_backoff")]
+        #[schemars(range(max = MAX_BACKOFF_MS))]
         backoff_ms: u64,
     },
     /// Makes a worker a member of a queue.
     Join {
         /// Queue name. A new queue is created.
         #[serde(default = "default_queue")]
+        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
         queue: String,
         /// Worker name, unique in the queue.
+        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
         worker: String,
         /// The worker is presumed dead after this many milliseconds without a heartbeat.
+        #[schemars(range(min = MIN_LEASE_MS, max = MAX_LEASE_MS))]
         lease_ms: u64,
         /// A random number that the worker chooses when it starts. If the reply to a join is lost,
         /// the worker joins again with the same number, and gets the membership that it already
@@ -56,7 +68,7 @@ pub enum Command {
         member: u64,
     },
     /// Claims the next job. A member that already holds a job gets the same job again.
-    /// [`Query::Status`] then returns the progress of earlier attempts.
+    /// The query `status` then returns the progress of earlier attempts.
     Claim {
         /// Member id.
         member: u64,
@@ -68,7 +80,7 @@ pub enum Command {
         /// Fencing token of the job that the worker is working on; 0 for none.
         #[serde(default)]
         token: u64,
-        /// Progress of that job, at most [`MAX_PROGRESS_BYTES`]. Empty: unchanged.
+        /// Progress of that job. It is truncated to 128 bytes. Empty: unchanged.
         #[serde(default)]
         progress: String,
     },
@@ -80,6 +92,7 @@ pub enum Command {
         token: u64,
         /// The result of the job.
         #[serde(default)]
+        #[schemars(length(max = MAX_RESULT_BYTES))]
         result: String,
     },
     /// Reports a failed attempt.
@@ -88,7 +101,7 @@ pub enum Command {
         id: u64,
         /// Fencing token of the claim.
         token: u64,
-        /// The cause. It is truncated to [`MAX_ERROR_BYTES`].
+        /// The cause. It is truncated to 1 KiB.
         error: String,
         /// True if further attempts are useless. The job becomes a dead letter at once.
         #[serde(default)]
@@ -121,6 +134,7 @@ pub enum Command {
     /// if it has no other jobs and no workers.
     Purge {
         /// Queue name.
+        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
         queue: String,
     },
 }
@@ -183,7 +197,7 @@ pub const MAX_OPEN: u64 = if cfg!(test) { 200 } else { 1_000_000 };
 pub const KEPT: u64 = if cfg!(test) { 150 } else { 100_000 };
 
 /// A query of the service `jobs`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Query {
     /// Returns a job without its payload and result.
@@ -200,6 +214,7 @@ pub enum Query {
     List {
         /// Return only jobs of this queue.
         #[serde(default)]
+        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
         queue: Option<String>,
         /// Return only jobs in this state.
         #[serde(default)]
@@ -209,6 +224,7 @@ pub enum Query {
         after: u64,
         /// Maximum number of results, from 1 to 1,000.
         #[serde(default = "default_limit")]
+        #[schemars(range(min = 1, max = MAX_ROWS))]
         limit: u32,
     },
     /// Lists queues, ordered by name.
@@ -217,14 +233,17 @@ pub enum Query {
     Ring {
         /// Queue name.
         #[serde(default = "default_queue")]
+        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
         queue: String,
     },
     /// Returns the worker that owns a key.
     Owner {
         /// Queue name.
         #[serde(default = "default_queue")]
+        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
         queue: String,
         /// The key.
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
         key: String,
     },
 }

@@ -34,7 +34,7 @@ mod tests;
 use std::ops::{Bound, ControlFlow};
 
 use quorate_service::{
-    Context, Lookup, Millis, Names, QueryContext, Readable, Refusal, Service, Table, Tables, View,
+    Context, Lookup, Millis, Names, QueryContext, Readable, Refusal, Schemas, Service, Table, Tables, View,
 };
 
 pub use self::answer::*;
@@ -61,6 +61,7 @@ pub struct Jobs;
 
 impl Service for Jobs {
     const NAME: &'static str = "jobs";
+    const HAS_ALL_API_SCHEMAS: bool = true;
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -125,6 +126,22 @@ impl Service for Jobs {
             Query::Ring { queue } => query::ring(view, context, queue),
             Query::Owner { queue, key } => query::owner(view, queue, &key),
         }
+    }
+
+    fn api_schemas() -> Schemas {
+        crate::schemas::of::<Self, Answer>("Queues of jobs for workers that hold leases.")
+            .reply_to(&["submit"], "Submitted")
+            .reply_to(&["join", "heartbeat", "acknowledge"], "Standing")
+            .reply_to(&["claim"], "Claimed")
+            .reply_to(&["complete", "fail", "cancel", "retry"], "Job")
+            .reply_to(&["leave"], "Left")
+            .reply_to(&["purge"], "Purged")
+            .answer_to(&["status"], "Status")
+            .answer_to(&["result"], "Result")
+            .answer_to(&["list"], "List")
+            .answer_to(&["queues"], "Queues")
+            .answer_to(&["ring"], "Ring")
+            .answer_to(&["owner"], "Owner")
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {

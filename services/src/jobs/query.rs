@@ -15,7 +15,7 @@ use super::{
 };
 
 /// Maximum number of jobs in one answer.
-const MAX_ROWS: u32 = 1_000;
+pub(super) const MAX_ROWS: u32 = 1_000;
 /// Maximum number of jobs read for one answer.
 const MAX_SCAN: usize = 10_000;
 

@@ -1,9 +1,11 @@
 //! The rows of jobs, queues and workers. Stored by position: never change their fields. New data
 //! needs a new table.
 
+use std::borrow::Cow;
 use std::ops::{Bound, ControlFlow};
 
 use quorate_service::{Key, Readable, Table, Tables};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
 use super::MAX_PRIORITY;
@@ -13,7 +15,7 @@ use super::ring::Slots;
 pub(super) const LEVELS: usize = MAX_PRIORITY as usize + 1;
 
 /// The state of a job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
     /// Waits for an earlier job of its key.
@@ -65,6 +67,17 @@ impl Phase {
             Self::Synchronise => "synchronise",
             Self::Resume => "resume",
         }
+    }
+}
+
+impl JsonSchema for Phase {
+    fn schema_name() -> Cow<'static, str> {
+        "Phase".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        let description = "The phase of a resize: 0 normal, 1 announce, 2 synchronise, 3 resume.";
+        json_schema!({"description": description, "type": "integer", "minimum": 0, "maximum": 3})
     }
 }
 
@@ -181,21 +194,21 @@ pub(super) struct KeyLine {
 pub(super) const NOBODY: u64 = 0;
 
 /// Number of jobs of a queue, by state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Counts {
-    /// Jobs in [`State::Waiting`].
+    /// Jobs in the state `waiting`.
     pub waiting: u64,
-    /// Jobs in [`State::Delayed`].
+    /// Jobs in the state `delayed`.
     pub delayed: u64,
-    /// Jobs in [`State::Ready`].
+    /// Jobs in the state `ready`.
     pub ready: u64,
-    /// Jobs in [`State::Running`].
+    /// Jobs in the state `running`.
     pub running: u64,
-    /// Jobs in [`State::Done`], including those that were deleted.
+    /// Jobs in the state `done`, including those that were deleted.
     pub done: u64,
-    /// Jobs in [`State::Dead`].
+    /// Jobs in the state `dead`.
     pub dead: u64,
-    /// Jobs in [`State::Cancelled`], including those that were deleted.
+    /// Jobs in the state `cancelled`, including those that were deleted.
     pub cancelled: u64,
 }
 

@@ -29,19 +29,21 @@ mod operation;
 mod outcome;
 mod refusals;
 mod run;
+mod schemas;
 mod sweep;
 mod transaction;
 mod value;
 
-use quorate_service::{Context, Millis, Names, Need, QueryContext, Refusal, Service, Tables, View};
+use quorate_service::{Context, Millis, Names, Need, QueryContext, Refusal, Schemas, Service, Tables, View};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::check::MAX_TTL_MS;
 use self::entry::Entry;
 pub use self::key::{Key, Keyed, Kind};
-pub use self::operation::{Amount, Expiry, NewValue, Operand, Operation};
+pub use self::operation::{Amount, Expiry, MAX_TTL_MS, NewValue, Operand, Operation};
 pub use self::outcome::{Outcome, Transacted};
 pub use self::run::{MAX_READ_BYTES, MAX_RETURNED_BYTES};
+use self::schemas::{only_counter, only_register};
 pub use self::transaction::{Condition, MAX_OPERATIONS, OnError, Transaction};
 pub use self::value::Value;
 use super::counter::Counter;
@@ -52,27 +54,27 @@ use super::{expiry, names};
 pub struct Keys;
 
 /// A command of the service `keys`: a transaction, or a single [`Operation`]. Stored by position.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Command {
-    /// Runs a transaction of at most [`MAX_OPERATIONS`].
+    /// Runs a transaction of at most 128 operations.
     Transaction(Transaction),
-    /// [`Operation::Get`].
+    /// Returns the value of a key.
     Get(Key),
-    /// [`Operation::Set`].
+    /// Replaces the value and the expiry of a key.
     Set(Keyed<NewValue>),
-    /// [`Operation::Add`].
-    Add(Keyed<Amount>),
-    /// [`Operation::Minus`].
-    Minus(Keyed<Amount>),
-    /// [`Operation::Append`].
-    Append(Keyed<Operand<Value>>),
-    /// [`Operation::Delete`].
+    /// Adds to a counter. An absent counter is 0.
+    Add(#[schemars(transform = only_counter)] Keyed<Amount>),
+    /// Subtracts from a counter.
+    Minus(#[schemars(transform = only_counter)] Keyed<Amount>),
+    /// Appends to a register, and keeps its expiry.
+    Append(#[schemars(transform = only_register)] Keyed<Operand<Value>>),
+    /// Removes a key, if it exists.
     Delete(Key),
-    /// [`Operation::Expire`].
+    /// Replaces the expiry of a key that exists.
     Expire(Keyed<Expiry>),
-    /// [`Operation::Persist`].
+    /// Removes the expiry of a key that exists.
     Persist(Key),
 }
 
@@ -92,7 +94,7 @@ impl From<Operation> for Command {
 }
 
 /// The reply to a [`Command`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub enum Reply {
     /// The reply to a transaction.
@@ -102,18 +104,19 @@ pub enum Reply {
 }
 
 /// A query of the service `keys`. Its answer is an [`Outcome`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Query {
     /// Returns the value of a key, and when it expires.
     Get(Key),
-    /// The same, without the text of a register.
+    /// Returns when a key expires, without the text of a register.
     Ttl(Key),
 }
 
 impl Service for Keys {
     const NAME: &'static str = expiry::SERVICE;
+    const HAS_ALL_API_SCHEMAS: bool = true;
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -150,6 +153,14 @@ impl Service for Keys {
             Query::Get(_) => entry.with_value(view),
             Query::Ttl(_) => entry.summary(view),
         })
+    }
+
+    fn api_schemas() -> Schemas {
+        crate::schemas::of::<Self, Outcome>(
+            "Counters and registers that expire, have bounds, and change together.",
+        )
+        .reply_to(&["transaction"], "Transacted")
+        .reply_to(&["get", "set", "add", "minus", "append", "delete", "expire", "persist"], "Outcome")
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {

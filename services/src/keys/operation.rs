@@ -3,13 +3,18 @@
 use std::time::Duration;
 
 use quorate_service::Millis;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::key::{Key, Keyed};
+use super::schemas::{only_counter, only_register};
 use super::value::Value;
 
+/// Maximum time to live of a key: 3,650 days.
+pub const MAX_TTL_MS: Millis = 3_650 * 24 * 3_600_000;
+
 /// Reads or changes one key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Operation {
@@ -18,11 +23,11 @@ pub enum Operation {
     /// Replaces the value and the expiry.
     Set(Keyed<NewValue>),
     /// Adds to a counter. An absent counter is 0.
-    Add(Keyed<Amount>),
+    Add(#[schemars(transform = only_counter)] Keyed<Amount>),
     /// Subtracts from a counter.
-    Minus(Keyed<Amount>),
+    Minus(#[schemars(transform = only_counter)] Keyed<Amount>),
     /// Appends to a register, and keeps its expiry.
-    Append(Keyed<Operand<Value>>),
+    Append(#[schemars(transform = only_register)] Keyed<Operand<Value>>),
     /// Removes the key, if it exists.
     Delete(Key),
     /// Replaces the expiry of a key that exists.
@@ -89,11 +94,12 @@ impl Operation {
 }
 
 /// When a key expires: after a TTL, with a lease, or never.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Expiry {
     /// The time to live, from 1 ms to 3,650 days of uptime.
+    #[schemars(range(min = 1, max = MAX_TTL_MS))]
     pub ttl_ms: Option<Millis>,
     /// A lease of the caller. The key expires when the lease ends.
     pub lease: Option<u64>,
@@ -116,15 +122,16 @@ impl Expiry {
 }
 
 /// The fields of [`Operation::Set`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct NewValue {
     /// A number for a counter, or a text for a register.
     pub value: Value,
-    /// [`Expiry::ttl_ms`].
+    /// The time to live, from 1 ms to 3,650 days of uptime.
+    #[schemars(range(min = 1, max = MAX_TTL_MS))]
     pub ttl_ms: Option<Millis>,
-    /// [`Expiry::lease`].
+    /// A lease of the caller. The key expires when the lease ends.
     pub lease: Option<u64>,
 }
 
@@ -135,7 +142,7 @@ impl NewValue {
 }
 
 /// The fields of [`Operation::Add`] and [`Operation::Minus`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Amount {
@@ -145,9 +152,10 @@ pub struct Amount {
     pub min: Option<i64>,
     /// The operation is refused if the result would be higher.
     pub max: Option<i64>,
-    /// [`Expiry::ttl_ms`], for a counter that has no expiry yet.
+    /// The time to live, for a counter that has no expiry yet.
+    #[schemars(range(min = 1, max = MAX_TTL_MS))]
     pub ttl_ms: Option<Millis>,
-    /// [`Expiry::lease`], for a counter that has no expiry yet.
+    /// A lease of the caller, for a counter that has no expiry yet.
     pub lease: Option<u64>,
 }
 
@@ -187,8 +195,9 @@ impl From<i64> for Amount {
 }
 
 /// The only field of an operation or a condition, besides its key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, bound(deserialize = "T: Deserialize<'de>"))]
+#[schemars(extend("required" = ["value"]))]
 #[non_exhaustive]
 pub struct Operand<T> {
     /// What to append, or to compare with.

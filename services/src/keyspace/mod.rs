@@ -19,7 +19,7 @@ mod run;
 mod transaction;
 mod writing;
 
-use quorate_service::{Context, Need, QueryContext, Refusal, Service, Tables, View};
+use quorate_service::{Context, Need, QueryContext, Refusal, Schemas, Service, Tables, View};
 use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]
@@ -51,6 +51,7 @@ pub enum Query {}
 
 impl Service for Store {
     const NAME: &'static str = strings::OWNER;
+    const HAS_ALL_API_SCHEMAS: bool = true;
     type Command = Command;
     type Reply = Applied;
     type Query = Query;
@@ -67,6 +68,12 @@ impl Service for Store {
 
     fn query(&self, _: &View<'_>, _: &QueryContext, query: Query) -> Result<(), Refusal> {
         match query {}
+    }
+
+    fn api_schemas() -> Schemas {
+        let mut schemas = Schemas::new();
+        schemas.internal = true;
+        schemas
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {

@@ -1,10 +1,11 @@
 //! The answers to queries.
 
 use quorate_service::Millis;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The answer to a [`Query`](super::Query), with the same name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(untagged)]
 #[non_exhaustive]
 pub enum Answer {
@@ -46,7 +47,7 @@ pub enum Answer {
 }
 
 /// The state of a claim.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ClaimState {
@@ -59,7 +60,7 @@ pub enum ClaimState {
 }
 
 /// A lock in a list. Its counts can include claims that have just expired.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct LockRow {
     /// Lock name.
@@ -73,7 +74,7 @@ pub struct LockRow {
 }
 
 /// A lock with its claims. The first four fields are those of [`LockRow`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct LockState {
     /// Lock name.
@@ -91,7 +92,7 @@ pub struct LockState {
 }
 
 /// A claim that was granted.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Holder {
     /// The fencing token.
@@ -105,7 +106,7 @@ pub struct Holder {
 }
 
 /// A claim in the queue.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Waiter {
     /// The lease that keeps its place.

@@ -24,7 +24,7 @@ mod query;
 mod refusals;
 mod stored;
 
-use quorate_service::{Context, Millis, Names, Need, QueryContext, Refusal, Service, Tables, View};
+use quorate_service::{Context, Millis, Names, Need, QueryContext, Refusal, Schemas, Service, Tables, View};
 
 pub use self::answer::{Answer, ClaimState, Holder, LockRow, LockState, Waiter};
 pub(crate) use self::claims::is_held;
@@ -45,6 +45,7 @@ pub struct Locks;
 
 impl Service for Locks {
     const NAME: &'static str = stored::SERVICE;
+    const HAS_ALL_API_SCHEMAS: bool = true;
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -81,6 +82,22 @@ impl Service for Locks {
 
     fn query(&self, view: &View<'_>, _: &QueryContext, query: Query) -> Result<Answer, Refusal> {
         query.answer(view)
+    }
+
+    fn api_schemas() -> Schemas {
+        crate::schemas::of::<Self, Answer>(
+            "Leases, and the locks, semaphores and elections that belong to them.",
+        )
+        .reply_to(&["create_lease", "renew_lease"], "Lease")
+        .reply_to(&["acquire"], "Claim")
+        .reply_to(&["revoke_lease", "release", "cancel"], "Ended")
+        .reply_to(&["force_release"], "Forced")
+        .answer_to(&["claim"], "Claim")
+        .answer_to(&["held"], "Held")
+        .answer_to(&["leader"], "Leader")
+        .answer_to(&["show"], "Show")
+        .answer_to(&["list"], "List")
+        .answer_to(&["lease"], "Lease")
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {

@@ -2,6 +2,7 @@
 //! answer changes, for at most that time.
 
 use quorate_service::{Millis, Refusal, Timed, View};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::answer::{Answer, ClaimState, Holder, LockRow, LockState, Waiter};
@@ -16,17 +17,18 @@ use crate::names::{self, Listing};
 const SHOWN: usize = 100;
 
 /// A query of the service `locks`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum Query {
     /// Returns the state of a claim.
     Claim {
         /// Lock name.
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]"))]
         name: String,
         /// The lease of the claim.
         lease: u64,
-        /// [`Acquire::request`](super::Acquire::request) of the claim.
+        /// The `request` with which the claim was made.
         #[serde(default)]
         request: u64,
         /// How long to wait while the claim is in the queue.
@@ -44,8 +46,9 @@ pub enum Query {
     /// Returns the oldest holder of a lock.
     Leader {
         /// Lock name.
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]"))]
         name: String,
-        /// The token of the leader that the caller knows; `None` if it knows of no leader.
+        /// The token of the leader that the caller knows; absent if it knows of no leader.
         #[serde(default)]
         known: Option<u64>,
         /// How long to wait while the leader is the known one.
@@ -55,13 +58,14 @@ pub enum Query {
     /// Returns a lock with its holders and waiters.
     Show {
         /// Lock name.
+        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]"))]
         name: String,
     },
     /// Lists the locks that have holders or waiters, ordered by name.
     List(Listing),
     /// Returns the time that a lease has left. Refused with `lease_ended` if it has ended.
     Lease {
-        /// The id from [`Reply::Lease`](super::Reply::Lease).
+        /// The id of the lease.
         lease: u64,
     },
 }

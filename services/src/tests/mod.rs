@@ -15,6 +15,7 @@ mod names;
 mod redis_model;
 mod refusals;
 mod restore;
+mod schemas;
 mod stored_bytes;
 
 use quorate_machine::Registry;
