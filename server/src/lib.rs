@@ -44,6 +44,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod text_port;
+mod tolerance;
 mod upgrade;
 
 /// The version of axum that [`Builder::routes`] takes.

@@ -1,15 +1,18 @@
 //! A server whose cluster has an authority, but no TLS: what each caller may do on each port.
 
 mod copies;
+mod dashboard;
 mod fences;
 mod holdings;
 mod inputs;
 mod limits;
 mod local;
+mod metrics;
 mod needs;
 mod nodes;
 mod outages;
 mod redis;
+pub(crate) mod simulated;
 mod waits;
 
 use std::time::Duration;
@@ -266,7 +269,10 @@ async fn every_route_needs_its_permission() {
         ("admin", Holder::Admin),
     ];
     let open = routes::all().into_iter().filter(|route| route.needs == Needs::Nothing);
-    assert_eq!(open.map(|route| route.path).collect::<Vec<_>>(), ["/healthz", "/readyz"]);
+    assert_eq!(
+        open.map(|route| route.path).collect::<Vec<_>>(),
+        ["/healthz", "/readyz", "/v1/cluster/whoami"]
+    );
     for route in routes::all() {
         let methods =
             [("GET", MethodFilter::GET), ("POST", MethodFilter::POST), ("DELETE", MethodFilter::DELETE)];
@@ -287,6 +293,8 @@ async fn every_route_needs_its_permission() {
             // A watch has no end, so this does not read the body.
             let status = timeout(PATIENCE, request.send()).await.unwrap().unwrap().status().as_u16();
             let wanted = match (needs, holder) {
+                // It needs no token, but checks one that it gets.
+                (_, Holder::Nobody) if path == "/v1/cluster/whoami" && !caller.is_empty() => Some(401),
                 (Needs::Nothing, _) | (_, Holder::Admin) => None,
                 (_, Holder::Nobody) => Some(401),
                 (Needs::Write, Holder::Reader) => Some(403),

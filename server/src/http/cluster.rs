@@ -77,6 +77,11 @@ pub(super) async fn status(State(app): Shared) -> Answer {
 
 /// `GET /v1/cluster`
 pub(super) async fn cluster(State(app): Shared) -> Answer {
+    to_json(&cluster_status(&app).await?)
+}
+
+/// Asks the members and the global fault detector for their part of the status. This needs no majority.
+pub(super) async fn cluster_status(app: &App) -> Result<ClusterStatus, NodeError> {
     let view = async {
         match &app.options.view {
             Some(view) => Some(view.get().await),
@@ -103,7 +108,7 @@ pub(super) async fn cluster(State(app): Shared) -> Answer {
         heard: primary.map(|primary| primary.heard.contains(&member.node_id)),
         silent_ms: primary.and_then(|primary| *primary.silent_ms.get(&member.node_id)?),
     });
-    to_json(&ClusterStatus {
+    Ok(ClusterStatus {
         mode: status.settings.values.get("mode").cloned(),
         term: Some(status.term),
         settled: Some(status.repaired && missing.is_empty()),

@@ -24,7 +24,7 @@ pub(super) async fn list(State(app): Shared) -> Answer {
     to_json(&nodes(&app)?)
 }
 
-fn nodes(app: &App) -> Result<Nodes, ErrorResponse> {
+pub(super) fn nodes(app: &App) -> Result<Nodes, ErrorResponse> {
     let mut rows = app.pipeline.look(|reader| reader.detectors())?;
     // Node ids grow, so the new replica of a wiped server replaces its old one here.
     let mut by_name = BTreeMap::new();

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{Extension, State};
 use quorate_api::backup::CreateBackup;
+use quorate_api::checkup::Report;
 use quorate_api::problem::code;
 use quorate_ports::input::Nothing;
 use quorate_ports::{Caller, ErrorResponse};
 
 use super::cluster::parse;
-use super::{Answer, Shared, to_json};
+use super::{Answer, App, Shared, to_json};
 use crate::checkup::report;
 use crate::upgrade;
 
@@ -56,6 +57,11 @@ pub(super) async fn create_backup(
 /// `POST /v1/cluster/checkup`
 pub(super) async fn checkup(State(app): Shared, body: Body) -> Answer {
     let Nothing {} = parse(&app, body).await?;
+    to_json(&measure(&app).await?)
+}
+
+/// Measures this server, and asks its detector for the managers.
+pub(super) async fn measure(app: &App) -> Result<Report, ErrorResponse> {
     let mut report = report(&app.pipeline, &app.backups, app.options.certificate.as_ref()).await?;
     if let Some(view) = &app.options.view {
         match view.managers().await {
@@ -63,5 +69,5 @@ pub(super) async fn checkup(State(app): Shared, body: Body) -> Answer {
             Err(error) => report.checkup.detector_error = Some(error),
         }
     }
-    to_json(&report)
+    Ok(report)
 }

@@ -7,8 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::Uri;
+use axum::body::Body;
+use axum::http::Request;
+use axum::http::header::REFRESH;
 use axum::response::{IntoResponse as _, Response};
+use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_ports::slots::{Acceptor, Limits, Slots};
 use quorate_ports::socket::Listener;
@@ -18,12 +21,15 @@ use quorate_tls::{KeyError, Keyring};
 use tokio::time::{Instant, timeout};
 
 use super::HttpOptions;
+use super::dashboard::page;
 
 /// Each connection gets one response, which is available at once.
 const LIMITS: Limits = Limits { port: "http, starting", slots: 64, spare: 0, silence: 2, stall: 2 };
 /// The time limit for a connection.
 const LIMIT: Duration = Duration::from_secs(2);
 const RETRY_MS: u64 = 500;
+/// After how many seconds a browser loads the dashboard again.
+const RELOAD_SECS: &str = "2";
 /// The server's keys are read at most once in this time, however many clients connect.
 const KEYS_PERIOD: Duration = Duration::from_secs(1);
 
@@ -66,7 +72,7 @@ pub async fn answer(
             let serving = async move {
                 let serving = port.serve(stream, slot, async |request| {
                     // The client's next connection may already reach the node.
-                    closing(respond(request.uri(), doing, &options))
+                    closing(respond(&request, doing, &options))
                 });
                 let _ = timeout(LIMIT, serving).await;
             };
@@ -81,9 +87,13 @@ pub(crate) fn open_keyring(medium: &Medium, dir: &Path) -> Result<Option<Keyring
     if medium.is_simulated() { Ok(None) } else { Keyring::open(dir) }
 }
 
-fn respond(uri: &Uri, doing: &str, options: &HttpOptions) -> Response {
-    if uri.path() == "/healthz" {
-        return options.alive(uri, None);
+fn respond(request: &Request<Body>, doing: &str, options: &HttpOptions) -> Response {
+    if request.uri().path() == paths::HEALTH {
+        return options.alive(request.uri(), None);
+    }
+    if let Some(file) = page::respond(request, &options.dashboard.origins) {
+        // The members are not known yet, so this page's policy would not let it follow a failover.
+        return ([(REFRESH, RELOAD_SECS)], file).into_response();
     }
     let text = format!(
         "this server is starting: it {doing}. Use another server, or wait; its log shows the progress"
@@ -102,7 +112,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::http::QUARTERS;
+    use crate::http::{Dashboard, QUARTERS};
 
     /// The keys are a pipe, so reading them takes until the other end is closed. If that blocked the
     /// thread, this test would never end.
@@ -120,6 +130,7 @@ mod tests {
             transcript: Transcript::default(),
             view: None,
             allowed: Allowed::default(),
+            dashboard: Dashboard::new(None, None),
             quarters: QUARTERS,
             second_runtime: None,
             certificate: None,

@@ -19,6 +19,7 @@ use super::error::ServerError;
 use super::host::Host;
 #[cfg(doc)]
 use crate::Bound;
+use crate::dev::DevControl;
 use crate::hooks::Hooks;
 use crate::http::starting::open_keyring;
 
@@ -63,6 +64,7 @@ impl Server {
             incarnation: 0,
             transcript: Transcript::default(),
             allowed: Allowed::default(),
+            dev: None,
             second_runtime: None,
             host: Host::default(),
         }
@@ -102,6 +104,7 @@ pub struct Builder {
     pub(super) incarnation: u64,
     pub(super) transcript: Transcript,
     pub(super) allowed: Allowed,
+    pub(super) dev: Option<Arc<dyn DevControl>>,
     pub(super) second_runtime: Option<tokio::runtime::Handle>,
     pub(super) host: Host,
 }
@@ -321,6 +324,13 @@ impl Builder {
     #[doc(hidden)]
     pub fn allowed(mut self, allowed: Allowed) -> Self {
         self.allowed = allowed;
+        self
+    }
+
+    /// Lets administrators kill, pause and start the processes of this server's `quorate dev` cluster.
+    #[doc(hidden)]
+    pub fn dev(mut self, control: Arc<dyn DevControl>) -> Self {
+        self.dev = Some(control);
         self
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_api::paths;
 use quorate_cluster::node::{Node, NodeOptions, subject_of};
 use quorate_cluster::open_files::Budget;
 use quorate_cluster::transport::tls::Handshakes;
@@ -21,7 +22,7 @@ use super::handle::{Handle, Running};
 use crate::backups::Backups;
 use crate::hooks::Hooked;
 use crate::http::view::ViewSource;
-use crate::http::{self, HttpOptions};
+use crate::http::{self, Dashboard, HttpOptions};
 use crate::pipeline::Pipeline;
 use crate::redis::{self, RedisPort};
 use crate::scripts::Scripts;
@@ -76,6 +77,7 @@ impl Bound {
             tracing::warn!(target: LOG_TARGET, "{shortage}");
         }
         tracing::info!(target: LOG_TARGET, name = node.name(), listen = address, "server started");
+        tracing::info!(target: LOG_TARGET, url = paths::url(&url, paths::UI), "dashboard available");
         let stop = watch::Sender::new(false);
         let pipeline = Pipeline::new(node.clone(), Hooked(options.hooks));
         let (followed, transcript) = (node.clone(), options.transcript);
@@ -144,13 +146,17 @@ impl Builder {
         text: Option<String>,
         redis: Option<String>,
     ) -> Result<HttpOptions, ServerError> {
+        let client = self.host.http.clone().or_else(|| Client::new(Arc::clone(keys)).ok());
+        let dashboard = Dashboard::new(client, self.dev.clone());
+        let allowed = self.allowed.clone().with_advertised([&*info.url, &*info.peer]);
         Ok(HttpOptions {
             name: info.name.clone(),
             pid: self.host.pid,
             incarnation: self.incarnation,
             transcript: self.transcript,
             view: self.detector.as_deref().map(|url| self.view_source(url, keys)).transpose()?,
-            allowed: self.allowed.clone().with_advertised([&*info.url, &*info.peer]),
+            allowed: allowed.with_dashboard(dashboard.origins.clone()),
+            dashboard,
             quarters: http::QUARTERS - self.redis_listen.as_ref().map_or(0, |_| redis::QUARTERS),
             second_runtime: self.second_runtime.clone(),
             certificate: self.http_certificate.clone(),

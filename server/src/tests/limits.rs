@@ -44,6 +44,7 @@ impl SmallPort {
             transcript: Transcript::default(),
             view: None,
             allowed: Allowed::default(),
+            dashboard: http::Dashboard::new(None, None),
             quarters: 0,
             second_runtime: None,
             certificate: None,

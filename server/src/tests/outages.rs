@@ -4,8 +4,19 @@ use quorate_tls::{JoinToken, client_config};
 
 use super::*;
 
+/// Starts a server with TLS, and with the token `root`, which may do everything.
+pub(super) async fn over_tls() -> Secured {
+    let mut secured = Secured::plain(|builder| builder.secured(true)).await;
+    let authority = secured.server.node().keyring().unwrap().authority_pem();
+    let mut tls = ClientConfig::clone(&client_config(&authority).unwrap());
+    tls.alpn_protocols.clear();
+    secured.http = reqwest::Client::builder().no_proxy().tls_backend_preconfigured(tls).build().unwrap();
+    secured.create("root", &["*=admin"], None).await;
+    secured
+}
+
 /// Starts the learner S2.
-async fn join(first: &Secured) -> Handle {
+pub(super) async fn join(first: &Secured) -> Handle {
     let mut second = builder("S2", &first.dir).join([first.server.peer()]);
     if let Some(keyring) = first.server.node().keyring() {
         first
@@ -38,12 +49,7 @@ async fn the_confirmation_is_renewed_without_linearizable_reads() {
 
 #[tokio::test]
 async fn an_administrator_backs_up_a_survivor_that_has_no_confirmation() {
-    let mut secured = Secured::plain(|builder| builder.secured(true)).await;
-    let authority = secured.server.node().keyring().unwrap().authority_pem();
-    let mut tls = ClientConfig::clone(&client_config(&authority).unwrap());
-    tls.alpn_protocols.clear();
-    secured.http = reqwest::Client::builder().no_proxy().tls_backend_preconfigured(tls).build().unwrap();
-    secured.create("root", &["*=admin"], None).await;
+    let mut secured = over_tls().await;
     let second = join(&secured).await;
     let promote = json!({ "op": "promote", "name": "S2" });
     assert_eq!(secured.ask("root", "POST", "/v1/cluster/members", promote).await.0, 200);
