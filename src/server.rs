@@ -25,7 +25,7 @@ use tokio::runtime::Handle;
 
 use self::args::{InitArgs, Role, ServerArgs};
 use crate::exit::Exit;
-use crate::{config, stopping};
+use crate::{config, dev, stopping};
 use quorate_agent::process::runtime::Runtime;
 use quorate_agent::process::signals::Signals;
 
@@ -308,7 +308,11 @@ async fn serve(
     let (token, text_token) =
         (join_token(&args)?, args.text_token_file.as_deref().map(read_token).transpose()?);
     let certificate = args.http_certificate.as_ref().map(|(chain, key)| HttpCertificate::open(chain, key));
+    let dev = dev::Remote::of_server(&args.data);
     let mut builder = adjust(builder(args, services)).second_runtime(second);
+    if let Some(control) = dev {
+        builder = builder.dev(Arc::new(control));
+    }
     if let Some(certificate) = certificate {
         builder = builder.http_certificate(certificate.map_err(ServerError::Certificate)?);
     }

@@ -88,8 +88,7 @@ impl Cluster {
     }
 
     pub(super) fn url(&self, name: Name) -> String {
-        let scheme = if self.dir.is_secured() { "https" } else { "http" };
-        format!("{scheme}://{}", self.address(name, Protocol::Http))
+        self.dir.url(self.options, name)
     }
 
     /// Returns the URLs of the running servers, for `--servers`. Those of paused servers come last.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_api::paths;
 use rustix::process::Signal;
 
 use super::cluster::Cluster;
@@ -110,6 +111,10 @@ impl Cluster {
     /// Waits until a server that was started is back in the cluster, as far as that is possible.
     async fn wait_for(&self, server: Name) -> Result<String> {
         self.require_alive(server).await?;
+        // The dashboard shows the repair, and its next action must not wait for it.
+        if self.invocation.is_inherited && self.dir.is_managed() {
+            return Ok(format!("Started {server}."));
+        }
         if !within(BRIEF, async || self.primary().await.is_some()).await {
             self.require_alive(server).await?;
             let status = self.hint("status");
@@ -184,7 +189,7 @@ impl Cluster {
         }
         self.refuse_paused(lfd)?;
         let what = format!("{lfd} agrees to keep {server} down");
-        self.until(&what, async || self.tell_lfd(server, "hold").await).await
+        self.until(&what, async || self.tell_lfd(server, paths::lfd::HOLD).await).await
     }
 
     /// A paused detector would carry out a request at some later time.

@@ -18,7 +18,7 @@ use quorate_storage::fence::{self, ADMIN_TOKEN, AUTHORITY};
 use quorate_storage::identity;
 
 use super::name::Name;
-use super::options::{BASE_PORTS, Options};
+use super::options::{BASE_PORTS, Options, Protocol};
 use super::process::Process;
 use super::{Result, cannot, fail};
 
@@ -27,6 +27,7 @@ const MANAGED: &str = "managed";
 const OPTIONS: &str = "options.json";
 
 /// The directory of a cluster. It need not exist.
+#[derive(Debug)]
 pub(super) struct Directory {
     pub(super) path: PathBuf,
 }
@@ -72,6 +73,12 @@ impl Directory {
 
     pub(super) fn is_secured(&self) -> bool {
         self.ca().exists()
+    }
+
+    /// Returns the URL of a process's HTTP port.
+    pub(super) fn url(&self, options: Options, name: Name) -> String {
+        let scheme = if self.is_secured() { "https" } else { "http" };
+        format!("{scheme}://{}", options.address(name, Protocol::Http))
     }
 
     pub(super) fn is_managed(&self) -> bool {

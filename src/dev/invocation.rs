@@ -6,29 +6,34 @@ use std::path::{Path, PathBuf};
 
 use quorate_text::shell;
 use rustix::fs::{Access, access};
+use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
 use super::process::resolved;
 use super::{Result, cannot, fail};
 use crate::config;
 
-const DIR: &str = "QUORATE_DIR";
+pub(super) const DIR: &str = "QUORATE_DIR";
 const BIN: &str = "QUORATE_BIN";
+/// Gives the cluster's processes their [`Invocation`], as JSON. Older builds would reject a flag, and
+/// warn of a variable that begins with `QUORATE_`.
+const OF_CLUSTER: &str = "_QUORATE_DEV";
 /// The settings that the processes inherit. Others, such as `QUORATE_LISTEN`, would give all servers
 /// the same address.
-const INHERITED: [&str; 8] = [
+const INHERITED: [&str; 9] = [
     "QUORATE_ALLOW_ORIGIN",
     "QUORATE_DETECTOR_HEARTBEAT",
     "QUORATE_DETECTOR_TIMEOUT",
     "QUORATE_DISK_RESERVE",
     "QUORATE_ELECTION_TIMEOUT",
     "QUORATE_HEARTBEAT",
+    "QUORATE_LOG_FORMAT",
     "QUORATE_LOG_KEEP",
     "QUORATE_LOG_LEVEL",
 ];
 
 /// How the user has called `quorate dev`.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Invocation {
     /// The cluster's directory: absolute, with links resolved.
     pub(super) dir: PathBuf,
@@ -37,11 +42,17 @@ pub(crate) struct Invocation {
     program: PathBuf,
     /// `quorate dev` as the user types it, without the directory.
     dev: String,
+    /// Whether a process of the cluster is the caller, and not the user.
+    #[serde(skip)]
+    pub(super) is_inherited: bool,
 }
 
 impl Invocation {
     /// Reads the environment. `script` is the path of `scripts/cluster.sh`, if that is the caller.
     pub(crate) fn read(script: Option<&Path>) -> Result<Self> {
+        if let Some(inherited) = Self::inherited() {
+            return Ok(inherited);
+        }
         let here = env::current_dir().map_err(cannot("find", Path::new("the working directory")))?;
         let this = env::current_exe().map_err(cannot("read", Path::new("/proc/self/exe")))?;
         let mut dev = script.map_or_else(|| format!("{} dev", typed(&this)), typed);
@@ -58,7 +69,14 @@ impl Invocation {
                 "there is no directory for the cluster, because HOME is not set; set {DIR}"
             ));
         };
-        Ok(Self { dir: resolved(&here.join(dir)), names_dir: variable(DIR).is_some(), program, dev })
+        let (dir, names_dir) = (resolved(&here.join(dir)), variable(DIR).is_some());
+        Ok(Self { dir, names_dir, program, dev, is_inherited: false })
+    }
+
+    /// Returns the invocation that has started this process or its ancestor, if there is one.
+    pub(super) fn inherited() -> Option<Self> {
+        let invocation = serde_json::from_str(&env::var(OF_CLUSTER).ok()?).ok()?;
+        Some(Self { is_inherited: true, ..invocation })
     }
 
     /// Returns the same invocation for the cluster in another directory.
@@ -85,6 +103,10 @@ impl Invocation {
             if name.to_str().is_some_and(|name| name.starts_with("QUORATE_") && !INHERITED.contains(&name)) {
                 command.env_remove(name);
             }
+        }
+        // This fails for a path that is not UTF-8. Then the dashboard only lacks some actions.
+        if let Ok(json) = serde_json::to_string(self) {
+            command.env(OF_CLUSTER, json);
         }
         command
     }

@@ -15,6 +15,7 @@ mod options;
 mod ports;
 mod probe;
 mod process;
+mod remote;
 mod report;
 mod up;
 
@@ -27,6 +28,7 @@ pub(crate) use self::demo::demo;
 pub(crate) use self::invocation::Invocation;
 pub(crate) use self::name::{MAX_SERVERS, Name};
 pub(crate) use self::options::BASE_PORTS;
+pub(crate) use self::remote::Remote;
 pub(crate) use self::up::Up;
 use quorate_agent::process::signals::Signals;
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_api::cluster::ClusterStatus;
 use quorate_api::manager::ManagerStatus;
+use quorate_api::paths;
 use quorate_api::status::{OwnStatus, Role};
 use quorate_ports::client::{Client, Keys};
 use serde::de::DeserializeOwned;
@@ -24,7 +25,7 @@ impl Cluster {
         } else {
             (Client::new(Keys::default()).ok()?, None)
         };
-        let url = format!("{}/{path}", self.url(name));
+        let url = paths::url(self.url(name), path);
         let mut request = if is_post { client.post(url) } else { client.get(url) };
         if let Some(token) = token {
             request = request.bearer_auth(token);
@@ -37,26 +38,31 @@ impl Cluster {
     }
 
     /// Sends `launch` or `hold` to the detector of a server. Returns whether it has agreed.
-    pub(super) async fn tell_lfd(&self, server: Name, verb: &str) -> bool {
-        self.request(server.lfd(), &format!("v1/{verb}"), true).await.is_some()
+    pub(super) async fn tell_lfd(&self, server: Name, path: &str) -> bool {
+        self.request(server.lfd(), path, true).await.is_some()
     }
 
     pub(super) async fn status_of(&self, server: Name) -> Option<OwnStatus> {
-        self.get(server, "v1/status").await
+        self.get(server, paths::STATUS).await
     }
 
     pub(super) async fn answers(&self, name: Name) -> bool {
-        self.request(name, "healthz", false).await.is_some()
+        self.request(name, paths::HEALTH, false).await.is_some()
+    }
+
+    /// Older builds have no dashboard.
+    pub(super) async fn has_dashboard(&self, server: Name) -> bool {
+        self.request(server, paths::UI, false).await.is_some()
     }
 
     pub(super) async fn is_ready(&self, server: Name) -> bool {
-        self.request(server, "readyz", false).await.is_some()
+        self.request(server, paths::READY, false).await.is_some()
     }
 
     /// Returns the first status of the cluster that a server reports and that is wanted.
     pub(super) async fn find_status(&self, is_wanted: fn(&ClusterStatus) -> bool) -> Option<ClusterStatus> {
         for server in self.dir.servers() {
-            if let Some(status) = self.get(server, "v1/cluster").await.filter(is_wanted) {
+            if let Some(status) = self.get(server, paths::CLUSTER).await.filter(is_wanted) {
                 return Some(status);
             }
         }
@@ -89,7 +95,9 @@ impl Cluster {
 
     /// Returns whether the manager has no repair to do. Servers that are kept down may be missing.
     pub(super) async fn is_repaired(&self) -> bool {
-        self.get::<ManagerStatus>(Name::Rm, "v1/rm").await.is_some_and(|manager| manager.repaired)
+        self.get::<ManagerStatus>(Name::Rm, paths::manager::STATUS)
+            .await
+            .is_some_and(|manager| manager.repaired)
     }
 }
 

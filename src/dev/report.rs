@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read as _, Seek as _, SeekFrom, Write as _};
 
+use quorate_api::paths;
 use quorate_text::shell;
 
 use super::cluster::{Cluster, spawn};
@@ -25,6 +26,13 @@ impl Cluster {
             servers.iter().map(|name| format!("  {name}  {}{}", self.url(*name), self.other_ports(*name))),
         );
         lines.push(format!("  Data and logs are in {}", self.dir.path.display()));
+        if self.has_dashboard(primary).await {
+            lines.push(format!("\nDashboard: {}", paths::url(self.url(primary), paths::UI)));
+            if self.dir.is_secured() {
+                let [ca, token] = [self.dir.ca(), self.dir.admin_token()].map(shell::path);
+                lines.push(format!("  Your browser must trust {ca}. Log in with the token in {token}"));
+            }
+        }
         lines.push("\nNext, for example:".to_owned());
         let has_counters =
             self.status_of(primary).await.is_some_and(|own| own.services.contains_key("counter"));

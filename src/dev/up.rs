@@ -1,5 +1,6 @@
 //! `up`: creates a cluster, or completes one.
 
+use quorate_api::paths;
 use quorate_api::status::Role;
 use rustix::process::Signal;
 
@@ -148,8 +149,10 @@ impl Cluster {
         }
         for server in servers.iter().filter(|_| is_managed) {
             // The detector may be holding its server down.
-            self.until(&format!("{} answers", server.lfd()), async || self.tell_lfd(*server, "launch").await)
-                .await?;
+            self.until(&format!("{} answers", server.lfd()), async || {
+                self.tell_lfd(*server, paths::lfd::LAUNCH).await
+            })
+            .await?;
         }
         Ok(())
     }
