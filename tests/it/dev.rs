@@ -7,10 +7,13 @@ use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use serde_json::{Value, json};
+
 use crate::example::example;
 use crate::local_cluster::output_of;
-use crate::support::PATIENCE;
+use crate::support::http::trusting;
 use crate::support::process::port_lock;
+use crate::support::{PATIENCE, until};
 
 /// The distances of S1's ports from the base port.
 const HTTP: i16 = 1;
@@ -145,6 +148,54 @@ fn two_commands_at_once_start_one_secured_cluster_and_the_printed_commands_work(
     says(&user.dev("logs S1", 0), &["heartbeat"]);
     says(&user.dev("down --clean", 0), &["stopped 3 servers", "Your saved login is for this cluster"]);
     assert!(base.is_free(HTTP) && !user.dir().exists());
+}
+
+#[tokio::test]
+async fn a_survivor_explains_an_outage_and_ends_it_for_the_dashboard() {
+    let (user, base) = (User::new(), Base::reserve());
+    let up = user.dev(&format!("up --tls --base-port {}", base.0), 0);
+    let key = |file: &str| fs::read_to_string(user.dir().join("keys").join(file)).expect("a key");
+    let (http, token) = (trusting(&key("ca.pem")).timeout(PATIENCE).build().unwrap(), key("admin.token"));
+    let address = up.lines().find_map(|line| line.strip_prefix("Dashboard: ")).expect("its address");
+    assert_eq!(http.get(address).send().await.unwrap().status(), 200);
+
+    let url = |server: i16, path: &str| format!("https://{}/v1/cluster/{path}", base.address(server));
+    let act = async |server: i16, action: &str, name: &str| {
+        let request = http.post(url(server, "dev")).json(&json!({ "action": action, "name": name }));
+        let answer = request.bearer_auth(token.trim()).send().await.unwrap();
+        format!("{} {}", answer.status().as_u16(), answer.text().await.unwrap())
+    };
+    let overview = async |server: i16, what: &str, is_wanted: fn(&Value) -> bool| {
+        until(what, async || {
+            let answer = http.get(url(server, "overview")).bearer_auth(token.trim()).send().await;
+            let overview: Value = answer.map_err(|error| error.to_string())?.json().await.unwrap();
+            if is_wanted(&overview) { Ok(overview) } else { Err(overview.to_string()) }
+        })
+        .await
+    };
+    let healthy = |it: &Value| it["findings"] == json!([]) && it["manager"]["settled"] == true;
+    assert_eq!(overview(3, "all is well", healthy).await["tolerated_failures"], 1);
+
+    // Otherwise, it could replace the first server by the witness.
+    says(&act(3, "pause", "RM").await, &["200 ", "Paused RM"]);
+    says(&act(3, "kill_stay", "S1").await, &["200 ", "Killed S1"]);
+    says(&act(3, "pause", "S2").await, &["200 ", "Paused S2"]);
+    says(&act(3, "kill", "S1").await, &["409 ", "S1 is not running"]);
+    let outage = overview(3, "there is no primary", |it| it["findings"][0]["code"] == "no_primary").await;
+    assert_eq!(outage["writable"], false);
+    let commands: Vec<String> = serde_json::from_value(outage["findings"][0]["commands"].clone()).unwrap();
+    let words: Vec<&str> = commands.iter().filter_map(|command| command.split(" dev ").nth(1)).collect();
+    assert_eq!(words, ["resume S2", "resume RM", "start S1"]);
+    text_of(user.command("/bin/sh").args(["-c", &commands[0]]), 0);
+
+    // S1 and its detector outlive the server that has started them.
+    says(&act(3, "kill", "LFD1").await, &["200 "]);
+    says(&act(3, "start", "S1").await, &["200 ", "Started S1."]);
+    says(&act(2, "kill_stay", "S3").await, &["200 "]);
+    let repaired = overview(1, "S1 and S2 are a majority", |it| it["writable"] == true).await;
+    let processes = repaired["dev"].as_array().expect("the processes").iter();
+    let down: Vec<&Value> = processes.filter(|it| it["state"] == "down").map(|it| &it["name"]).collect();
+    assert_eq!(down, ["S3"]);
 }
 
 #[test]

@@ -32,6 +32,18 @@ async fn nodes_relaunch_without_a_primary_follow_a_move_and_take_a_wiped_first_n
     })
     .await;
 
+    for machine in [&a, &b, &c] {
+        let url = format!("https://{}/v1/cluster/overview", machine.ports[0].address());
+        until("the overview shows the manager that acts", async || {
+            let answer = machine.client().get(&url).send().await.map_err(|error| error.to_string())?;
+            let text = answer.text().await.map_err(|error| error.to_string())?;
+            let acts = text.contains(r#""manager":{"#) && !text.contains("stands by");
+            acts.then_some(()).ok_or(text)
+        })
+        .await;
+    }
+    assert!(a.log().contains("dashboard available"), "{}", a.log());
+
     // No manager acts now, because there is no primary.
     for machine in [&a, &b, &c] {
         machine.kill_server();

@@ -64,6 +64,14 @@ fn every_crate_has_its_licences_readme_and_metadata() {
 }
 
 #[test]
+fn the_server_packages_the_dashboard() {
+    let files = files("quorate-server");
+    for needed in ["ui/index.html", "ui/app.js", "ui/app.css", "ui/icon.svg"] {
+        assert!(files.iter().any(|file| file == needed), "{needed} is missing in {files:?}");
+    }
+}
+
+#[test]
 fn the_main_crate_packages_only_its_sources() {
     let files = files("quorate");
     for needed in ["build.rs", "src/main.rs", "Cargo.lock"] {

@@ -54,12 +54,12 @@ async fn every_port_checks_the_host_and_the_origin() {
         let host = format!("host: {address}\r\n");
         let own = format!("origin: http://{address}\r\n");
         let port = address.rsplit(':').next().unwrap();
-        let refused: Vec<(String, u16, &str)> = vec![
+        let mut refused: Vec<(String, u16, &str)> = vec![
             (format!("{host}origin: http://evil.example\r\n"), 403, "foreign_origin"),
             (format!("{host}origin: null\r\n"), 403, "foreign_origin"),
             (format!("{host}origin: http://127.0.0.1:1\r\n"), 403, "foreign_origin"),
             (format!("{host}origin: https://{address}\r\n"), 403, "foreign_origin"),
-            (format!("{host}origin: http://localhost:{port}\r\n"), 403, "foreign_origin"),
+            (format!("{host}origin: http://127.0.0.2:{port}\r\n"), 403, "foreign_origin"),
             (format!("{host}origin: http://app.example\r\n"), 403, "foreign_origin"),
             (format!("{host}{own}origin: http://evil.example\r\n"), 403, "foreign_origin"),
             (format!("{host}sec-fetch-site: cross-site\r\n"), 403, "foreign_origin"),
@@ -87,6 +87,10 @@ async fn every_port_checks_the_host_and_the_origin() {
             (format!("host: user@{address}\r\n"), 400, "bad_request"),
             (format!("{host}content-encoding: gzip\r\n"), 415, "bad_request"),
         ];
+        // On a server, this is the origin of the dashboard.
+        if role != "server" {
+            refused.push((format!("{host}origin: http://localhost:{port}\r\n"), 403, "foreign_origin"));
+        }
         for (headers, status, code) in refused {
             let what = format!("{role}: {change} with {headers:?}");
             check_problem(&what, &ask(&address, &request(change, "1.1", &headers, body)).await, status, code);
