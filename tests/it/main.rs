@@ -25,6 +25,7 @@ mod losses;
 mod manager;
 mod membership;
 mod mistakes;
+mod monitoring;
 mod node;
 mod operations;
 mod package;

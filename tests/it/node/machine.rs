@@ -17,24 +17,24 @@ use crate::support::until;
 const PORT_FLAGS: [&str; 5] = ["--port", "--peer-port", "--lfd-port", "--gfd-port", "--rm-port"];
 
 /// Dropping it kills the node and its server.
-pub(super) struct Machine {
-    pub(super) name: &'static str,
-    pub(super) data: PathBuf,
+pub(crate) struct Machine {
+    pub(crate) name: &'static str,
+    pub(crate) data: PathBuf,
     /// In the order of [`PORT_FLAGS`].
-    pub(super) ports: [Port; 5],
+    pub(crate) ports: [Port; 5],
     child: Option<Child>,
     dir: TempDir,
 }
 
 impl Machine {
-    pub(super) fn new(name: &'static str) -> Self {
+    pub(crate) fn new(name: &'static str) -> Self {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let (data, ports) = (dir.path().join("data"), std::array::from_fn(|_| Port::reserve()));
         Self { name, data, ports, child: None, dir }
     }
 
     /// Creates a cluster, and starts its first node.
-    pub(super) async fn first(name: &'static str) -> Self {
+    pub(crate) async fn first(name: &'static str) -> Self {
         let mut machine = Self::new(name);
         machine.init().await.expect(0);
         machine.start(&[]);
@@ -44,71 +44,71 @@ impl Machine {
     }
 
     /// The flags with the machine's ports.
-    pub(super) fn port_flags(&self) -> Vec<String> {
+    pub(crate) fn port_flags(&self) -> Vec<String> {
         PORT_FLAGS.iter().zip(&self.ports).map(|(flag, port)| format!("{flag}={}", port.number)).collect()
     }
 
-    pub(super) fn peer(&self) -> String {
+    pub(crate) fn peer(&self) -> String {
         self.ports[1].address()
     }
 
-    pub(super) fn lfd(&self, path: &str) -> String {
+    pub(crate) fn lfd(&self, path: &str) -> String {
         format!("https://{}/v1/{path}", self.ports[2].address())
     }
 
-    pub(super) fn token(&self) -> PathBuf {
+    pub(crate) fn token(&self) -> PathBuf {
         self.data.join("node/join.token")
     }
 
     /// `quorate node --data DIR WORDS…`
-    pub(super) fn command(&self, words: &[&str]) -> Command {
+    pub(crate) fn command(&self, words: &[&str]) -> Command {
         let mut command = quorate_command();
         command.args(["node", "--data"]).arg(&self.data).args(words).stdin(Stdio::null());
         command
     }
 
-    pub(super) async fn init(&self) -> Run {
+    pub(crate) async fn init(&self) -> Run {
         let mut command = quorate_command();
         command.args(["node", "init", "--host", "127.0.0.1", "--name", self.name, "--data"]);
         command.arg(&self.data).args(self.port_flags());
         run(command).await
     }
 
-    pub(super) fn join_command(&self, through: &Self, token: &Path) -> Command {
+    pub(crate) fn join_command(&self, through: &Self, token: &Path) -> Command {
         let mut command = self.command(&["--name", self.name, "--join", &through.peer()]);
         command.args(self.port_flags()).arg("--token-file").arg(token);
         command
     }
 
-    pub(super) fn start(&mut self, words: &[&str]) {
+    pub(crate) fn start(&mut self, words: &[&str]) {
         self.spawn(self.command(words));
     }
 
-    pub(super) fn spawn(&mut self, mut command: Command) {
+    pub(crate) fn spawn(&mut self, mut command: Command) {
         assert!(self.child.is_none(), "{} is already running", self.name);
         let log =
             || File::options().create(true).append(true).open(self.dir.path().join("log")).expect("a log");
         self.child = Some(command.stdout(log()).stderr(log()).spawn().expect("quorate can be run"));
     }
 
-    pub(super) fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 
     /// A client with the node's certificate. Unlike a token, it works while no server runs.
-    pub(super) fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         let keyring = Keyring::open(&self.data).expect("readable keys").expect("keys");
         Client::over_tls(keyring.caller_config()).expect("a client")
     }
 
     /// Runs an administrator's command without a login.
-    pub(super) async fn admin(&self, words: &[&str]) -> Run {
+    pub(crate) async fn admin(&self, words: &[&str]) -> Run {
         let data = self.data.display().to_string();
         quorate(words.iter().copied().chain(["--data", &data])).await
     }
 
     /// Waits until the cluster's status satisfies `wanted`.
-    pub(super) async fn until_status(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) async fn until_status(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         until(what, async || {
             let run = self.admin(&["cluster", "status", "--json"]).await;
             serde_json::from_str(&run.stdout).ok().filter(&wanted).ok_or(format!("{run:?}"))
@@ -116,18 +116,18 @@ impl Machine {
         .await
     }
 
-    pub(super) async fn until_voters(&self, names: &[&str]) -> Value {
+    pub(crate) async fn until_voters(&self, names: &[&str]) -> Value {
         let what = format!("{names:?} vote, and there is a primary");
         self.until_status(&what, |status| status["primary"].is_string() && voters(status) == names).await
     }
 
-    pub(super) async fn until_settled(&self, names: &[&str]) -> Value {
+    pub(crate) async fn until_settled(&self, names: &[&str]) -> Value {
         let what = format!("{names:?} vote, and the cluster is settled");
         self.until_status(&what, |status| status["settled"] == true && voters(status) == names).await
     }
 
     /// The process of the server in this machine's directory.
-    pub(super) fn server(&self) -> Option<Pid> {
+    pub(crate) fn server(&self) -> Option<Pid> {
         let data = self.data.as_os_str().as_encoded_bytes();
         fs::read_dir("/proc").expect("/proc").flatten().find_map(|entry| {
             let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
@@ -137,19 +137,19 @@ impl Machine {
         })
     }
 
-    pub(super) fn kill_server(&self) -> Pid {
+    pub(crate) fn kill_server(&self) -> Pid {
         let pid = self.server().expect("the server runs");
         kill_process(pid, Signal::KILL).expect("the server can be killed");
         pid
     }
 
     /// Sends a signal to the node, and returns its exit code.
-    pub(super) async fn stop(&mut self, signal: Signal) -> Option<i32> {
+    pub(crate) async fn stop(&mut self, signal: Signal) -> Option<i32> {
         kill_process(Pid::from_child(self.child.as_ref().expect("it runs")), signal).expect("a signal");
         self.ended().await
     }
 
-    pub(super) async fn ended(&mut self) -> Option<i32> {
+    pub(crate) async fn ended(&mut self) -> Option<i32> {
         let child = self.child.as_mut().expect("it runs");
         let status =
             until("the node has ended", async || child.try_wait().expect("its state").ok_or(String::new()))
@@ -160,7 +160,7 @@ impl Machine {
 }
 
 /// The names of the voters, sorted.
-pub(super) fn voters(status: &Value) -> Vec<&str> {
+pub(crate) fn voters(status: &Value) -> Vec<&str> {
     let voters = status["membership"]["voters"].as_array().into_iter().flatten();
     let mut names: Vec<&str> = voters.filter_map(Value::as_str).collect();
     names.sort_unstable();
@@ -168,7 +168,7 @@ pub(super) fn voters(status: &Value) -> Vec<&str> {
 }
 
 /// The entry called `name` in a list of servers.
-pub(super) fn named<'a>(list: &'a Value, name: &str) -> &'a Value {
+pub(crate) fn named<'a>(list: &'a Value, name: &str) -> &'a Value {
     list.as_array().into_iter().flatten().find(|entry| entry["name"] == name).unwrap_or(&Value::Null)
 }
 

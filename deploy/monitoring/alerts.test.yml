@@ -1,0 +1,164 @@
+# Tests of alerts.yml: `promtool test rules deploy/monitoring/alerts.test.yml`.
+#
+# Each test lists all alerts that fire, so any other alert fails it. A series has one value a minute.
+rule_files: [alerts.yml]
+evaluation_interval: 30s
+
+tests:
+  - name: a healthy cluster near every threshold raises no alert
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quorate", instance="a"}', values: 1x60}
+      - {series: 'up{job="postgres", instance="b"}', values: 0x60}
+      - {series: 'quorate_primary_known{job="quorate", instance="a"}', values: 1x60}
+      - {series: 'quorate_failures_tolerated{job="quorate", instance="a"}', values: 1x60}
+      - {series: 'quorate_voters{job="quorate", instance="a"}', values: 3x60}
+      - {series: 'quorate_settled{job="quorate", instance="a"}', values: 1x60}
+      - {series: 'quorate_ready{job="quorate", instance="a"}', values: 1x60}
+      - {series: 'quorate_elections_total{job="quorate", instance="a"}', values: 0+0.35x60}
+      - {series: 'quorate_state_differs{job="quorate", instance="a"}', values: 0x60}
+      - {series: 'quorate_peer_lag_entries{job="quorate", instance="a", peer="S2"}', values: 10000x60}
+      - {series: 'quorate_log_sync_duration_seconds_bucket{job="quorate", instance="a", le="0.1"}', values: 0+995x60}
+      - {series: 'quorate_log_sync_duration_seconds_bucket{job="quorate", instance="a", le="1"}', values: 0+1000x60}
+      - {series: 'quorate_log_sync_duration_seconds_bucket{job="quorate", instance="a", le="+Inf"}', values: 0+1000x60}
+      - {series: 'quorate_refusals_total{job="quorate", instance="a", reason="overloaded"}', values: 7x60}
+      - {series: 'quorate_refusals_total{job="quorate", instance="a", reason="service"}', values: 0+100x60}
+      - {series: 'quorate_http_connections_refused_total{job="quorate", instance="a"}', values: 7x60}
+      - {series: 'quorate_disk_low{job="quorate", instance="a"}', values: 0x60}
+      - {series: 'quorate_memory_bytes{job="quorate", instance="a"}', values: 50x60}
+      - {series: 'quorate_memory_limit_bytes{job="quorate", instance="a"}', values: 100x60}
+      - {series: 'quorate_state_size_bytes{job="quorate", instance="a"}', values: 80x60}
+      - {series: 'quorate_state_size_limit_bytes{job="quorate", instance="a"}', values: 100x60}
+      - {series: 'quorate_lfd_exits_total{job="quorate", instance="lfd", server="S1"}', values: 0x50 1x9}
+      - {series: 'quorate_lfd_watched{job="quorate", instance="lfd"}', values: 1x60}
+      - {series: 'quorate_rm_acting{job="quorate", instance="rm1"}', values: 1x60}
+      - {series: 'quorate_rm_sees_view{job="quorate", instance="rm1"}', values: 1x60}
+      - {series: 'quorate_rm_acting{job="quorate", instance="rm2"}', values: 0x60}
+      - {series: 'quorate_rm_sees_view{job="quorate", instance="rm2"}', values: 1x60}
+      - {series: 'quorate_rm_changes_total{job="quorate", instance="rm1", outcome="done"}', values: 0+1x60}
+      - {series: 'quorate_rm_changes_total{job="quorate", instance="rm1", outcome="failed"}', values: 0x50 2x9}
+      - {series: 'quorate_backup_failures_total{job="quorate", instance="a"}', values: 7x60}
+      - {series: 'quorate_backup_age_seconds{job="quorate", instance="a"}', values: 7200x60}
+      - {series: 'quorate_backup_interval_seconds{job="quorate", instance="a"}', values: 3600x60}
+      # A test starts at the time 0. These are 10 and 15 days later.
+      - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="a"}', values: 864000x60}
+      - {series: 'quorate_http_certificate_expiry_timestamp_seconds{job="quorate", instance="a"}', values: 1296000x60}
+      - {series: 'quorate_clock_ahead_seconds{job="quorate", instance="a"}', values: 0x60}
+      - {series: 'quorate_log_lines_lost_total{job="quorate", instance="a"}', values: 7x60}
+    promql_expr_test:
+      - &never {expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h, exp_samples: []}
+
+  - name: a single server without TLS, backups or a size limit raises no alert
+    interval: 1m
+    input_series:
+      - {series: 'quorate_failures_tolerated{job="quorate", instance="a"}', values: 0x60}
+      - {series: 'quorate_voters{job="quorate", instance="a"}', values: 1x60}
+      - {series: 'quorate_state_size_bytes{job="quorate", instance="a"}', values: 0x60}
+      - {series: 'quorate_state_size_limit_bytes{job="quorate", instance="a"}', values: 0x60}
+      - {series: 'quorate_backup_age_seconds{job="quorate", instance="a"}', values: 1800000000x60}
+      - {series: 'quorate_backup_interval_seconds{job="quorate", instance="a"}', values: 0x60}
+      - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="a"}', values: 0x60}
+      - {series: 'quorate_http_certificate_expiry_timestamp_seconds{job="quorate", instance="a"}', values: 0x60}
+    promql_expr_test: [*never]
+
+  - name: a restart of the primary raises no alert
+    interval: 20s
+    input_series:
+      - {series: 'up{job="quorate", instance="a"}', values: 1 1 0 0 1x180}
+      - {series: 'quorate_ready{job="quorate", instance="a"}', values: 1 1 stale _ 0 0 1x180}
+      - {series: 'quorate_primary_known{job="quorate", instance="b"}', values: 1 1 1 0 1x180}
+      - {series: 'quorate_failures_tolerated{job="quorate", instance="b"}', values: 1 1 0 0 0 0 1x180}
+      - {series: 'quorate_voters{job="quorate", instance="b"}', values: 3x180}
+      - {series: 'quorate_settled{job="quorate", instance="b"}', values: 1 1 0x6 1x180}
+      - {series: 'quorate_elections_total{job="quorate", instance="b"}', values: 1 1 2x180}
+    promql_expr_test: [*never]
+
+  - name: lost servers
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quorate-all-down", instance="a"}', values: 0x20}
+      - {series: 'quorate_primary_known{job="quorate-two-down", instance="a"}', values: 0x20}
+      - {series: 'quorate_ready{job="quorate-two-down", instance="a"}', values: 0x20}
+      - {series: 'quorate_failures_tolerated{job="quorate-two-down", instance="a"}', values: -1x20}
+      - {series: 'quorate_voters{job="quorate-two-down", instance="a"}', values: 3x20}
+      - {series: 'quorate_primary_known{job="quorate-one-down", instance="a"}', values: 1x20}
+      - {series: 'quorate_failures_tolerated{job="quorate-one-down", instance="a"}', values: 0x20}
+      - {series: 'quorate_voters{job="quorate-one-down", instance="a"}', values: 3x20}
+      - {series: 'quorate_settled{job="quorate-one-down", instance="a"}', values: 0x20}
+      # One server is cut off, and the others are fine.
+      - {series: 'quorate_primary_known{job="quorate-cut", instance="a"}', values: 0x20}
+      - {series: 'quorate_primary_known{job="quorate-cut", instance="b"}', values: 1x20}
+    promql_expr_test:
+      - expr: count by (alertname, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="QuorateNoPrimary", job="quorate-all-down", severity="critical"}', value: 1}
+          - {labels: '{alertname="QuorateTargetDown", job="quorate-all-down", severity="warning"}', value: 1}
+          - {labels: '{alertname="QuorateNoPrimary", job="quorate-two-down", severity="critical"}', value: 1}
+          - {labels: '{alertname="QuorateServerNotReady", job="quorate-two-down", severity="warning"}', value: 1}
+          - {labels: '{alertname="QuorateNoFailureTolerated", job="quorate-one-down", severity="warning"}', value: 1}
+          - {labels: '{alertname="QuorateUnsettled", job="quorate-one-down", severity="warning"}', value: 1}
+
+  - name: each value beyond its threshold
+    interval: 1m
+    input_series:
+      - {series: 'quorate_elections_total{job="quorate", instance="a"}', values: 0+0.5x20}
+      - {series: 'quorate_state_differs{job="quorate", instance="a"}', values: 1x20}
+      - {series: 'quorate_peer_lag_entries{job="quorate", instance="a", peer="S2"}', values: 10001x20}
+      - {series: 'quorate_log_sync_duration_seconds_bucket{job="quorate", instance="a", le="0.1"}', values: 0+980x20}
+      - {series: 'quorate_log_sync_duration_seconds_bucket{job="quorate", instance="a", le="1"}', values: 0+1000x20}
+      - {series: 'quorate_log_sync_duration_seconds_bucket{job="quorate", instance="a", le="+Inf"}', values: 0+1000x20}
+      - {series: 'quorate_refusals_total{job="quorate", instance="a", reason="overloaded"}', values: 0+1x20}
+      - {series: 'quorate_http_connections_refused_total{job="quorate", instance="a"}', values: 0x15 1x4}
+      - {series: 'quorate_disk_low{job="quorate", instance="a"}', values: 1x20}
+      - {series: 'quorate_memory_bytes{job="quorate", instance="a"}', values: 51x20}
+      - {series: 'quorate_memory_limit_bytes{job="quorate", instance="a"}', values: 100x20}
+      - {series: 'quorate_state_size_bytes{job="quorate", instance="a"}', values: 81x20}
+      - {series: 'quorate_state_size_limit_bytes{job="quorate", instance="a"}', values: 100x20}
+      - {series: 'quorate_lfd_exits_total{job="quorate", instance="lfd", server="S1"}', values: 0x15 4x4}
+      - {series: 'quorate_lfd_watched{job="quorate", instance="lfd"}', values: 0x20}
+      - {series: 'quorate_rm_acting{job="quorate", instance="rm1"}', values: 1x20}
+      - {series: 'quorate_rm_sees_view{job="quorate", instance="rm1"}', values: 0x20}
+      - {series: 'quorate_rm_acting{job="quorate", instance="rm2"}', values: 0x20}
+      - {series: 'quorate_rm_sees_view{job="quorate", instance="rm2"}', values: 1x20}
+      - {series: 'quorate_rm_changes_total{job="quorate", instance="rm1", outcome="failed"}', values: 0x15 6x4}
+      - {series: 'quorate_backup_failures_total{job="quorate", instance="a"}', values: 0 1x19}
+      - {series: 'quorate_backup_age_seconds{job="quorate", instance="a"}', values: 7201x20}
+      - {series: 'quorate_backup_interval_seconds{job="quorate", instance="a"}', values: 3600x20}
+      - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="a"}', values: 604800x20}
+      - {series: 'quorate_http_certificate_expiry_timestamp_seconds{job="quorate", instance="a"}', values: 1209600x20}
+      - {series: 'quorate_clock_ahead_seconds{job="quorate", instance="a"}', values: 90x20}
+      - {series: 'quorate_log_lines_lost_total{job="quorate", instance="a"}', values: 0x15 1x4}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="QuorateFrequentElections"}', value: 1}
+          - {labels: '{alertname="QuorateStateDiffers"}', value: 1}
+          - {labels: '{alertname="QuorateFollowerLags"}', value: 1}
+          - {labels: '{alertname="QuorateSlowDisk"}', value: 1}
+          - {labels: '{alertname="QuorateOverloaded"}', value: 1}
+          - {labels: '{alertname="QuorateConnectionsRefused"}', value: 1}
+          - {labels: '{alertname="QuorateDiskLow"}', value: 1}
+          - {labels: '{alertname="QuorateMemoryHigh"}', value: 1}
+          - {labels: '{alertname="QuorateStateAlmostFull"}', value: 1}
+          - {labels: '{alertname="QuorateServerRestarts"}', value: 1}
+          - {labels: '{alertname="QuorateDetectorUnwatched"}', value: 1}
+          - {labels: '{alertname="QuorateNoManagerActs"}', value: 1}
+          - {labels: '{alertname="QuorateRepairFails"}', value: 1}
+          - {labels: '{alertname="QuorateBackupFailed"}', value: 1}
+          - {labels: '{alertname="QuorateBackupTooOld"}', value: 1}
+          - {labels: '{alertname="QuorateCertificateNotRenewed"}', value: 1}
+          - {labels: '{alertname="QuorateHttpCertificateExpires"}', value: 1}
+          - {labels: '{alertname="QuorateClockAhead"}', value: 1}
+          - {labels: '{alertname="QuorateLogLinesLost"}', value: 1}
+    alert_rule_test:
+      - alertname: QuorateSlowDisk
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: warning}
+            exp_annotations:
+              summary: Log syncs at a take up to 550ms.
+              description: >-
+                Writes wait for the disks of a quorum. Move other load away from this disk, or give
+                the server a faster one.
