@@ -2,6 +2,7 @@
 //! because of that.
 
 mod detectors;
+mod json;
 mod losses;
 mod programs;
 mod servers;
