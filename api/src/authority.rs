@@ -15,7 +15,7 @@ pub struct AuthorityChange {
 
 /// A step of the replacement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema), schemars(rename = "AuthorityStep"))]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
     /// Creates a new authority. The servers also trust the earlier one.

@@ -15,7 +15,7 @@ pub struct CreateBackup {
 
 /// The answer to `POST /v1/cluster/backups`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema), schemars(rename = "BackupCreated"))]
 #[serde(default)]
 pub struct Created {
     /// The new backup.
@@ -42,7 +42,6 @@ pub struct Backup {
 /// What a backup contains.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-
 pub struct Manifest {
     /// The version of the backup's format.
     pub format: u32,

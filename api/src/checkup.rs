@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The whole answer to `POST /v1/cluster/checkup`. A value is absent if it does not apply, or if the
 /// server is too old to measure it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema), schemars(rename = "CheckupReport"))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Report {

@@ -12,13 +12,12 @@ use serde_json::Value;
 pub struct LogQuery {
     /// The first revision of the page; by default the oldest one that is still kept.
     pub from: Option<u64>,
-    /// The maximum number of deltas on the page, from 1 to 1,000; by default 100.
+    /// The maximum number of deltas on the page. It is clamped to 1 – 1,000; the default is 100.
     pub limit: Option<u64>,
 }
 
 /// A page of the log.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct LogPage {
     /// The deltas, in the order of their revisions. There may be fewer than `limit` if they are
@@ -61,23 +60,24 @@ pub struct LoggedDelta {
     pub hidden: bool,
 }
 
-/// A [`LogPage`] with all that a server says about each delta.
+/// A page of the log, with all that a server says about each delta.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema), schemars(rename = "LogPage"))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct DetailedPage {
-    /// See [`LogPage::deltas`].
+    /// The deltas, in the order of their revisions. There may be fewer than `limit` if they are
+    /// long.
     pub deltas: Vec<DetailedDelta>,
-    /// See [`LogPage::oldest`].
+    /// The oldest revision that is still kept.
     pub oldest: Option<u64>,
-    /// See [`LogPage::next`].
+    /// The revision at which the next page begins.
     pub next: Option<u64>,
 }
 
-/// A [`LoggedDelta`] with further fields. It dereferences to that.
+/// One delta, a command in the log, with its fence. A hidden one only has its revision.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema), schemars(rename = "LoggedDelta"))]
 #[non_exhaustive]
 pub struct DetailedDelta {
     /// The fields that every server sends.

@@ -59,7 +59,7 @@ pub struct ManagerStatus {
 
 /// A planned membership change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema), schemars(rename = "PlannedChange"))]
 pub struct Next {
     /// The change, as a phrase such as `remove S3 (node 3)`.
     pub change: String,
@@ -90,7 +90,6 @@ pub struct Observed {
 
 /// The answer to `GET /v1/hello`: the addresses that a client needs to start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Hello {
     /// `active`: any server accepts requests. `passive`: only the primary does.
     pub mode: Option<String>,
@@ -104,7 +103,6 @@ pub struct Hello {
 
 /// A server that clients can use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct HelloServer {
     /// The server's name.
     pub name: String,

@@ -29,7 +29,7 @@ words! {
 pub struct MembersChange {
     /// The kind of the change.
     pub op: MemberOp,
-    /// The server's name. All operations except [`MemberOp::Finish`] need it.
+    /// The server's name. All operations except `finish` need it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// Make the change only if the membership still has this log id (`term-index`).
@@ -39,7 +39,7 @@ pub struct MembersChange {
     /// such as that of a server whose disk was wiped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_id: Option<u64>,
-    /// The node id of the learner that becomes a voter, for [`MemberOp::Replace`].
+    /// The node id of the learner that becomes a voter, for `replace`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<u64>,
     /// Make the change only if the settings still have this revision.
@@ -70,7 +70,7 @@ pub struct Transfer {
     pub if_settings: Option<u64>,
 }
 
-/// The answer to both requests: the membership after the change.
+/// The membership after a change or a transfer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]

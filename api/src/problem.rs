@@ -13,20 +13,19 @@ use crate::watch::Position;
 /// A field that is absent or has an unexpected type stays empty. So the JSON of any other program
 /// can be parsed too, and then has an empty `code`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema), schemars(description = "An error response."))]
 #[serde(default)]
 pub struct Problem {
-    /// The kind of the error, for programs: one of the constants in [`code`].
+    /// The kind of the error, for programs.
     #[serde(deserialize_with = "or_absent")]
     pub code: Cow<'static, str>,
     /// The cause and what to do next, for people.
     #[serde(deserialize_with = "or_absent")]
     pub detail: String,
-    /// The HTTP status of the error, if it is that of one command in a batch with a list of
-    /// sequences ([`Sequences`](crate::batch::Sequences)).
+    /// The HTTP status of the error, if it is that of an independent command in a batch.
     #[serde(deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
-    /// Whether this attempt may have applied the command.
+    /// `not_applied`, or `unknown` if this attempt may have applied the command.
     #[serde(deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub outcome: Option<Outcome>,
     /// The URL of the primary, if the request should go there.
@@ -46,7 +45,7 @@ pub struct Problem {
     /// The current value, after a failed compare. `null` means that there is no value.
     #[serde(deserialize_with = "null_is_value", skip_serializing_if = "Option::is_none")]
     pub current: Option<Value>,
-    /// The first position after which a watch can begin, with [`code::COMPACTED`].
+    /// The first position after which a watch can begin, with the code `compacted`.
     #[serde(deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub oldest: Option<Position>,
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The body of `POST /v1/sessions`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema), schemars(rename = "SessionRequest"))]
 #[serde(deny_unknown_fields)]
 pub struct Open {
     /// A name for the session. Until the session expires, a later request with the same name gets
@@ -18,7 +18,7 @@ pub struct Open {
     pub ttl_ms: Option<u64>,
 }
 
-/// The answer to each of the three requests.
+/// A session, as its client sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Session {

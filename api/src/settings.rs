@@ -67,7 +67,7 @@ impl schemars::JsonSchema for SettingsChange {
     }
 }
 
-/// The answer: all settings after the change.
+/// All settings, after a change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]

@@ -51,7 +51,7 @@ pub enum TokenChange {
     Create {
         /// The name of the token. The log shows it with each command.
         name: String,
-        /// The hash of the secret.
+        /// The hash of the secret, which has 32 bytes.
         hash: Hash,
         /// The permissions, such as `counter:hits/*=write` and `*=read`.
         allow: Vec<String>,

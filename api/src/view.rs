@@ -17,7 +17,6 @@ pub struct View {
 
 /// The answer to `GET /v1/managers`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Managers {
     /// The number of replication managers that follow the view.
@@ -59,7 +58,6 @@ pub struct Viewed {
 /// A local fault detector's report on its server: the body of `POST /v1/report`, and the answer to
 /// a heartbeat of the global fault detector.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Report {
     /// The detector's name.
     pub lfd: String,
@@ -89,7 +87,6 @@ pub struct Report {
 /// A heartbeat: the parameters in the URL of `GET /healthz` (to a server) and `GET /v1/heartbeat`
 /// (to a local detector).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Heartbeat {
     /// The name of the detector that sends the heartbeat.

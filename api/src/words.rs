@@ -1,11 +1,12 @@
 //! Enums that are written as words in JSON, and that later versions may extend.
 
 /// Declares an enum with a word for each variant. `Other` keeps a word that this version does not
-/// know, so it can be written again without a change.
+/// know, so it can be written again without a change. A new enum is `Name: non_exhaustive { … }`.
 macro_rules! words {
-    ($(#[doc = $about:literal])* $name:ident { $($(#[doc = $doc:literal])* $variant:ident = $word:literal,)* }) => {
+    ($(#[doc = $about:literal])* $name:ident $(: $attribute:ident)? { $($(#[doc = $doc:literal])* $variant:ident = $word:literal,)* }) => {
         $(#[doc = $about])*
         #[derive(Debug, Clone, PartialEq, Eq)]
+        $(#[$attribute])?
         pub enum $name {
             $($(#[doc = $doc])* $variant,)*
             /// A word that this version does not know.
