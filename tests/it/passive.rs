@@ -30,6 +30,17 @@ async fn until_serves(cluster: &Cluster, name: &str, serves: bool) {
 }
 
 #[tokio::test]
+async fn a_follower_describes_the_api_without_a_majority() {
+    let cluster = Cluster::steady().await;
+    let survivor = cluster.backup().await;
+    set_mode(&cluster, "passive").await;
+    until_serves(&cluster, &survivor, false).await;
+    cluster.names().iter().filter(|name| **name != survivor).for_each(|name| cluster.kill9(name));
+    let api = cluster.http.json(&format!("{}/v1/openapi.json", cluster.url(&survivor))).await.expect("JSON");
+    assert_eq!(api["paths"]["/v1/counter/add"]["post"]["x-permission"], "counter=write");
+}
+
+#[tokio::test]
 async fn in_passive_mode_a_backup_redirects_clients_to_the_primary() {
     let cluster = Cluster::steady().await;
     let (primary, backup) = (cluster.primary().await, cluster.backup().await);

@@ -25,6 +25,9 @@ use crate::pipeline::{MAX_SEQUENCE, RequestError, find_service, push_reply};
 /// A batch with a larger body, in bytes, is converted on a blocking thread.
 pub(super) const LARGE: usize = 16 << 10;
 
+/// [`FENCED_QUERY`] as OpenAPI clients send it, which know no parameters without a value.
+const FENCED_FLAG: &str = "fenced=true";
+
 /// The headers that become part of a request's commands. The numbers are 0 without a session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct CommandHeaders {
@@ -112,8 +115,8 @@ pub(super) async fn run(
     };
     match request.uri().query().unwrap_or_default() {
         "" => {}
-        FENCED_QUERY if session.fence.is_some() => {}
-        FENCED_QUERY => {
+        FENCED_QUERY | FENCED_FLAG if session.fence.is_some() => {}
+        FENCED_QUERY | FENCED_FLAG => {
             let text = "the URL says that this command is fenced, but it has no header Quorate-Fence: nothing was \
                         done. Send the token, and let a proxy pass the header on";
             return Err(ErrorResponse::bad_request(text));

@@ -7,6 +7,7 @@ mod body;
 mod cluster;
 mod connections;
 mod copies;
+mod dashboard;
 mod errors;
 mod gateway;
 mod independent;
@@ -14,10 +15,12 @@ mod items;
 mod local;
 mod metrics;
 mod nodes;
+mod openapi;
 mod operations;
 mod options;
 mod query;
 mod renewals;
+mod route;
 pub(crate) mod routes;
 mod session_admin;
 mod sessions;
@@ -32,7 +35,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::http::{Request, Uri};
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
 use quorate_api::headers;
@@ -54,10 +57,11 @@ use quorate_storage::identity::valid_name;
 use quorate_storage::state_machine::EventSink;
 use quorate_tls::{HttpCertificate, Keyring};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch as watch_channel};
+use tokio::sync::{OnceCell, Semaphore, watch as watch_channel};
 use tokio::time::Instant;
 
 use self::body::Bodies;
+pub use self::dashboard::Dashboard;
 pub use self::local::LocalCall;
 use self::view::ViewSource;
 use self::watch::Hub;
@@ -89,6 +93,8 @@ pub struct HttpOptions {
     pub view: Option<ViewSource>,
     /// The web origins and the host names that are accepted.
     pub allowed: Allowed,
+    /// What the dashboard's routes need.
+    pub dashboard: Dashboard,
     /// How many quarters of the clients' connections the port gets.
     pub quarters: usize,
     /// Serves some of the connections when there are many.
@@ -139,6 +145,8 @@ struct App {
     /// The routes of local calls, with their full paths.
     local: Router,
     bodies: Bodies,
+    /// The OpenAPI description as JSON, once a client has asked for it.
+    openapi: OnceCell<Bytes>,
     hub: Arc<Hub>,
     watches: Arc<Quota>,
     slots: Arc<Slots>,
@@ -183,6 +191,7 @@ pub(crate) async fn serve(
     let app = Arc::new(App {
         cluster,
         bodies: Bodies::new(node.state().blocking()),
+        openapi: OnceCell::new(),
         node,
         pipeline,
         backups,
@@ -202,6 +211,7 @@ pub(crate) async fn serve(
         never = app.pipeline.follow_revocations(|| slots.tokens(), |ended| slots.end_held_by(ended)) => {
             match never {}
         }
+        never = app.options.dashboard.follow_members(&app.node) => match never {},
         never = watch::keep(&app.hub, &app.node) => match never {},
     }
 }
@@ -210,10 +220,15 @@ fn router(app: Arc<App>) -> Router {
     let router = routes::all()
         .into_iter()
         .fold(Router::new(), |router, route| router.route(route.path, route.handler(&app)));
-    router.fallback(not_found).method_not_allowed_fallback(wrong_method).with_state(app)
+    router.fallback(page_or_not_found).method_not_allowed_fallback(wrong_method).with_state(app)
 }
 
-async fn not_found(uri: Uri) -> ErrorResponse {
+/// The dashboard's files are not part of the API, so they are not in the table of routes.
+async fn page_or_not_found(app: Shared, request: Request<Body>) -> Answer {
+    dashboard::page::respond(&request, &app.options.dashboard.origins).ok_or_else(|| not_found(request.uri()))
+}
+
+fn not_found(uri: &Uri) -> ErrorResponse {
     ErrorResponse::new(
         404,
         code::NOT_FOUND,
@@ -231,8 +246,8 @@ async fn wrong_method(request: Request<Body>) -> ErrorResponse {
     ErrorResponse::new(405, code::BAD_REQUEST, text)
 }
 
-fn json(body: Vec<u8>) -> Response {
-    let mut response = Response::new(Body::from(body));
+fn json(body: impl Into<Body>) -> Response {
+    let mut response = Response::new(body.into());
     let header = axum::http::HeaderValue::from_static("application/json");
     response.headers_mut().insert(axum::http::header::CONTENT_TYPE, header);
     response

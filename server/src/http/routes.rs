@@ -1,182 +1,312 @@
-//! The table of all HTTP routes. It also says which permission each route needs in a secured
-//! cluster.
+//! The table of all HTTP routes. It says which permission each route needs in a secured cluster,
+//! and it is the source of the OpenAPI description and of the tables in the HTTP reference.
 //!
 //! Most requests are commands and queries. To save time, they do not use this table
 //! (`connections::route`), so the pipeline checks their permissions ([`Needs::Checked`]). The routes
 //! of an embedding program are in `local`.
 
-use std::convert::Infallible;
-use std::sync::Arc;
-
-use axum::extract::{Request, State};
-use axum::handler::Handler;
-use axum::middleware::{Next, from_fn, from_fn_with_state};
-use axum::response::{IntoResponse as _, Response};
-use axum::routing::{MethodFilter, MethodRouter, on};
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::routing::MethodFilter;
+use quorate_api::authority::{AuthorityChange, AuthorityChanged};
+use quorate_api::backup::{BackupStatus, CreateBackup, Created};
+use quorate_api::checkup::Report;
+use quorate_api::cluster::{ClusterStatus, Snapshot};
+use quorate_api::dev::{DevDone, DevRequest};
+use quorate_api::doctor::Findings;
+use quorate_api::log::{DetailedPage, LogQuery};
+use quorate_api::membership::{Members, MembersChange, Transfer};
+use quorate_api::nodes::{Nodes, Publish};
+use quorate_api::overview::Overview;
+use quorate_api::paths;
+use quorate_api::session::{CloseSessions, Open, Session, SessionPage, SessionQuery, SessionsClosed};
+use quorate_api::settings::{Settings, SettingsChange};
+use quorate_api::status::OwnStatus;
+use quorate_api::tokens::{Audit, JoinTokens, TokenChange, TokenChanged, Tokens};
+use quorate_api::version::ClusterVersion;
+use quorate_api::whoami::Whoami;
 use quorate_machine::access::Level;
-use quorate_ports::{Caller, ErrorResponse, input};
-use quorate_tls::Role;
+use schemars::{JsonSchema as _, SchemaGenerator};
 
+use self::Needs::{Checked, Token};
+use super::openapi::schemas::{Batch, BatchReply, Object};
+pub(crate) use super::route::Needs;
+use super::route::{Refuses, Reply, Route, route};
 use super::{
-    App, cluster, copies, gateway, independent, metrics, nodes, operations, query, session_admin, sessions,
-    tokens, watch,
+    Answer, Shared, cluster, dashboard, gateway, independent, json, metrics, nodes, openapi, operations,
+    query, session_admin, sessions, tokens, watch,
 };
 
-/// What a route needs from its caller.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Needs {
-    /// Nothing, because the response has no data.
-    Nothing,
-    /// A valid token.
-    Token,
-    /// A permission to send commands to some service. The pipeline checks it.
-    Write,
-    /// A permission for each command or query. The pipeline checks it, not this table.
-    Checked,
-    /// A permission for the cluster itself.
-    Cluster(Level),
-}
+const GET: MethodFilter = MethodFilter::GET;
+const POST: MethodFilter = MethodFilter::POST;
+const DELETE: MethodFilter = MethodFilter::DELETE;
+const READ: Needs = Needs::Cluster(Level::Read);
+const ADMIN: Needs = Needs::Cluster(Level::Admin);
 
-/// Which parts of a request are refused, because the handler does not use them and they are probably
-/// a mistake. A route never refuses more than it did in an earlier release.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Refuses {
-    Nothing,
-    /// Parameters in the URL.
-    Params,
-    /// Parameters and session headers.
-    Both,
-}
-
-/// One method of one path.
-pub(crate) struct Route {
-    /// For the test that sends a request to every route.
-    #[cfg(test)]
-    pub(crate) method: MethodFilter,
-    pub(crate) path: &'static str,
-    pub(crate) needs: Needs,
-    /// See [`Route::diagnostic`].
-    is_diagnostic: bool,
-    refuses: Refuses,
-    handler: MethodRouter<Arc<App>, Infallible>,
-}
-
-/// All routes, with the permissions that they need.
+/// All routes. The tags have capitals, so that they differ from the names of services.
 pub(crate) fn all() -> Vec<Route> {
-    use Needs::{Checked, Cluster, Nothing, Token, Write};
-    const GET: MethodFilter = MethodFilter::GET;
-    const POST: MethodFilter = MethodFilter::POST;
-    const DELETE: MethodFilter = MethodFilter::DELETE;
-    let admin = Cluster(Level::Admin);
+    let groups = [
+        ("Services", service_routes()),
+        ("Sessions", session_routes()),
+        ("Status", status_routes()),
+        ("Administration", admin_routes()),
+        ("Security", security_routes()),
+    ];
+    let tagged = |(tag, routes): (_, Vec<Route>)| routes.into_iter().map(move |route| route.tag(tag));
+    groups.into_iter().flat_map(tagged).collect()
+}
+
+fn service_routes() -> Vec<Route> {
     vec![
-        route(GET, "/healthz", Nothing, Refuses::Nothing, cluster::healthz),
-        route(GET, "/readyz", Nothing, Refuses::Nothing, cluster::readyz),
-        route(GET, "/metrics", Cluster(Level::Read), Refuses::Nothing, metrics::metrics),
-        // Clients find the other servers with these.
-        route(GET, "/v1/status", Token, Refuses::Nothing, cluster::status).diagnostic(),
-        route(GET, "/v1/cluster", Token, Refuses::Nothing, cluster::cluster).diagnostic(),
-        route(GET, "/v1/cluster/nodes", Token, Refuses::Nothing, nodes::list).diagnostic(),
-        route(POST, "/v1/cluster/nodes", admin, Refuses::Both, nodes::publish),
-        route(POST, "/v1/cluster/members", admin, Refuses::Params, cluster::members),
-        route(POST, "/v1/cluster/transfer", admin, Refuses::Params, cluster::transfer),
-        route(POST, "/v1/cluster/settings", admin, Refuses::Params, cluster::settings),
-        route(POST, "/v1/cluster/snapshot", admin, Refuses::Params, cluster::snapshot),
-        route(GET, "/v1/cluster/version", Cluster(Level::Read), Refuses::Nothing, operations::version)
-            .diagnostic(),
-        route(POST, "/v1/cluster/finalize", admin, Refuses::Both, operations::finalize),
-        route(GET, "/v1/cluster/backups", Cluster(Level::Read), Refuses::Nothing, operations::backups)
-            .diagnostic(),
-        route(POST, "/v1/cluster/backups", admin, Refuses::Both, operations::create_backup),
-        route(POST, "/v1/cluster/checkup", admin, Refuses::Both, operations::checkup).diagnostic(),
-        route(GET, "/v1/cluster/tokens", admin, Refuses::Nothing, tokens::list),
-        route(POST, "/v1/cluster/tokens", admin, Refuses::Both, tokens::change),
-        route(GET, "/v1/cluster/join-tokens", admin, Refuses::Nothing, tokens::list_join_tokens),
-        route(GET, "/v1/cluster/sessions", admin, Refuses::Nothing, session_admin::list),
-        route(POST, "/v1/cluster/sessions", admin, Refuses::Both, session_admin::close),
-        route(POST, "/v1/cluster/authority", admin, Refuses::Both, tokens::replace_authority),
-        route(GET, "/v1/cluster/audit", admin, Refuses::Nothing, tokens::audit),
-        route(POST, "/v1/sessions", Write, Refuses::Params, sessions::open),
-        route(POST, "/v1/sessions/{id}/keepalive", Token, Refuses::Params, sessions::keep_alive),
-        route(DELETE, "/v1/sessions/{id}", Token, Refuses::Params, sessions::close),
-        // These show only the events and the commands that the caller may read.
-        route(GET, "/v1/watch", Token, Refuses::Nothing, watch::watch),
-        route(GET, "/v1/log", Token, Refuses::Nothing, cluster::log),
-        route(POST, "/v1/batch", Checked, Refuses::Params, independent::batch),
-        route(GET, "/v1/{service}/{name}", Checked, Refuses::Nothing, query::get),
-        route(POST, "/v1/{service}/{name}", Checked, Refuses::Nothing, gateway::command),
+        route(POST, paths::SERVICE, Checked, Refuses::Nothing, gateway::command)
+            .about("runCommand", "Runs a command of any service. Its fields are the JSON body.")
+            .body::<Object>()
+            .returns::<Object>(),
+        route(GET, paths::SERVICE, Checked, Refuses::Nothing, query::get)
+            .about("runQuery", "Runs a query of any service. Its fields are the URL's parameters.")
+            .params(openapi::schemas::any_parameters)
+            .returns::<Object>(),
+        route(POST, paths::BATCH, Checked, Refuses::Params, independent::batch)
+            .about(
+                "runBatch",
+                "Runs up to 4,096 commands as one log entry. The body is a list such as \
+                 `[{\"counter\":{\"add\":{\"amount\":1}}}]`.",
+            )
+            .body::<Batch>()
+            .returns::<BatchReply>(),
+        route(GET, paths::WATCH, Token, Refuses::Nothing, watch::watch)
+            .about("watch", "Streams the events that the caller may read, as server-sent events.")
+            .guide("reference/http.md#watches")
+            .params(watch::parameters)
+            .reply(Reply::Events),
+        route(GET, paths::LOG, Token, Refuses::Nothing, cluster::log)
+            .about(
+                "readLog",
+                "Lists the commands that are still in the log, and hides those that the caller may not read. A \
+                 response has 100 commands, or `limit`, which is clamped to 1 – 1,000, and about 1 MiB at most. \
+                 Continue with `from` set to `next`.",
+            )
+            .params(LogQuery::json_schema)
+            .returns::<DetailedPage>(),
+        route(GET, paths::OPENAPI, Token, Refuses::Nothing, description)
+            .about("describeApi", "Describes this server's API and services in OpenAPI 3.1. It needs no quorum.")
+            .returns::<Object>(),
     ]
 }
 
-fn route<T: 'static>(
-    method: MethodFilter,
-    path: &'static str,
-    needs: Needs,
-    refuses: Refuses,
-    handler: impl Handler<T, Arc<App>>,
-) -> Route {
-    Route {
-        #[cfg(test)]
-        method,
-        path,
-        needs,
-        is_diagnostic: false,
-        refuses,
-        handler: on(method, handler),
-    }
+fn session_routes() -> Vec<Route> {
+    vec![
+        route(POST, paths::SESSIONS, Needs::Write, Refuses::Params, sessions::open)
+            .about(
+                "openSession",
+                "Opens a session (201), or returns the open session of that name (200). It ends if it is unused \
+                 for `ttl_ms`, by default 60,000. The TTL is clamped to 1 s – 24 h.",
+            )
+            .body::<Open>()
+            .reply(Reply::MaybeCreated(SchemaGenerator::subschema_for::<Session>)),
+        route(POST, paths::KEEP_ALIVE, Token, Refuses::Params, sessions::keep_alive)
+            .about("keepSessionAlive", "Keeps an unused session open for another `ttl_ms`.")
+            .returns::<Session>(),
+        route(DELETE, paths::SESSION, Token, Refuses::Params, sessions::close)
+            .about("closeSession", "Ends a session. An administrator can end the session of any token.")
+            .returns::<Session>(),
+    ]
 }
 
-impl Route {
-    /// Also admits an administrator's certificate from the keys of a server that is no longer a member.
-    /// The manager removes a server that stays down, and its operator then needs the status most. The
-    /// route must change nothing, and show no data of a service.
-    fn diagnostic(self) -> Self {
-        Self { is_diagnostic: true, ..self }
-    }
-
-    /// The handler, after all checks.
-    pub(super) fn handler(self, app: &Arc<App>) -> MethodRouter<Arc<App>, Infallible> {
-        let mut handler = self.handler;
-        if matches!(self.refuses, Refuses::Params | Refuses::Both) {
-            handler = handler.route_layer(from_fn(input::no_params));
-        }
-        if self.refuses == Refuses::Both {
-            handler = handler.route_layer(from_fn(input::no_session));
-        }
-        if self.needs == Needs::Cluster(Level::Admin) {
-            handler = handler.route_layer(from_fn(copies::refuse));
-        }
-        if self.needs != Needs::Checked {
-            handler = handler.route_layer(from_fn(input::no_fence));
-        }
-        match self.needs {
-            Needs::Nothing | Needs::Checked => handler,
-            _ if self.path == "/metrics" && app.options.metrics_open => handler,
-            needs => {
-                handler.route_layer(from_fn_with_state((Arc::clone(app), needs, self.is_diagnostic), guard))
-            }
-        }
-    }
+fn status_routes() -> Vec<Route> {
+    vec![
+        route(GET, paths::HEALTH, Needs::Nothing, Refuses::Nothing, cluster::healthz).about(
+            "checkHealth",
+            "Answers 200 while the process is alive. A server with a text port names its address in the header \
+             `Quorate-Text`.",
+        ),
+        route(GET, paths::READY, Needs::Nothing, Refuses::Nothing, cluster::readyz).about(
+            "checkReadiness",
+            "Answers 200 when the server has caught up and a primary is known. A server with a Redis port then \
+             names its address in the header `Quorate-Redis`. In a secured cluster, other responses do not give \
+             the reason.",
+        ),
+        route(GET, paths::METRICS, READ, Refuses::Nothing, metrics::metrics)
+            .about("getMetrics", "Returns the metrics for Prometheus. With `--metrics-open`, it needs no token.")
+            .guide("reference/metrics.md"),
+        // Clients find the other servers with these three.
+        route(GET, paths::STATUS, Token, Refuses::Nothing, cluster::status)
+            .diagnostic()
+            .about("getStatus", "Returns the state of this server.")
+            .returns::<OwnStatus>(),
+        route(GET, paths::CLUSTER, Token, Refuses::Nothing, cluster::cluster)
+            .diagnostic()
+            .about(
+                "getCluster",
+                "Returns the state of all servers, the membership, the settings, and which servers the detectors \
+                 consider alive.",
+            )
+            .returns::<ClusterStatus>(),
+        route(GET, paths::cluster::NODES, Token, Refuses::Nothing, nodes::list)
+            .diagnostic()
+            .about(
+                "listNodes",
+                "Lists the members that this server knows, with their addresses, and for a node the URLs of its \
+                 detectors. It needs no quorum.",
+            )
+            .guide("operations/detectors.md#nodes")
+            .returns::<Nodes>(),
+        route(GET, paths::cluster::OVERVIEW, Token, Refuses::Nothing, dashboard::overview)
+            .diagnostic()
+            .about(
+                "getOverview",
+                "Returns the health of the cluster in one answer, and is cheap enough to poll every second. It \
+                 waits 0.5 s for a member that hangs. Its `findings` are those of the doctor that need no \
+                 measurements.",
+            )
+            .returns::<Overview>(),
+        route(GET, paths::cluster::VERSION, READ, Refuses::Nothing, operations::version)
+            .diagnostic()
+            .about(
+                "getVersion",
+                "Returns the cluster version, each server's program, and what prevents the end of an upgrade.",
+            )
+            .guide("operations/upgrades.md")
+            .returns::<ClusterVersion>(),
+        route(GET, paths::cluster::BACKUPS, READ, Refuses::Nothing, operations::backups)
+            .diagnostic()
+            .about("getBackupStatus", "Returns the schedule of backups, and the age of the newest one.")
+            .returns::<BackupStatus>(),
+        route(POST, paths::cluster::CHECKUP, ADMIN, Refuses::Both, operations::checkup)
+            .diagnostic()
+            .about("runCheckup", "Makes this server measure its disk and its connections, for the doctor.")
+            .guide("operations/doctor.md")
+            .returns::<Report>(),
+        route(POST, paths::cluster::DOCTOR, ADMIN, Refuses::Both, dashboard::doctor)
+            .diagnostic()
+            .about(
+                "runDoctor",
+                "Runs the checks of `quorate doctor`. Every server measures its disk for 2 s. This server waits at \
+                 most 15 s for one.",
+            )
+            .guide("operations/doctor.md")
+            .returns::<Findings>(),
+    ]
 }
 
-/// A middleware that refuses a request if its caller lacks the permission.
-async fn guard(
-    State((app, needs, is_diagnostic)): State<(Arc<App>, Needs, bool)>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
-    let is_administrator = matches!(&caller, Caller::Member(subject) if subject.role == Role::Administrator);
-    let checked = match needs {
-        _ if is_diagnostic && is_administrator => Ok(()),
-        Needs::Cluster(level) => app.pipeline.check_cluster(&caller, level).await,
-        Needs::Nothing | Needs::Token | Needs::Write | Needs::Checked => {
-            app.pipeline.identify(&caller).await.map(drop)
-        }
-    };
-    match checked {
-        Ok(()) => next.run(request).await,
-        Err(error) => ErrorResponse::from(error).into_response(),
-    }
+fn admin_routes() -> Vec<Route> {
+    vec![
+        route(POST, paths::cluster::MEMBERS, ADMIN, Refuses::Params, cluster::members)
+            .about(
+                "changeMembers",
+                "Changes the membership. `op` is `promote`, `demote` or `remove`. The manager also uses `replace`, \
+                 `finish` and `take_back`.",
+            )
+            .guide("operations/membership.md")
+            .body::<MembersChange>()
+            .returns::<Members>(),
+        route(POST, paths::cluster::TRANSFER, ADMIN, Refuses::Params, cluster::transfer)
+            .about("transferLeadership", "Makes another server the primary.")
+            .body::<Transfer>()
+            .returns::<Members>(),
+        route(POST, paths::cluster::NODES, ADMIN, Refuses::Both, nodes::publish)
+            .about(
+                "publishNode",
+                "Stores the URLs of this server's node (`lfd`, `gfd`, `rm`), which sends the request itself. It is \
+                 idempotent, and needs cluster version 3. `name` must be this server's. A URL has no path and at \
+                 most 300 bytes; a cluster has at most 256 nodes.",
+            )
+            .body::<Publish>()
+            .returns::<Nodes>(),
+        route(POST, paths::cluster::SETTINGS, ADMIN, Refuses::Params, cluster::settings)
+            .about(
+                "changeSettings",
+                "Changes settings of the cluster, such as `{\"mode\":\"passive\"}`. A new `backup-schedule` gets 409 \
+                 unless this server can write to its destination.",
+            )
+            .guide("reference/configuration.md#settings-of-the-cluster")
+            .body::<SettingsChange>()
+            .returns::<Settings>(),
+        route(POST, paths::cluster::SNAPSHOT, ADMIN, Refuses::Params, cluster::snapshot)
+            .about("writeSnapshot", "Writes a snapshot file on this server, and returns its path.")
+            .returns::<Snapshot>(),
+        route(POST, paths::cluster::BACKUPS, ADMIN, Refuses::Both, operations::create_backup)
+            .about("createBackup", "Makes this server write and verify a backup.")
+            .guide("operations/backups.md")
+            .body::<CreateBackup>()
+            .returns::<Created>(),
+        route(POST, paths::cluster::FINALIZE, ADMIN, Refuses::Both, operations::finalize)
+            .about("finalizeUpgrade", "Finalizes an upgrade.")
+            .guide("operations/upgrades.md")
+            .returns::<ClusterVersion>(),
+        route(POST, paths::cluster::DEV, ADMIN, Refuses::Both, dashboard::dev)
+            .about(
+                "controlDevProcess",
+                "Kills, pauses, resumes or starts a process. It gets 404 unless `quorate dev` has started the \
+                 cluster. `action` is `kill`, `kill_stay`, `pause`, `resume` or `start`. Send it to another server \
+                 than `name`, or it gets 409. A server runs at most 4 commands at a time (429), each for at most \
+                 20 s (504).",
+            )
+            .guide("reference/dev.md")
+            .body::<DevRequest>()
+            .returns::<DevDone>(),
+    ]
+}
+
+fn security_routes() -> Vec<Route> {
+    vec![
+        route(GET, paths::cluster::WHOAMI, Needs::Nothing, Refuses::Nothing, dashboard::whoami)
+            .about(
+                "whoAmI",
+                "Returns the name and the permissions of the caller's token. Without a token, it only says whether \
+                 the cluster is secured. An unknown token gets 401 within a second, even without a primary.",
+            )
+            .returns::<Whoami>(),
+        route(GET, paths::cluster::TOKENS, ADMIN, Refuses::Nothing, tokens::list)
+            .about("listTokens", "Lists the tokens, without their secrets.")
+            .guide("operations/tokens.md")
+            .returns::<Tokens>(),
+        route(POST, paths::cluster::TOKENS, ADMIN, Refuses::Both, tokens::change)
+            .about(
+                "changeToken",
+                "Creates, rotates or revokes a token. `create_server` creates one with which servers can join. \
+                 `hash` is the SHA-256 hash of the secret, which has 32 bytes.",
+            )
+            .body::<TokenChange>()
+            .returns::<TokenChanged>(),
+        route(GET, paths::cluster::JOIN_TOKENS, ADMIN, Refuses::Nothing, tokens::list_join_tokens)
+            .about("listJoinTokens", "Lists the join tokens, without their secrets. `revoke` takes their names, too.")
+            .guide("operations/tokens.md#join-tokens")
+            .returns::<JoinTokens>(),
+        route(GET, paths::cluster::SESSIONS, ADMIN, Refuses::Nothing, session_admin::list)
+            .about("listSessions", "Lists up to 1,000 sessions, by default 100, and how many each token holds.")
+            .guide("operations/tokens.md#sessions-and-other-shared-limits")
+            .params(SessionQuery::json_schema)
+            .returns::<SessionPage>(),
+        route(POST, paths::cluster::SESSIONS, ADMIN, Refuses::Both, session_admin::close)
+            .about(
+                "closeSessions",
+                "Closes up to 1,000 sessions of any token. `close_all` closes up to 1,000 of one token, and returns \
+                 how many are `left`.",
+            )
+            .body::<CloseSessions>()
+            .returns::<SessionsClosed>(),
+        route(POST, paths::cluster::AUTHORITY, ADMIN, Refuses::Both, tokens::replace_authority)
+            .about(
+                "replaceAuthority",
+                "Replaces the certificate authority (CA). `replace` is first `begin`, and then `finish`.",
+            )
+            .guide("operations/security.md#replace-the-authority")
+            .body::<AuthorityChange>()
+            .returns::<AuthorityChanged>(),
+        route(GET, paths::cluster::AUDIT, ADMIN, Refuses::Nothing, tokens::audit)
+            .about("readAudit", "Lists the last 1,000 administrative acts.")
+            .guide("operations/tokens.md#see-who-did-what")
+            .returns::<Audit>(),
+    ]
+}
+
+/// `GET /v1/openapi.json`. The first request builds the description, and the server keeps it.
+async fn description(State(app): Shared) -> Answer {
+    let registry = app.node.state().registry().clone();
+    let build = move || Ok(Bytes::from(openapi::document(&all(), &registry).to_string()));
+    let document = app.openapi.get_or_try_init(|| gateway::aside(&app, true, build)).await?;
+    Ok(json(document.clone()))
 }
 
 #[cfg(test)]
@@ -188,12 +318,9 @@ mod tests {
         let scripts = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/it/pins/golden"));
         let scripts: String =
             scripts.unwrap().map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect();
-        let methods =
-            [("GET", MethodFilter::GET), ("POST", MethodFilter::POST), ("DELETE", MethodFilter::DELETE)];
         for route in all().into_iter().filter(|route| route.path.starts_with("/v1/")) {
-            let (method, _) = methods.iter().find(|(_, method)| *method == route.method).unwrap();
             let path = route.path.replace("{id}", "$session").replace("{service}/{name}", "counter/");
-            let request = format!("{method} {path}");
+            let request = format!("{} {path}", route.method_name());
             assert!(scripts.contains(&request), "no script in tests/it/pins/golden has {request}");
         }
     }

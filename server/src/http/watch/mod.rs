@@ -30,6 +30,7 @@ use quorate_service::tables::Damage;
 use quorate_service::{Event, Names, Service as _};
 use quorate_services::keys::Keys;
 use quorate_services::keyspace::Store;
+use schemars::{Schema, SchemaGenerator, json_schema};
 use tokio::time::Instant;
 
 use self::format::Format;
@@ -117,6 +118,44 @@ impl Params {
         }
         Ok(params)
     }
+}
+
+/// Describes what [`Params::read`] accepts.
+pub(super) fn parameters(generator: &mut SchemaGenerator) -> Schema {
+    let mut from = generator.subschema_for::<api::Position>();
+    let text =
+        "The position after which the watch begins: a `revision`, or the `id` of an event. By default, now.";
+    from.insert("description".to_owned(), text.into());
+    json_schema!({"properties": {
+        "service": {
+            "description": "Only events of this service. The changes of `keys` are events of `counter` and `register`.",
+            "type": "string",
+        },
+        "topic": {
+            "description": format!("Only events with this topic, such as the name of a counter. Up to {MAX_TOPICS} times."),
+            "type": "array",
+            "items": {"type": "string"},
+            "maxItems": MAX_TOPICS,
+        },
+        "prefix": {
+            "description": format!(
+                "Instead of `topic`: only topics that begin with this text, of at most {MAX_PREFIX} bytes. The token \
+                 must be allowed to read all of them."
+            ),
+            "type": "string",
+            "maxLength": MAX_PREFIX,
+        },
+        "from": from,
+        "cluster": {
+            "description": "The id of the cluster that `from` belongs to. Another cluster refuses the watch.",
+            "type": "string",
+        },
+        "events": {
+            "description": "With `message`, events have no names, and their data contains `service` and `topic`. \
+                            With `topic`, the default, the name of an event is its topic.",
+            "enum": ["topic", "message"],
+        },
+    }})
 }
 
 /// `GET /v1/watch`
