@@ -4,17 +4,21 @@
 use std::any::type_name;
 use std::path::Path;
 
+use quorate_api::activity::Activity;
 use quorate_api::authority::{AuthorityChange, AuthorityChanged};
 use quorate_api::backup::{BackupStatus, CreateBackup, Created};
 use quorate_api::batch::Outcome;
 use quorate_api::checkup;
 use quorate_api::cluster::{ClusterStatus, Snapshot};
+use quorate_api::dev::DevRequest;
+use quorate_api::events::ClusterEvents;
 use quorate_api::headers::PROBLEM_JSON;
 use quorate_api::lfd::{Done, Launch, LfdStatus};
 use quorate_api::log::DetailedPage;
 use quorate_api::manager::{Hello, ManagerStatus};
 use quorate_api::membership::{Members, MembersChange, Transfer};
 use quorate_api::nodes::{Nodes, Publish};
+use quorate_api::overview::Overview;
 use quorate_api::problem::{Problem, code};
 use quorate_api::service::Stamped;
 use quorate_api::session::{CloseSessions, Open, Session, SessionPage, SessionsClosed};
@@ -24,6 +28,7 @@ use quorate_api::tokens::{Audit, JoinTokens, TokenChange, TokenChanged, Tokens};
 use quorate_api::version::ClusterVersion;
 use quorate_api::view::{Managers, Report, View};
 use quorate_api::watch::Position;
+use quorate_api::whoami::Whoami;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -159,7 +164,11 @@ fn check_response(exchange: &Exchange<'_>) {
             unchanged::<BackupStatus>(body)
         }
         (JSON, _, ["cluster", "backups"]) => unchanged::<Created>(body),
+        (JSON, _, ["cluster", "activity"]) => unchanged::<Activity>(body),
         (JSON, _, ["cluster", "checkup"]) => unchanged::<checkup::Report>(body),
+        (JSON, _, ["cluster", "events"]) => unchanged::<ClusterEvents>(body),
+        (JSON, _, ["cluster", "overview"]) => unchanged::<Overview>(body),
+        (JSON, _, ["cluster", "whoami"]) => unchanged::<Whoami>(body),
         (JSON, _, ["cluster", ..]) => {
             panic!("this test lacks the type of the response to {}", exchange.request)
         }
@@ -187,6 +196,7 @@ fn check_request(exchange: &Exchange<'_>) {
         ["cluster", "sessions"] => unchanged::<CloseSessions>(body),
         ["cluster", "authority"] => unchanged::<AuthorityChange>(body),
         ["cluster", "backups"] => unchanged::<CreateBackup>(body),
+        ["cluster", "dev"] => unchanged::<DevRequest>(body),
         ["launch"] => unchanged::<Launch>(body),
         _ => {}
     }

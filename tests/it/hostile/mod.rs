@@ -5,6 +5,7 @@ mod http2;
 mod limits;
 mod peers;
 mod requests;
+mod schemathesis;
 mod strict;
 
 use crate::support::Cluster;
