@@ -1,6 +1,7 @@
 //! The messages between nodes. Append variants and never reorder them: the encoding numbers them by
 //! position.
 
+pub mod events;
 pub mod raft;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,7 @@ use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, Vote};
 use quorate_tls::{ClusterKeys, Issued, Secret};
 use serde::{Deserialize, Serialize};
 
+use self::events::{Cursor, EventPage};
 use self::raft::{Append, AppendReply, HeartbeatReply, Transfer, TransferReply, VoteReply, VoteRequest};
 use crate::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 
@@ -135,6 +137,9 @@ pub enum Request {
     /// A request for the primary's [`ScriptRunner`](crate::node::ScriptRunner). Answered like `Propose`.
     /// It is sent only from cluster version 3.
     Script(Command),
+    /// Asks for the cluster's events that the receiver has learned of after the cursor. It waits a moment
+    /// if there are none. An older build rejects this as malformed.
+    Events(Option<Cursor>),
 }
 
 /// The reply to a [`Request`].
@@ -214,6 +219,8 @@ pub enum Reply {
         /// The primary's current uptime.
         uptime: Millis,
     },
+    /// The reply to `Events`.
+    Events(EventPage),
 }
 
 /// The hashes of a server at its last checkpoint.

@@ -13,6 +13,7 @@ use quorate_service::{Refusal, codec};
 use quorate_storage::raft_types::{Deltas, Entry, Payload, log_id};
 use serde::de::DeserializeOwned;
 
+use super::events::{Event, EventId, Phase};
 use super::raft::{Rejection, TransferRefusal};
 use super::*;
 use crate::error::{Attempt, Code, NodeError};
@@ -57,6 +58,15 @@ fn cluster_keys() -> ClusterKeys {
         sealed_key: vec![4],
         sealing_key: (&[5; 32][..]).try_into().unwrap(),
     }
+}
+
+fn cursor() -> Cursor {
+    Cursor { node: 2, run: 3, position: 4 }
+}
+
+fn event() -> Event {
+    let id = EventId::new("node2", 3, Phase::End);
+    Event { time: 1, id, kind: "dead".to_owned(), server: "S2".to_owned(), cause: "why".to_owned() }
 }
 
 fn requests() -> Vec<Request> {
@@ -117,6 +127,7 @@ fn requests() -> Vec<Request> {
             Command::sessionless("counter", vec![1, 2]),
         )]),
         Request::Script(Command::sessionless("counter", vec![1, 2])),
+        Request::Events(Some(cursor())),
     ]
 }
 
@@ -199,6 +210,7 @@ fn replies() -> Vec<Reply> {
         Reply::DiskWorks(true),
         Reply::CanReplace(false),
         Reply::ReadIndexAt { log_id: Some(log_id(2, 7)), uptime: 9 },
+        Reply::Events(EventPage { events: vec![event()], cursor: cursor() }),
     ]
 }
 
@@ -239,6 +251,7 @@ fn parts() -> String {
         lines("DeltaResult", &results),
         lines("Code", &codes),
         lines("Attempt", &[Attempt::NotApplied, Attempt::Unknown]),
+        lines("Phase", &[Phase::Begin, Phase::Doubt, Phase::End]),
         lines("Result", &[Ok(Reply::Announced), Err(error)]),
     ]
     .concat()

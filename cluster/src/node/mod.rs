@@ -90,7 +90,6 @@ pub use self::shared::missing_members::MissingMember;
 use crate::clock::Clock;
 use crate::error::{Code, NodeError};
 use crate::failure::{Failure, FailureKind};
-use crate::message::events::{Cursor, EventId, EventPage, Phase};
 use crate::message::{MembersReply, MembersRequest};
 
 /// Time limit for the check, after a failure, whether the node's files are missing.
@@ -365,21 +364,6 @@ impl Node {
             return Err(removed);
         }
         self.parts.log_view.page(from, limit, shows).await
-    }
-
-    /// Returns the cluster's events that this server has learned of after `cursor`. With the cursor of
-    /// another process, it returns all.
-    ///
-    /// # Errors
-    /// When this server was removed, and so no longer gets events.
-    pub fn events(&self, cursor: Option<Cursor>) -> Result<EventPage> {
-        self.parts.core.removed_error().map_or_else(|| Ok(self.parts.journal.page(cursor, usize::MAX)), Err)
-    }
-
-    /// Records something that this server has done. `kind` is a word of the HTTP API.
-    pub fn record_event(&self, kind: &str, cause: &str) {
-        let id = EventId::new(format!("{kind}{}", self.node_id()), self.wall(), Phase::Begin);
-        self.parts.journal.record_own(id, kind, cause);
     }
 
     /// Changes the membership. The node forwards the request to the primary if this server is a

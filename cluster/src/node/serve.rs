@@ -55,6 +55,7 @@ impl PeerHandler {
             }
             Request::TransferLeader(request) => {
                 parts.senders.check(from, &request.from)?;
+                parts.elections.note_transfer(from, &request);
                 parts
                     .follower
                     .take_over(request.into())
@@ -147,6 +148,7 @@ impl PeerHandler {
             Request::DataHash => {
                 Ok(Reply::DataHash(super::maintenance::refusal_texts::own_hash(&parts.state)))
             }
+            Request::Events(cursor) => Ok(Reply::Events(parts.journal.page_for_peer(cursor).await)),
             Request::Build => Ok(Reply::Build(self.node.build())),
             Request::Superseded { by } => parts.fencing.superseded(from, by).await.map(|()| Reply::Fenced),
             Request::Clock => Ok(Reply::Clock(parts.clock.wall())),

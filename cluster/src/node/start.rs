@@ -17,6 +17,10 @@ use super::directory::file_watch::{self, FileWatch};
 use super::directory::join::parse_cluster_id;
 use super::directory::open::{self, StartError};
 use super::directory::predecessor::Predecessor;
+use super::events;
+use super::events::file::{self as event_file, EventFile};
+use super::events::journal::Journal;
+use super::events::primary::Elections;
 use super::maintenance::checkpoints::{self, Checkpoints};
 use super::maintenance::periodic::{self, Periodic};
 use super::maintenance::refusal_texts;
@@ -92,9 +96,13 @@ impl Node {
         // Wait until the Raft core runs. Until then its metrics have no members, and a removed
         // server would consider itself new and join.
         raft.with_raft_state(|_| ()).await.map_err(|e| StartError::Raft(e.to_string()))?;
+        let (file, earlier) = event_file::open(state.fs().clone(), blocking, &options.dir).await;
 
         let core = Arc::new(Core::new(disk.identity, options.info, options.timing, raft, &network));
         let wall_clock = Arc::clone(&options.clock);
+        let journal = Arc::new(Journal::new(core.clone(), wall_clock.clone(), earlier));
+        let event_file = Arc::new(EventFile::new(journal.clone(), file, blocking));
+        let elections = Arc::new(Elections::new(journal.clone()));
         let lanes = Arc::new(Lanes::new(network));
         let lifecycle = Arc::new(Lifecycle::new(core.clone()));
         if let Some(predecessor) = predecessor {
@@ -135,7 +143,8 @@ impl Node {
             admission.clone(),
             fencing.clone(),
         ));
-        let changes = Arc::new(Changes::new(core.clone(), lifecycle.clone(), proposer.clone()));
+        let changes =
+            Arc::new(Changes::new(core.clone(), lifecycle.clone(), proposer.clone(), journal.clone()));
         let joins = Arc::new(Joins::new(
             core.clone(),
             lanes.clone(),
@@ -159,6 +168,7 @@ impl Node {
             lanes.clone(),
             proposer.clone(),
             leadership.clone(),
+            journal.clone(),
         ));
         let file_watch = Arc::new(FileWatch::new(core.clone(), lifecycle.clone(), state.clone(), presence));
         let log_view = LogView::new(state.clone());
@@ -191,6 +201,9 @@ impl Node {
                 membership,
                 checkpoints,
                 file_watch,
+                journal,
+                event_file,
+                elections,
                 log_view,
                 ca_rotation,
                 keyring,
@@ -212,7 +225,8 @@ impl Node {
         let parts = &*self.parts;
         let Parts { core, lanes, lifecycle, state, clock, admission, proposer, reader, .. } = parts;
         let Parts { search, senders, fencing, mode, leadership, joins, .. } = parts;
-        let Parts { checkpoints, file_watch, .. } = parts;
+        let Parts { checkpoints, file_watch, journal, .. } = parts;
+        journal.record_start();
         let periodic = Arc::new(Periodic::new(
             core.clone(),
             lifecycle.clone(),
@@ -268,6 +282,9 @@ impl Node {
         lifecycle.run("watching for a stuck primary", hung_disk.watch_writes());
         lifecycle.run("measuring round trips", round_trips::watch(core.clone(), lanes.clone()));
         lifecycle.run("watching peers", reachability::watch(core.clone(), lanes.clone()));
+        lifecycle.run("fetching events", events::peers::follow(journal.clone(), lanes.clone()));
+        lifecycle.run("recording elections", events::primary::watch(parts.elections.clone()));
+        lifecycle.run("saving events", event_file::keep(parts.event_file.clone()));
         lifecycle.run("watching for lost entries", fencing::watch(fencing.clone()));
         lifecycle.run("watching commits", admission::watch_commits(admission.clone()));
         lifecycle.run("comparing checkpoints", checkpoints::watch(checkpoints.clone()));

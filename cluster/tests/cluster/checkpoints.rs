@@ -114,6 +114,13 @@ async fn a_backup_with_a_damaged_state_rejects_requests_until_it_is_repaired() {
     .await;
     cluster.converge().await;
     assert_eq!(tally::held(&node, "hits"), 1_201);
+    eventually("the primary lists both events", async || {
+        let events = cluster.node(&primary).events(None).unwrap().events;
+        let of_hashes =
+            events.iter().filter(|event| event.server == damaged && event.kind.starts_with("hash"));
+        of_hashes.map(|event| &event.kind).eq(["hash_differs", "hash_agrees"])
+    })
+    .await;
     cluster.finish().await;
 }
 

@@ -16,6 +16,7 @@ mod changes;
 mod checkpoints;
 mod copies;
 mod elections;
+mod events;
 mod forgeries;
 mod late_replies;
 mod log;

@@ -29,10 +29,12 @@ use tokio::time::Instant;
 
 use super::refusal_texts;
 use crate::error::{Code, NodeError};
+use crate::message::events::{EventId, Phase};
 use crate::message::{Reply, Request, SnapshotChunk};
 use crate::node::Node;
 use crate::node::consensus::leadership::Leadership;
 use crate::node::consensus::snapshot_receiver::{self, SENT_STATE};
+use crate::node::events::journal::Journal;
 use crate::node::requests::proposer::Proposer;
 use crate::node::shared::core::Core;
 use crate::node::shared::lanes::Lanes;
@@ -95,6 +97,7 @@ pub(crate) struct Checkpoints {
     lanes: Arc<Lanes>,
     proposer: Arc<Proposer>,
     leadership: Arc<Leadership>,
+    journal: Arc<Journal>,
     /// Held during a comparison.
     comparing: tokio::sync::Mutex<()>,
     /// Held while the whole state is being sent.
@@ -115,6 +118,7 @@ impl Checkpoints {
         lanes: Arc<Lanes>,
         proposer: Arc<Proposer>,
         leadership: Arc<Leadership>,
+        journal: Arc<Journal>,
     ) -> Self {
         let (comparing, sending, sent, no_majority_at, only_in_texts) = Default::default();
         Self {
@@ -124,6 +128,7 @@ impl Checkpoints {
             lanes,
             proposer,
             leadership,
+            journal,
             comparing,
             sending,
             sent,
@@ -160,16 +165,26 @@ impl Checkpoints {
         match verdict {
             Verdict::Differs(number) if self.lifecycle.note_difference(Some(number)).is_none() => {
                 tracing::error!(checkpoint = number, "state hash differs from the majority");
+                let cause = format!("its state differs from the majority's at checkpoint {number}");
+                self.journal.record_own(self.event(number, Phase::Doubt), "hash_differs", &cause);
             }
             Verdict::Agrees if self.lifecycle.note_difference(None).is_some() => {
                 // Drop a state that arrived too late, because it takes up disk space.
                 self.take_sent();
                 tracing::info!("state hash agrees with the majority again");
+                let number = own.last().map_or(0, |last| last.number);
+                let cause = format!("it has the majority's state at checkpoint {number}");
+                self.journal.record_own(self.event(number, Phase::End), "hash_agrees", &cause);
             }
             _ => {}
         }
         self.note_majority(verdict);
         verdict
+    }
+
+    /// The id of an event about this server's state at a checkpoint.
+    fn event(&self, checkpoint: u64, phase: Phase) -> EventId {
+        EventId::new(format!("state{}", self.core.id), checkpoint, phase)
     }
 
     fn note_majority(&self, verdict: Verdict) {
@@ -185,6 +200,9 @@ impl Checkpoints {
                 false => "compare the servers with `quorate cluster status` and wipe those that are wrong",
             };
             tracing::error!(checkpoint = number, hint, "state hashes differ and none has a majority");
+            let cause =
+                format!("the states of the voters differ at checkpoint {number}, and none has a majority");
+            self.journal.record_own(EventId::new("states", number, Phase::Doubt), "hash_differs", &cause);
         }
     }
 

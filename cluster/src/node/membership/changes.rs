@@ -14,6 +14,8 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::error::{Code, NodeError};
+use crate::node::events::journal::Journal;
+use crate::node::events::members::Before;
 use crate::node::requests::proposer::Proposer;
 use crate::node::shared::core::Core;
 use crate::node::shared::lifecycle::Lifecycle;
@@ -31,13 +33,19 @@ pub(crate) struct Changes {
     core: Arc<Core>,
     lifecycle: Arc<Lifecycle>,
     proposer: Arc<Proposer>,
+    journal: Arc<Journal>,
     /// Held by the current change, from its first step to its last.
     changing: Arc<Mutex<()>>,
 }
 
 impl Changes {
-    pub(crate) fn new(core: Arc<Core>, lifecycle: Arc<Lifecycle>, proposer: Arc<Proposer>) -> Self {
-        Self { core, lifecycle, proposer, changing: Arc::default() }
+    pub(crate) fn new(
+        core: Arc<Core>,
+        lifecycle: Arc<Lifecycle>,
+        proposer: Arc<Proposer>,
+        journal: Arc<Journal>,
+    ) -> Self {
+        Self { core, lifecycle, proposer, journal, changing: Arc::default() }
     }
 
     /// Makes one change and returns the new log id of the membership. With `condition`, the change
@@ -62,7 +70,7 @@ impl Changes {
             .into_iter()
             .collect();
         sometimes::CHANGE.reach();
-        let raft = self.core.raft.clone();
+        let (raft, before) = (self.core.raft.clone(), Before::new(self.journal.clone()));
         // This task waits for the first step and then sends the second. It is spawned so that the
         // change is finished even if the caller stops waiting.
         let making = tokio::spawn(async move {
@@ -70,6 +78,9 @@ impl Changes {
             let result = raft.change_membership_if(change, retain, preconditions).await;
             match &result {
                 Ok(done) => {
+                    if let Some(after) = &done.membership {
+                        before.record(done.log_id.index, after);
+                    }
                     // openraft answers before it publishes its metrics. The caller reads the voters there,
                     // and would base its reply or its next change on the old ones.
                     let is_published = |now: &RaftMetrics<TypeConfig>| {
