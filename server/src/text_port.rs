@@ -23,10 +23,12 @@ mod primary;
 
 use std::collections::HashMap;
 use std::io;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_cluster::error::Attempt;
 use quorate_cluster::node::Node;
+use quorate_cluster::stages;
 use quorate_machine::delta::{Command, DeltaResult};
 use quorate_machine::number::whole;
 use quorate_machine::{SessionCommand, TTL_BOUNDS, secrets};
@@ -274,6 +276,16 @@ impl TextPort {
             return Err(Failed::refused(format!("a number is from 1 to {MAX_SEQUENCE}")));
         };
         let parsed = TextCommand::parse(body).map_err(Failed::refused)?;
+        let requests = &self.pipeline.metrics().requests;
+        let series = requests.series("text", parsed.service());
+        let (reply, stages) = stages::timed(pin!(self.run(request, sequence, parsed))).await;
+        requests.finished(series, "", &stages);
+        reply
+    }
+
+    /// Runs the command of a valid request, and returns the value after it.
+    async fn run(&self, request: &Request<'_>, sequence: u64, parsed: TextCommand) -> Result<String, Failed> {
+        let (&Request { client, number, .. }, own) = (request, self.node().name());
         let service = find_service(self.node(), parsed.service())?;
         // An embedding program may register its own `counter` or `register` with another encoding.
         // So pass the command as JSON, and let the service encode it.

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -12,6 +13,7 @@ use axum::http::{Method, Request, StatusCode, Uri, Version};
 use axum::response::{IntoResponse as _, Response};
 use quorate_api::paths;
 use quorate_api::problem::code;
+use quorate_cluster::stages;
 use quorate_ports::slots::{Acceptor, ConnectionSlot, Kind, Limits};
 use quorate_ports::socket::Listener;
 use quorate_ports::threads::{Load, Threads};
@@ -169,7 +171,11 @@ impl Connection {
         let load = (request.version() < Version::HTTP_2).then_some(&self.load);
         let answered = match (request.method(), gateway::named(app, &uri)) {
             (&Method::POST, Some((service, name))) => {
-                gateway::run(app, &caller, service, name, request).await
+                let (answer, stages) =
+                    stages::timed(pin!(gateway::run(app, &caller, service, name, request))).await;
+                let requests = &app.pipeline.metrics().requests;
+                requests.finished(requests.series("http", service.name()), name, &stages);
+                answer
             }
             (&Method::GET, Some((service, name))) => {
                 query::ask(app, &caller, service.name(), name, uri.query(), load).await

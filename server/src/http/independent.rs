@@ -4,6 +4,7 @@
 //! time.
 
 use std::borrow::Cow;
+use std::pin::pin;
 
 use axum::body::Bytes;
 use axum::extract::{Extension, Request, State};
@@ -11,6 +12,7 @@ use axum::http::HeaderMap;
 use quorate_api::batch::{self, Sequences};
 use quorate_api::headers;
 use quorate_cluster::node::Node;
+use quorate_cluster::stages;
 use quorate_machine::delta::{Command, Outcome};
 use quorate_machine::registry::EncodedCommands;
 use quorate_ports::{Caller, ErrorResponse};
@@ -20,6 +22,7 @@ use super::copies::{self, Awaited};
 use super::gateway::{self, CommandHeaders, LARGE};
 use super::items::{self, Item};
 use super::{Answer, App, Shared};
+use crate::metrics::SeriesId;
 use crate::pipeline::{MAX_SEQUENCE, RequestError, find_service};
 
 /// `POST /v1/batch`, also for other batches.
@@ -31,10 +34,13 @@ pub(super) async fn batch(
     if let Err(error) = app.pipeline.identify(&caller).await {
         return Err(Bodies::refuse(request.into_body(), error.into()));
     }
-    match Numbers::read(request.headers())? {
-        Some(numbers) => run(&app, &caller, numbers, request).await,
-        None => gateway::batch(&app, &caller, request).await,
-    }
+    let mut series = SeriesId::default();
+    let (answer, stages) = match Numbers::read(request.headers())? {
+        Some(numbers) => stages::timed(pin!(run(&app, &caller, numbers, request, &mut series))).await,
+        None => stages::timed(pin!(gateway::batch(&app, &caller, request, &mut series))).await,
+    };
+    app.pipeline.metrics().requests.finished(series, "batch", &stages);
+    answer
 }
 
 /// The headers of a batch of independent commands.
@@ -74,8 +80,14 @@ impl Numbers {
 /// A command of the batch, or the error if it is malformed.
 type Parsed = Result<Command, ErrorResponse>;
 
-/// Runs the commands in one log entry. Each gets its own answer.
-async fn run(app: &App, caller: &Caller, numbers: Numbers, request: Request) -> Answer {
+/// Runs the commands in one log entry. Each gets its own answer. Sets the `series` for the metrics.
+async fn run(
+    app: &App,
+    caller: &Caller,
+    numbers: Numbers,
+    request: Request,
+    series: &mut SeriesId,
+) -> Answer {
     let copies = copies::read(request.headers())?;
     let body = app.bodies.read(request.into_body()).await?;
     let large = body.len() > LARGE;
@@ -84,6 +96,7 @@ async fn run(app: &App, caller: &Caller, numbers: Numbers, request: Request) -> 
     let shown = app.options.transcript.on.then(|| commands.clone());
     let services = commands.iter().map(|command| command.as_ref().map_or("".into(), |c| c.service.clone()));
     let services: Vec<Cow<'static, str>> = services.collect();
+    *series = app.pipeline.metrics().requests.series_of_batch(services.iter().map(AsRef::as_ref));
     let mut awaited = Awaited::begin(app, copies).await?;
     let outcomes = app.pipeline.run_each(caller, commands).await?;
     awaited.note(outcomes.iter().flatten());

@@ -3,10 +3,12 @@
 mod long_poll;
 
 use std::borrow::Cow;
+use std::pin::pin;
 use std::time::Duration;
 
 use axum::extract::{Extension, Path, RawQuery, State};
 use quorate_cluster::node::{Node, ReadLevel, ReadPoint};
+use quorate_cluster::stages;
 use quorate_machine::{BadRequest, QueryError};
 use quorate_ports::threads::Load;
 use quorate_ports::{Caller, ErrorResponse};
@@ -49,10 +51,17 @@ pub(super) async fn ask(
 ) -> Answer {
     let (level, fields) = split_params(params.unwrap_or_default())?;
     let query = Query { app, caller, service, name, fields: &fields, level };
-    let point = app.pipeline.read_point(caller, level).await?;
-    let wait = match query.answer(point).await? {
-        (answer, None) => return answer,
-        (_, Some(wait)) => wait,
+    let (first, stages) = stages::timed(pin!(async {
+        let point = app.pipeline.read_point(caller, level).await?;
+        Ok::<_, RequestError>((point, query.answer(point).await?))
+    }))
+    .await;
+    // The wait of a long poll is not measured.
+    let requests = &app.pipeline.metrics().requests;
+    requests.finished(requests.series("http", service), name, &stages);
+    let (point, wait) = match first? {
+        (_, (answer, None)) => return answer,
+        (point, (_, Some(wait))) => (point, wait),
     };
     // Boxed, so that it does not make the future of other queries larger.
     Box::pin(long_poll::hold(&query, point, wait, load)).await

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_api::service::FENCED;
+use quorate_cluster::stages::{self, Stage};
 use quorate_machine::ErasedService;
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_machine::versions::VERSION_3;
@@ -14,7 +15,7 @@ use quorate_services::redis::{self, Redis};
 use tokio::time::Instant;
 
 use super::lookups::{PermissionCheck, catch_up};
-use super::{Pipeline, RequestError, deadline};
+use super::{Pipeline, REQUEST_TIMEOUT, RequestError, deadline};
 use crate::access::User;
 use crate::hooks::Call;
 
@@ -32,15 +33,20 @@ impl Pipeline {
     /// or the node has no outcome in time. A refusal by the service or the session is not an error
     /// here, but part of the outcome.
     pub(crate) async fn run(&self, caller: &Caller, command: Command) -> Result<Outcome, RequestError> {
-        let user = self.identify(caller).await?;
-        self.admit().await?;
-        let registry = self.node.state().registry();
-        PermissionCheck::new(self, &user).check(&command).await?;
-        self.prepare(caller, slice::from_ref(&command)).await?;
-        let call = self.hooked.before(registry, &command).map_err(RequestError::of_hook)?;
-        let outcome = self.propose_one(caller, user, command).await?;
-        self.hooked.after(registry, call.as_ref(), &outcome.result);
-        Ok(outcome)
+        let running = async {
+            let user = self.identify(caller).await?;
+            self.admit().await?;
+            let registry = self.node.state().registry();
+            PermissionCheck::new(self, &user).check(&command).await?;
+            self.prepare(caller, slice::from_ref(&command)).await?;
+            let call = self.hooked.before(registry, &command).map_err(RequestError::of_hook)?;
+            let outcome = self.propose_one(caller, user, command).await?;
+            self.hooked.after(registry, call.as_ref(), &outcome.result);
+            Ok(outcome)
+        };
+        let result = running.await;
+        self.refusals.note_result(&result);
+        result
     }
 
     /// Like [`Self::run`], for a batch. All its commands are part of one log entry.
@@ -52,6 +58,11 @@ impl Pipeline {
         caller: &Caller,
         commands: Vec<Command>,
     ) -> Result<Vec<Outcome>, RequestError> {
+        let count = commands.len();
+        self.run_batch(caller, commands).await.inspect_err(|error| self.refusals.note(error, count))
+    }
+
+    async fn run_batch(&self, caller: &Caller, commands: Vec<Command>) -> Result<Vec<Outcome>, RequestError> {
         let user = self.identify(caller).await?;
         self.admit().await?;
         let registry = self.node.state().registry();
@@ -63,6 +74,7 @@ impl Pipeline {
         let calls = self.hooked.before_all(registry, &commands);
         let calls = calls.map_err(|(n, refusal)| RequestError::of_hook(refusal).in_item(n))?;
         let outcomes = self.propose(caller, user, commands).await?;
+        outcomes.iter().for_each(|outcome| self.refusals.note_outcome(outcome));
         for (call, outcome) in calls.iter().zip(&outcomes) {
             self.hooked.after(registry, call.as_ref(), &outcome.result);
         }
@@ -81,11 +93,16 @@ impl Pipeline {
         caller: &Caller,
         commands: Vec<Result<Command, E>>,
     ) -> Result<Vec<Result<Outcome, E>>, RequestError> {
-        let user = self.identify(caller).await?;
-        self.admit().await?;
-        let (admitted, screening) = self.screen(caller, &user, commands.into_iter()).await?;
-        let outcomes = self.propose(caller, user, admitted).await?;
-        Ok(self.merge(screening, outcomes.into_iter().map(Ok)))
+        let mut count = commands.iter().flatten().count();
+        let running = async {
+            let user = self.identify(caller).await?;
+            self.admit().await?;
+            let (admitted, screening) = self.screen(caller, &user, commands.into_iter()).await?;
+            count = admitted.len();
+            let outcomes = self.propose(caller, user, admitted).await?;
+            Ok::<_, RequestError>(self.merge(screening, outcomes.into_iter().map(Ok)))
+        };
+        running.await.inspect_err(|error| self.refusals.note(error, count))
     }
 
     /// Checks each command and calls its first hook. Returns those that may be proposed.
@@ -99,13 +116,18 @@ impl Pipeline {
         let (mut admitted, mut screening) =
             (Vec::with_capacity(commands.len()), Vec::with_capacity(commands.len()));
         let mut permissions = PermissionCheck::new(self, user);
+        let refuse = |error: RequestError| {
+            self.refusals.note(&error, 1);
+            E::from(error)
+        };
         for command in commands {
             let permitted = match command {
-                Ok(command) => permissions.check(&command).await.map(|()| command).map_err(E::from),
+                Ok(command) => permissions.check(&command).await.map(|()| command).map_err(refuse),
                 Err(invalid) => Err(invalid),
             };
             screening.push(permitted.and_then(|command| {
-                let call = self.hooked.before(registry, &command).map_err(RequestError::of_hook)?;
+                let call =
+                    self.hooked.before(registry, &command).map_err(RequestError::of_hook).map_err(refuse)?;
                 admitted.push(command);
                 Ok(call.map(Box::new))
             }));
@@ -123,7 +145,9 @@ impl Pipeline {
     ) -> Vec<Result<Outcome, E>> {
         let merged = screening.into_iter().map(|screened| {
             let call = screened?;
-            let outcome = results.next().unwrap_or_else(|| Err(no_outcome()))?;
+            let result = results.next().unwrap_or_else(|| Err(no_outcome()));
+            self.refusals.note_result(&result);
+            let outcome = result?;
             self.hooked.after(self.node.state().registry(), call.as_deref(), &outcome.result);
             Ok(outcome)
         });
@@ -198,7 +222,9 @@ impl Pipeline {
         user: User,
         commands: Vec<Command>,
     ) -> Result<Vec<Outcome>, RequestError> {
-        self.propose_until(caller, &user, Arc::new(commands), deadline()).await
+        let now = Instant::now();
+        stages::end_at(Stage::Prepare, now);
+        self.propose_until(caller, &user, Arc::new(commands), now + REQUEST_TIMEOUT).await
     }
 
     /// Like [`Self::propose`], for a caller that keeps the commands for further attempts.

@@ -3,6 +3,7 @@
 use quorate_api::copies::{Copies, MAX_WAIT};
 use quorate_cluster::error::Code;
 use quorate_cluster::node::{CopyWait, TooFewCopies};
+use quorate_cluster::stages::{self, Stage};
 use quorate_machine::delta::{DeltaResult, Outcome};
 use tokio::time::Instant;
 
@@ -54,6 +55,7 @@ impl PendingCopies {
     /// If there are too few at the time limit.
     pub(crate) async fn wait(self) -> Result<Option<usize>, TooFewCopies> {
         let Some(revision) = self.revision else { return Ok(None) };
-        self.wait.until(revision, self.deadline.min(Instant::now() + MAX_WAIT)).await.map(Some)
+        let deadline = self.deadline.min(Instant::now() + MAX_WAIT);
+        stages::during(Stage::Copies, self.wait.until(revision, deadline)).await.map(Some)
     }
 }

@@ -18,6 +18,7 @@
 //! | `sessions` | opens, extends and closes sessions |
 //! | `admin` | changes tokens, and records administrative acts |
 //! | `reads` | waits until the state is fresh enough for a query |
+//! | `refusals` | counts what was refused, by reason |
 //! | `failover` | waits and retries for clients that cannot do that themselves |
 
 mod admin;
@@ -29,6 +30,7 @@ mod error;
 mod failover;
 pub(crate) mod lookups;
 mod reads;
+mod refusals;
 mod sessions;
 
 use std::sync::Arc;
@@ -47,9 +49,11 @@ pub(crate) use self::commands::push_reply;
 pub(crate) use self::copies::PendingCopies;
 pub(crate) use self::error::{ErrorKind, RequestError};
 use self::failover::Failover;
+use self::refusals::Refusals;
 pub(crate) use self::sessions::{MAX_SEQUENCE, check_session_name};
 use crate::access::Known;
 use crate::hooks::Hooked;
+use crate::metrics::Metrics;
 
 /// Every request is answered within this time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,12 +100,32 @@ pub(crate) struct Pipeline {
     known: Known,
     auth_failures: Arc<AuthFailures>,
     failover: Arc<Failover>,
+    metrics: Arc<Metrics>,
+    refusals: Arc<Refusals>,
 }
 
 impl Pipeline {
     pub(crate) fn new(node: Node, hooked: Hooked) -> Self {
         let (known, auth_failures, failover) = (Known::default(), Arc::default(), Arc::default());
-        Self { node, hooked, redis_enabled: Arc::default(), known, auth_failures, failover }
+        let (metrics, refusals) = (Arc::new(Metrics::new(&node)), Arc::default());
+        Self {
+            node,
+            hooked,
+            redis_enabled: Arc::default(),
+            known,
+            auth_failures,
+            failover,
+            metrics,
+            refusals,
+        }
+    }
+
+    pub(crate) fn metrics(&self) -> &Metrics {
+        &self.metrics
+    }
+
+    pub(crate) fn refusals(&self) -> &Refusals {
+        &self.refusals
     }
 
     /// The requests without a valid token. The ports report them, because they know the addresses.

@@ -4,7 +4,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_cluster::node::{ReadLevel, ReadPoint};
+use quorate_cluster::stages::{self, Stage};
 use quorate_ports::Caller;
+use tokio::time::Instant;
 
 use super::{Pipeline, RequestError, deadline};
 
@@ -26,17 +28,35 @@ impl Pipeline {
         level: ReadLevel,
     ) -> Result<ReadPoint, RequestError> {
         self.identify(caller).await?;
-        self.serves().await?;
         let level = match level {
             ReadLevel::Stale { max_age } if self.is_secured() => {
                 ReadLevel::Stale { max_age: Some(max_age.map_or(MAX_STALE, |age| age.min(MAX_STALE))) }
             }
             level => level,
         };
+        let confirming = async {
+            self.serves().await?;
+            if !matches!(level, ReadLevel::Stale { .. }) {
+                self.primary().await?;
+            }
+            self.confirm(level, deadline()).await
+        };
+        confirming.await.inspect_err(|error| self.refusals.note(error, 1))
+    }
+
+    /// Asks the node for a read point, and measures how long a confirmation takes.
+    pub(super) async fn confirm(
+        &self,
+        level: ReadLevel,
+        deadline: Instant,
+    ) -> Result<ReadPoint, RequestError> {
+        let begun = Instant::now();
+        stages::end_at(Stage::Prepare, begun);
+        let point = self.node.read_point(level, deadline).await?;
         if !matches!(level, ReadLevel::Stale { .. }) {
-            self.primary().await?;
+            self.metrics.read_confirmations.observe(begun.elapsed().as_secs_f64());
         }
-        Ok(self.node.read_point(level, deadline()).await?)
+        Ok(point)
     }
 
     /// Waits for the next entry, after a read at `revision` has met a deadline that has passed only on the

@@ -8,6 +8,8 @@ use quorate_ports::client::Client;
 use quorate_ports::pipelined::BLOCKS_OF_PORT;
 use quorate_ports::shares::Quota;
 use quorate_ports::slots::{Limits, Slots};
+use quorate_service::Service as _;
+use quorate_services::redis::Redis;
 use tokio::sync::Semaphore;
 
 use super::clients::Clients;
@@ -15,6 +17,7 @@ use super::reads::Reads;
 use super::sentinel::Sentinel;
 use super::stats::Stats;
 use super::writes::Writes;
+use crate::metrics::SeriesId;
 use crate::pipeline::Pipeline;
 use crate::scripts::Scripts;
 
@@ -37,6 +40,8 @@ pub(super) struct Shared {
     pub(super) sentinel: Sentinel,
     pub(super) clients: Clients,
     pub(super) stats: Stats,
+    /// Where the times of the port's requests are recorded.
+    pub(super) series: SeriesId,
 }
 
 impl Shared {
@@ -59,6 +64,7 @@ impl Shared {
             sentinel: Sentinel::new(pipeline.clone(), address, client),
             clients: Clients::default(),
             stats: Stats::new(),
+            series: pipeline.metrics().requests.series("redis", Redis::NAME),
             pipeline,
         }
     }

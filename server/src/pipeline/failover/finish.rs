@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::error::{Attempt, Code};
+use quorate_cluster::stages::{self, Stage};
 use quorate_machine::delta::{Command, DeltaResult, Outcome, SESSION_SERVICE};
 use quorate_machine::{SessionCommand, SessionReply};
 use quorate_service::{POSTPONED, codec};
@@ -41,15 +42,15 @@ pub(super) fn is_of_failover(error: &RequestError) -> bool {
 }
 
 /// Has `commands` applied in order, and returns a result for each. Those without a session get one
-/// from `pool`. Each outcome that arrives extends the `deadline` for the rest.
+/// from `pool`. Each outcome that arrives extends the time limit `until` for the rest.
 pub(super) async fn finish(
     log: &impl Log,
     pool: Option<&Pool>,
     mut commands: Vec<Command>,
-    deadline: Instant,
+    until: Instant,
 ) -> Vec<Result<Outcome, RequestError>> {
     let total = commands.len();
-    let mut run = Run { log, deadline, doubt: None, results: Vec::with_capacity(total) };
+    let mut run = Run { log, deadline: until, doubt: None, results: Vec::with_capacity(total) };
     // An internal session can defer a command while the client's own session takes the next one. So
     // the two kinds are not proposed together.
     while let Some(is_bare) = commands.first().map(|command| command.session == 0) {
@@ -61,6 +62,9 @@ pub(super) async fn finish(
             run.results.resize(total - commands.len(), Err(error.clone()));
             run.results.resize(total, Err(not_proposed(error)));
             break;
+        }
+        if !commands.is_empty() {
+            run.deadline = deadline();
         }
     }
     run.results
@@ -114,15 +118,14 @@ impl<L: Log> Run<'_, L> {
             let deferred = outcomes.split_off(outcomes.len() - deferred);
             let done = outcomes.len();
             self.results.extend(outcomes.into_iter().map(Ok));
-            if done > 0 {
-                self.deadline = deadline();
-            }
             let Some(cause) = deferred.first().and_then(|first| RequestError::of_result(&first.result))
             else {
                 return Ok(());
             };
             Arc::make_mut(&mut commands).drain(..done);
-            if done == 0 && !self.pause().await {
+            if done > 0 {
+                self.deadline = deadline();
+            } else if !self.pause().await {
                 return Err(cause);
             }
         }
@@ -219,7 +222,7 @@ impl<L: Log> Run<'_, L> {
         // An attempt that begins at the deadline could only end with an unknown outcome.
         let has_time = Instant::now() + 2 * PAUSE < self.deadline && !self.log.is_stopping();
         if has_time {
-            sleep(PAUSE).await;
+            stages::during(Stage::Primary, sleep(PAUSE)).await;
         }
         has_time
     }

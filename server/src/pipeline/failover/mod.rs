@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_cluster::node::{ReadLevel, ReadPoint};
+use quorate_cluster::stages::{self, Stage};
 use quorate_machine::delta::{Command, Outcome, SESSION_SERVICE};
 use quorate_ports::Caller;
 use tokio::time::{Instant, sleep};
@@ -56,7 +57,8 @@ impl Pipeline {
             let results = finish(&sender, Some(&pool), sender.sign(admitted), deadline).await;
             Ok::<_, RequestError>(self.merge(screening, results.into_iter()))
         };
-        results.await.unwrap_or_else(|error| vec![Err(error); count])
+        let results = results.await.inspect_err(|error| self.refusals.note(error, count));
+        results.unwrap_or_else(|error| vec![Err(error); count])
     }
 
     /// Like [`Self::run_in_order`], for a request to run scripts. The primary checks the permissions and
@@ -70,14 +72,17 @@ impl Pipeline {
     ) -> Result<Outcome, RequestError> {
         let deadline = deadline();
         let user = self.identify(caller).await?;
-        self.await_election().await?;
+        self.await_election().await.inspect_err(|error| self.refusals.note(error, 1))?;
         let owner = Owner { principal: user.author().principal, runs_scripts: true };
         // A reader may run scripts, but must not use up sessions.
         let pool = user.may_write(self.node.state().registry()).then(|| self.failover.pools.of(owner));
         let sender = Sender { pipeline: self, caller, user };
         let commands = sender.sign(vec![command]);
         let sender = ScriptSender { sender, first_body: Mutex::new(Some(first_body)) };
-        finish(&sender, pool.as_deref(), commands, deadline).await.pop().unwrap_or_else(|| Err(no_outcome()))
+        let result = finish(&sender, pool.as_deref(), commands, deadline).await.pop();
+        let result = result.unwrap_or_else(|| Err(no_outcome()));
+        self.refusals.note_result(&result);
+        result
     }
 
     /// Like [`Self::read_point`] for a linearizable read, but it waits for an election until the time
@@ -85,20 +90,23 @@ impl Pipeline {
     pub(crate) async fn read_point_in_time(&self, caller: &Caller) -> Result<ReadPoint, RequestError> {
         let deadline = deadline();
         self.identify(caller).await?;
-        self.await_election().await?;
-        self.confirm_primary(deadline).await
+        let confirming = async {
+            self.await_election().await?;
+            self.confirm_primary(deadline).await
+        };
+        confirming.await.inspect_err(|error| self.refusals.note(error, 1))
     }
 
     /// Waits until a primary has confirmed that it leads, and this server has applied its commits.
     pub(crate) async fn confirm_primary(&self, deadline: Instant) -> Result<ReadPoint, RequestError> {
         loop {
-            match self.node.read_point(ReadLevel::Linearizable, deadline).await.map_err(RequestError::from) {
+            match self.confirm(ReadLevel::Linearizable, deadline).await {
                 Err(error)
                     if is_of_failover(&error)
                         && Instant::now() + 2 * PAUSE < deadline
                         && !self.node.draining() =>
                 {
-                    sleep(PAUSE).await;
+                    stages::during(Stage::Primary, sleep(PAUSE)).await;
                 }
                 result => return result,
             }

@@ -21,14 +21,15 @@ mod wire;
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 
+use quorate_cluster::stages;
 use quorate_ports::Caller;
 use quorate_ports::pipelined::{OVERFLOW, Pipelined};
 use quorate_ports::slots::{ConnectionSlot, InFlight, Kind};
 use quorate_ports::stream::Stream;
 use quorate_redis::{Database, Protocol, Reply};
-use tokio::time::Instant;
 
 use self::batch::Batch;
 use self::wire::{SMALL, Wire};
@@ -146,14 +147,40 @@ impl<'a> Connection<'a> {
     async fn round(&mut self, requests: &mut RequestReader) -> io::Result<Option<ProtocolError>> {
         // While this exists, the connection is not closed to make room for another one.
         let mut in_flight = None;
-        let began = Instant::now();
+        let (error, stages) = stages::timed(pin!(self.answer_all(requests, &mut in_flight))).await;
+        let error = error?;
+        if in_flight.is_some() {
+            self.wire.end_request();
+            let (port, names) = (self.port, &self.wire.tally.commands);
+            let time = match names.first() {
+                // `WAIT` takes as long as its client wants.
+                Some(first) if !names.contains(&"WAIT") => {
+                    port.pipeline.metrics().requests.finished(port.series, first, &stages)
+                }
+                _ => stages.begun().elapsed(),
+            };
+            port.stats.add(&mut self.wire.tally, time);
+            // A client on a reserved slot must log in with its first requests.
+            self.ends |= self.slot.kind == Kind::Reserved && self.caller.token().is_none();
+            // Most clients look for another server only when their connection ends.
+            self.ends |= self.outage.take().is_some() && self.port.sentinel.is_cut_off();
+        }
+        Ok(error)
+    }
+
+    /// Does the work of [`Self::round`]. Sets `in_flight` at the first request.
+    async fn answer_all(
+        &mut self,
+        requests: &mut RequestReader,
+        in_flight: &mut Option<InFlight>,
+    ) -> io::Result<Option<ProtocolError>> {
         let error = loop {
             let request = match requests.next() {
                 Ok(Some(request)) if !self.ends => request,
                 other => break other.err(),
             };
             if in_flight.is_none() {
-                in_flight = Some(InFlight::begin(&self.slot).ok_or(io::ErrorKind::ConnectionAborted)?);
+                *in_flight = Some(InFlight::begin(&self.slot).ok_or(io::ErrorKind::ConnectionAborted)?);
             }
             self.accept(request).await?;
             if self.batch.is_full() {
@@ -166,12 +193,6 @@ impl<'a> Connection<'a> {
         if in_flight.is_some() {
             self.finish_batch().await?;
             self.wire.send().await?;
-            self.wire.end_request();
-            self.port.stats.add(&mut self.wire.tally, began.elapsed());
-            // A client on a reserved slot must log in with its first requests.
-            self.ends |= self.slot.kind == Kind::Reserved && self.caller.token().is_none();
-            // Most clients look for another server only when their connection ends.
-            self.ends |= self.outage.take().is_some() && self.port.sentinel.is_cut_off();
         }
         Ok(error)
     }
