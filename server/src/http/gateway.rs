@@ -20,6 +20,7 @@ use quorate_ports::{Caller, ErrorResponse};
 use super::body::Bodies;
 use super::copies::{self, Awaited};
 use super::{Answer, App, Shared, items};
+use crate::metrics::SeriesId;
 use crate::pipeline::{MAX_SEQUENCE, RequestError, find_service, push_reply};
 
 /// A batch with a larger body, in bytes, is converted on a blocking thread.
@@ -156,14 +157,15 @@ pub(super) fn transcribe(app: &App, session: CommandHeaders, reply: &[u8]) {
     app.options.transcript.processed(own, reply, || format!("<{client}, {own}, {number}, request>"));
 }
 
-/// Runs a batch. `Quorate-Sequence` is the number of its first command.
-pub(super) async fn batch(app: &App, caller: &Caller, request: Request) -> Answer {
+/// Runs a batch. `Quorate-Sequence` is the number of its first command. Sets the `series` for the metrics.
+pub(super) async fn batch(app: &App, caller: &Caller, request: Request, series: &mut SeriesId) -> Answer {
     let session = CommandHeaders::read(request.headers())?;
     let copies = copies::read(request.headers())?;
     let body = app.bodies.read(request.into_body()).await?;
     let large = body.len() > LARGE;
     let node = app.node.clone();
     let (commands, services) = aside(app, large, move || parse_batch(&node, session, &body)).await?;
+    *series = app.pipeline.metrics().requests.series_of_batch(services.iter().copied());
     let mut awaited = Awaited::begin(app, copies).await?;
     let outcomes = app.pipeline.run_all(caller, commands).await?;
     awaited.note(&outcomes);
