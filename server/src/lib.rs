@@ -32,6 +32,7 @@ pub mod doctor;
 mod hooks;
 #[doc(hidden)]
 pub mod http;
+mod metrics;
 #[cfg_attr(not(feature = "scripts"), allow(dead_code, reason = "only scripts use some of its methods"))]
 mod pipeline;
 #[doc(hidden)]
@@ -60,6 +61,7 @@ pub use quorate_tls::HttpCertificate;
 
 pub use self::hooks::{Call, Hooks};
 pub use self::http::LocalCall;
+pub use self::metrics::SLOW_REQUEST;
 #[doc(hidden)]
 pub use self::server::Host;
 pub use self::server::{Bound, Builder, DISK_RESERVE, Handle, Server, ServerError};

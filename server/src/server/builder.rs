@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use quorate_backup::Credentials;
@@ -22,6 +23,7 @@ use crate::Bound;
 use crate::dev::DevControl;
 use crate::hooks::Hooks;
 use crate::http::starting::open_keyring;
+use crate::metrics::SLOW_REQUEST;
 
 /// The server refuses writes when the disk has fewer free bytes than this.
 /// [`Builder::disk_reserve`] overrides the value.
@@ -54,6 +56,7 @@ impl Server {
             insecure: false,
             http_certificate: None,
             metrics_open: false,
+            slow_request: SLOW_REQUEST,
             rejoin: false,
             witness: false,
             timing: Timing::default(),
@@ -94,6 +97,7 @@ pub struct Builder {
     pub(super) insecure: bool,
     pub(super) http_certificate: Option<HttpCertificate>,
     pub(super) metrics_open: bool,
+    pub(super) slow_request: Duration,
     pub(super) rejoin: bool,
     pub(super) witness: bool,
     pub(super) timing: Timing,
@@ -248,6 +252,13 @@ impl Builder {
     /// Whether `/metrics` answers without a token in a secured cluster.
     pub fn metrics_open(mut self, open: bool) -> Self {
         self.metrics_open = open;
+        self
+    }
+
+    /// The server logs requests that take at least this long, with the time of each stage;
+    /// [`SLOW_REQUEST`] by default. With [`Duration::MAX`], it logs none.
+    pub fn slow_request(mut self, threshold: Duration) -> Self {
+        self.slow_request = threshold;
         self
     }
 

@@ -80,6 +80,7 @@ impl Bound {
         tracing::info!(target: LOG_TARGET, url = paths::url(&url, paths::UI), "dashboard available");
         let stop = watch::Sender::new(false);
         let pipeline = Pipeline::new(node.clone(), Hooked(options.hooks));
+        pipeline.metrics().requests.log_from(options.slow_request);
         let (followed, transcript) = (node.clone(), options.transcript);
         task::spawn_restarting("transcript", move || transcript.follow(followed.clone()));
         let (confirming, stopped) = (pipeline.clone(), stop.subscribe());
