@@ -8,6 +8,7 @@
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::routing::MethodFilter;
+use quorate_api::activity::{Activity, ActivityQuery};
 use quorate_api::authority::{AuthorityChange, AuthorityChanged};
 use quorate_api::backup::{BackupStatus, CreateBackup, Created};
 use quorate_api::checkup::Report;
@@ -160,6 +161,15 @@ fn status_routes() -> Vec<Route> {
                  measurements.",
             )
             .returns::<Overview>(),
+        route(GET, paths::cluster::ACTIVITY, READ, Refuses::Nothing, metrics::activity)
+            .diagnostic()
+            .about(
+                "getActivity",
+                "Returns the throughput and the commit latency for each second of the last 10 minutes, as this \
+                 server saw them. It needs no quorum.",
+            )
+            .params(ActivityQuery::json_schema)
+            .returns::<Activity>(),
         route(GET, paths::cluster::VERSION, READ, Refuses::Nothing, operations::version)
             .diagnostic()
             .about(
