@@ -322,9 +322,12 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
         Command::Dev(arguments) => dev::run(*arguments, file, &services.registry),
         Command::Server(flags) => {
             let config = flags.log.load(file, "server")?;
-            let (redis_scripts, arguments) = (flags.redis_scripts(&config)?, flags.resolve(&config)?);
+            let (redis_scripts, slow_request) = (flags.redis_scripts(&config)?, flags.slow_request(&config)?);
+            let arguments = flags.resolve(&config)?;
             role_log(&arguments.log_level)?;
-            crate::server::run_with(arguments, services, |builder| builder.redis_scripts(redis_scripts))?;
+            crate::server::run_with(arguments, services, |builder| {
+                builder.redis_scripts(redis_scripts).slow_request(slow_request)
+            })?;
             Ok(Exit::Done)
         }
         Command::Lfd(flags) => {
