@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_server::{DISK_RESERVE, LOG_KEEP, ServerError, Timing};
+use quorate_server::{DISK_RESERVE, LOG_KEEP, SLOW_REQUEST, ServerError, Timing};
 
 use super::addresses::{self, Exposure};
 use super::allow::AllowFlags;
@@ -69,6 +69,10 @@ pub(crate) struct ServerFlags {
     heartbeat: Option<Duration>,
     #[command(flatten)]
     pub(super) log: LogFlags,
+    /// Log requests that take at least this long, with the time of each stage; `off` logs none
+    /// [default: 500ms]
+    #[arg(long, value_name = "TIME", value_parser = duration_or_off)]
+    slow_request: Option<Duration>,
     /// Print heartbeats, requests with the state before and after, checkpoints and roles on stdout
     #[arg(long)]
     transcript: bool,
@@ -124,7 +128,18 @@ fn switch(text: &str) -> Result<bool, String> {
     }
 }
 
+fn duration_or_off(text: &str) -> Result<Duration, String> {
+    match text {
+        "off" => Ok(Duration::MAX),
+        _ => config::duration(text).map_err(|error| format!("{error}, nor `off`")),
+    }
+}
+
 impl ServerFlags {
+    pub(crate) fn slow_request(&self, config: &Config) -> Result<Duration, ConfigError> {
+        Ok(config.pick("slow-request", self.slow_request, duration_or_off)?.unwrap_or(SLOW_REQUEST))
+    }
+
     pub(crate) fn redis_scripts(&self, config: &Config) -> Result<bool, ConfigError> {
         Ok(config.pick("redis-scripts", self.redis_scripts, switch)?.unwrap_or(true))
     }
@@ -132,6 +147,7 @@ impl ServerFlags {
     pub(crate) fn resolve(self, config: &Config) -> Result<args::ServerArgs, ConfigError> {
         // A detector must notice a wrong value before it launches the server.
         self.redis_scripts(config)?;
+        self.slow_request(config)?;
         self.log.format(config)?;
         let insecure = self.identity.insecure(config)?;
         let identity = self.identity.resolve(config, false)?;
