@@ -1,20 +1,18 @@
 //! Tests of the README and the book: the console blocks run, the links work, and the reference
 //! pages are complete.
 //!
-//! After an intended change of `--help` or of the metrics, run
+//! After an intended change of `--help`, the API or the metrics, run
 //! `UPDATE_GOLDENFILES=1 cargo test --test it book`.
 
 mod console;
+mod http;
 mod links;
+mod metrics;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use regex::Regex;
-
 use crate::pins;
-use crate::support::Cluster;
-use crate::support::http::Request;
 
 const SOURCES: &str = "docs/book/src";
 
@@ -67,41 +65,4 @@ async fn the_command_line_reference_is_current() {
         let _ = write!(page, "\n## {}\n\n```text\n{}\n```\n", name.trim(), text.trim_end());
     }
     check_page("cli.md", &page);
-}
-
-#[tokio::test]
-async fn the_metrics_reference_is_current() {
-    let cluster = Cluster::start(1).await;
-    let metrics =
-        cluster.http.raw(&Request::new("GET", &format!("{}/metrics", cluster.url("S1")))).await.body;
-    let mut page = "# Metrics\n\n`GET /metrics` on a server returns these metrics in the text format of Prometheus.\n\
-                    [Monitoring](../operations/deploying.md#monitoring) says which of them need an alert. A test keeps\n\
-                    this page current.\n\n| metric | type | meaning |\n|---|---|---|\n"
-        .to_owned();
-    let mut help = "";
-    for line in metrics.lines() {
-        if let Some(text) = line.strip_prefix("# HELP ") {
-            help = text.split_once(' ').expect("a name and a text").1;
-        } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|line| line.split_once(' '))
-        {
-            let _ = writeln!(page, "| `{name}` | {kind} | {help} |");
-        }
-    }
-    check_page("metrics.md", &page);
-}
-
-/// The page about HTTP must contain every path and every problem code of the server.
-#[test]
-fn the_http_reference_names_every_path_and_problem() {
-    let page = read(&root().join(SOURCES).join("reference/http.md"));
-    let named = |file: &str, pattern: &str| -> Vec<String> {
-        let source = read(&root().join(file));
-        let found = Regex::new(pattern).expect("a pattern");
-        found.captures_iter(&source).map(|found| found[1].to_owned()).collect()
-    };
-    let paths = named("server/src/http/routes.rs", r#"route\(\w+, "([^"]+)""#);
-    let codes = named("api/src/problem.rs", r#"pub const \w+: &str = "(\w+)""#);
-    assert!(paths.len() > 10 && codes.len() > 10, "{paths:?} {codes:?}");
-    let missing: Vec<_> = paths.iter().chain(&codes).filter(|name| !page.contains(&***name)).collect();
-    assert!(missing.is_empty(), "reference/http.md does not mention {missing:?}");
 }
