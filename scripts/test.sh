@@ -2,18 +2,40 @@
 # Runs all checks that a change must pass: format, lints, documentation, shell scripts and tests.
 #
 # Takes no arguments. Builds in target/ (or CARGO_TARGET_DIR). Some tests need root, loop devices
-# and mkfs.ext4, Chromium, openssl, or Redis and its clients. `cargo test` reports them as ignored.
-# This script runs them if possible, and otherwise prints that it skips them.
+# and mkfs.ext4, Chromium, openssl, Prometheus, schemathesis, or Redis and its clients. `cargo test`
+# reports them as ignored. This script runs them if possible, and otherwise prints that it skips them.
 #
 # Needs cargo, rustfmt and clippy. Uses cargo-nextest, mdbook, cargo-deny, shellcheck,
-# systemd-analyze, python3, ruff, mypy and ESLint if they are installed. Exit code 0: all checks
-# passed.
+# systemd-analyze, python3, ruff, mypy and ESLint if they are installed, and the dashboard's tools
+# after `npm ci --prefix dashboard`. Exit code 0: all checks passed.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 step() { printf '\n== %s (after %s s)\n' "$*" "$SECONDS"; }
 
 (($# == 0)) || { echo "test.sh takes no arguments; for one test: cargo test --workspace NAME" >&2 && exit 2; }
+
+scratch=$(mktemp -d) linter=
+trap '[[ -z $linter ]] || kill -- "-$linter" 2>/dev/null || true; rm -rf "$scratch"' EXIT
+
+# start_linter FUNCTION: runs it beside the next steps. It has a process group of its own, so that the
+# trap can end all of it.
+start_linter() {
+    set -m
+    "$1" </dev/null >"$scratch/findings" 2>&1 &
+    linter=$!
+    set +m
+}
+# finish_linter: waits for it, and fails with its output if it has failed.
+finish_linter() {
+    wait "$linter" || { cat "$scratch/findings" >&2 && exit 1; }
+    linter=
+}
+
+lint_dashboard() { npm run --silent --prefix dashboard lint && npm run --silent --prefix dashboard check-built; }
+has_dashboard_tools() { command -v npm >/dev/null && [[ -x dashboard/node_modules/.bin/vite ]]; }
+# The steps up to the build use only one core.
+if has_dashboard_tools; then start_linter lint_dashboard; fi
 
 step "cargo fmt"
 cargo fmt --all --check
@@ -92,11 +114,15 @@ else
     echo "SKIPPED: python3 is not in the PATH; scripts/compare was not tested."
 fi
 
+step "dashboard: tsc, ESLint, Prettier, and whether server/ui is current"
+if has_dashboard_tools; then
+    finish_linter
+else
+    echo "SKIPPED: \`npm ci --prefix dashboard\` installs the dashboard's tools. Its sources were not checked."
+fi
+
 # Most tests wait for servers, so more of them than cores can run at once.
 export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(($(nproc) * 2))}
-
-scratch=$(mktemp -d) linter=
-trap '[[ -z $linter ]] || kill -- "-$linter" 2>/dev/null || true; rm -rf "$scratch"' EXIT
 
 step "cargo test --no-run"
 cargo test --workspace --locked --no-run --quiet
@@ -139,11 +165,7 @@ lint() {
     [[ -n ${CI:-} ]] || nice -n 19 cargo clippy --package quorate-server --locked --quiet -- -D warnings
     RUSTDOCFLAGS='-D warnings' nice -n 19 cargo doc --workspace --no-deps --locked --quiet
 }
-# In a process group of its own, so that the trap can end all of it.
-set -m
-lint </dev/null >"$scratch/findings" 2>&1 &
-linter=$!
-set +m
+start_linter lint
 
 step "tests"
 run_tests
@@ -183,6 +205,10 @@ add_test redis_cli_works redis-cli redis-cli --version
 add_test redis_benchmark_works redis-benchmark redis-benchmark --version
 add_test redis_py_works "redis-py 5 or later for python3" python3 -c 'import redis; redis.Redis(protocol=3)'
 add_test ioredis_works "ioredis for node, in NODE_PATH" node -e 'require("ioredis")'
+has_prometheus() { prometheus --version && promtool --version; }
+add_test monitoring::prometheus:: "prometheus and promtool" has_prometheus
+has_schemathesis() { command -v schemathesis && command -v openapi-spec-validator; }
+add_test the_server_conforms_to_its_description "the packages that tests/it/hostile/requirements.txt pins" has_schemathesis
 has_libraries() {
     python3 -c 'import django, flask_session, limits, redis' && node -e 'require("connect-redis"), require("redlock")'
 }
@@ -191,8 +217,14 @@ add_test redis::libraries:: "the packages that tests/it/redis/libraries/ pins" h
 step "tests that need other programs or root: ${ignored[*]}"
 if ((${#ignored[@]})); then run_tests --ignored "${ignored[@]}"; fi
 
+step "the dashboard in a browser"
+if has_dashboard_tools && command -v chromium >/dev/null; then
+    QUORATE_BIN=$(realpath "${CARGO_TARGET_DIR:-target}/debug/quorate") npm test --silent --prefix dashboard
+else
+    echo "SKIPPED: the dashboard's tests need chromium, and \`npm ci --prefix dashboard\`."
+fi
+
 step "examples in the documentation, cargo clippy and cargo doc"
-wait "$linter" || { cat "$scratch/findings" >&2 && exit 1; }
-linter=
+finish_linter
 
 step "All checks passed"
