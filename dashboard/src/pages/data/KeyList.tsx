@@ -1,0 +1,137 @@
+import type { ComponentChildren } from "preact";
+import { useRef, useState } from "preact/hooks";
+
+import { toJson } from "../../api/json";
+import { prefixes } from "../../state/access";
+import { ActionDialog } from "../../ui/Action";
+import { Card } from "../../ui/Card";
+import { CommandLine } from "../../ui/CommandLine";
+import { Listing, useListing } from "../../ui/Listing";
+import { Stale } from "../../ui/Stale";
+import { type Column, Table } from "../../ui/Table";
+import { visible } from "../../ui/UserText";
+import { WriteButton } from "../../ui/WriteButton";
+import { EditKey, KeyEditor } from "./KeyEditor";
+import { deleteKey, type Key, type Kind, listKeys, type Value } from "./keys";
+import { KeyValue } from "./KeyValue";
+import { Ttl, useExpiries } from "./Ttl";
+
+export const TITLES = { counter: "Counters", register: "Registers" };
+const EXAMPLES = {
+    counter: ["client", "add", "visits", "1"],
+    register: ["client", "register", "set", "hello", "--name", "greeting"],
+};
+
+/** The open dialog. It keeps the key as the user saw it, even if its row changes or vanishes. */
+type Task = { to: "create"; name: string } | ({ to: "edit" | "delete" } & Key);
+
+/** The counters or the registers. */
+export function KeyList({ kind }: { kind: Kind }) {
+    const listing = useListing(kind, (range, signal) => listKeys(kind, range, signal));
+    const { page, prefix } = listing;
+    const keys = page.data?.keys;
+    const expiries = useExpiries(kind, keys);
+    const [task, setTask] = useState<Task>();
+    const close = () => {
+        setTask(undefined);
+        page.reload();
+        expiries.reload();
+    };
+
+    const writeTo = (name: string) => ({ service: kind, level: "write" as const, name });
+    const writable = prefixes(kind, "write");
+    const newName = writable.some((own) => prefix.startsWith(own)) ? prefix : (writable[0] ?? "");
+    const columns: Column<Key>[] = [
+        { title: "Name", kind: "text", cell: (key) => <bdi>{visible(key.name)}</bdi> },
+        {
+            title: "Value",
+            kind: kind === "counter" ? "number" : "text",
+            cell: ({ value }) => (
+                <Highlight value={value}>
+                    <KeyValue value={value} />
+                </Highlight>
+            ),
+        },
+        { title: "TTL", kind: "number", cell: (key) => <Ttl reading={expiries.of(key.name)} /> },
+        {
+            title: "Actions",
+            kind: "actions",
+            cell: (key) => (
+                <>
+                    <WriteButton
+                        label="Edit"
+                        subject={key.name}
+                        needs={writeTo(key.name)}
+                        onClick={() => setTask({ to: "edit", ...key })}
+                    />
+                    <WriteButton
+                        label="Delete"
+                        subject={key.name}
+                        needs={writeTo(key.name)}
+                        onClick={() => setTask({ to: "delete", ...key })}
+                    />
+                </>
+            ),
+        },
+    ];
+
+    const aside = (
+        <>
+            <Stale of={page} />
+            <WriteButton
+                label={`New ${kind}`}
+                needs={writeTo(newName)}
+                onClick={() => setTask({ to: "create", name: newName })}
+            />
+        </>
+    );
+    const hint = (
+        <>
+            There are no {kind}s yet. This command creates one:
+            <CommandLine args={EXAMPLES[kind]} />
+        </>
+    );
+    return (
+        <Card title={TITLES[kind]} aside={aside}>
+            <Listing of={listing} nouns={`${kind}s`} isEmpty={keys?.length === 0} hint={hint}>
+                <div class={`keys ${kind}`}>
+                    <Table
+                        label={TITLES[kind]}
+                        columns={columns}
+                        rows={keys}
+                        rowKey={(key) => key.name}
+                        empty=""
+                    />
+                </div>
+            </Listing>
+            {task?.to === "create" && <KeyEditor kind={kind} name={task.name} onClose={close} />}
+            {task?.to === "edit" && (
+                <EditKey kind={kind} name={task.name} value={task.value} onClose={close} />
+            )}
+            {task?.to === "delete" && (
+                <ActionDialog
+                    title={`Delete the ${kind} ${visible(task.name)}?`}
+                    label="Delete"
+                    destroys
+                    onClose={close}
+                    {...deleteKey(kind, task.name)}
+                >
+                    <p>You cannot undo this. Its value was:</p>
+                    <div class="mono current-value">
+                        <KeyValue value={task.value} />
+                    </div>
+                </ActionDialog>
+            )}
+        </Card>
+    );
+}
+
+/** Lights up whenever `value` changes. */
+function Highlight({ value, children }: { value: Value; children: ComponentChildren }) {
+    const text = typeof value === "string" ? value : toJson(value);
+    const seen = useRef({ text, changes: 0 });
+    if (seen.current.text !== text) seen.current = { text, changes: seen.current.changes + 1 };
+    const { changes } = seen.current;
+    // An animation starts again only if its name changes.
+    return <div class={changes === 0 ? undefined : `changed-${changes % 2}`}>{children}</div>;
+}

@@ -1,0 +1,83 @@
+import { Fragment } from "preact";
+import { useEffect } from "preact/hooks";
+
+import { count } from "../../format";
+import { useParam } from "../../state/route";
+import { Badge } from "../../ui/Badge";
+import { Card } from "../../ui/Card";
+import { CommandLine } from "../../ui/CommandLine";
+import { Listing, useListing } from "../../ui/Listing";
+import { Stale } from "../../ui/Stale";
+import { type Column, Table } from "../../ui/Table";
+import { visible } from "../../ui/UserText";
+import { FailedJobs } from "./FailedJobs";
+import "./jobs.css";
+import { listQueues, type Queue } from "./jobs";
+import { Workers } from "./Workers";
+
+const COUNTS: Column<Queue>[] = [
+    { title: "Ready", kind: "number", cell: ({ jobs }) => count(jobs.ready) },
+    // They wait for their time, or for an earlier job of their key.
+    { title: "Waiting", kind: "number", cell: ({ jobs }) => count(jobs.delayed + jobs.waiting) },
+    { title: "Running", kind: "number", cell: ({ jobs }) => count(jobs.running) },
+    { title: "Done", kind: "number", cell: ({ jobs }) => count(jobs.done) },
+    {
+        title: "Failed",
+        kind: "number",
+        cell: ({ jobs }) => (jobs.dead > 0 ? <Badge tone="bad">{count(jobs.dead)}</Badge> : 0),
+    },
+    {
+        title: "Workers",
+        kind: "number",
+        cell: ({ jobs, workers }) =>
+            workers === 0 && jobs.ready > 0 ? <Badge tone="warn">none</Badge> : workers,
+    },
+];
+
+export function JobsPage() {
+    const listing = useListing("jobs", listQueues);
+    const queues = listing.page.data?.queues;
+    const [chosen, choose] = useParam("queue");
+    // The choice goes into the address, so it stays when the queue has no failed jobs left.
+    const suggested = (queues?.find((queue) => queue.jobs.dead > 0) ?? queues?.[0])?.name;
+    useEffect(() => {
+        if (!chosen && suggested) choose(suggested);
+    }, [chosen, suggested]);
+
+    const name: Column<Queue> = {
+        title: "Queue",
+        kind: "text",
+        cell: ({ name }) => (
+            <button type="button" class="queue" aria-pressed={name === chosen} onClick={() => choose(name)}>
+                {visible(name)}
+            </button>
+        ),
+    };
+    const hint = (
+        <>
+            There are no queues yet. The first job creates one:
+            <CommandLine args={["jobs", "submit", "--queue", "mails", "to: ada"]} />
+        </>
+    );
+    return (
+        <>
+            <Card title="Queues" aside={<Stale of={listing.page} />}>
+                <Listing of={listing} nouns="queues" isEmpty={queues?.length === 0} hint={hint}>
+                    <Table
+                        label="Queues"
+                        columns={[name, ...COUNTS]}
+                        rows={queues}
+                        rowKey={(queue) => queue.name}
+                        empty=""
+                    />
+                </Listing>
+            </Card>
+            {chosen && (
+                <Fragment key={chosen}>
+                    <Workers queue={chosen} />
+                    <FailedJobs queue={chosen} />
+                </Fragment>
+            )}
+        </>
+    );
+}

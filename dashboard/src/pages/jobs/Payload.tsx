@@ -1,0 +1,32 @@
+import { query } from "../../api/client";
+import type { Int } from "../../api/json";
+import { useLoad } from "../../state/hooks";
+import { Dialog } from "../../ui/Dialog";
+import { ErrorNote } from "../../ui/Note";
+import { TextBlock } from "../../ui/UserText";
+
+/** The text that was submitted as a job. */
+export function Payload({ id, onClose }: { id: Int; onClose: () => void }) {
+    const { data, error } = useLoad(
+        (signal) => query<{ payload: string }>("jobs", "result", { id }, signal),
+        [id],
+    );
+    return (
+        <Dialog title={`Payload of job ${id}`} onClose={onClose}>
+            <div class="stack">
+                {data &&
+                    (data.payload ? (
+                        <TextBlock text={data.payload} />
+                    ) : (
+                        <p class="muted">The payload is empty.</p>
+                    ))}
+                <ErrorNote error={error} />
+                <div class="row end">
+                    <button type="button" onClick={onClose}>
+                        Close
+                    </button>
+                </div>
+            </div>
+        </Dialog>
+    );
+}

@@ -1,0 +1,104 @@
+// The requests for jobs. A failed job is a dead letter: it has used up its attempts.
+
+import { batch, query } from "../../api/client";
+import { ApiError } from "../../api/error";
+import type { Int } from "../../api/json";
+import { PAGE_ROWS, type Range } from "../../ui/Listing";
+
+/** The API's limit for a list. A session also stores the replies to a batch of this size. */
+const CHUNK = 1_000;
+/** A page of matches searches at most this many chunks, which bounds the traffic of a poll. */
+const CHUNKS_PER_PAGE = 5;
+/** The refusals that mean that somebody else has dealt with the job. */
+const NO_LONGER_FAILED = ["not_ended", "already_done", "already_cancelled", "unknown_job"];
+
+export interface Queue {
+    name: string;
+    jobs: Record<"waiting" | "delayed" | "ready" | "running" | "done" | "dead", number>;
+    workers: number;
+}
+
+export interface Job {
+    id: Int;
+    key: string | null;
+    attempts: number;
+    ended_ms: Int | null;
+    worker: string | null;
+    error: string | null;
+}
+
+export interface Search {
+    queue: string;
+    /** A text that the job's id, key, worker or error must contain, in any case. */
+    filter: string;
+}
+
+export function listQueues(range: Range, signal: AbortSignal) {
+    return query<{ queues: Queue[]; next: string | null }>("jobs", "queues", range, signal);
+}
+
+/** Reads up to `limit` failed jobs, and returns those that match. */
+async function search({ queue, filter }: Search, after: Int | undefined, limit: number, signal: AbortSignal) {
+    const fields = { queue, state: "dead", after, limit };
+    const page = await query<{ jobs: Job[]; next: Int | null }>("jobs", "list", fields, signal);
+    const wanted = filter.toLowerCase();
+    const matches = ({ id, key, worker, error }: Job) =>
+        [String(id), key, worker, error].some((text) => text?.toLowerCase().includes(wanted));
+    return { ...page, jobs: page.jobs.filter(matches) };
+}
+
+/** A page of matches. It can be short, or empty, although another page follows. */
+export async function listFailed(wanted: Search, after: Int | undefined, signal: AbortSignal) {
+    const limit = wanted.filter ? CHUNK : PAGE_ROWS;
+    let page = await search(wanted, after, limit, signal);
+    for (
+        let chunks = 1;
+        chunks < CHUNKS_PER_PAGE && page.next !== null && page.jobs.length < PAGE_ROWS;
+        chunks++
+    ) {
+        const more = await search(wanted, page.next, limit, signal);
+        page = { ...more, jobs: [...page.jobs, ...more.jobs] };
+    }
+    const jobs = page.jobs.slice(0, PAGE_ROWS);
+    return { ...page, jobs, next: jobs.length < page.jobs.length ? jobs.at(-1)?.id : page.next };
+}
+
+/** The ids of the matches on all pages. */
+export async function findAll(wanted: Search, signal: AbortSignal): Promise<Int[]> {
+    const ids: Int[] = [];
+    for (let after: Int | null = 0; after !== null;) {
+        const page: { jobs: Job[]; next: Int | null } = await search(wanted, after, CHUNK, signal);
+        ids.push(...page.jobs.map((job) => job.id));
+        after = page.next;
+    }
+    return ids;
+}
+
+export type Verb = "retry" | "cancel";
+
+export interface Progress {
+    changed: number;
+    /** The jobs that were no longer failed. */
+    skipped: number;
+}
+
+/** Retries or cancels the jobs that `from` does not cover yet, and reports after each batch. */
+export async function changeAll(
+    verb: Verb,
+    ids: Int[],
+    from: Progress,
+    report: (progress: Progress) => void,
+) {
+    let { changed, skipped } = from;
+    for (let start = changed + skipped; start < ids.length; start += CHUNK) {
+        const replies = await batch<object>(
+            ids.slice(start, start + CHUNK).map((id) => ({ jobs: { [verb]: { id } } })),
+        );
+        const problems = replies.flatMap((reply) => ("refused" in reply ? [reply.refused] : []));
+        const failure = problems.find((problem) => !NO_LONGER_FAILED.includes(problem.refusal ?? ""));
+        if (failure) throw new ApiError(409, failure);
+        changed += replies.length - problems.length;
+        skipped += problems.length;
+        report({ changed, skipped });
+    }
+}

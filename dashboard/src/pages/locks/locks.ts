@@ -1,0 +1,68 @@
+// The requests for locks.
+
+import { batch, query } from "../../api/client";
+import { ApiError } from "../../api/error";
+import type { Int } from "../../api/json";
+import { callArgs } from "../../call";
+import type { Range } from "../../ui/Listing";
+
+/** The full name. The short one can belong to a user's service. */
+export const LOCKS = "quorate-locks";
+
+/** A holder or a waiter. */
+export interface Claim {
+    /** The fencing token; a waiter has none. */
+    token?: Int;
+    lease: Int;
+    value: string;
+    remaining_ms: number;
+}
+
+export interface Lock {
+    name: string;
+    held: number;
+    waiting: number;
+    /** The oldest 100. */
+    holders: (Claim & { token: Int })[];
+    /** The first 100. */
+    waiters: Claim[];
+}
+
+/** A list has only counts, so each lock takes a query of its own. */
+export async function listLocks(range: Range, signal: AbortSignal) {
+    const page = await query<{ locks: { name: string }[]; next: string | null }>(
+        LOCKS,
+        "list",
+        range,
+        signal,
+    );
+    const locks = await Promise.all(page.locks.map(({ name }) => showLock(name, signal)));
+    return { ...page, locks: locks.filter((lock) => lock.held + lock.waiting > 0) };
+}
+
+export function showLock(name: string, signal?: AbortSignal) {
+    return query<Lock>(LOCKS, "show", { name }, signal);
+}
+
+/**
+ * Ends the grants of a lock as the user saw it. The command is fenced with the token of one of
+ * them, so the cluster refuses it if the lock has passed on.
+ */
+export function forceRelease({ name, held, holders }: Lock, token: Int) {
+    const run = async () => {
+        const changed = new Error(
+            "Nothing was released: the lock's holders have changed. Close this, and look again.",
+        );
+        // A fence cannot see that others have joined a shared lock or a semaphore.
+        const now = await showLock(name);
+        const isShown = (holder: Claim) => holders.some((shown) => shown.token === holder.token);
+        if (now.held > held || !now.holders.every(isShown)) throw changed;
+        const [reply] = await batch<object>([
+            { [LOCKS]: { force_release: { name } }, "Quorate-Fence": token },
+        ]);
+        if (reply && "refused" in reply) {
+            throw reply.refused.refusal === "fenced" ? changed : new ApiError(409, reply.refused);
+        }
+    };
+    return { args: [...callArgs("locks", "force_release", { name }), "--fence", String(token)], run };
+}

@@ -1,0 +1,29 @@
+import { ApiError } from "../../api/error";
+import { toJson } from "../../api/json";
+import type { Loaded } from "../../state/hooks";
+import { Badge } from "../../ui/Badge";
+import { Card } from "../../ui/Card";
+import { ErrorNote } from "../../ui/Note";
+import { Stale } from "../../ui/Stale";
+import { TextBlock } from "../../ui/UserText";
+
+/** The response to the last request, or its error. */
+export function Reply({ of: reply }: { of: Loaded<object> }) {
+    const { data, error } = reply;
+    const problem = error instanceof ApiError ? error.problem : undefined;
+    const aside = (
+        <div class="row" role="status">
+            <Stale of={reply} />
+            {data && <Badge tone="ok">done</Badge>}
+            {problem && <Badge tone="bad">{problem.refusal ?? problem.code}</Badge>}
+        </div>
+    );
+    const body = data ?? problem;
+    return (
+        <Card title="Reply" aside={aside}>
+            <ErrorNote error={error} />
+            {body && <TextBlock text={toJson(body, 2)} />}
+            {!data && !error && <p class="empty">Send the request to see its reply.</p>}
+        </Card>
+    );
+}
