@@ -1,0 +1,118 @@
+//! Three servers on simulated disks and a network in memory, for tests on simulated time. S1 leads.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use quorate_cluster::clock::Clock;
+use quorate_cluster::message::{MemberOp, MembersRequest};
+use quorate_cluster::transport::{Dial, Listen, Stream};
+use quorate_ports::socket::Listener;
+use quorate_service::Millis;
+use quorate_storage::fs::Part;
+use quorate_storage::medium::Medium;
+use quorate_storage::simulated::SimDisk;
+use quorate_storage::task::Blocking;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use super::await_ready;
+use crate::pipeline::deadline;
+use crate::{Builder, Handle, Host, Server};
+
+/// A sync of the log takes this long, and so does a commit.
+pub(crate) const SYNC: Duration = Duration::from_millis(2);
+
+#[derive(Default)]
+struct Network(Mutex<BTreeMap<String, mpsc::UnboundedSender<DuplexStream>>>);
+
+struct Port(mpsc::UnboundedReceiver<DuplexStream>);
+
+impl Network {
+    fn listen(&self, address: &str) -> Listener {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.0.lock().unwrap().insert(address.to_owned(), sender);
+        Listener::simulated(Port(receiver))
+    }
+}
+
+impl Dial for Network {
+    fn dial<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+        let (near, far) = duplex(1 << 20);
+        let sent =
+            self.0.lock().unwrap()[peer].send(far).map_err(|_| io::ErrorKind::ConnectionRefused.into());
+        Box::pin(async { sent.map(|()| Box::new(near) as Box<dyn Stream>) })
+    }
+}
+
+impl Listen for Port {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, SocketAddr)>> {
+        Box::pin(async {
+            let stream = self.0.recv().await.ok_or(io::ErrorKind::NotConnected)?;
+            Ok((Box::new(stream) as Box<dyn Stream>, ([127, 0, 0, 1], 1).into()))
+        })
+    }
+}
+
+/// A wall clock that follows the simulated time.
+struct Wall(Instant);
+
+impl Clock for Wall {
+    fn wall(&self) -> Millis {
+        1_800_000_000_000 + self.0.elapsed().as_millis() as Millis
+    }
+}
+
+pub(crate) struct Simulated {
+    pub(crate) handle: Handle,
+    pub(crate) disk: SimDisk,
+    network: Arc<Network>,
+}
+
+impl Simulated {
+    /// Sends an HTTP request such as `GET /metrics`. Returns the status and the body of the response.
+    pub(crate) async fn ask(&self, request: &str, body: &str) -> (u16, String) {
+        let address = self.handle.url().trim_start_matches("http://");
+        let mut stream = self.network.dial(address).await.unwrap();
+        let head = format!("Host: {address}\r\nConnection: close\r\nContent-Length: {}", body.len());
+        stream.write_all(format!("{request} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        (response[9..12].parse().unwrap(), response.split_once("\r\n\r\n").unwrap().1.to_owned())
+    }
+}
+
+/// Starts the servers. `blocking` says whether blocking work runs on threads.
+pub(crate) async fn start(blocking: Blocking, configure: impl Fn(Builder) -> Builder) -> [Simulated; 3] {
+    let (network, mut members) = (Arc::new(Network::default()), Vec::<Simulated>::new());
+    let clock = Arc::new(Wall(Instant::now()));
+    for number in 1..=3 {
+        let (name, disk) = (format!("S{number}"), SimDisk::new(number));
+        let (http, peer) = (format!("127.0.0.{number}:1"), format!("127.0.0.{number}:2"));
+        let (listener, peer_listener) = (network.listen(&http), network.listen(&peer));
+        let builder = Server::builder(&name, "/data").listen(http).peer_listen(peer).disk_reserve(0);
+        let builder = configure(builder).join(members.first().map(|first| first.handle.peer().to_owned()));
+        let medium = Medium { blocking, ..disk.boot() };
+        let host = Host { dial: network.clone(), clock: clock.clone(), medium, ..Host::default() };
+        let bound = builder.bind_simulated(host, listener, peer_listener).unwrap();
+        if members.is_empty() {
+            bound.init_cluster().await.unwrap();
+        }
+        let handle = bound.start().await.unwrap();
+        await_ready(&handle).await;
+        if let Some(first) = members.first() {
+            let (promote, until) = (MembersRequest::new(MemberOp::Promote, name), deadline());
+            while first.handle.node().change_members(promote.clone(), until).await.is_err() {
+                assert!(Instant::now() < until, "S{number} is not promoted");
+                sleep(10 * SYNC).await;
+            }
+        }
+        disk.set_sync_time(Part::Log, SYNC);
+        members.push(Simulated { handle, disk, network: Arc::clone(&network) });
+    }
+    members.try_into().ok().expect("three servers")
+}
