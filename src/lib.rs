@@ -45,7 +45,7 @@ pub use quorate_machine::Registry;
 pub use quorate_server::{Bound, Handle, Server};
 pub use quorate_service::Millis;
 pub use quorate_service::tables::{Key, Readable, Table, Tables, View};
-pub use quorate_service::{Context, QueryContext, Refusal, Service};
+pub use quorate_service::{Context, QueryContext, Refusal, Schemas, Service};
 
 /// The processes of the local and the global fault detector.
 pub mod detectors {

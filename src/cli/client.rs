@@ -4,13 +4,13 @@ use clap::{Args, Subcommand};
 use quorate_client::{Call, Group, Hooks, SessionMode};
 use quorate_ports::transcript::Transcript;
 
-use super::common::{CommonFlags, Defaults, Uses};
+use super::common::{CommonFlags, Defaults, Uses, session_mode};
 use super::connect::{CONNECTION, ConnectFlags, background_runtime, close, runtime};
 use super::delivery::DeliveryFlags;
 use super::output::{CliError, Exit, Output};
 use super::single::{Single, print_single};
 use super::{console, register, repeat, watch};
-use crate::config::{self, Config};
+use crate::config::Config;
 
 const EXAMPLE: &str = "\
 Examples:
@@ -152,11 +152,7 @@ pub(crate) fn run(mut arguments: ClientArgs, config: &Config) -> Result<Exit, Cl
     let topic = arguments.common.counter.clone();
     let connection = arguments.connect.resolve(config)?;
     let defaults = Defaults::resolve(arguments.common, config)?;
-    let session = match config.pick("session", arguments.session, config::parsed)?.as_deref() {
-        None => SessionMode::Anonymous,
-        Some("off") => SessionMode::Off,
-        Some(name) => SessionMode::Named(name.to_owned()),
-    };
+    let session = session_mode(arguments.session, config)?;
     let fanout = config.pick("fanout", arguments.fanout, fanout)?.unwrap_or_default();
     if fanout == Fanout::All && session == SessionMode::Off {
         return Err(CliError::usage(

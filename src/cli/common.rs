@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use quorate_client::{Client, ReadLevel};
+use quorate_client::{Client, ReadLevel, SessionMode};
 use quorate_services::DEFAULT_NAME;
 
 use super::connect::CONNECTION;
@@ -30,7 +30,7 @@ pub(crate) struct CommonFlags {
     fence: Option<u64>,
 }
 
-fn fence(text: &str) -> Result<u64, String> {
+pub(super) fn fence(text: &str) -> Result<u64, String> {
     config::whole(1..=(1_u64 << 53) - 1)(text)
 }
 
@@ -106,8 +106,7 @@ impl Defaults {
         let name = |key, flag| {
             config.pick(key, flag, config::parsed).map(|name| name.unwrap_or_else(|| DEFAULT_NAME.to_owned()))
         };
-        let read = config.pick("read", flags.read, |text| ReadName::from_str(text, false))?;
-        let level = level(read.unwrap_or(ReadName::Linearizable), flags.max_age)?;
+        let level = read_level(flags.read, flags.max_age, config)?;
         let fence = config.pick("fence", flags.fence, fence)?;
         Ok(Self { counter: name("counter", flags.counter)?, register: name("register", None)?, level, fence })
     }
@@ -138,6 +137,25 @@ impl From<ReadName> for ReadLevel {
             ReadName::Stale => Self::Stale { max_age: None },
         }
     }
+}
+
+/// Completes `--session` with the settings.
+pub(super) fn session_mode(flag: Option<String>, config: &Config) -> Result<SessionMode, CliError> {
+    Ok(match config.pick("session", flag, config::parsed)?.as_deref() {
+        None => SessionMode::Anonymous,
+        Some("off") => SessionMode::Off,
+        Some(name) => SessionMode::Named(name.to_owned()),
+    })
+}
+
+/// Completes `--read` and `--max-age` with the settings.
+pub(super) fn read_level(
+    read: Option<ReadName>,
+    max_age: Option<Duration>,
+    config: &Config,
+) -> Result<ReadLevel, CliError> {
+    let read = config.pick("read", read, |text| ReadName::from_str(text, false))?;
+    level(read.unwrap_or(ReadName::Linearizable), max_age)
 }
 
 fn level(read: ReadName, max_age: Option<Duration>) -> Result<ReadLevel, CliError> {

@@ -9,6 +9,7 @@ mod allow;
 mod authority;
 mod backup;
 mod bench;
+mod call;
 mod chat;
 mod client;
 mod cluster;
@@ -210,6 +211,10 @@ enum Command {
     Exchange(Box<exchange::ExchangeArgs>),
     /// Submit jobs to queues, and run them
     Jobs(Box<jobs::JobsArgs>),
+    /// Send a command to any service, or list the commands
+    Call(Box<call::CallArgs>),
+    /// Send a query to any service, or list the queries
+    Query(Box<call::QueryArgs>),
     /// Save the address of a secured cluster and your token, for the other commands
     Login(Box<login::LoginArgs>),
     /// Measure the throughput and latency of a cluster
@@ -368,6 +373,12 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
         Command::Chat(arguments) => chat::run(*arguments, &Config::load(file, "chat")?),
         Command::Exchange(arguments) => exchange::run(*arguments, &Config::load(file, "exchange")?),
         Command::Jobs(arguments) => jobs::run(*arguments, &Config::load(file, "jobs")?),
+        Command::Call(arguments) => {
+            call::call(*arguments, &Config::load(file, "client")?, &services.registry)
+        }
+        Command::Query(arguments) => {
+            call::query(*arguments, &Config::load(file, "client")?, &services.registry)
+        }
         Command::Login(arguments) => login::run(*arguments, &Config::load(file, "cluster")?),
         Command::Bench(arguments) => bench::run(*arguments, &Config::load(file, "bench")?),
         Command::Completions { shell } => {

@@ -254,6 +254,33 @@ async fn exit_codes_distinguish_success_failure_and_unknown_outcome() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_server_without_a_description_can_be_called_but_not_listed() {
+    let server = Stub::start(|seen| match seen.path.as_str() {
+        "/v1/tickets/take" | "/v1/tickets/show" => Act::Reply(200, json!({"revision": 1})),
+        "/v1/tickets/call" => Act::Lose,
+        _ => usual(seen),
+    })
+    .await;
+    for (line, exit) in [
+        ("call counter add name=007 amount=5", Exit::Done),
+        (r#"call tickets take {"desk":"7"}"#, Exit::Done),
+        ("call tickets take desk=7", Exit::Usage),
+        ("query tickets show number=7", Exit::Done),
+        ("call tickets call --session off", Exit::Unknown),
+        ("call tickets", Exit::Failed),
+    ] {
+        assert_eq!(run(line, &server.url()).await.unwrap_or_else(|error| error.exit), exit, "{line}");
+    }
+    let add = &server.seen("/v1/counter/add")[0];
+    assert_eq!(
+        (&add.body, add.session, add.sequence),
+        (&json!({"name": "007", "amount": 5}), Some(17), Some(1))
+    );
+    assert_eq!(server.seen("/v1/tickets/take").len(), 1);
+    assert_eq!(server.seen("/v1/tickets/show")[0].query, "number=7&read=linearizable");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn flags_without_an_effect_are_usage_errors() {
     for line in ["get --copies all", "add 5 --to S2 --fanout all", "watch --members --counter hits"] {
         assert_eq!(exit_of(&format!("client {line}"), usual).await, Exit::Usage, "{line}");

@@ -1,0 +1,115 @@
+//! `quorate call` and `quorate query`, with the stock program against any services.
+
+use quorate::{Context, QueryContext, Refusal, Server, Service, Tables, View};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{prints, run};
+use crate::support::cli::quorate;
+use crate::support::{Cluster, until};
+
+/// A service that the program does not know. It has no schemas, and replies with what it gets.
+struct Echo;
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Request {
+    Send(Parcel),
+    Ping,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Parcel {
+    name: String,
+    weight: u64,
+    #[serde(default)]
+    tags: Vec<String>,
+}
+
+impl Service for Echo {
+    const NAME: &'static str = "call";
+    type Command = Request;
+    type Reply = Parcel;
+    type Query = Request;
+    type Answer = Parcel;
+
+    fn apply(&self, _: &mut Tables<'_>, _: &mut Context<'_>, request: Request) -> Result<Parcel, Refusal> {
+        Ok(echo(request))
+    }
+
+    fn query(&self, _: &View<'_>, _: &QueryContext, request: Request) -> Result<Parcel, Refusal> {
+        Ok(echo(request))
+    }
+}
+
+fn echo(request: Request) -> Parcel {
+    match request {
+        Request::Send(parcel) => parcel,
+        Request::Ping => Parcel::default(),
+    }
+}
+
+#[tokio::test]
+async fn a_service_without_schemas_can_be_listed_and_called() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let bound = Server::builder("S1", dir.path().join("S1")).service(Echo).bind().await.expect("free ports");
+    bound.init_cluster().await.expect("a cluster");
+    let server = bound.start().await.expect("S1 starts");
+    until("S1 is ready", async || server.is_ready().then_some(()).ok_or_else(String::new)).await;
+    let run = async |line: &str| {
+        quorate(format!("{line} --servers {} --timeout 30s", server.url()).split(' ')).await
+    };
+    for (line, printed) in [
+        ("call", "call\n"),
+        ("call call", "send name=TEXT weight=INTEGER [tags=JSON]\nping\n"),
+        ("query call", "send name=TEXT weight=INTEGER\nping\n"),
+        (
+            r#"call call send name=007 weight=18446744073709551615 tags=["a"]"#,
+            "name: 007\nweight: 18446744073709551615\ntags: [\"a\"]\nrevision: ",
+        ),
+        (
+            r#"call call send {"name":"a","weight":1} --json"#,
+            r#"{"name":"a","weight":1,"tags":[],"revision":"#,
+        ),
+        ("call call ping", "name: \nweight: 0\n"),
+        ("query call send name=a&b=+%20 weight=2 --read stale", "name: a&b=+%20\nweight: 2\n"),
+    ] {
+        let stdout = run(line).await.expect(0).stdout;
+        assert!(stdout.starts_with(printed), "{line}: {stdout}");
+    }
+    let listed = run("call call --json").await.expect(0).json();
+    assert_eq!(listed["commands"][0]["fields"][1]["types"], json!(["integer"]));
+}
+
+#[tokio::test]
+async fn built_in_services_explain_their_fields_and_mistakes() {
+    let cluster = Cluster::start(1).await;
+    assert!(prints(&cluster, "query").await.contains("counter   Signed 64-bit numbers by name.\n"));
+    let listed = prints(&cluster, "call exchange").await;
+    assert!(
+        listed.starts_with("order stock=TEXT side=buy|sell quantity=INTEGER [client=TEXT]\n  Buys"),
+        "{listed}"
+    );
+    prints(&cluster, "call quorate-keys set counter=404 value=7").await;
+    run(&cluster, "call counter add -", br#"{"name": "404", "amount": 1}"#).await.expect(0);
+    let leader = prints(&cluster, "query locks leader name=a wait_ms=50").await;
+    assert!(leader.starts_with("leader: null\n"), "{leader}");
+    for (line, code, cause) in [
+        ("call countr add", 2, "did you mean `counter`?"),
+        ("call counter compare-and-set", 2, "did you mean `compare_and_set`?"),
+        ("call counter get", 2, "use `quorate query counter get`"),
+        ("call counter add name=404", 2, "amount  The amount to add."),
+        ("call counter add -", 2, "stdin does not contain a JSON object"),
+        ("query counter get nmae=a", 2, "did you mean `name`?"),
+        ("query counter get --copies all", 2, "--copies has no effect"),
+        ("call counter add name=404 amount=9223372036854775808", 1, "9223372036854775807"),
+        ("call counter add name=404 amount=1 --fence 7", 1, "fence"),
+        ("call counter compare_and_set name=404 expect=1 value=2", 1, "the value is 8, not 1"),
+    ] {
+        let failed = run(&cluster, line, b"").await.expect(code);
+        assert!(failed.stderr.contains(cause) && failed.stdout.is_empty(), "{line}: {failed:?}");
+    }
+    let refused = run(&cluster, "call counter compare_and_set name=404 expect=1 value=2 --json", b"").await;
+    assert_eq!(refused.expect(1).json()["current"], 8);
+    assert!(prints(&cluster, "query counter get name=404").await.starts_with("value: 8\n"));
+}
