@@ -1,6 +1,8 @@
 //! Tests the service without a cluster, on two replicas in memory.
 
+use quorate_server::Registry;
 use quorate_testing::Kit;
+use serde_json::json;
 use tickets::{Command, Query, Ticket, Tickets};
 
 fn take(desk: &str, who: &str) -> Command {
@@ -30,4 +32,18 @@ fn people_are_called_in_the_order_of_their_tickets() {
 
     kit.check();
     kit.pins(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/pins"));
+}
+
+#[test]
+fn servers_describe_the_service_without_schemas() {
+    let tickets = Registry::new().with(Tickets).describe().remove(0);
+    let operations = tickets.commands.iter().chain(&tickets.queries);
+    let fields = operations.map(|it| json!([it.name, it.input["required"], it.output["required"]]));
+    let ticket = ["number", "who", "revision"];
+    let expected = json!([
+        ["take", ["desk", "who"], ticket],
+        ["call", ["desk"], ticket],
+        ["show", ["desk", "number"], ticket],
+    ]);
+    assert_eq!(json!(Vec::from_iter(fields)), expected);
 }
