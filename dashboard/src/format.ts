@@ -1,0 +1,50 @@
+import type { Int } from "./api/json";
+
+/** `1,234,567`, exact for 64 bits. */
+export function count(value: Int): string {
+    return value.toLocaleString("en-US");
+}
+
+/** `1 job`, `2 jobs`. */
+export function plural(value: Int, noun: string, nouns = `${noun}s`): string {
+    return `${count(value)} ${Number(value) === 1 ? noun : nouns}`;
+}
+
+/** `0.25 ms`, `250 ms`, `1.5 s`, `3 min`, `5 h`, `12 d`. */
+export function duration(time: Int): string {
+    const ms = Math.max(0, Number(time));
+    if (ms < 10) return `${Number(ms.toPrecision(2))} ms`;
+    if (ms < 999.5) return `${Math.round(ms)} ms`;
+    if (ms < 10_000) return `${Number((ms / 1_000).toFixed(1))} s`;
+    if (ms < 120_000) return `${Math.floor(ms / 1_000)} s`;
+    if (ms < 7_200_000) return `${Math.floor(ms / 60_000)} min`;
+    if (ms < 172_800_000) return `${Math.floor(ms / 3_600_000)} h`;
+    return `${count(Math.floor(ms / 86_400_000))} d`;
+}
+
+/** The local time as `14:03:59`, with the date unless it is today. */
+export function clock(epochMs: Int): string {
+    const date = new Date(Number(epochMs));
+    const time = date.toLocaleTimeString("en-GB");
+    return date.toDateString() === new Date().toDateString()
+        ? time
+        : `${date.toLocaleDateString("sv")} ${time}`;
+}
+
+/** `S1`, `S1 and S2`, `S1, S2 and S3`. */
+export function list(items: string[]): string {
+    return new Intl.ListFormat("en-GB").format(items);
+}
+
+const INVISIBLE = /[\p{Cc}\p{Default_Ignorable_Code_Point}\p{Zl}\p{Zp}]/gu;
+
+/** Quotes a word for a POSIX shell. Invisible characters need `$'…'`, which bash and zsh know. */
+export function shellQuote(word: string): string {
+    if (/^[\w@%+:,./-][\w@%+=:,./-]*$/.test(word)) return word;
+    if (word.search(INVISIBLE) < 0) return `'${word.replaceAll("'", "'\\''")}'`;
+    const hex = (text: string) =>
+        [...new TextEncoder().encode(text)]
+            .map((byte) => `\\x${byte.toString(16).padStart(2, "0")}`)
+            .join("");
+    return `$'${word.replace(/[\\']/g, "\\$&").replace(INVISIBLE, hex)}'`;
+}

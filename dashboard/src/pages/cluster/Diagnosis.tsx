@@ -1,0 +1,117 @@
+import { useState } from "preact/hooks";
+
+import { post } from "../../api/client";
+import type { Finding, ManagerStatus, Overview } from "../../api/types";
+import { clock, plural } from "../../format";
+import type { Loaded } from "../../state/hooks";
+import { Action } from "../../ui/Action";
+import { Card } from "../../ui/Card";
+import { Copyable } from "../../ui/CommandLine";
+import { Icon } from "../../ui/Icon";
+import { ErrorNote } from "../../ui/Note";
+import { Findings, Sentences } from "./Findings";
+import { servers } from "./servers";
+
+/** What is wrong now, why the cluster is not settled, and what the manager does about it. */
+export function Diagnosis({ loaded: { data, error } }: { loaded: Loaded<Overview> }) {
+    if (error || !data) {
+        return (
+            <Card title="What to do">
+                <ErrorNote error={error} />
+                <p>
+                    Check your network, and whether the servers run. This page recovers by itself. On a
+                    server's machine:
+                </p>
+                <Copyable text={data?.dev ? "quorate dev status" : "quorate doctor"} />
+                {data && (
+                    <p class="row">
+                        Or open the page of another server:{" "}
+                        {servers(data).map(
+                            ({ name, url }) =>
+                                url?.startsWith("http") && (
+                                    <a key={name} href={`${url}/ui/`}>
+                                        {name}
+                                    </a>
+                                ),
+                        )}
+                    </p>
+                )}
+            </Card>
+        );
+    }
+    const { findings, cluster, manager } = data;
+    return (
+        <Card title={findings.length > 0 ? "What is wrong, and what to do" : "Repair"}>
+            <Findings findings={findings} />
+            {cluster.settled && findings.length === 0 && (
+                <Fine text="Settled: the cluster is ready for the next failure." />
+            )}
+            {cluster.missing.length > 0 && (
+                <div>
+                    <h3>Why it is not settled</h3>
+                    <Sentences texts={cluster.missing} />
+                </div>
+            )}
+            {manager && (
+                <div>
+                    <h3>What the manager does next</h3>
+                    <Sentences texts={plan(manager)} />
+                </div>
+            )}
+        </Card>
+    );
+}
+
+function plan({ doing, next, launch, waits, notes, last, dry_run }: ManagerStatus): string[] {
+    const steps = [
+        ...(doing ? [`Now: ${doing}`] : []),
+        ...launch.map((name) => `Launch ${name}`),
+        ...(next ? [`Next: ${next.change}, because ${next.why}`] : []),
+        ...waits.map((wait) => `Wait: ${wait}`),
+    ];
+    return [
+        ...(steps.length > 0 ? steps : ["Nothing is planned."]),
+        ...notes,
+        ...(dry_run ? ["This is a dry run, so it changes nothing."] : []),
+        ...(last ? [`Last change: ${last}`] : []),
+    ];
+}
+
+/** The checks that take seconds, so they run only on request. */
+export function Doctor() {
+    const [result, setResult] = useState<{ findings: Finding[]; at: number }>();
+    const run = async () => {
+        const { findings } = await post<{ findings: Finding[] }>("/v1/cluster/doctor", {});
+        setResult({ findings, at: Date.now() });
+    };
+    const action = (
+        <Action
+            needs={{ service: "cluster", level: "admin" }}
+            title="Run the doctor?"
+            label="Run the doctor"
+            args={["doctor"]}
+            run={run}
+        >
+            <p>Each server measures its disk and its connections. That takes a few seconds.</p>
+        </Action>
+    );
+    return (
+        <Card title="Doctor" aside={action}>
+            <p class="muted" role="status">
+                {result
+                    ? `The check at ${clock(result.at)} found ${plural(result.findings.length, "problem")}.`
+                    : "An administrator can also check disks, clocks, links, certificates and backups."}
+            </p>
+            <Findings findings={result?.findings ?? []} />
+        </Card>
+    );
+}
+
+function Fine({ text }: { text: string }) {
+    return (
+        <p class="fine ok">
+            <Icon name="ok" />
+            {text}
+        </p>
+    );
+}

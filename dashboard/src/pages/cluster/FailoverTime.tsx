@@ -1,0 +1,39 @@
+import type { ClusterStatus } from "../../api/types";
+import { count, duration } from "../../format";
+import { useStore } from "../../state/hooks";
+import { GIVE_UP_MS, measurement, WRITE_EVERY_MS } from "./failover";
+
+/** The result of the last kill, pause or transfer. */
+export function FailoverTime({ cluster }: { cluster: ClusterStatus }) {
+    const measured = useStore(measurement);
+    if (!measured) return <div role="status" class="failover" />;
+    const { deed, term, pauseMs, hitsPrimary } = measured;
+    const successor = cluster.term !== term && cluster.primary ? `${cluster.primary} leads now.` : "";
+    const [tone, value, text] =
+        pauseMs === undefined
+            ? ["info", "…", "Waiting for the next acknowledged write."]
+            : pauseMs === Infinity
+              ? ["bad", `> ${duration(GIVE_UP_MS)}`, "No write was acknowledged in that time."]
+              : [
+                    "info",
+                    `${count(Math.round(pauseMs))} ms`,
+                    hitsPrimary ? successor : "It was not the primary.",
+                ];
+    return (
+        <div role="status" class={`failover ${tone}`}>
+            <dl>
+                <dt>{hitsPrimary ? "Failover time" : "Longest pause"}</dt>
+                <dd>{value}</dd>
+            </dl>
+            <div>
+                <p>
+                    <strong>You {deed}.</strong> {text}
+                </p>
+                <p class="muted">
+                    Measured as the longest pause between acknowledged writes. This page sent one to each
+                    server every {WRITE_EVERY_MS} ms; they change no data.
+                </p>
+            </div>
+        </div>
+    );
+}

@@ -1,0 +1,85 @@
+// What an administrator can do to a server.
+
+import { post } from "../../api/client";
+import { server as currentServer } from "../../api/transport";
+import type { Overview } from "../../api/types";
+import { may } from "../../state/access";
+import { refreshOverview } from "../../state/overview";
+import type { ActionDialogProps } from "../../ui/Action";
+import { Note } from "../../ui/Note";
+import { measure } from "./failover";
+import type { Server } from "./servers";
+
+/** The words for each action of `quorate dev`. Those with a `deed` are measured. */
+const DEV_ACTIONS: Record<string, { label: string; effect: string; deed?: string }> = {
+    kill: { label: "Kill", deed: "killed", effect: "Its process gets SIGKILL, as in a crash." },
+    kill_stay: {
+        label: "Stop",
+        deed: "stopped",
+        effect: "Its process gets SIGKILL, and stays down until you start it.",
+    },
+    pause: {
+        label: "Pause",
+        deed: "paused",
+        effect: "Its process gets SIGSTOP, so it hangs without an answer.",
+    },
+    resume: { label: "Resume", effect: "Its process gets SIGCONT, and catches up." },
+    start: { label: "Start", effect: "Its process starts again, and catches up." },
+};
+
+/** The actions that fit the state of `target`; none for a token that may not use them. */
+export function actions(target: Server, all: Server[], overview: Overview): ActionDialogProps[] {
+    if (!may({ service: "cluster", level: "admin" })) return [];
+    const { name } = target;
+    const { cluster, writable } = overview;
+    const measured =
+        (deed: string | undefined, hitsPrimary: boolean, action: () => Promise<unknown>) => () => {
+            const origins = all.flatMap((server) =>
+                server.isPrimary || server.canLead ? (server.url ?? []) : [],
+            );
+            const about = deed && writable && { deed: `${deed} ${name}`, hitsPrimary, term: cluster.term };
+            return (about ? measure(about, origins, action) : action()).finally(refreshOverview);
+        };
+
+    const transfer: ActionDialogProps = {
+        title: `Make ${name} the primary?`,
+        label: "Make primary",
+        args: ["cluster", "transfer", name],
+        children: (
+            <p>{cluster.primary} transfers its leadership. Writes wait for a moment, and none is lost.</p>
+        ),
+        run: measured("transferred the leadership to", true, () =>
+            post("/v1/cluster/transfer", { to: name }),
+        ),
+    };
+
+    // A server cannot report its own end, so another one acts.
+    const helper = all.find((server) => server.isUp && server !== target)?.url;
+    const isVoter = cluster.membership.voters.includes(name);
+    const devActions = (target.process?.actions ?? []).flatMap(({ action, command }) => {
+        const words = DEV_ACTIONS[action];
+        if (!words || !helper) return [];
+        const { label, effect, deed } = words;
+        const send = () => {
+            if (deed && overview.server === name) currentServer.set(helper);
+            return post("/v1/cluster/dev", { action, name }, { server: helper });
+        };
+        const children = (
+            <>
+                <p>
+                    {effect}{" "}
+                    {deed && target.detector && action !== "kill_stay" && "The detectors will relaunch it. "}
+                    {deed &&
+                        target.isPrimary &&
+                        "The others elect a new primary, and this page measures the time."}
+                </p>
+                {deed && writable && isVoter && target.isUp && overview.tolerated_failures === 0 && (
+                    <Note tone="warn">Without {name}, the cluster has no majority, and cannot write.</Note>
+                )}
+            </>
+        );
+        const run = measured(deed, target.isPrimary, send);
+        return { title: `${label} ${name}?`, label, line: command, destroys: !!deed, children, run };
+    });
+    return [...devActions, ...(writable && target.canLead ? [transfer] : [])];
+}

@@ -1,0 +1,67 @@
+// Measures a failover as a client feels it: the longest pause between two acknowledged writes.
+
+import { harmlessWrite } from "../../api/client";
+import { ApiError } from "../../api/error";
+import { Store } from "../../store";
+import { sleep } from "../../time";
+
+export const WRITE_EVERY_MS = 10;
+export const GIVE_UP_MS = 15_000;
+
+export interface Measurement {
+    /** What the user has done, such as `killed S1`. */
+    deed: string;
+    hitsPrimary: boolean;
+    /** The term before the action. */
+    term: number | null;
+    /** Absent while it is measured; `Infinity` if writes have not resumed in time. */
+    pauseMs?: number;
+}
+
+/** The last measurement. It stays when the user visits another page. */
+export const measurement = new Store<Measurement | undefined>(undefined);
+
+/**
+ * Runs `action` while it writes to each of `origins`, and returns when the action is done. The
+ * measurement continues until a write that was sent after that is acknowledged.
+ */
+export async function measure(about: Measurement, origins: string[], action: () => Promise<unknown>) {
+    measurement.set(undefined);
+    // Without the permission to write, the action runs unmeasured.
+    const write = await harmlessWrite().catch(() => undefined);
+    if (!write) return action();
+
+    const end = new AbortController();
+    let lastAck = performance.now();
+    let pauseMs = 0;
+    let doneAt = Infinity;
+    const finish = (pauseMs: number) => {
+        if (!end.signal.aborted && measurement.value === about) measurement.set({ ...about, pauseMs });
+        end.abort();
+    };
+    // One writer for each server, so that the time does not include the search for a live one.
+    const keepWriting = async (origin: string) => {
+        while (!end.signal.aborted) {
+            const sentAt = performance.now();
+            try {
+                await write(origin, end.signal);
+                pauseMs = Math.max(pauseMs, performance.now() - lastAck);
+                lastAck = performance.now();
+                if (sentAt > doneAt) finish(pauseMs);
+            } catch (error) {
+                if (error instanceof ApiError && error.status === 0) await sleep(200);
+            }
+            await sleep(WRITE_EVERY_MS);
+        }
+    };
+    for (const origin of origins) void keepWriting(origin);
+    try {
+        await action();
+    } catch (error) {
+        end.abort();
+        throw error;
+    }
+    measurement.set(about);
+    doneAt = performance.now();
+    setTimeout(finish, GIVE_UP_MS, Infinity);
+}

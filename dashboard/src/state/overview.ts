@@ -1,0 +1,64 @@
+// The health of the cluster, which every page shows.
+
+import { get, hasQuorum } from "../api/client";
+import { otherMembers, server, setMembers } from "../api/transport";
+import type { Overview } from "../api/types";
+import { Store } from "../store";
+import { sleep, whileVisible } from "../time";
+import type { Loaded } from "./hooks";
+
+const PATH = "/v1/cluster/overview";
+const CALM_POLL_MS = 1_000;
+const BUSY_POLL_MS = 300;
+
+export const overview = new Store<Loaded<Overview>>({});
+
+let pause = new AbortController();
+let isSearching = false;
+
+/** Polls until the returned function is called. It polls faster during a failover or a repair. */
+export function followOverview(): () => void {
+    return whileVisible(async (signal) => {
+        while (!signal.aborted) {
+            pause = new AbortController();
+            try {
+                accept(await get<Overview>(PATH, {}, { signal }));
+            } catch (error) {
+                if (!signal.aborted) overview.set({ ...overview.value, error });
+            }
+            const { data, error } = overview.value;
+            const isChanging = !error && !(data?.writable && data.cluster.repaired !== false);
+            await sleep(isChanging ? BUSY_POLL_MS : CALM_POLL_MS, pause.signal);
+        }
+    });
+}
+
+/** Polls at once, because an action has changed the cluster. */
+export function refreshOverview(): void {
+    pause.abort();
+}
+
+function accept(data: Overview): void {
+    const { servers, primary } = data.cluster;
+    const devServers = data.dev?.filter((process) => process.is_server) ?? [];
+    setMembers([...servers, ...devServers].flatMap(({ url }) => url ?? []));
+    // A full disk stops writes, but not linearizable reads.
+    const isLed = servers.some(({ name, ready }) => name === primary && ready);
+    hasQuorum.set(data.writable || isLed);
+    overview.set({ data, at: Date.now() });
+    if (!data.writable) void searchMajority();
+}
+
+/** The current server may be cut off from a majority that still works. If so, moves there. */
+async function searchMajority(): Promise<void> {
+    if (isSearching) return;
+    isSearching = true;
+    const ask = async (origin: string) => {
+        if ((await get<Overview>(PATH, {}, { server: origin })).writable && !overview.value.data?.writable) {
+            server.set(origin);
+        }
+    };
+    await sleep(2_000);
+    if (!overview.value.data?.writable) await Promise.allSettled(otherMembers().map(ask));
+    isSearching = false;
+}

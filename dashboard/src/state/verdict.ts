@@ -1,0 +1,54 @@
+// The health of the cluster in a few words.
+
+import { hasCode, UNREACHABLE } from "../api/error";
+import type { Overview } from "../api/types";
+import { list, plural } from "../format";
+import type { Loaded } from "./hooks";
+
+export interface Verdict {
+    tone: "ok" | "warn" | "bad";
+    /** For the header and the tab's title. */
+    word: string;
+    headline: string;
+    detail: string;
+}
+
+export function verdict({ data, error }: Loaded<Overview>): Verdict | undefined {
+    if (hasCode(error, "wrong_cluster")) {
+        const detail = "The cluster that this page shows is gone. Reload the page to see the new one.";
+        return { tone: "bad", word: "Another cluster", headline: "Another cluster has this address", detail };
+    }
+    if (error) {
+        const headline = hasCode(error, UNREACHABLE) ? "No server answers" : "No server is ready";
+        const detail = "This page cannot get the state of the cluster from any server. It keeps trying.";
+        return { tone: "bad", word: "No connection", headline, detail };
+    }
+    if (!data) return undefined;
+    const { primary, servers, membership, settled } = data.cluster;
+    const voters = membership.voters;
+    const silent = voters.filter(
+        (voter) => !servers.some((s) => s.name === voter && s.voter && s.state === "alive"),
+    );
+    const absence = silent.length > 0 ? `${list(silent)} ${silent.length === 1 ? "is" : "are"} missing.` : "";
+    if (!data.writable) {
+        const [present, majority] = [voters.length - silent.length, Math.floor(voters.length / 2) + 1];
+        const detail =
+            present < majority
+                ? `It needs ${majority} of its ${plural(voters.length, "voter")}, and has ${present}. ${absence}`
+                : primary && !silent.includes(primary)
+                  ? `The primary ${primary} cannot commit. ${absence}`
+                  : `It has a majority, but has not elected a primary yet. ${absence}`;
+        return { tone: "bad", word: "Cannot write", headline: "The cluster cannot write", detail };
+    }
+    const leads = `${primary} is the primary.`;
+    if (settled !== false && silent.length === 0 && data.findings.length === 0) {
+        const detail = `${leads} ${voters.length > 1 ? `All ${voters.length} voters answer.` : "It is the only voter."}`;
+        return { tone: "ok", word: "Healthy", headline: "The cluster is healthy and can write", detail };
+    }
+    if (data.cluster.repaired === false) {
+        const headline = "The cluster can write, and is being repaired";
+        return { tone: "warn", word: "Repairing", headline, detail: `${leads} ${absence}` };
+    }
+    const headline = "The cluster can write, but needs attention";
+    return { tone: "warn", word: "Needs attention", headline, detail: `${leads} ${absence}` };
+}

@@ -1,0 +1,128 @@
+import type { Page } from "@playwright/test";
+
+import { expect, expectAccessible, open, test } from "./harness";
+
+const region = (page: Page, name: string) => page.getByRole("region", { name });
+const server = (page: Page, name: string) =>
+    region(page, "Servers").getByRole("listitem", { name, exact: true });
+const HEALTHY = "The cluster is healthy and can write";
+
+/** Presses a button such as `Kill S1`, checks the command line, and confirms. */
+async function act(page: Page, label: string, name: string, commandLine: string) {
+    await page.getByRole("button", { name: `${label} ${name}`, exact: true }).click();
+    const dialog = page.getByRole("dialog");
+    await expect(dialog.locator(".command-line code")).toContainText(commandLine);
+    await dialog.getByRole("button", { name: label, exact: true }).click();
+    await expect(dialog).toBeHidden();
+}
+
+test("the page shows a failover and its repair, although its own server is killed", async ({
+    page,
+    ownCluster,
+}) => {
+    const cluster = await ownCluster("3");
+    const primary = await cluster.primary();
+    await page.goto(cluster.url(primary));
+    await expect(region(page, "Summary")).toContainText(HEALTHY);
+    await expect(region(page, "Summary")).toContainText("Can bear1 failure");
+    await expect(server(page, primary)).toContainText("Primary");
+    await expect(server(page, "W")).toContainText("Witness");
+    await expect(server(page, "S2")).toContainText("LFD2 sees it alive");
+    await expect(region(page, "Repair")).toContainText("Nothing is planned");
+
+    await test.step("the plots show commands", async () => {
+        const throughput = page.getByRole("figure").filter({ hasText: "Throughput" });
+        await expect(async () => {
+            await cluster.run("client", "add", "hits", "1");
+            await expect(throughput).toContainText(/commands\/s [1-9]/, { timeout: 300 });
+        }).toPass();
+        await expect(region(page, "Activity")).toContainText(/median [\d.]+ m?s/);
+    });
+
+    await test.step("Escape cancels, and returns the focus", async () => {
+        const kill = page.getByRole("button", { name: `Kill ${primary}` });
+        await kill.press("Enter");
+        await expect(page.getByRole("button", { name: "Cancel" })).toBeFocused();
+        await page.keyboard.press("Escape");
+        await expect(kill).toBeFocused();
+    });
+
+    await act(page, "Kill", primary, `dev kill ${primary}`);
+    await expect(region(page, "Servers")).toContainText(
+        /Failover time[\d,]+ msYou killed S\d\. S\d leads now/,
+    );
+    await expect(region(page, "Events")).toContainText(`${primary} was relaunched`);
+    await expect(region(page, "Summary")).toContainText(HEALTHY);
+    await expect(region(page, "Events")).toContainText(`${await cluster.primary()} was elected`);
+    await expectAccessible(page);
+
+    await page.getByRole("button", { name: "Run the doctor" }).click();
+    await page.getByRole("dialog").getByRole("button", { name: "Run the doctor" }).click();
+    await expect(region(page, "Doctor")).toContainText(/The check at .* found/);
+});
+
+test("the page leaves a paused server, and explains a lost majority", async ({ page, ownCluster }) => {
+    const cluster = await ownCluster("3", "--bare");
+    const summary = region(page, "Summary");
+    const target = (await cluster.primary()) === "S2" ? "S3" : "S2";
+    await open(page, cluster.url(target));
+    await act(page, "Make primary", target, `quorate cluster transfer ${target}`);
+    await expect(server(page, target)).toContainText("Primary");
+
+    await act(page, "Pause", target, `dev pause ${target}`);
+    await expect(region(page, "Servers")).toContainText(/Failover time[\d,]+ msYou paused/);
+    await expect(server(page, target)).toContainText("Paused");
+    await expect(summary).toContainText("Can bear0 failures");
+    await act(page, "Resume", target, `dev resume ${target}`);
+    await expect(summary).toContainText(HEALTHY);
+
+    // The page is not told of this pause, and must notice it.
+    const via = (await page.getByText(/^via S\d$/).innerText()).slice(-2);
+    const [second, survivor] = ["S1", "S2", "S3"].filter((name) => name !== via);
+    await cluster.dev("pause", via);
+    await expect(server(page, via)).toContainText("Paused");
+    await cluster.dev("kill", via);
+    await cluster.dev("kill", second);
+    await expect(summary).toContainText("The cluster cannot write");
+    await expect(summary).toContainText("It needs 2 of its 3 voters, and has 1.");
+    await expect(region(page, "What is wrong, and what to do")).toContainText(`dev start ${second}`);
+    await expectAccessible(page);
+
+    await act(page, "Start", second, `dev start ${second}`);
+    await expect(summary).toContainText("The cluster can write");
+
+    await cluster.dev("kill", second);
+    await cluster.dev("kill", survivor);
+    await expect(summary).toContainText("No server answers");
+    await expect(region(page, "Servers")).toContainText(/\d s old/);
+});
+
+test("one survivor of a secured cluster serves the page and the login", async ({ page, ownCluster }) => {
+    const cluster = await ownCluster("3", "--bare", "--tls");
+    const reader = await cluster.token("reader", "*=read");
+    await open(page, cluster.url("S3"), "", reader);
+    await expect(region(page, "Summary")).toContainText(HEALTHY);
+    await expect(region(page, "Servers").getByRole("button")).toHaveCount(0);
+    await expect(region(page, "Doctor").getByRole("button")).toHaveCount(0);
+    expect(await page.evaluate("[localStorage.length, document.cookie, location.search]")).toEqual([
+        0,
+        "",
+        "",
+    ]);
+    await page.getByRole("button", { name: "Log out" }).click();
+    expect(await page.evaluate("sessionStorage.length")).toBe(0);
+
+    await cluster.dev("kill", "S1");
+    await cluster.dev("kill", "S2");
+    await page.reload();
+    await page.getByLabel("Token").fill("wrong");
+    await page.keyboard.press("Enter");
+    await expect(page.getByRole("alert")).toContainText("token");
+    await expectAccessible(page);
+
+    await open(page, cluster.url("S3"), "", cluster.adminToken);
+    await expect(region(page, "Summary")).toContainText("S1 and S2 are missing");
+    await expect(page.getByRole("button", { name: "Start S1" })).toBeVisible();
+    await page.reload();
+    await expect(region(page, "Summary")).toContainText("The cluster cannot write");
+});

@@ -1,0 +1,30 @@
+// Takes the pictures for the README and the book: `npm run screenshots`. Use an optimised binary.
+
+import { join } from "node:path";
+
+import { expect, open, test } from "./harness";
+
+const path = (name: string) => join(import.meta.dirname, `../../docs/book/src/images/dashboard-${name}.png`);
+
+test("a failover under load, and a lost majority", async ({ page, ownCluster }) => {
+    const cluster = await ownCluster("3");
+    const load = cluster.run("bench", "--clients", "8", "--secs", "64", "--warmup", "0");
+    await page.setViewportSize({ width: 1280, height: 1190 });
+    await open(page, cluster.url());
+    // These waits fill the plots.
+    await page.waitForTimeout(42_000);
+    await page.getByRole("button", { name: `Kill ${await cluster.primary()}` }).click();
+    await page.getByRole("dialog").getByRole("button", { name: "Kill" }).click();
+    await page.mouse.move(0, 0);
+    await page.waitForTimeout(19_000);
+    await expect(page.getByText("The cluster is healthy")).toBeVisible();
+    await page.screenshot({ path: path("cluster") });
+    await load;
+
+    await page.emulateMedia({ colorScheme: "dark" });
+    await page.setViewportSize({ width: 1280, height: 760 });
+    await Promise.all(["S1", "S2"].map((name) => cluster.dev("kill", name, "--stay")));
+    await open(page, cluster.url("S3"));
+    await expect(page.getByRole("region", { name: "Events" })).toContainText("has no primary");
+    await page.screenshot({ path: path("outage") });
+});
