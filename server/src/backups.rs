@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::backup::{Backup, BackupStatus, Created, Manifest};
+use quorate_api::events::EventKind;
 use quorate_api::problem::code;
 use quorate_backup::{BackupError, Credentials, FORMAT, Location, Upload};
 use quorate_cluster::node::{Node, ReadLevel};
@@ -114,7 +115,10 @@ impl Backups {
     pub(crate) async fn create(&self, to: &str) -> Result<Created, ErrorResponse> {
         let destination = self.destination(to).await?;
         let current = self.node.read_point(ReadLevel::Linearizable, deadline()).await.is_ok();
-        let backup = self.write(&destination, None).await?;
+        let backup = self.write(&destination, None).await.inspect_err(|problem| {
+            tracing::warn!(error = problem.detail(), "backup failed");
+            self.record_failure("requested");
+        })?;
         // Servers of earlier versions would stop at the record.
         let can_record = self.pipeline.look(|reader| Ok(reader.versions().cluster >= FIRST_RELEASE))?;
         if current
@@ -187,8 +191,16 @@ impl Backups {
             let may_hold = self.node.is_primary() && self.node.ready() && !self.node.is_witness();
             if may_hold && let Err(problem) = self.run_if_due().await {
                 tracing::error!(error = problem.detail(), "scheduled backup failed, retrying");
+                self.record_failure("scheduled");
             }
         }
+    }
+
+    /// The event leaves out the error, because that names the destination.
+    fn record_failure(&self, occasion: &str) {
+        self.pipeline.metrics().backup_failures.inc();
+        let cause = format!("a {occasion} backup failed; the server's log has the error");
+        self.node.record_event(EventKind::BackupFailed.as_str(), &cause);
     }
 
     async fn run_if_due(&self) -> Result<(), ErrorResponse> {
@@ -256,6 +268,10 @@ impl Backups {
             bytes = backup.bytes,
             "backup written"
         );
+        let occasion = if run.is_some() { "scheduled" } else { "requested" };
+        let cause =
+            format!("it wrote a {occasion} backup of revision {}, {} bytes", meta.revision, backup.bytes);
+        self.node.record_event(EventKind::BackupDone.as_str(), &cause);
         Ok(backup)
     }
 

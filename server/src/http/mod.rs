@@ -9,6 +9,7 @@ mod connections;
 mod copies;
 mod dashboard;
 mod errors;
+mod events;
 mod gateway;
 mod independent;
 mod items;

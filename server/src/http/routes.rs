@@ -15,6 +15,7 @@ use quorate_api::checkup::Report;
 use quorate_api::cluster::{ClusterStatus, Snapshot};
 use quorate_api::dev::{DevDone, DevRequest};
 use quorate_api::doctor::Findings;
+use quorate_api::events::{ClusterEvents, EventsQuery};
 use quorate_api::log::{DetailedPage, LogQuery};
 use quorate_api::membership::{Members, MembersChange, Transfer};
 use quorate_api::nodes::{Nodes, Publish};
@@ -34,8 +35,8 @@ use super::openapi::schemas::{Batch, BatchReply, Object};
 pub(crate) use super::route::Needs;
 use super::route::{Refuses, Reply, Route, route};
 use super::{
-    Answer, Shared, cluster, dashboard, gateway, independent, json, metrics, nodes, openapi, operations,
-    query, session_admin, sessions, tokens, watch,
+    Answer, Shared, cluster, dashboard, events, gateway, independent, json, metrics, nodes, openapi,
+    operations, query, session_admin, sessions, tokens, watch,
 };
 
 const GET: MethodFilter = MethodFilter::GET;
@@ -170,6 +171,16 @@ fn status_routes() -> Vec<Route> {
             )
             .params(ActivityQuery::json_schema)
             .returns::<Activity>(),
+        route(GET, paths::cluster::EVENTS, Token, Refuses::Nothing, events::list)
+            .diagnostic()
+            .about(
+                "listEvents",
+                "Lists what has happened to the cluster, such as elections and repairs. There are at most 1,000 \
+                 events. It needs no quorum.",
+            )
+            .guide("operations/events.md")
+            .params(EventsQuery::json_schema)
+            .returns::<ClusterEvents>(),
         route(GET, paths::cluster::VERSION, READ, Refuses::Nothing, operations::version)
             .diagnostic()
             .about(
