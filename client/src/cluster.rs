@@ -195,7 +195,11 @@ impl Client {
         self.ask_only(url, Request::post(paths::cluster::CHECKUP, Bytes::new(), Repeat::Harmful)).await
     }
 
-    async fn ask_only<T: DeserializeOwned>(&self, url: &str, request: Request<'_>) -> Result<Reply<T>> {
+    pub(crate) async fn ask_only<T: DeserializeOwned>(
+        &self,
+        url: &str,
+        request: Request<'_>,
+    ) -> Result<Reply<T>> {
         let route = Route::only(servers::parse(url).map_err(bad_request)?);
         let request = Request { patience: Some(ONE_SERVER_PATIENCE), ..request };
         decode(self.inner.transport.call_on(&request, self.deadline(), route).await?, false)

@@ -45,6 +45,7 @@ mod chat;
 mod cluster;
 mod directory;
 mod error;
+mod events;
 mod exchange;
 mod fence;
 mod group;
@@ -102,6 +103,7 @@ pub use builder::{BuildError, ClientBuilder, DEFAULT_SERVERS, DEFAULT_SESSION_TT
 pub use chat::{Chat, ChatAccount, ChatEvent, ChatEvents, ChatLine, ChatLogin, ChatSaid};
 pub use cluster::MembershipChange;
 pub use error::{AttemptEnd, Error, ErrorKind, Failure, Refused, TRIED_KEPT, Tried};
+pub use events::ClusterEventReader;
 pub use exchange::{CacheStats, Exchange, Ordered, Orders, OrdersQuery, Stock};
 pub use group::Group;
 pub use hooks::{Call, Hooks};

@@ -10,18 +10,15 @@ use quorate_client::Reply;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::live::{self, Live, RETRY_PAUSE};
+use super::live::{self, IDLE_PAUSE, Live, QUIET, RETRY_PAUSE};
 use super::log;
 use crate::cli::output::{CliError, Output};
 use crate::cli::status::{LOG_COLUMNS, log_row};
 
 /// Number of commands to ask for, which is the servers' limit.
 const PAGE: u32 = 1_000;
-/// The pause after an empty page, and after one that is not full.
-const IDLE_PAUSE: Duration = Duration::from_millis(200);
+/// The pause after a page that is not full.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
-/// After this time without a command, check that the server is not cut off from the others.
-const QUIET: Duration = Duration::from_secs(2);
 /// Minimum widths of [`LOG_COLUMNS`]. Later rows are unknown, so a table cannot measure them.
 const WIDTHS: [usize; 6] = [8, 23, 20, 12, 8, 0];
 
@@ -67,10 +64,7 @@ pub(super) async fn run(mut live: Live<'_>, from: Option<u64>, limit: u32) -> Re
         next = next.max(page.deltas.last().map_or(first, |delta| delta.revision.saturating_add(1)));
         match page.deltas.len() as u32 {
             0 if checked.elapsed() > QUIET => {
-                // If this fails, so will the request for the next page.
-                if let Ok(status) = live.client.cluster().await {
-                    live.avoid_minority(&status);
-                }
+                live.leave_minority().await;
                 checked = Instant::now();
             }
             0 => sleep(IDLE_PAUSE).await,

@@ -1,4 +1,4 @@
-//! What `cluster status --watch` and `cluster log --follow` share: they poll a cluster through
+//! What `cluster status --watch` and the commands with `--follow` share: they poll a cluster through
 //! failovers and outages, until a signal arrives or nobody reads their output.
 
 use std::io;
@@ -14,6 +14,10 @@ use crate::cli::output::{CliError, Output};
 
 /// The pause after a request that failed in spite of the client's retries.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The pause after an answer with nothing new.
+pub(super) const IDLE_PAUSE: Duration = Duration::from_millis(200);
+/// How often to check that the server is not cut off from the others.
+pub(super) const QUIET: Duration = Duration::from_secs(2);
 /// How often to check whether stdout still has a reader.
 const READER_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -88,6 +92,14 @@ impl Live<'_> {
             return !self.has_answered;
         }
         error.is_wrong_cluster() || error.refused().is_some_and(|refused| refused.status < 500)
+    }
+
+    /// Asks for the status, and then does [`Self::avoid_minority`].
+    pub(super) async fn leave_minority(&mut self) {
+        // If this fails, so will the caller's next request.
+        if let Ok(status) = self.client.cluster().await {
+            self.avoid_minority(&status);
+        }
     }
 
     /// Sends later requests to another server if the one that sent this status sees no ready server.

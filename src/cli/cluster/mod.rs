@@ -1,5 +1,6 @@
 //! `quorate cluster`: creates, inspects and changes a cluster.
 
+mod events;
 mod follow;
 mod live;
 mod log;
@@ -109,6 +110,18 @@ enum ClusterAction {
         limit: Option<u32>,
         /// Continue with new commands until Ctrl-C, also through outages. With --json, print one
         /// command in each line
+        #[arg(long, short)]
+        follow: bool,
+    },
+    /// Show elections, failures, repairs and changes, the newest last
+    #[command(after_help = "Examples:\n  quorate cluster events\n  quorate cluster events --follow\n\n\
+                      One server is enough to answer. Times are in UTC.")]
+    Events {
+        /// Maximum number of events, 1 or more; with --follow, the number of old ones [default: 100]
+        #[arg(long, value_name = "N", value_parser = config::whole(1_u32..=u32::MAX))]
+        limit: Option<u32>,
+        /// Continue with new events until Ctrl-C, also through outages. With --json, print one event
+        /// in each line
         #[arg(long, short)]
         follow: bool,
     },
@@ -275,6 +288,12 @@ pub(crate) fn run(
                 follow::run(live, from, limit).await
             })?;
         }
+        ClusterAction::Events { follow: true, limit } => {
+            let limit = limit.unwrap_or(events::LIMIT);
+            live::run(&arguments.connect.resolve(&config()?)?, async |live| {
+                events::follow(live, limit).await
+            })?;
+        }
         _ => return request(arguments, file),
     }
     Ok(Exit::Done)
@@ -345,6 +364,7 @@ async fn perform(client: &Client, action: &ClusterAction) -> Result<Printed, Err
             Ok(Printed::new(status::render_members(&reply), reply.body))
         }
         ClusterAction::Log { from, limit, .. } => log::read(client, *from, limit.unwrap_or(log::LIMIT)).await,
+        ClusterAction::Events { limit, .. } => events::read(client, limit.unwrap_or(events::LIMIT)).await,
         ClusterAction::Audit => {
             let reply = client.audit().await?;
             Ok(Printed::new(status::render_audit(&reply), reply.body))

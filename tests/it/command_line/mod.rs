@@ -1,7 +1,9 @@
 //! Conveniences of the command line: names of counters, texts from stdin, and cleaning up after a
 //! benchmark.
 
+mod call;
 mod completions;
+mod events;
 mod live;
 
 use std::io::{Seek as _, Write as _};

@@ -1,0 +1,88 @@
+//! `cluster events`, with real processes.
+
+use std::collections::BTreeSet;
+
+use quorate_api::events::{ClusterEvent, EventKind};
+use quorate_testkit::{Act, Stub, problem};
+use serde_json::json;
+
+use super::{prints, run};
+use crate::support::Cluster;
+use crate::support::cli::quorate;
+use crate::support::running::Running;
+
+/// Waits until `server` lists an event of this kind about `about`. Returns its list.
+async fn until_lists(cluster: &Cluster, server: &str, kind: EventKind, about: &str) -> Vec<ClusterEvent> {
+    let url = format!("{}/v1/cluster/events", cluster.url(server));
+    let probe = async || {
+        let answer = cluster.http.json(&url).await?;
+        let events: Vec<ClusterEvent> = serde_json::from_value(answer["events"].clone()).expect("events");
+        let is_listed = events.iter().any(|event| event.kind == kind && event.server == about);
+        if is_listed { Ok(events) } else { Err(answer.to_string()) }
+    };
+    cluster.until(&format!("{server} lists {about} as {}", kind.as_str()), probe).await
+}
+
+#[tokio::test]
+async fn follow_goes_through_a_failover_and_a_lost_majority() {
+    let cluster = Cluster::start(3).await;
+    let old = cluster.primary().await;
+    let servers = [vec![cluster.url(&old)], cluster.urls()].concat().join(",");
+    let words = ["cluster", "events", "--follow", "--json", "--timeout", "2s", "--servers", &servers];
+    let mut follow = Running::start("quorate", &words);
+    follow.until_says(&cluster, "promoted").await;
+
+    cluster.kill9(&old);
+    let new = cluster.primary().await;
+    let survivor = cluster.running().into_iter().find(|name| *name != new).expect("a third server");
+    until_lists(&cluster, &survivor, EventKind::Elected, &new).await;
+    cluster.kill9(&new);
+    until_lists(&cluster, &survivor, EventKind::Dead, &new).await;
+    let alone = until_lists(&cluster, &survivor, EventKind::NoPrimary, &survivor).await;
+    follow.until_says(&cluster, "no_primary").await;
+    let table = prints(&cluster, "cluster events").await;
+    assert!(table.starts_with("time ") && table.contains(&format!("{old}      dead  ")), "{table}");
+
+    cluster.start_server(&old);
+    cluster.start_server(&new);
+    until_lists(&cluster, &old, EventKind::NoPrimary, &survivor).await;
+    until_lists(&cluster, &old, EventKind::Relaunched, &old).await;
+    let all = until_lists(&cluster, &old, EventKind::Relaunched, &new).await;
+    assert!(all.iter().all(|event| !matches!(event.kind, EventKind::Other(_))), "{all:#?}");
+    for event in alone.iter().chain(&all) {
+        follow.until_says(&cluster, &format!("\"{}\"", event.id)).await;
+    }
+    let printed = follow.interrupt().await.expect(0).stdout;
+    let id = |line| serde_json::from_str::<ClusterEvent>(line).expect("an event").id;
+    assert_eq!(BTreeSet::from_iter(printed.lines().map(id)).len(), printed.lines().count(), "{printed}");
+}
+
+#[tokio::test]
+async fn backups_are_listed_without_their_destination() {
+    let cluster = Cluster::start(1).await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let to = dir.path().join("private");
+    prints(&cluster, &format!("backup create {}", to.display())).await;
+    std::fs::write(dir.path().join("file"), "").expect("a file");
+    run(&cluster, &format!("backup create {}/file/private", dir.path().display()), b"").await.expect(1);
+    let listed = run(&cluster, "cluster events --limit 2 --json", b"").await.expect(0);
+    let kinds = listed.json()["events"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(|event| event["kind"].clone())
+        .collect::<Vec<_>>();
+    assert_eq!(kinds, ["backup_done", "backup_failed"]);
+    assert!(!listed.stdout.contains("private"), "{listed:?}");
+}
+
+#[tokio::test]
+async fn a_server_of_the_first_release_is_passed_over() {
+    let old = Stub::start(|_| problem(404, "not_found", "not_applied")).await;
+    let event = json!({"id": "a", "time_ms": 1_000, "kind": "later_kind", "server": "S2", "cause": "why"});
+    let new = Stub::start(move |_| Act::Reply(200, json!({"events": [event], "cursor": "c"}))).await;
+    let servers = format!("{},{}", old.url(), new.url());
+    let run = quorate(["cluster", "events", "--servers", &servers]).await.expect(0);
+    assert!(run.stdout.ends_with("1970-01-01 00:00:01.000  S2      later_kind       why\n"), "{run:?}");
+    quorate(["cluster", "events", "--servers", &old.url()]).await.expect(1);
+}
