@@ -4,6 +4,10 @@ import { type Json, toJson } from "./api/json";
 
 export type Fields = Record<string, Json | undefined>;
 
+export function isObject(value: Json | undefined): value is Fields {
+    return typeof value === "object" && value !== null && !Array.isArray(value);
+}
+
 /** `call SERVICE NAME key=value…`, or with one JSON argument if a value has no such form. */
 export function callArgs(service: string, name: string, fields: Fields, asJson = false): string[] {
     const isPlain = !asJson && Object.values(fields).every(fitsPair);

@@ -25,8 +25,10 @@ export function DataPage() {
                     </button>
                 ))}
             </div>
-            <KeyList key={kind} kind={kind} />
-            <RecentLog />
+            <div class="data">
+                <KeyList key={kind} kind={kind} />
+                <RecentLog />
+            </div>
         </>
     );
 }

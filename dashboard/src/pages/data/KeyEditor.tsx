@@ -92,6 +92,9 @@ export function KeyEditor({
                 TTL
                 <input class="mono" placeholder="none; or 90s, 10m, 12h, 7d" {...bind("ttl")} />
             </label>
+            {!isNew && !expiry && (
+                <Note tone="warn">The TTL could not be read. If there is one, Save replaces it.</Note>
+            )}
             {expiry?.lease !== undefined && (
                 <Note tone="warn">
                     This {kind} ends with the lease {String(expiry.lease)}. If you save it, it no longer does.

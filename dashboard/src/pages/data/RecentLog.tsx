@@ -1,7 +1,8 @@
-import { useState } from "preact/hooks";
+import { useRef, useState } from "preact/hooks";
 
 import { get, hasQuorum } from "../../api/client";
 import { type Int, type Json, toJson } from "../../api/json";
+import { isObject } from "../../call";
 import { clock } from "../../format";
 import { useLoad, useStore } from "../../state/hooks";
 import { Badge } from "../../ui/Badge";
@@ -13,6 +14,10 @@ import { type Column, Table } from "../../ui/Table";
 import { UserText, visible } from "../../ui/UserText";
 
 const ROWS = 15;
+/** How many of the newest revisions the first poll reads. On a quiet cluster, most are ticks. */
+const FIRST_WINDOW = 1_000;
+/** The same for later polls. Under load, they skip the revisions in between. */
+const WINDOW = 50;
 
 /** A command in the log. One that the token may not read has only its revision. */
 interface Delta {
@@ -21,51 +26,57 @@ interface Delta {
     service?: string;
     command?: Json;
     principal?: string;
-    hidden?: boolean;
+}
+
+interface Tail {
+    /** The newest first. */
+    deltas: Delta[];
+    /** The first revision that was not read. */
+    next: number;
 }
 
 const COLUMNS: Column<Delta>[] = [
-    { title: "Revision", kind: "number", cell: (delta) => String(delta.revision) },
+    { title: "Revision", cell: (delta) => String(delta.revision) },
     { title: "Time", cell: (delta) => (delta.time_ms ? clock(delta.time_ms) : null) },
-    {
-        title: "Service",
-        cell: ({ service, principal }) => (
-            <>
-                {service}
-                {principal && <span class="muted"> by {visible(principal)}</span>}
-            </>
-        ),
-    },
-    {
-        title: "Command",
-        kind: "text",
-        cell: ({ hidden, command }) =>
-            hidden ? (
-                <span class="muted">hidden from your token</span>
-            ) : (
-                <UserText text={toJson(command ?? null)} />
-            ),
-    },
+    { title: "Command", kind: "text", cell: (delta) => <Command delta={delta} /> },
 ];
 
-/** The newest commands, newest first. Under load, each poll is a sample of the log. */
-async function readNewest(signal: AbortSignal): Promise<Delta[]> {
+/** Shows `{"add":{"amount":1}}` of the service `counter` as `counter add amount=1`. */
+function Command({ delta: { service, command, principal } }: { delta: Delta }) {
+    const [name = "", fields] = (isObject(command) && Object.entries(command)[0]) || ["", command];
+    const words = isObject(fields)
+        ? Object.entries(fields).flatMap(([key, value]) => (value === null ? [] : `${key}=${toJson(value)}`))
+        : [toJson(fields ?? null)];
+    return (
+        <>
+            <b>{visible(`${service} ${name}`.trimEnd())}</b> <UserText text={words.join(" ")} />
+            {principal && <span class="muted"> by {visible(principal)}</span>}
+        </>
+    );
+}
+
+/** False for a hidden command, and for the ticks and checkpoints that the cluster logs by itself. */
+function isShown({ service, command }: Delta): boolean {
+    return (
+        service !== undefined && !(service === "system" && (command === "tick" || command === "checkpoint"))
+    );
+}
+
+/** Adds the newest commands to `tail`. */
+async function advance(tail: Tail | undefined, signal: AbortSignal): Promise<Tail> {
     const { revision } = await get<{ revision: Int }>("/v1/status", {}, { signal });
-    const deltas: Delta[] = [];
-    // A page ends early if its commands are long.
-    for (let from = Math.max(1, Number(revision) - ROWS + 1); from <= revision;) {
-        const params = { from, limit: ROWS - deltas.length };
-        const page = await get<{ deltas: Delta[]; next: Int }>("/v1/log", params, { signal });
-        deltas.push(...page.deltas);
-        if (page.deltas.length === 0 || deltas.length >= ROWS) break;
-        from = Number(page.next);
-    }
-    return deltas.reverse();
+    if (tail && tail.next > revision) return tail;
+    const limit = tail ? WINDOW : FIRST_WINDOW;
+    const from = Math.max(tail?.next ?? 1, Number(revision) - limit + 1);
+    const page = await get<{ deltas: Delta[]; next: Int }>("/v1/log", { from, limit }, { signal });
+    const deltas = [...page.deltas.filter(isShown).reverse(), ...(tail?.deltas ?? [])].slice(0, ROWS);
+    return { deltas, next: Math.max(from, Number(page.next)) };
 }
 
 export function RecentLog() {
-    const [paused, setPaused] = useState<Delta[]>();
-    const log = useLoad(readNewest, [], POLL_MS);
+    const tail = useRef<Tail>();
+    const log = useLoad(async (signal) => (tail.current = await advance(tail.current, signal)), [], POLL_MS);
+    const [paused, setPaused] = useState<Tail>();
     const isCurrent = useStore(hasQuorum);
     const aside = (
         <>
@@ -81,6 +92,7 @@ export function RecentLog() {
     );
     return (
         <Card title="Recent log" aside={aside}>
+            <p class="muted">The newest commands, except ticks and checkpoints.</p>
             {log.error && !log.data ? (
                 <ErrorNote error={log.error} />
             ) : (
@@ -88,9 +100,9 @@ export function RecentLog() {
                     <Table
                         label="Recent log"
                         columns={COLUMNS}
-                        rows={paused ?? log.data}
+                        rows={(paused ?? log.data)?.deltas}
                         rowKey={(delta) => String(delta.revision)}
-                        empty="This server has no commands in its log."
+                        empty="There are no recent commands."
                     />
                 </div>
             )}

@@ -1,6 +1,7 @@
 // Converts between the editor's fields and values. A parser throws an error for the user.
 
 import { parseJson, toJson } from "../../api/json";
+import { isObject } from "../../call";
 import type { Kind, Value } from "./keys";
 
 const UNIT_MS: Record<string, number> = { ms: 1, s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
@@ -33,7 +34,7 @@ function parseCounter(text: string): bigint {
 function parseRegister(text: string): Value {
     const value = parseJson(text);
     if (typeof value === "string") return value;
-    if (value && typeof value === "object" && "base64" in value && typeof value.base64 === "string") {
+    if (isObject(value) && typeof value.base64 === "string") {
         return { base64: value.base64 };
     }
     throw new Error('The value must be a text in double quotes, or {"base64":"…"}.');

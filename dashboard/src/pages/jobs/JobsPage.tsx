@@ -63,13 +63,15 @@ export function JobsPage() {
         <>
             <Card title="Queues" aside={<Stale of={listing.page} />}>
                 <Listing of={listing} nouns="queues" isEmpty={queues?.length === 0} hint={hint}>
-                    <Table
-                        label="Queues"
-                        columns={[name, ...COUNTS]}
-                        rows={queues}
-                        rowKey={(queue) => queue.name}
-                        empty=""
-                    />
+                    <div class="queues">
+                        <Table
+                            label="Queues"
+                            columns={[name, ...COUNTS]}
+                            rows={queues}
+                            rowKey={(queue) => queue.name}
+                            empty=""
+                        />
+                    </div>
                 </Listing>
             </Card>
             {chosen && (

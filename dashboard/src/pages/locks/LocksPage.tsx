@@ -1,6 +1,6 @@
 import { useState } from "preact/hooks";
 
-import { count, duration, plural } from "../../format";
+import { count, duration } from "../../format";
 import { ActionDialog } from "../../ui/Action";
 import { Card } from "../../ui/Card";
 import { CommandLine } from "../../ui/CommandLine";
@@ -107,9 +107,7 @@ function ForceRelease({ lock, onClose }: { lock: Lock; onClose: () => void }) {
                 <span class="mono">
                     <Holders lock={lock} />
                 </span>
-                .
-                {lock.waiting > 0 &&
-                    ` It passes on at once: there ${lock.waiting === 1 ? "is" : "are"} ${plural(lock.waiting, "waiter")}.`}
+                .{lock.waiting > 0 && " It passes to the first waiter at once."}
             </div>
             <p>
                 A holder may still be running. The cluster refuses its fenced commands, but cannot stop its

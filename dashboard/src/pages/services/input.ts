@@ -1,7 +1,7 @@
 // Turns what the user has typed into the fields of a request, or throws an error for the user.
 
 import { type Json, parseJson } from "../../api/json";
-import type { Fields } from "../../call";
+import { type Fields, isObject } from "../../call";
 import type { Field } from "./description";
 
 /** The text of each control, by the name of its field. */
@@ -40,7 +40,7 @@ function parseField({ name, control }: Field, text: string): Json {
 
 export function parseObject(text: string): Fields {
     const value = parse("The request", text);
-    if (value !== null && typeof value === "object" && !Array.isArray(value)) return value;
+    if (isObject(value)) return value;
     throw new Error('The request must be a JSON object, such as {"name":"visits"}.');
 }
 
