@@ -1,5 +1,4 @@
-import type { ComponentChildren } from "preact";
-import { useRef, useState } from "preact/hooks";
+import { useMemo, useRef, useState } from "preact/hooks";
 
 import { toJson } from "../../api/json";
 import { prefixes } from "../../state/access";
@@ -12,7 +11,7 @@ import { type Column, Table } from "../../ui/Table";
 import { visible } from "../../ui/UserText";
 import { WriteButton } from "../../ui/WriteButton";
 import { EditKey, KeyEditor } from "./KeyEditor";
-import { deleteKey, type Key, type Kind, listKeys, type Value } from "./keys";
+import { deleteKey, type Key, type Kind, listKeys } from "./keys";
 import { KeyValue } from "./KeyValue";
 import { Ttl, useExpiries } from "./Ttl";
 
@@ -31,6 +30,7 @@ export function KeyList({ kind }: { kind: Kind }) {
     const { page, prefix } = listing;
     const keys = page.data?.keys;
     const expiries = useExpiries(kind, keys);
+    const changed = useChanged(keys);
     const [task, setTask] = useState<Task>();
     const close = () => {
         setTask(undefined);
@@ -46,10 +46,10 @@ export function KeyList({ kind }: { kind: Kind }) {
         {
             title: "Value",
             kind: kind === "counter" ? "number" : "text",
-            cell: ({ value }) => (
-                <Highlight value={value}>
+            cell: ({ name, value }) => (
+                <div class={changed.has(name) ? "changed" : undefined}>
                     <KeyValue value={value} />
-                </Highlight>
+                </div>
             ),
         },
         { title: "TTL", kind: "number", cell: (key) => <Ttl reading={expiries.of(key.name)} /> },
@@ -126,12 +126,15 @@ export function KeyList({ kind }: { kind: Kind }) {
     );
 }
 
-/** Lights up whenever `value` changes. */
-function Highlight({ value, children }: { value: Value; children: ComponentChildren }) {
-    const text = typeof value === "string" ? value : toJson(value);
-    const seen = useRef({ text, changes: 0 });
-    if (seen.current.text !== text) seen.current = { text, changes: seen.current.changes + 1 };
-    const { changes } = seen.current;
-    // An animation starts again only if its name changes.
-    return <div class={changes === 0 ? undefined : `changed-${changes % 2}`}>{children}</div>;
+/** The names of the keys whose value differs from that of the poll before. */
+function useChanged(keys: Key[] | undefined): Set<string> {
+    const before = useRef(new Map<string, string>());
+    return useMemo(() => {
+        const old = before.current;
+        const now = new Map(
+            keys?.map(({ name, value }) => [name, typeof value === "string" ? value : toJson(value)]),
+        );
+        before.current = now;
+        return new Set([...now.keys()].filter((name) => old.has(name) && old.get(name) !== now.get(name)));
+    }, [keys]);
 }

@@ -2,6 +2,7 @@ import { useRef, useState } from "preact/hooks";
 
 import { get, hasQuorum } from "../../api/client";
 import { type Int, type Json, toJson } from "../../api/json";
+import type { components } from "../../api/schema";
 import { isObject } from "../../call";
 import { clock } from "../../format";
 import { useLoad, useStore } from "../../state/hooks";
@@ -20,13 +21,7 @@ const FIRST_WINDOW = 1_000;
 const WINDOW = 50;
 
 /** A command in the log. One that the token may not read has only its revision. */
-interface Delta {
-    revision: Int;
-    time_ms?: Int;
-    service?: string;
-    command?: Json;
-    principal?: string;
-}
+type Delta = components["schemas"]["LoggedDelta"] & { command?: Json };
 
 interface Tail {
     /** The newest first. */

@@ -6,6 +6,9 @@ import type { Int } from "../../api/json";
 import { callArgs } from "../../call";
 import type { Range } from "../../ui/Listing";
 
+/** The full name. The short one can belong to a user's service. */
+const KEYS = "quorate-keys";
+
 export type Kind = "counter" | "register";
 
 /** A counter's number, a register's text, or bytes that are not UTF-8. */
@@ -50,7 +53,7 @@ export async function readValue(kind: Kind, name: string): Promise<Value | undef
 }
 
 export function readExpiry(kind: Kind, name: string, signal: AbortSignal) {
-    return query<Expiry>("quorate-keys", "ttl", { [kind]: name }, signal);
+    return query<Expiry>(KEYS, "ttl", { [kind]: name }, signal);
 }
 
 /** A compare-and-set. */
@@ -73,8 +76,8 @@ export function compareAndSet({ kind, name, expect, value, ttlMs }: Change) {
             then: [{ set: { ...key, value, ttl_ms: ttlMs } }],
         };
         const run = async () =>
-            (await command<{ succeeded: boolean }>("quorate-keys", "transaction", fields)).succeeded;
-        return { args: callArgs("keys", "transaction", fields), run };
+            (await command<{ succeeded: boolean }>(KEYS, "transaction", fields)).succeeded;
+        return { args: callArgs(KEYS, "transaction", fields), run };
     }
     const fields =
         kind === "counter"

@@ -1,5 +1,5 @@
 import { query } from "../../api/client";
-import type { Int } from "../../api/json";
+import type { components } from "../../api/schema";
 import { count, duration } from "../../format";
 import { useLoad } from "../../state/hooks";
 import { Card } from "../../ui/Card";
@@ -10,13 +10,7 @@ import { Stale } from "../../ui/Stale";
 import { type Column, Table } from "../../ui/Table";
 import { UserText, visible } from "../../ui/UserText";
 
-interface Worker {
-    name: string;
-    job: Int | null;
-    progress: string;
-    done: Int;
-    until_ms: number;
-}
+type Worker = components["schemas"]["jobs.MemberRow"];
 
 export function Workers({ queue }: { queue: string }) {
     const ring = useLoad(
@@ -27,7 +21,7 @@ export function Workers({ queue }: { queue: string }) {
     const now = ring.data?.now_ms ?? 0;
     const columns: Column<Worker>[] = [
         { title: "Worker", kind: "text", cell: (worker) => <UserText text={worker.name} /> },
-        { title: "Job", cell: ({ job }) => (job === null ? <span class="muted">idle</span> : String(job)) },
+        { title: "Job", cell: ({ job }) => (job == null ? <span class="muted">idle</span> : String(job)) },
         { title: "Progress", kind: "text", cell: ({ progress }) => progress && <UserText text={progress} /> },
         { title: "Done", kind: "number", cell: (worker) => count(worker.done) },
         { title: "Lease left", kind: "number", cell: (worker) => duration(worker.until_ms - now) },
@@ -35,7 +29,7 @@ export function Workers({ queue }: { queue: string }) {
     const empty = (
         <div class="hint">
             This queue has no worker. To start one, replace COMMAND with the program that does a job:
-            <CommandLine args={["jobs", "work", `--queue=${queue}`, "--", "COMMAND"]} />
+            <CommandLine args={["jobs", "work", `--queue=${queue}`, "--name=W1", "--", "COMMAND"]} />
         </div>
     );
     return (

@@ -3,6 +3,7 @@
 import { batch, query } from "../../api/client";
 import { ApiError } from "../../api/error";
 import type { Int } from "../../api/json";
+import type { components } from "../../api/schema";
 import { PAGE_ROWS, type Range } from "../../ui/Listing";
 
 /** The API's limit for a list. A session also stores the replies to a batch of this size. */
@@ -12,20 +13,8 @@ const CHUNKS_PER_PAGE = 5;
 /** The refusals that mean that somebody else has dealt with the job. */
 const NO_LONGER_FAILED = ["not_ended", "already_done", "already_cancelled", "unknown_job"];
 
-export interface Queue {
-    name: string;
-    jobs: Record<"waiting" | "delayed" | "ready" | "running" | "done" | "dead", number>;
-    workers: number;
-}
-
-export interface Job {
-    id: Int;
-    key: string | null;
-    attempts: number;
-    ended_ms: Int | null;
-    worker: string | null;
-    error: string | null;
-}
+export type Queue = components["schemas"]["jobs.QueueRow"];
+export type Job = components["schemas"]["jobs.JobRow"];
 
 export interface Search {
     queue: string;

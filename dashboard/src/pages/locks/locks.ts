@@ -3,27 +3,24 @@
 import { batch, query } from "../../api/client";
 import { ApiError } from "../../api/error";
 import type { Int } from "../../api/json";
+import type { components } from "../../api/schema";
 import { callArgs } from "../../call";
 import type { Range } from "../../ui/Listing";
 
 /** The full name. The short one can belong to a user's service. */
 export const LOCKS = "quorate-locks";
 
-/** A holder or a waiter. */
-export interface Claim {
-    /** The fencing token; a waiter has none. */
-    token?: Int;
-    lease: Int;
-    value: string;
-    remaining_ms: number;
-}
+type Holder = components["schemas"]["locks.Holder"];
+
+/** A holder, or a waiter, which has no fencing token. */
+export type Claim = Holder | (components["schemas"]["locks.Waiter"] & { token?: undefined });
 
 export interface Lock {
     name: string;
     held: number;
     waiting: number;
     /** The oldest 100. */
-    holders: (Claim & { token: Int })[];
+    holders: Holder[];
     /** The first 100. */
     waiters: Claim[];
 }
@@ -64,5 +61,5 @@ export function forceRelease({ name, held, holders }: Lock, token: Int) {
             throw reply.refused.refusal === "fenced" ? changed : new ApiError(409, reply.refused);
         }
     };
-    return { args: [...callArgs("locks", "force_release", { name }), "--fence", String(token)], run };
+    return { args: [...callArgs(LOCKS, "force_release", { name }), "--fence", String(token)], run };
 }

@@ -1,3 +1,5 @@
+import { useEffect, useRef } from "preact/hooks";
+
 import { ApiError } from "../../api/error";
 import { toJson } from "../../api/json";
 import type { Loaded } from "../../state/hooks";
@@ -19,11 +21,18 @@ export function Reply({ of: reply }: { of: Loaded<object> }) {
         </div>
     );
     const body = data ?? problem;
+    // On a phone, the reply is below the form.
+    const element = useRef<HTMLDivElement>(null);
+    useEffect(() => {
+        if (body) element.current?.scrollIntoView({ block: "nearest" });
+    }, [body]);
     return (
-        <Card title="Reply" aside={aside}>
-            <ErrorNote error={error} />
-            {body && <TextBlock text={toJson(body, 2)} />}
-            {!data && !error && <p class="empty">Send the request to see its reply.</p>}
-        </Card>
+        <div ref={element} class="reply">
+            <Card title="Reply" aside={aside}>
+                <ErrorNote error={error} />
+                {body && <TextBlock text={toJson(body, 2)} />}
+                {!data && !error && <p class="empty">Send the request to see its reply.</p>}
+            </Card>
+        </div>
     );
 }

@@ -21,9 +21,11 @@ export function ServicesPage() {
 }
 
 /** No schema says which field is the name, so a permission for any prefix shows the form. */
-function isPermitted({ permissions }: Operation): boolean {
+function isPermitted({ kind, permissions }: Operation): boolean {
     return permissions.some((permission) => {
-        const [service = "", needed] = permission.split("=");
+        const [service = "", stated] = permission.split("=");
+        // A command goes in a session, and a token that can only read gets none.
+        const needed = kind === "command" && stated === "read" ? "write" : stated;
         return LEVELS.some((level) => level === needed && prefixes(service, level).length > 0);
     });
 }

@@ -53,7 +53,14 @@ interface Route {
     "x-permission"?: string;
     summary?: string;
     description?: string;
-    parameters?: { name?: string; in?: string; required?: boolean; description?: string; schema?: Schema }[];
+    parameters?: {
+        name?: string;
+        in?: string;
+        required?: boolean;
+        explode?: boolean;
+        description?: string;
+        schema?: Schema;
+    }[];
     requestBody?: { content: Record<string, { schema?: Schema }> };
 }
 
@@ -81,11 +88,12 @@ export async function readServices(signal: AbortSignal): Promise<Service[]> {
         ...operation(path, "command", post, schemas),
         ...operation(path, "query", get, schemas),
     ]);
-    return tags.flatMap(({ "x-service": name, description }) => {
+    const services = tags.flatMap(({ "x-service": name, description }) => {
         if (name === undefined) return [];
         const described = all.filter(({ service }) => service === name);
         return [{ name, description, operations: described.length > 0 ? described : unnamed(name) }];
     });
+    return services.sort((a, b) => a.name.localeCompare(b.name));
 }
 
 function unnamed(service: string): Operation[] {
@@ -122,7 +130,9 @@ function bodyFields({ requestBody }: Route, schemas: Schemas): Field[] | undefin
 }
 
 /** The parameters that all queries share are references, and have no name here. */
-function parameterFields({ parameters = [] }: Route, schemas: Schemas): Field[] {
+function parameterFields({ parameters = [] }: Route, schemas: Schemas): Field[] | undefined {
+    // A free-form object stands for parameters that are not known.
+    if (parameters.some(({ explode, schema }) => explode && schema?.type === "object")) return undefined;
     return parameters.flatMap(({ name, in: place, required = false, description, schema }) =>
         name !== undefined && place === "query"
             ? [field(name, { description, ...schema }, required, schemas)]
