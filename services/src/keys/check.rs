@@ -1,16 +1,13 @@
 //! The checks of a request that do not depend on the state. They cover both lists of a transaction,
 //! so that a mistake shows at the first run.
 
-use quorate_service::{Millis, Refusal};
+use quorate_service::Refusal;
 
 use super::key::{Key, Keyed, Kind};
-use super::operation::{Amount, Expiry, Operation};
+use super::operation::{Amount, Expiry, MAX_TTL_MS, Operation};
 use super::transaction::{Condition, MAX_OPERATIONS, Transaction};
 use super::value::Value;
 use crate::{names, register};
-
-/// Maximum time to live of a key: 3,650 days.
-pub const MAX_TTL_MS: Millis = 3_650 * 24 * 3_600_000;
 
 pub(super) fn size(transaction: &Transaction) -> Result<(), Refusal> {
     let (conditions, operations) = (transaction.conditions.len(), transaction.operations().count());
