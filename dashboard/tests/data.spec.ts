@@ -1,0 +1,117 @@
+import { expect, expectAccessible, open, test } from "./harness";
+import { answer, button, HOSTILE, HOSTILE_SHOWN, post, rows, runInstead } from "./steps";
+
+test("counters are paged by prefix, and follow changes", async ({ page, cluster }) => {
+    const names = Array.from({ length: 25 }, (_, index) => `paged/${index + 10}`);
+    await post(
+        page,
+        cluster,
+        "batch",
+        names.map((name) => ({ counter: { set: { name, value: 1 } } })),
+    );
+    await post(page, cluster, "keys/expire", { counter: "paged/10", ttl_ms: 3_600_000 });
+    await open(page, cluster.url(), "data?prefix=paged/");
+    const counters = rows(page, "Counters");
+    await expect(counters).toHaveCount(20);
+
+    const ttl = counters.first().locator("[data-title=TTL]");
+    await expect(ttl).toHaveText(/^\d+ min \d\d s$/);
+    const before = await ttl.innerText();
+    await post(page, cluster, "counter/add", { name: "paged/11", amount: 41 });
+    await expect(counters.nth(1).locator("[data-title=Value]")).toHaveText("42");
+    await expect(ttl).not.toHaveText(before);
+    await expect(page.getByRole("table", { name: "Recent log" })).toContainText(
+        'counter add name="paged/11" amount=41',
+    );
+    await button(page, "Pause").click();
+    await post(page, cluster, "counter/set", { name: "paged/11", value: 7 });
+    await expect(counters.nth(1).locator("[data-title=Value]")).toHaveText("7");
+    await expect(page.getByRole("table", { name: "Recent log" })).not.toContainText('"paged/11" value=7');
+    await expectAccessible(page);
+
+    await button(page, "Next").click();
+    await expect(counters).toHaveCount(5);
+    await page.getByLabel("Prefix").fill("paged/1");
+    await expect(counters).toHaveCount(10);
+    await page.getByLabel("Prefix").fill("paged/x");
+    await expect(page.getByText("No counters begin with this prefix.")).toBeVisible();
+});
+
+test("an edit that conflicts shows the new value, and keeps the input", async ({ page, cluster }) => {
+    await cluster.run("client", "set", "9223372036854775807", "--counter", "edited");
+    await open(page, cluster.url(), "data?prefix=edited");
+    await expect(rows(page, "Counters")).toContainText("9,223,372,036,854,775,807");
+    await button(page, "Edit edited").press("Enter");
+    const [dialog, value] = [page.getByRole("dialog"), page.getByLabel("Value")];
+    await expect(value).toBeFocused();
+    await value.fill("9223372036854775808");
+    await value.press("Enter");
+    await expect(dialog.getByRole("alert")).toContainText("must be a whole number");
+
+    await value.fill("-9223372036854775807");
+    await cluster.run("client", "minus", "1", "--counter", "edited");
+    await value.press("Enter");
+    await expect(dialog).toContainText("Its value is now:9,223,372,036,854,775,806");
+    await expect(value).toHaveValue("-9223372036854775807");
+    expect(await cluster.run("client", "get", "edited")).toBe("9223372036854775806");
+
+    await answer(page, "Overwrite");
+    await expect(button(page, "Edit edited")).toBeFocused();
+    expect(await cluster.run("client", "get", "edited")).toBe("-9223372036854775807");
+    await button(page, "Delete edited").click();
+    await answer(page, "Delete");
+    await expect(page.getByText("No counters begin with this prefix.")).toBeVisible();
+});
+
+test("names and texts stay text, also on the command line", async ({ page, cluster }) => {
+    const [name, shown] = [`-${HOSTILE}`, `-${HOSTILE_SHOWN}`];
+    await open(page, cluster.url(), "data?kind=register&prefix=-");
+    await button(page, "New register").click();
+    await page.getByLabel("Name").fill(name);
+    await page.getByLabel("Text").fill("<b>one</b>\n\x1b[2J");
+    await answer(page, "Save");
+    const cells = rows(page, "Registers").getByRole("cell");
+    await expect(cells).toContainText([shown, "<b>one</b>\\n\\u001b[2J"]);
+
+    await button(page, `Edit ${shown}`).click();
+    await page.getByLabel("Text").fill(HOSTILE);
+    await runInstead(page, cluster);
+    await expect(cells.nth(1)).toHaveText(HOSTILE_SHOWN);
+    await button(page, `Delete ${shown}`).click();
+    await runInstead(page, cluster);
+    await expect(page.getByText("No registers begin with this prefix.")).toBeVisible();
+});
+
+test("long, empty and binary values are shown, and an edit keeps the TTL", async ({ page, cluster }) => {
+    await post(page, cluster, "keys/set", {
+        register: "odd/binary",
+        value: { base64: "gP8A" },
+        ttl_ms: 3_600_000,
+    });
+    await post(page, cluster, "register/set", { name: "odd/empty", text: "" });
+    await post(page, cluster, "register/set", {
+        name: `odd/${"n".repeat(250)}`,
+        text: `${"x".repeat(5_000)}end`,
+    });
+    await open(page, cluster.url(), "data?kind=register&prefix=odd/");
+    const values = rows(page, "Registers").locator("[data-title=Value]");
+    await expect(values).toHaveText([/^3 bytes.*gP8A$/, "empty", /^x{160}… Show all$/]);
+    await values.getByRole("button").click();
+    await expect(values.last()).toContainText("xend");
+
+    await button(page, "Edit odd/binary").click();
+    await page.getByLabel("Value, as JSON").fill('{"base64":"gP8B"}');
+    await expectAccessible(page);
+    await answer(page, "Save");
+    await expect(values.first()).toContainText("gP8B");
+    expect(await post(page, cluster, "keys/get", { register: "odd/binary" })).toHaveProperty("ttl_ms");
+
+    await button(page, "New register").click();
+    await page.getByLabel("Name").fill("odd/empty");
+    await page.getByLabel("Text").fill("new");
+    await page.getByLabel("TTL").fill("1h");
+    await answer(page, "Save");
+    await expect(page.getByRole("dialog").getByRole("alert")).toContainText("exists already");
+    await runInstead(page, cluster);
+    await expect(values.nth(1)).toHaveText("new");
+});

@@ -1,0 +1,66 @@
+import { expect, expectAccessible, open, test } from "./harness";
+import { answer, button, failJobs, HOSTILE, HOSTILE_SHOWN, rows, runInstead } from "./steps";
+
+test("retry and cancel apply to the matches on all pages", async ({ page, cluster }) => {
+    // More than one list and one batch can hold.
+    const errors = [...Array<string>(1_010).fill("Timeout"), "disk full", "disk full", HOSTILE];
+    const ids = await failJobs(page, cluster, "bulk", errors);
+    const counts = async () =>
+        JSON.parse(await cluster.run("query", "jobs", "queues", "prefix=bulk", "--json")).queues[0].jobs;
+    await open(page, cluster.url(), "jobs?prefix=bulk");
+    const [failed, filter] = [rows(page, "Failed jobs"), page.getByLabel("Filter")];
+    await expect(rows(page, "Queues").locator("[data-title=Failed]")).toHaveText("1,013");
+    await expect(rows(page, "Workers").getByRole("cell")).toContainText(["W1", "idle"]);
+    await button(page, "Next").click();
+    await expect(failed.first()).toContainText(String(ids[20]));
+
+    await filter.fill("<img");
+    await expect(failed.locator("[data-title=Error]")).toHaveText([HOSTILE_SHOWN]);
+    await expectAccessible(page);
+    await button(page, String(ids.at(-1))).click();
+    await expect(page.getByRole("dialog")).toContainText(`for ${HOSTILE_SHOWN}`);
+    await answer(page, "Close");
+
+    await filter.fill("timeout");
+    await button(page, "Retry all matches").click();
+    await expect(page.getByRole("heading", { name: "Retry 1,010 failed jobs of bulk?" })).toBeVisible();
+    await cluster.run("jobs", "cancel", String(ids[0]));
+    await cluster.run("jobs", "retry", String(ids[0]));
+    await answer(page, "Retry 1,010 jobs");
+    await expect(
+        page.getByText("Retried 1,009 of 1,010 jobs. Somebody else has dealt with 1."),
+    ).toBeVisible();
+    expect(await counts()).toMatchObject({ ready: 1_010, dead: 3 });
+
+    await expect(page.getByRole("dialog")).toBeHidden();
+    await filter.fill("disk");
+    await button(page, "Cancel all matches").click();
+    await answer(page, "Cancel 2 jobs");
+    await expect(page.getByText("No failed job matches the filter.")).toBeVisible();
+    expect(await counts()).toMatchObject({ ready: 1_010, dead: 1, cancelled: 2 });
+});
+
+test("the command lines do what the buttons do", async ({ page, cluster }) => {
+    const ids = await failJobs(page, cluster, "-lines", ["one", "two", "three", "three", "four"]);
+    const state = async (id: number) =>
+        JSON.parse(await cluster.run("jobs", "status", String(id), "--json")).state;
+    await open(page, cluster.url(), "jobs?queue=-lines");
+    await button(page, `Retry job ${ids[0]}`).click();
+    await answer(page, "Retry 1 job");
+    await expect(page.getByRole("dialog")).toBeHidden();
+    await button(page, `Cancel job ${ids[1]}`).click();
+    await runInstead(page, cluster);
+    await page.getByLabel("Filter").fill("three");
+    await button(page, "Cancel all matches").click();
+    await runInstead(page, cluster);
+    await page.getByLabel("Filter").fill("");
+    await button(page, "Retry all").click();
+    await runInstead(page, cluster);
+    expect(await Promise.all(ids.map(state))).toEqual([
+        "ready",
+        "cancelled",
+        "cancelled",
+        "cancelled",
+        "ready",
+    ]);
+});
