@@ -10,8 +10,7 @@
 //!   remove it.
 
 use quorate_service::codec::{self, CodecError};
-use quorate_service::{Context, Names, QueryContext, Refusal, Schemas, Service, Table, Tables, View};
-use schemars::JsonSchema;
+use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, View};
 use serde::{Deserialize, Serialize};
 
 use super::expiry::{self, Content, End, Slot};
@@ -29,14 +28,15 @@ pub struct Counter;
 
 /// A command of the service `counter`. Stored by position: append new variants, and never change
 /// the fields of an existing one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
     /// Adds an amount, which may be negative.
     Add {
         /// Counter name.
         #[serde(default = "default_name")]
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         name: String,
         /// The amount to add.
         amount: i64,
@@ -45,7 +45,7 @@ pub enum Command {
     Minus {
         /// Counter name.
         #[serde(default = "default_name")]
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         name: String,
         /// The amount to subtract.
         amount: i64,
@@ -54,7 +54,7 @@ pub enum Command {
     Set {
         /// Counter name.
         #[serde(default = "default_name")]
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         name: String,
         /// The new value.
         value: i64,
@@ -63,7 +63,7 @@ pub enum Command {
     CompareAndSet {
         /// Counter name.
         #[serde(default = "default_name")]
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         name: String,
         /// The expected value.
         expect: i64,
@@ -74,7 +74,7 @@ pub enum Command {
     Delete {
         /// Counter name.
         #[serde(default = "default_name")]
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         name: String,
     },
 }
@@ -115,7 +115,8 @@ fn overflow(refusal: Refusal, amount: i64, previous: i64) -> Refusal {
 }
 
 /// The reply to a [`Command`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Reply {
     /// The value before the command.
     pub previous: i64,
@@ -124,14 +125,15 @@ pub struct Reply {
 }
 
 /// A query of the service `counter`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Query {
     /// Returns the value of one counter.
     Get {
         /// Counter name.
         #[serde(default = "default_name")]
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         name: String,
     },
     /// Lists counters, ordered by name.
@@ -139,7 +141,8 @@ pub enum Query {
 }
 
 /// The answer to a [`Query`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(untagged)]
 pub enum Answer {
     /// Answers [`Query::Get`].
@@ -157,7 +160,8 @@ pub enum Answer {
 }
 
 /// A counter in the answer to the query `list`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Row {
     /// Counter name.
     pub name: String,
@@ -210,7 +214,7 @@ impl Content for i64 {
 
 impl Service for Counter {
     const NAME: &'static str = "counter";
-    const HAS_ALL_API_SCHEMAS: bool = true;
+    const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -250,7 +254,8 @@ impl Service for Counter {
         }
     }
 
-    fn api_schemas() -> Schemas {
+    #[cfg(feature = "schemas")]
+    fn api_schemas() -> quorate_service::Schemas {
         crate::schemas::of::<Self, Answer>("Signed 64-bit numbers by name.")
             .answer_to(&["get"], "Get")
             .answer_to(&["list"], "List")

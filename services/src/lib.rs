@@ -27,6 +27,7 @@ mod expiry;
 mod index;
 mod letters;
 mod names;
+#[cfg(feature = "schemas")]
 mod schemas;
 mod strings;
 

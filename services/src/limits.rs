@@ -12,10 +12,7 @@
 
 use std::time::Duration;
 
-use quorate_service::{
-    Context, Millis, Names, QueryContext, Refusal, Schemas, Service, Table, Tables, Timed, View,
-};
-use schemars::JsonSchema;
+use quorate_service::{Context, Millis, Names, QueryContext, Refusal, Service, Table, Tables, Timed, View};
 use serde::{Deserialize, Serialize};
 
 use super::index::Deadlines;
@@ -41,7 +38,8 @@ pub const MAX_PERIOD_MS: Millis = 3_650 * 24 * 3_600_000;
 pub struct Limits;
 
 /// A command of the service `limits`. Stored by position.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Command {
@@ -51,25 +49,26 @@ pub enum Command {
 }
 
 /// The fields of [`Command::Take`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Take {
     /// The name of the bucket.
-    #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+    #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
     pub name: String,
     /// The bucket gains this many tokens in each period, evenly.
-    #[schemars(range(min = 1, max = MAX_TOKENS))]
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = MAX_TOKENS)))]
     pub rate: u64,
     /// The period, in milliseconds.
-    #[schemars(range(min = 1, max = MAX_PERIOD_MS))]
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = MAX_PERIOD_MS)))]
     pub per_ms: Millis,
     /// How many tokens the full bucket holds. Null: as many as `rate`.
-    #[schemars(range(min = 1, max = MAX_TOKENS))]
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = MAX_TOKENS)))]
     pub burst: Option<u64>,
     /// How many tokens to take; 1 by default.
     #[serde(default = "one")]
-    #[schemars(range(min = 1, max = MAX_TOKENS))]
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = MAX_TOKENS)))]
     pub amount: u64,
 }
 
@@ -121,7 +120,8 @@ impl Take {
 }
 
 /// The reply to [`Command::Take`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Taken {
     /// The whole tokens that are left.
@@ -141,20 +141,22 @@ pub struct Shortage {
 }
 
 /// A query of the service `limits`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum Query {
     /// Returns the state of a bucket.
     Get {
         /// The name of the bucket.
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         name: String,
     },
 }
 
 /// The answer to [`Query::Get`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Bucket {
     /// The time until the bucket is full; 0 if it is full.
@@ -170,7 +172,7 @@ struct Changed<'a> {
 
 impl Service for Limits {
     const NAME: &'static str = "quorate-limits";
-    const HAS_ALL_API_SCHEMAS: bool = true;
+    const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Taken;
     type Query = Query;
@@ -217,7 +219,8 @@ impl Service for Limits {
         })
     }
 
-    fn api_schemas() -> Schemas {
+    #[cfg(feature = "schemas")]
+    fn api_schemas() -> quorate_service::Schemas {
         crate::schemas::of::<Self, Bucket>("Rate limits: token buckets by name.")
     }
 

@@ -4,7 +4,6 @@ use std::ops::{Bound, ControlFlow};
 
 use quorate_service::codec::{self, CodecError};
 use quorate_service::{Extended, Key, Refusal, Table, View};
-use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -77,7 +76,8 @@ pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
 }
 
 /// Selects a page of a list of names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Listing {
     /// Return only names that begin with this prefix.
@@ -88,7 +88,7 @@ pub struct Listing {
     pub after: Option<String>,
     /// Maximum number of results, from 1 to 1,000.
     #[serde(default = "default_rows")]
-    #[schemars(range(min = 1, max = MAX_ROWS))]
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = MAX_ROWS)))]
     pub limit: u32,
 }
 

@@ -17,10 +17,7 @@
 //! [`Command::Enable`] when all members have the service, and no other command before that.
 
 use quorate_redis::Value;
-use quorate_service::{
-    Context, Names, QueryContext, Refusal, Schemas, Service, Table, Tables, Timed as _, View,
-};
-use schemars::JsonSchema;
+use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, Timed as _, View};
 use serde::{Deserialize, Serialize};
 
 use super::names::{self, Listing};
@@ -42,7 +39,8 @@ pub struct Redis;
 
 /// A command of the service `redis`. Stored by position: append new variants, and never change the
 /// fields of an existing one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
     /// Records that all members of the cluster have this service.
@@ -50,10 +48,10 @@ pub enum Command {
     /// `SET`: sets the text of a key if the condition holds.
     Set {
         /// The key.
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         key: String,
         /// The new text.
-        #[schemars(length(max = register::MAX_TEXT_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(max = register::MAX_TEXT_BYTES)))]
         text: String,
         /// The condition.
         only_if: Condition,
@@ -63,7 +61,7 @@ pub enum Command {
     /// `INCRBY` and its relatives: adds to a whole number. An absent key counts as 0.
     Increase {
         /// The key.
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         key: String,
         /// The amount to add, which may be negative.
         by: i64,
@@ -71,23 +69,24 @@ pub enum Command {
     /// `APPEND`: appends to the text of a key. An absent key counts as empty.
     Append {
         /// The key.
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         key: String,
         /// The text to append.
-        #[schemars(length(max = register::MAX_TEXT_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(max = register::MAX_TEXT_BYTES)))]
         text: String,
     },
     /// `DEL`: removes keys.
     Delete {
         /// The keys, at most 1,000.
-        #[schemars(length(max = MAX_KEYS), inner(length(min = 1, max = names::MAX_NAME_BYTES)))]
+        #[cfg_attr(feature = "schemas", schemars(length(max = MAX_KEYS), inner(length(min = 1, max = names::MAX_NAME_BYTES))))]
         keys: Vec<String>,
     },
 }
 
 /// The condition of the command `set`.
 // Stored by position, like the commands.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
     /// No condition.
@@ -101,7 +100,8 @@ pub enum Condition {
 }
 
 /// The reply to a [`Command`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub enum Reply {
     /// The command was carried out.
     Done {},
@@ -120,13 +120,14 @@ pub enum Reply {
 }
 
 /// A query of the service `redis`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Query {
     /// Returns the text of a key.
     Get {
         /// The key.
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         key: String,
     },
     /// Lists keys, in order. A page may end before its limit.
@@ -134,7 +135,8 @@ pub enum Query {
 }
 
 /// The answer to a [`Query`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(untagged)]
 pub enum Answer {
     /// Answers [`Query::Get`].
@@ -147,7 +149,8 @@ pub enum Answer {
 }
 
 /// One page of keys.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Keys {
     /// The keys, in order.
     pub keys: Vec<String>,
@@ -163,7 +166,7 @@ pub fn whole_number(text: &str) -> Option<i64> {
 
 impl Service for Redis {
     const NAME: &'static str = strings::SERVICE;
-    const HAS_ALL_API_SCHEMAS: bool = true;
+    const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -216,7 +219,8 @@ impl Service for Redis {
         }
     }
 
-    fn api_schemas() -> Schemas {
+    #[cfg(feature = "schemas")]
+    fn api_schemas() -> quorate_service::Schemas {
         crate::schemas::of::<Self, Answer>(
             "Counters and registers as Redis clients see them. It is meant for the Redis port.",
         )

@@ -16,8 +16,7 @@
 
 use quorate_redis::{Bytes, Word};
 use quorate_service::codec::{self, CodecError, Raw};
-use quorate_service::{Context, Names, QueryContext, Refusal, Schemas, Service, Table, Tables, View};
-use schemars::JsonSchema;
+use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, View};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::expiry::{self, Content, End, Slot};
@@ -39,49 +38,50 @@ pub struct Register;
 
 /// A command of the service `register`. Stored by position: append new variants, and never change
 /// the fields of an existing one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
     /// Sets the text.
     Set {
         /// Register name.
         #[serde(default = "default_name")]
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         name: String,
         /// The new text.
-        #[schemars(length(max = MAX_TEXT_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(max = MAX_TEXT_BYTES)))]
         text: String,
     },
     /// Appends to the text; an absent register counts as empty.
     Append {
         /// Register name.
         #[serde(default = "default_name")]
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         name: String,
         /// The text to append.
-        #[schemars(length(max = MAX_TEXT_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(max = MAX_TEXT_BYTES)))]
         text: String,
     },
     /// Sets the text if the current text is `expect`.
     CompareAndSet {
         /// Register name.
         #[serde(default = "default_name")]
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         name: String,
         /// The expected text; null if the register must be absent. Required, so that a forgotten
         /// field is not read as null.
         #[serde(deserialize_with = "required")]
-        #[schemars(schema_with = "Option::<String>::json_schema")]
+        #[cfg_attr(feature = "schemas", schemars(schema_with = "crate::schemas::text_or_null"))]
         expect: Option<String>,
         /// The new text.
-        #[schemars(length(max = MAX_TEXT_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(max = MAX_TEXT_BYTES)))]
         text: String,
     },
     /// Removes the register.
     Delete {
         /// Register name.
         #[serde(default = "default_name")]
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         name: String,
     },
 }
@@ -104,7 +104,8 @@ fn required<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>
 
 /// The reply to a [`Command`]. If a length is present without its text, the text is longer than
 /// [`MAX_REPEATED_BYTES`], or the value is binary.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Reply {
     /// The text before the command; null if there was none or it is omitted.
     pub previous: Option<String>,
@@ -117,14 +118,15 @@ pub struct Reply {
 }
 
 /// A query of the service `register`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Query {
     /// Returns the text of one register.
     Get {
         /// Register name.
         #[serde(default = "default_name")]
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         name: String,
     },
     /// Lists registers, ordered by name. A page may end before its limit, after 1 MiB of text.
@@ -150,7 +152,8 @@ pub enum Answer {
 }
 
 /// A register in the answer to the query `list`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Row {
     /// Register name.
     pub name: String,
@@ -159,7 +162,8 @@ pub struct Row {
 }
 
 /// An [`Answer`], with the registers of its page that have binary values.
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(untagged)]
 enum FullAnswer {
     Get {
@@ -178,12 +182,13 @@ enum FullAnswer {
 }
 
 /// A register whose value is not UTF-8.
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 struct BinaryRow {
     /// Register name.
     name: String,
     /// The whole value.
-    #[schemars(schema_with = "crate::schemas::binary")]
+    #[cfg_attr(feature = "schemas", schemars(schema_with = "crate::schemas::binary"))]
     value: Word,
 }
 
@@ -247,7 +252,7 @@ impl Content for Data {
 
 impl Service for Register {
     const NAME: &'static str = "register";
-    const HAS_ALL_API_SCHEMAS: bool = true;
+    const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -292,7 +297,8 @@ impl Service for Register {
         answer(view, query)
     }
 
-    fn api_schemas() -> Schemas {
+    #[cfg(feature = "schemas")]
+    fn api_schemas() -> quorate_service::Schemas {
         crate::schemas::of::<Self, FullAnswer>("Texts by name.")
             .answer_to(&["get"], "Get")
             .answer_to(&["list"], "List")

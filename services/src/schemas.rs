@@ -25,6 +25,11 @@ where
         .answer(written().into_root_schema_for::<A>())
 }
 
+/// For a field of the type `Option<String>` that is required.
+pub(crate) fn text_or_null(generator: &mut SchemaGenerator) -> Schema {
+    Option::<String>::json_schema(generator)
+}
+
 /// Bytes that are not UTF-8, as [`quorate_redis::readable`] writes them.
 pub(crate) fn binary(_: &mut SchemaGenerator) -> Schema {
     json_schema!({

@@ -305,7 +305,7 @@ async fn a_server_that_waits_to_join_is_alive_but_not_ready() {
         format!("{head} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{body}", body.len())
     };
     let heads =
-        ["GET /readyz", "GET /v1/status", "GET /v1/cluster", "GET /v1/watch", "GET /metrics", "GET /"];
+        ["GET /readyz", "GET /v1/status", "GET /v1/cluster", "GET /v1/watch", "GET /metrics", "GET /nothing"];
     let mut requests: Vec<String> = heads.iter().map(|head| request(head, "")).collect();
     requests.push(request("POST /v1/counter/add", r#"{"amount":1}"#));
     for request in requests {

@@ -17,7 +17,7 @@ mod refusals;
 mod stored;
 mod types;
 
-use quorate_service::{Context, Names, QueryContext, Refusal, Schemas, Service, Tables, View};
+use quorate_service::{Context, Names, QueryContext, Refusal, Service, Tables, View};
 
 use self::query::{MAX_HISTORY, MAX_PAGE};
 use self::stored::{ACCOUNTS, Account, LOGINS, STATE, State};
@@ -46,7 +46,7 @@ pub struct Chat;
 
 impl Service for Chat {
     const NAME: &'static str = "chat";
-    const HAS_ALL_API_SCHEMAS: bool = true;
+    const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -119,7 +119,8 @@ impl Service for Chat {
         apply::forget_takeover(tables, context.session());
     }
 
-    fn api_schemas() -> Schemas {
+    #[cfg(feature = "schemas")]
+    fn api_schemas() -> quorate_service::Schemas {
         crate::schemas::of::<Self, Answer>("Accounts, and messages to everybody or to one account.")
             .reply_to(&["login"], "LoggedIn")
             .reply_to(&["say"], "Said")

@@ -1,26 +1,26 @@
 //! The commands, replies, queries and answers of the service `chat`.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::query::{DEFAULT_PAGE, MAX_HISTORY, MAX_PAGE};
+use super::query::DEFAULT_PAGE;
 use super::stored::Stored;
-use super::{DEFAULT_DEVICE, Listing, MAX_NAME_BYTES, MAX_TEXT_BYTES};
+use super::{DEFAULT_DEVICE, Listing};
 
 /// A command of the service `chat`. Stored by position: append new variants, and never change the
 /// fields of an existing one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
     /// Logs the session in.
     Login {
         /// Account name.
-        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = super::MAX_NAME_BYTES)))]
         name: String,
         /// Device name. Each device of an account has its own marks. With the suffix `!`, the
         /// login replaces that of another session.
         #[serde(default = "default_device")]
-        #[schemars(length(min = 1, max = MAX_NAME_BYTES + 1))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = super::MAX_NAME_BYTES + 1)))]
         device: String,
         /// Whether to create the account if it does not exist. If false, an unknown name is
         /// refused.
@@ -35,7 +35,7 @@ pub enum Command {
         #[serde(default)]
         to: Option<String>,
         /// The text, from 1 to 4,096 bytes.
-        #[schemars(length(min = 1, max = MAX_TEXT_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = super::MAX_TEXT_BYTES)))]
         text: String,
     },
     /// Sets the marks of the session's device. Marks never decrease.
@@ -49,7 +49,7 @@ pub enum Command {
     /// Deletes an account.
     Delete {
         /// Account name.
-        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = super::MAX_NAME_BYTES)))]
         name: String,
         /// Whether to delete any account. Otherwise only the session's own account can be deleted.
         /// This prevents mistakes. Only the permissions of a secured cluster prevent misuse.
@@ -59,13 +59,13 @@ pub enum Command {
     /// Sets how many messages the service keeps.
     Retain {
         /// The number of messages, at least 1.
-        #[schemars(range(min = 1))]
+        #[cfg_attr(feature = "schemas", schemars(range(min = 1)))]
         messages: u64,
     },
     /// Deletes a device of the session's account. Nobody may be logged in on it.
     Forget {
         /// Device name.
-        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = super::MAX_NAME_BYTES)))]
         device: String,
     },
 }
@@ -79,7 +79,8 @@ fn yes() -> bool {
 }
 
 /// The reply to a [`Command`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub enum Reply {
     /// Replies to [`Command::Login`].
     LoggedIn {
@@ -115,27 +116,28 @@ pub enum Reply {
 }
 
 /// A query of the service `chat`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Query {
     /// Returns the messages that an account may see, the oldest first.
     Inbox {
         /// Account name.
-        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = super::MAX_NAME_BYTES)))]
         name: String,
         /// Return only messages after this one.
         #[serde(default)]
         after: u64,
         /// Maximum number of messages, from 1 to 1,000.
         #[serde(default = "default_page")]
-        #[schemars(range(min = 1, max = MAX_PAGE))]
+        #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = super::MAX_PAGE)))]
         limit: u32,
     },
     /// Returns the last messages that an account may see, and how many accounts have received and
     /// read each.
     History {
         /// Account name.
-        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = super::MAX_NAME_BYTES)))]
         name: String,
         /// Return only messages from or to this account.
         #[serde(default)]
@@ -145,7 +147,7 @@ pub enum Query {
         before: Option<u64>,
         /// Maximum number of messages, from 1 to 200.
         #[serde(default = "default_page")]
-        #[schemars(range(min = 1, max = MAX_HISTORY))]
+        #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = super::MAX_HISTORY)))]
         limit: u32,
     },
     /// Lists accounts, ordered by name.
@@ -157,7 +159,8 @@ fn default_page() -> u32 {
 }
 
 /// A message, in answers and events.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Message {
     /// Message number. Numbers begin at 1 and have no gap.
     pub number: u64,
@@ -182,7 +185,8 @@ impl Message {
 }
 
 /// A message in the answer to the query `history`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct MarkedMessage {
     /// The message.
     #[serde(flatten)]
@@ -197,7 +201,8 @@ pub struct MarkedMessage {
 
 /// An account in the answer to the query `accounts`, and the event that a change of an account
 /// emits.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct AccountRow {
     /// Account name.
     pub name: String,
@@ -208,7 +213,8 @@ pub struct AccountRow {
 }
 
 /// The answer to a [`Query`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(untagged)]
 pub enum Answer {
     /// Answers [`Query::Inbox`].

@@ -14,7 +14,7 @@ mod refusals;
 mod stored;
 mod types;
 
-use quorate_service::{Context, Names, QueryContext, Refusal, Schemas, Service, Tables, View};
+use quorate_service::{Context, Names, QueryContext, Refusal, Service, Tables, View};
 
 use self::stored::Stock;
 pub use self::types::{Answer, Command, NewStock, Order, Query, Reply, Side, StockRow, Wanted};
@@ -39,7 +39,7 @@ pub struct Exchange;
 
 impl Service for Exchange {
     const NAME: &'static str = "exchange";
-    const HAS_ALL_API_SCHEMAS: bool = true;
+    const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -87,7 +87,8 @@ impl Service for Exchange {
         }
     }
 
-    fn api_schemas() -> Schemas {
+    #[cfg(feature = "schemas")]
+    fn api_schemas() -> quorate_service::Schemas {
         crate::schemas::of::<Self, Answer>("A stock exchange: a catalog of stocks, and a log of orders.")
             .reply_to(&["order"], "Ordered")
             .reply_to(&["add_stock", "reprice"], "Stock")

@@ -1,13 +1,13 @@
 //! The commands, replies, queries and answers of the service `exchange`.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::stored::{Entry, Stock};
-use super::{DEFAULT_ORDERS, Listing, MAX_LOAD, MAX_ORDERS, names};
+use super::{DEFAULT_ORDERS, Listing};
 
 /// The direction of an order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Side {
     /// The client buys from the exchange.
@@ -18,22 +18,23 @@ pub enum Side {
 
 /// A command of the service `exchange`. Stored by position: append new variants, and never change
 /// the fields of an existing one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
     /// Buys or sells shares of a stock.
     Order {
         /// Stock name.
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = crate::names::MAX_NAME_BYTES)))]
         stock: String,
         /// The direction of the order.
         side: Side,
         /// Number of shares, at least 1.
-        #[schemars(range(min = 1))]
+        #[cfg_attr(feature = "schemas", schemars(range(min = 1)))]
         quantity: u64,
         /// The client's name. Empty: the name is derived from the session.
         #[serde(default)]
-        #[schemars(length(max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(max = crate::names::MAX_NAME_BYTES)))]
         client: String,
     },
     /// Adds a stock to the catalog.
@@ -41,36 +42,38 @@ pub enum Command {
     /// Changes the price of a stock.
     Reprice {
         /// Stock name.
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = crate::names::MAX_NAME_BYTES)))]
         stock: String,
         /// The new price, in cents.
-        #[schemars(range(min = 1))]
+        #[cfg_attr(feature = "schemas", schemars(range(min = 1)))]
         price: u64,
     },
     /// Replaces the catalog. Refused after the first order.
     Load {
         /// The stocks of the new catalog.
-        #[schemars(length(min = 1, max = MAX_LOAD))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = super::MAX_LOAD)))]
         stocks: Vec<NewStock>,
     },
 }
 
 /// A stock that is added to the catalog.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NewStock {
     /// Stock name.
-    #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+    #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = crate::names::MAX_NAME_BYTES)))]
     pub name: String,
     /// Price, in cents.
-    #[schemars(range(min = 1))]
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1)))]
     pub price: u64,
     /// Number of shares on offer.
     pub quantity: u64,
 }
 
 /// The reply to a [`Command`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub enum Reply {
     /// Replies to [`Command::Order`].
     Ordered(Order),
@@ -84,7 +87,8 @@ pub enum Reply {
 }
 
 /// An order in the log.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Order {
     /// Order number. Numbers begin at 0 and have no gap.
     pub number: u64,
@@ -110,7 +114,8 @@ impl Order {
 }
 
 /// A stock in the catalog, and the event that a change of it emits.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct StockRow {
     /// Stock name.
     pub name: String,
@@ -137,13 +142,14 @@ impl StockRow {
 }
 
 /// A query of the service `exchange`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Query {
     /// Returns one stock.
     Lookup {
         /// Stock name.
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = crate::names::MAX_NAME_BYTES)))]
         name: String,
     },
     /// Lists the catalog, ordered by name.
@@ -153,7 +159,8 @@ pub enum Query {
 }
 
 /// The conditions of [`Query::Orders`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Wanted {
     /// Order numbers, separated by commas.
@@ -176,7 +183,7 @@ pub struct Wanted {
     pub until_ms: Option<u64>,
     /// Maximum number of results, from 1 to 1,000.
     #[serde(default = "default_orders")]
-    #[schemars(range(min = 1, max = MAX_ORDERS))]
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = super::MAX_ORDERS)))]
     pub limit: u32,
 }
 
@@ -185,7 +192,8 @@ fn default_orders() -> u32 {
 }
 
 /// The answer to a [`Query`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(untagged)]
 pub enum Answer {
     /// Answers [`Query::Lookup`].

@@ -1,12 +1,12 @@
 //! The replies, answers and events of the service `jobs`.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Counts, Phase, State};
 
 /// The reply to a [`super::Command`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub enum Reply {
     /// Replies to [`super::Command::Submit`].
     Submitted {
@@ -47,7 +47,8 @@ pub enum Reply {
 }
 
 /// The state of a membership.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Standing {
     /// Member id.
     pub member: u64,
@@ -66,7 +67,8 @@ pub struct Standing {
 }
 
 /// A job as a worker gets it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Claim {
     /// Job id.
     pub id: u64,
@@ -82,7 +84,8 @@ pub struct Claim {
 }
 
 /// A job without its payload and result.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct JobRow {
     /// Job id.
     pub id: u64,
@@ -117,7 +120,8 @@ pub struct JobRow {
 }
 
 /// A queue in the answer to the query `queues`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct QueueRow {
     /// Queue name.
     pub name: String,
@@ -130,7 +134,8 @@ pub struct QueueRow {
 }
 
 /// A worker in the answer to the query `ring`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct MemberRow {
     /// Worker name.
     pub name: String,
@@ -157,7 +162,8 @@ pub struct MemberRow {
 }
 
 /// The answer to a [`super::Query`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(untagged)]
 pub enum Answer {
     /// Answers [`super::Query::Status`].

@@ -1,59 +1,58 @@
 //! The commands and queries of the service `jobs`, with their defaults and limits.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::query::MAX_ROWS;
-use super::{Listing, Phase, State, names};
+use super::{Listing, Phase, State};
 
 /// A command of the service `jobs`. Stored by position: append new variants, and never change the
 /// fields of an existing one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
     /// Puts a job into a queue.
     Submit {
         /// Queue name. A new queue is created.
         #[serde(default = "default_queue")]
-        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = MAX_NAME_BYTES)))]
         queue: String,
         /// The text that the worker gets.
-        #[schemars(length(max = MAX_PAYLOAD_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(max = MAX_PAYLOAD_BYTES)))]
         payload: String,
         /// Jobs of one key run one after the other, in the order of their submission. The worker
         /// that owns the key runs them.
         #[serde(default)]
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = crate::names::MAX_NAME_BYTES)))]
         key: Option<String>,
         /// Priority, from 0 to 9. The highest runs first.
         #[serde(default = "default_priority")]
-        #[schemars(range(max = MAX_PRIORITY))]
+        #[cfg_attr(feature = "schemas", schemars(range(max = MAX_PRIORITY)))]
         priority: u8,
         /// Delay before the job may start, in milliseconds.
         #[serde(default)]
-        #[schemars(range(max = MAX_DELAY_MS))]
+        #[cfg_attr(feature = "schemas", schemars(range(max = MAX_DELAY_MS)))]
         delay_ms: u64,
         /// The job becomes a dead letter after this many failed attempts.
         #[serde(default = "default_attempts")]
-        #[schemars(range(min = 1, max = MAX_ATTEMPTS))]
+        #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = MAX_ATTEMPTS)))]
         attempts: u32,
         /// Pause before the second attempt, in milliseconds. It doubles for each further attempt,
         /// up to 5 minutes.
         #[serde(default = "default_backoff")]
-        #[schemars(range(max = MAX_BACKOFF_MS))]
+        #[cfg_attr(feature = "schemas", schemars(range(max = MAX_BACKOFF_MS)))]
         backoff_ms: u64,
     },
     /// Makes a worker a member of a queue.
     Join {
         /// Queue name. A new queue is created.
         #[serde(default = "default_queue")]
-        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = MAX_NAME_BYTES)))]
         queue: String,
         /// Worker name, unique in the queue.
-        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = MAX_NAME_BYTES)))]
         worker: String,
         /// The worker is presumed dead after this many milliseconds without a heartbeat.
-        #[schemars(range(min = MIN_LEASE_MS, max = MAX_LEASE_MS))]
+        #[cfg_attr(feature = "schemas", schemars(range(min = MIN_LEASE_MS, max = MAX_LEASE_MS)))]
         lease_ms: u64,
         /// A random number that the worker chooses when it starts. If the reply to a join is lost,
         /// the worker joins again with the same number, and gets the membership that it already
@@ -92,7 +91,7 @@ pub enum Command {
         token: u64,
         /// The result of the job.
         #[serde(default)]
-        #[schemars(length(max = MAX_RESULT_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(max = MAX_RESULT_BYTES)))]
         result: String,
     },
     /// Reports a failed attempt.
@@ -134,7 +133,7 @@ pub enum Command {
     /// if it has no other jobs and no workers.
     Purge {
         /// Queue name.
-        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = MAX_NAME_BYTES)))]
         queue: String,
     },
 }
@@ -197,7 +196,8 @@ pub const MAX_OPEN: u64 = if cfg!(test) { 200 } else { 1_000_000 };
 pub const KEPT: u64 = if cfg!(test) { 150 } else { 100_000 };
 
 /// A query of the service `jobs`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Query {
     /// Returns a job without its payload and result.
@@ -214,7 +214,7 @@ pub enum Query {
     List {
         /// Return only jobs of this queue.
         #[serde(default)]
-        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = MAX_NAME_BYTES)))]
         queue: Option<String>,
         /// Return only jobs in this state.
         #[serde(default)]
@@ -224,7 +224,7 @@ pub enum Query {
         after: u64,
         /// Maximum number of results, from 1 to 1,000.
         #[serde(default = "default_limit")]
-        #[schemars(range(min = 1, max = MAX_ROWS))]
+        #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = super::query::MAX_ROWS)))]
         limit: u32,
     },
     /// Lists queues, ordered by name.
@@ -233,17 +233,17 @@ pub enum Query {
     Ring {
         /// Queue name.
         #[serde(default = "default_queue")]
-        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = MAX_NAME_BYTES)))]
         queue: String,
     },
     /// Returns the worker that owns a key.
     Owner {
         /// Queue name.
         #[serde(default = "default_queue")]
-        #[schemars(length(min = 1, max = MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = MAX_NAME_BYTES)))]
         queue: String,
         /// The key.
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = crate::names::MAX_NAME_BYTES)))]
         key: String,
     },
 }

@@ -34,7 +34,7 @@ mod tests;
 use std::ops::{Bound, ControlFlow};
 
 use quorate_service::{
-    Context, Lookup, Millis, Names, QueryContext, Readable, Refusal, Schemas, Service, Table, Tables, View,
+    Context, Lookup, Millis, Names, QueryContext, Readable, Refusal, Service, Table, Tables, View,
 };
 
 pub use self::answer::*;
@@ -61,7 +61,7 @@ pub struct Jobs;
 
 impl Service for Jobs {
     const NAME: &'static str = "jobs";
-    const HAS_ALL_API_SCHEMAS: bool = true;
+    const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -128,7 +128,8 @@ impl Service for Jobs {
         }
     }
 
-    fn api_schemas() -> Schemas {
+    #[cfg(feature = "schemas")]
+    fn api_schemas() -> quorate_service::Schemas {
         crate::schemas::of::<Self, Answer>("Queues of jobs for workers that hold leases.")
             .reply_to(&["submit"], "Submitted")
             .reply_to(&["join", "heartbeat", "acknowledge"], "Standing")

@@ -1,11 +1,9 @@
 //! The rows of jobs, queues and workers. Stored by position: never change their fields. New data
 //! needs a new table.
 
-use std::borrow::Cow;
 use std::ops::{Bound, ControlFlow};
 
 use quorate_service::{Key, Readable, Table, Tables};
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
 use super::MAX_PRIORITY;
@@ -15,7 +13,8 @@ use super::ring::Slots;
 pub(super) const LEVELS: usize = MAX_PRIORITY as usize + 1;
 
 /// The state of a job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum State {
     /// Waits for an earlier job of its key.
@@ -70,14 +69,15 @@ impl Phase {
     }
 }
 
-impl JsonSchema for Phase {
-    fn schema_name() -> Cow<'static, str> {
+#[cfg(feature = "schemas")]
+impl schemars::JsonSchema for Phase {
+    fn schema_name() -> std::borrow::Cow<'static, str> {
         "Phase".into()
     }
 
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+    fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         let description = "The phase of a resize: 0 normal, 1 announce, 2 synchronise, 3 resume.";
-        json_schema!({"description": description, "type": "integer", "minimum": 0, "maximum": 3})
+        schemars::json_schema!({"description": description, "type": "integer", "minimum": 0, "maximum": 3})
     }
 }
 
@@ -194,7 +194,8 @@ pub(super) struct KeyLine {
 pub(super) const NOBODY: u64 = 0;
 
 /// Number of jobs of a queue, by state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Counts {
     /// Jobs in the state `waiting`.
     pub waiting: u64,

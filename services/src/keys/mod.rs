@@ -29,13 +29,13 @@ mod operation;
 mod outcome;
 mod refusals;
 mod run;
+#[cfg(feature = "schemas")]
 mod schemas;
 mod sweep;
 mod transaction;
 mod value;
 
-use quorate_service::{Context, Millis, Names, Need, QueryContext, Refusal, Schemas, Service, Tables, View};
-use schemars::JsonSchema;
+use quorate_service::{Context, Millis, Names, Need, QueryContext, Refusal, Service, Tables, View};
 use serde::{Deserialize, Serialize};
 
 use self::entry::Entry;
@@ -43,7 +43,6 @@ pub use self::key::{Key, Keyed, Kind};
 pub use self::operation::{Amount, Expiry, MAX_TTL_MS, NewValue, Operand, Operation};
 pub use self::outcome::{Outcome, Transacted};
 pub use self::run::{MAX_READ_BYTES, MAX_RETURNED_BYTES};
-use self::schemas::{only_counter, only_register};
 pub use self::transaction::{Condition, MAX_OPERATIONS, OnError, Transaction};
 pub use self::value::Value;
 use super::counter::Counter;
@@ -54,7 +53,8 @@ use super::{expiry, names};
 pub struct Keys;
 
 /// A command of the service `keys`: a transaction, or a single [`Operation`]. Stored by position.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Command {
@@ -65,11 +65,13 @@ pub enum Command {
     /// Replaces the value and the expiry of a key.
     Set(Keyed<NewValue>),
     /// Adds to a counter. An absent counter is 0.
-    Add(#[schemars(transform = only_counter)] Keyed<Amount>),
+    Add(#[cfg_attr(feature = "schemas", schemars(transform = schemas::only_counter))] Keyed<Amount>),
     /// Subtracts from a counter.
-    Minus(#[schemars(transform = only_counter)] Keyed<Amount>),
+    Minus(#[cfg_attr(feature = "schemas", schemars(transform = schemas::only_counter))] Keyed<Amount>),
     /// Appends to a register, and keeps its expiry.
-    Append(#[schemars(transform = only_register)] Keyed<Operand<Value>>),
+    Append(
+        #[cfg_attr(feature = "schemas", schemars(transform = schemas::only_register))] Keyed<Operand<Value>>,
+    ),
     /// Removes a key, if it exists.
     Delete(Key),
     /// Replaces the expiry of a key that exists.
@@ -94,7 +96,8 @@ impl From<Operation> for Command {
 }
 
 /// The reply to a [`Command`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub enum Reply {
     /// The reply to a transaction.
@@ -104,7 +107,8 @@ pub enum Reply {
 }
 
 /// A query of the service `keys`. Its answer is an [`Outcome`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Query {
@@ -116,7 +120,7 @@ pub enum Query {
 
 impl Service for Keys {
     const NAME: &'static str = expiry::SERVICE;
-    const HAS_ALL_API_SCHEMAS: bool = true;
+    const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -155,7 +159,8 @@ impl Service for Keys {
         })
     }
 
-    fn api_schemas() -> Schemas {
+    #[cfg(feature = "schemas")]
+    fn api_schemas() -> quorate_service::Schemas {
         crate::schemas::of::<Self, Outcome>(
             "Counters and registers that expire, have bounds, and change together.",
         )

@@ -3,18 +3,17 @@
 use std::time::Duration;
 
 use quorate_service::Millis;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::key::{Key, Keyed};
-use super::schemas::{only_counter, only_register};
 use super::value::Value;
 
 /// Maximum time to live of a key: 3,650 days.
 pub const MAX_TTL_MS: Millis = 3_650 * 24 * 3_600_000;
 
 /// Reads or changes one key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Operation {
@@ -23,11 +22,14 @@ pub enum Operation {
     /// Replaces the value and the expiry.
     Set(Keyed<NewValue>),
     /// Adds to a counter. An absent counter is 0.
-    Add(#[schemars(transform = only_counter)] Keyed<Amount>),
+    Add(#[cfg_attr(feature = "schemas", schemars(transform = super::schemas::only_counter))] Keyed<Amount>),
     /// Subtracts from a counter.
-    Minus(#[schemars(transform = only_counter)] Keyed<Amount>),
+    Minus(#[cfg_attr(feature = "schemas", schemars(transform = super::schemas::only_counter))] Keyed<Amount>),
     /// Appends to a register, and keeps its expiry.
-    Append(#[schemars(transform = only_register)] Keyed<Operand<Value>>),
+    Append(
+        #[cfg_attr(feature = "schemas", schemars(transform = super::schemas::only_register))]
+        Keyed<Operand<Value>>,
+    ),
     /// Removes the key, if it exists.
     Delete(Key),
     /// Replaces the expiry of a key that exists.
@@ -94,12 +96,13 @@ impl Operation {
 }
 
 /// When a key expires: after a TTL, with a lease, or never.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Expiry {
     /// The time to live, from 1 ms to 3,650 days of uptime.
-    #[schemars(range(min = 1, max = MAX_TTL_MS))]
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = MAX_TTL_MS)))]
     pub ttl_ms: Option<Millis>,
     /// A lease of the caller. The key expires when the lease ends.
     pub lease: Option<u64>,
@@ -122,14 +125,15 @@ impl Expiry {
 }
 
 /// The fields of [`Operation::Set`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct NewValue {
     /// A number for a counter, or a text for a register.
     pub value: Value,
     /// The time to live, from 1 ms to 3,650 days of uptime.
-    #[schemars(range(min = 1, max = MAX_TTL_MS))]
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = MAX_TTL_MS)))]
     pub ttl_ms: Option<Millis>,
     /// A lease of the caller. The key expires when the lease ends.
     pub lease: Option<u64>,
@@ -142,7 +146,8 @@ impl NewValue {
 }
 
 /// The fields of [`Operation::Add`] and [`Operation::Minus`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Amount {
@@ -153,7 +158,7 @@ pub struct Amount {
     /// The operation is refused if the result would be higher.
     pub max: Option<i64>,
     /// The time to live, for a counter that has no expiry yet.
-    #[schemars(range(min = 1, max = MAX_TTL_MS))]
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = MAX_TTL_MS)))]
     pub ttl_ms: Option<Millis>,
     /// A lease of the caller, for a counter that has no expiry yet.
     pub lease: Option<u64>,
@@ -195,9 +200,10 @@ impl From<i64> for Amount {
 }
 
 /// The only field of an operation or a condition, besides its key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, bound(deserialize = "T: Deserialize<'de>"))]
-#[schemars(extend("required" = ["value"]))]
+#[cfg_attr(feature = "schemas", schemars(extend("required" = ["value"])))]
 #[non_exhaustive]
 pub struct Operand<T> {
     /// What to append, or to compare with.

@@ -1,14 +1,14 @@
 //! The results of operations and transactions. Sessions store them by position.
 
 use quorate_service::Millis;
-use schemars::JsonSchema;
 use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::value::Value;
 
 /// The reply to a transaction.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Transacted {
     /// Whether all conditions held, so that `then` ran, and not `else`.
@@ -18,31 +18,32 @@ pub struct Transacted {
 }
 
 /// A key after an operation. JSON omits the fields that do not apply.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Outcome {
     /// False after a delete.
     pub exists: bool,
     /// The value of a counter before a write.
-    #[schemars(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schemas", schemars(skip_serializing_if = "Option::is_none"))]
     pub previous: Option<i64>,
     /// The value of a counter, which is 0 if it is absent. Only `get` returns a register's text.
-    #[schemars(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schemas", schemars(skip_serializing_if = "Option::is_none"))]
     pub value: Option<Value>,
     /// The length of a register's text, in bytes.
-    #[schemars(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schemas", schemars(skip_serializing_if = "Option::is_none"))]
     pub length: Option<u64>,
     /// The time until the key expires, by its TTL or its lease.
-    #[schemars(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schemas", schemars(skip_serializing_if = "Option::is_none"))]
     pub ttl_ms: Option<Millis>,
     /// The uptime at which the TTL ends, for the condition `deadline`.
-    #[schemars(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schemas", schemars(skip_serializing_if = "Option::is_none"))]
     pub deadline: Option<Millis>,
     /// The lease to which the key belongs.
-    #[schemars(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schemas", schemars(skip_serializing_if = "Option::is_none"))]
     pub lease: Option<u64>,
     /// The code of the operation's refusal, in a transaction that continues after errors.
-    #[schemars(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schemas", schemars(skip_serializing_if = "Option::is_none"))]
     pub error: Option<String>,
 }
 

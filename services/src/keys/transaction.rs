@@ -1,12 +1,10 @@
 //! Transactions and their conditions. All types are stored by position.
 
 use quorate_service::{Millis, Need};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::key::{Key, Keyed};
 use super::operation::{Operand, Operation};
-use super::schemas::only_counter;
 use super::value::Value;
 
 /// Maximum number of operations in both lists of a transaction together, and of its conditions.
@@ -14,27 +12,29 @@ pub const MAX_OPERATIONS: usize = 128;
 
 /// Checks conditions, and then runs one of two lists of operations, in one delta. Each operation
 /// sees the changes of those before it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields, expecting = "an object with the lists `if`, `then` and `else`")]
 #[non_exhaustive]
 pub struct Transaction {
     /// The conditions. `if` in JSON.
     #[serde(rename = "if")]
-    #[schemars(length(max = MAX_OPERATIONS))]
+    #[cfg_attr(feature = "schemas", schemars(length(max = MAX_OPERATIONS)))]
     pub conditions: Vec<Condition>,
     /// Runs if all conditions hold, or if there are none.
-    #[schemars(length(max = MAX_OPERATIONS))]
+    #[cfg_attr(feature = "schemas", schemars(length(max = MAX_OPERATIONS)))]
     pub then: Vec<Operation>,
     /// Runs if a condition does not hold. `else` in JSON.
     #[serde(rename = "else")]
-    #[schemars(length(max = MAX_OPERATIONS))]
+    #[cfg_attr(feature = "schemas", schemars(length(max = MAX_OPERATIONS)))]
     pub otherwise: Vec<Operation>,
     /// What happens if an operation is refused.
     pub on_error: OnError,
 }
 
 /// What a transaction does if one of its operations is refused.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum OnError {
@@ -94,16 +94,23 @@ impl Transaction {
 }
 
 /// A condition of a transaction. In comparisons, an absent counter is 0.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum Condition {
     /// The key has this value.
     Equal(Keyed<Operand<Value>>),
     /// The counter has this value or a higher one.
-    AtLeast(#[schemars(transform = only_counter)] Keyed<Operand<i64>>),
+    AtLeast(
+        #[cfg_attr(feature = "schemas", schemars(transform = super::schemas::only_counter))]
+        Keyed<Operand<i64>>,
+    ),
     /// The counter has this value or a lower one.
-    AtMost(#[schemars(transform = only_counter)] Keyed<Operand<i64>>),
+    AtMost(
+        #[cfg_attr(feature = "schemas", schemars(transform = super::schemas::only_counter))]
+        Keyed<Operand<i64>>,
+    ),
     /// The key exists.
     Exists(Key),
     /// The key does not exist.

@@ -1,11 +1,11 @@
 //! The answers to queries.
 
 use quorate_service::Millis;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The answer to a [`Query`](super::Query), with the same name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(untagged)]
 #[non_exhaustive]
 pub enum Answer {
@@ -47,7 +47,8 @@ pub enum Answer {
 }
 
 /// The state of a claim.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ClaimState {
@@ -60,7 +61,8 @@ pub enum ClaimState {
 }
 
 /// A lock in a list. Its counts can include claims that have just expired.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct LockRow {
     /// Lock name.
@@ -74,7 +76,8 @@ pub struct LockRow {
 }
 
 /// A lock with its claims. The first four fields are those of [`LockRow`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct LockState {
     /// Lock name.
@@ -92,7 +95,8 @@ pub struct LockState {
 }
 
 /// A claim that was granted.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Holder {
     /// The fencing token.
@@ -106,7 +110,8 @@ pub struct Holder {
 }
 
 /// A claim in the queue.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Waiter {
     /// The lease that keeps its place.

@@ -1,7 +1,6 @@
 //! The commands and their replies, and the limits of their fields.
 
 use quorate_service::{Millis, Refusal};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::names;
@@ -21,7 +20,8 @@ const MAX_REQUEST: u64 = 1 << 53;
 
 /// A command of the service `locks`. Stored by position: append new variants, and never change the
 /// fields of an existing one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum Command {
@@ -29,7 +29,7 @@ pub enum Command {
     CreateLease {
         /// How long it lives after each renewal: 1 s to 24 h.
         #[serde(default = "default_ttl")]
-        #[schemars(range(min = MIN_TTL_MS, max = MAX_TTL_MS))]
+        #[cfg_attr(feature = "schemas", schemars(range(min = MIN_TTL_MS, max = MAX_TTL_MS)))]
         ttl_ms: Millis,
     },
     /// Lets a lease live for its TTL from now on. Refused with `lease_ended` if it is too late.
@@ -47,7 +47,7 @@ pub enum Command {
     /// Ends a grant, and passes the lock on.
     Release {
         /// Lock name.
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]"))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]")))]
         name: String,
         /// The fencing token of the grant.
         token: u64,
@@ -56,55 +56,56 @@ pub enum Command {
     /// only make new claims with larger requests.
     Cancel {
         /// Lock name.
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]"))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]")))]
         name: String,
         /// The lease of the claim.
         lease: u64,
         /// The `request` with which the claim was made.
         #[serde(default)]
-        #[schemars(range(max = MAX_REQUEST))]
+        #[cfg_attr(feature = "schemas", schemars(range(max = MAX_REQUEST)))]
         request: u64,
     },
     /// Ends all grants of a lock, whoever holds them. Needs the permission `admin`.
     ForceRelease {
         /// Lock name.
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]"))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]")))]
         name: String,
     },
 }
 
 /// Makes a claim on a lock, and renews its lease. Name, lease and request identify the claim. If it
 /// exists already, the reply is its current state, so a client can safely repeat the command.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Acquire {
     /// Lock name. It must not begin with `$`.
-    #[schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]"))]
+    #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]")))]
     pub name: String,
     /// The lease of the claim. Null creates one.
     #[serde(default)]
     pub lease: Option<u64>,
     /// The TTL of the new lease, if `lease` is null.
     #[serde(default)]
-    #[schemars(range(min = MIN_TTL_MS, max = MAX_TTL_MS))]
+    #[cfg_attr(feature = "schemas", schemars(range(min = MIN_TTL_MS, max = MAX_TTL_MS)))]
     pub ttl_ms: Option<Millis>,
     /// Distinguishes the claims of one lease. Use a larger number for each.
     #[serde(default)]
-    #[schemars(range(max = MAX_REQUEST))]
+    #[cfg_attr(feature = "schemas", schemars(range(max = MAX_REQUEST)))]
     pub request: u64,
     /// How many claims may hold the lock together, from 1 to 4,096.
     #[serde(default = "default_permits")]
-    #[schemars(range(min = 1, max = SHARED))]
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = SHARED)))]
     pub permits: u32,
     /// A text for others to read, such as the address of a leader. At most 1 KiB.
     #[serde(default)]
-    #[schemars(length(max = MAX_VALUE_BYTES))]
+    #[cfg_attr(feature = "schemas", schemars(length(max = MAX_VALUE_BYTES)))]
     pub value: String,
     /// How long the claim may stay in the queue. With 0, a lock that is not free is refused with
     /// `locked`. The command itself never waits.
     #[serde(default)]
-    #[schemars(range(max = MAX_WAIT_MS))]
+    #[cfg_attr(feature = "schemas", schemars(range(max = MAX_WAIT_MS)))]
     pub wait_ms: Millis,
 }
 
@@ -117,7 +118,8 @@ fn default_permits() -> u32 {
 }
 
 /// The reply to a [`Command`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub enum Reply {
     /// A lease was created or renewed.

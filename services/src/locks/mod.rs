@@ -24,7 +24,7 @@ mod query;
 mod refusals;
 mod stored;
 
-use quorate_service::{Context, Millis, Names, Need, QueryContext, Refusal, Schemas, Service, Tables, View};
+use quorate_service::{Context, Millis, Names, Need, QueryContext, Refusal, Service, Tables, View};
 
 pub use self::answer::{Answer, ClaimState, Holder, LockRow, LockState, Waiter};
 pub(crate) use self::claims::is_held;
@@ -45,7 +45,7 @@ pub struct Locks;
 
 impl Service for Locks {
     const NAME: &'static str = stored::SERVICE;
-    const HAS_ALL_API_SCHEMAS: bool = true;
+    const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Reply;
     type Query = Query;
@@ -84,7 +84,8 @@ impl Service for Locks {
         query.answer(view)
     }
 
-    fn api_schemas() -> Schemas {
+    #[cfg(feature = "schemas")]
+    fn api_schemas() -> quorate_service::Schemas {
         crate::schemas::of::<Self, Answer>(
             "Leases, and the locks, semaphores and elections that belong to them.",
         )

@@ -2,7 +2,6 @@
 //! answer changes, for at most that time.
 
 use quorate_service::{Millis, Refusal, Timed, View};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::answer::{Answer, ClaimState, Holder, LockRow, LockState, Waiter};
@@ -17,14 +16,15 @@ use crate::names::{self, Listing};
 const SHOWN: usize = 100;
 
 /// A query of the service `locks`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum Query {
     /// Returns the state of a claim.
     Claim {
         /// Lock name.
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]"))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]")))]
         name: String,
         /// The lease of the claim.
         lease: u64,
@@ -46,7 +46,7 @@ pub enum Query {
     /// Returns the oldest holder of a lock.
     Leader {
         /// Lock name.
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]"))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]")))]
         name: String,
         /// The token of the leader that the caller knows; absent if it knows of no leader.
         #[serde(default)]
@@ -58,7 +58,7 @@ pub enum Query {
     /// Returns a lock with its holders and waiters.
     Show {
         /// Lock name.
-        #[schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]"))]
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]")))]
         name: String,
     },
     /// Lists the locks that have holders or waiters, ordered by name.

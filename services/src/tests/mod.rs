@@ -15,6 +15,7 @@ mod names;
 mod redis_model;
 mod refusals;
 mod restore;
+#[cfg(feature = "schemas")]
 mod schemas;
 mod stored_bytes;
 
