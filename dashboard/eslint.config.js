@@ -4,7 +4,7 @@ import ts from "typescript-eslint";
 const markup = "/^(dangerouslySetInnerHTML|innerHTML|outerHTML|insertAdjacentHTML)$/";
 
 export default ts.config(
-    { ignores: ["test-results"] },
+    { ignores: ["src/api/schema.d.ts", "test-results"] },
     js.configs.recommended,
     ts.configs.recommended,
     {

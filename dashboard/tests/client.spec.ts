@@ -63,11 +63,11 @@ test("the page follows the primary in passive mode, and no other cluster", async
         data: { mode: "passive" },
         failOnStatusCode: true,
     });
-    const primary = await cluster.primary();
-    await open(page, cluster.url(primary === "S1" ? "S2" : "S1"), "data");
+    await cluster.run("cluster", "transfer", "S2");
+    await open(page, cluster.url("S1"), "data");
     await createCounter(page, "passive");
     await expect(page.getByRole("cell", { name: "passive", exact: true })).toBeVisible();
-    await expect(page.getByText(`via ${primary}`)).toBeVisible();
+    await expect(page.getByText("via S2")).toBeVisible();
 
     await cluster.dev("down", "--clean");
     await cluster.dev("up", "1", "--bare", "--base-port", String(cluster.basePort));

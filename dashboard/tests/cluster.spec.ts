@@ -49,7 +49,7 @@ test("the page shows a failover and its repair, although its own server is kille
 
     await act(page, "Kill", primary, `dev kill ${primary}`);
     await expect(region(page, "Servers")).toContainText(
-        /Failover time[\d,]+ msYou killed S\d\. S\d leads now/,
+        /Failover time[\d,]+ msYou killed S\d\. .* the election/,
     );
     await expect(region(page, "Events")).toContainText(`${primary} was relaunched`);
     await expect(region(page, "Summary")).toContainText(HEALTHY);

@@ -72,7 +72,10 @@ export class Cluster {
     }
 
     dev(...args: string[]): Promise<string> {
-        return this.execute(BINARY, ["dev", ...args], {});
+        // A busy machine must not cause an election.
+        return this.execute(BINARY, ["dev", ...args], {
+            QUORATE_ELECTION_TIMEOUT: process.env.QUORATE_ELECTION_TIMEOUT ?? "400ms",
+        });
     }
 
     private clientSettings(): Record<string, string> {

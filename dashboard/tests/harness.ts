@@ -39,16 +39,16 @@ export const test = base.extend<Fixtures, { cluster: Cluster; secured: Cluster }
         for (const cluster of clusters) await cluster.down();
     },
     page: async ({ page }, use) => {
-        const faults: string[] = [];
-        page.on("pageerror", (error) => faults.push(String(error)));
+        const faults = new Set<string>();
+        page.on("pageerror", (error) => faults.add(String(error)));
         page.on("console", (message) => {
             // The browser logs every failed request, also one to a server that the test has killed.
             const isFault =
                 message.type() === "error" && !message.text().startsWith("Failed to load resource");
-            if (isFault) faults.push(message.text());
+            if (isFault) faults.add(message.text());
         });
         page.on("request", (request) => {
-            if (new URL(request.url()).hostname !== "127.0.0.1") faults.push(`request to ${request.url()}`);
+            if (new URL(request.url()).hostname !== "127.0.0.1") faults.add(`request to ${request.url()}`);
         });
         const files = process.env.DASHBOARD_FILES;
         if (files) {
@@ -57,7 +57,7 @@ export const test = base.extend<Fixtures, { cluster: Cluster; secured: Cluster }
             );
         }
         await use(page);
-        expect(faults).toEqual([]);
+        expect([...faults]).toEqual([]);
     },
 });
 

@@ -8,7 +8,7 @@ const path = (name: string) => join(import.meta.dirname, `../../docs/book/src/im
 
 test("a failover under load, and a lost majority", async ({ page, ownCluster }) => {
     const cluster = await ownCluster("3");
-    const load = cluster.run("bench", "--clients", "8", "--secs", "64", "--warmup", "0");
+    const load = cluster.run("bench", "--clients", "8", "--secs", "66", "--warmup", "0");
     await page.setViewportSize({ width: 1280, height: 1190 });
     await open(page, cluster.url());
     // These waits fill the plots.
@@ -19,7 +19,11 @@ test("a failover under load, and a lost majority", async ({ page, ownCluster }) 
     await page.waitForTimeout(19_000);
     await expect(page.getByText("The cluster is healthy")).toBeVisible();
     await page.screenshot({ path: path("cluster") });
-    await load;
+    await page.setViewportSize({ width: 1280, height: 720 });
+await open(page, cluster.url(), "data");
+await expect(page.getByRole("table")).toHaveCount(2);
+await page.screenshot({ path: path("data") });
+await load;
 
     await page.emulateMedia({ colorScheme: "dark" });
     await page.setViewportSize({ width: 1280, height: 760 });

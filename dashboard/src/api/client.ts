@@ -60,20 +60,28 @@ const waitingQueries: (() => void)[] = [];
 
 /** Runs a linearizable query. Without a quorum, it falls back to a stale read, which has `age_ms`. */
 export async function query<T>(service: string, name: string, fields: Params = {}, signal?: AbortSignal) {
-    const ask = (params: Params, retryForMs: number) =>
+    const ask = (params: Params, retryForMs: number, signal?: AbortSignal) =>
         send<Stamped<T>>({ path: withParams(servicePath(service, name), params), retryForMs, signal });
     if (freeSlots > 0) freeSlots--;
     else await new Promise<void>((resolve) => waitingQueries.push(resolve));
+    const quorumLost = new AbortController();
+    const unsubscribe = hasQuorum.subscribe(() => quorumLost.abort());
     try {
         if (hasQuorum.value) {
             try {
-                return await ask(fields, READ_RETRY_MS);
+                return await ask(
+                    fields,
+                    READ_RETRY_MS,
+                    AbortSignal.any([quorumLost.signal, ...(signal ? [signal] : [])]),
+                );
             } catch (error) {
-                if (!(error instanceof ApiError && error.isTransient)) throw error;
+                if (!quorumLost.signal.aborted && !(error instanceof ApiError && error.isTransient))
+                    throw error;
             }
         }
-        return await ask({ ...fields, read: "stale" }, 0);
+        return await ask({ ...fields, read: "stale" }, 0, signal);
     } finally {
+        unsubscribe();
         const next = waitingQueries.shift();
         if (next) next();
         else freeSlots++;
@@ -118,11 +126,11 @@ function inSession<T>(path: string, body: Json, count: number): Promise<T> {
     return result;
 }
 
-async function openSession() {
+async function openSession(ttl_ms?: number) {
     try {
         const opened = await send<{ session: Int }>({
             path: "/v1/sessions",
-            body: "{}",
+            body: toJson({ ttl_ms }),
             retryForMs: READ_RETRY_MS,
         });
         return { id: opened.session, next: 1 };
@@ -137,7 +145,7 @@ async function openSession() {
  * session, which expires by itself.
  */
 export async function harmlessWrite() {
-    const path = `/v1/sessions/${(await openSession()).id}/keepalive`;
+    const path = `/v1/sessions/${(await openSession(5_000)).id}/keepalive`;
     return (server: string, signal: AbortSignal) => send({ path, body: "{}", retryForMs: 0, server, signal });
 }
 

@@ -1,96 +1,19 @@
-// The parts of the API's answers that the frame and the Cluster page use. `api/src/` documents them.
+// The types of the API. `npm run types` generates `schema.d.ts` from its OpenAPI description.
 
-export interface Whoami {
-    secured: boolean;
-    name: string | null;
-    allow: string[];
-}
+import type { components } from "./schema";
 
-export interface Overview {
-    server: string;
-    time_ms: number;
-    writable: boolean;
-    tolerated_failures: number;
-    findings: Finding[];
-    cluster: ClusterStatus;
-    manager: ManagerStatus | null;
-    backups: { to: string | null; every_ms: number | null; age_ms: number | null } | null;
-    dev: DevProcess[] | null;
-}
+type Schemas = components["schemas"];
 
-export interface Finding {
-    code: string;
-    severity: string;
-    title: string;
-    evidence: string[];
-    cause: string;
-    fix: string;
-    commands?: string[];
-}
-
-export interface ClusterStatus {
-    mode: string | null;
-    term: number | null;
-    primary: string | null;
-    settled: boolean | null;
-    repaired: boolean | null;
-    missing: string[];
-    membership: { voters: string[]; learners: string[] };
-    servers: MemberStatus[];
-    view: { members: Viewed[] } | null;
-}
-
-export interface MemberStatus {
-    name: string;
-    url: string | null;
-    role: string | null;
-    state: string | null;
-    ready: boolean | null;
-    reason: string | null;
-    voter: boolean | null;
-    heard: boolean | null;
-    lag: number | null;
-    silent_ms: number | null;
-}
-
-export interface Viewed {
-    name: string;
-    url: string;
-    lfd: string;
-    state: string;
-    held: boolean;
-    lfd_silent: boolean;
-}
-
-export interface ManagerStatus {
-    dry_run: boolean;
-    launch: string[];
-    next: { change: string; why: string } | null;
-    waits: string[];
-    notes: string[];
-    doing: string | null;
-    last: string | null;
-}
-
-export interface DevProcess {
-    name: string;
-    url: string;
-    is_server: boolean;
-    state: string;
-    actions: { action: string; command: string }[];
-}
-
-export interface ClusterEvent {
-    id: string;
-    time_ms: number;
-    kind: string;
-    server: string;
-    cause: string;
-}
-
-export interface ActivitySample {
-    time_ms: number;
-    commands?: number;
-    commit_p50_us?: number;
-    commit_p99_us?: number;
-}
+export type Activity = Schemas["Activity"];
+export type ActivitySample = Schemas["ActivitySample"];
+export type ClusterEvent = Schemas["ClusterEvent"];
+export type ClusterEvents = Schemas["ClusterEvents"];
+export type ClusterStatus = Schemas["ClusterStatus"];
+export type DevProcess = Schemas["DevProcess"];
+export type Finding = Schemas["Finding"];
+export type Findings = Schemas["Findings"];
+export type ManagerStatus = Schemas["ManagerStatus"];
+export type MemberStatus = Schemas["MemberStatus"];
+export type Overview = Schemas["Overview"];
+export type Viewed = Schemas["Viewed"];
+export type Whoami = Schemas["Whoami"];

@@ -1,6 +1,7 @@
 // The health of the cluster, which every page shows.
 
 import { get, hasQuorum } from "../api/client";
+import { ApiError, UNREACHABLE } from "../api/error";
 import { otherMembers, server, setMembers } from "../api/transport";
 import type { Overview } from "../api/types";
 import { Store } from "../store";
@@ -10,6 +11,8 @@ import type { Loaded } from "./hooks";
 const PATH = "/v1/cluster/overview";
 const CALM_POLL_MS = 1_000;
 const BUSY_POLL_MS = 300;
+/** Trying many paused servers takes long. After this time, the page marks its data as old meanwhile. */
+const LATE_MS = 5_000;
 
 export const overview = new Store<Loaded<Overview>>({});
 
@@ -18,14 +21,21 @@ let isSearching = false;
 
 /** Polls until the returned function is called. It polls faster during a failover or a repair. */
 export function followOverview(): () => void {
+    overview.set({});
     return whileVisible(async (signal) => {
         while (!signal.aborted) {
             pause = new AbortController();
+            const late = setTimeout(
+                fail,
+                LATE_MS,
+                new ApiError(0, { code: UNREACHABLE, detail: "The servers are silent." }),
+            );
             try {
                 accept(await get<Overview>(PATH, {}, { signal }));
             } catch (error) {
-                if (!signal.aborted) overview.set({ ...overview.value, error });
+                if (!signal.aborted) fail(error);
             }
+            clearTimeout(late);
             const { data, error } = overview.value;
             const isChanging = !error && !(data?.writable && data.cluster.repaired !== false);
             await sleep(isChanging ? BUSY_POLL_MS : CALM_POLL_MS, pause.signal);
@@ -36,6 +46,11 @@ export function followOverview(): () => void {
 /** Polls at once, because an action has changed the cluster. */
 export function refreshOverview(): void {
     pause.abort();
+}
+
+function fail(error: unknown): void {
+    hasQuorum.set(false);
+    overview.set({ ...overview.value, error });
 }
 
 function accept(data: Overview): void {

@@ -24,12 +24,12 @@ export function verdict({ data, error }: Loaded<Overview>): Verdict | undefined 
         return { tone: "bad", word: "No connection", headline, detail };
     }
     if (!data) return undefined;
-    const { primary, servers, membership, settled } = data.cluster;
+    const { primary, servers, membership, settled, repaired, view } = data.cluster;
     const voters = membership.voters;
     const silent = voters.filter(
         (voter) => !servers.some((s) => s.name === voter && s.voter && s.state === "alive"),
     );
-    const absence = silent.length > 0 ? `${list(silent)} ${silent.length === 1 ? "is" : "are"} missing.` : "";
+    const absence = missing(silent);
     if (!data.writable) {
         const [present, majority] = [voters.length - silent.length, Math.floor(voters.length / 2) + 1];
         const detail =
@@ -40,15 +40,25 @@ export function verdict({ data, error }: Loaded<Overview>): Verdict | undefined 
                   : `It has a majority, but has not elected a primary yet. ${absence}`;
         return { tone: "bad", word: "Cannot write", headline: "The cluster cannot write", detail };
     }
+    const witness = servers.find(({ role, voter }) => role === "witness" && voter);
     const leads = `${primary} is the primary.`;
     if (settled !== false && silent.length === 0 && data.findings.length === 0) {
         const detail = `${leads} ${voters.length > 1 ? `All ${voters.length} voters answer.` : "It is the only voter."}`;
         return { tone: "ok", word: "Healthy", headline: "The cluster is healthy and can write", detail };
     }
-    if (data.cluster.repaired === false) {
+    // The manager removes a server that stays down. Then only the detectors know it.
+    const dead = view?.members.filter(({ state }) => state === "dead").map(({ name }) => name) ?? [];
+    const standIn = witness ? `The witness ${witness.name} has been given a vote.` : "";
+    const detail = `${leads} ${missing([...dead, ...silent])} ${standIn}`;
+    if (repaired === false && view) {
         const headline = "The cluster can write, and is being repaired";
-        return { tone: "warn", word: "Repairing", headline, detail: `${leads} ${absence}` };
+        return { tone: "warn", word: "Repairing", headline, detail };
     }
     const headline = "The cluster can write, but needs attention";
-    return { tone: "warn", word: "Needs attention", headline, detail: `${leads} ${absence}` };
+    return { tone: "warn", word: "Needs attention", headline, detail };
+}
+
+function missing(servers: string[]): string {
+    const names = [...new Set(servers)].sort();
+    return names.length > 0 ? `${list(names)} ${names.length === 1 ? "is" : "are"} missing.` : "";
 }

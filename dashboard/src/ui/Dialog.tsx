@@ -17,8 +17,10 @@ export function Dialog({ title, onClose, children }: Props) {
         dialog?.showModal();
         return () => dialog?.close();
     }, []);
+    // The event also arrives after the unmount, when another dialog may be open.
+    const closed = () => element.current && onClose();
     return (
-        <dialog ref={element} aria-labelledby={id} onClose={onClose}>
+        <dialog ref={element} aria-labelledby={id} onClose={closed}>
             <h2 id={id}>{title}</h2>
             {children}
         </dialog>

@@ -3,7 +3,7 @@ import "./activity.css";
 import { useMemo, useRef } from "preact/hooks";
 
 import { get } from "../../api/client";
-import type { ActivitySample, ClusterEvent, Overview } from "../../api/types";
+import type { Activity as Samples, ActivitySample, ClusterEvent, Overview } from "../../api/types";
 import { duration } from "../../format";
 import { may } from "../../state/access";
 import { useLoad } from "../../state/hooks";
@@ -13,6 +13,8 @@ import { Stale } from "../../ui/Stale";
 import { Plot } from "./Plot";
 import { servers } from "./servers";
 import { Timeline } from "./Timeline";
+
+type Sample = Partial<ActivitySample> & { time_ms: number };
 
 const MINUTES = ["1", "3", "10"];
 const KEPT_SAMPLES = 600;
@@ -30,7 +32,7 @@ export function Activity({ overview, events }: { overview: Overview; events: Clu
     const times = useMemo(() => samples?.map((sample) => sample.time_ms) ?? [], [samples]);
     const marks = events.filter((e) => e.kind === "elected" && e.time_ms >= span[0]).map((e) => e.time_ms);
     const shared = { times, span, marks };
-    const series = (label: string, value: (sample: ActivitySample) => number | undefined) => ({
+    const series = (label: string, value: (sample: Sample) => number | null | undefined) => ({
         label,
         values: samples?.map((sample) => value(sample) ?? null) ?? [],
     });
@@ -82,15 +84,11 @@ export function Activity({ overview, events }: { overview: Overview; events: Clu
 
 /** Asks only for new samples, so after a failover the plots keep what the former server has measured. */
 function useSamples(mayRead: boolean) {
-    const kept = useRef<ActivitySample[]>([]);
+    const kept = useRef<Sample[]>([]);
     const load = async (signal: AbortSignal) => {
         if (!mayRead) return undefined;
         const after = kept.current.at(-1)?.time_ms;
-        const { samples } = await get<{ samples: ActivitySample[] }>(
-            "/v1/cluster/activity",
-            { after },
-            { signal },
-        );
+        const { samples } = await get<Samples>("/v1/cluster/activity", { after }, { signal });
         // A sample without values interrupts the line where no server has measured.
         const isGap = after !== undefined && (samples[0]?.time_ms ?? 0) > after + 1_000;
         const gap = isGap ? [{ time_ms: after + 1_000 }] : [];

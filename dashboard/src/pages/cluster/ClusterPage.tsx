@@ -2,7 +2,7 @@ import "./cluster.css";
 
 import { get } from "../../api/client";
 import { hasCode } from "../../api/error";
-import type { ClusterEvent } from "../../api/types";
+import type { ClusterEvents } from "../../api/types";
 import { may } from "../../state/access";
 import { useLoad, useStore } from "../../state/hooks";
 import { overview } from "../../state/overview";
@@ -17,7 +17,7 @@ import { Summary } from "./Summary";
 import { Topology } from "./Topology";
 
 async function loadEvents(signal: AbortSignal) {
-    return (await get<{ events: ClusterEvent[] }>("/v1/cluster/events", { limit: 200 }, { signal })).events;
+    return (await get<ClusterEvents>("/v1/cluster/events", { limit: 200 }, { signal })).events;
 }
 
 export function ClusterPage() {
@@ -42,7 +42,7 @@ export function ClusterPage() {
                         <>
                             <Card title="Servers" aside={isOld ? <Stale of={loaded} /> : invitation}>
                                 <Topology overview={data} isOld={isOld} />
-                                <FailoverTime cluster={data.cluster} />
+                                <FailoverTime events={events.data ?? []} />
                             </Card>
                             <Activity overview={data} events={events.data ?? []} />
                         </>

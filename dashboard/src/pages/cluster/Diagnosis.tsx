@@ -1,7 +1,7 @@
 import { useState } from "preact/hooks";
 
 import { post } from "../../api/client";
-import type { Finding, ManagerStatus, Overview } from "../../api/types";
+import type { Finding, Findings as Checked, ManagerStatus, Overview } from "../../api/types";
 import { clock, plural } from "../../format";
 import type { Loaded } from "../../state/hooks";
 import { Action } from "../../ui/Action";
@@ -73,7 +73,7 @@ function plan({ doing, next, launch, waits, notes, last, dry_run }: ManagerStatu
         ...(steps.length > 0 ? steps : ["Nothing is planned."]),
         ...notes,
         ...(dry_run ? ["This is a dry run, so it changes nothing."] : []),
-        ...(last ? [`Last change: ${last}`] : []),
+        ...(last ? [`Last change: ${last.replace(/^done: /, "")}`] : []),
     ];
 }
 
@@ -81,7 +81,7 @@ function plan({ doing, next, launch, waits, notes, last, dry_run }: ManagerStatu
 export function Doctor() {
     const [result, setResult] = useState<{ findings: Finding[]; at: number }>();
     const run = async () => {
-        const { findings } = await post<{ findings: Finding[] }>("/v1/cluster/doctor", {});
+        const { findings } = await post<Checked>("/v1/cluster/doctor", {});
         setResult({ findings, at: Date.now() });
     };
     const action = (

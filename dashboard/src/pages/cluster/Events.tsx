@@ -7,7 +7,7 @@ import { Card } from "../../ui/Card";
 import { Icon, type Tone } from "../../ui/Icon";
 import { ErrorNote } from "../../ui/Note";
 import { Stale } from "../../ui/Stale";
-import { Prose } from "./Findings";
+import { Sentence } from "./Findings";
 
 const KINDS: Record<string, [Tone, string]> = {
     elected: ["info", "was elected"],
@@ -56,7 +56,7 @@ export function Events({ loaded }: { loaded: Loaded<ClusterEvent[]> }) {
                                 {clock(event.time_ms)}.{String(event.time_ms % 1_000).padStart(3, "0")}
                             </time>
                             <p class="muted">
-                                <Prose text={event.cause} />
+                                <Sentence text={event.cause} />
                             </p>
                         </li>
                     );

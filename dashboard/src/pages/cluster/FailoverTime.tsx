@@ -1,14 +1,18 @@
-import type { ClusterStatus } from "../../api/types";
+import type { ClusterEvent } from "../../api/types";
 import { count, duration } from "../../format";
 import { useStore } from "../../state/hooks";
 import { GIVE_UP_MS, measurement, WRITE_EVERY_MS } from "./failover";
 
 /** The result of the last kill, pause or transfer. */
-export function FailoverTime({ cluster }: { cluster: ClusterStatus }) {
+export function FailoverTime({ events }: { events: ClusterEvent[] }) {
     const measured = useStore(measurement);
     if (!measured) return <div role="status" class="failover" />;
-    const { deed, term, pauseMs, hitsPrimary } = measured;
-    const successor = cluster.term !== term && cluster.primary ? `${cluster.primary} leads now.` : "";
+    const { deed, name, since, pauseMs, hitsPrimary } = measured;
+    const winner = events.find(({ kind, time_ms }) => kind === "elected" && time_ms >= since)?.server;
+    const isBack = winner === name && deed === "killed";
+    const successor = isBack
+        ? "It was relaunched in time to win the election."
+        : winner && `${winner} won the election.`;
     const [tone, value, text] =
         pauseMs === undefined
             ? ["info", "…", "Waiting for the next acknowledged write."]
@@ -27,7 +31,10 @@ export function FailoverTime({ cluster }: { cluster: ClusterStatus }) {
             </dl>
             <div>
                 <p>
-                    <strong>You {deed}.</strong> {text}
+                    <strong>
+                        You {deed} {name}.
+                    </strong>{" "}
+                    {text}
                 </p>
                 <p class="muted">
                     Measured as the longest pause between acknowledged writes. This page sent one to each

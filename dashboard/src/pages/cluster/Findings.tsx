@@ -1,6 +1,7 @@
 import type { Finding } from "../../api/types";
 import { Copyable } from "../../ui/CommandLine";
 import { Icon } from "../../ui/Icon";
+import { Prose } from "../../ui/Prose";
 
 /** What is wrong and what to do. A command that several findings share is shown once. */
 export function Findings({ findings }: { findings: Finding[] }) {
@@ -9,6 +10,7 @@ export function Findings({ findings }: { findings: Finding[] }) {
     return (
         <>
             {findings.map(({ code, severity, title, evidence, cause, fix, commands = [] }, index) => {
+                const own = commands.filter((command) => isNew(command, index));
                 const tone = severity === "error" ? "bad" : "warn";
                 return (
                     <article key={`${code} ${index}`} class={`finding ${tone}`}>
@@ -16,17 +18,17 @@ export function Findings({ findings }: { findings: Finding[] }) {
                             <Icon name={tone} />
                             <span>
                                 <span class="visually-hidden">{severity}: </span>
-                                <Prose text={title} />
+                                <Sentence text={title} />
                             </span>
                         </h3>
-                        <p>
-                            <Prose text={fix} />
-                        </p>
-                        {commands
-                            .filter((command) => isNew(command, index))
-                            .map((command) => (
-                                <Copyable key={command} text={command} />
-                            ))}
+                        {(own.length > 0 || commands.length === 0) && (
+                            <p>
+                                <Sentence text={fix} />
+                            </p>
+                        )}
+                        {own.map((command) => (
+                            <Copyable key={command} text={command} />
+                        ))}
                         <details>
                             <summary>Evidence and cause</summary>
                             <Sentences texts={[...evidence, cause]} />
@@ -43,21 +45,19 @@ export function Sentences({ texts }: { texts: string[] }) {
         <ul class="sentences">
             {texts.map((text, index) => (
                 <li key={index}>
-                    <Prose text={text} />
+                    <Sentence text={text} />
                 </li>
             ))}
         </ul>
     );
 }
 
-/** A server's sentence, in which backticks mark code. */
-export function Prose({ text }: { text: string }) {
-    // `disk is full` begins a sentence here, but `nodeA is dead` begins with a name.
+/** Servers begin their sentences in lower case. */
+export function Sentence({ text }: { text: string }) {
+    // Any other first word may be the name of a server.
     const sentence = text.replace(
         /^(the|an?|no|it|its|there|only)\b/,
         (word) => word.charAt(0).toUpperCase() + word.slice(1),
     );
-    return (
-        <>{sentence.split("`").map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part))}</>
-    );
+    return <Prose text={sentence} />;
 }

@@ -7,7 +7,7 @@ import { may } from "../../state/access";
 import { refreshOverview } from "../../state/overview";
 import type { ActionDialogProps } from "../../ui/Action";
 import { Note } from "../../ui/Note";
-import { measure } from "./failover";
+import { measure, measurement } from "./failover";
 import type { Server } from "./servers";
 
 /** The words for each action of `quorate dev`. Those with a `deed` are measured. */
@@ -37,7 +37,8 @@ export function actions(target: Server, all: Server[], overview: Overview): Acti
             const origins = all.flatMap((server) =>
                 server.isPrimary || server.canLead ? (server.url ?? []) : [],
             );
-            const about = deed && writable && { deed: `${deed} ${name}`, hitsPrimary, term: cluster.term };
+            const about = deed && writable && { deed, name, hitsPrimary, since: overview.time_ms };
+            measurement.set(undefined);
             return (about ? measure(about, origins, action) : action()).finally(refreshOverview);
         };
 
@@ -56,10 +57,9 @@ export function actions(target: Server, all: Server[], overview: Overview): Acti
     // A server cannot report its own end, so another one acts.
     const helper = all.find((server) => server.isUp && server !== target)?.url;
     const isVoter = cluster.membership.voters.includes(name);
-    const devActions = (target.process?.actions ?? []).flatMap(({ action, command }) => {
-        const words = DEV_ACTIONS[action];
-        if (!words || !helper) return [];
-        const { label, effect, deed } = words;
+    const devActions = Object.entries(DEV_ACTIONS).flatMap(([action, { label, effect, deed }]) => {
+        const command = target.process?.actions.find((offered) => offered.action === action)?.command;
+        if (!command || !helper) return [];
         const send = () => {
             if (deed && overview.server === name) currentServer.set(helper);
             return post("/v1/cluster/dev", { action, name }, { server: helper });
@@ -67,11 +67,8 @@ export function actions(target: Server, all: Server[], overview: Overview): Acti
         const children = (
             <>
                 <p>
-                    {effect}{" "}
-                    {deed && target.detector && action !== "kill_stay" && "The detectors will relaunch it. "}
-                    {deed &&
-                        target.isPrimary &&
-                        "The others elect a new primary, and this page measures the time."}
+                    {effect} {action === "kill" && target.detector && "The detectors will relaunch it. "}
+                    {deed && target.isPrimary && "An election follows, and this page measures the time."}
                 </p>
                 {deed && writable && isVoter && target.isUp && overview.tolerated_failures === 0 && (
                     <Note tone="warn">Without {name}, the cluster has no majority, and cannot write.</Note>

@@ -9,11 +9,13 @@ export const WRITE_EVERY_MS = 10;
 export const GIVE_UP_MS = 15_000;
 
 export interface Measurement {
-    /** What the user has done, such as `killed S1`. */
+    /** What the user has done, such as `killed`. */
     deed: string;
+    /** The name of the server. */
+    name: string;
     hitsPrimary: boolean;
-    /** The term before the action. */
-    term: number | null;
+    /** A time shortly before the action, on the clock of the events. */
+    since: number;
     /** Absent while it is measured; `Infinity` if writes have not resumed in time. */
     pauseMs?: number;
 }
@@ -26,7 +28,6 @@ export const measurement = new Store<Measurement | undefined>(undefined);
  * measurement continues until a write that was sent after that is acknowledged.
  */
 export async function measure(about: Measurement, origins: string[], action: () => Promise<unknown>) {
-    measurement.set(undefined);
     // Without the permission to write, the action runs unmeasured.
     const write = await harmlessWrite().catch(() => undefined);
     if (!write) return action();
