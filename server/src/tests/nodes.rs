@@ -91,7 +91,7 @@ async fn the_keys_of_a_removed_server_show_the_status_and_nothing_else() {
     let removed = keys(&witness);
     remove(&first, witness).await;
     first.http = http(&removed.administrator_config().unwrap());
-    let shown = ["/v1/status", "/v1/cluster", PATH, "/v1/cluster/version", "/v1/cluster/backups"];
+    let reports = ["nodes", "version", "backups", "overview", "activity", "events"];
     for route in routes::all().into_iter().filter(|route| route.needs != Needs::Nothing) {
         let methods = [("GET", MethodFilter::GET), ("POST", MethodFilter::POST)];
         let method =
@@ -100,7 +100,11 @@ async fn the_keys_of_a_removed_server_show_the_status_and_nothing_else() {
         let path =
             path.replace("{service}/{name}", if method == "GET" { "counter/get" } else { "counter/delete" });
         let body = if path == "/v1/batch" { json!([{ "counter": { "delete": {} } }]) } else { json!({}) };
-        let is_shown = method == "GET" && shown.contains(&route.path) || path == "/v1/cluster/checkup";
+        let is_shown = match (method, path.strip_prefix("/v1/cluster/")) {
+            ("GET", None) => ["/v1/status", "/v1/cluster"].contains(&route.path),
+            ("GET", Some(name)) => reports.contains(&name),
+            (_, name) => matches!(name, Some("checkup" | "doctor")),
+        };
         let (status, body) = first.ask("", method, &path, body).await;
         assert_eq!(status, if is_shown { 200 } else { 401 }, "{method} {path}: {body}");
     }

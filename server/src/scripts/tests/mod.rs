@@ -338,6 +338,26 @@ async fn an_endless_script_delays_neither_commands_nor_quick_scripts() {
         reply = &mut endless => panic!("the others have waited for {reply:?}"),
         () = others => {}
     }
-    assert_error(&endless.await, "time limit");
+    assert_error(&in_slow_motion(endless).await, "time limit");
     assert_eq!(number(follower.plain("GET n").await), 20);
+}
+
+/// Awaits `work` on a clock that runs ten times slower. A script's limit counts CPU time, so on a busy
+/// machine the request would time out first.
+async fn in_slow_motion<T>(work: impl Future<Output = T>) -> T {
+    let step = Duration::from_millis(1);
+    let clock = async {
+        loop {
+            // While a blocking task runs, a paused clock does not jump to the next timer.
+            tokio::task::spawn_blocking(move || std::thread::sleep(10 * step)).await.unwrap();
+            tokio::time::advance(step).await;
+        }
+    };
+    tokio::time::pause();
+    let output = tokio::select! {
+        output = work => output,
+        never = clock => never,
+    };
+    tokio::time::resume();
+    output
 }
