@@ -59,6 +59,10 @@ test("the page shows a failover and its repair, although its own server is kille
     await page.getByRole("button", { name: "Run the doctor" }).click();
     await page.getByRole("dialog").getByRole("button", { name: "Run the doctor" }).click();
     await expect(region(page, "Doctor")).toContainText(/The check at .* found/);
+
+    await act(page, "Stop", "W", "dev kill W --stay");
+    await expect(server(page, "W")).toContainText("LFDW holds it down");
+    await expect(region(page, "Servers")).toContainText("You stopped W. It was not the primary.");
 });
 
 test("the page leaves a paused server, and explains a lost majority", async ({ page, ownCluster }) => {

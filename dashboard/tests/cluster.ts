@@ -3,12 +3,13 @@
 import { execFile } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join, resolve } from "node:path";
+import { dirname, join, resolve } from "node:path";
 import { promisify } from "node:util";
 
 export const BINARY = resolve(
     process.env.QUORATE_BIN ?? join(import.meta.dirname, "../../target/debug/quorate"),
 );
+const KEYS = ".local/state/quorate/dev/keys";
 const FIRST_PORT = Number(process.env.DASHBOARD_TEST_PORT ?? 23_000);
 
 export class Cluster {
@@ -45,7 +46,7 @@ export class Cluster {
     }
 
     get adminToken(): string {
-        return readFileSync(join(this.dir, "keys/admin.token"), "utf8").trim();
+        return readFileSync(join(this.dir, `${KEYS}/admin.token`), "utf8").trim();
     }
 
     /** Creates a token with these permissions, and returns its secret. */
@@ -80,8 +81,8 @@ export class Cluster {
 
     private clientSettings(): Record<string, string> {
         const keys = {
-            QUORATE_CA: join(this.dir, "keys/ca.pem"),
-            QUORATE_TOKEN_FILE: join(this.dir, "keys/admin.token"),
+            QUORATE_CA: join(this.dir, `${KEYS}/ca.pem`),
+            QUORATE_TOKEN_FILE: join(this.dir, `${KEYS}/admin.token`),
         };
         const servers = ["S1", "S2", "S3"].map((name) => this.url(name)).join();
         return { QUORATE_SERVERS: servers, QUORATE_TIMEOUT: "30s", ...(this.isSecured && keys) };
@@ -92,7 +93,8 @@ export class Cluster {
         args: string[],
         settings: Record<string, string>,
     ): Promise<string> {
-        const env = { PATH: process.env.PATH, HOME: this.dir, QUORATE_DIR: this.dir, ...settings };
-        return (await promisify(execFile)(program, args, { env })).stdout.trim();
+        // As for a user who has installed the program: outside a checkout, the cluster is in `HOME`.
+        const env = { PATH: `${dirname(BINARY)}:${process.env.PATH}`, HOME: this.dir, ...settings };
+        return (await promisify(execFile)(program, args, { env, cwd: "/" })).stdout.trim();
     }
 }

@@ -9,7 +9,7 @@ const path = (name: string) => join(import.meta.dirname, `../../docs/book/src/im
 test("a failover under load, and a lost majority", async ({ page, ownCluster }) => {
     const cluster = await ownCluster("3");
     const load = cluster.run("bench", "--clients", "8", "--secs", "66", "--warmup", "0");
-    await page.setViewportSize({ width: 1280, height: 1190 });
+    await page.setViewportSize({ width: 1280, height: 1222 });
     await open(page, cluster.url());
     // These waits fill the plots.
     await page.waitForTimeout(42_000);
@@ -20,10 +20,10 @@ test("a failover under load, and a lost majority", async ({ page, ownCluster }) 
     await expect(page.getByText("The cluster is healthy")).toBeVisible();
     await page.screenshot({ path: path("cluster") });
     await page.setViewportSize({ width: 1280, height: 720 });
-await open(page, cluster.url(), "data");
-await expect(page.getByRole("table")).toHaveCount(2);
-await page.screenshot({ path: path("data") });
-await load;
+    await open(page, cluster.url(), "data");
+    await expect(page.getByRole("table")).toHaveCount(2);
+    await page.screenshot({ path: path("data") });
+    await load;
 
     await page.emulateMedia({ colorScheme: "dark" });
     await page.setViewportSize({ width: 1280, height: 760 });
