@@ -161,7 +161,7 @@ impl Node {
     /// Rejects new requests from now on, because the server is shutting down.
     pub fn drain(&self) {
         self.parts.lifecycle.drain();
-        self.parts.journal.record_stop("it was told to shut down");
+        self.parts.journal.record_stop("it received a request to shut down");
     }
 
     /// Returns whether [`Node::drain`] was called.

@@ -65,7 +65,7 @@ pub enum Command {
         #[cfg_attr(feature = "schemas", schemars(range(max = MAX_REQUEST)))]
         request: u64,
     },
-    /// Ends all grants of a lock, whoever holds them. Needs the permission `admin`.
+    /// Ends the grants of all holders of a lock. Needs the permission `admin`.
     ForceRelease {
         /// Lock name.
         #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]")))]
