@@ -41,11 +41,12 @@ impl Stats {
         totals.input_bytes += std::mem::take(&mut tally.input_bytes);
         totals.output_bytes += std::mem::take(&mut tally.output_bytes);
         totals.errors += std::mem::take(&mut tally.errors);
-        for name in tally.commands.drain(..) {
-            let (calls, time) = totals.commands.entry(name).or_default();
-            *calls += 1;
-            *time += elapsed;
+        for run in tally.commands.chunk_by(|name, next| name == next) {
+            let (calls, time) = totals.commands.entry(run[0]).or_default();
+            *calls += run.len();
+            *time += elapsed * run.len() as u32;
         }
+        tally.commands.clear();
     }
 
     pub(super) fn totals(&self) -> MutexGuard<'_, Totals> {

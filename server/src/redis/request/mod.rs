@@ -216,10 +216,11 @@ impl RequestReader {
         if kind == b'*' && digits == b"-1" {
             return Ok(Some(0));
         }
-        let is_number = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
-        let length =
-            std::str::from_utf8(digits).ok().filter(|_| is_number).and_then(|text| text.parse().ok());
-        length.filter(|length| *length <= MAX_LENGTH).map(Some).ok_or(ProtocolError::BadLength)
+        let length = digits.iter().try_fold(0_usize, |length, digit| {
+            let length = length.saturating_mul(10).saturating_add(char::from(*digit).to_digit(10)? as usize);
+            (length <= MAX_LENGTH).then_some(length)
+        });
+        length.filter(|_| !digits.is_empty()).map(Some).ok_or(ProtocolError::BadLength)
     }
 
     /// Takes the next line, and returns its place without the line end.
