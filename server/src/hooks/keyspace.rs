@@ -31,7 +31,7 @@ fn written(command: &Command) -> (Vec<Word>, bool) {
     let mut note = |key: &[u8]| keys.push(Word(key.to_vec().into()));
     let (calls, effects) = match command {
         Command::Call(call) => (std::slice::from_ref(call), &[][..]),
-        Command::Multi { calls, .. } => (&calls[..], &[][..]),
+        Command::Multi { calls, .. } | Command::Pipeline { calls } => (&calls[..], &[][..]),
         Command::Script { effects, .. } => (&[][..], &effects[..]),
         Command::Flush(_) => Default::default(),
     };

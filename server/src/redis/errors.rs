@@ -36,6 +36,12 @@ pub(super) fn lacks_primary(error: &RequestError) -> bool {
         && error.attempt() == Attempt::NotApplied
 }
 
+/// Whether nothing was done because the command itself was refused.
+pub(super) fn is_refusal(error: &RequestError) -> bool {
+    matches!(error.kind(), ErrorKind::Forbidden | ErrorKind::Refusal(_) | ErrorKind::Hook(_))
+        && error.attempt() == Attempt::NotApplied
+}
+
 /// The beginning of a client's word, for an error.
 pub(super) fn quote(word: &[u8]) -> String {
     // Before the word is cut, which would disguise a token.

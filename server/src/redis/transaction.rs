@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_cluster::error::Attempt;
 use quorate_ports::shares::{Claimant, Permit, Quota};
 use quorate_redis::{Database, Reply, Spec};
 use quorate_services::keyspace::{Condition, MAX_OPERATIONS};
 
 use super::command::{Command, Meaning};
-use crate::pipeline::{ErrorKind, RequestError};
+use super::errors::is_refusal;
+use crate::pipeline::RequestError;
 use crate::scripts::{Item, Stamp};
 
 /// Maximum size of the commands and the watched keys, in bytes.
@@ -169,17 +169,11 @@ impl Outline {
                 )
             }
             Ok(other) => other,
+            // Other errors keep their codes, by which clients decide whether and where to retry.
             Err(error) if is_refusal(&error) => aborted(error.into()),
             Err(error) => error.into(),
         }
     }
-}
-
-/// Whether the transaction itself was refused. Other errors keep their codes, by which clients decide
-/// whether and where to retry.
-fn is_refusal(error: &RequestError) -> bool {
-    matches!(error.kind(), ErrorKind::Forbidden | ErrorKind::Refusal(_) | ErrorKind::Hook(_))
-        && error.attempt() == Attempt::NotApplied
 }
 
 /// The reply to an `EXEC` that has done nothing because of an error.

@@ -4,17 +4,21 @@
 //! the cluster may be finalized between two attempts. So if the session knows the sequence under other
 //! bytes, the other form is sent as well. That only fetches a reply: a session never applies a sequence
 //! twice.
+//!
+//! The plain calls of a pipeline are joined into one command, so that they share a sequence, a stored
+//! reply and all the work for a delta (ADR 0065).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_ports::Caller;
-use quorate_redis::{Database, Reply};
+use quorate_redis::{Call, Database, Reply};
 use quorate_service::{Refusal, Service as _, codec};
 use quorate_services::keys::Keys;
 use quorate_services::keyspace::{self, Applied, Flush, Store};
 use quorate_services::redis::Redis;
 
+use super::errors::is_refusal;
 use crate::hooks::legacy;
 use crate::pipeline::{Pipeline, RequestError};
 use crate::scripts::Stamp;
@@ -33,6 +37,19 @@ enum Form {
 }
 
 impl Write {
+    /// Whether this is one call outside a client's session.
+    fn is_plain(&self) -> bool {
+        self.stamp.session == 0 && matches!(self.command, keyspace::Command::Call(_))
+    }
+
+    fn into_call(self) -> Option<Call> {
+        if let keyspace::Command::Call(call) = self.command { Some(call) } else { None }
+    }
+
+    fn unstamped(command: keyspace::Command) -> Self {
+        Self { stamp: Stamp::default(), command }
+    }
+
     /// Returns `None` if the command does not have this form.
     fn encode(&self, form: Form) -> Option<Command> {
         let command = match (form, &self.command) {
@@ -87,9 +104,44 @@ impl Writes {
     pub(super) async fn run(
         &self,
         caller: &Caller,
-        writes: &[Write],
-    ) -> impl Iterator<Item = Result<Reply, RequestError>> + use<> {
-        self.propose(caller, writes).await.into_iter().map(|done| done?.reply())
+        mut writes: Vec<Write>,
+    ) -> Vec<Result<Reply, RequestError>> {
+        let mut results = Vec::new();
+        if self.can_join(&writes) {
+            results = Box::pin(self.run_joined(caller, &mut writes)).await;
+        }
+        if !writes.is_empty() {
+            results.extend(self.propose(caller, &writes).await.into_iter().map(|done| done?.reply()));
+        }
+        results
+    }
+
+    /// Hooks must see each call by itself.
+    fn can_join(&self, writes: &[Write]) -> bool {
+        writes.len() > 1
+            && self.has_keyspace.load(Ordering::Relaxed)
+            && self.pipeline.hooked().0.is_none()
+            && writes.iter().all(Write::is_plain)
+    }
+
+    /// Proposes plain writes as one command. Returns the results of the first ones, and leaves the others in
+    /// `writes`: those were not applied, and never will be by this attempt.
+    async fn run_joined(&self, caller: &Caller, writes: &mut Vec<Write>) -> Vec<Result<Reply, RequestError>> {
+        let mut calls = Vec::with_capacity(writes.len());
+        calls.extend(writes.drain(..).filter_map(Write::into_call));
+        let (count, joined) = (calls.len(), Write::unstamped(keyspace::Command::Pipeline { calls }));
+        let replies = match self.run_one(caller, &joined).await {
+            Ok(Reply::Array(replies)) => replies,
+            Ok(_) => return vec![Err(RequestError::internal("the reply is no array")); count],
+            // A missing permission or a full state may concern only some of the calls.
+            Err(error) if is_refusal(&error) => Vec::new(),
+            Err(error) => return vec![Err(error); count],
+        };
+        if let keyspace::Command::Pipeline { calls } = joined.command {
+            let rest = calls.into_iter().skip(replies.len());
+            writes.extend(rest.map(|call| Write::unstamped(keyspace::Command::Call(call))));
+        }
+        replies.into_iter().map(Ok).collect()
     }
 
     pub(super) async fn run_one(&self, caller: &Caller, write: &Write) -> Result<Reply, RequestError> {
@@ -112,7 +164,7 @@ impl Writes {
                 // To continue could remove keys that were written after the first attempt had ended.
                 return Ok(incomplete("this is a retry. Send the command with a new sequence number"));
             }
-            step = Write { stamp: Stamp::default(), command: keyspace::Command::Flush(rest) };
+            step = Write::unstamped(keyspace::Command::Flush(rest));
             done = match self.propose_one(caller, &step).await.and_then(|done| done.applied().map(|_| done)) {
                 Ok(done) => done,
                 Err(error) => return Ok(incomplete(error.detail())),

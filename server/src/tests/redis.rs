@@ -86,6 +86,30 @@ async fn a_refused_redis_command_changes_nothing() {
 }
 
 #[tokio::test]
+async fn pipelined_writes_share_a_delta_and_only_the_refused_ones_fail() {
+    let (secured, address) = secured().await;
+    secured.create("ada", &["redis:a*=write"], None).await;
+    assert_eq!(codes(&address, "ada", "SETRANGE a:big 1048575 x").await, ":1048576");
+    assert_eq!(
+        codes(&address, "ada", "INCR a; SET a:t x; PING; INCR a:t; INCR a").await,
+        ":1 +OK +PONG -ERR :2"
+    );
+    let log = secured.ask("admin", "GET", "/v1/log", Value::Null).await.1;
+    let calls = |delta: &Value| delta["command"]["pipeline"]["calls"].as_array().map(Vec::len);
+    assert_eq!(Vec::from_iter(log["deltas"].as_array().unwrap().iter().filter_map(calls)), [4]);
+
+    assert_eq!(codes(&address, "ada", "INCR a; INCR b; INCR a").await, ":3 -NOPERM :4");
+    let much_work = format!("INCR a; {}INCR a", "INCR a:big; ".repeat(5));
+    assert_eq!(codes(&address, "ada", &much_work).await, ":5 -ERR -ERR -ERR -ERR -ERR :6");
+    assert_eq!(
+        codes(&address, "ada", "INCR a; MULTI; INCR a; EXEC; INCR a").await,
+        ":7 +OK +QUEUED *1 :8 :9"
+    );
+    secured.post("admin", "/v1/cluster/settings", json!({ "max-state-size": "1MiB" })).await;
+    assert_eq!(codes(&address, "ada", "INCR a; SET a:new x; INCR a").await, ":10 -OOM :11");
+}
+
+#[tokio::test]
 async fn every_redis_command_for_keys_needs_its_permission() {
     let (secured, address) = secured().await;
     secured.create("reader", &["*=read"], None).await;

@@ -35,6 +35,12 @@ pub enum Command {
     },
     /// One step of `FLUSHDB` or `FLUSHALL`.
     Flush(Flush),
+    /// Runs calls in order, each as [`Self::Call`] would. It ends before a call that is refused, and when it
+    /// has done much work. The reply is the array of the replies so far, and the sender sends the rest again.
+    Pipeline {
+        /// What a client has sent together, outside a transaction.
+        calls: Vec<Call>,
+    },
 }
 
 /// How an encoded [`Command::Script`] begins. Its `request` follows.

@@ -37,7 +37,9 @@ pub(super) fn of_command(command: &Command, need: &mut dyn FnMut(Need<'_>)) {
     }
     match command {
         Command::Call(call) => call_needs(call, &mut note),
-        Command::Multi { calls, .. } => calls.iter().for_each(|call| call_needs(call, &mut note)),
+        Command::Multi { calls, .. } | Command::Pipeline { calls } => {
+            calls.iter().for_each(|call| call_needs(call, &mut note));
+        }
         Command::Script { effects, .. } => effects.iter().for_each(|effect| {
             note(match effect {
                 Effect::Put { key, .. } | Effect::Remove { key, .. } => Need::write(SERVICE, names(key)),

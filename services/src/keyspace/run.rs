@@ -1,7 +1,7 @@
-//! Applies a command: all of it, or nothing.
+//! Applies a command. If it is refused, it has changed nothing.
 
 use quorate_redis::{
-    Action, Call, DATABASES, Key, Keyspace as _, MAX_KEY_BYTES, MAX_VALUE_BYTES, Value, Write, execute,
+    Action, Call, DATABASES, Key, Keyspace as _, MAX_KEY_BYTES, MAX_VALUE_BYTES, Reply, Value, Write, execute,
 };
 use quorate_service::{Context, Refusal, Tables};
 
@@ -17,36 +17,74 @@ pub const CONFLICT: &str = "conflict";
 
 /// A step of a flush ends after this much [work](Meter::work): about 1,500 keys, or 4 MiB of values.
 const FLUSH_WORK: usize = 8 << 20;
+/// A pipeline begins no further call after it has [spent](Meter::spent) this many bytes.
+const PIPELINE_BYTES: usize = 4 << 20;
 
 pub(super) fn command(
     tables: &mut Tables<'_>,
     context: &mut Context<'_>,
     command: Command,
 ) -> Result<Applied, Refusal> {
-    let mut meter = Meter::default();
-    let needs_no_undo = needs_no_undo(&command);
-    let run = |tables: &mut Tables<'_>, context: &mut Context<'_>| {
-        let keys = &mut Writing { tables, context, meter: &mut meter };
-        match command {
-            Command::Call(call) => execute(keys, &call).map(Applied::Reply),
-            Command::Multi { conditions, calls } => {
-                transaction::run(keys, &conditions, &calls, execute).map(Applied::Reply)
-            }
-            Command::Script { conditions, effects, reply, .. } => {
-                script(keys, &conditions, effects).map(|()| Applied::Reply(reply))
-            }
-            Command::Flush(first) => flush(keys, first).map(|rest| Applied::Flushed { rest }),
+    let reply = match command {
+        Command::Call(one) => call(tables, context, &one)?,
+        Command::Pipeline { calls } => pipeline(tables, context, &calls),
+        Command::Multi { conditions, calls } => {
+            atomically(tables, context, |keys| transaction::run(keys, &conditions, &calls, execute))?
+        }
+        Command::Script { conditions, effects, reply, .. } => {
+            atomically(tables, context, |keys| script(keys, &conditions, effects))?;
+            reply
+        }
+        Command::Flush(first) => {
+            return atomically(tables, context, |keys| flush(keys, first))
+                .map(|rest| Applied::Flushed { rest });
         }
     };
-    let result = if needs_no_undo { run(tables, context) } else { tables.all_or_nothing(context, run) };
+    Ok(Applied::Reply(reply))
+}
+
+/// Runs `work` within the limits of one command, and charges it to the entry.
+fn metered<T>(
+    tables: &mut Tables<'_>,
+    context: &mut Context<'_>,
+    work: impl FnOnce(&mut Writing<'_, '_, '_>) -> T,
+) -> T {
+    let mut meter = Meter::default();
+    let result = work(&mut Writing { tables, context, meter: &mut meter });
     context.spend(meter.spent());
     result
 }
 
-/// The most frequent calls end with their only write, so no refusal can follow it.
-fn needs_no_undo(command: &Command) -> bool {
-    let Command::Call(Call { action: Action::Write(write), .. }) = command else { return false };
-    matches!(write, Write::Increase { .. } | Write::Set { .. } | Write::SetExpiring { .. })
+/// Like [`metered`], and discards the writes after a refusal.
+fn atomically<T>(
+    tables: &mut Tables<'_>,
+    context: &mut Context<'_>,
+    work: impl FnOnce(&mut Writing<'_, '_, '_>) -> Result<T, Refusal>,
+) -> Result<T, Refusal> {
+    tables.all_or_nothing(context, |tables, context| metered(tables, context, work))
+}
+
+fn call(tables: &mut Tables<'_>, context: &mut Context<'_>, call: &Call) -> Result<Reply, Refusal> {
+    let run = |keys: &mut Writing<'_, '_, '_>| execute(keys, call);
+    match call.action {
+        // The most frequent calls end with their only write, so no refusal can follow it.
+        Action::Write(
+            Write::Increase { .. } | Write::Set { .. } | Write::SetExpiring { .. } | Write::Expire { .. },
+        ) => metered(tables, context, run),
+        _ => atomically(tables, context, run),
+    }
+}
+
+fn pipeline(tables: &mut Tables<'_>, context: &mut Context<'_>, calls: &[Call]) -> Reply {
+    let mut replies = Vec::with_capacity(calls.len());
+    for next in calls.iter().take(transaction::MAX_OPERATIONS) {
+        let Ok(reply) = call(tables, context, next) else { break };
+        replies.push(reply);
+        if context.spent() >= PIPELINE_BYTES {
+            break;
+        }
+    }
+    Reply::Array(replies)
 }
 
 fn script(

@@ -94,6 +94,7 @@ const KEYSPACE: &str = r#"
 1 keyspace/multi {"conditions":[CONDITION{"at":1}},CONDITION{"after":{"millis":2,"since":3}}},CONDITION{"dated":4}}],"calls":[]}
 1 keyspace/script {"request":[1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16],"conditions":[],"reply":{"integer":1},"effects":[EFFECTS]}
 1 keyspace/flush {"database":2,"all":true,"after":"k"}
+1 keyspace/pipeline {"calls":[{"database":1,"action":{"write":{"increase":{"key":"grün","by":5}}}}]}
 "#;
 /// The beginning of a condition in [`KEYSPACE`].
 const CONDITION: &str = r#"{"database":1,"key":"k","digest":null,"ends":"#;

@@ -52,8 +52,8 @@ impl Job {
 pub(super) struct Batch {
     pub(super) reads: Vec<Call>,
     pub(super) writes: Vec<Write>,
-    /// One for each write.
-    pub(super) outlines: Vec<Option<Outline>>,
+    /// The outline of each `EXEC`, with its place among the writes.
+    pub(super) outlines: VecDeque<(usize, Outline)>,
     pub(super) scripts: Vec<Eval>,
     /// The replies that are known already, each with the number of jobs before it.
     known: VecDeque<(usize, Reply)>,
@@ -92,8 +92,10 @@ impl Batch {
         match job {
             Job::Read(call) => self.reads.push(call),
             Job::Write(write, outline) => {
+                if let Some(outline) = outline {
+                    self.outlines.push_back((self.writes.len(), outline));
+                }
                 self.writes.push(write);
-                self.outlines.push(outline);
             }
             Job::Script(eval) => self.scripts.push(eval),
         }
@@ -107,7 +109,8 @@ impl Batch {
     /// Notes that the next job is answered, and passes the known replies that follow it to `write`.
     pub(super) fn note_answer(&mut self, mut write: impl FnMut(&Reply)) {
         self.answered += 1;
-        let count = self.known.iter().take_while(|(before, _)| *before == self.answered).count();
-        self.known.drain(..count).for_each(|(_, reply)| write(&reply));
+        while let Some((_, reply)) = self.known.pop_front_if(|(before, _)| *before == self.answered) {
+            write(&reply);
+        }
     }
 }

@@ -58,8 +58,13 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Carries out the batch, and collects its replies.
+    /// Like [`Self::run_batch`], within a round. Boxed, so that the future of each request stays small.
     pub(super) async fn finish_batch(&mut self) -> io::Result<()> {
+        if self.batch.len() == 0 { Ok(()) } else { Box::pin(self.run_batch()).await }
+    }
+
+    /// Carries out the batch, and collects its replies.
+    pub(super) async fn run_batch(&mut self) -> io::Result<()> {
         let (port, jobs) = (self.port, self.batch.len());
         if jobs == 0 {
             return Ok(());
@@ -68,11 +73,11 @@ impl Connection<'_> {
         if let Some(error) = self.outage.clone() {
             self.refuse_all(&mut batch, jobs, error);
         } else if !batch.writes.is_empty() {
-            let results = port.writes.run(&self.caller, &batch.writes).await;
-            for (result, outline) in results.zip(take(&mut batch.outlines)) {
+            let results = port.writes.run(&self.caller, take(&mut batch.writes)).await;
+            for (place, result) in results.into_iter().enumerate() {
                 let result = self.note_outage(result);
-                let reply = match outline {
-                    Some(outline) => outline.fill(result),
+                let reply = match batch.outlines.pop_front_if(|(of, _)| *of == place) {
+                    Some((_, outline)) => outline.fill(result),
                     None => result.unwrap_or_else(Reply::from),
                 };
                 self.answer_job(&mut batch, &reply);

@@ -191,7 +191,7 @@ impl<'a> Connection<'a> {
             }
         };
         if in_flight.is_some() {
-            self.finish_batch().await?;
+            self.run_batch().await?;
             self.wire.send().await?;
         }
         Ok(error)

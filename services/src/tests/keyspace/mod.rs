@@ -2,6 +2,7 @@
 
 mod limits;
 mod model;
+mod pipelines;
 mod rows;
 mod transactions;
 

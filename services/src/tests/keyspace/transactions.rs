@@ -124,6 +124,7 @@ fn a_command_needs_the_permissions_of_redis_for_each_key() {
         needs(multi(&watched, &["GET a", "RENAME b c", "KEYS d*"])),
         "w=read a=read b=write c=write d=read"
     );
+    assert_eq!(needs(Command::Pipeline { calls: vec![call("INCR a"), call("DEL b")] }), "a=write b=write");
     assert_eq!(needs(multi(&[], &["TIME"])), "Any=read");
     let effects =
         [put("a", "", Expiry::Keep), Effect::Remove { database: 1, key: "b".into() }, Effect::Flush(None)];
