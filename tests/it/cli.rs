@@ -394,6 +394,21 @@ async fn a_bench_measures_locks_and_transactions() {
 }
 
 #[tokio::test]
+async fn a_bench_sets_registers_and_removes_them() {
+    let cluster = Cluster::start(1).await;
+    let line =
+        format!("--servers {} --op set --size 20000 --keys 1 --clients 2 --warmup 0", cluster.url("S1"));
+    let words = Vec::from_iter(line.split(' '));
+    let list = format!("{}/v1/register/list", cluster.url("S1"));
+    let registers = async || cluster.http.json(&list).await.expect("a list")["registers"].clone();
+
+    bench::measure(&[&words[..], &["--secs", "0.3"]].concat()).await;
+    assert_eq!(registers().await[0]["text"].as_str().map(str::len), Some(20_000));
+    quorate([&["bench", "--secs", "0", "--clean"], &words[..]].concat()).await.expect(DONE);
+    assert_eq!(registers().await.as_array().map(Vec::len), Some(0));
+}
+
+#[tokio::test]
 async fn help_version_and_completions_go_to_stdout() {
     let version = quorate(["--version"]).await.expect(DONE).stdout;
     for text in [env!("CARGO_PKG_VERSION"), "commit ", "disk format ", "peer protocol "] {

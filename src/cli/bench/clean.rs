@@ -1,4 +1,4 @@
-//! `--clean`: removes the benchmark's counters and chat accounts.
+//! `--clean`: removes the benchmark's counters or registers, and its chat accounts.
 //!
 //! After an interrupt or an outage, commands may still be on their way. So this module first closes
 //! the sessions of the load: then no late command can create a counter again.
@@ -26,8 +26,9 @@ const PAGE: u32 = 1_000;
 const AT_ONCE: usize = 32;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Removes what a load on `keys` counters creates. Each step waits up to `patience` for a primary.
-pub(super) async fn run(shared: &Shared, keys: u32, patience: Duration) -> Result<(), String> {
+/// Removes what a load on `keys` keys of `service` creates. Each step waits up to `patience` for a
+/// primary.
+pub(super) async fn run(shared: &Shared, service: &str, keys: u32, patience: Duration) -> Result<(), String> {
     let Created { sessions, accounts, client: of_load } = std::mem::take(&mut *shared.created());
     let closing = stream::iter(sessions).map(|session| close(shared, session, patience));
     closing.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
@@ -35,12 +36,12 @@ pub(super) async fn run(shared: &Shared, keys: u32, patience: Duration) -> Resul
         client.with_timeout(patience).close().await.map_err(|error| error.to_string())?;
     }
     let client = shared.client().await.timeout(patience).build().map_err(|error| error.to_string())?;
-    let removed = remove(&client, Keys::new(keys, 0), &Vec::from_iter(accounts)).await;
+    let removed = remove(&client, service, Keys::new(keys, 0), &Vec::from_iter(accounts)).await;
     crate::cli::connect::close(&client).await;
     removed
 }
 
-async fn remove(client: &Client, keys: Keys, accounts: &[String]) -> Result<(), String> {
+async fn remove(client: &Client, service: &str, keys: Keys, accounts: &[String]) -> Result<(), String> {
     for names in accounts.chunks(PAGE as usize) {
         let delete = |name| BatchCommand::new("chat", "delete", json!({"name": name, "admin": true}));
         delete_all(client, names.iter().map(delete).collect()).await?;
@@ -52,14 +53,13 @@ async fn remove(client: &Client, keys: Keys, accounts: &[String]) -> Result<(), 
     let mut query = ListQuery { prefix: KEY.to_owned(), after: None, limit: Some(PAGE) };
     let (mut removed, mut others) = (0, 0);
     loop {
-        let page =
-            client.counters(&query, ReadLevel::Linearizable).await.map_err(|error| error.to_string())?;
-        let (own, foreign): (Vec<_>, Vec<_>) = page.counters.iter().partition(|row| keys.contains(&row.name));
-        let deletes = own.iter().map(|row| BatchCommand::new("counter", "delete", json!({"name": row.name})));
+        let (names, next) = list(client, service, &query).await.map_err(|error| error.to_string())?;
+        let (own, foreign): (Vec<_>, Vec<_>) = names.iter().partition(|name| keys.contains(name));
+        let deletes = own.iter().map(|name| BatchCommand::new(service, "delete", json!({"name": name})));
         delete_all(client, deletes.collect()).await?;
         removed += own.len() as u64;
         others += foreign.len() as u64;
-        query.after = page.data.next;
+        query.after = next;
         if query.after.is_none() {
             break;
         }
@@ -71,8 +71,23 @@ async fn remove(client: &Client, keys: Keys, accounts: &[String]) -> Result<(), 
             counted(others, "other")
         ),
     };
-    Output::note(&format!("removed {}{kept}", counted(removed, "counter")));
+    Output::note(&format!("removed {}{kept}", counted(removed, service)));
     Ok(())
+}
+
+/// Returns a page of names, and where the next page begins.
+async fn list(
+    client: &Client,
+    service: &str,
+    query: &ListQuery,
+) -> quorate_client::Result<(Vec<String>, Option<String>)> {
+    Ok(if service == "register" {
+        let page = client.registers(query, ReadLevel::Linearizable).await?.data;
+        (page.registers.into_iter().map(|row| row.name).collect(), page.next)
+    } else {
+        let page = client.counters(query, ReadLevel::Linearizable).await?.data;
+        (page.counters.into_iter().map(|row| row.name).collect(), page.next)
+    })
 }
 
 async fn delete_all(client: &Client, commands: Vec<BatchCommand>) -> Result<(), String> {

@@ -39,6 +39,8 @@ pub(super) struct Plan {
     pub(super) op: Op,
     pub(super) read: ReadName,
     pub(super) batch: u32,
+    /// The bytes of a text that [`Op::Set`] writes.
+    pub(super) size: u32,
     pub(super) keys: u32,
     pub(super) session_ttl: Duration,
     /// Maximum time for a client to connect and to open its session.
@@ -197,6 +199,7 @@ impl Worker {
         let keys = Keys::new(plan.keys, rand::random());
         let requests = match plan.op {
             Op::Add => Requests::Commands(Commands::adds(plan.batch, keys)),
+            Op::Set => Requests::Commands(Commands::sets(plan.size, keys)),
             Op::Order => Requests::Commands(Commands::orders(keys)),
             Op::Say => Requests::Commands(Commands::messages(keys)),
             Op::Transaction => Requests::Commands(Commands::transfers(keys)),
@@ -381,7 +384,7 @@ impl Worker {
                 self.shared.created().sessions.insert(opened);
                 let used = match self.plan.op {
                     Op::Say => login(&self.shared, &mut wire, &self.address, &lines, opened).await?,
-                    Op::Add | Op::Get | Op::Order | Op::Lock | Op::Transaction => 0,
+                    Op::Add | Op::Get | Op::Set | Op::Order | Op::Lock | Op::Transaction => 0,
                 };
                 (self.session, self.sequence) = (Some(opened), used + 1);
                 opened

@@ -32,6 +32,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use load::{Plan, Shared, Worker};
 use quorate_client::{Client, WINDOW};
 use quorate_machine::TTL_BOUNDS;
+use quorate_services::register::MAX_TEXT_BYTES;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -49,16 +50,20 @@ Examples:
   quorate bench --clients 256 --secs 10 --connections 4
   quorate bench --clients 64 --secs 10 --watches 10000
   quorate bench --clients 64 --secs 10 --op get --read lease --json
+  quorate bench --clients 64 --secs 10 --op set --size 65536
   quorate bench --clients 16 --secs 10 --op lock --keys 1
   quorate bench --clients 64 --secs 10 --clean
   quorate bench --secs 0 --clean
 
 The benchmark changes the cluster's data: --op add and --op transaction change the counters
 bench-000 to bench-999, or with --keys 10, bench-0 to bench-9. --clean removes exactly these, also
-if an earlier run made them. With --op lock, each client has one lock, which it shares if there are
-fewer --keys than --clients. Latencies are per request, or from an acquire to the end of its release.";
+if an earlier run made them. With --op set, the same holds for the registers of these names. With
+--op lock, each client has one lock, which it shares if there are fewer --keys than --clients.
+Latencies are per request, or from an acquire to the end of its release.";
 /// Maximum time until there is a primary and all sessions are open.
 const PATIENCE: Duration = Duration::from_secs(15);
+/// The default of `--size`.
+const SIZE: u32 = 4_096;
 /// A heading in the help.
 const LOAD: &str = "Load";
 /// If the clients take longer to connect, the benchmark prints the reason.
@@ -98,7 +103,10 @@ pub(crate) struct BenchArgs {
     /// Consistency of reads; only with --op get [default: linearizable]
     #[arg(long, value_name = "LEVEL", help_heading = LOAD)]
     read: Option<ReadName>,
-    /// Number of counters or locks over which to spread the load, 1 to 10000000
+    /// Size of each text in bytes, 0 to 262144; only with --op set [default: 4096]
+    #[arg(long, value_name = "BYTES", value_parser = config::whole(0..=MAX_TEXT_BYTES as u32), help_heading = LOAD)]
+    size: Option<u32>,
+    /// Number of counters, registers or locks over which to spread the load, 1 to 10000000
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = config::whole(1_u32..=10_000_000), help_heading = LOAD)]
     keys: u32,
     /// Number of other clients, 0 to 50000, that watch counters which do not change
@@ -110,7 +118,7 @@ pub(crate) struct BenchArgs {
     /// Give each waiter its own lease to renew, as if it were a separate program
     #[arg(long, requires = "waiters", help_heading = LOAD)]
     own_leases: bool,
-    /// Afterwards, also after Ctrl-C, remove the benchmark's counters and chat accounts
+    /// Afterwards, also after Ctrl-C, remove the benchmark's counters or registers, and chat accounts
     #[arg(long)]
     clean: bool,
     /// Print the result as one JSON object
@@ -125,6 +133,8 @@ pub(crate) enum Op {
     Add,
     /// Read a counter
     Get,
+    /// Set a register to random letters and digits
+    Set,
     /// Sell a stock to the exchange
     Order,
     /// Send a chat message
@@ -140,6 +150,7 @@ impl Op {
         match self {
             Self::Add => "add",
             Self::Get => "get",
+            Self::Set => "set",
             Self::Order => "order",
             Self::Say => "say",
             Self::Lock => "lock",
@@ -194,6 +205,10 @@ pub(crate) fn run(arguments: BenchArgs, config: &Config) -> Result<Exit, CliErro
         let text = format!("--read requires --op get; it has no effect on --op {}", arguments.op.name());
         return Err(CliError::usage(text));
     }
+    if arguments.op != Op::Set && arguments.size.is_some() {
+        let text = format!("--size requires --op set; it has no effect on --op {}", arguments.op.name());
+        return Err(CliError::usage(text));
+    }
     if arguments.op == Op::Order && arguments.clean {
         return Err(CliError::usage("--clean cannot undo --op order: the exchange keeps all orders"));
     }
@@ -209,17 +224,19 @@ pub(crate) fn run(arguments: BenchArgs, config: &Config) -> Result<Exit, CliErro
             false => shared.reach().await.map_err(CliError::failed),
         };
         if arguments.clean && shared.is_reached() {
+            let service = if arguments.op == Op::Set { "register" } else { "counter" };
             let cleaned = tokio::select! {
-                cleaned = clean::run(&shared, arguments.keys, PATIENCE) => cleaned,
+                cleaned = clean::run(&shared, service, arguments.keys, PATIENCE) => cleaned,
                 () = signals::ended() => Err("interrupted".to_owned()),
             };
             if let Err(cause) = cleaned {
                 if let Err(error) = shown {
                     Output::error(&error.message);
                 }
+                let op = if arguments.op == Op::Set { " --op set" } else { "" };
                 return Err(CliError::failed(format!(
-                    "cannot clean up: {cause}. To remove the counters later: `quorate bench --secs 0 --clean \
-                     --keys {}`",
+                    "cannot clean up: {cause}. To remove the {service}s later: `quorate bench --secs 0 --clean \
+                     --keys {}{op}`",
                     arguments.keys
                 )));
             }
@@ -267,6 +284,7 @@ async fn measure(arguments: &BenchArgs, shared: &Arc<Shared>, patience: Duration
         op: arguments.op,
         read: arguments.read.unwrap_or(ReadName::Linearizable),
         batch: arguments.batch,
+        size: arguments.size.unwrap_or(SIZE),
         keys: arguments.keys,
         // Sessions live longer than the run, so they need no keep-alive. In a very long run,
         // requests keep them alive.

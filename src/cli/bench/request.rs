@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use quorate_api::paths;
+use rand::distr::{Alphanumeric, SampleString as _};
 
 use super::super::common::ReadName;
 
@@ -99,6 +100,12 @@ impl Commands {
         }
         let adds = vec![r#"{"counter":{"add":{"name":"?","amount":1}}}"#; batch as usize];
         Self::new(paths::BATCH.to_owned(), &format!("[{}]", adds.join(",")), keys)
+    }
+
+    /// Creates commands that set a register. The text is random, so that it hardly compresses.
+    pub(super) fn sets(size: u32, keys: Keys) -> Self {
+        let text = Alphanumeric.sample_string(&mut rand::rng(), size as usize);
+        Self::new(paths::service("register", "set"), &format!(r#"{{"name":"?","text":"{text}"}}"#), keys)
     }
 
     /// Creates transactions that move 1 between two counters, under a condition that always holds.
@@ -279,6 +286,16 @@ mod tests {
         // A retry has the same body.
         let again = parts(adds.request(51)).1;
         assert_eq!(again, body);
+    }
+
+    #[test]
+    fn builds_sets_of_the_given_size() {
+        let mut sets = Commands::sets(4_096, Keys::new(10, 7));
+        sets.connect("h:1", "", 1);
+        sets.choose();
+        let (head, body) = parts(sets.request(1));
+        assert!(head.starts_with("POST /v1/register/set "), "{head}");
+        assert_eq!(body["text"].as_str().unwrap().len(), 4_096);
     }
 
     #[test]
