@@ -21,7 +21,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 
-const NODES: [usize; 2] = [1, 3];
+const NODES: [usize; 3] = [1, 3, 5];
 const CLIENTS: [usize; 3] = [1, 16, 64];
 const COUNTERS: usize = 1_000;
 /// Maximum time until a server is ready.
@@ -39,7 +39,7 @@ fn main() {
         let mut cluster = None;
         for clients in CLIENTS {
             group.throughput(Throughput::Elements(clients as u64));
-            let name = if nodes == 1 { "1 node" } else { "3 nodes" };
+            let name = if nodes == 1 { "1 node".to_owned() } else { format!("{nodes} nodes") };
             group.bench_with_input(BenchmarkId::new(name, clients), &clients, |bench, &clients| {
                 let cluster = cluster.get_or_insert_with(|| Cluster::start(&runtime, nodes));
                 let primary = &cluster.addresses[0];
