@@ -1,0 +1,100 @@
+//! A load generator for etcd. All requests go to the leader, which saves etcd the forwarding from a
+//! follower.
+
+mod actor;
+mod recipe;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Parser;
+use etcd_client::{Certificate, Client, ConnectOptions, Identity, TlsOptions, Txn, TxnOp};
+use peer_load::Load;
+
+use crate::actor::{EtcdActor, Op, name};
+
+/// The default of etcd's `--max-txn-ops`.
+const PUTS_AT_ONCE: usize = 128;
+
+/// Put closed-loop load on etcd, and print one JSON object
+#[derive(Debug, Parser)]
+#[command(after_help = "Example: etcd-load --endpoints http://127.0.0.1:12379 --clients 64 --op put")]
+struct Args {
+    /// Client URLs of the members, separated by commas
+    #[arg(long, value_delimiter = ',', required = true, value_name = "URL,…")]
+    endpoints: Vec<String>,
+    /// Number of connections that the clients share
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    conns: u32,
+    /// Operation that each client repeats
+    #[arg(long, value_enum, default_value = "put")]
+    op: Op,
+    /// Size of each value in bytes
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(..=1 << 20))]
+    size: u32,
+    /// Use TLS, with the files ca.pem, cert.pem and key.pem in this directory
+    #[arg(long, value_name = "DIR")]
+    tls: Option<PathBuf>,
+    #[command(flatten)]
+    load: Load,
+}
+
+fn main() -> ExitCode {
+    let args = Args::parse();
+    args.load.run(prepare(&args))
+}
+
+/// Connects the clients. Before a run of reads, it also writes the keys.
+async fn prepare(args: &Args) -> Result<Vec<EtcdActor>, String> {
+    let options = args.tls.as_deref().map(tls_options).transpose()?;
+    let leader = find_leader(&args.endpoints, options.as_ref()).await?;
+    let mut connections = Vec::new();
+    for _ in 0..args.conns {
+        connections.push(connect(leader, options.as_ref()).await?);
+    }
+    if args.op == Op::Get {
+        let keys = Vec::from_iter(0..args.load.keys);
+        for keys in keys.chunks(PUTS_AT_ONCE) {
+            let puts = Vec::from_iter(keys.iter().map(|key| TxnOp::put(name(*key), value(args.size), None)));
+            let written = connections[0].txn(Txn::new().and_then(puts)).await;
+            written.map_err(|error| format!("writing the initial keys: {error}"))?;
+        }
+    }
+    let mut actors = Vec::new();
+    for (index, client) in (0..args.load.clients).zip(connections.into_iter().cycle()) {
+        let actor = EtcdActor::new(client, args.op, &args.load, index, value(args.size)).await;
+        actors.push(actor.map_err(|error| format!("creating a lease: {error}"))?);
+    }
+    Ok(actors)
+}
+
+/// Random letters and digits, like the texts of `quorate bench --op set`.
+fn value(size: u32) -> String {
+    (0..size).map(|_| fastrand::alphanumeric()).collect()
+}
+
+async fn find_leader<'a>(all: &'a [String], options: Option<&ConnectOptions>) -> Result<&'a str, String> {
+    for endpoint in all {
+        let mut client = connect(endpoint, options).await?;
+        let status = client.status().await.map_err(|error| format!("status of {endpoint}: {error}"))?;
+        if status.header().map(|header| header.member_id()) == Some(status.leader()) {
+            return Ok(endpoint);
+        }
+    }
+    Err(format!("none of {} is the leader: add the URLs of all members to --endpoints", all.join(", ")))
+}
+
+/// Reads the certificate of the authority, and the client's certificate and key.
+fn tls_options(dir: &Path) -> Result<ConnectOptions, String> {
+    let read = |file: &str| std::fs::read(dir.join(file)).map_err(|error| format!("reading {file}: {error}"));
+    let tls = TlsOptions::new()
+        .ca_certificate(Certificate::from_pem(read("ca.pem")?))
+        .identity(Identity::from_pem(read("cert.pem")?, read("key.pem")?));
+    Ok(ConnectOptions::new().with_tls(tls))
+}
+
+async fn connect(endpoint: &str, options: Option<&ConnectOptions>) -> Result<Client, String> {
+    Client::connect([endpoint], options.cloned())
+        .await
+        .map_err(|error| format!("connecting to {endpoint}: {error}"))
+}

@@ -1,0 +1,165 @@
+//! The closed loop of the load generators that `scripts/compare.sh` runs next to `quorate bench`.
+//!
+//! Like `quorate bench`, a generator has one thread, and each client waits for a reply before it
+//! sends the next request. The result covers only operations that end within the measured time,
+//! without connecting and the warm-up.
+
+use std::cell::RefCell;
+use std::fmt::Display;
+use std::process::ExitCode;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use hdrhistogram::Histogram;
+use serde::Serialize;
+use tokio::runtime::Builder;
+use tokio::task::{LocalSet, spawn_local};
+
+/// The allocator of `quorate`, so that it makes no difference.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// Time limit for connecting, and for the last replies after the measurement.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Longest latency that the histogram records, in microseconds. Longer ones count as this.
+const LONGEST_US: u64 = 60_000_000;
+/// Pause of a client after a failed request, so that it does not flood a dead server.
+const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
+
+/// The flags of all generators.
+#[derive(Debug, clap::Args)]
+pub struct Load {
+    /// Number of clients, each with one request in flight
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub clients: u32,
+    /// Number of keys, which the clients choose with the same probability
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub keys: u32,
+    /// Measured time in seconds
+    #[arg(long, default_value = "5", value_parser = seconds)]
+    secs: Duration,
+    /// Warm-up time in seconds
+    #[arg(long, default_value = "1", value_parser = seconds)]
+    warmup: Duration,
+}
+
+fn seconds(text: &str) -> Result<Duration, String> {
+    match text.parse() {
+        Ok(secs @ 0.01..=86_400.0) => Ok(Duration::from_secs_f64(secs)),
+        _ => Err(format!("`{text}` is not a number of seconds from 0.01 to 86400")),
+    }
+}
+
+/// A connected client.
+pub trait Actor: 'static {
+    /// Why an operation failed.
+    type Error: Display;
+
+    /// Sends the requests of one operation, and waits for their replies.
+    fn operate(&mut self) -> impl Future<Output = Result<(), Self::Error>>;
+}
+
+/// The object on stdout. Its fields are those of `quorate bench --json`.
+#[derive(Debug, Serialize)]
+struct Report {
+    secs: f64,
+    ops_per_sec: f64,
+    p50_us: u64,
+    p99_us: u64,
+    p999_us: u64,
+    errors: u64,
+}
+
+/// What the clients have measured so far.
+struct Tally {
+    latencies: Histogram<u64>,
+    errors: u64,
+    first_error: Option<String>,
+}
+
+impl Load {
+    /// An upper bound of the time from connecting to the last reply.
+    pub fn lifetime(&self) -> Duration {
+        self.warmup + self.secs + 2 * PATIENCE
+    }
+
+    /// Measures the clients that `connect` returns, and prints the result as one JSON object.
+    pub fn run(&self, connect: impl Future<Output = Result<Vec<impl Actor>, String>>) -> ExitCode {
+        let json = Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(|error| format!("starting a runtime: {error}"))
+            .and_then(|runtime| LocalSet::new().block_on(&runtime, self.measure(connect)))
+            .and_then(|report| serde_json::to_string(&report).map_err(|error| error.to_string()));
+        match json {
+            Ok(json) => {
+                println!("{json}");
+                ExitCode::SUCCESS
+            }
+            Err(error) => {
+                eprintln!("error: {error}");
+                ExitCode::FAILURE
+            }
+        }
+    }
+
+    async fn measure(
+        &self,
+        connect: impl Future<Output = Result<Vec<impl Actor>, String>>,
+    ) -> Result<Report, String> {
+        let late = |what| format!("{what} took more than {} s", PATIENCE.as_secs());
+        let actors = tokio::time::timeout(PATIENCE, connect).await.map_err(|_| late("connecting"))??;
+        let latencies = Histogram::new_with_bounds(1, LONGEST_US, 3).map_err(|error| error.to_string())?;
+        let tally = Rc::new(RefCell::new(Tally { latencies, errors: 0, first_error: None }));
+        let start = Instant::now() + self.warmup;
+        let end = start + self.secs;
+        let tasks: Vec<_> = actors
+            .into_iter()
+            .map(|actor| spawn_local(repeat(actor, start, end, Rc::clone(&tally))))
+            .collect();
+        for task in tasks {
+            let ended = tokio::time::timeout_at((end + PATIENCE).into(), task).await;
+            ended.map_err(|_| late("the last reply"))?.map_err(|error| error.to_string())?;
+        }
+        let Tally { latencies, errors, first_error } = &*tally.borrow();
+        if latencies.is_empty() {
+            return Err(format!("no operation succeeded: {}", first_error.as_deref().unwrap_or("no reply")));
+        }
+        if let Some(error) = first_error {
+            eprintln!("{errors} operations failed, the first with: {error}");
+        }
+        Ok(Report {
+            secs: self.secs.as_secs_f64(),
+            ops_per_sec: (latencies.len() as f64 / self.secs.as_secs_f64()).round(),
+            p50_us: latencies.value_at_quantile(0.5),
+            p99_us: latencies.value_at_quantile(0.99),
+            p999_us: latencies.value_at_quantile(0.999),
+            errors: *errors,
+        })
+    }
+}
+
+/// Runs one client until `end`. Operations that end before `start` are warm-up and do not count.
+async fn repeat(mut actor: impl Actor, start: Instant, end: Instant, tally: Rc<RefCell<Tally>>) {
+    loop {
+        let begun = Instant::now();
+        let result = actor.operate().await;
+        let now = Instant::now();
+        if now >= end {
+            return;
+        }
+        if now >= start {
+            let mut tally = tally.borrow_mut();
+            match &result {
+                Ok(()) => tally.latencies.saturating_record((now - begun).as_micros() as u64),
+                Err(error) => {
+                    tally.errors += 1;
+                    tally.first_error.get_or_insert_with(|| error.to_string());
+                }
+            }
+        }
+        if result.is_err() {
+            tokio::time::sleep(PAUSE_AFTER_ERROR).await;
+        }
+    }
+}
