@@ -24,7 +24,6 @@ use quorate_machine::access::Level;
 use quorate_machine::{Compacted, EventFilter, Position, Reader};
 use quorate_ports::shares::Permit;
 use quorate_ports::sse::{Events, UNBUFFERED};
-use quorate_ports::threads::{Load, Uncounted};
 use quorate_ports::{Caller, ErrorResponse, Missing, input};
 use quorate_service::tables::Damage;
 use quorate_service::{Event, Names, Service as _};
@@ -165,7 +164,6 @@ pub(super) async fn watch(
     uri: Uri,
     headers: HeaderMap,
     string_ints: Option<Extension<StringInts>>,
-    load: Option<Extension<Load>>,
 ) -> Answer {
     let mut params = Params::read(input::params(&uri)?)?;
     let after = begin(&headers, &params)?;
@@ -207,7 +205,6 @@ pub(super) async fn watch(
         acknowledged: None,
         was_ahead: false,
         _permit: permit,
-        _idle: load.map(|load| load.without_one()),
     };
     // An error here still sets the status of the response.
     let first = watch.read()?;
@@ -316,7 +313,6 @@ struct Watch {
     /// Whether this server had not reached the watch's position at the last sign of life.
     was_ahead: bool,
     _permit: Permit,
-    _idle: Option<Uncounted>,
 }
 
 impl Watch {
