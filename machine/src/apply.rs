@@ -11,14 +11,26 @@ use super::replies::{self, Admission};
 use super::sessions::{self, SessionCommand, SessionReply};
 use super::system::{self, SystemCommand, SystemReply};
 use super::uptime::Clocks;
-use super::versions::{FIRST_RELEASE, VERSION_3};
+use super::versions::{FIRST_RELEASE, ServiceVersion, VERSION_3};
 use super::{ApplyError, ErasedService, Machine, Registry, checkpoints, events, fence, state_size};
 use crate::delta::{
     ACCESS_SERVICE, Delta, DeltaResult, EntryReader, MAX_DELTAS_PER_ENTRY, Outcome, SESSION_SERVICE,
     SYSTEM_SERVICE,
 };
 
-/// The service of a run of deltas. Looked up once per run.
+/// What a delta's service stands for. Most deltas have the service of the one before them, so they
+/// share the look-up.
+#[derive(Debug, Clone, Copy)]
+struct Resolved<'a> {
+    name: &'a str,
+    target: Target,
+    /// `None` if the service must not run yet.
+    finalized: Option<ServiceVersion>,
+    /// The seed for the hashes of its commands.
+    seed: u64,
+}
+
+/// What executes a command.
 #[derive(Debug, Clone, Copy)]
 enum Target {
     Session,
@@ -53,23 +65,17 @@ impl Machine {
             self.advance_clocks(rows, deltas.time(), deltas.uptime())?;
         }
         let mut outcomes = Vec::with_capacity(deltas.left().min(MAX_DELTAS_PER_ENTRY));
-        let mut target = Target::Unknown;
-        let mut seed = 0;
-        let mut finalized = None;
+        let mut last: Option<Resolved<'_>> = None;
         for delta in deltas {
             let delta = delta.map_err(ApplyError::Entry)?;
-            if delta.begins {
-                target = self.target(delta.service);
-                seed = replies::hash_seed(&delta);
-            }
-            // Only a system command can change the versions within a run.
-            if delta.begins || matches!(target, Target::System) {
-                finalized = self.versions.of(delta.service);
-            }
+            // A system command can change the versions.
+            let same =
+                last.filter(|last| last.name == delta.service && !matches!(last.target, Target::System));
+            let service = last.insert(same.unwrap_or_else(|| self.resolve(delta.service)));
             self.revision += 1;
-            outcomes.push(match finalized.is_none_or(|finalized| finalized.lacks(delta.body)) {
+            outcomes.push(match service.finalized.is_none_or(|finalized| finalized.lacks(delta.body)) {
                 true => Outcome { revision: self.revision, result: too_new(&delta) },
-                false => self.apply_delta(rows, &delta, target, seed)?,
+                false => self.apply_delta(rows, &delta, service.target, service.seed)?,
             });
         }
         self.close_session(rows)?;
@@ -78,19 +84,22 @@ impl Machine {
         Ok(outcomes)
     }
 
-    fn target(&self, service: &str) -> Target {
-        match service {
+    fn resolve<'a>(&self, name: &'a str) -> Resolved<'a> {
+        let finalized = self.versions.of(name);
+        let target = match name {
             SESSION_SERVICE => Target::Session,
             SYSTEM_SERVICE => Target::System,
             ACCESS_SERVICE => Target::Access,
-            name => self
-                .registry
-                .place_of(name)
-                .and_then(|place| {
-                    Some(Target::Service { place, version: self.version_of(self.registry.at(place))? })
+            name => {
+                self.registry.place_of(name).zip(finalized).map_or(Target::Unknown, |(place, finalized)| {
+                    Target::Service {
+                        place,
+                        version: finalized.version.min(self.registry.at(place).version()),
+                    }
                 })
-                .unwrap_or(Target::Unknown),
-        }
+            }
+        };
+        Resolved { name, target, finalized, seed: replies::hash_seed(name) }
     }
 
     fn apply_delta(
@@ -123,7 +132,7 @@ impl Machine {
             Target::Service { place, .. } => self.registry.at(place).identity(delta.body),
             _ => delta.body,
         };
-        let hash = replies::command_hash(identity, seed);
+        let hash = replies::command_hash(identity, seed, delta.fence);
         let mut tables = Tables::new(rows, &self.scratch, sessions::NAMESPACE);
         let admission = self.sessions.admit(&mut tables, delta, hash, self.revision, self.clocks);
         intact(tables)?;
@@ -294,22 +303,19 @@ impl Machine {
             return Ok(DeltaResult::Refused(budget::refusal().into()));
         }
         let apply = |service: &dyn ErasedService, tables: &mut Tables<'_>, context: &mut Context<'_>| {
-            let result = service.apply(tables, context, delta.body);
+            let result = service.apply(tables, context, delta.body).ok()?;
             spent = context.spent();
-            result
+            // A refusal is large, so it is boxed before the result is passed on.
+            Some(result.map_or_else(|refusal| DeltaResult::Refused(refusal.into()), DeltaResult::Reply))
         };
         let principal = Some(delta.author.principal).filter(|principal| *principal != 0);
         let call = Call { place, version, session: delta.session, principal, command: Some(delta.body) };
-        let result = self.call(rows, call, apply)?.unwrap_or_else(|full| Ok(Err(full)));
+        let result = self.call(rows, call, apply)?.unwrap_or_else(|full| Some(DeltaResult::Refused(full)));
         self.budget.spend(spender, spent);
         if self.emitted.is_much() {
             self.store_events(rows)?;
         }
-        match result {
-            Ok(Ok(reply)) => Ok(DeltaResult::Reply(reply)),
-            Ok(Err(refusal)) => Ok(DeltaResult::Refused(refusal.into())),
-            Err(_) => Err(unsupported(delta)),
-        }
+        result.ok_or_else(|| unsupported(delta))
     }
 
     /// The revision, clocks and id base of the current delta.

@@ -104,9 +104,6 @@ pub struct Delta<'a> {
     pub author: Author,
     /// See [`Command::fence`].
     pub fence: Option<u64>,
-    /// Whether the delta begins a run. All deltas of a run have the same session, `acked`, service,
-    /// author and fence.
-    pub begins: bool,
 }
 
 /// Encodes `commands` as one log entry with the primary's `time`, and without an uptime.
@@ -156,18 +153,35 @@ where
         if let Some(token) = first.fence {
             push_mark(FENCE_MARK, (token, 0), &mut entry);
         }
-        let head: Head<'_> = (session, sequence, acked, service, more + 1);
-        codec::push_item(&head, &mut entry);
-        codec::push_item(&codec::Raw(body), &mut entry);
+        push_head((session, sequence, acked, service, more as u64 + 1), &mut entry);
+        codec::push_bytes(body, &mut entry);
         for command in commands.by_ref().take(more) {
-            codec::push_item(&codec::Raw(&command.body), &mut entry);
+            codec::push_bytes(&command.body, &mut entry);
         }
     }
     entry.into()
 }
 
 /// The common fields of a run: session, first sequence, acked, service, number of deltas.
-type Head<'a> = (u64, u64, u64, &'a str, usize);
+type Head<'a> = (u64, u64, u64, &'a str, u64);
+
+fn push_head((session, sequence, acked, service, deltas): Head<'_>, entry: &mut Vec<u8>) {
+    [session, sequence, acked].into_iter().for_each(|number| codec::push_number(number, entry));
+    codec::push_bytes(service.as_bytes(), entry);
+    codec::push_number(deltas, entry);
+}
+
+/// Takes a head from the front of `rest`. If it has the service `known`, its UTF-8 needs no check.
+#[inline]
+fn take_head<'a>(rest: &mut &'a [u8], known: &'a str) -> Result<Head<'a>, CodecError> {
+    let mut number = || codec::take_number(rest);
+    let (session, sequence, acked) = (number()?, number()?, number()?);
+    let service = match codec::take_bytes(rest)? {
+        name if name == known.as_bytes() => known,
+        name => str::from_utf8(name).map_err(|e| CodecError::Malformed(e.to_string()))?,
+    };
+    Ok((session, sequence, acked, service, codec::take_number(rest)?))
+}
 
 /// Room for what precedes the first run of an entry.
 const HEADER_BYTES: usize = 32;
@@ -177,8 +191,7 @@ const FENCE_MARK: u64 = 1;
 const UPTIME_MARK: u64 = 2;
 
 fn push_mark(kind: u64, values: (u64, u64), entry: &mut Vec<u8>) {
-    let mark: Head<'_> = (values.0, values.1, kind, "", 0);
-    codec::push_item(&mark, entry);
+    push_head((values.0, values.1, kind, "", 0), entry);
 }
 
 /// The sequence of the `nth` delta (from 0) of a run.
@@ -195,7 +208,7 @@ pub struct EntryReader<'a> {
     left: usize,
     head: Head<'a>,
     /// The number of deltas already read from the run.
-    nth: usize,
+    nth: u64,
     author: Author,
     fence: Option<u64>,
 }
@@ -209,7 +222,7 @@ impl<'a> EntryReader<'a> {
         let mut rest = codec::body(entry)?;
         let (time, left) = codec::take(&mut rest)?;
         let mut after_mark = rest;
-        let (uptime, rest) = match codec::take::<Head<'_>>(&mut after_mark) {
+        let (uptime, rest) = match take_head(&mut after_mark, "") {
             Ok((uptime, 0, UPTIME_MARK, "", 0)) => (Some(uptime), after_mark),
             _ => (None, rest),
         };
@@ -236,7 +249,7 @@ impl<'a> EntryReader<'a> {
     fn begin_run(&mut self) -> Result<(), CodecError> {
         (self.nth, self.fence) = (0, None);
         loop {
-            self.head = codec::take(&mut self.rest)?;
+            self.head = take_head(&mut self.rest, self.head.3)?;
             match self.head {
                 (principal, checked, AUTHOR_MARK, "", 0) => self.author = Author { principal, checked },
                 (token, 0, FENCE_MARK, "", 0) => self.fence = Some(token),
@@ -245,31 +258,32 @@ impl<'a> EntryReader<'a> {
         }
     }
 
+    #[inline]
     fn read(&mut self) -> Result<Delta<'a>, CodecError> {
-        let begins = self.nth == self.head.4;
-        if begins {
+        if self.nth == self.head.4 {
             self.begin_run()?;
         }
         let (session, first, acked, service, length) = self.head;
-        let sequence = sequence_in_run(session, first, self.nth as u64);
-        let possible = self.nth < length && length - self.nth <= self.left;
+        let sequence = sequence_in_run(session, first, self.nth);
+        let possible = self.nth < length && length - self.nth <= self.left as u64;
         let (Some(sequence), true) = (sequence, possible) else {
             return Err(CodecError::Malformed("a run of deltas is longer than its entry".to_owned()));
         };
-        let body = codec::take(&mut self.rest)?;
+        let body = codec::take_bytes(&mut self.rest)?;
         self.nth += 1;
         self.left -= 1;
         if self.left == 0 && codec::extensions(self.rest).is_err() {
             return Err(CodecError::Malformed("the entry continues after its last delta".to_owned()));
         }
         let Self { time, author, fence, .. } = *self;
-        Ok(Delta { session, sequence, acked, time, service, body, author, fence, begins })
+        Ok(Delta { session, sequence, acked, time, service, body, author, fence })
     }
 }
 
 impl<'a> Iterator for EntryReader<'a> {
     type Item = Result<Delta<'a>, CodecError>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.left == 0 {
             return None;
@@ -345,7 +359,7 @@ mod tests {
         ];
         assert_eq!(entry.as_ref(), wanted.concat(), "the log format has changed, so old logs cannot be read");
         let deltas = decode_entry(&entry).unwrap();
-        assert_eq!(deltas.iter().map(|delta| delta.begins).collect::<Vec<_>>(), [true, false, true]);
+        assert_eq!(deltas.iter().map(|delta| delta.sequence).collect::<Vec<_>>(), [2, 3, 4]);
         assert!(
             deltas.iter().all(|delta| delta.service == "counter" && delta.time == 250 && delta.acked == 1)
         );
@@ -412,8 +426,10 @@ mod tests {
         ];
         let entry = encode_entry(1, &commands);
         let deltas = decode_entry(&entry).unwrap();
-        let begins: Vec<u8> =
-            deltas.iter().filter(|d| d.begins).map(|d| d.body.first().copied().unwrap_or(0)).collect();
+        let (mut reader, mut begins) = (EntryReader::new(&entry).unwrap(), Vec::new());
+        while let Some(delta) = reader.next() {
+            begins.extend((reader.nth == 1).then_some(delta.unwrap().body[0]));
+        }
         assert_eq!(begins, [1, 3, 5, 6, 0, 8, 9]);
         let read: Vec<_> =
             deltas.iter().map(|d| (d.session, d.sequence, d.acked, d.service, d.body)).collect();

@@ -36,7 +36,7 @@ impl Machine {
         rows: &mut dyn Rows,
         call: Call<'_>,
         work: impl FnOnce(&dyn ErasedService, &mut Tables<'_>, &mut Context<'_>) -> R,
-    ) -> Result<Result<R, Refusal>, Damage> {
+    ) -> Result<Result<R, Box<Refusal>>, Damage> {
         let (service, at) = (self.registry.at(call.place), self.moment(call.version, call.principal));
         let run = |rows: &mut dyn Rows, emitted: &mut _| {
             let mut tables = Tables::new(rows, &self.scratch, service.name()).at_uptime(at.uptime);
@@ -54,7 +54,7 @@ impl Machine {
         let is_beyond = growth > 0 && count.bytes.saturating_add_signed(growth) > limit;
         if is_beyond && call.command.is_some_and(|body| !service.runs_when_full(body)) {
             self.emitted.rewind(mark);
-            return Ok(Err(state_size::refusal(count.bytes, limit)));
+            return Ok(Err(state_size::refusal(count.bytes, limit).into()));
         }
         draft::commit(rows, &changes)?;
         if std::mem::replace(&mut count.bytes, bytes) != bytes {

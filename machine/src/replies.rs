@@ -16,7 +16,7 @@ use quorate_service::codec::{self, CodecError, SmallBytes};
 use quorate_service::tables::Tables;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::reply_index::{Kept, ReplyIndex};
+use super::reply_index::{ReplyIndex, each_kept};
 use super::reply_rows::{ByNumber, ReplyRows, retain, size};
 use super::session_row::Session;
 use super::uptime::Clocks;
@@ -38,10 +38,11 @@ const UNSETTLED: usize = 4_096;
 #[derive(Default)]
 pub(super) struct Live {
     /// The session of the last delta. `None` between entries.
-    open: Option<(u64, Session)>,
-    /// Sessions that are newer than their rows.
-    unsettled: ByNumber<Session>,
-    /// The replies to the open session's deltas in the current entry, as a list of [`Kept`].
+    open: Option<(u64, Box<Session>)>,
+    /// Sessions that are newer than their rows. Boxed, because each delta may move one to `open` and back.
+    unsettled: ByNumber<Box<Session>>,
+    /// The replies to the open session's deltas in the current entry, as a list of
+    /// [`Kept`](super::reply_index::Kept).
     fresh: Vec<u8>,
     fresh_count: u32,
     fresh_index: ReplyIndex,
@@ -49,15 +50,15 @@ pub(super) struct Live {
     buffer: Vec<u8>,
 }
 
-/// The seed for the hashes of a run's commands. A retry must have the same service and fence.
-pub(super) fn hash_seed(delta: &Delta<'_>) -> u64 {
-    let service = xxh3_64(delta.service.as_bytes());
-    delta.fence.map_or(service, |token| xxh3_64_with_seed(&token.to_le_bytes(), service))
+/// The seed for the hashes of a service's commands.
+pub(super) fn hash_seed(service: &str) -> u64 {
+    xxh3_64(service.as_bytes())
 }
 
-/// The hash by which a session recognises a retry, from the command's identity.
-pub(super) fn command_hash(identity: &[u8], seed: u64) -> u64 {
-    xxh3_64_with_seed(identity, seed)
+/// The hash by which a session recognises a retry, from the command's identity. A retry must have the
+/// same service and fence.
+pub(super) fn command_hash(identity: &[u8], seed: u64, fence: Option<u64>) -> u64 {
+    xxh3_64_with_seed(identity, fence.map_or(seed, |token| xxh3_64_with_seed(&token.to_le_bytes(), seed)))
 }
 
 /// Whether a session admits a delta.
@@ -82,7 +83,7 @@ impl Live {
         if self.open.as_ref().is_none_or(|(id, _)| *id != delta.session) {
             self.close(tables)?;
             let session = self.unsettled.remove(&delta.session);
-            let session = session.or_else(|| Session::read(tables, delta.session));
+            let session = session.or_else(|| Session::read(tables, delta.session).map(Box::new));
             self.open = session.map(|session| (delta.session, session));
         }
         let Some((_, session)) = &mut self.open else {
@@ -97,7 +98,7 @@ impl Live {
         if delta.sequence <= session.max_sequence {
             let mut kept = self.fresh_index.find(&self.fresh, delta.sequence)?;
             if kept.is_none() {
-                let mut inline = codec::items::<Kept<'_>>(&session.inline);
+                let mut inline = each_kept(&session.inline);
                 kept = inline
                     .find(|kept| !matches!(kept, Ok((other, ..)) if *other != delta.sequence))
                     .transpose()?;
@@ -130,7 +131,8 @@ impl Live {
     pub(super) fn remember(&mut self, delta: &Delta<'_>, body_hash: u64, outcome: &Outcome, with_text: bool) {
         let Some((_, session)) = &mut self.open else { return };
         // Together, these form a `Kept`.
-        codec::push_item(&(delta.sequence, body_hash), &mut self.fresh);
+        codec::push_number(delta.sequence, &mut self.fresh);
+        codec::push_number(body_hash, &mut self.fresh);
         let bytes = codec::push_sized(&mut self.fresh, |list| match &outcome.result {
             DeltaResult::Refused(refusal) if !with_text => encode_refusal(outcome.revision, refusal, list),
             _ => codec::encode_into(outcome, list),
@@ -205,7 +207,7 @@ impl Live {
 
     /// A session that is newer than its row. Only valid between entries.
     pub(super) fn unsettled(&self, id: u64) -> Option<&Session> {
-        self.unsettled.get(&id)
+        self.unsettled.get(&id).map(Box::as_ref)
     }
 
     /// Forgets what is in memory about a session that has ended.

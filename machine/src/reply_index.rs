@@ -6,6 +6,17 @@ use quorate_service::codec::{self, CodecError};
 /// A kept reply: the sequence, the hash of the service and body, and the encoded outcome.
 pub(super) type Kept<'a> = (u64, u64, &'a [u8]);
 
+/// Takes the first reply from a list.
+#[inline]
+fn take_kept<'a>(list: &mut &'a [u8]) -> Result<Kept<'a>, CodecError> {
+    Ok((codec::take_number(list)?, codec::take_number(list)?, codec::take_bytes(list)?))
+}
+
+/// Iterates over the replies of a list. The caller stops at an error.
+pub(super) fn each_kept(mut list: &[u8]) -> impl Iterator<Item = Result<Kept<'_>, CodecError>> {
+    std::iter::from_fn(move || (!list.is_empty()).then(|| take_kept(&mut list)))
+}
+
 /// Where the replies of one list of [`Kept`] begin. The list may grow at its end. After any other
 /// change, the index must be cleared.
 #[derive(Default)]
@@ -25,7 +36,7 @@ impl ReplyIndex {
     pub(super) fn find<'a>(&mut self, list: &'a [u8], sequence: u64) -> Result<Option<Kept<'a>>, CodecError> {
         let mut rest = &list[self.end..];
         while !rest.is_empty() {
-            let (found, ..): Kept<'_> = codec::take(&mut rest)?;
+            let (found, ..) = take_kept(&mut rest)?;
             match self.places.last() {
                 Some((last, _)) if *last > found => {
                     let place = self.places.partition_point(|(other, _)| *other < found);
@@ -36,7 +47,7 @@ impl ReplyIndex {
             self.end = list.len() - rest.len();
         }
         let place = self.places.binary_search_by_key(&sequence, |(sequence, _)| *sequence).ok();
-        place.map(|place| codec::take(&mut &list[self.places[place].1..])).transpose()
+        place.map(|place| take_kept(&mut &list[self.places[place].1..])).transpose()
     }
 }
 

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use quorate_service::codec::{self, CodecError, Raw};
 use quorate_service::tables::{Table, Tables};
 
-use super::reply_index::{Kept, ReplyIndex};
+use super::reply_index::{Kept, ReplyIndex, each_kept};
 use super::session_row::Session;
 
 /// Replies by session and lowest sequence. Each row is a list of [`Kept`].
@@ -59,7 +59,7 @@ pub(super) struct Row {
 impl Row {
     fn of(list: &[u8]) -> Result<Self, CodecError> {
         let mut row = Self { ranges: Vec::new(), replies: 0, bytes: 0 };
-        for kept in codec::items::<Kept<'_>>(list) {
+        for kept in each_kept(list) {
             let (sequence, _, outcome) = kept?;
             match row.ranges.last_mut() {
                 Some((_, last)) if last.checked_add(1) == Some(sequence) => *last = sequence,
@@ -192,6 +192,9 @@ impl ReplyRows {
 
     /// Removes all rows of the session.
     pub(super) fn forget_all(&mut self, tables: &mut Tables<'_>, id: u64, session: &Session) {
+        if session.rows == 0 {
+            return;
+        }
         match self.drop_directory(id) {
             Some(directory) => {
                 directory.iter().for_each(|row| tables.remove(&REPLIES, &(id, row.lowest())));
@@ -262,7 +265,7 @@ pub(super) fn retain(
     session: &mut Session,
 ) -> Result<u32, CodecError> {
     let mut forgotten = 0;
-    for kept in codec::items::<Kept<'_>>(list) {
+    for kept in each_kept(list) {
         let kept = kept?;
         if kept.0 > session.acked {
             codec::push_item(&kept, left);

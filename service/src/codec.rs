@@ -157,8 +157,58 @@ pub fn push_item<T: Serialize + ?Sized>(item: &T, list: &mut Vec<u8>) {
         .expect("encoding to memory cannot fail");
 }
 
-/// Lengths below this one are encoded as a single byte.
-const LONG: usize = 251;
+/// Numbers below this one are encoded as a single byte. It marks a number of two bytes, and the next
+/// two values mark numbers of four and eight.
+const LONG: u8 = 251;
+
+/// Appends a number like [`push_item`], but inlined. For code that runs on every command.
+#[doc(hidden)]
+#[inline]
+pub fn push_number(number: u64, list: &mut Vec<u8>) {
+    let [a, b, c, d, e, f, g, h] = number.to_le_bytes();
+    match number {
+        ..251 => list.push(a),
+        251..0x1_0000 => list.extend_from_slice(&[LONG, a, b]),
+        0x1_0000..0x1_0000_0000 => list.extend_from_slice(&[LONG + 1, a, b, c, d]),
+        _ => list.extend_from_slice(&[LONG + 2, a, b, c, d, e, f, g, h]),
+    }
+}
+
+/// Appends bytes like a text or a [`Raw`]. See [`push_number`].
+#[doc(hidden)]
+#[inline]
+pub fn push_bytes(bytes: &[u8], list: &mut Vec<u8>) {
+    push_number(bytes.len() as u64, list);
+    list.extend_from_slice(bytes);
+}
+
+/// Takes what [`push_number`] has appended from the front of a list.
+#[doc(hidden)]
+#[inline]
+pub fn take_number(list: &mut &[u8]) -> Result<u64, CodecError> {
+    let (number, rest) = match **list {
+        [a @ 0..LONG, ref rest @ ..] => (a.into(), rest),
+        [LONG, a, b, ref rest @ ..] => (u16::from_le_bytes([a, b]).into(), rest),
+        [252, a, b, c, d, ref rest @ ..] => (u32::from_le_bytes([a, b, c, d]).into(), rest),
+        [253, a, b, c, d, e, f, g, h, ref rest @ ..] => (u64::from_le_bytes([a, b, c, d, e, f, g, h]), rest),
+        _ => return Err(missing("a number")),
+    };
+    *list = rest;
+    Ok(number)
+}
+
+/// Takes what [`push_bytes`] has appended from the front of a list.
+#[doc(hidden)]
+#[inline]
+pub fn take_bytes<'a>(list: &mut &'a [u8]) -> Result<&'a [u8], CodecError> {
+    let length = usize::try_from(take_number(list)?).unwrap_or(usize::MAX);
+    list.split_off(..length).ok_or_else(|| missing("the end of a text"))
+}
+
+#[cold]
+fn missing(what: &str) -> CodecError {
+    CodecError::Malformed(format!("{what} is missing"))
+}
 
 /// Appends the bytes that `write` produces, encoded like [`Raw`], but without a copy. Returns their
 /// number.
@@ -167,11 +217,11 @@ pub fn push_sized(list: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> usize
     list.push(0);
     write(list);
     let length = list.len() - at - 1;
-    if length < LONG {
+    if length < usize::from(LONG) {
         list[at] = length as u8;
     } else {
         let mut head = Vec::new();
-        push_item(&length, &mut head);
+        push_number(length as u64, &mut head);
         list.splice(at..=at, head);
     }
     length
@@ -259,13 +309,32 @@ mod tests {
 
     #[test]
     fn push_sized_encodes_like_raw() {
-        for length in [0, 1, LONG - 1, LONG, 300, 70_000] {
+        for length in [0, 1, 250, 251, 300, 70_000] {
             let bytes = vec![7; length];
             let (mut sized, mut raw) = (vec![1, 2], vec![1, 2]);
             assert_eq!(push_sized(&mut sized, |list| list.extend_from_slice(&bytes)), length);
             push_item(&Raw(&bytes), &mut raw);
             assert_eq!(sized, raw);
         }
+    }
+
+    #[test]
+    fn numbers_and_bytes_have_the_encoding_of_items() {
+        let powers = (0..64).flat_map(|bits| [(1 << bits) - 1, 1 << bits]);
+        for number in powers.chain([250, 251, u64::MAX]) {
+            let bytes = vec![7; number as usize % 300];
+            let (mut list, mut item) = (Vec::new(), Vec::new());
+            push_number(number, &mut list);
+            push_bytes(&bytes, &mut list);
+            push_item(&(number, Raw(&bytes)), &mut item);
+            assert_eq!(list, item);
+            for end in 0..=list.len() {
+                let rest = &mut &list[..end];
+                let taken = take_number(rest).and_then(|number| Ok((number, take_bytes(rest)?)));
+                assert_eq!(taken.ok(), (end == list.len()).then_some((number, &bytes[..])));
+            }
+        }
+        assert!(take_number(&mut &[254; 17][..]).is_err());
     }
 
     #[test]

@@ -52,6 +52,7 @@ pub trait Rows {
 
 /// The hash of one row, as part of the state hash (XXH3, 128 bits). It detects accidental
 /// differences, but not manipulation.
+#[inline]
 pub fn row_hash(key: &[u8], value: &[u8]) -> u128 {
     xxh3_128_with_seed(value, xxh3_64(key))
 }
