@@ -30,6 +30,9 @@ pub trait Service: Send + Sync + 'static {
     /// Whether [`Self::api_schemas`] leaves no type to trace. The code for that is then not compiled.
     #[doc(hidden)]
     const HAS_ALL_API_SCHEMAS: bool = false;
+    /// Whether every command can be decoded after it was encoded. Only debug builds then check that.
+    #[doc(hidden)]
+    const COMMANDS_ALWAYS_DECODE: bool = false;
     /// The commands that `apply` executes.
     type Command: Serialize + DeserializeOwned + Send;
     /// The reply of `apply`. For an enum, the JSON object contains the fields of the variant, so each

@@ -215,6 +215,7 @@ impl Content for i64 {
 impl Service for Counter {
     const NAME: &'static str = "counter";
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
+    const COMMANDS_ALWAYS_DECODE: bool = true;
     type Command = Command;
     type Reply = Reply;
     type Query = Query;

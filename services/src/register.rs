@@ -253,6 +253,7 @@ impl Content for Data {
 impl Service for Register {
     const NAME: &'static str = "register";
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
+    const COMMANDS_ALWAYS_DECODE: bool = true;
     type Command = Command;
     type Reply = Reply;
     type Query = Query;

@@ -39,6 +39,9 @@ pub(super) fn read<S: Service>(batch: &str, most: usize) -> Option<EncodedComman
 pub(super) fn encode_command<S: Service>(command: &S::Command, out: &mut Vec<u8>) -> Result<(), CodecError> {
     let start = out.len();
     codec::encode_into(command, out);
+    if S::COMMANDS_ALWAYS_DECODE && !cfg!(debug_assertions) {
+        return Ok(());
+    }
     codec::decode::<S::Command>(&out[start..]).map(drop)
 }
 

@@ -229,7 +229,7 @@ impl<S: Service> ErasedService for S {
     }
 
     fn command_from_tagged_json(&self, tagged: &str, out: &mut Vec<u8>) -> Result<(), BadRequest> {
-        let command: S::Command = strict::from_json(tagged.as_bytes())
+        let command: S::Command = strict::from_text(tagged)
             .or_else(|error| unit_variant(tagged).ok_or_else(|| bad_request(without_position(&error))))?;
         encode_command::<S>(&command, out).map_err(|e| {
             let text =
@@ -342,7 +342,7 @@ impl<S: Service> ErasedService for S {
 fn unit_variant<C: DeserializeOwned>(tagged: &str) -> Option<C> {
     let (name, rest) = tagged.trim_ascii().strip_prefix('{')?.split_once(':')?;
     let has_no_fields = rest.bytes().filter(|byte| !byte.is_ascii_whitespace()).eq(*b"{}}");
-    strict::from_json(name.as_bytes()).ok().filter(|_| has_no_fields)
+    strict::from_text(name).ok().filter(|_| has_no_fields)
 }
 
 /// Decodes the query `name` with URL parameters.

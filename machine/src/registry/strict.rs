@@ -24,8 +24,19 @@ use crate::number;
 /// If the text is not valid JSON, does not match the type, has unknown or repeated fields, has a
 /// list instead of an object, or continues after the value.
 pub fn from_json<'de, T: Deserialize<'de>>(text: &'de [u8]) -> Result<T, serde_json::Error> {
-    let mut json = serde_json::Deserializer::from_slice(text);
-    let again = || serde_path_to_error::deserialize(Strict(&mut serde_json::Deserializer::from_slice(text)));
+    read(|| serde_json::Deserializer::from_slice(text))
+}
+
+/// Like [`from_json`], but faster, because no string needs a check of its UTF-8.
+pub(super) fn from_text<'de, T: Deserialize<'de>>(text: &'de str) -> Result<T, serde_json::Error> {
+    read(|| serde_json::Deserializer::from_str(text))
+}
+
+fn read<'de, T: Deserialize<'de>, R: serde_json::de::Read<'de>>(
+    open: impl Fn() -> serde_json::Deserializer<R>,
+) -> Result<T, serde_json::Error> {
+    let mut json = open();
+    let again = || serde_path_to_error::deserialize(Strict(&mut open()));
     let value = T::deserialize(Strict(&mut json)).map_err(|error| naming_field::<T, _>(error, again))?;
     json.end()?;
     Ok(value)
