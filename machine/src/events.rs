@@ -3,9 +3,11 @@
 use std::collections::VecDeque;
 use std::ops::{Bound, ControlFlow};
 
-use quorate_service::events::{BLOCK_BYTES, Block, Emitted, Extent, TopicHash};
+use bytes::Bytes;
+use quorate_service::codec::{self, CodecError};
+use quorate_service::events::{BLOCK_BYTES, Emitted, Extent, Stored, TopicHash, stored};
 use quorate_service::tables::{Table, Tables, View};
-use quorate_service::{Event, MAX_EVENT_BYTES, Position};
+use quorate_service::{Event, Extended as _, MAX_EVENT_BYTES, Position};
 use serde::{Deserialize, Serialize};
 
 use super::last_events::LastEvents;
@@ -26,7 +28,7 @@ const _: () = assert!(ROOM.0 < MAX_EVENTS && ROOM.1 + 2 * (BLOCK_BYTES + MAX_EVE
 
 /// The events of a log entry, by the position of the first one. Many events are split into several
 /// rows.
-const BLOCKS: Table<Position, Block> = Table::new("events");
+const BLOCKS: Table<Position, Bytes> = Table::new("events");
 const STATE: Table<(), Evicted> = Table::new("evicted");
 
 /// The position of the last evicted event.
@@ -51,14 +53,19 @@ impl Kept {
     pub(super) fn find(tables: &View<'_>) -> Self {
         let evicted = tables.get(&STATE, &()).unwrap_or_default();
         let mut kept = Self { last: LastEvents::unknown_through(evicted.through), ..Self::default() };
-        tables.range(&BLOCKS, (Bound::Unbounded, Bound::Unbounded), |_, block| {
-            if let Some(extent) = block.extent() {
+        each_block(tables, Bound::Unbounded, |block| {
+            let mut extent = None;
+            for event in stored(block) {
+                let Stored { position, service, topic, .. } = event?;
+                kept.last.note(position, TopicHash::of(service, topic));
+                let (first, events) =
+                    extent.map_or((position, 0), |Extent { first, events, .. }| (first, events));
+                extent = Some(Extent { first, last: position, events: events + 1, bytes: block.len() });
+            }
+            if let Some(extent) = extent {
                 kept.push(extent);
             }
-            for (position, event) in &block.events {
-                kept.last.note(*position, TopicHash::of(&event.service, &event.topic));
-            }
-            ControlFlow::Continue(())
+            Ok(ControlFlow::Continue(()))
         });
         kept
     }
@@ -124,7 +131,7 @@ impl Kept {
         tables: &View<'_>,
         after: Position,
         limit: usize,
-        wanted: impl Fn(&Event) -> bool,
+        wanted: impl Fn(&Stored<'_>) -> bool,
     ) -> Result<(Vec<(Position, Event)>, Position), Compacted> {
         let evicted = tables.get(&STATE, &()).unwrap_or_default();
         if after < evicted.through {
@@ -133,20 +140,37 @@ impl Kept {
         let (mut found, mut next) = (Vec::new(), after);
         let first = self.blocks.partition_point(|block| block.last <= after);
         let Some(first) = self.blocks.get(first).map(|block| block.first) else { return Ok((found, next)) };
-        tables.range(&BLOCKS, (Bound::Included(&first), Bound::Unbounded), |_, block| {
-            for (position, event) in block.events {
+        each_block(tables, Bound::Included(&first), |block| {
+            for event in stored(block) {
+                let event = event?;
                 if found.len() == limit {
-                    return ControlFlow::Break(());
+                    return Ok(ControlFlow::Break(()));
                 }
-                if position > after {
-                    next = position;
-                    found.extend(wanted(&event).then_some((position, event)));
+                if event.position > after {
+                    next = event.position;
+                    if wanted(&event) {
+                        found.push((event.position, event.render()?));
+                    }
                 }
             }
-            ControlFlow::Continue(())
+            Ok(ControlFlow::Continue(()))
         });
         Ok((found, next))
     }
+}
+
+/// Calls `each` with the stored blocks, until it breaks. An error counts as damage of the block's row.
+fn each_block(
+    tables: &View<'_>,
+    from: Bound<&Position>,
+    mut each: impl FnMut(&[u8]) -> Result<ControlFlow<()>, CodecError>,
+) {
+    tables.range_records(
+        &BLOCKS,
+        (from, Bound::Unbounded),
+        |record| each(codec::decode(record)?),
+        |_, flow| flow,
+    );
 }
 
 /// Events that were requested have already been evicted.

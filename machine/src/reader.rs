@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use quorate_service::events::Emitted;
+use quorate_service::events::{Emitted, Stored};
 use quorate_service::tables::{Damage, Rows, Scratch, View};
 use quorate_service::{Context, Event, Lookup, Millis, Position, QueryContext, Refusal, Waits};
 
@@ -349,7 +349,7 @@ impl<'a> Reader<'a> {
         &self,
         after: Position,
         limit: usize,
-        wanted: impl Fn(&Event) -> bool,
+        wanted: impl Fn(&Stored<'_>) -> bool,
     ) -> Result<Result<(Vec<(Position, Event)>, Position), Compacted>, Damage> {
         self.view(events::NAMESPACE, |view| self.machine.events.read(view, after, limit, wanted))
     }

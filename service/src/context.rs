@@ -6,6 +6,9 @@ use serde::Serialize;
 
 use crate::events::Emitted;
 
+/// The first cluster version in which events may be packed.
+const PACKS_SINCE: u32 = 3;
+
 /// A time in milliseconds since the Unix epoch, or a duration in milliseconds.
 pub type Millis = u64;
 
@@ -121,18 +124,34 @@ impl<'a> Context<'a> {
     /// Publishes `event` on `topic`. Watches receive events in order. Control characters in the
     /// topic are replaced by spaces.
     pub fn emit(&mut self, topic: impl AsRef<str>, event: &impl Serialize) {
+        self.emitted.push(self.at.revision, self.service, &printable(topic.as_ref()), event);
+    }
+
+    /// Like [`Self::emit`], but faster: the event is stored in binary. Watches get the same JSON if it
+    /// consists of structs, options, texts, booleans and integers of up to 64 bits.
+    #[doc(hidden)]
+    pub fn emit_packed(&mut self, topic: impl AsRef<str>, event: &impl Serialize) {
         self.emit_for(self.service, topic, event);
     }
 
-    /// Like [`Self::emit`], for a change of a table that belongs to the service `owner`.
+    /// Like [`Self::emit_packed`], for a change of a table that belongs to the service `owner`.
     #[doc(hidden)]
     pub fn emit_for(&mut self, owner: &'static str, topic: impl AsRef<str>, event: &impl Serialize) {
-        let topic = topic.as_ref();
-        // Avoids a copy in the common case without control characters.
-        let topic = match topic.bytes().any(|byte| byte.is_ascii_control()) {
-            false => Cow::Borrowed(topic),
-            true => Cow::Owned(topic.replace(char::is_control, " ")),
-        };
-        self.emitted.push(self.at.revision, owner, &topic, event);
+        let topic = printable(topic.as_ref());
+        if self.at.cluster_version >= PACKS_SINCE {
+            self.emitted.push_packed(self.at.revision, owner, &topic, event);
+        } else {
+            self.emitted.push(self.at.revision, owner, &topic, event);
+        }
+    }
+}
+
+/// Replaces control characters by spaces. Copies nothing in the common case without any.
+#[inline]
+fn printable(topic: &str) -> Cow<'_, str> {
+    if topic.bytes().any(|byte| byte.is_ascii_control()) {
+        Cow::Owned(topic.replace(char::is_control, " "))
+    } else {
+        Cow::Borrowed(topic)
     }
 }

@@ -200,7 +200,7 @@ impl Service for Limits {
         }
         tables.put(&BUCKETS, &take.name, &(now + after));
         let remaining = tokens_left(after);
-        context.emit(&take.name, &Changed { name: &take.name, remaining });
+        context.emit_packed(&take.name, &Changed { name: &take.name, remaining });
         if stored.is_none() {
             schedule(tables, take.name, now + after);
         }

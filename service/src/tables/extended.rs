@@ -30,7 +30,7 @@ pub trait Extended: Timed {
         &self,
         table: &Table<K, V>,
         bounds: (Bound<&K>, Bound<&K>),
-        decode: impl Fn(&[u8]) -> Result<R, CodecError>,
+        decode: impl FnMut(&[u8]) -> Result<R, CodecError>,
         each: impl FnMut(K, R) -> ControlFlow<()>,
     );
 
@@ -60,7 +60,7 @@ macro_rules! extended {
                 &self,
                 table: &Table<K, V>,
                 bounds: (Bound<&K>, Bound<&K>),
-                decode: impl Fn(&[u8]) -> Result<R, CodecError>,
+                decode: impl FnMut(&[u8]) -> Result<R, CodecError>,
                 each: impl FnMut(K, R) -> ControlFlow<()>,
             ) {
                 self.scope.range(self.rows, table, bounds, decode, each);

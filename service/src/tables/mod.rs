@@ -175,7 +175,7 @@ impl Scope {
         rows: &dyn Rows,
         table: &Table<K, V>,
         bounds: (Bound<&K>, Bound<&K>),
-        decode: impl Fn(&[u8]) -> Result<R, CodecError>,
+        mut decode: impl FnMut(&[u8]) -> Result<R, CodecError>,
         mut each: impl FnMut(K, R) -> ControlFlow<()>,
     ) {
         let prefix = table.prefix(self.namespace);

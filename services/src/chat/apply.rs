@@ -162,11 +162,11 @@ pub(super) fn say(
     tables.put(&STATE, &(), &state);
     let message = Message::new(number, stored);
     match &message.to {
-        None => context.emit("all", &message),
+        None => context.emit_packed("all", &message),
         Some(to) => {
-            context.emit(format!("@{to}"), &message);
+            context.emit_packed(format!("@{to}"), &message);
             if *to != message.from {
-                context.emit(format!("@{}", message.from), &message);
+                context.emit_packed(format!("@{}", message.from), &message);
             }
         }
     }
@@ -264,7 +264,7 @@ pub(super) fn delete(
 }
 
 pub(super) fn emit_account(context: &mut Context<'_>, name: &str, online: bool, exists: bool) {
-    context.emit("accounts", &AccountRow { name: name.to_owned(), online, exists });
+    context.emit_packed("accounts", &AccountRow { name: name.to_owned(), online, exists });
 }
 
 #[cfg(test)]

@@ -93,7 +93,7 @@ pub(super) fn load(
     for name in before.into_iter().chain(OPENING.map(str::to_owned)) {
         if !seen.contains(&name) && tables.get(&STOCKS, &name).is_some() {
             tables.remove(&STOCKS, &name);
-            context.emit(&name, &Removed { name: &name, removed: true });
+            context.emit_packed(&name, &Removed { name: &name, removed: true });
         }
     }
     let count = stocks.len() as u64;
@@ -133,6 +133,6 @@ pub(super) fn put(
 ) -> StockRow {
     tables.put(&STOCKS, &name, &stock);
     let row = StockRow::new(name, stock);
-    context.emit(&row.name, &row);
+    context.emit_packed(&row.name, &row);
     row
 }

@@ -69,10 +69,10 @@ impl<'x, 't, 'c> Desk<'x, 't, 'c> {
         self.tables.put(&JOBS, &id, job);
         if state == State::Ready {
             let slot = job.key.as_deref().map(slot_of);
-            self.context.emit(format!("ready:{}", self.name), &ReadyEvent { job: id, slot });
+            self.context.emit_packed(format!("ready:{}", self.name), &ReadyEvent { job: id, slot });
         } else {
             let worker = (!job.worker.is_empty()).then(|| job.worker.clone());
-            self.context.emit(&self.name, &JobEvent { job: id, state, worker });
+            self.context.emit_packed(&self.name, &JobEvent { job: id, state, worker });
         }
     }
 
@@ -325,7 +325,7 @@ fn cancel_running(
     let member = tables.get(&MEMBERS, &job.member).filter(|member| member.token == job.token);
     let mut desk = Desk::open(tables, context, &job.queue);
     let event = JobEvent { job: id, state: State::Cancelled, worker: Some(job.worker.clone()) };
-    desk.context.emit(format!("cancelled:{}", desk.name), &event);
+    desk.context.emit_packed(format!("cancelled:{}", desk.name), &event);
     match (member, job.key.clone()) {
         (Some(mut member), Some(key)) => {
             desk.set_state(id, &mut job, State::Cancelled);

@@ -91,7 +91,8 @@ impl Desk<'_, '_, '_> {
     fn emit_ring_event(&mut self, worker: Option<&str>, what: &str) {
         let Ring { epoch, phase, pending, .. } = self.queue.ring;
         let (worker, what) = (worker.map(str::to_owned), what.to_owned());
-        self.context.emit(format!("ring:{}", self.name), &RingEvent { epoch, phase, pending, worker, what });
+        self.context
+            .emit_packed(format!("ring:{}", self.name), &RingEvent { epoch, phase, pending, worker, what });
     }
 
     /// Moves the ring to the next phase, and further while no member has to acknowledge.

@@ -173,7 +173,7 @@ impl Change<'_, '_, '_> {
                 self.dequeue(&mut lock, id, deadline);
                 self.grant(name, &mut lock, id, &mut claim);
                 self.tables.put(&CLAIMS, &(name.clone(), id), &claim);
-                self.context.emit(claim_topic(id), &Event::Changed);
+                self.context.emit_packed(claim_topic(id), &Event::Changed);
             } else {
                 self.remove(name, &mut lock, id, &claim, Cause::Expired);
             }
@@ -193,7 +193,7 @@ impl Change<'_, '_, '_> {
         self.tables.put(&GRANTED, &(), &granted);
         let (token, lease) = (self.context.id(granted), claim.lease);
         *lock = Lock { permits: claim.permits, held: lock.held + 1, served: id, ..*lock };
-        self.context.emit(name, &Event::Granted { name, token, lease, value: &claim.value });
+        self.context.emit_packed(name, &Event::Granted { name, token, lease, value: &claim.value });
         self.tables.put_new(&GRANTS, &token, &Grant { name: name.to_owned(), claim: id, lease });
         claim.state = State::Held { token };
     }
@@ -210,7 +210,7 @@ impl Change<'_, '_, '_> {
             State::Held { token } => {
                 self.tables.count_down("the number of a lock's holders", &mut lock.held, 1);
                 self.tables.remove(&GRANTS, &token);
-                self.context.emit(name, &Event::Released { name, token, lease: claim.lease, cause });
+                self.context.emit_packed(name, &Event::Released { name, token, lease: claim.lease, cause });
             }
         }
         self.tables.remove(&CLAIMS, &(name.to_owned(), id));
@@ -218,6 +218,6 @@ impl Change<'_, '_, '_> {
         leases::change_usage(self.tables, claim.owner, |tables, usage| {
             tables.count_down("the number of an owner's claims", &mut usage.claims, 1);
         });
-        self.context.emit(claim_topic(id), &Event::Changed);
+        self.context.emit_packed(claim_topic(id), &Event::Changed);
     }
 }

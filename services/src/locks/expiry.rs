@@ -112,6 +112,6 @@ fn sweep(change: &mut Change<'_, '_, '_>, id: u64) {
     // Each claim took a step. So if one is left, the scan has found all claims.
     if change.step() {
         leases::remove(change.tables, id, lease);
-        change.context.emit(lease_topic(id), &Event::LeaseEnded { lease: id, cause });
+        change.context.emit_packed(lease_topic(id), &Event::LeaseEnded { lease: id, cause });
     }
 }

@@ -195,6 +195,20 @@ fn before_version_3_the_events_of_counters_show_only_values() {
 }
 
 #[test]
+fn one_block_has_events_in_json_until_version_3_and_packed_ones_after_it() {
+    let versions = Versions { cluster: FIRST_RELEASE, ..registry().versions().clone() };
+    let mut cluster = Cluster { replicas: Replicas::with_versions(registry(), &versions), now: 0 };
+    let add = cluster.command("counter/add", &json!({"name": "c", "amount": -1}));
+    let finalize = codec::encode(&SystemCommand::Finalize(registry().versions().clone()));
+    cluster.replicas.apply(0, &[add.clone(), Command::sessionless(SYSTEM_SERVICE, finalize), add]);
+    cluster.replicas.reopen();
+    let [(_, block)] = cluster.rows("event", "events")[..] else { panic!("not one block") };
+    assert_eq!(block.split(|byte| *byte == b'{').count(), 2, "not one event in JSON");
+    assert_eq!(cluster.events_after(0), [-1, -2].map(|value| json!({"name": "c", "value": value})));
+    assert_eq!(cluster.events_after(1), [json!({"name": "c", "value": -2})]);
+}
+
+#[test]
 fn a_tick_removes_fewer_large_registers() {
     let mut cluster = Cluster::new();
     let text = "x".repeat(1 << 18);

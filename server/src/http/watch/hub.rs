@@ -160,19 +160,20 @@ impl Feeds {
         number
     }
 
-    /// Adds the events of a block to their feeds. Returns `None` if the block is malformed.
+    /// Adds the events of a block to their feeds, and renders each of those once. Returns `None` if the
+    /// block is malformed.
     fn add(&mut self, block: &[u8]) -> Option<()> {
         for event in stored(block) {
-            let (position, service, topic, data) = event.ok()?;
-            let mut published = None;
-            for number in self.index.matching(service, topic) {
-                let published = published.get_or_insert_with(|| {
-                    let event =
-                        Event { service: service.to_owned(), topic: topic.to_owned(), data: data.to_owned() };
-                    Arc::new(Published { position, event, encoded: Default::default() })
-                });
+            let event = event.ok()?;
+            let mut numbers = self.index.matching(event.service, event.topic).peekable();
+            if numbers.peek().is_none() {
+                continue;
+            }
+            let (position, event) = (event.position, event.render().ok()?);
+            let published = Arc::new(Published { position, event, encoded: Default::default() });
+            for number in numbers {
                 let Some(feed) = self.feeds.get_mut(&number) else { continue };
-                feed.recent.push_back(Arc::clone(published));
+                feed.recent.push_back(Arc::clone(&published));
                 self.recent.push_back((number, published.size()));
                 self.bytes += published.size();
                 if !std::mem::replace(&mut feed.is_unheard, true) {

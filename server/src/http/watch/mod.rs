@@ -342,7 +342,9 @@ impl Watch {
         loop {
             match self.subscription.next(self.after) {
                 Next::Events(events, next) => {
-                    let visible = events.iter().filter(|published| self.may_see(&published.event));
+                    let visible = events
+                        .iter()
+                        .filter(|published| self.may_see(&published.event.service, &published.event.topic));
                     visible.for_each(|event| out.extend_from_slice(event.encoded(self.format)));
                     self.after = next;
                     // If the caller may read none of them, there may be more.
@@ -375,9 +377,8 @@ impl Watch {
         Ok(())
     }
 
-    fn may_see(&self, event: &Event) -> bool {
-        let registry = self.app.node.state().registry();
-        self.user.check_topic(registry, &event.service, &event.topic).is_ok()
+    fn may_see(&self, service: &str, topic: &str) -> bool {
+        self.user.check_topic(self.app.node.state().registry(), service, topic).is_ok()
     }
 
     /// Returns a page of events from the table, and the position after it.
@@ -386,8 +387,9 @@ impl Watch {
         if !machine.may_have_events(self.after, &self.filter) {
             return Ok(Ok((Vec::new(), reached)));
         }
-        let wanted = |event: &Event| self.filter.accepts(&event.service, &event.topic) && self.may_see(event);
-        let page = machine.events(self.after, PAGE, wanted)?;
+        let page = machine.events(self.after, PAGE, |event| {
+            self.filter.accepts(event.service, event.topic) && self.may_see(event.service, event.topic)
+        })?;
         Ok(page.map(|(events, next)| {
             let next = if events.len() < PAGE { reached } else { next };
             (events, next)

@@ -1,7 +1,10 @@
 //! Events that services publish, and their encoding.
+//!
+//! The content of an event is JSON, or it is *packed*: MessagePack, which takes less than a third of
+//! the time to write. A packed event has the names of its fields, so a reader converts it to JSON
+//! without its type or its service.
 
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::Serialize;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::codec::{self, CodecError, Raw};
@@ -27,12 +30,43 @@ pub const MAX_EVENT_BYTES: usize = 64 << 10;
 /// Size at which a block is complete, in bytes.
 pub const BLOCK_BYTES: usize = 64 << 10;
 
-/// An event in a block: position, service, topic, data.
-pub type Stored<'a> = (Position, &'a str, &'a str, &'a str);
+/// The byte before the MessagePack of a packed event. UTF-8 never contains it, so no JSON does.
+const PACKED: u8 = 0xc1;
+/// Maximum size of a packed event, in bytes. Its JSON is at most six times as long, as `\u0000` is.
+const MAX_PACKED_BYTES: usize = MAX_EVENT_BYTES / 6;
 
-/// Iterates over the events of an encoded [`Block`], without copying them.
+/// An event in a block. A block is a list of events, which are stored in one row.
+#[derive(Debug, Clone, Copy)]
+pub struct Stored<'a> {
+    pub position: Position,
+    pub service: &'a str,
+    pub topic: &'a str,
+    data: &'a [u8],
+}
+
+impl Stored<'_> {
+    /// Copies the event, with its content as JSON.
+    pub fn render(&self) -> Result<Event, CodecError> {
+        let json = match self.data {
+            [PACKED, packed @ ..] => unpack(packed).map_err(|e| CodecError::Malformed(e.to_string()))?,
+            json => json.to_vec(),
+        };
+        let data = String::from_utf8(json).map_err(|e| CodecError::Malformed(e.to_string()))?;
+        Ok(Event { service: self.service.to_owned(), topic: self.topic.to_owned(), data })
+    }
+}
+
+/// Converts MessagePack to JSON.
+fn unpack(packed: &[u8]) -> serde_json::Result<Vec<u8>> {
+    let mut json = serde_json::Serializer::new(Vec::with_capacity(2 * packed.len()));
+    serde_transcode::transcode(&mut rmp_serde::Deserializer::from_read_ref(packed), &mut json)?;
+    Ok(json.into_inner())
+}
+
+/// Iterates over the events of a block, without copying them.
 pub fn stored(block: &[u8]) -> impl Iterator<Item = Result<Stored<'_>, CodecError>> {
     codec::items(block)
+        .map(|item| item.map(|(position, service, topic, data)| Stored { position, service, topic, data }))
 }
 
 /// Identifies the service and the topic of an event, without their names.
@@ -45,13 +79,14 @@ pub struct TopicHash {
 }
 
 impl TopicHash {
+    #[inline]
     pub fn of(service: &str, topic: &str) -> Self {
         let service = xxh3_64(service.as_bytes());
         Self { service, topic: xxh3_64_with_seed(topic.as_bytes(), service) }
     }
 }
 
-/// Collects events, encoded as [`Block`]s, until they are written to rows. A row with thousands of
+/// Collects events in blocks, until they are written to rows. A row with thousands of
 /// events is much cheaper than thousands of rows.
 #[derive(Default)]
 pub struct Emitted {
@@ -76,14 +111,33 @@ pub struct Mark {
 }
 
 impl Emitted {
+    /// Adds an event as JSON.
     pub fn push(&mut self, revision: u64, service: &str, topic: &str, event: &impl Serialize) {
+        self.push_with(revision, service, topic, |out| push_json(event, out));
+    }
+
+    /// Adds an event in packed form, unless its JSON could be too large.
+    pub(crate) fn push_packed(&mut self, revision: u64, service: &str, topic: &str, event: &impl Serialize) {
+        self.push_with(revision, service, topic, |out| {
+            let start = out.len();
+            out.push(PACKED);
+            if rmp_serde::encode::write_named(out, event).is_err() || out.len() - start > MAX_PACKED_BYTES {
+                out.truncate(start);
+                push_json(event, out);
+            }
+        });
+    }
+
+    fn push_with(&mut self, revision: u64, service: &str, topic: &str, data: impl FnOnce(&mut Vec<u8>)) {
         let position = match self.last {
             (last, number) if last == revision => (revision, number + 1),
             _ => (revision, 0),
         };
-        // Together, these form a `Stored`: bytes have the same encoding as text.
-        codec::push_item(&(position, service, topic), &mut self.encoded);
-        codec::push_sized(&mut self.encoded, |out| push_json(event, out));
+        codec::push_number(revision, &mut self.encoded);
+        codec::push_number(position.1.into(), &mut self.encoded);
+        codec::push_bytes(service.as_bytes(), &mut self.encoded);
+        codec::push_bytes(topic.as_bytes(), &mut self.encoded);
+        codec::push_sized(&mut self.encoded, data);
         self.last = position;
         self.topics.push((position, TopicHash::of(service, topic)));
         let extent =
@@ -123,7 +177,7 @@ impl Emitted {
         &self.topics
     }
 
-    /// Passes all events to `store`, as encoded [`Block`]s, and removes them.
+    /// Passes all events to `store`, in blocks, and removes them.
     pub fn finish(&mut self, mut store: impl FnMut(Extent, Raw<'_>)) {
         self.topics.clear();
         for (extent, encoded) in self.full.drain(..) {
@@ -159,75 +213,5 @@ pub struct Extent {
     pub bytes: usize,
 }
 
-/// Several events, in order, which are stored in one row.
-pub struct Block {
-    pub events: Vec<(Position, Event)>,
-    pub bytes: usize,
-}
-
-impl<'de> Deserialize<'de> for Block {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let encoded = bytes::Bytes::deserialize(deserializer)?;
-        let events = stored(&encoded).map(|item| {
-            let (position, service, topic, data) = item.map_err(D::Error::custom)?;
-            let event = Event { service: service.to_owned(), topic: topic.to_owned(), data: data.to_owned() };
-            Ok((position, event))
-        });
-        Ok(Self { events: events.collect::<Result<_, _>>()?, bytes: encoded.len() })
-    }
-}
-
-impl Block {
-    /// The extent of the block; `None` if it has no events, which never happens in stored blocks.
-    pub fn extent(&self) -> Option<Extent> {
-        let ((first, _), (last, _)) = (self.events.first()?, self.events.last()?);
-        Some(Extent { first: *first, last: *last, events: self.events.len(), bytes: self.bytes })
-    }
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{Context, Moment};
-
-    #[test]
-    fn the_encoding_of_a_block_is_pinned() {
-        let mut emitted = Emitted::default();
-        emitted.push(7, "a", "t", &1);
-        emitted.push(7, "b", "u", &"x");
-        emitted.push(8, "a", "t", &2);
-        let mut encoded = Vec::new();
-        emitted.finish(|extent, block| {
-            assert_eq!((extent.first, extent.last, extent.events), ((7, 0), (8, 0), 3));
-            encoded = codec::encode(&block);
-        });
-        let wanted = [
-            &[1, 26][..],
-            b"\x07\x00\x01a\x01t\x011",
-            b"\x07\x01\x01b\x01u\x03\"x\"",
-            b"\x08\x00\x01a\x01t\x012",
-        ];
-        assert_eq!(encoded, wanted.concat(), "the format has changed, so old blocks cannot be read");
-        let block: Block = codec::decode(&encoded).unwrap();
-        let positions: Vec<Position> = block.events.iter().map(|(position, _)| *position).collect();
-        assert_eq!(positions, [(7, 0), (7, 1), (8, 0)]);
-        assert_eq!(block.events[1].1.data, "\"x\"");
-        emitted.finish(|_, _| panic!("no event was emitted since"));
-    }
-
-    #[test]
-    fn control_characters_in_a_topic_become_spaces() {
-        let mut emitted = Emitted::default();
-        Context::new("a", Moment { revision: 7, ..Default::default() }, 0, &mut emitted)
-            .emit("one\r\ntwo", &1);
-        emitted.finish(|_, block| {
-            let block: Block = codec::decode(&codec::encode(&block)).unwrap();
-            assert_eq!(block.events[0].1.topic, "one  two");
-        });
-    }
-
-    #[test]
-    fn a_damaged_block_is_refused() {
-        assert!(codec::decode::<Block>(&[1, 2, 7, 0]).is_err());
-    }
-}
+mod tests;
