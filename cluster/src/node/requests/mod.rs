@@ -5,6 +5,7 @@
 //! | `mode` | decides which servers serve clients | the mode |
 //! | `admission`, `disk_space` | decide whether a primary accepts writes | free disk space, the gate that a transfer closes |
 //! | `leader_clock` | the time and the uptime that a primary logs | the clocks |
+//! | `group` | lets requests that arrive together share a timer and an answer | |
 //! | `proposer`, `queue` | combine commands into entries, or forward them to the primary; give scripts their turn | the queues of commands |
 //! | `copies` | waits until more voters than a majority have a command | the waiting requests |
 //! | `reader` | decides when the state may be read | the queue of ReadIndex rounds |
@@ -12,6 +13,7 @@
 pub(super) mod admission;
 pub(super) mod copies;
 pub(super) mod disk_space;
+mod group;
 pub(super) mod leader_clock;
 pub(super) mod mode;
 pub(super) mod proposer;

@@ -4,8 +4,8 @@
 //! On a follower, the proposer sends its batches to the primary, which combines them with its own
 //! commands.
 //!
-//! Renewals and releases pass overload. They overtake a long queue in a second one, and they are sent
-//! again on their own if their batch is rejected.
+//! Renewals and releases pass overload. They use a second queue if the first one is long, or if their
+//! batch was rejected.
 
 pub(crate) mod scripts;
 
@@ -16,7 +16,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
 use quorate_machine as machine;
@@ -28,20 +27,20 @@ use quorate_machine::versions;
 use quorate_service::codec;
 use quorate_storage::raft_types::{Deltas, NodeId, term_of};
 use quorate_storage::state_machine::State;
-use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use self::scripts::{SCRIPT_SERVICE, Scripts};
 use super::admission::Admission;
 use super::leader_clock::{LeaderClock, Stamp};
-use super::queue::{Batcher, Done, LARGE, Pending, Queue, Waiting};
+pub(crate) use super::queue::Inbox;
+use super::queue::{Batch, Queue, Size, Submission};
 use crate::error::{Attempt, Code, NodeError};
 use crate::message::{Reply, Request};
 use crate::node::shared::core::{Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
 use crate::node::shared::lifecycle::Lifecycle;
 use crate::sometimes;
-use crate::stages::{self, Stage};
+use crate::stages::{self, Stage, Stages};
 use crate::transport::lane::CallError;
 
 /// Maximum number of entries, or of messages to the primary, in flight.
@@ -59,16 +58,13 @@ pub(crate) struct Proposer {
     lanes: Arc<Lanes>,
     clock: Arc<LeaderClock>,
     admission: Arc<Admission>,
-    batcher: Batcher,
-    /// Takes the commands that pass overload while the queue of `batcher` is long.
-    express: Batcher,
+    queue: Arc<Queue>,
+    /// Takes only commands that pass overload.
+    express: Arc<Queue>,
     /// The cluster has at least this version. Reading it from the state would take a lock.
     version: AtomicU32,
     scripts: Scripts,
 }
-
-/// The commands that wait for [`run`].
-pub(crate) struct Inbox(mpsc::Receiver<Waiting>);
 
 impl Proposer {
     pub(crate) fn new(
@@ -79,11 +75,11 @@ impl Proposer {
         clock: Arc<LeaderClock>,
         admission: Arc<Admission>,
     ) -> (Arc<Self>, [Inbox; 2]) {
-        let ((batcher, first), (express, second)) = (Batcher::new(), Batcher::new());
+        let ((queue, first), (express, second)) = (Queue::new(), Queue::new());
         let (version, scripts) = (AtomicU32::new(1), Scripts::default());
         let proposer =
-            Self { core, lifecycle, state, lanes, clock, admission, batcher, express, version, scripts };
-        (Arc::new(proposer), [Inbox(first), Inbox(second)])
+            Self { core, lifecycle, state, lanes, clock, admission, queue, express, version, scripts };
+        (Arc::new(proposer), [first, second])
     }
 
     /// Applies `commands` (at most [`MAX_DELTAS_PER_ENTRY`]) in order and in one log entry. Returns
@@ -118,7 +114,7 @@ impl Proposer {
                     Box::pin(stages::during(Stage::Script, self.attempt_script(request.clone(), deadline)))
                         .await
                 }
-                _ => self.attempt(Arc::clone(&commands), deadline, false).await,
+                _ => self.attempt(&commands, deadline, false).await,
             };
             // Retry only errors after which certainly nothing was applied.
             let retry = matches!(&result, Err(e) if e.attempt == Attempt::NotApplied && match e.code {
@@ -131,7 +127,7 @@ impl Proposer {
             if !retry || Instant::now() + RETRY_PAUSE >= deadline {
                 return result;
             }
-            self.core.leader_may_change(RETRY_PAUSE).await;
+            Box::pin(self.core.leader_may_change(RETRY_PAUSE)).await;
         }
     }
 
@@ -148,9 +144,12 @@ impl Proposer {
         Err(NodeError::not_applied(Code::Refused, text))
     }
 
-    /// Whether the command is accepted under overload. This decodes it, so ask only then.
-    fn passes_overload(&self, command: &Command) -> bool {
-        machine::passes_overload(self.state.registry(), &command.service, &command.body)
+    /// Whether all commands are accepted under overload. This decodes them, so ask only then.
+    fn pass_overload<'a>(&self, commands: impl IntoIterator<Item = &'a Command>) -> bool {
+        let registry = self.state.registry();
+        commands
+            .into_iter()
+            .all(|command| machine::passes_overload(registry, &command.service, &command.body))
     }
 
     /// Applies commands that a follower has forwarded. On the primary.
@@ -168,13 +167,13 @@ impl Proposer {
             .map(|(index, command)| (index, self.unsupported(&command.service)))
             .collect();
         if unknown.is_empty() {
-            return self.attempt(Arc::new(commands), deadline, true).await;
+            return self.attempt(&Arc::new(commands), deadline, true).await;
         }
         let known = commands.into_iter().enumerate().filter(|(index, _)| !unknown.contains_key(index));
         let known: Vec<Command> = known.map(|(_, command)| command).collect();
         let mut outcomes = match known.is_empty() {
             true => Vec::new(),
-            false => self.attempt(Arc::new(known), deadline, true).await?,
+            false => self.attempt(&Arc::new(known), deadline, true).await?,
         };
         for (index, detail) in unknown {
             let result = DeltaResult::Unsupported(detail);
@@ -194,25 +193,28 @@ impl Proposer {
 
     /// Applies one command that this server itself created. On the primary. It makes one attempt.
     pub(crate) async fn propose_here(&self, command: Command, deadline: Instant) -> Result<Outcome> {
-        let outcomes = self.attempt(Arc::new(vec![command]), deadline, true).await?;
+        let outcomes = self.attempt(&Arc::new(vec![command]), deadline, true).await?;
         outcomes.into_iter().next().ok_or_else(no_outcome)
     }
 
     /// Makes one attempt: queues the commands and waits for their outcomes.
     async fn attempt(
         &self,
-        commands: Arc<Vec<Command>>,
+        commands: &Arc<Vec<Command>>,
         deadline: Instant,
         forwarded: bool,
     ) -> Result<Vec<Outcome>> {
-        self.check_accepts()?;
-        let overtakes =
-            self.batcher.is_long() && commands.iter().all(|command| self.passes_overload(command));
-        let batcher = if overtakes { &self.express } else { &self.batcher };
-        let done = outcomes(batcher.submit(commands, forwarded)?, deadline).await;
-        let (outcomes, batch) = done.inspect_err(|_| stages::end(Stage::Unanswered))?;
-        stages::add_batch(&batch);
-        Ok(outcomes)
+        let request = Submission { commands, deadline, forwarded, passes_hold: false };
+        let passes = || self.pass_overload(commands.iter());
+        if !(self.queue.is_long() && passes()) {
+            let pending = self.queue.submit(&request, || self.check_accepts())?;
+            match timed(pending.outcomes().await) {
+                Err(e) if (e.code, e.attempt) == (Code::Overloaded, Attempt::NotApplied) && passes() => {}
+                result => return result,
+            }
+        }
+        let pending = self.express.submit(&request, || self.check_accepts())?;
+        timed(pending.outcomes().await)
     }
 
     /// Checks that commands may enter the queue.
@@ -255,41 +257,23 @@ impl Proposer {
         }
     }
 
-    /// Sends a batch to the log here or to the primary, and passes the outcomes to the waiting
-    /// callers.
-    async fn dispatch(&self, batch: Vec<Waiting>) {
-        match self.send_timed(&batch).await {
-            Err(error) if (error.code, error.attempt) == (Code::Overloaded, Attempt::NotApplied) => {
-                let (passing, rejected): (Vec<_>, Vec<_>) = batch.into_iter().partition(|waiting| {
-                    waiting.commands.iter().all(|command| self.passes_overload(command))
-                });
-                answer(rejected, Err(error));
-                if !passing.is_empty() {
-                    let outcomes = self.send_timed(&passing).await;
-                    answer(passing, outcomes);
-                }
-            }
-            outcomes => answer(batch, outcomes),
-        }
-    }
-
-    /// Like [`Self::send`], and also returns the times of the batch.
-    async fn send_timed(&self, batch: &[Waiting]) -> Result<Done> {
-        let (outcomes, times) = stages::timed(pin!(self.send(batch))).await;
-        Ok((outcomes?, times))
+    /// Has a batch applied, and passes the outcomes to the waiting requests. Returns its size.
+    async fn dispatch(&self, batch: Batch) -> Size {
+        let (outcomes, times) = stages::timed(pin!(self.send(&batch))).await;
+        let size = batch.size();
+        batch.answer(outcomes, times);
+        size
     }
 
     /// Writes a batch to the log if this server leads; otherwise forwards it to the primary.
-    async fn send(&self, batch: &[Waiting]) -> Result<Vec<Outcome>> {
+    async fn send(&self, batch: &Batch) -> Result<Vec<Outcome>> {
         // Only the primary takes such a batch. If it is rejected, `propose_all` retries the own commands.
-        let forwarded = batch.iter().any(|waiting| waiting.forwarded);
+        let forwarded = batch.has_forwarded();
         // Enter the gate before checking who leads. After a transfer of leadership, waiting
         // commands then go to the new primary.
         let writing = self.admission.enter().await;
         match self.core.leader() {
-            Some(id) if id == self.core.id => {
-                self.write(batch.iter().flat_map(|waiting| waiting.commands.iter())).await
-            }
+            Some(id) if id == self.core.id => self.write(batch.commands()).await,
             Some(id) if !forwarded && self.core.working_leader() == Some(id) => {
                 drop(writing);
                 stages::end(Stage::Queue);
@@ -307,7 +291,7 @@ impl Proposer {
     {
         self.admission.check_writes()?;
         if let Err(overloaded) = self.admission.check_load()
-            && !commands.clone().into_iter().all(|command| self.passes_overload(command))
+            && !self.pass_overload(commands.clone())
         {
             return Err(overloaded);
         }
@@ -362,8 +346,8 @@ impl Proposer {
     }
 
     /// Forwards the commands to the primary, node `id`.
-    async fn forward(&self, id: NodeId, batch: &[Waiting]) -> Result<Vec<Outcome>> {
-        let commands = || batch.iter().flat_map(|waiting| waiting.commands.iter());
+    async fn forward(&self, id: NodeId, batch: &Batch) -> Result<Vec<Outcome>> {
+        let commands = || batch.commands();
         let request = if commands().any(|command| command.fence.is_some()) {
             Request::ProposeFenced(commands().map(|c| (c.author, c.fence, c.clone())).collect())
         } else if commands().any(|command| command.author != Author::default()) {
@@ -414,45 +398,11 @@ impl Proposer {
     }
 }
 
-/// Waits for the outcomes of queued commands.
-async fn outcomes(pending: Pending, deadline: Instant) -> Result<Done> {
-    match timeout_at(deadline, pending).await {
-        Ok(Ok(result)) => result,
-        Ok(Err(_)) => {
-            Err(NodeError::unknown(Code::ShuttingDown, "this server stopped before the command was finished"))
-        }
-        Err(_) => Err(NodeError::unknown(
-            Code::Timeout,
-            "no majority of the servers stored the command in time. To learn whether it was applied, retry \
-             with the same session and sequence number",
-        )),
-    }
-}
-
-/// Passes the outcomes of a batch, or its error, to the waiting callers.
-fn answer(batch: Vec<Waiting>, outcomes: Result<Done>) {
-    let expected: usize = batch.iter().map(|waiting| waiting.commands.len()).sum();
-    let outcomes = outcomes.and_then(|done| match done.0.len() == expected {
-        true => Ok(done),
-        false => Err(NodeError::unknown(
-            Code::Failed,
-            "the number of outcomes differs from the number of commands",
-        )),
-    });
-    match outcomes {
-        Ok((outcomes, times)) => {
-            let mut outcomes = outcomes.into_iter();
-            for waiting in batch {
-                let own = outcomes.by_ref().take(waiting.commands.len()).collect();
-                let _ = waiting.reply.send(Ok((own, times)));
-            }
-        }
-        Err(e) => {
-            for waiting in batch {
-                let _ = waiting.reply.send(Err(e.clone()));
-            }
-        }
-    }
+/// Adds the times of a batch to those of the current request, and returns the request's outcomes.
+fn timed(done: Result<(Vec<Outcome>, &Stages)>) -> Result<Vec<Outcome>> {
+    let (outcomes, batch) = done.inspect_err(|_| stages::end(Stage::Unanswered))?;
+    stages::add_batch(batch);
+    Ok(outcomes)
 }
 
 /// The error for a command that was applied but has no outcome.
@@ -461,37 +411,27 @@ pub(crate) fn no_outcome() -> NodeError {
 }
 
 /// Runs the proposer's loop for one queue.
-pub(crate) async fn run(proposer: Arc<Proposer>, Inbox(mut inbox): Inbox) {
-    let core = &proposer.core;
-    let mut in_flight: FuturesUnordered<BoxFuture<'static, usize>> = FuturesUnordered::new();
-    let mut queue = Queue::default();
+pub(crate) async fn run(proposer: Arc<Proposer>, mut inbox: Inbox) {
+    let mut in_flight = FuturesUnordered::new();
     loop {
+        let (waiting, is_primary) = (inbox.waiting(), proposer.core.is_leader());
         // A follower sends its batch immediately, because the primary combines it with others anyway.
-        let hurry = queue.commands >= LARGE || !core.is_leader();
+        let hurry = waiting.is_large() || !is_primary;
         let room = in_flight.is_empty() || hurry && in_flight.len() < IN_FLIGHT;
-        if room && !queue.waiting.is_empty() {
-            queue.gather(&mut inbox, core.is_leader()).await;
-            let batch = queue.take_batch();
-            let requests = batch.len();
-            let proposer = Arc::clone(&proposer);
-            in_flight.push(Box::pin(async move {
-                proposer.dispatch(batch).await;
-                requests
-            }));
+        if room && waiting.requests > 0 {
+            let batch = inbox.gather(is_primary).await;
+            in_flight.push(proposer.dispatch(batch));
             assert!(in_flight.len() <= IN_FLIGHT, "too many batches are in flight");
             // Poll the new future once, so that the batch is sent before the loop waits.
-            if let Some(Some(requests)) = in_flight.next().now_or_never() {
-                queue.done(requests);
+            if let Some(Some(size)) = in_flight.next().now_or_never() {
+                inbox.done(size);
             }
             continue;
         }
         tokio::select! {
             biased;
-            Some(requests) = in_flight.next(), if !in_flight.is_empty() => queue.done(requests),
-            waiting = inbox.recv(), if queue.has_room() => match waiting {
-                Some(waiting) => queue.push(waiting),
-                None => return,
-            },
+            Some(size) = in_flight.next(), if !in_flight.is_empty() => inbox.done(size),
+            () = inbox.changed() => {}
         }
     }
 }

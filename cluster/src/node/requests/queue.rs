@@ -1,20 +1,24 @@
 //! The proposer's queue: its limits, and how waiting commands are combined into log entries.
+//!
+//! Requests add themselves to the last [`Group`] under one lock. The proposer is woken for a new group,
+//! and when the next entry is worth sending, but not for each request.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_machine::delta::{Command, MAX_DELTAS_PER_ENTRY, Outcome};
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::sync::{Notify, SetOnce, oneshot};
+use tokio::time::{Instant, timeout, timeout_at};
 
+use super::group::Group;
 use crate::error::{Code, NodeError};
 use crate::stages::Stages;
 
-/// Maximum number of requests that wait in the inbox.
+/// Maximum number of requests that wait for an entry, and of those that are held back.
 const MAX_WAITING: usize = 16_384;
-/// Maximum total size of the waiting commands, in bytes.
+/// Maximum total size of the commands that have no outcome yet, in bytes.
 const MAX_WAITING_BYTES: usize = 64 << 20;
 /// Maximum size of an entry in bytes. A single request may exceed it.
 const MAX_ENTRY_BYTES: usize = 1 << 20;
@@ -22,7 +26,10 @@ const MAX_ENTRY_BYTES: usize = 1 << 20;
 /// waits, because each entry costs every server several hundred microseconds, whatever its size.
 /// Twice as many clients split into two halves: one half gets its answers while the other half's
 /// entry is being written, so neither half waits (ADR 0011).
-pub(super) const LARGE: usize = 128;
+const LARGE: usize = 128;
+/// An entry of [`CROWD`] commands is also large from this many bytes on. Long commands, such as the
+/// pipelines of Redis clients, are as much work as many short ones.
+const LARGE_BYTES: usize = 8 << 10;
 /// Before the queue closes an entry, it yields to the runtime, which serves the connections that
 /// have requests. The queue closes the entry after one round without new requests. If the entry is
 /// smaller than the previous one, it waits for this many rounds, because the previous entry's
@@ -38,111 +45,366 @@ const CROWD_PAUSE: Duration = Duration::from_millis(2);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
-/// The outcomes of commands, and the times of the batch that they were part of.
-pub(super) type Done = (Vec<Outcome>, Stages);
-/// Receives the outcomes of queued commands.
-pub(super) type Pending = oneshot::Receiver<Result<Done>>;
-
-/// The sending side of the proposer's inbox.
-pub(super) struct Batcher {
-    waiting: mpsc::Sender<Waiting>,
-    waiting_bytes: Arc<AtomicUsize>,
-    hold: Mutex<Option<Hold>>,
-}
-
-/// Requests that are kept out of the inbox while scripts have their turn.
-struct Hold {
-    blocks: Box<dyn Fn(&Command) -> bool + Send>,
-    held: Vec<Waiting>,
-}
+/// The outcomes of a group's commands, and the times of the batch that they were part of.
+type Done = Result<(Vec<Outcome>, Stages)>;
 
 /// Commands that stay together in one entry: one client's request or batch, or a batch from a
 /// follower.
-pub(super) struct Waiting {
-    pub(super) commands: Arc<Vec<Command>>,
+pub(super) struct Submission<'a> {
+    pub(super) commands: &'a Arc<Vec<Command>>,
+    pub(super) deadline: Instant,
     /// Whether the commands came from a follower. They are not forwarded again, so that they cannot
     /// go round in circles.
     pub(super) forwarded: bool,
-    pub(super) reply: oneshot::Sender<Result<Done>>,
-    budget: Budget,
+    /// Whether the commands go ahead of those that a hold blocks.
+    pub(super) passes_hold: bool,
 }
 
-/// The share of the commands in the total size of the queue. Dropping it releases the share.
-struct Budget {
-    bytes: usize,
-    total: Arc<AtomicUsize>,
+/// A request in the queue.
+pub(super) struct Pending {
+    done: Arc<SetOnce<Done>>,
+    /// The positions of its commands in their group.
+    range: Range<usize>,
 }
 
-impl Drop for Budget {
-    fn drop(&mut self) {
-        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
+impl Pending {
+    /// Waits for the outcomes, and returns them with the times of their batch.
+    pub(super) async fn outcomes(&self) -> Result<(Vec<Outcome>, &Stages)> {
+        let (outcomes, times) = self.done.wait().await.as_ref().map_err(NodeError::clone)?;
+        Ok((outcomes[self.range.clone()].to_vec(), times))
     }
 }
 
-impl Batcher {
-    pub(super) fn new() -> (Self, mpsc::Receiver<Waiting>) {
-        let (waiting, inbox) = mpsc::channel(MAX_WAITING);
-        (Self { waiting, waiting_bytes: Arc::default(), hold: Mutex::default() }, inbox)
+/// An amount of requests.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Size {
+    pub(super) requests: usize,
+    commands: usize,
+    bytes: usize,
+}
+
+impl Size {
+    fn plus(self, more: Self) -> Self {
+        Self {
+            requests: self.requests + more.requests,
+            commands: self.commands + more.commands,
+            bytes: self.bytes + more.bytes,
+        }
+    }
+
+    fn minus(self, part: Self) -> Self {
+        Self {
+            requests: self.requests - part.requests,
+            commands: self.commands - part.commands,
+            bytes: self.bytes - part.bytes,
+        }
+    }
+
+    fn fits_entry(self) -> bool {
+        self.commands <= MAX_DELTAS_PER_ENTRY && self.bytes <= MAX_ENTRY_BYTES
+    }
+
+    /// Whether an entry of this size is sent without waiting for the one in flight.
+    pub(super) fn is_large(self) -> bool {
+        self.commands >= LARGE || self.commands >= CROWD && self.bytes >= LARGE_BYTES || !self.fits_entry()
+    }
+}
+
+/// A group of requests, which fit into one entry.
+struct Waiting {
+    requests: Vec<Arc<Vec<Command>>>,
+    size: Size,
+    forwarded: bool,
+    group: Group<Done>,
+    reply: oneshot::Sender<Done>,
+}
+
+impl Waiting {
+    fn open(&Submission { deadline, forwarded, .. }: &Submission<'_>) -> Self {
+        let (reply, done) = oneshot::channel();
+        let group = Group::open(deadline, async move {
+            match timeout_at(deadline, done).await {
+                Ok(Ok(done)) => done,
+                Ok(Err(_)) => {
+                    let text = "this server stopped before the command was finished";
+                    Err(NodeError::unknown(Code::ShuttingDown, text))
+                }
+                Err(_) => Err(timed_out()),
+            }
+        });
+        Self { requests: Vec::new(), size: Size::default(), forwarded, group, reply }
+    }
+
+    fn takes(&self, request: &Submission<'_>, size: Size) -> bool {
+        self.forwarded == request.forwarded
+            && self.size.plus(size).fits_entry()
+            && self.group.suits(request.deadline)
+    }
+}
+
+/// Groups in the order of their arrival. Invariant: `size` is the sum of theirs.
+#[derive(Default)]
+pub(super) struct Batch {
+    groups: VecDeque<Waiting>,
+    size: Size,
+}
+
+impl Batch {
+    pub(super) fn commands(&self) -> impl Iterator<Item = &Command> + Clone {
+        self.groups.iter().flat_map(|group| &group.requests).flat_map(|commands| commands.iter())
+    }
+
+    pub(super) fn size(&self) -> Size {
+        self.size
+    }
+
+    /// Whether some commands must not be forwarded.
+    pub(super) fn has_forwarded(&self) -> bool {
+        self.groups.iter().any(|group| group.forwarded)
+    }
+
+    /// Passes the outcomes, or the error, to the waiting requests.
+    pub(super) fn answer(self, outcomes: Result<Vec<Outcome>>, times: Stages) {
+        let mut outcomes = outcomes.and_then(|outcomes| {
+            if outcomes.len() == self.size.commands {
+                return Ok(outcomes.into_iter());
+            }
+            Err(NodeError::unknown(
+                Code::Failed,
+                "the number of outcomes differs from the number of commands",
+            ))
+        });
+        for Waiting { size, reply, .. } in self.groups {
+            let _ = reply.send(match &mut outcomes {
+                Ok(outcomes) => Ok((outcomes.take(size.commands).collect(), times)),
+                Err(error) => Err(error.clone()),
+            });
+        }
+    }
+
+    fn push(&mut self, group: Waiting) {
+        self.size = self.size.plus(group.size);
+        self.groups.push_back(group);
+    }
+
+    /// Adds a request to the last group, or opens one if `admit` allows it.
+    fn add(
+        &mut self,
+        request: &Submission<'_>,
+        size: Size,
+        admit: impl FnOnce() -> Result<()>,
+    ) -> Result<Pending> {
+        if self.size.requests >= MAX_WAITING {
+            return Err(overloaded());
+        }
+        if !self.groups.back().is_some_and(|last| last.takes(request, size)) {
+            admit()?;
+            self.push(Waiting::open(request));
+        }
+        let last = self.groups.back_mut().expect("a group takes the request");
+        let range = last.size.commands..last.size.commands + size.commands;
+        last.requests.push(Arc::clone(request.commands));
+        (last.size, self.size) = (last.size.plus(size), self.size.plus(size));
+        Ok(Pending { done: last.group.join(), range })
+    }
+
+    /// Takes the first groups, up to the limits of an entry. A single group may exceed them.
+    fn take_entry(&mut self) -> Self {
+        let mut entry = Self::default();
+        while let Some(group) = self.groups.pop_front() {
+            if !entry.groups.is_empty() && !entry.size.plus(group.size).fits_entry() {
+                self.groups.push_front(group);
+                break;
+            }
+            entry.push(group);
+        }
+        self.size = self.size.minus(entry.size);
+        entry
+    }
+}
+
+/// Selects the commands that are held back while scripts have their turn.
+type Blocks = Box<dyn Fn(&Command) -> bool + Send>;
+
+#[derive(Default)]
+struct Contents {
+    waiting: Batch,
+    blocks: Option<Blocks>,
+    held: Batch,
+    in_flight: Size,
+    /// The number of concurrent requests: those that were in flight or waiting when the last entry
+    /// was done. It decays when there are fewer.
+    crowd: usize,
+    /// Whether the proposer has stopped.
+    is_closed: bool,
+}
+
+impl Contents {
+    fn bytes(&self) -> usize {
+        self.waiting.size.bytes + self.held.size.bytes + self.in_flight.bytes
+    }
+
+    /// Whether 7/8 of the crowd have sent their next request.
+    fn has_crowd(&self) -> bool {
+        self.waiting.size.requests >= self.crowd * 7 / 8
+    }
+
+    /// The proposer is woken when this changes.
+    fn milestones(&self) -> (usize, bool, bool) {
+        (self.waiting.groups.len(), self.has_crowd(), self.waiting.size.is_large())
+    }
+}
+
+/// The side of the queue that requests use.
+#[derive(Default)]
+pub(super) struct Queue {
+    contents: Mutex<Contents>,
+    changed: Notify,
+}
+
+impl Queue {
+    pub(super) fn new() -> (Arc<Self>, Inbox) {
+        let queue = Arc::<Self>::default();
+        (Arc::clone(&queue), Inbox { queue, expected: 0 })
     }
 
     /// Whether a new request would have to wait for several entries.
     pub(super) fn is_long(&self) -> bool {
-        self.waiting_bytes.load(Ordering::Relaxed) > MAX_ENTRY_BYTES
-            || MAX_WAITING - self.waiting.capacity() > MAX_DELTAS_PER_ENTRY
+        let contents = self.lock();
+        contents.bytes() > MAX_ENTRY_BYTES || contents.waiting.size.commands > 2 * MAX_DELTAS_PER_ENTRY
     }
 
-    /// Queues commands. The receiver gets their outcomes.
+    /// Queues a request. `admit` decides for its whole group, so only the first request calls it.
     ///
     /// # Errors
-    /// `Overloaded` when the queue is full.
-    pub(super) fn submit(&self, commands: Arc<Vec<Command>>, forwarded: bool) -> Result<Pending> {
-        let (waiting, pending) = self.admit(commands, forwarded)?;
-        // The lock stays held, so that no request enters the inbox after a hold has begun to block it.
-        match self.lock_hold().as_mut().filter(|hold| waiting.commands.iter().any(&hold.blocks)) {
-            Some(hold) if hold.held.len() < MAX_WAITING => hold.held.push(waiting),
-            Some(_) => return Err(overloaded()),
-            None => self.waiting.try_send(waiting).map_err(|_| overloaded())?,
+    /// Those of `admit`, and `Overloaded` when the queue is full. Nothing was applied.
+    pub(super) fn submit(
+        &self,
+        request: &Submission<'_>,
+        admit: impl FnOnce() -> Result<()>,
+    ) -> Result<Pending> {
+        let commands = request.commands;
+        let size =
+            Size { requests: 1, commands: commands.len(), bytes: commands.iter().map(Command::size).sum() };
+        let mut contents = self.lock();
+        if contents.is_closed {
+            return Err(NodeError::not_applied(
+                Code::ShuttingDown,
+                "this server has stopped; use another server",
+            ));
+        }
+        if contents.bytes() + size.bytes > MAX_WAITING_BYTES {
+            return Err(overloaded());
+        }
+        if !request.passes_hold && contents.blocks.as_ref().is_some_and(|blocks| commands.iter().any(blocks))
+        {
+            return contents.held.add(request, size, admit);
+        }
+        let before = contents.milestones();
+        let pending = contents.waiting.add(request, size, admit)?;
+        if contents.milestones() != before {
+            drop(contents);
+            self.changed.notify_one();
         }
         Ok(pending)
     }
 
-    /// Like [`Self::submit`], for commands that no hold blocks, and that are not forwarded.
-    pub(super) fn submit_past_hold(&self, commands: Arc<Vec<Command>>) -> Result<Pending> {
-        let (waiting, pending) = self.admit(commands, true)?;
-        self.waiting.try_send(waiting).map(|()| pending).map_err(|_| overloaded())
-    }
-
     /// Holds back each new request with a command that `blocks` accepts, until [`Self::release`].
-    pub(super) fn hold(&self, blocks: Box<dyn Fn(&Command) -> bool + Send>) {
-        let mut hold = self.lock_hold();
-        let held = hold.take().map(|hold| hold.held).unwrap_or_default();
-        *hold = Some(Hold { blocks, held });
+    pub(super) fn hold(&self, blocks: Blocks) {
+        self.lock().blocks = Some(blocks);
     }
 
     /// Queues the requests that were held back, in their order.
     pub(super) fn release(&self) {
-        let mut hold = self.lock_hold();
-        for waiting in hold.take().into_iter().flat_map(|hold| hold.held) {
-            if let Err(full) = self.waiting.try_send(waiting) {
-                let _ = full.into_inner().reply.send(Err(overloaded()));
+        let mut contents = self.lock();
+        contents.blocks = None;
+        for group in std::mem::take(&mut contents.held).groups {
+            if contents.waiting.size.requests + group.size.requests > MAX_WAITING {
+                let _ = group.reply.send(Err(overloaded()));
+                continue;
+            }
+            contents.waiting.push(group);
+            self.changed.notify_one();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Contents> {
+        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The side of the queue that the proposer's loop uses. Dropping it ends all waiting requests.
+pub(crate) struct Inbox {
+    queue: Arc<Queue>,
+    /// The expected size of the next entry: the number of commands in the previous one. It decays
+    /// when the entries get smaller.
+    expected: usize,
+}
+
+impl Inbox {
+    pub(super) fn waiting(&self) -> Size {
+        self.queue.lock().waiting.size
+    }
+
+    /// Waits until it is worth looking at [`Self::waiting`] again.
+    pub(super) async fn changed(&self) {
+        self.queue.changed.notified().await;
+    }
+
+    /// Takes the requests for the next entry. On the primary it may pause for a crowd.
+    pub(super) async fn gather(&mut self, primary: bool) -> Batch {
+        let (crowd, in_flight) = {
+            let contents = self.queue.lock();
+            (contents.crowd, contents.in_flight.requests)
+        };
+        // A lone client has nobody to wait for.
+        if crowd + in_flight > 1 {
+            self.await_ready().await;
+        }
+        if primary && in_flight == 0 && crowd >= CROWD {
+            // If the crowd does not arrive in time, the entry is sent without it.
+            let _ = timeout(CROWD_PAUSE, self.await_crowd()).await;
+        }
+        let mut contents = self.queue.lock();
+        let batch = contents.waiting.take_entry();
+        contents.in_flight = contents.in_flight.plus(batch.size);
+        self.expected = batch.size.commands.max(self.expected * 7 / 8);
+        batch
+    }
+
+    /// Records that a batch of this size is done.
+    pub(super) fn done(&self, size: Size) {
+        let mut contents = self.queue.lock();
+        assert!(size.requests <= contents.in_flight.requests, "more requests are done than were in flight");
+        let concurrent = contents.in_flight.requests + contents.waiting.size.requests;
+        contents.crowd = concurrent.max(contents.crowd * 7 / 8);
+        contents.in_flight = contents.in_flight.minus(size);
+    }
+
+    /// Lets the requests that are ready now enter the queue.
+    async fn await_ready(&self) {
+        let (mut size, mut empty) = (self.waiting(), 0);
+        while size.fits_entry() {
+            tokio::task::yield_now().await;
+            let before = std::mem::replace(&mut size, self.waiting());
+            empty += usize::from(size.commands == before.commands);
+            if empty > 0 && (size.commands >= self.expected || empty == EMPTY_ROUNDS) {
+                return;
             }
         }
     }
 
-    fn lock_hold(&self) -> MutexGuard<'_, Option<Hold>> {
-        self.hold.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Counts the commands against the size of the queue.
-    fn admit(&self, commands: Arc<Vec<Command>>, forwarded: bool) -> Result<(Waiting, Pending)> {
-        let bytes = commands.iter().map(Command::size).sum();
-        let before = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let budget = Budget { bytes, total: Arc::clone(&self.waiting_bytes) };
-        if before + bytes > MAX_WAITING_BYTES {
-            return Err(overloaded());
+    async fn await_crowd(&self) {
+        let is_enough = |contents: &Contents| contents.has_crowd() || contents.waiting.size.is_large();
+        while !is_enough(&self.queue.lock()) {
+            self.changed().await;
         }
-        let (reply, pending) = oneshot::channel();
-        Ok((Waiting { commands, forwarded, reply, budget }, pending))
+    }
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        *self.queue.lock() = Contents { is_closed: true, ..Contents::default() };
     }
 }
 
@@ -151,220 +413,12 @@ fn overloaded() -> NodeError {
     NodeError::not_applied(Code::Overloaded, text).retry_after(50)
 }
 
-/// The commands for the next entries.
-#[derive(Default)]
-pub(super) struct Queue {
-    pub(super) waiting: VecDeque<Waiting>,
-    pub(super) commands: usize,
-    /// The expected size of the next entry: the number of commands in the previous one. It decays
-    /// when the entries get smaller.
-    expected: usize,
-    /// The number of requests in flight.
-    in_flight: usize,
-    /// The number of concurrent requests: those that were in flight or waiting when the last entry
-    /// was done. It decays when there are fewer.
-    crowd: usize,
-}
-
-impl Queue {
-    pub(super) fn has_room(&self) -> bool {
-        self.commands < MAX_DELTAS_PER_ENTRY
-    }
-
-    pub(super) fn push(&mut self, waiting: Waiting) {
-        self.commands += waiting.commands.len();
-        self.waiting.push_back(waiting);
-    }
-
-    /// Records that `requests` requests that were in flight together are done.
-    pub(super) fn done(&mut self, requests: usize) {
-        assert!(requests <= self.in_flight, "more requests are done than were in flight");
-        self.crowd = (self.in_flight + self.waiting.len()).max(self.crowd * 7 / 8);
-        self.in_flight -= requests;
-    }
-
-    /// Collects requests that belong into the next entry. On the primary it may pause for a crowd.
-    pub(super) async fn gather(&mut self, inbox: &mut mpsc::Receiver<Waiting>, primary: bool) {
-        self.gather_ready(inbox).await;
-        if primary && self.in_flight == 0 && self.crowd >= CROWD {
-            let crowd = self.await_crowd(inbox);
-            // If the crowd does not arrive in time, the entry is sent without it.
-            let _ = timeout(CROWD_PAUSE, crowd).await;
-        }
-    }
-
-    /// Collects the requests that are ready now.
-    async fn gather_ready(&mut self, inbox: &mut mpsc::Receiver<Waiting>) {
-        let mut empty = 0;
-        while self.has_room() {
-            tokio::task::yield_now().await;
-            let before = self.commands;
-            self.take_in(inbox);
-            empty += usize::from(self.commands == before);
-            if empty > 0 && (self.commands >= self.expected || empty == EMPTY_ROUNDS) {
-                return;
-            }
-        }
-    }
-
-    /// Waits until 7/8 of the crowd have sent their next request, or until there are enough
-    /// commands for a large entry.
-    async fn await_crowd(&mut self, inbox: &mut mpsc::Receiver<Waiting>) {
-        while self.waiting.len() < self.crowd * 7 / 8 && self.commands < LARGE {
-            let Some(waiting) = inbox.recv().await else { return };
-            self.push(waiting);
-            self.take_in(inbox);
-        }
-    }
-
-    fn take_in(&mut self, inbox: &mut mpsc::Receiver<Waiting>) {
-        while self.has_room()
-            && let Ok(waiting) = inbox.try_recv()
-        {
-            self.push(waiting);
-        }
-    }
-
-    /// Takes the first waiting requests, up to the limits of an entry.
-    pub(super) fn take_batch(&mut self) -> Vec<Waiting> {
-        let (mut bytes, mut commands) = (0, 0);
-        let fits = |waiting: &&Waiting| {
-            bytes += waiting.budget.bytes;
-            commands += waiting.commands.len();
-            // A single request may exceed the limits.
-            let first = commands == waiting.commands.len();
-            first || bytes <= MAX_ENTRY_BYTES && commands <= MAX_DELTAS_PER_ENTRY
-        };
-        let count = self.waiting.iter().take_while(fits).count();
-        let batch: Vec<Waiting> = self.waiting.drain(..count).collect();
-        let taken: usize = batch.iter().map(|waiting| waiting.commands.len()).sum();
-        self.commands -= taken;
-        debug_assert_eq!(
-            self.commands,
-            self.waiting.iter().map(|waiting| waiting.commands.len()).sum::<usize>(),
-            "the queue has miscounted its commands"
-        );
-        self.in_flight += batch.len();
-        self.expected = taken.max(self.expected * 7 / 8);
-        batch
-    }
+/// The error for queued commands that have no outcome at their deadline.
+pub(super) fn timed_out() -> NodeError {
+    let text = "no majority of the servers stored the command in time. To learn whether it was applied, retry \
+                with the same session and sequence number";
+    NodeError::unknown(Code::Timeout, text)
 }
 
 #[cfg(test)]
-mod tests {
-    use tokio::time::{Instant, sleep};
-
-    use super::*;
-
-    struct Proposer {
-        batcher: Batcher,
-        inbox: mpsc::Receiver<Waiting>,
-        queue: Queue,
-    }
-
-    impl Proposer {
-        /// Creates a queue in the state after an entry of `crowd` requests.
-        fn after(crowd: usize) -> Self {
-            let (batcher, inbox) = Batcher::new();
-            let mut proposer = Self { batcher, inbox, queue: Queue::default() };
-            proposer.arrive(crowd, 1);
-            let batch = proposer.queue.take_batch();
-            assert_eq!(batch.len(), crowd);
-            proposer.queue.done(crowd);
-            proposer.queue.expected = 0;
-            proposer
-        }
-
-        /// Queues `requests` requests with `commands` commands each.
-        fn arrive(&mut self, requests: usize, commands: usize) {
-            for _ in 0..requests {
-                send(&self.batcher, commands);
-            }
-            self.queue.take_in(&mut self.inbox);
-        }
-
-        /// Returns how long the queue collects requests.
-        async fn gather(&mut self, primary: bool) -> Duration {
-            let begun = Instant::now();
-            self.queue.gather(&mut self.inbox, primary).await;
-            begun.elapsed()
-        }
-    }
-
-    fn send(batcher: &Batcher, commands: usize) {
-        let commands = vec![Command::sessionless("none", vec![1]); commands];
-        // Nobody waits for the reply.
-        drop(batcher.submit(Arc::new(commands), false).expect("room"));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_entry_waits_until_most_of_the_crowd_is_back() {
-        let mut proposer = Proposer::after(40);
-        proposer.arrive(20, 1);
-        let batcher = std::mem::replace(&mut proposer.batcher, Batcher::new().0);
-        tokio::spawn(async move {
-            sleep(CROWD_PAUSE / 2).await;
-            (0..15).for_each(|_| send(&batcher, 1));
-        });
-        assert_eq!(proposer.gather(true).await, CROWD_PAUSE / 2);
-        assert_eq!(proposer.queue.waiting.len(), 35);
-    }
-
-    #[test]
-    fn own_and_forwarded_commands_share_an_entry() {
-        let Proposer { batcher, mut inbox, mut queue } = Proposer::after(1);
-        for forwarded in [false, true, false, true] {
-            let commands = vec![Command::sessionless("none", vec![1])];
-            drop(batcher.submit(Arc::new(commands), forwarded).expect("room"));
-        }
-        queue.take_in(&mut inbox);
-        assert_eq!(queue.take_batch().len(), 4);
-    }
-
-    #[test]
-    fn held_requests_follow_the_others_in_their_order() {
-        let (batcher, mut inbox) = Batcher::new();
-        let request = |body: u8| Arc::new(vec![Command::sessionless("none", vec![body])]);
-        let mut queued =
-            || Vec::from_iter(std::iter::from_fn(|| Some(inbox.try_recv().ok()?.commands[0].body[0])));
-        batcher.hold(Box::new(|command| command.body[0] % 2 == 1));
-        (1..=4).for_each(|body| drop(batcher.submit(request(body), false).expect("room")));
-        drop(batcher.submit_past_hold(request(5)).expect("room"));
-        assert_eq!(queued(), [2, 4, 5]);
-        batcher.release();
-        drop(batcher.submit(request(7), false).expect("room"));
-        assert_eq!(queued(), [1, 3, 7]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_wait_for_a_crowd_is_limited() {
-        let mut proposer = Proposer::after(40);
-        proposer.arrive(20, 1);
-        assert_eq!(proposer.gather(true).await, CROWD_PAUSE);
-        // When the requests do not come back, the crowd decays.
-        for _ in 0..8 {
-            let batch = proposer.queue.take_batch();
-            proposer.queue.done(batch.len());
-            proposer.arrive(1, 1);
-        }
-        assert_eq!(proposer.gather(true).await, Duration::ZERO);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn without_a_crowd_an_entry_does_not_wait() {
-        let mut few = Proposer::after(CROWD - 1);
-        few.arrive(1, 1);
-        assert_eq!(few.gather(true).await, Duration::ZERO);
-        let mut follower = Proposer::after(40);
-        follower.arrive(1, 1);
-        assert_eq!(follower.gather(false).await, Duration::ZERO);
-        let mut large = Proposer::after(40);
-        large.arrive(1, LARGE);
-        assert_eq!(large.gather(true).await, Duration::ZERO);
-        let mut busy = Proposer::after(40);
-        busy.arrive(1, 1);
-        assert_eq!(busy.queue.take_batch().len(), 1);
-        busy.arrive(1, 1);
-        assert_eq!(busy.gather(true).await, Duration::ZERO);
-    }
-}
+mod tests;

@@ -4,11 +4,12 @@
 //! commit index and confirms with a round of heartbeats that it still leads. The reader then waits
 //! until that index is applied. One round serves all reads that were waiting when it began.
 //! openraft runs the round, and [`crate::confirmations`] must agree with its result.
+//!
+//! A read joins a [`Group`] only while that waits for its round, so it never uses an earlier round.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -16,9 +17,10 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use quorate_service::Millis;
 use quorate_storage::raft_types::{LogId, NodeId, term_of};
 use quorate_storage::state_machine::State;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, SetOnce, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::group::Group;
 use super::leader_clock::LeaderClock;
 use crate::confirmations::{Answered, SendStamp};
 use crate::error::{Attempt, Code, NodeError};
@@ -32,6 +34,8 @@ use crate::transport::lane::CallError;
 
 /// Maximum number of reads that wait for a round.
 const MAX_WAITING: usize = 16_384;
+/// How many of the newest groups a read looks at. Reads of several kinds may arrive in turns.
+const OPEN_GROUPS: usize = 4;
 /// Maximum number of rounds in flight. A second round can start while the first is still waiting
 /// for replies.
 const ROUNDS: usize = 2;
@@ -81,10 +85,44 @@ impl From<ReadIndex> for Reply {
     }
 }
 
-/// A read that waits for a round.
-struct Waiting {
+/// What a read waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Kind {
+    /// Whether the primary may rely on its lease.
     lease: bool,
-    reply: oneshot::Sender<Result<ReadIndex>>,
+    /// Whether the index must be applied here. A follower that asks the primary applies it itself.
+    catches_up: bool,
+}
+
+/// A round that has succeeded.
+#[derive(Clone, Copy)]
+struct Round {
+    index: ReadIndex,
+    begun: Instant,
+}
+
+/// What the reads of a group get.
+struct Answer {
+    round: Result<Round>,
+    /// When the wait for the round ended, and when that for its index.
+    confirmed: Instant,
+    caught_up: Instant,
+}
+
+/// A group of reads that wait for a round.
+struct Waiting {
+    kind: Kind,
+    group: Group<Answer>,
+    reply: oneshot::Sender<Result<Round>>,
+}
+
+/// The reads that wait for the next round.
+#[derive(Default)]
+struct Queue {
+    groups: Vec<Waiting>,
+    reads: usize,
+    /// Whether [`run`] has stopped.
+    is_closed: bool,
 }
 
 /// The part that decides when this server's state may be read.
@@ -94,13 +132,35 @@ pub(crate) struct Reader {
     state: State,
     lanes: Arc<Lanes>,
     clock: Arc<LeaderClock>,
-    waiting: mpsc::Sender<Waiting>,
+    queue: Mutex<Queue>,
+    /// Wakes [`run`] for the first read in the queue.
+    arrived: Notify,
     /// The start of the last confirmed round whose index has been applied here.
     confirmed: Mutex<Option<Instant>>,
 }
 
-/// The reads that wait for [`run`].
-pub(crate) struct Inbox(mpsc::Receiver<Waiting>);
+/// The side of the queue that [`run`] uses. Dropping it ends all waiting reads.
+pub(crate) struct Inbox(Arc<Reader>);
+
+impl Inbox {
+    /// Waits for reads, and takes all of them.
+    async fn take(&self, is_alone: bool) -> Queue {
+        while self.0.queue().groups.is_empty() {
+            self.0.arrived.notified().await;
+        }
+        if !is_alone {
+            // Requests that have already arrived on other connections can then share the round.
+            tokio::task::yield_now().await;
+        }
+        std::mem::take(&mut *self.0.queue())
+    }
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        *self.0.queue() = Queue { is_closed: true, ..Queue::default() };
+    }
+}
 
 impl Reader {
     pub(crate) fn new(
@@ -110,13 +170,17 @@ impl Reader {
         lanes: Arc<Lanes>,
         clock: Arc<LeaderClock>,
     ) -> (Arc<Self>, Inbox) {
-        let (waiting, inbox) = mpsc::channel(MAX_WAITING);
-        let reader = Self { core, lifecycle, state, lanes, clock, waiting, confirmed: Mutex::new(None) };
-        (Arc::new(reader), Inbox(inbox))
+        let (queue, arrived, confirmed) = Default::default();
+        let reader = Arc::new(Self { core, lifecycle, state, lanes, clock, queue, arrived, confirmed });
+        (Arc::clone(&reader), Inbox(reader))
     }
 
     /// Waits until this server may answer a query at `level`.
-    pub(crate) async fn read_point(&self, level: ReadLevel, deadline: Instant) -> Result<ReadPoint> {
+    pub(crate) async fn read_point(
+        self: &Arc<Self>,
+        level: ReadLevel,
+        deadline: Instant,
+    ) -> Result<ReadPoint> {
         self.lifecycle.check_readable()?;
         let lease = match level {
             ReadLevel::Linearizable => false,
@@ -134,18 +198,15 @@ impl Reader {
                 false
             }
         };
-        let sent = Instant::now();
         loop {
-            let caught_up = self.catch_up(lease, deadline).await;
-            stages::end(Stage::CatchUp);
-            match caught_up {
-                Ok(uptime) => {
+            match self.wait(Kind { lease, catches_up: true }, deadline).await {
+                Ok(Round { index, begun }) => {
                     let stale = matches!(level, ReadLevel::Stale { .. });
-                    return Ok(ReadPoint { age: stale.then(|| sent.elapsed()), uptime });
+                    return Ok(ReadPoint { age: stale.then(|| begun.elapsed()), uptime: index.uptime });
                 }
                 Err(e) if Instant::now() + RETRY_PAUSE >= deadline => return Err(e),
                 Err(e) if matches!(e.code, Code::NoPrimary | Code::NotPrimary) => {
-                    self.core.leader_may_change(RETRY_PAUSE).await;
+                    Box::pin(self.core.leader_may_change(RETRY_PAUSE)).await;
                 }
                 Err(e) => return Err(e),
             }
@@ -158,7 +219,7 @@ impl Reader {
         let reached = timeout_at(deadline, applied.wait_for(|applied| applied.revision > revision));
         match stages::during(Stage::CatchUp, reached).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(NodeError::not_applied(Code::ShuttingDown, "this server is shutting down")),
+            Ok(Err(_)) => Err(shutting_down()),
             Err(_) => {
                 let text = "the answer depends on a deadline that has just passed, and the cluster did not \
                             record that within the time limit; retry";
@@ -167,45 +228,59 @@ impl Reader {
         }
     }
 
-    /// Does one round and waits until its index is applied here. Returns the primary's uptime.
-    pub(crate) async fn catch_up(&self, lease: bool, deadline: Instant) -> Result<Option<Millis>> {
-        let sent = Instant::now();
-        let ReadIndex { log_id: index, uptime } = self.read_index(lease, deadline).await?;
-        let mut applied = self.state.applied();
-        let reached = applied.wait_for(|applied| applied.log_id >= index);
-        match timeout_at(deadline, reached).await {
-            Ok(Ok(_)) => {
-                // A lease read is not confirmed by the voters, so it must not make the state count
-                // as recent.
-                if !lease {
-                    self.confirm(sent);
-                }
-                Ok(uptime)
-            }
-            Ok(Err(_)) => Err(NodeError::not_applied(Code::ShuttingDown, "this server is shutting down")),
-            Err(_) => {
-                let text = "this server did not catch up with the primary within the time limit; use another \
-                            server";
-                Err(NodeError::not_applied(Code::Timeout, text).with_primary(self.core.leader_url()))
-            }
-        }
+    /// Does one round and waits until its index is applied here.
+    pub(crate) async fn catch_up(self: &Arc<Self>, lease: bool, deadline: Instant) -> Result<()> {
+        self.wait(Kind { lease, catches_up: true }, deadline).await.map(drop)
     }
 
     /// Waits for the next round, and returns its result.
-    pub(crate) async fn read_index(&self, lease: bool, deadline: Instant) -> Result<ReadIndex> {
-        let (reply, receiver) = oneshot::channel();
-        if self.waiting.try_send(Waiting { lease, reply }).is_err() {
+    pub(crate) async fn read_index(self: &Arc<Self>, lease: bool, deadline: Instant) -> Result<ReadIndex> {
+        Ok(self.wait(Kind { lease, catches_up: false }, deadline).await?.index)
+    }
+
+    async fn wait(self: &Arc<Self>, kind: Kind, deadline: Instant) -> Result<Round> {
+        let answer = self.join(kind, deadline)?;
+        let Answer { round, confirmed, caught_up } = answer.wait().await;
+        stages::end_at(Stage::Confirm, *confirmed);
+        stages::end_at(Stage::CatchUp, *caught_up);
+        round.clone()
+    }
+
+    /// Adds a read to a group in the queue, or opens one.
+    fn join(self: &Arc<Self>, kind: Kind, deadline: Instant) -> Result<Arc<SetOnce<Answer>>> {
+        let mut queue = self.queue();
+        if queue.is_closed {
+            return Err(shutting_down());
+        }
+        if queue.reads >= MAX_WAITING {
             let text = "too many reads are waiting on this server; retry later";
             return Err(NodeError::not_applied(Code::Overloaded, text).retry_after(50));
         }
-        match stages::during(Stage::Confirm, timeout_at(deadline, receiver)).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(NodeError::not_applied(Code::ShuttingDown, "this server is shutting down")),
-            Err(_) => {
-                let text = "the primary did not confirm within the time limit that it still leads";
-                Err(NodeError::not_applied(Code::Timeout, text))
-            }
+        queue.reads += 1;
+        let mut open = queue.groups.iter().rev().take(OPEN_GROUPS);
+        if let Some(waiting) = open.find(|waiting| waiting.kind == kind && waiting.group.suits(deadline)) {
+            return Ok(waiting.group.join());
         }
+        let (reply, round) = oneshot::channel();
+        // Weak, because a cancelled read must not keep the state of a stopped node open.
+        let reader = Arc::downgrade(self);
+        let group = Group::open(deadline, async move {
+            let mut round = await_round(round, deadline).await;
+            let confirmed = Instant::now();
+            if let (Ok(done), true) = (&round, kind.catches_up) {
+                round = await_applied(&reader, *done, kind.lease, deadline).await;
+            }
+            Answer { round, confirmed, caught_up: Instant::now() }
+        });
+        let answer = group.join();
+        queue.groups.push(Waiting { kind, group, reply });
+        drop(queue);
+        self.arrived.notify_one();
+        Ok(answer)
+    }
+
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn confirmed(&self) -> Option<Instant> {
@@ -215,6 +290,15 @@ impl Reader {
     fn confirm(&self, sent: Instant) {
         let mut confirmed = self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
         *confirmed = (*confirmed).max(Some(sent));
+    }
+
+    /// Does a round for `groups`, and passes its result to them.
+    async fn serve(&self, lease: bool, groups: Vec<Waiting>) {
+        let begun = Instant::now();
+        let round = self.round(lease).await.map(|index| Round { index, begun });
+        for waiting in groups {
+            let _ = waiting.reply.send(round.clone());
+        }
     }
 
     async fn round(&self, lease: bool) -> Result<ReadIndex> {
@@ -315,37 +399,57 @@ impl Reader {
     }
 }
 
+async fn await_round(round: oneshot::Receiver<Result<Round>>, deadline: Instant) -> Result<Round> {
+    let Ok(round) = timeout_at(deadline, round).await else {
+        let text = "the primary did not confirm within the time limit that it still leads";
+        return Err(NodeError::not_applied(Code::Timeout, text));
+    };
+    round.unwrap_or_else(|_| Err(shutting_down()))
+}
+
+/// Waits until the index of `round` is applied here.
+async fn await_applied(reader: &Weak<Reader>, round: Round, lease: bool, deadline: Instant) -> Result<Round> {
+    let reader = || reader.upgrade().ok_or_else(shutting_down);
+    let (index, mut applied) = (round.index.log_id, reader()?.state.applied());
+    let reached = applied.wait_for(|applied| applied.log_id >= index);
+    match timeout_at(deadline, reached).await {
+        Ok(Ok(_)) => {
+            // A lease read is not confirmed by the voters, so it must not make the state count as recent.
+            if !lease {
+                reader()?.confirm(round.begun);
+            }
+            Ok(round)
+        }
+        Ok(Err(_)) => Err(shutting_down()),
+        Err(_) => {
+            let text =
+                "this server did not catch up with the primary within the time limit; use another server";
+            Err(NodeError::not_applied(Code::Timeout, text).with_primary(reader()?.core.leader_url()))
+        }
+    }
+}
+
+fn shutting_down() -> NodeError {
+    NodeError::not_applied(Code::ShuttingDown, "this server is shutting down")
+}
+
 /// Runs the loop that starts the rounds.
-pub(crate) async fn run(reader: Arc<Reader>, Inbox(mut inbox): Inbox) {
-    let mut rounds: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
+pub(crate) async fn run(reader: Arc<Reader>, inbox: Inbox) {
+    let (mut rounds, mut last_reads) = (FuturesUnordered::new(), 0);
     loop {
-        let room = rounds.len() < ROUNDS;
-        let first = tokio::select! {
+        let (room, is_alone) = (rounds.len() < ROUNDS, last_reads <= 1 && rounds.is_empty());
+        let Queue { groups, reads, .. } = tokio::select! {
             biased;
             Some(()) = rounds.next(), if !rounds.is_empty() => continue,
-            waiting = inbox.recv(), if room => match waiting {
-                Some(waiting) => waiting,
-                None => return,
-            },
+            queue = inbox.take(is_alone), if room => queue,
         };
-        // Requests that have already arrived on other connections can then share this round.
-        tokio::task::yield_now().await;
-        let mut waiting = vec![first];
-        while let Ok(next) = inbox.try_recv() {
-            waiting.push(next);
-        }
-        let (leases, confirmed): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|waiting| waiting.lease);
-        for (lease, waiting) in [(true, leases), (false, confirmed)] {
-            if waiting.is_empty() {
-                continue;
+        last_reads = reads;
+        let (leases, confirmed): (Vec<_>, Vec<_>) =
+            groups.into_iter().partition(|waiting| waiting.kind.lease);
+        for (lease, groups) in [(true, leases), (false, confirmed)] {
+            if !groups.is_empty() {
+                rounds.push(reader.serve(lease, groups));
             }
-            let reader = Arc::clone(&reader);
-            rounds.push(Box::pin(async move {
-                let result = reader.round(lease).await;
-                for waiting in waiting {
-                    let _ = waiting.reply.send(result.clone());
-                }
-            }));
         }
     }
 }

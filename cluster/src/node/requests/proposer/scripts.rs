@@ -12,10 +12,10 @@ use quorate_service::codec;
 use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Proposer, Result, no_outcome, outcomes};
+use super::{FORWARD_TIMEOUT, Proposer, Result, no_outcome};
 use crate::error::{Code, NodeError};
 use crate::message::Request;
-use crate::node::requests::queue::Pending;
+use crate::node::requests::queue::{Pending, Submission, timed_out};
 
 /// A command of this service is a request for the primary's [`ScriptRunner`]. Propose it alone. No real
 /// service can have this name.
@@ -54,7 +54,8 @@ impl Submitted {
     /// # Errors
     /// Those of [`Node::propose`](crate::node::Node::propose), after one attempt on this server.
     pub async fn outcome(self, deadline: Instant) -> Result<Outcome> {
-        outcomes(self.0, deadline).await?.0.pop().ok_or_else(no_outcome)
+        let outcomes = timeout_at(deadline, self.0.outcomes()).await.map_err(|_| timed_out())?;
+        outcomes?.0.pop().ok_or_else(no_outcome)
     }
 }
 
@@ -76,7 +77,7 @@ impl Turn {
         blocks: impl Fn(&Command) -> bool + Send + 'static,
         deadline: Instant,
     ) -> Result<()> {
-        self.proposer.batcher.hold(Box::new(blocks));
+        self.proposer.queue.hold(Box::new(blocks));
         let tick = Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick));
         let applied = self.submit(tick)?.outcome(deadline).await;
         applied.map(drop).map_err(|error| {
@@ -90,14 +91,13 @@ impl Turn {
     /// # Errors
     /// If this server accepts no commands now. Nothing was applied.
     pub fn submit(&self, command: Command) -> Result<Submitted> {
-        self.proposer.check_accepts()?;
-        self.proposer.batcher.submit_past_hold(Arc::new(vec![command])).map(Submitted)
+        self.proposer.submit_one(command, true)
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.proposer.batcher.release();
+        self.proposer.queue.release();
     }
 }
 
@@ -107,8 +107,14 @@ impl Proposer {
     }
 
     pub(crate) fn submit(&self, command: Command) -> Result<Submitted> {
-        self.check_accepts()?;
-        self.batcher.submit(Arc::new(vec![command]), true).map(Submitted)
+        self.submit_one(command, false)
+    }
+
+    fn submit_one(&self, command: Command, passes_hold: bool) -> Result<Submitted> {
+        // The caller's own deadline is earlier.
+        let (commands, deadline) = (&Arc::new(vec![command]), Instant::now() + FORWARD_TIMEOUT);
+        let request = Submission { commands, deadline, forwarded: true, passes_hold };
+        self.queue.submit(&request, || self.check_accepts()).map(Submitted)
     }
 
     pub(crate) async fn turn(self: Arc<Self>) -> Turn {

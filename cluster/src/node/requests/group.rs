@@ -1,0 +1,45 @@
+//! Lets requests that arrive together share one item in a queue, one timer and one answer.
+//!
+//! Clients' connections may run on many threads, but the queues are emptied on Raft's thread. A group
+//! keeps the work there independent of the number of requests: Raft's thread answers the group's task,
+//! which runs beside the first request and wakes the others.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::SetOnce;
+use tokio::time::Instant;
+
+/// A request may time out this much before or after its own deadline.
+const SLACK: Duration = Duration::from_millis(5);
+
+/// Requests that wait for the same `T`.
+pub(super) struct Group<T> {
+    deadline: Instant,
+    answer: Arc<SetOnce<T>>,
+}
+
+impl<T: Send + Sync + 'static> Group<T> {
+    /// Opens a group that gets the output of `wait`, which must end by `deadline`. It runs in a task of
+    /// its own, so it does not depend on any request that may be cancelled.
+    pub(super) fn open(deadline: Instant, wait: impl Future<Output = T> + Send + 'static) -> Self {
+        let answer = Arc::new(SetOnce::new());
+        let shared = Arc::clone(&answer);
+        tokio::spawn(async move {
+            // Nothing else sets it.
+            let _ = shared.set(wait.await);
+        });
+        Self { deadline, answer }
+    }
+
+    /// Whether a request with this deadline may join.
+    pub(super) fn suits(&self, deadline: Instant) -> bool {
+        // A request that repeats an attempt may find the group that has just timed out.
+        deadline.max(self.deadline) - deadline.min(self.deadline) <= SLACK && !self.answer.initialized()
+    }
+
+    /// Returns the answer, to wait for.
+    pub(super) fn join(&self) -> Arc<SetOnce<T>> {
+        Arc::clone(&self.answer)
+    }
+}

@@ -1,0 +1,199 @@
+//! Tests of the proposer's queue, on simulated time.
+
+use std::cell::Cell;
+use std::pin::pin;
+
+use quorate_machine::delta::DeltaResult;
+use tokio::time::sleep;
+
+use super::*;
+use crate::error::Attempt;
+use crate::stages;
+
+const LIMIT: Duration = Duration::from_secs(5);
+
+fn commands(bodies: &[u8]) -> Arc<Vec<Command>> {
+    Arc::new(bodies.iter().map(|body| Command::sessionless("none", vec![*body])).collect())
+}
+
+fn request(commands: &Arc<Vec<Command>>) -> Submission<'_> {
+    Submission { commands, deadline: Instant::now() + LIMIT, forwarded: false, passes_hold: false }
+}
+
+fn send(queue: &Queue, request: &Submission<'_>) -> Pending {
+    queue.submit(request, || Ok(())).expect("room")
+}
+
+/// Queues `requests` requests with one command each.
+fn arrive(queue: &Queue, requests: usize) {
+    (0..requests).for_each(|_| drop(send(queue, &request(&commands(&[1])))));
+}
+
+fn bodies(batch: &Batch) -> Vec<u8> {
+    batch.commands().map(|command| command.body[0]).collect()
+}
+
+/// Creates a queue in the state after an entry of `crowd` requests.
+async fn after(crowd: usize) -> (Arc<Queue>, Inbox) {
+    let (queue, mut inbox) = Queue::new();
+    arrive(&queue, crowd);
+    let size = inbox.gather(true).await.size();
+    assert_eq!(size.requests, crowd);
+    inbox.done(size);
+    (queue, inbox)
+}
+
+/// Returns how long the queue collects requests, and their size.
+async fn gather(inbox: &mut Inbox, primary: bool) -> (Duration, Size) {
+    let begun = Instant::now();
+    let size = inbox.gather(primary).await.size();
+    (begun.elapsed(), size)
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_that_arrive_together_are_admitted_once_and_get_their_own_outcomes() {
+    let (queue, mut inbox) = Queue::new();
+    let checks = Cell::new(0);
+    let submit = |bodies| {
+        let admit = || {
+            checks.set(checks.get() + 1);
+            Ok(())
+        };
+        queue.submit(&request(&commands(bodies)), admit).unwrap()
+    };
+    let (cancelled, second, third) = (submit(&[1]), submit(&[2, 3]), submit(&[4]));
+    drop(cancelled);
+    sleep(Duration::from_secs(1)).await;
+    let later = submit(&[5]);
+    assert_eq!(checks.get(), 2);
+    let (batch, times) = stages::timed(pin!(inbox.gather(true))).await;
+    let outcome = |body: u8| Outcome { revision: body.into(), result: DeltaResult::SessionFull };
+    let outcomes = bodies(&batch).into_iter().map(outcome).collect();
+    batch.answer(Ok(outcomes), times);
+    assert_eq!(second.outcomes().await.unwrap().0, [outcome(2), outcome(3)]);
+    assert_eq!(third.outcomes().await.unwrap().0, [outcome(4)]);
+    assert_eq!(later.outcomes().await.unwrap().0, [outcome(5)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_request_times_out_at_its_own_deadline() {
+    let (queue, _inbox) = Queue::new();
+    let (begun, one) = (Instant::now(), commands(&[1]));
+    let slow = send(&queue, &request(&one));
+    let quick = send(&queue, &Submission { deadline: begun + LIMIT / 5, ..request(&one) });
+    for (pending, limit) in [(quick, LIMIT / 5), (slow, LIMIT)] {
+        let error = pending.outcomes().await.unwrap_err();
+        assert_eq!((error.code, error.attempt, begun.elapsed()), (Code::Timeout, Attempt::Unknown, limit));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_end_when_the_proposer_stops() {
+    let (queue, inbox) = Queue::new();
+    let one = commands(&[1]);
+    let pending = send(&queue, &request(&one));
+    drop(inbox);
+    let error = pending.outcomes().await.unwrap_err();
+    assert_eq!((error.code, error.attempt), (Code::ShuttingDown, Attempt::Unknown));
+    let error = queue.submit(&request(&one), || Ok(())).err().unwrap();
+    assert_eq!((error.code, error.attempt), (Code::ShuttingDown, Attempt::NotApplied));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_queue_and_its_entries_are_limited() {
+    let is_full = |queue: &Queue, commands: &Arc<Vec<Command>>| {
+        queue.submit(&request(commands), || Ok(())).is_err_and(|error| error.code == Code::Overloaded)
+    };
+    let (queue, mut inbox) = Queue::new();
+    arrive(&queue, MAX_WAITING);
+    assert!(queue.is_long() && is_full(&queue, &commands(&[1])));
+    assert_eq!(inbox.gather(true).await.size().commands, MAX_DELTAS_PER_ENTRY);
+
+    let (queue, mut inbox) = Queue::new();
+    let huge = Arc::new(vec![Command::sessionless("none", vec![1; MAX_WAITING_BYTES / 3])]);
+    assert_eq!([(); 3].map(|()| is_full(&queue, &huge)), [false, false, true]);
+    let size = inbox.gather(true).await.size();
+    assert!(size.requests == 1 && is_full(&queue, &huge), "commands in flight count");
+    inbox.done(size);
+    assert!(!is_full(&queue, &huge));
+}
+
+#[tokio::test(start_paused = true)]
+async fn own_and_forwarded_commands_share_an_entry() {
+    let (queue, mut inbox) = Queue::new();
+    for (body, forwarded) in [(1, false), (2, true), (3, false), (4, true)] {
+        send(&queue, &Submission { forwarded, ..request(&commands(&[body])) });
+    }
+    let batch = inbox.gather(true).await;
+    assert_eq!((bodies(&batch), batch.has_forwarded()), (vec![1, 2, 3, 4], true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn held_requests_follow_the_others_in_their_order() {
+    let (queue, mut inbox) = Queue::new();
+    queue.hold(Box::new(|command| command.body[0] % 2 == 1));
+    (1..=4).for_each(|body| drop(send(&queue, &request(&commands(&[body])))));
+    send(&queue, &Submission { passes_hold: true, ..request(&commands(&[5])) });
+    assert_eq!(bodies(&inbox.gather(true).await), [2, 4, 5]);
+    queue.release();
+    send(&queue, &request(&commands(&[7])));
+    assert_eq!(bodies(&inbox.gather(true).await), [1, 3, 7]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_lone_client_gets_its_entry_without_a_yield() {
+    for (crowd, yields) in [(1, false), (2, true)] {
+        let (queue, mut inbox) = after(crowd).await;
+        arrive(&queue, 1);
+        assert_eq!(futures_util::future::poll_immediate(inbox.gather(true)).await.is_none(), yields);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_entry_waits_until_most_of_the_crowd_is_back() {
+    let (queue, mut inbox) = after(40).await;
+    arrive(&queue, 20);
+    tokio::spawn(async move {
+        sleep(CROWD_PAUSE / 2).await;
+        arrive(&queue, 15);
+    });
+    let (time, size) = gather(&mut inbox, true).await;
+    assert_eq!((time, size.requests), (CROWD_PAUSE / 2, 35));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_for_a_crowd_is_limited() {
+    let (queue, mut inbox) = after(40).await;
+    let mut pauses = Vec::new();
+    for _ in 0..3 {
+        arrive(&queue, 1);
+        let (time, size) = gather(&mut inbox, true).await;
+        inbox.done(size);
+        pauses.push(time);
+    }
+    // When the requests do not come back, the crowd decays.
+    assert_eq!(pauses, [CROWD_PAUSE, CROWD_PAUSE, Duration::ZERO]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_crowd_an_entry_does_not_wait() {
+    let (few, mut inbox) = after(CROWD - 1).await;
+    arrive(&few, 1);
+    assert_eq!(gather(&mut inbox, true).await.0, Duration::ZERO);
+    let (follower, mut inbox) = after(40).await;
+    arrive(&follower, 1);
+    assert_eq!(gather(&mut inbox, false).await.0, Duration::ZERO);
+    // That batch is still in flight.
+    arrive(&follower, 1);
+    assert_eq!(gather(&mut inbox, true).await.0, Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_entry_does_not_wait_for_the_crowd() {
+    let long = Command::sessionless("none", vec![1; LARGE_BYTES / CROWD]);
+    for large in [commands(&[1; LARGE]), Arc::new(vec![long; CROWD])] {
+        let (queue, mut inbox) = after(40).await;
+        send(&queue, &request(&large));
+        assert_eq!(gather(&mut inbox, true).await.0, Duration::ZERO);
+    }
+}
