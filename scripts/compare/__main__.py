@@ -13,6 +13,7 @@ import environment
 import report
 from comparison import Comparison, say
 from parts import POINTS, measure_part
+from rows import GROUPS, PEERS
 from systems import Failed
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -22,11 +23,14 @@ DESCRIPTION = """\
 Measures the performance of Quorate, compared with etcd and Redis, on this machine.
 
 Each write is on disk before its reply, in all systems. Only one system has load at a time. Each
-round starts all servers with empty disks, and every second round measures in reverse order. The
-tables show the medians of all rounds, and the CPU time of all servers for each operation.
+round starts all servers with empty disks, and every second round measures in reverse order. In the
+parts overview, tls, scripts and watches, the systems also alternate in turns of 0.5 s. A ratio is
+the median of the ratios of all turns or rounds, followed by their quartiles.
 """
 EPILOG = """\
 parts:
+  overview      the main loads beside etcd, one Redis, and a Redis with two replicas; a million counters
+                beside a thousand; and the CPU time of the serial thread. A round takes about 3 minutes
   clients       writes and linearizable reads of three Quorate servers and three etcd members
   tls           writes of both with TLS and authenticated clients, and of Quorate without
   services      batches of 1,000 adds, orders of the exchange, and chat messages
@@ -42,23 +46,27 @@ parts:
   servers       the same with 3, 5 and 7 servers
   flight        adds of one Rust client with more and more requests in flight
 
-etcd runs under favourable conditions: all requests go to its leader. The clients of both systems
-share one or more HTTP/2 connections, or each has its own; the table shows the better result.
+All requests go to the leader or primary. The clients of etcd share 1 or 8 HTTP/2 connections,
+whichever is faster. In the overview, each client of Quorate has its own HTTP/1.1 connection; the
+parts clients, locks and transactions also try shared ones, and show the better result.
 
 DIR contains the results: runs.tsv with each run, results.md with the tables, and plots/. After you
-have read them, --publish puts the tables and plots into docs/book/src/performance.md.
+have read them, --publish puts those that docs/book/src/performance.md shows into that page.
 
-Needs Linux and Python 3.9. The parts clients, tls, locks and transactions need etcd, and protoc
-to build benches/etcd-load; the parts redis and scripts, and --baseline, need redis-server,
-redis-cli and redis-benchmark. Without QUORATE_BIN, the path of a binary, the script builds one with
-cargo.
+Needs Linux and Python 3.9, and for the peers:
+  - etcd, preferably 3.5 or later; the results say so if it is older
+  - redis-server, redis-cli and redis-benchmark
+  - optionally valkey-server, which replaces redis-server where that has replicas
+  - cargo and protoc, to build the load generators in benches/peer-load
+Without QUORATE_BIN, the path of a binary, the script builds one with cargo.
 
 Exit codes: 0 done, 1 failed, 2 wrong arguments.
-Example: scripts/compare.sh --quick --parts clients,watches
+Example: scripts/compare.sh --quick --parts overview --rows add,incr
 """
 
-PARTS = ("clients", "tls", "locks", "transactions", "services", "scripts", *POINTS)
-WITH_ETCD = {"clients", "tls", *report.COORDINATION}
+PARTS = ("overview", "clients", "tls", "locks", "transactions", "services", "scripts", *POINTS)
+# The peer that a part needs. Those of the overview depend on its rows.
+PEER_OF_PART = {**dict.fromkeys(("clients", "tls", *report.COORDINATION), "etcd"), "redis": "redis", "scripts": "redis"}
 
 
 def whole(low, high):
@@ -73,31 +81,36 @@ def numbers(text):
     return [whole(1, 9_999)(word) for word in text.split() or [text]]
 
 
-def parts(text):
-    chosen = text.split(",")
-    for part in chosen:
-        if part not in PARTS:
-            raise argparse.ArgumentTypeError(f"unknown part '{part}'; the parts are {', '.join(PARTS)}")
-    return [part for part in PARTS if part in chosen]
+def some_of(kind, known):
+    def parse(text):
+        chosen = text.split(",")
+        for name in chosen:
+            if name not in known:
+                raise argparse.ArgumentTypeError(f"unknown {kind} '{name}'; the {kind}s are {', '.join(known)}")
+        return [name for name in known if name in chosen]
+    return parse
 
 
 def read_flags():
     parser = argparse.ArgumentParser("compare.sh", description=DESCRIPTION, epilog=EPILOG, allow_abbrev=False,
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--secs", type=whole(1, 9_999), metavar="S",
-                        help="duration of each measurement in seconds, without the warm-up [default: 5]")
+                        help="seconds for which a round measures each load, without the warm-up; large values, a million "
+                             "counters and waiters have longer times of their own [default: 2]")
     parser.add_argument("--rounds", type=whole(1, 99), metavar="R", help="number of rounds [default: 3]")
     parser.add_argument("--clients", type=numbers, metavar='"N …"',
                         help='numbers of clients for the part clients [default: "1 16 64 256"]')
-    parser.add_argument("--parts", type=parts, metavar="PART,…",
+    parser.add_argument("--parts", type=some_of("part", PARTS), metavar="PART,…",
                         help="what to measure [default: all parts]")
+    parser.add_argument("--rows", type=some_of("row", GROUPS), default=GROUPS, metavar="ROW,…",
+                        help=f"rows of the overview [default: {','.join(GROUPS)}]")
     parser.add_argument("--tls", action="store_true",
                         help="measure only the part tls, which needs openssl 3")
     parser.add_argument("--baseline", metavar="PATH",
-                        help="measure only adds and INCR, of this older Quorate binary and of the current one in turn")
+                        help="measure only the overview, and this older Quorate binary in it, too")
     parser.add_argument("--quick", action="store_true",
-                        help="rough results of all parts: one round of 1 s, fewer points")
-    parser.add_argument("--etcd", metavar="PATH", help="etcd binary [default: the one in the PATH]")
+                        help="rough results: one round, fewer points")
+    parser.add_argument("--etcd", metavar="PATH", help="etcd binary [default: the newest in the PATH]")
     parser.add_argument("--dir", type=Path, default=TARGET / "compare", metavar="DIR",
                         help="directory for the servers' data and the results, which must be on a disk "
                              "[default: target/compare]")
@@ -106,10 +119,10 @@ def read_flags():
     flags = parser.parse_args()
     if flags.tls and flags.parts:
         parser.error("--tls is short for --parts tls: give only one of them")
-    if flags.baseline and (flags.tls or flags.parts):
-        parser.error("--baseline measures only adds and INCR: leave out --parts and --tls")
-    flags.parts = ["baseline"] if flags.baseline else ["tls"] if flags.tls else flags.parts or list(PARTS)
-    flags.secs = flags.secs or (1 if flags.quick else 5)
+    if flags.baseline and (flags.tls or flags.parts not in (None, ["overview"])):
+        parser.error("--baseline measures only the overview: leave out --parts and --tls")
+    flags.parts = ["overview"] if flags.baseline else ["tls"] if flags.tls else flags.parts or list(PARTS)
+    flags.secs = flags.secs or 2
     flags.rounds = flags.rounds or (1 if flags.quick else 3)
     flags.clients = flags.clients or ([1, 64] if flags.quick else [1, 16, 64, 256])
     return flags
@@ -132,36 +145,44 @@ def build_quorate():
     return built.stdout.strip()
 
 
-def build_etcd_load():
-    target, manifest = TARGET / "etcd-load", ROOT / "benches/etcd-load/Cargo.toml"
-    binary = target / "release/etcd-load"
-    find("cargo", "it builds the load generator for etcd; install Rust (https://rustup.rs)")
-    if not binary.exists() and "PROTOC" not in os.environ:
-        find("protoc", "benches/etcd-load needs it; install it (Debian: apt-get install protobuf-compiler libprotobuf-dev)")
-    say("Building benches/etcd-load")
+def build_peer_load():
+    """Returns the paths of the load generators, by name."""
+    target, manifest = TARGET / "peer-load", ROOT / "benches/peer-load/Cargo.toml"
+    binaries = {name: target / "release" / name for name in ("etcd-load", "redis-load")}
+    find("cargo", "it builds the load generators for the peers; install Rust (https://rustup.rs)")
+    if not binaries["etcd-load"].exists() and "PROTOC" not in os.environ:
+        find("protoc", "benches/peer-load needs it; install it (Debian: apt-get install protobuf-compiler libprotobuf-dev)")
+    say("Building benches/peer-load")
     command = ["cargo", "build", "--release", "--locked", "--quiet", "--manifest-path", manifest]
     if subprocess.run(command, env={**os.environ, "CARGO_TARGET_DIR": str(target)}, check=False).returncode:
         raise Failed(f"cargo failed to build {manifest.parent}; see its message above")
-    return binary
+    return binaries
 
 
 def find_programs(flags):
-    programs = {}
+    programs, peers = {}, {PEER_OF_PART.get(part) for part in flags.parts}
+    if "overview" in flags.parts:
+        peers |= {PEERS.get(group) for group in flags.rows}
     if "tls" in flags.parts:
         find("openssl", "install it (Debian: apt-get install openssl)")
-    if WITH_ETCD & set(flags.parts):
+    if "etcd" in peers:
         remedy = "install it (Debian: apt-get install etcd-server), give --etcd PATH"
-        programs["etcd"] = find(flags.etcd or "etcd", remedy)
-    if {"redis", "scripts", "baseline"} & set(flags.parts):
-        for program in ("redis-server", "redis-cli", "redis-benchmark"):
-            programs[program] = find(program, "install it (Debian: apt-get install redis)")
+        programs["etcd"] = find(flags.etcd or environment.newest_etcd() or "etcd", remedy)
+        if environment.etcd_version(programs["etcd"]) < environment.FAIR_ETCD:
+            say(f"compare.sh: {environment.OLD_ETCD}")
+    if peers & {"redis", "replicated"}:
+        remedy = "install it (Debian: apt-get install redis)"
+        programs["redis"] = find("redis-server", remedy)
+        programs["replicated"] = shutil.which("valkey-server") or programs["redis"]
+        for program in ("redis-cli", "redis-benchmark"):
+            find(program, remedy)
     if flags.baseline:
         programs["baseline"] = shutil.which(flags.baseline)
         if not programs["baseline"]:
             raise Failed(f"--baseline {flags.baseline} is not a program: give the path of a Quorate binary")
     programs["quorate"] = build_quorate()
-    if "etcd" in programs:
-        programs["etcd-load"] = build_etcd_load()
+    if peers & {"etcd", "replicated"}:
+        programs.update(build_peer_load())
     return programs
 
 
@@ -170,7 +191,8 @@ def compare(flags):
     flags.dir = flags.dir.resolve()
     environment.check_disk(flags.dir)
     programs = find_programs(flags)
-    described = environment.describe(flags.dir, programs)
+    setting = report.Setting(f"{'--quick ' * flags.quick}--rounds {flags.rounds} --secs {flags.secs}",
+                             environment.describe_machine(flags.dir), environment.describe_systems(programs))
     (flags.dir / "runs.tsv").write_text("\t".join(report.COLUMNS) + "\n", encoding="utf-8")
     comparison = Comparison(flags, programs)
     for number in range(1, flags.rounds + 1):
@@ -181,7 +203,7 @@ def compare(flags):
         for part in comparison.in_turn(flags.parts):
             measure_part(comparison, part)
             # An interrupted comparison has results, too.
-            report.write(report.Results(comparison.runs), described, flags.secs, flags.dir)
+            report.write(report.Results(comparison.runs), setting, flags.dir)
     print((flags.dir / "results.md").read_text(encoding="utf-8"))
     say(f"The results are in {flags.dir}: results.md, plots/ and runs.tsv.")
 

@@ -3,6 +3,7 @@
 import os
 import platform
 import re
+import shutil
 import statistics
 import subprocess
 import time
@@ -12,6 +13,10 @@ from pathlib import Path
 from systems import Failed
 
 SYNCS = 200
+# Older versions of etcd read far more slowly, which would flatter Quorate.
+FAIR_ETCD = (3, 5)
+OLD_ETCD = ("This etcd is older than 3.5, so the ratios to it flatter Quorate. Put a newer one into the PATH "
+            "(Debian 13: apt-get install etcd-server), or give --etcd PATH.")
 
 
 def lines_of(*command):
@@ -21,6 +26,23 @@ def lines_of(*command):
     except OSError:
         return [""]
     return done.stdout.strip().split("\n") if done.returncode == 0 else [""]
+
+
+def etcd_version(program):
+    """The version of an etcd binary as a tuple, which is empty if it prints none."""
+    found = re.search(r"Version: (\d+)\.(\d+)\.(\d+)", lines_of(program, "--version")[0])
+    return tuple(map(int, found.groups())) if found else ()
+
+
+def newest_etcd():
+    """The newest etcd in the PATH, or None."""
+    found = (shutil.which("etcd", path=directory) for directory in os.get_exec_path())
+    return max(filter(None, found), key=etcd_version, default=None)
+
+
+def redis_version(program):
+    found = re.search(r"(\w+) server v=(\S+)", lines_of(program, "--version")[0], re.I)
+    return f"{found[1]} {found[2]}" if found else f"{Path(program).name} of an unknown version"
 
 
 def file_system(directory):
@@ -57,22 +79,29 @@ def sync_us(directory):
     return round(statistics.median(times) * 1e6, 1)
 
 
-def describe(directory, programs):
-    """Describes the environment in a few sentences."""
-    version = lines_of(programs["quorate"], "--version")
-    versions = [" at ".join(version[:2])]
-    if "baseline" in programs:
-        versions.append("the baseline " + " at ".join(lines_of(programs["baseline"], "--version")[:2]))
-    if "etcd" in programs:
-        versions.append("etcd " + lines_of(programs["etcd"], "--version")[0].rpartition(" ")[2])
-    if "redis-server" in programs:
-        found = re.search(r"v=(\S+)", lines_of(programs["redis-server"], "--version")[0])
-        versions.append(f"Redis {found[1] if found else 'of an unknown version'}")
+def describe_machine(directory):
     model = re.search(r"^model name\s*: (.*)$", Path("/proc/cpuinfo").read_text(encoding="utf-8"), re.M)
-    kind, device = file_system(directory)
+    kind, _ = file_system(directory)
     if kind == "ext4" and not has_journal(directory):
         kind = "ext4 without a journal"
     load = Path("/proc/loadavg").read_text(encoding="utf-8").split()[0]
-    return (f"Measured on {datetime.now(timezone.utc):%Y-%m-%d} with `scripts/compare.sh`: {', '.join(versions)}; "
-            f"{os.cpu_count()} cores ({model[1] if model else platform.machine()}), Linux {platform.release()}, "
-            f"{kind} on {device}. The load average before the measurement was {load}.")
+    return (f"on {datetime.now(timezone.utc):%Y-%m-%d}, with {os.cpu_count()} cores "
+            f"({model[1] if model else platform.machine()}), Linux {platform.release().partition('-')[0]}, {kind}, "
+            f"and a load average of {load} at the start")
+
+
+def describe_systems(programs):
+    """For each system, its name and version."""
+    versions = {name: " at ".join(lines_of(programs[name], "--version")[:2])
+                for name in ("quorate", "baseline") if name in programs}
+    if "baseline" in programs:
+        versions["baseline"] = "the baseline " + versions["baseline"]
+    if "etcd" in programs:
+        version = etcd_version(programs["etcd"])
+        remark = " (**older than 3.5, which flatters Quorate**)" if version < FAIR_ETCD else ""
+        versions["etcd"] = f"etcd {'.'.join(map(str, version))}{remark}"
+    if "redis" in programs:
+        versions["redis"] = redis_version(programs["redis"])
+    if "replicated" in programs:
+        versions["replicated"] = redis_version(programs["replicated"]) + " with replicas"
+    return versions

@@ -3,21 +3,21 @@
 import time
 
 import report
-from comparison import ATTEMPTS, CONNECT_SECS, KEYS, RANDOM, WARMUP, Comparison, say
+from comparison import ATTEMPTS, CONNECT_SECS, COUNTER, FLUSH_CYCLE, KEYS, RANDOM, TURN, WARMUP, Comparison, Window, say
+from overview import Overview
 from systems import HOUR_MS, Failed, run
 
 # For each part: the points to measure, and those of --quick.
 POINTS: dict[str, tuple[tuple[int, ...], tuple[int, ...]]] = {
     "redis": ((1, 64, 256), (1, 64)),
     "expiry": ((1_000_000,), (100_000,)),
-    "watches": ((0, 1, 100, 1_000, 10_000), (0, 1_000, 10_000)),
+    "watches": ((0, 1_000, 10_000), (0, 1_000)),
     "waiters": ((10_000,), (1_000,)),
     "rows": ((1_000, 100_000, 1_000_000), (1_000, 100_000)),
     "sessions": ((0, 1_000, 10_000, 50_000), (0, 10_000)),
     "servers": ((3, 5, 7), (3, 5, 7)),
     "flight": ((1, 16, 64, 256, 900), (1, 64, 900)),
 }
-COUNTER = f"counter:{RANDOM}"
 # A rate limiter with a fixed window. It returns the count, and the time that is left of the window.
 LIMITER = """
 local count, left = redis.call('INCR', KEYS[1]), redis.call('PTTL', KEYS[1])
@@ -27,15 +27,12 @@ if left < 0 then
 end
 return {count, left}
 """
-# The servers write their tables to disk every few seconds. With many rows, this is a large part of
-# the work, so the measurement has to cover it.
-ROWS_FACTOR = 4
 # The TTL of a waiter's lease. The measurement has to cover it, because it sets the time of renewals and polls.
 TTL_SECS = 10
 # The expected number of keys with a TTL that the servers create in a second.
 FILL_RATE = 25_000
-# How often a round measures the baseline and the current binary, for 1 s each.
-BASELINE_TURNS = 6
+# The part watches has this many times the turns of other parts.
+WATCHES_FACTOR = 3
 
 
 def points(comparison: Comparison, part: str) -> list[int]:
@@ -60,13 +57,13 @@ def measure_clients(comparison: Comparison) -> None:
 
 
 def measure_tls(comparison: Comparison) -> None:
-    for system in comparison.in_turn(("etcd", "secured", "plain")):
-        with comparison.etcd(tls=True) if system == "etcd" else comparison.quorate(tls=system == "secured") as cluster:
-            for clients in (1, 64):
-                if system == "etcd":
-                    comparison.etcd_load(cluster, "tls", "put", clients)
+    with comparison.etcd(tls=True) as etcd, comparison.quorate(tls=True) as secured, comparison.quorate() as plain:
+        for clients in (1, 64):
+            for name, cluster in comparison.turns({"etcd": etcd, "secured": secured, "plain": plain}.items()):
+                if name == "etcd":
+                    comparison.etcd_load(cluster, "tls", "put", clients, window=TURN)
                 else:
-                    comparison.bench(cluster, ("tls", "add", clients, system), clients=clients)
+                    comparison.bench(cluster, ("tls", "add", clients, name), TURN, clients=clients)
 
 
 def measure_coordination(comparison: Comparison, part: str) -> None:
@@ -95,7 +92,7 @@ def measure_expiry(comparison: Comparison) -> None:
 
 
 def measure_waiters(comparison: Comparison) -> None:
-    secs = comparison.flags.secs if comparison.flags.quick else max(comparison.flags.secs, TTL_SECS)
+    window = comparison.window if comparison.flags.quick else Window(WARMUP, max(comparison.flags.secs, TTL_SECS))
     for waiters in points(comparison, "waiters"):
         cases: dict[str, dict[str, int]] = {
             "none": {},
@@ -105,21 +102,15 @@ def measure_waiters(comparison: Comparison) -> None:
         for case, flags in comparison.in_turn(cases.items()):
             with comparison.quorate() as cluster:
                 cluster.create_leases(report.LEASES_PER_WAITER * flags.get("waiters", 0))
-                comparison.bench(cluster, ("waiters", "add", waiters, case), secs, clients=64, **flags)
+                comparison.bench(cluster, ("waiters", "add", waiters, case), window, clients=64, **flags)
 
 
-def measure_baseline(comparison: Comparison) -> None:
-    """The machine's speed changes by more than a binary does. So both clusters run, and get load in short turns."""
-    with comparison.baseline() as old, comparison.quorate() as new:
-        clusters = (("baseline", old), ("quorate", new))
-        for op, size in report.BASELINE:
-            for turn in range(BASELINE_TURNS):
-                for program, cluster in clusters[::-1] if turn % 2 else clusters:
-                    key = ("baseline", op, size, program)
-                    if op == "add":
-                        comparison.bench(cluster, key, 1, warmup=0.1, clients=64, batch=size)
-                    else:
-                        comparison.redis_benchmark(cluster, ("quorate", *key), [op, COUNTER], 64, size, secs=1)
+def measure_watches(comparison: Comparison) -> None:
+    """Idle watches cost less than the machine's noise, so they get more turns. They close after each one."""
+    with comparison.quorate() as cluster:
+        for _ in range(WATCHES_FACTOR):
+            for watches in comparison.turns(POINTS["watches"][comparison.flags.quick]):
+                comparison.bench(cluster, ("watches", "add", watches, ""), TURN, clients=64, watches=watches)
 
 
 def measure_services(comparison: Comparison) -> None:
@@ -144,32 +135,33 @@ def measure_scripts(comparison: Comparison) -> None:
         sha = run("redis-cli", "-p", cluster.redis_port, "SCRIPT", "LOAD", LIMITER).strip()
         commands = {"INCR": ["INCR", COUNTER], "limiter": ["EVALSHA", sha, "1", f"limit:{RANDOM}", str(HOUR_MS)]}
         for keys in (KEYS, 1):
-            for op, command in comparison.in_turn(commands.items()):
-                comparison.redis_benchmark(cluster, ("quorate", "scripts", op, keys, ""), command, 64, keys=keys)
+            for op, command in comparison.turns(commands.items()):
+                key = ("quorate", "scripts", op, keys, "")
+                comparison.redis_benchmark(cluster, key, command, 64, keys=keys, secs=TURN.secs)
 
 
 def measure_curve(comparison: Comparison, part: str) -> None:
     """Measures adds, with fresh servers for each point of the curve."""
     for point in points(comparison, part):
         with comparison.quorate(point if part == "servers" else 3) as cluster:
-            flags, secs = {"clients": 64}, comparison.flags.secs
-            if part == "watches" and point:
-                flags["watches"] = point
-            elif part == "rows":
+            flags, window = {"clients": 64}, comparison.window
+            if part == "rows":
                 cluster.fill(point)
-                flags["keys"], secs = point, secs * ROWS_FACTOR
+                flags["keys"], window = point, window if comparison.flags.quick else FLUSH_CYCLE
             elif part == "sessions":
                 cluster.open_sessions(point)
             elif part == "flight":
                 flags = {"clients": point, "one_client": True}
-            comparison.bench(cluster, (part, "add", point, ""), secs, **flags)
+            comparison.bench(cluster, (part, "add", point, ""), window, **flags)
 
 
 def measure_part(comparison: Comparison, part: str) -> None:
     comparisons = {"clients": measure_clients, "tls": measure_tls, "services": measure_services, "redis": measure_redis,
                    "scripts": measure_scripts, "expiry": measure_expiry, "waiters": measure_waiters,
-                   "baseline": measure_baseline}
-    if part in comparisons:
+                   "watches": measure_watches}
+    if part == "overview":
+        Overview(comparison).measure()
+    elif part in comparisons:
         comparisons[part](comparison)
     elif part in report.COORDINATION:
         measure_coordination(comparison, part)

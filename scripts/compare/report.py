@@ -1,5 +1,6 @@
 """Turns the runs into tables and plots, and puts them into the book."""
 
+import re
 import shutil
 import statistics
 import textwrap
@@ -8,14 +9,19 @@ from functools import partial
 from html import escape
 from pathlib import Path
 
+from rows import MOMENTS, PEERS, ROWS, SERIAL_THREADS
 from systems import Failed
 
 KEY = ("system", "part", "op", "point", "variant")
-COLUMNS = ("round", *KEY, "ops_per_sec", "p50_us", "p99_us", "p999_us", "errors", "cpu_us", "load_cores",
-           "work_secs")
+COLUMNS = ("round", *KEY, "ops_per_sec", "p50_us", "p99_us", "p999_us", "errors", "cpu_us", "serial_us",
+           "load_cores", "work_secs")
 # The key of the time that a sync takes, which each round measures.
 SYNC = ("disk", "disk", "sync", 1, "")
-BEGIN, END = "<!-- results of scripts/compare.sh -->", "<!-- end of the results -->"
+# The lines around the results of a part, in results.md and in the book.
+BEGIN, END = "<!-- results: {} -->", "<!-- end of the results -->"
+BLOCK = re.compile(f"{BEGIN.format('([a-z]+)')}.*?{END}", re.S)
+# How the results were measured: the flags of compare.sh, the machine, and the version of each system.
+Setting = namedtuple("Setting", "flags machine versions")
 
 LEASES_PER_WAITER = 10
 
@@ -35,9 +41,7 @@ COORDINATION = {
 }
 # For each of these operations, those of etcd-load that do the same, and what the table adds to their titles.
 ETCD_OPS = {"lock": {"lock": " (etcd's service)", "recipe": " (tuned recipe)"}, "transaction": {"transaction": ""}}
-# What is compared with an older binary: the operation, and how many of them a client sends at once.
-BASELINE = {("add", 1): "add", ("add", 1_000): "1,000 adds in a batch",
-            ("INCR", 1): "`INCR`", ("INCR", 16): "16 `INCR` in a pipeline"}
+PEER_TITLES = {"etcd": "etcd", "redis": "one Redis", "replicated": "two replicas, `WAIT 1`"}
 # The parts that are curves: title, name of the points, and an introduction.
 CURVES = {
     "watches": ("Idle watches", "watches",
@@ -76,30 +80,83 @@ class Results:
         found = [key for key in self.groups if key[:2] == (system, part) and op in (None, key[2])]
         return sorted(found, key=lambda key: key[3])
 
-    def errors(self):
-        return sum(run.get("errors") or 0 for runs in self.groups.values() for run in runs)
-
-    def rounds(self):
-        return len(self.groups.get(SYNC, []))
+    def runs(self, part):
+        return [run for key, runs in self.groups.items() if key[1] == part for run in runs]
 
 
 def number(value, digits=0):
     return "–" if value is None else f"{value:,.{digits}f}"
 
 
-def table(head, rows):
-    """A Markdown table whose first column is text, and the others are numbers."""
-    lines = [head, ["---", *["---:"] * (len(head) - 1)], *rows]
-    text = "\n".join(f"| {' | '.join(line)} |" for line in lines)
-    return text.replace("| --- |", "|---|").replace(" ---: |", "---:|")
+def table(head, rows, texts=1):
+    """A Markdown table whose first `texts` columns are text, and the others are numbers."""
+    head_line, *lines = (f"| {' | '.join(line)} |" for line in (head, *rows))
+    return "\n".join([head_line, "|" + "---|" * texts + "---:|" * (len(head) - texts), *lines])
 
 
 def cells(results, key, columns=("ops_per_sec", "p50_us", "p99_us", "cpu_us")):
     return [number(results.median(key, column), int(column == "cpu_us")) for column in columns]
 
 
-def ratio(results, ours, theirs):
-    return f"**{results.median(ours, 'ops_per_sec') / results.median(theirs, 'ops_per_sec'):.2f}x**"
+def spread(ours, theirs):
+    """Divides each turn or round by its neighbour in the other system. Shows the median and the quartiles
+    of these ratios, or for fewer than four, their range."""
+    ratios = [our / their for our, their in zip(ours, theirs)]
+    low, _, high = statistics.quantiles(ratios) if len(ratios) > 3 else (min(ratios), None, max(ratios))
+    return f"**{statistics.median(ratios):.2f}x**" + (f" ({low:.2f}–{high:.2f})" if len(ratios) > 1 else "")
+
+
+def ratio(results, ours, theirs, column="ops_per_sec"):
+    return "1x" if ours == theirs else spread(results.values(ours, column), results.values(theirs, column))
+
+
+def figure(values, column):
+    median = statistics.median(values)
+    return f"{median:,.0f}/s" if column == "ops_per_sec" else f"{median:,.{0 if median >= 100 else 1}f} µs"
+
+
+def measured_rows(results, system="quorate"):
+    return [row for row in ROWS if row.key(system) in results.groups]
+
+
+def reference(results, row, system):
+    """The values with which a system is compared: those of the peer, or its own with a thousand counters."""
+    if row.group in PEERS:
+        return results.values(row.key(PEERS[row.group]), row.column)
+    moments = (results.values(row.key(system, moment), row.column) for moment in MOMENTS)
+    return [statistics.mean(pair) for pair in zip(*moments)]
+
+
+def overview_section(results):
+    rows, serial = [], []
+    for row in measured_rows(results):
+        key = row.key("quorate")
+        ours = results.values(key, row.column)
+        if row.group == "serial":
+            serial.append([row.title, f"{figure(ours, row.column)} ({min(ours):.1f}–{max(ours):.1f})",
+                           f"{round(1e6 / statistics.median(ours), -3):,.0f} adds/s"])
+        else:
+            theirs = reference(results, row, "quorate")
+            rows.append([row.title, PEER_TITLES.get(PEERS.get(row.group), "1,000 counters"), figure(theirs, row.column),
+                         figure(ours, row.column), spread(ours, theirs), *cells(results, key, ("p99_us", "cpu_us"))])
+    tables = [table(["load", "compared with", "its result", "Quorate", "ratio", "p99 µs", "CPU µs"], rows, 2)] if rows else []
+    if serial:
+        tables.append(table([f"with `--threads {SERIAL_THREADS}`", "CPU per add (range)", "ceiling"], serial))
+    text = "A ratio of rates is better if it is higher, and a ratio of times if it is lower."
+    return "Overview", text, "\n\n".join(tables), {}
+
+
+def baseline_section(results):
+    rows = []
+    for row in measured_rows(results, "baseline"):
+        old, new = row.key("baseline"), row.key("quorate")
+        values = results.values(old, row.column)
+        rows.append([row.title, PEER_TITLES.get(PEERS.get(row.group), "–"), figure(values, row.column),
+                     "–" if row.group == "serial" else spread(values, reference(results, row, "baseline")),
+                     ratio(results, new, old, row.column), ratio(results, new, old, "cpu_us")])
+    text = "The same rows for the baseline. The last two columns compare the current binary with it."
+    head = ["load", "peer", "baseline", "its ratio", "current / baseline", "CPU / baseline"]
+    return "Compared with an older binary", text, table(head, rows, 2), {}
 
 
 def best(results, system, op, part="clients"):
@@ -130,12 +187,12 @@ def tls_section(results):
     rows = []
     for clients, theirs in best(results, "etcd", "put", "tls").items():
         secured, plain = (("quorate", "tls", "add", clients, variant) for variant in ("secured", "plain"))
-        for title, key in (("etcd with TLS", theirs), ("Quorate, secured", secured), ("Quorate, not secured", plain)):
-            rows.append([title, number(clients), *cells(results, key), ratio(results, key, theirs)])
-    text = ("In etcd, all connections used TLS with client certificates. In the secured Quorate cluster, all "
-            "connections used TLS, and each request had a token. Each client of Quorate kept its own HTTP/1.1 "
-            "connection open.")
-    return "Writes with TLS", text, table(["system", "clients", "ops/s", *MEASURES, "ratio to etcd"], rows), {}
+        rows.append([number(clients), ratio(results, secured, plain), ratio(results, secured, plain, "cpu_us"),
+                     ratio(results, secured, theirs)])
+    text = ("The table compares the adds of a secured cluster with those of a cluster without TLS, and with the "
+            "puts of etcd with TLS and client certificates. Each client of Quorate keeps its own HTTP/1.1 connection.")
+    head = ["clients", "ratio to no TLS", "CPU time, to no TLS", "ratio to etcd with TLS"]
+    return "Writes with TLS", text, table(head, rows), {}
 
 
 def coordination_section(results, part):
@@ -170,21 +227,6 @@ def waiters_section(results):
             "same lock. Their leases have a TTL of 10 s, and are renewed. For each waiter, the cluster also has "
             f"{LEASES_PER_WAITER} leases that nobody renews.")
     return "Waiters and leases", text, table(["waiters", "ops/s", *MEASURES, "ratio to the first row"], rows), {}
-
-
-def baseline_section(results):
-    def paired(column, old, new):
-        ratios = [after / before for before, after in zip(results.values(old, column), results.values(new, column))]
-        low, median, high = statistics.quantiles(ratios)
-        return f"**{median:.3f}x** ({low:.2f} to {high:.2f})"
-
-    rows = []
-    for op, size in sorted({key[2:4] for key in results.keys("quorate", "baseline")}, key=list(BASELINE).index):
-        old, new = (("quorate", "baseline", op, size, program) for program in ("baseline", "quorate"))
-        rows.append([BASELINE[op, size], paired("ops_per_sec", old, new), paired("cpu_us", old, new)])
-    text = ("64 clients add to counters. A cluster of each binary got the load in turns of 1 s. The table compares "
-            "each turn of the current binary with that of the baseline: the median, and the quartiles.")
-    return "Compared with an older binary", text, table(["request", "ops/s", "CPU time"], rows), {}
 
 
 def services_section(results):
@@ -227,41 +269,43 @@ def curve_section(results, part):
     return title, text, table(head, rows), {part: (f"adds, by number of {name}", {"Quorate": keys})}
 
 
-SECTIONS = {"clients": clients_section, "tls": tls_section,
+SECTIONS = {"overview": overview_section, "baseline": baseline_section, "clients": clients_section, "tls": tls_section,
             **{part: partial(coordination_section, part=part) for part in COORDINATION},
             "services": services_section, "redis": redis_section, "scripts": scripts_section,
-            "expiry": expiry_section, "waiters": waiters_section, "baseline": baseline_section}
+            "expiry": expiry_section, "waiters": waiters_section,
+            **{part: partial(curve_section, part=part) for part in CURVES}}
 
 
-def headline(results):
-    add, get = (best(results, "quorate", op).get(64) for op in ("add", "get"))
-    if not add or not get:
-        return ""
-    return (f"Three servers on one machine executed {number(results.median(add, 'ops_per_sec'))} writes or "
-            f"{number(results.median(get, 'ops_per_sec'))} linearizable reads per second for 64 clients.")
+def runs_of(results, section):
+    """The baseline has a section of its own, so that the book can leave it out."""
+    if section == "baseline":
+        return [run for run in results.runs("overview") if run["system"] == "baseline"]
+    return [run for run in results.runs(section) if run["system"] != "baseline"]
 
 
-def page(results, environment, secs):
+def source(results, section, setting):
+    """Says how a section was measured."""
+    runs = runs_of(results, section)
+    systems, errors = {run["system"] for run in runs}, sum(run.get("errors") or 0 for run in runs)
+    versions = ", ".join(version for name, version in setting.versions.items() if name in systems)
+    part = "overview --baseline OLD_BINARY" if section == "baseline" else section
+    return (f"*Measured with `scripts/compare.sh --parts {part} {setting.flags}` {setting.machine}: {versions}. A sync "
+            f"of 100 bytes took {number(results.median(SYNC, 'p50_us'))} µs. "
+            f"{number(errors) if errors else 'No'} operations failed.*")
+
+
+def page(results, setting):
     """The text of the results, and the plots that it shows: for each file name, its title and lines."""
-    rounds = results.rounds()
-    method = (f"Each number is the median of {rounds} rounds" if rounds > 1 else "Each number is from one round") + (
-        f" of {secs} s. Each client waits for a reply before it sends the next request, and each write is on disk "
-        "before its reply. *p50* is the median time of a request; 1 % of the requests took longer than *p99*. *CPU* is "
-        "the CPU time of all servers for one operation. The load generator ran on the same machine. "
-        f"{number(results.errors()) if results.errors() else 'No'} operations failed.")
-    disk = f"To append 100 bytes to a file and to sync them took {number(results.median(SYNC, 'p50_us'))} µs."
-    texts, plots = [headline(results), method, f"{environment} {disk}"], {}
-    measured = {key[1] for key in results.groups}
-    for part in (*SECTIONS, *CURVES):
-        if part not in measured:
-            continue
-        title, text, rows, drawn = SECTIONS[part](results) if part in SECTIONS else curve_section(results, part)
-        plots.update(drawn)
-        images = [f"![{caption}](plots/{name}.svg)" for name, (caption, _) in drawn.items()]
-        texts += [f"## {title}", text, rows, *images]
-    is_prose = lambda text: text[:1] not in ("|", "#", "!")
-    wrapped = [textwrap.fill(text, 100, break_on_hyphens=False) if is_prose(text) else text for text in texts if text]
-    return "\n\n".join(wrapped) + "\n", plots
+    wrap = partial(textwrap.fill, width=100, break_on_hyphens=False)
+    texts, plots = [], {}
+    for section, make in SECTIONS.items():
+        if runs_of(results, section):
+            title, text, rows, drawn = make(results)
+            plots.update(drawn)
+            images = [f"![{caption}](plots/{name}.svg)" for name, (caption, _) in drawn.items()]
+            texts += [f"## {title}", BEGIN.format(section), wrap(text), rows, *images,
+                      wrap(source(results, section, setting)), END]
+    return "\n\n".join(texts) + "\n", plots
 
 
 # The size of a plot, and of each of its two panels.
@@ -323,9 +367,9 @@ def plot(results, title, lines):
     return "\n".join([*drawn, "</svg>"]) + "\n"
 
 
-def write(results, environment, secs, directory):
+def write(results, setting, directory):
     """Writes results.md and the plots."""
-    text, plots = page(results, environment, secs)
+    text, plots = page(results, setting)
     shutil.rmtree(directory / "plots", ignore_errors=True)
     (directory / "plots").mkdir()
     for name, (title, lines) in plots.items():
@@ -334,17 +378,22 @@ def write(results, environment, secs, directory):
 
 
 def publish(directory, book):
-    """Replaces the results in the book's page about performance."""
-    source, target = Path(directory) / "results.md", book / "performance.md"
-    if not source.exists():
+    """Replaces the results of each part that was measured, and that the book's page about performance
+    shows. Copies its plot and its runs, too."""
+    directory, target = Path(directory), book / "performance.md"
+    if not (directory / "results.md").exists():
         raise Failed(f"there are no results in {directory}: run compare.sh first")
-    before, found, rest = target.read_text(encoding="utf-8").partition(BEGIN)
-    _, closed, after = rest.partition(END)
-    if not found or not closed:
-        raise Failed(f"{target} needs the lines {BEGIN} and {END} around its results")
-    text = source.read_text(encoding="utf-8")
-    target.write_text(f"{before}{BEGIN}\n\n{text}\n{END}{after}", encoding="utf-8")
-    shutil.rmtree(book / "plots", ignore_errors=True)
-    shutil.copytree(source.parent / "plots", book / "plots")
-    shutil.copy(source.parent / "runs.tsv", book / "plots")
-    print(f"Wrote {target} and {book / 'plots'}; now review the changes.")
+    blocks = {found[1]: found[0] for found in BLOCK.finditer((directory / "results.md").read_text(encoding="utf-8"))}
+    text = target.read_text(encoding="utf-8")
+    parts = [part for part in BLOCK.findall(text) if part in blocks]
+    if not parts:
+        raise Failed(f"{target} shows none of the parts in {directory}: add the lines {BEGIN.format('PART')} and {END}")
+    target.write_text(BLOCK.sub(lambda found: blocks.get(found[1], found[0]), text), encoding="utf-8")
+    (book / "plots").mkdir(exist_ok=True)
+    head, *runs = (directory / "runs.tsv").read_text(encoding="utf-8").splitlines(keepends=True)
+    for part in parts:
+        own = [run for run in runs if run.split("\t")[COLUMNS.index("part")] == part]
+        (book / "plots" / f"{part}.tsv").write_text("".join([head, *own]), encoding="utf-8")
+        for image in (directory / "plots").glob(f"{part}.svg"):
+            shutil.copy(image, book / "plots")
+    print(f"Wrote {', '.join(parts)} to {target} and {book / 'plots'}; now review the changes.")

@@ -14,7 +14,6 @@ from pathlib import Path
 # Outside the range of ports that the kernel gives to outgoing connections.
 QUORATE_PORT, ETCD_PORT, REDIS_PORT, BASELINE_PORT = 21000, 22000, 23000, 24000
 START_TIMEOUT, STOP_TIMEOUT = 60, 20
-TICKS = os.sysconf("SC_CLK_TCK")
 # Maximum time that a load generator needs to exit after its measurement.
 EXIT_SECS = 0.2
 # Number of connections that prepare the data, and of counters in each request.
@@ -111,11 +110,12 @@ class System:
 
     def wait_until(self, what, condition):
         end = time.monotonic() + START_TIMEOUT
-        while not condition():
+        while not (found := condition()):
             self.check()
             if time.monotonic() > end:
                 raise Failed(f"after {START_TIMEOUT} s, {what}")
             time.sleep(0.05)
+        return found
 
     def stop(self):
         for process in self.processes.values():
@@ -137,21 +137,23 @@ class System:
 
     def cpu_secs(self):
         """The user and system time of all servers since their start."""
-        ticks = 0
-        for process in self.processes.values():
-            stat = Path(f"/proc/{process.pid}/stat").read_text()
-            # The name of the process is in parentheses, and may contain spaces.
-            fields = stat.rpartition(")")[2].split()
-            ticks += int(fields[11]) + int(fields[12])
-        return ticks / TICKS
+        # The clock that clock_getcpuclockid(3) returns for a process. /proc has only steps of 10 ms.
+        return sum(time.clock_gettime(~process.pid << 3 | 2) for process in self.processes.values())
+
+    def main_thread_secs(self):
+        """The same for the main thread of each server. In Quorate, it runs Raft and applies the commands."""
+        paths = (Path(f"/proc/{process.pid}/task/{process.pid}/schedstat") for process in self.processes.values())
+        return [int(path.read_text().split()[0]) / 1e9 for path in paths]
 
 
 class Quorate(System):
     """Quorate servers without detectors, each with a Redis port."""
 
-    def __init__(self, directory, binary, count, tls=False, port=QUORATE_PORT):
+    def __init__(self, directory, binary, count, tls=False, port=QUORATE_PORT, threads=0):
         super().__init__(directory, tls)
         self.binary, self.count, self.port = binary, count, port
+        # An older binary has no such flag.
+        self.flags = ["--threads", threads] if threads and "--threads" in run(binary, "server", "--help") else []
 
     def http(self, number):
         return self.port + number
@@ -168,7 +170,7 @@ class Quorate(System):
             if number == 1:
                 self.create(identity)
             join = [] if number == 1 else self.join_flags()
-            self.launch(name, self.binary, "server", *identity, *join,
+            self.launch(name, self.binary, "server", *identity, *join, *self.flags,
                         "--redis-listen", f"127.0.0.1:{self.redis(number)}")
             self.wait_until(f"{name} is not ready",
                             lambda port=self.http(number): self.get(port, "/readyz")[0] == 200)
@@ -215,8 +217,7 @@ class Quorate(System):
 
     def primary(self):
         """The number of the primary."""
-        self.wait_until("the cluster has no primary", lambda: self.cluster().get("primary"))
-        return int(self.cluster()["primary"][1:])
+        return int(self.wait_until("the cluster has no primary", lambda: self.cluster().get("primary"))[1:])
 
     @property
     def redis_port(self):
@@ -348,17 +349,29 @@ class Etcd(System):
 
 
 class Redis(System):
-    """One Redis server that syncs each write to disk before it replies."""
+    """A Redis or Valkey server, and its replicas. Each syncs a write to disk before it replies."""
 
     redis_port = REDIS_PORT
 
-    def __init__(self, directory, binary):
+    def __init__(self, directory, binary, replicas):
         super().__init__(directory)
-        self.binary = binary
+        self.binary, self.replicas = binary, replicas
 
     def start(self):
-        self.launch("redis", self.binary, "--port", REDIS_PORT, "--bind", "127.0.0.1", "--dir", self.directory,
-                    "--save", "", "--appendonly", "yes", "--appendfsync", "always")
-        log = self.directory / "redis.log"
-        self.wait_until("redis-server is not ready",
-                        lambda: "eady to accept connections" in log.read_text(errors="replace"))
+        for number in range(1 + self.replicas):
+            name = f"r{number}"
+            (self.directory / name).mkdir()
+            self.launch(name, self.binary, "--port", REDIS_PORT + number, "--bind", "127.0.0.1",
+                        "--dir", self.directory / name, "--save", "", "--appendonly", "yes", "--appendfsync", "always",
+                        "--repl-diskless-sync-delay", 0, *(["--replicaof", "127.0.0.1", REDIS_PORT] if number else []))
+            log = self.directory / f"{name}.log"
+            self.wait_until(f"{name} is not ready",
+                            lambda log=log: "eady to accept connections" in log.read_text(errors="replace"))
+        for number in range(1, 1 + self.replicas):
+            self.wait_until(f"r{number} is not a durable replica", lambda number=number: self.is_replica(number))
+
+    def is_replica(self, number):
+        """After it has copied the data, a replica syncs nothing until it has rewritten its append-only file."""
+        info = run("redis-cli", "-p", REDIS_PORT + number, "INFO").split()
+        wanted = {"master_link_status:up", "aof_enabled:1", "aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"}
+        return wanted <= set(info)

@@ -1,0 +1,113 @@
+"""Measures the rows of the overview.
+
+The machine's speed drifts by more than the differences that matter. So the systems of a row take
+short turns, and the report compares each turn only with its neighbour. Some loads leave work behind,
+such as a flush or a compaction, which would slow the next system down. Those get fresh servers, which
+stop before the next ones start.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+from comparison import CONNECTIONS, COUNTER, FLUSH_CYCLE, KEYS, MANY, TURN, Comparison, Window
+from rows import MILLION, MOMENTS, OURS, PEERS, ROWS, SERIAL_THREADS, Row
+from systems import Etcd, Quorate, Redis
+
+# For large values: long enough for several flushes.
+VALUES = Window(warmup=0.5, secs=3)
+# For a thousand counters, as the reference for a million.
+REFERENCE = Window(warmup=0.3, secs=1.5)
+
+
+class Overview:
+    """One round of the overview."""
+
+    def __init__(self, comparison: Comparison) -> None:
+        self.comparison = comparison
+        self.ours = [name for name in OURS if name in comparison.programs]
+
+    def rows(self, *groups: str) -> list[Row]:
+        return [row for row in ROWS if row.group in groups and row.group in self.comparison.flags.rows]
+
+    def system(self, name: str) -> Etcd | Quorate | Redis:
+        if name in OURS:
+            return self.comparison.quorate(name=name)
+        return self.comparison.etcd() if name == "etcd" else self.comparison.redis(name)
+
+    def measure(self) -> None:
+        self.measure_beside_peers()
+        self.measure_values()
+        self.measure_million()
+        self.measure_serial_thread()
+
+    def measure_beside_peers(self) -> None:
+        for groups in (("add", "get"), ("incr",), ("wait",)):
+            if rows := self.rows(*groups):
+                self.alternate(rows, {name: self.system(name) for name in (PEERS[groups[0]], *self.ours)})
+
+    def measure_serial_thread(self) -> None:
+        if rows := self.rows("serial"):
+            self.alternate(rows, {name: self.comparison.quorate(name=name, threads=SERIAL_THREADS)
+                                  for name in self.ours})
+
+    def alternate(self, rows: list[Row], systems: dict[str, Etcd | Quorate | Redis]) -> None:
+        """Starts all systems, and gives them each load in turns."""
+        with ExitStack() as running:
+            for system in systems.values():
+                running.enter_context(system)
+            for row in rows:
+                for name in self.comparison.turns(systems):
+                    self.load(row, name, systems[name], TURN)
+
+    def measure_values(self) -> None:
+        if rows := self.rows("set"):
+            for name in self.comparison.in_turn((PEERS["set"], *self.ours)):
+                with self.system(name) as system:
+                    for row in rows:
+                        self.load(row, name, system, VALUES)
+
+    def measure_million(self) -> None:
+        """The reference is measured before and after, because one turn has to cover a whole flush cycle."""
+        if rows := self.rows("million"):
+            for name in self.comparison.in_turn(self.ours):
+                with self.comparison.quorate(name=name) as cluster:
+                    self.add(rows, name, cluster, KEYS, MOMENTS[0])
+                    cluster.fill(MILLION)
+                    self.add(rows, name, cluster, MILLION)
+                with self.comparison.quorate(name=name) as cluster:
+                    self.add(rows, name, cluster, KEYS, MOMENTS[1])
+
+    def add(self, rows: list[Row], name: str, cluster: Quorate, keys: int, moment: str = "") -> None:
+        for row in rows:
+            window = REFERENCE if moment else FLUSH_CYCLE
+            command = self.comparison.bench_command(cluster, window, clients=row.clients, batch=row.size, keys=keys)
+            self.comparison.measure(cluster, row.key(name, moment), command)
+
+    def load(self, row: Row, name: str, system: Etcd | Quorate | Redis, window: Window) -> None:
+        """Measures one system with the load generator that suits it."""
+        comparison, key = self.comparison, row.key(name)
+        flags: dict[str, object] = {"op": row.op, "clients": row.clients}
+        if row.op == "set":
+            flags["size"] = row.size
+        if isinstance(system, Etcd):
+            flags["op"] = "get" if row.op == "get" else "put"
+            connections = self.etcd_connections(row, system, flags)
+            comparison.measure(system, key, comparison.etcd_command(system, window, conns=connections, **flags))
+        elif row.group == "incr":
+            comparison.redis_benchmark(system, key, ["INCR", COUNTER], row.clients, row.size, secs=window.secs)
+        elif isinstance(system, Redis) or row.group == "wait":
+            comparison.measure(system, key, comparison.incr_command(system, window, row.clients))
+        else:
+            comparison.measure(system, key, comparison.bench_command(system, window, **flags))
+
+    def etcd_connections(self, row: Row, cluster: Etcd, flags: dict[str, object]) -> int:
+        """The number of connections with which etcd is fastest in a trial."""
+        def rate(connections: int) -> float:
+            command = self.comparison.etcd_command(cluster, TURN, conns=connections, **flags)
+            return self.comparison.sample(cluster, command)["ops_per_sec"]
+
+        chosen = self.comparison.etcd_connections
+        if row not in chosen:
+            chosen[row] = max(CONNECTIONS, key=rate) if row.clients >= MANY else 1
+        return chosen[row]

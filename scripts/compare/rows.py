@@ -1,0 +1,50 @@
+"""The rows of the overview: each is one load, and the system with which it is compared."""
+
+from typing import NamedTuple
+
+# The systems that are Quorate: the current binary, and that of --baseline.
+OURS = ("quorate", "baseline")
+MILLION = 1_000_000
+# The threads of a server while its serial thread is measured. With fewer, that thread also serves connections.
+SERIAL_THREADS = 4
+
+
+class Row(NamedTuple):
+    """A load. `group` is its name for --rows."""
+
+    group: str
+    title: str
+    op: str
+    clients: int
+    # The bytes of a value, or the commands in a pipeline or batch.
+    size: int = 1
+    # The column of runs.tsv that is compared.
+    column: str = "ops_per_sec"
+
+    def key(self, system: str, moment: str = "") -> tuple[str, str, str, int, str]:
+        """The key of this row's runs (see report.KEY). A reference is measured at two moments."""
+        return system, "overview", self.op, self.clients, f"{self.group}-{self.size}{moment and '-' + moment}"
+
+
+ROWS = (
+    Row("add", "add, 1 client, p50", "add", 1, column="p50_us"),
+    Row("add", "add, 64 clients", "add", 64),
+    Row("add", "add, 256 clients", "add", 256),
+    Row("get", "linearizable get, 64 clients", "get", 64),
+    Row("get", "linearizable get, 256 clients", "get", 256),
+    Row("set", "set of 4 KiB, 64 clients", "set", 64, 4 << 10),
+    Row("set", "set of 64 KiB, 64 clients", "set", 64, 64 << 10),
+    Row("incr", "`INCR`, 64 clients", "INCR", 64),
+    Row("incr", "`INCR`, 64 clients, 16 pipelined", "INCR", 64, 16),
+    Row("wait", "`INCR`, 1 client", "INCR", 1),
+    Row("wait", "`INCR`, 64 clients", "INCR", 64),
+    Row("million", "a million counters, CPU per add", "add", 64, column="cpu_us"),
+    Row("million", "the same in batches", "add", 16, 1_000, "cpu_us"),
+    Row("serial", "serial thread, 64 clients", "add", 64, column="serial_us"),
+    Row("serial", "serial thread, 256 clients", "add", 256, column="serial_us"),
+)
+GROUPS = tuple(dict.fromkeys(row.group for row in ROWS))
+# For each group that has a peer, the name of that system.
+PEERS = {"add": "etcd", "get": "etcd", "set": "etcd", "incr": "redis", "wait": "replicated"}
+# When a thousand counters are measured as the reference for a million.
+MOMENTS = ("before", "after")
