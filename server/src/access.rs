@@ -128,9 +128,12 @@ impl User {
         name: &str,
         params: &str,
     ) -> Result<(), Missing> {
+        if matches!(self, Self::Unlimited) {
+            return Ok(());
+        }
         let whole = || self.check(service, Names::All, Level::Read);
         let Some(found) = registry.get(service) else { return whole() };
-        if matches!(self, Self::Unlimited) || (!found.states_needs() && whole().is_ok()) {
+        if !found.states_needs() && whole().is_ok() {
             return Ok(());
         }
         self.check_needs(|check| found.check_query(name, params, check))

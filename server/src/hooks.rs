@@ -99,20 +99,6 @@ impl Hooked {
         verdict.map(|()| Some(call))
     }
 
-    /// Like [`Hooked::before`], for a batch. An error contains the index of the refused command.
-    /// Without hooks, this allocates nothing, because batches can be large.
-    pub(crate) fn before_all(
-        &self,
-        registry: &Registry,
-        commands: &[Command],
-    ) -> Result<Vec<Option<Call>>, (usize, Refusal)> {
-        if self.0.is_none() {
-            return Ok(Vec::new());
-        }
-        let asked = commands.iter().enumerate();
-        asked.map(|(n, command)| self.before(registry, command).map_err(|refusal| (n, refusal))).collect()
-    }
-
     /// Runs [`Hooks::after_reply`] for a command.
     pub(crate) fn after(&self, registry: &Registry, call: Option<&Call>, result: &DeltaResult) {
         let (Some(hooks), Some(call)) = (&self.0, call) else { return };

@@ -45,7 +45,9 @@ use tokio::sync::watch;
 
 use self::command::TextCommand;
 use self::primary::Finder;
-use crate::pipeline::{MAX_SEQUENCE, Pipeline, RequestError, check_session_name, find_service, push_reply};
+use crate::pipeline::{
+    MAX_SEQUENCE, Pipeline, Rejects, RequestError, check_session_name, find_service, only, push_reply,
+};
 
 /// The server keeps the replies to this many of a client's latest numbers.
 const KEPT: u64 = 1024;
@@ -296,7 +298,8 @@ impl TextPort {
         let session = self.session(client).await?;
         let acked = sequence.saturating_sub(KEPT);
         let command = Command { session, sequence, acked, ..Command::sessionless(service.name(), encoded) };
-        let outcome = self.pipeline.run(&self.caller, command).await?;
+        let user = self.pipeline.identify(&self.caller).await?;
+        let outcome = only(self.pipeline.run(&self.caller, &user, vec![command], Rejects::Command).await?)?;
         let DeltaResult::Reply(reply) = &outcome.result else {
             let expired = outcome.result == DeltaResult::SessionExpired;
             if expired {

@@ -2,12 +2,14 @@
 //! together.
 
 use std::borrow::Cow;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, HttpBody as _};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt as _;
+use futures_util::future::poll_immediate;
 use quorate_api::problem::code;
 use quorate_ports::{ErrorResponse, input};
 use quorate_storage::task::Blocking;
@@ -57,7 +59,15 @@ impl Bodies {
             let text = "this server is already reading too many large bodies; retry later";
             return Err(ErrorResponse::new(429, code::OVERLOADED, text).retry_after(200));
         };
-        match timeout(BODY_TIMEOUT, collect(&mut stream)).await {
+        let collected = {
+            let mut collecting = pin!(collect(&mut stream));
+            // Most bodies arrive with their head, and need no timer.
+            match poll_immediate(&mut collecting).await {
+                Some(collected) => Ok(collected),
+                None => Box::pin(timeout(BODY_TIMEOUT, collecting)).await,
+            }
+        };
+        match collected {
             Ok(Ok(Some(bytes))) => Ok(bytes),
             Ok(Ok(None)) => {
                 discard(stream);

@@ -3,26 +3,22 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use axum::Router;
 use axum::body::Body;
-use axum::http::{Method, Request, StatusCode, Uri, Version};
+use axum::http::{Method, Request, StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use quorate_api::paths;
 use quorate_api::problem::code;
-use quorate_cluster::stages;
 use quorate_ports::slots::{Acceptor, ConnectionSlot, Kind, Limits};
 use quorate_ports::socket::Listener;
 use quorate_ports::threads::{Load, Threads};
-use quorate_ports::{Caller, ErrorResponse, Full, Port, RETRY_MS, closing, input, unify};
+use quorate_ports::{Caller, ErrorResponse, Full, Port, RETRY_MS, closing};
 use tokio::sync::{SemaphorePermit, watch};
-use tower::ServiceExt as _;
 
-use super::options::{self, StringInts};
-use super::{App, gateway, local, query, renewals};
+use super::{App, dispatch, renewals};
 use crate::pipeline::Afterwards;
 
 /// The maximum. It is lower if the system allows few open files
@@ -95,7 +91,7 @@ impl Connection {
             },
         };
         app.requests.fetch_add(1, Ordering::Relaxed);
-        let response = self.answer(caller, request).await;
+        let response = dispatch::answer(app, &self.router, &caller, &mut request, &self.load).await;
         if response.status().is_server_error() {
             app.errors.fetch_add(1, Ordering::Relaxed);
         }
@@ -144,58 +140,6 @@ impl Connection {
         let permit = app.spare_for_renewals.try_acquire_many(u32::from(kind == Kind::Spare)).ok()?;
         renewals::is_renewal(app, request).await.then_some(permit)
     }
-
-    /// Answers one request, with integers as strings if its URL says `ints=string`.
-    async fn answer(&self, caller: Caller, mut request: Request<Body>) -> Response {
-        let strings = match options::take_ints(&mut request) {
-            Ok(strings) => strings,
-            Err(problem) => return problem.into_response(),
-        };
-        if strings {
-            request.extensions_mut().insert(StringInts);
-        }
-        let response = self.route(caller, request).await;
-        if strings { options::with_string_ints(response).await } else { response }
-    }
-
-    /// Passes commands, queries and local calls directly to their handlers, and all other requests to the router.
-    async fn route(&self, caller: Caller, mut request: Request<Body>) -> Response {
-        let (app, uri) = (&*self.app, request.uri().clone());
-        if let Err(problem) =
-            input::check_headers(request.headers()).and_then(|()| input::check_bodiless(&request))
-        {
-            return problem.into_response();
-        }
-        // An HTTP/2 connection stays counted, because it can have other requests besides a watch or a
-        // long poll.
-        let load = (request.version() < Version::HTTP_2).then_some(&self.load);
-        let answered = match (request.method(), gateway::named(app, &uri)) {
-            (&Method::POST, Some((service, name))) => {
-                let (answer, stages) =
-                    stages::timed(pin!(gateway::run(app, &caller, service, name, request))).await;
-                let requests = &app.pipeline.metrics().requests;
-                requests.finished(requests.series("http", service.name()), name, &stages);
-                answer
-            }
-            (&Method::GET, Some((service, name))) => {
-                query::ask(app, &caller, service.name(), name, uri.query(), load).await
-            }
-            _ if local::name(&uri).is_some() => Box::pin(local::call(app, &caller, request)).await,
-            _ => {
-                if let Some(load) = load {
-                    request.extensions_mut().insert(load.clone());
-                }
-                request.extensions_mut().insert(caller);
-                // Boxed, so that the future of each command and query stays small.
-                return Box::pin(async {
-                    let Ok(response) = self.router.clone().oneshot(request).await;
-                    unify(response).await
-                })
-                .await;
-            }
-        };
-        answered.into_response()
-    }
 }
 
 /// Returns who sent a request. The port may have found out from a certificate.
@@ -219,10 +163,11 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
     use proptest::sample::select;
-    use quorate_ports::ClusterHeader;
     use quorate_ports::origin::Allowed;
+    use quorate_ports::{ClusterHeader, input};
 
     use super::*;
+    use crate::http::options;
 
     /// Texts that are often nearly valid as a header or a URL.
     fn text() -> impl Strategy<Value = String> {

@@ -17,7 +17,10 @@ use crate::pipeline::PendingCopies;
 
 /// Reads the header.
 pub(super) fn read(headers: &HeaderMap) -> Result<Option<Copies>, ErrorResponse> {
-    let Some(value) = headers.get(headers::COPIES) else { return Ok(None) };
+    // A request has few headers, so a search is cheaper than a hash of the name.
+    let Some((_, value)) = headers.iter().find(|(name, _)| name.as_str() == headers::COPIES) else {
+        return Ok(None);
+    };
     value.to_str().unwrap_or_default().parse().map(Some).map_err(|error: NotCopies| {
         ErrorResponse::bad_request(format!("the header Quorate-Copies is invalid: {error}"))
     })
@@ -41,13 +44,13 @@ impl Awaited {
         }
     }
 
-    /// Waits for the copies, and returns `body` as a JSON response with their number.
-    pub(super) async fn respond(self, body: Vec<u8>) -> Answer {
-        let Some(pending) = self.0 else { return Ok(super::json(body)) };
+    /// Waits for the copies, and returns the `response` with their number.
+    pub(super) async fn respond(self, response: impl FnOnce() -> Response) -> Answer {
+        let Some(pending) = self.0 else { return Ok(response()) };
         let count = Box::pin(pending.wait()).await;
         let count =
             count.map_err(|few| ErrorResponse::new(504, code::TOO_FEW_COPIES, few.to_string()).unknown())?;
-        let mut response = super::json(body);
+        let mut response = response();
         if let Some(count) = count {
             response.headers_mut().insert(headers::COPIES, count.into());
         }

@@ -1,16 +1,19 @@
 //! Handles commands, single ones and batches: converts them from JSON to the encoding in the log,
 //! and their replies back to JSON.
 
+use std::mem::take;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{Extension, Path, Request, State};
-use axum::http::{HeaderMap, Uri};
+use axum::http::{HeaderMap, HeaderValue, Uri};
 use quorate_api::problem::code;
 use quorate_api::service::FENCED_QUERY;
 use quorate_api::{batch, headers, paths};
 use quorate_cluster::node::Node;
+use quorate_cluster::stages;
 use quorate_machine::delta::{Command, DeltaResult, MAX_DELTAS_PER_ENTRY, Outcome};
 use quorate_machine::number::whole;
 use quorate_machine::registry::EncodedCommands;
@@ -19,9 +22,10 @@ use quorate_ports::{Caller, ErrorResponse};
 
 use super::body::Bodies;
 use super::copies::{self, Awaited};
-use super::{Answer, App, Shared, items};
+use super::{Answer, App, Shared, items, json, json_for, release_head};
+use crate::access::User;
 use crate::metrics::SeriesId;
-use crate::pipeline::{MAX_SEQUENCE, RequestError, find_service, push_reply};
+use crate::pipeline::{MAX_SEQUENCE, Rejects, RequestError, find_service, only, push_reply};
 
 /// A batch with a larger body, in bytes, is converted on a blocking thread.
 pub(super) const LARGE: usize = 16 << 10;
@@ -40,9 +44,19 @@ pub(super) struct CommandHeaders {
 
 impl CommandHeaders {
     fn read(headers: &HeaderMap) -> Result<Self, ErrorResponse> {
-        let (session, sequence) = (number(headers, headers::SESSION)?, number(headers, headers::SEQUENCE)?);
-        let acked = number(headers, headers::ACKED)?.unwrap_or(0);
-        let fence = number(headers, headers::FENCE)?;
+        let [mut session, mut sequence, mut acked, mut fence] = [None; 4];
+        // One pass is cheaper than hashing four names.
+        for (name, value) in headers {
+            let field = match name.as_str() {
+                headers::SESSION => &mut session,
+                headers::SEQUENCE => &mut sequence,
+                headers::ACKED => &mut acked,
+                headers::FENCE => &mut fence,
+                _ => continue,
+            };
+            *field = Some(parse_number(name.as_str(), value)?);
+        }
+        let acked = acked.unwrap_or(0);
         match (session, sequence) {
             (None, None) => Ok(Self { fence, ..Self::default() }),
             (Some(_), Some(sequence)) if sequence > MAX_SEQUENCE => Err(ErrorResponse::bad_request(format!(
@@ -67,18 +81,18 @@ impl CommandHeaders {
 
 /// Reads a header that contains a whole number.
 pub(super) fn number(headers: &HeaderMap, name: &str) -> Result<Option<u64>, ErrorResponse> {
-    let Some(value) = headers.get(name) else { return Ok(None) };
-    value.to_str().ok().and_then(whole).map(Some).ok_or_else(|| {
+    headers.get(name).map(|value| parse_number(name, value)).transpose()
+}
+
+fn parse_number(name: &str, value: &HeaderValue) -> Result<u64, ErrorResponse> {
+    value.to_str().ok().and_then(whole).ok_or_else(|| {
         ErrorResponse::bad_request(format!("the header {name} is not a whole number from 0 to {}", u64::MAX))
     })
 }
 
 /// Returns the service and the name in `/v1/{service}/{name}`, or `None` if the path is another one
 /// or the service does not exist.
-///
-/// Nearly all requests have such a path. This shortcut avoids axum's routing, which costs as much
-/// as a handler.
-pub(super) fn named<'a>(app: &'a App, uri: &'a Uri) -> Option<(&'a Arc<dyn ErasedService>, &'a str)> {
+pub(super) fn named<'a, 'u>(app: &'a App, uri: &'u Uri) -> Option<(&'a Arc<dyn ErasedService>, &'u str)> {
     let (service, name) = uri.path().strip_prefix(paths::API)?.split_once('/')?;
     let service = app.node.state().registry().resolve(service)?;
     // axum decodes a name with escapes.
@@ -90,60 +104,85 @@ pub(super) async fn command(
     State(app): Shared,
     Extension(caller): Extension<Caller>,
     Path((service, name)): Path<(String, String)>,
-    request: Request,
+    mut request: Request,
 ) -> Answer {
     app.pipeline.identify(&caller).await?;
-    run(&app, &caller, find_service(&app.node, &service)?, &name, request).await
+    run(&app, &caller, find_service(&app.node, &service)?, &name, &mut request).await
 }
 
-/// Runs the command `name` of `service`.
+/// Runs the command `name` of `service`, and measures it.
 pub(super) async fn run(
     app: &App,
     caller: &Caller,
     service: &Arc<dyn ErasedService>,
     name: &str,
-    request: Request,
+    request: &mut Request,
 ) -> Answer {
-    if let Err(error) = app.pipeline.identify(caller).await {
-        return Err(Bodies::refuse(request.into_body(), error.into()));
-    }
+    let (answer, stages) = stages::timed(pin!(execute(app, caller, &**service, name, request))).await;
+    let requests = &app.pipeline.metrics().requests;
+    requests.finished(requests.series("http", service.name()), name, &stages);
+    answer
+}
+
+async fn execute(
+    app: &App,
+    caller: &Caller,
+    service: &dyn ErasedService,
+    name: &str,
+    request: &mut Request,
+) -> Answer {
+    let user = app.pipeline.identify(caller).await;
+    let user = user.map_err(|error| Bodies::refuse(take(request.body_mut()), error.into()))?;
     let session = CommandHeaders::read(request.headers())?;
     let copies = copies::read(request.headers())?;
-    // Only called for errors, because `has_query` has to parse the name.
-    let query = || {
-        let text = format!("{name} is a query, not a command: send it with GET, its fields in the URL");
-        service.has_query(name).then(|| bad(service.name(), BadRequest::UnknownName(text)))
-    };
-    match request.uri().query().unwrap_or_default() {
-        "" => {}
-        FENCED_QUERY | FENCED_FLAG if session.fence.is_some() => {}
-        FENCED_QUERY | FENCED_FLAG => {
-            let text = "the URL says that this command is fenced, but it has no header Quorate-Fence: nothing was \
-                        done. Send the token, and let a proxy pass the header on";
-            return Err(ErrorResponse::bad_request(text));
-        }
-        _ => {
-            let text = "this command has fields in its URL: nothing was done. Send a command's fields in its JSON body";
-            return Err(query().unwrap_or_else(|| ErrorResponse::bad_request(text)));
-        }
-    }
-    let fields = app.bodies.read(request.into_body()).await?;
-    let encoded = service.command_from_json(name, &fields).map_err(|e| match e {
-        BadRequest::UnknownName(_) => query().unwrap_or_else(|| bad(service.name(), e)),
+    check_url(service, name, request.uri(), session)?;
+    release_head(request);
+    let encoded = service.command_from_json(name, &app.bodies.read(take(request.body_mut())).await?);
+    let encoded = encoded.map_err(|e| match e {
+        BadRequest::UnknownName(_) => as_query(service, name).unwrap_or_else(|| bad(service.name(), e)),
         BadRequest::Fields(_) => bad(service.name(), e),
     })?;
     let mut awaited = Awaited::begin(app, copies).await?;
-    let outcome = app.pipeline.run(caller, command_of(session, service.name(), encoded.into())).await?;
+    let commands = vec![command_of(session, service.name(), encoded.into())];
+    let outcome = only(app.pipeline.run(caller, &user, commands, Rejects::Command).await?)?;
     if let Some(error) = RequestError::of_result(&outcome.result) {
         return Err(error.into());
     }
     let mut reply = Vec::with_capacity(96);
-    push_outcome(&**service, &outcome, &mut reply)?;
+    push_outcome(service, &outcome, &mut reply)?;
     if app.options.transcript.on {
         transcribe(app, session, &reply);
     }
     awaited.note([&outcome]);
-    awaited.respond(reply).await
+    awaited.respond(|| json_for(request, reply)).await
+}
+
+/// Checks the parameters in the URL of the command `name`.
+fn check_url(
+    service: &dyn ErasedService,
+    name: &str,
+    uri: &Uri,
+    headers: CommandHeaders,
+) -> Result<(), ErrorResponse> {
+    match uri.query().unwrap_or_default() {
+        "" => Ok(()),
+        FENCED_QUERY | FENCED_FLAG if headers.fence.is_some() => Ok(()),
+        FENCED_QUERY | FENCED_FLAG => {
+            let text = "the URL says that this command is fenced, but it has no header Quorate-Fence: nothing was \
+                        done. Send the token, and let a proxy pass the header on";
+            Err(ErrorResponse::bad_request(text))
+        }
+        _ => {
+            let text = "this command has fields in its URL: nothing was done. Send a command's fields in its JSON body";
+            Err(as_query(service, name).unwrap_or_else(|| ErrorResponse::bad_request(text)))
+        }
+    }
+}
+
+/// The error for a query that was sent as a command, if `name` is one.
+fn as_query(service: &dyn ErasedService, name: &str) -> Option<ErrorResponse> {
+    let text = format!("{name} is a query, not a command: send it with GET, its fields in the URL");
+    service.has_query(name).then(|| bad(service.name(), BadRequest::UnknownName(text)))
 }
 
 /// Prints what a command did to the transcript.
@@ -158,7 +197,13 @@ pub(super) fn transcribe(app: &App, session: CommandHeaders, reply: &[u8]) {
 }
 
 /// Runs a batch. `Quorate-Sequence` is the number of its first command. Sets the `series` for the metrics.
-pub(super) async fn batch(app: &App, caller: &Caller, request: Request, series: &mut SeriesId) -> Answer {
+pub(super) async fn batch(
+    app: &App,
+    caller: &Caller,
+    user: &User,
+    request: Request,
+    series: &mut SeriesId,
+) -> Answer {
     let session = CommandHeaders::read(request.headers())?;
     let copies = copies::read(request.headers())?;
     let body = app.bodies.read(request.into_body()).await?;
@@ -167,14 +212,16 @@ pub(super) async fn batch(app: &App, caller: &Caller, request: Request, series: 
     let (commands, services) = aside(app, large, move || parse_batch(&node, session, &body)).await?;
     *series = app.pipeline.metrics().requests.series_of_batch(services.iter().copied());
     let mut awaited = Awaited::begin(app, copies).await?;
-    let outcomes = app.pipeline.run_all(caller, commands).await?;
+    let results = app.pipeline.run(caller, user, commands, Rejects::Batch).await?;
+    let outcomes = results.into_iter().collect::<Result<Vec<_>, _>>()?;
     awaited.note(&outcomes);
     if let Some(problem) = of_session(session, &outcomes) {
         return Err(problem);
     }
     let node = app.node.clone();
     let replies = aside(app, large, move || replies_json(&node, &services, &outcomes)).await;
-    awaited.respond(replies.map_err(ErrorResponse::unknown)?).await
+    let replies = replies.map_err(ErrorResponse::unknown)?;
+    awaited.respond(|| json(replies)).await
 }
 
 /// If the session refused every command of a batch for the same reason, returns that error as the

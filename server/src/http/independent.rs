@@ -3,7 +3,6 @@
 //! still executed. The Rust client sends such a batch for commands that its callers send at the same
 //! time.
 
-use std::borrow::Cow;
 use std::pin::pin;
 
 use axum::body::Bytes;
@@ -21,9 +20,10 @@ use super::body::Bodies;
 use super::copies::{self, Awaited};
 use super::gateway::{self, CommandHeaders, LARGE};
 use super::items::{self, Item};
-use super::{Answer, App, Shared};
+use super::{Answer, App, Shared, json};
+use crate::access::User;
 use crate::metrics::SeriesId;
-use crate::pipeline::{MAX_SEQUENCE, RequestError, find_service};
+use crate::pipeline::{MAX_SEQUENCE, Rejects, RequestError, Results, find_service, no_outcome};
 
 /// `POST /v1/batch`, also for other batches.
 pub(super) async fn batch(
@@ -31,13 +31,14 @@ pub(super) async fn batch(
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Answer {
-    if let Err(error) = app.pipeline.identify(&caller).await {
-        return Err(Bodies::refuse(request.into_body(), error.into()));
-    }
+    let user = match app.pipeline.identify(&caller).await {
+        Ok(user) => user,
+        Err(error) => return Err(Bodies::refuse(request.into_body(), error.into())),
+    };
     let mut series = SeriesId::default();
     let (answer, stages) = match Numbers::read(request.headers())? {
-        Some(numbers) => stages::timed(pin!(run(&app, &caller, numbers, request, &mut series))).await,
-        None => stages::timed(pin!(gateway::batch(&app, &caller, request, &mut series))).await,
+        Some(numbers) => stages::timed(pin!(run(&app, &caller, &user, numbers, request, &mut series))).await,
+        None => stages::timed(pin!(gateway::batch(&app, &caller, &user, request, &mut series))).await,
     };
     app.pipeline.metrics().requests.finished(series, "batch", &stages);
     answer
@@ -77,13 +78,14 @@ impl Numbers {
     }
 }
 
-/// A command of the batch, or the error if it is malformed.
-type Parsed = Result<Command, ErrorResponse>;
+/// The name of an item's service, or the error if the item is malformed.
+type Parsed = Result<&'static str, ErrorResponse>;
 
 /// Runs the commands in one log entry. Each gets its own answer. Sets the `series` for the metrics.
 async fn run(
     app: &App,
     caller: &Caller,
+    user: &User,
     numbers: Numbers,
     request: Request,
     series: &mut SeriesId,
@@ -92,25 +94,26 @@ async fn run(
     let body = app.bodies.read(request.into_body()).await?;
     let large = body.len() > LARGE;
     let node = app.node.clone();
-    let commands = gateway::aside(app, large, move || parse(&node, &numbers, &body)).await?;
+    let (items, commands) = gateway::aside(app, large, move || parse(&node, &numbers, &body)).await?;
     let shown = app.options.transcript.on.then(|| commands.clone());
-    let services = commands.iter().map(|command| command.as_ref().map_or("".into(), |c| c.service.clone()));
-    let services: Vec<Cow<'static, str>> = services.collect();
-    *series = app.pipeline.metrics().requests.series_of_batch(services.iter().map(AsRef::as_ref));
+    let services = items.iter().map(|item| item.as_ref().map_or("", |service| *service));
+    *series = app.pipeline.metrics().requests.series_of_batch(services);
     let mut awaited = Awaited::begin(app, copies).await?;
-    let outcomes = app.pipeline.run_each(caller, commands).await?;
-    awaited.note(outcomes.iter().flatten());
-    for (command, outcome) in shown.iter().flatten().zip(&outcomes) {
-        if let (Ok(command), Ok(outcome)) = (command, outcome) {
+    let results = app.pipeline.run(caller, user, commands, Rejects::Command).await?;
+    awaited.note(results.iter().flatten());
+    for (command, result) in shown.iter().flatten().zip(&results) {
+        if let Ok(outcome) = result {
             transcribe(app, command, outcome);
         }
     }
     let node = app.node.clone();
-    let answers = gateway::aside(app, large, move || Ok(to_json(&node, &services, outcomes))).await;
-    awaited.respond(answers.map_err(ErrorResponse::unknown)?).await
+    let answers = gateway::aside(app, large, move || Ok(to_json(&node, items, results))).await;
+    let answers = answers.map_err(ErrorResponse::unknown)?;
+    awaited.respond(|| json(answers)).await
 }
 
-fn parse(node: &Node, numbers: &Numbers, body: &Bytes) -> Result<Vec<Parsed>, ErrorResponse> {
+/// Returns the items of a batch, and the commands of those that are well-formed.
+fn parse(node: &Node, numbers: &Numbers, body: &Bytes) -> Result<(Vec<Parsed>, Vec<Command>), ErrorResponse> {
     let text = gateway::text_of(body)?;
     let Numbers { session, acked, fence, .. } = *numbers;
     let bodies: Vec<_> = match gateway::parse_uniform(node, text) {
@@ -123,11 +126,13 @@ fn parse(node: &Node, numbers: &Numbers, body: &Bytes) -> Result<Vec<Parsed>, Er
             "Quorate-Sequence lists {given} sequences, but the batch has {wanted} commands"
         )));
     }
-    let commands = bodies.into_iter().zip(numbers.sequences.iter()).map(|(parsed, sequence)| {
+    let mut commands = Vec::with_capacity(wanted);
+    let items = bodies.into_iter().zip(numbers.sequences.iter()).map(|(parsed, sequence)| {
         let (service, body, fence) = parsed?;
-        Ok(gateway::command_of(CommandHeaders { session, sequence, acked, fence }, service, body))
+        commands.push(gateway::command_of(CommandHeaders { session, sequence, acked, fence }, service, body));
+        Ok(service)
     });
-    Ok(commands.collect())
+    Ok((items.collect(), commands))
 }
 
 fn split(EncodedCommands { bytes, ends }: EncodedCommands) -> impl Iterator<Item = Bytes> {
@@ -149,21 +154,20 @@ fn parse_item(
 }
 
 /// Writes the answers as a JSON array. An answer is the reply, or `{"refused":{…}}`.
-fn to_json(
-    node: &Node,
-    services: &[Cow<'static, str>],
-    outcomes: Vec<Result<Outcome, ErrorResponse>>,
-) -> Vec<u8> {
-    let mut out = Vec::with_capacity(outcomes.len() * 64);
+fn to_json(node: &Node, items: Vec<Parsed>, results: Results) -> Vec<u8> {
+    let (mut out, mut results) = (Vec::with_capacity(items.len() * 64), results.into_iter());
     out.push(b'[');
-    for (outcome, service) in outcomes.into_iter().zip(services) {
+    for item in items {
         if out.len() > 1 {
             out.push(b',');
         }
         let start = out.len();
-        let written = outcome.and_then(|outcome| match RequestError::of_result(&outcome.result) {
-            None => gateway::push_outcome(&**find_service(node, service)?, &outcome, &mut out),
-            Some(error) => Err(error.into()),
+        let written = item.and_then(|service| {
+            let outcome = results.next().unwrap_or_else(|| Err(no_outcome()))?;
+            match RequestError::of_result(&outcome.result) {
+                None => gateway::push_outcome(&**find_service(node, service)?, &outcome, &mut out),
+                Some(error) => Err(error.into()),
+            }
         });
         if let Err(problem) = written {
             // The reply may be half written.

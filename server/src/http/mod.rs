@@ -8,6 +8,7 @@ mod cluster;
 mod connections;
 mod copies;
 mod dashboard;
+mod dispatch;
 mod errors;
 mod events;
 mod gateway;
@@ -37,7 +38,8 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::{Body, Bytes};
-use axum::http::{Request, Uri};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, HeaderValue, Request, Uri};
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
 use quorate_api::headers;
 use quorate_api::problem::code;
@@ -247,10 +249,28 @@ async fn wrong_method(request: Request<Body>) -> ErrorResponse {
     ErrorResponse::new(405, code::BAD_REQUEST, text)
 }
 
+/// Drops the URL and the headers of a request, which point into hyper's read buffer.
+fn release_head(request: &mut Request<Body>) {
+    *request.uri_mut() = Uri::default();
+    request.headers_mut().clear();
+}
+
+/// A JSON response that reuses the memory of the request's headers. hyper then reuses it for the next
+/// request.
+fn json_for(request: &mut Request<Body>, body: Vec<u8>) -> Response {
+    let mut headers = std::mem::take(request.headers_mut());
+    headers.clear();
+    json_with(headers, body.into())
+}
+
 fn json(body: impl Into<Body>) -> Response {
-    let mut response = Response::new(body.into());
-    let header = axum::http::HeaderValue::from_static("application/json");
-    response.headers_mut().insert(axum::http::header::CONTENT_TYPE, header);
+    json_with(HeaderMap::new(), body.into())
+}
+
+fn json_with(mut headers: HeaderMap, body: Body) -> Response {
+    headers.insert(CONTENT_TYPE, const { HeaderValue::from_static("application/json") });
+    let mut response = Response::new(body);
+    *response.headers_mut() = headers;
     response
 }
 

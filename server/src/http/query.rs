@@ -2,11 +2,10 @@
 
 mod long_poll;
 
-use std::borrow::Cow;
 use std::pin::pin;
 use std::time::Duration;
 
-use axum::extract::{Extension, Path, RawQuery, State};
+use axum::extract::{Extension, Path, Request, State};
 use quorate_cluster::node::{Node, ReadLevel, ReadPoint};
 use quorate_cluster::stages;
 use quorate_machine::{BadRequest, QueryError};
@@ -16,7 +15,7 @@ use quorate_service::Millis;
 use serde::Deserialize;
 
 use super::gateway::{bad, push_fields};
-use super::{Answer, App, Shared, json};
+use super::{Answer, App, Shared, json_for, release_head};
 use crate::pipeline::lookups::may_query;
 use crate::pipeline::{RequestError, failed, find_service};
 
@@ -32,12 +31,12 @@ pub(super) async fn get(
     State(app): Shared,
     Extension(caller): Extension<Caller>,
     Path((service, name)): Path<(String, String)>,
-    RawQuery(params): RawQuery,
     load: Option<Extension<Load>>,
+    mut request: Request,
 ) -> Answer {
     app.pipeline.identify(&caller).await?;
     let service = find_service(&app.node, &service)?.name();
-    ask(&app, &caller, service, &name, params.as_deref(), load.as_deref()).await
+    ask(&app, &caller, service, &name, &mut request, load.as_deref()).await
 }
 
 /// Runs the query `name` of `service`. `load` counts the connection, unless that uses HTTP/2.
@@ -46,10 +45,11 @@ pub(super) async fn ask(
     caller: &Caller,
     service: &str,
     name: &str,
-    params: Option<&str>,
+    request: &mut Request,
     load: Option<&Load>,
 ) -> Answer {
-    let (level, fields) = split_params(params.unwrap_or_default())?;
+    let (level, fields) = split_params(request.uri().query().unwrap_or_default())?;
+    release_head(request);
     let query = Query { app, caller, service, name, fields: &fields, level };
     let (first, stages) = stages::timed(pin!(async {
         let point = app.pipeline.read_point(caller, level).await?;
@@ -59,13 +59,16 @@ pub(super) async fn ask(
     // The wait of a long poll is not measured.
     let requests = &app.pipeline.metrics().requests;
     requests.finished(requests.series("http", service), name, &stages);
-    let (point, wait) = match first? {
-        (_, (answer, None)) => return answer,
-        (point, (_, Some(wait))) => (point, wait),
+    let answer = match first? {
+        (_, (answer, None)) => answer,
+        // Boxed, so that it does not make the future of other queries larger.
+        (point, (_, Some(wait))) => Box::pin(long_poll::hold(&query, point, wait, load)).await,
     };
-    // Boxed, so that it does not make the future of other queries larger.
-    Box::pin(long_poll::hold(&query, point, wait, load)).await
+    Ok(json_for(request, answer?))
 }
+
+/// The answer to a query.
+type Json = Result<Vec<u8>, ErrorResponse>;
 
 /// A query, which may have to run several times.
 struct Query<'a> {
@@ -81,7 +84,7 @@ struct Query<'a> {
 impl Query<'_> {
     /// Returns the answer in this server's state. If that is not final, it comes with the topic on which
     /// the query wants to wait, and for how long.
-    async fn answer(&self, point: ReadPoint) -> Result<(Answer, Option<(String, Millis)>), RequestError> {
+    async fn answer(&self, point: ReadPoint) -> Result<(Json, Option<(String, Millis)>), RequestError> {
         let Self { app, caller, service, name, fields, .. } = *self;
         let registry = app.node.state().registry();
         loop {
@@ -96,12 +99,12 @@ impl Query<'_> {
                 Ok(permitted.map(|()| (machine.revision(), machine.ask(service, name, fields, point.uptime))))
             })??;
             if waits.uptime.is_none() || matches!(answer, Err(QueryError::Damage(_))) {
-                let response = answer.map_err(|error| self.problem(error)).map(|mut answer| {
+                let answer = answer.map_err(|error| self.problem(error)).map(|mut answer| {
                     let age = point.age.filter(|_| matches!(self.level, ReadLevel::Stale { .. }));
                     push_fields(&mut answer, 0, revision, age);
-                    json(answer)
+                    answer
                 });
-                return Ok((response, waits.topic));
+                return Ok((answer, waits.topic));
             }
             app.pipeline.await_tick(revision).await?;
         }
@@ -136,9 +139,8 @@ fn with_command_hint(node: &Node, service: &str, name: &str, text: String) -> St
 }
 
 /// Splits the parameters into the read level, and the rest, which are the query's own fields.
-fn split_params(params: &str) -> Result<(ReadLevel, Cow<'_, str>), ErrorResponse> {
+fn split_params(params: &str) -> Result<(ReadLevel, String), ErrorResponse> {
     let own = |pair: &&str| !(pair.starts_with("read=") || pair.starts_with("max_age_ms="));
-    // The usual case needs no allocation.
     let fields = params.strip_suffix("&read=linearizable").unwrap_or(params);
     if fields.split('&').all(|pair| own(&pair)) {
         return Ok((ReadLevel::Linearizable, fields.into()));
@@ -159,7 +161,7 @@ fn split_params(params: &str) -> Result<(ReadLevel, Cow<'_, str>), ErrorResponse
             return Err(ErrorResponse::bad_request(text));
         }
     };
-    Ok((level, rest.join("&").into()))
+    Ok((level, rest.join("&")))
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ impl Pipeline {
         }
         self.primary().await?;
         let command = Command::sessionless(ACCESS_SERVICE, codec::encode(command));
-        let outcome = self.propose_one(caller, user, command).await?;
+        let outcome = self.propose_one(caller, &user, command).await?;
         RequestError::of_result(&outcome.result).map_or(Ok(outcome.revision), Err)
     }
 

@@ -1,6 +1,6 @@
 //! The commands of services: checks their permissions, calls the hooks, and proposes them.
 
-use std::slice;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -22,136 +22,109 @@ use crate::hooks::Call;
 /// How many times a command is proposed, if tokens are revoked while it waits.
 const MAX_PROPOSALS: usize = 8;
 
-/// For each command of a request, why it is not proposed, or else its call for the hooks.
-pub(super) type Screening<E> = Vec<Result<Option<Box<Call>>, E>>;
+/// What became of each command of a request. A refusal by the service or the session is not an error
+/// here, but part of the outcome.
+pub(crate) type Results = Vec<Result<Outcome, RequestError>>;
+
+/// What is rejected if the caller may not send a command, or a hook refuses it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rejects {
+    /// All commands of the request.
+    Batch,
+    /// Only that command.
+    Command,
+}
+
+/// What [`Pipeline::merge`] needs to know about the checks. Without hooks and rejections it is empty.
+#[derive(Default)]
+pub(super) struct Screening {
+    /// The commands that are not proposed, by their position in the request.
+    rejected: BTreeMap<usize, RequestError>,
+    /// The calls of the others, for the hooks.
+    calls: Vec<Option<Call>>,
+}
 
 impl Pipeline {
-    /// Executes a command, and calls the hooks before and after it.
+    /// Executes commands in one log entry, and calls the hooks before and after each. `user` is what
+    /// [`Self::identify`] has returned for `caller`.
     ///
     /// # Errors
-    /// If the caller may not do that, this server does not serve clients, a hook refuses the command,
-    /// or the node has no outcome in time. A refusal by the service or the session is not an error
-    /// here, but part of the outcome.
-    pub(crate) async fn run(&self, caller: &Caller, command: Command) -> Result<Outcome, RequestError> {
-        let running = async {
-            let user = self.identify(caller).await?;
-            self.admit().await?;
-            let registry = self.node.state().registry();
-            PermissionCheck::new(self, &user).check(&command).await?;
-            self.prepare(caller, slice::from_ref(&command)).await?;
-            let call = self.hooked.before(registry, &command).map_err(RequestError::of_hook)?;
-            let outcome = self.propose_one(caller, user, command).await?;
-            self.hooked.after(registry, call.as_ref(), &outcome.result);
-            Ok(outcome)
-        };
-        let result = running.await;
-        self.refusals.note_result(&result);
-        result
-    }
-
-    /// Like [`Self::run`], for a batch. All its commands are part of one log entry.
-    ///
-    /// # Errors
-    /// As for [`Self::run`]. An error applies to the whole batch.
-    pub(crate) async fn run_all(
-        &self,
-        caller: &Caller,
-        commands: Vec<Command>,
-    ) -> Result<Vec<Outcome>, RequestError> {
-        let count = commands.len();
-        self.run_batch(caller, commands).await.inspect_err(|error| self.refusals.note(error, count))
-    }
-
-    async fn run_batch(&self, caller: &Caller, commands: Vec<Command>) -> Result<Vec<Outcome>, RequestError> {
-        let user = self.identify(caller).await?;
-        self.admit().await?;
-        let registry = self.node.state().registry();
-        let mut permissions = PermissionCheck::new(self, &user);
-        for (n, command) in commands.iter().enumerate() {
-            permissions.check(command).await.map_err(|error| error.in_item(n))?;
-        }
-        self.prepare(caller, &commands).await?;
-        let calls = self.hooked.before_all(registry, &commands);
-        let calls = calls.map_err(|(n, refusal)| RequestError::of_hook(refusal).in_item(n))?;
-        let outcomes = self.propose(caller, user, commands).await?;
-        outcomes.iter().for_each(|outcome| self.refusals.note_outcome(outcome));
-        for (call, outcome) in calls.iter().zip(&outcomes) {
-            self.hooked.after(registry, call.as_ref(), &outcome.result);
-        }
-        Ok(outcomes)
-    }
-
-    /// Like [`Self::run_all`], but each command has its own outcome: the others are executed even
-    /// if one is invalid, the caller may not send it, or a hook refuses it. Invalid commands are
-    /// passed as the port's own errors.
-    ///
-    /// # Errors
-    /// If the caller has no valid token, this server does not serve clients, or the node has no
-    /// outcomes in time. Such an error applies to all commands.
-    pub(crate) async fn run_each<E: From<RequestError>>(
-        &self,
-        caller: &Caller,
-        commands: Vec<Result<Command, E>>,
-    ) -> Result<Vec<Result<Outcome, E>>, RequestError> {
-        let mut count = commands.iter().flatten().count();
-        let running = async {
-            let user = self.identify(caller).await?;
-            self.admit().await?;
-            let (admitted, screening) = self.screen(caller, &user, commands.into_iter()).await?;
-            count = admitted.len();
-            let outcomes = self.propose(caller, user, admitted).await?;
-            Ok::<_, RequestError>(self.merge(screening, outcomes.into_iter().map(Ok)))
-        };
-        running.await.inspect_err(|error| self.refusals.note(error, count))
-    }
-
-    /// Checks each command and calls its first hook. Returns those that may be proposed.
-    pub(super) async fn screen<E: From<RequestError>>(
+    /// If this server does not serve clients, the batch is rejected, or the node has no outcomes in
+    /// time. Such an error applies to all commands.
+    pub(crate) async fn run(
         &self,
         caller: &Caller,
         user: &User,
-        commands: impl ExactSizeIterator<Item = Result<Command, E>>,
-    ) -> Result<(Vec<Command>, Screening<E>), RequestError> {
-        let registry = self.node.state().registry();
-        let (mut admitted, mut screening) =
-            (Vec::with_capacity(commands.len()), Vec::with_capacity(commands.len()));
-        let mut permissions = PermissionCheck::new(self, user);
-        let refuse = |error: RequestError| {
-            self.refusals.note(&error, 1);
-            E::from(error)
-        };
-        for command in commands {
-            let permitted = match command {
-                Ok(command) => permissions.check(&command).await.map(|()| command).map_err(refuse),
-                Err(invalid) => Err(invalid),
-            };
-            screening.push(permitted.and_then(|command| {
-                let call =
-                    self.hooked.before(registry, &command).map_err(RequestError::of_hook).map_err(refuse)?;
-                admitted.push(command);
-                Ok(call.map(Box::new))
-            }));
-        }
-        self.prepare(caller, &admitted).await?;
-        Ok((admitted, screening))
+        mut commands: Vec<Command>,
+        rejects: Rejects,
+    ) -> Result<Results, RequestError> {
+        let note = |count| move |error: &RequestError| self.refusals.note(error, count);
+        self.admit().await.inspect_err(note(commands.len()))?;
+        let screening = self.screen(caller, user, &mut commands, rejects).await;
+        let count = commands.len();
+        let screening = screening.inspect_err(note(count))?;
+        let outcomes = self.propose_until(caller, user, Arc::new(commands), end_preparing()).await;
+        Ok(self.merge(screening, outcomes.inspect_err(note(count))?.into_iter().map(Ok).collect()))
     }
 
-    /// Puts the results of the proposed commands between the errors of the others, and calls their
-    /// second hook.
-    pub(super) fn merge<E: From<RequestError>>(
+    /// Checks the commands and calls their first hook. Removes those that must not be proposed.
+    pub(super) async fn screen(
         &self,
-        screening: Screening<E>,
-        mut results: impl Iterator<Item = Result<Outcome, RequestError>>,
-    ) -> Vec<Result<Outcome, E>> {
-        let merged = screening.into_iter().map(|screened| {
-            let call = screened?;
-            let result = results.next().unwrap_or_else(|| Err(no_outcome()));
-            self.refusals.note_result(&result);
-            let outcome = result?;
-            self.hooked.after(self.node.state().registry(), call.as_deref(), &outcome.result);
-            Ok(outcome)
-        });
-        merged.collect()
+        caller: &Caller,
+        user: &User,
+        commands: &mut Vec<Command>,
+        rejects: Rejects,
+    ) -> Result<Screening, RequestError> {
+        let Screening { mut rejected, mut calls } = Screening::default();
+        let reject = |n, error: RequestError| {
+            if rejects == Rejects::Batch {
+                return Err(error.in_item(n));
+            }
+            self.refusals.note(&error, 1);
+            Ok(error)
+        };
+        if !matches!(user, User::Unlimited) {
+            let mut permissions = PermissionCheck::new(self, user);
+            for (n, command) in commands.iter().enumerate() {
+                if let Err(error) = permissions.check(command).await {
+                    rejected.insert(n, reject(n, error)?);
+                }
+            }
+        }
+        if self.hooked.0.is_some() {
+            for (n, command) in commands.iter().enumerate() {
+                if rejected.contains_key(&n) {
+                    continue;
+                }
+                match self.hooked.before(self.node.state().registry(), command) {
+                    Ok(call) => calls.push(call),
+                    Err(refusal) => drop(rejected.insert(n, reject(n, RequestError::of_hook(refusal))?)),
+                }
+            }
+        }
+        if !rejected.is_empty() {
+            let mut is_rejected = (0..).map(|n| rejected.contains_key(&n));
+            commands.retain(|_| is_rejected.next() == Some(false));
+        }
+        self.prepare(caller, commands).await?;
+        Ok(Screening { rejected, calls })
+    }
+
+    /// Calls the second hook of the proposed commands, and puts their results between the errors of the
+    /// others.
+    pub(super) fn merge(&self, screening: Screening, results: Results) -> Results {
+        let Screening { mut rejected, calls } = screening;
+        results.iter().for_each(|result| self.refusals.note_result(result));
+        for (call, result) in calls.iter().zip(&results) {
+            if let Ok(outcome) = result {
+                self.hooked.after(self.node.state().registry(), call.as_ref(), &outcome.result);
+            }
+        }
+        if rejected.is_empty() {
+            return results;
+        }
+        let mut results = results.into_iter();
+        (0..).map_while(|n| rejected.remove(&n).map(Err).or_else(|| results.next())).collect()
     }
 
     /// Does what some commands need before they are proposed. Their permissions have been checked.
@@ -163,7 +136,12 @@ impl Pipeline {
         for (act, subject) in self.acts_among(commands) {
             Box::pin(self.note(caller, &act, &subject)).await?;
         }
-        self.check_redis(commands).await
+        if !self.redis_enabled.load(Ordering::Relaxed)
+            && commands.iter().any(|command| command.service == Redis::NAME)
+        {
+            Box::pin(self.enable_redis()).await?;
+        }
+        Ok(())
     }
 
     /// Refuses a fence before cluster version 3. No grant exists then, and older servers could not check it.
@@ -183,12 +161,7 @@ impl Pipeline {
 
     /// Enables the service `redis` before its first command. If the cluster has not finalized the
     /// service, this asks all members, because one that runs an older build would stop at that command.
-    async fn check_redis(&self, commands: &[Command]) -> Result<(), RequestError> {
-        if self.redis_enabled.load(Ordering::Relaxed)
-            || commands.iter().all(|command| command.service != Redis::NAME)
-        {
-            return Ok(());
-        }
+    async fn enable_redis(&self) -> Result<(), RequestError> {
         if !self.look(|reader| reader.view(Redis::NAME, redis::is_enabled))? {
             let enable = Command::sessionless(Redis::NAME, codec::encode(&redis::Command::Enable {}));
             if !self.look(|reader| Ok(reader.versions().has_command(Redis::NAME, &enable.body)))? {
@@ -205,29 +178,18 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Like [`Self::propose`], for one command.
+    /// Like [`Self::propose_until`], for one command and with the usual time limit.
     pub(super) async fn propose_one(
         &self,
         caller: &Caller,
-        user: User,
+        user: &User,
         command: Command,
     ) -> Result<Outcome, RequestError> {
-        self.propose(caller, user, vec![command]).await?.pop().ok_or_else(no_outcome)
+        let outcomes = self.propose_until(caller, user, Arc::new(vec![command]), end_preparing()).await;
+        outcomes?.pop().ok_or_else(no_outcome)
     }
 
     /// Has the commands of `user` applied. Their permissions have been checked.
-    async fn propose(
-        &self,
-        caller: &Caller,
-        user: User,
-        commands: Vec<Command>,
-    ) -> Result<Vec<Outcome>, RequestError> {
-        let now = Instant::now();
-        stages::end_at(Stage::Prepare, now);
-        self.propose_until(caller, &user, Arc::new(commands), now + REQUEST_TIMEOUT).await
-    }
-
-    /// Like [`Self::propose`], for a caller that keeps the commands for further attempts.
     pub(super) async fn propose_until(
         &self,
         caller: &Caller,
@@ -276,6 +238,18 @@ impl Pipeline {
     }
 }
 
+/// Ends the stage in which a request is prepared, and returns the deadline for its commands.
+fn end_preparing() -> Instant {
+    let now = Instant::now();
+    stages::end_at(Stage::Prepare, now);
+    now + REQUEST_TIMEOUT
+}
+
+/// Returns the result of a request that had one command.
+pub(crate) fn only(mut results: Results) -> Result<Outcome, RequestError> {
+    results.pop().unwrap_or_else(|| Err(no_outcome()))
+}
+
 /// Appends a reply of `service` to `out` as a JSON object.
 ///
 /// # Errors
@@ -291,6 +265,6 @@ pub(crate) fn push_reply(
     })
 }
 
-pub(super) fn no_outcome() -> RequestError {
+pub(crate) fn no_outcome() -> RequestError {
     RequestError::internal("the command has no outcome")
 }

@@ -2,6 +2,7 @@
 //! the object's name in this server's state, and a permission for that name is enough.
 
 use quorate_cluster::node::ReadLevel;
+use quorate_cluster::stages::{self, Stage};
 use quorate_machine::access::Level;
 use quorate_machine::delta::Command;
 use quorate_machine::{ErasedService, Reader};
@@ -82,6 +83,7 @@ pub(crate) fn may_query(
 /// on a follower in passive mode.
 pub(crate) async fn catch_up(pipeline: &Pipeline) -> Result<(), RequestError> {
     pipeline.primary().await?;
+    stages::end(Stage::Prepare);
     let reached = pipeline.node().read_point(ReadLevel::Linearizable, deadline()).await;
     reached.map(drop).map_err(|error| RequestError::from(error).not_applied())
 }

@@ -45,7 +45,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::auth_failures::Afterwards;
 use self::auth_failures::AuthFailures;
-pub(crate) use self::commands::push_reply;
+pub(crate) use self::commands::{Rejects, Results, no_outcome, only, push_reply};
 pub(crate) use self::copies::PendingCopies;
 pub(crate) use self::error::{ErrorKind, RequestError};
 use self::failover::Failover;

@@ -38,7 +38,7 @@ impl Refusals {
     }
 
     /// Counts a command unless it has a reply.
-    pub(super) fn note_outcome(&self, outcome: &Outcome) {
+    fn note_outcome(&self, outcome: &Outcome) {
         match &outcome.result {
             DeltaResult::Reply(_) => {}
             // This is common, and needs no error text.

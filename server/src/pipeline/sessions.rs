@@ -55,7 +55,7 @@ impl Pipeline {
         }
         self.admit().await?;
         let command = Command::sessionless(SESSION_SERVICE, codec::encode(&command));
-        let outcome = self.propose_one(caller, user, command).await?;
+        let outcome = self.propose_one(caller, &user, command).await?;
         match &outcome.result {
             DeltaResult::Reply(reply) => codec::decode(reply).map_err(|error| {
                 RequestError::internal(format!(

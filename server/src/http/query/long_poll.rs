@@ -17,8 +17,7 @@ use quorate_ports::threads::Load;
 use quorate_service::Millis;
 use tokio::time::{Instant, timeout_at};
 
-use super::Query;
-use crate::http::Answer;
+use super::{Json, Query};
 use crate::http::watch::{self, News, Subscription};
 
 /// Returns the first answer that is final, or the current one after `wait_ms`. `load` counts the
@@ -28,7 +27,7 @@ pub(super) async fn hold(
     mut point: ReadPoint,
     (mut topic, wait_ms): (String, Millis),
     load: Option<&Load>,
-) -> Answer {
+) -> Json {
     let Query { app, caller, level, .. } = *query;
     let until = Instant::now() + MAX_WAIT.min(Duration::from_millis(wait_ms));
     let _permit = watch::permit(app, caller)?;

@@ -23,8 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use self::finish::{Log, PAUSE, finish, is_of_failover};
 use self::pool::{Owner, Pools};
-use super::commands::no_outcome;
-use super::{NO_PRIMARY_PATIENCE, Pipeline, REQUEST_TIMEOUT, RequestError, deadline};
+use super::{NO_PRIMARY_PATIENCE, Pipeline, REQUEST_TIMEOUT, Rejects, RequestError, deadline, only};
 use crate::access::User;
 
 /// After this time without a primary, an election is not the cause.
@@ -39,23 +38,23 @@ pub(super) struct Failover {
 }
 
 impl Pipeline {
-    /// Executes commands in order, and returns a result for each. It is like [`Self::run_each`], but a
+    /// Executes commands in order, and returns a result for each. It is like [`Self::run`], but a
     /// change of the primary causes no error unless it takes longer than the time limit.
     pub(crate) async fn run_in_order(
         &self,
         caller: &Caller,
-        commands: Vec<Command>,
+        mut commands: Vec<Command>,
     ) -> Vec<Result<Outcome, RequestError>> {
         let (count, deadline) = (commands.len(), deadline());
         let results = async {
             let user = self.identify(caller).await?;
             self.await_election().await?;
-            let (admitted, screening) = self.screen(caller, &user, commands.into_iter().map(Ok)).await?;
+            let screening = self.screen(caller, &user, &mut commands, Rejects::Command).await?;
             let pool =
                 self.failover.pools.of(Owner { principal: user.author().principal, runs_scripts: false });
             let sender = Sender { pipeline: self, caller, user };
-            let results = finish(&sender, Some(&pool), sender.sign(admitted), deadline).await;
-            Ok::<_, RequestError>(self.merge(screening, results.into_iter()))
+            let results = finish(&sender, Some(&pool), sender.sign(commands), deadline).await;
+            Ok::<_, RequestError>(self.merge(screening, results))
         };
         let results = results.await.inspect_err(|error| self.refusals.note(error, count));
         results.unwrap_or_else(|error| vec![Err(error); count])
@@ -79,8 +78,7 @@ impl Pipeline {
         let sender = Sender { pipeline: self, caller, user };
         let commands = sender.sign(vec![command]);
         let sender = ScriptSender { sender, first_body: Mutex::new(Some(first_body)) };
-        let result = finish(&sender, pool.as_deref(), commands, deadline).await.pop();
-        let result = result.unwrap_or_else(|| Err(no_outcome()));
+        let result = only(finish(&sender, pool.as_deref(), commands, deadline).await);
         self.refusals.note_result(&result);
         result
     }
