@@ -50,6 +50,9 @@ impl ClusterHeader {
                 "the request has more than one Quorate-Cluster header; send it once",
             ));
         }
+        if *value == self.0 {
+            return Ok(());
+        }
         self.check_id("the header Quorate-Cluster", value.to_str().unwrap_or("?").trim())
     }
 

@@ -181,23 +181,30 @@ impl Port {
     {
         let Secured { stream, is_http2, member } = connection;
         let member = member.map(Caller::Member);
-        let (port, answer) = (self, &answer);
-        let service = service_fn(|mut request: Request<Incoming>| {
+        let answer = &answer;
+        // One future for all steps: each further layer would hold a copy of the request.
+        let service = service_fn(|request: Request<Incoming>| {
+            let mut request = request.map(Body::new);
             if let Some(member) = &member {
                 request.extensions_mut().insert(member.clone());
             }
-            let in_flight = InFlight::begin(&slot);
-            let kind = slot.kind;
+            let (in_flight, kind) = (InFlight::begin(&slot), slot.kind);
             async move {
                 let in_flight = in_flight.ok_or(ConnectionClosed)?;
-                let full = match (kind, in_flight.is_excess) {
-                    (Kind::Normal, false) => None,
-                    (Kind::Reserved, _) => Some(Full::Connections),
-                    _ if (port.urgent)(request.method(), request.uri()) => None,
-                    (_, true) => Some(Full::Requests),
-                    (Kind::Spare, false) => Some(Full::Connections),
+                let cluster = (self.cluster)();
+                let (own_answer, page) = self.check(&request, cluster.as_ref());
+                let full = self.lacks_room(&request, kind, &in_flight);
+                let mut response = match own_answer {
+                    Some(response) => *response,
+                    None => answer(request, full).await,
                 };
-                let response = port.answer(request.map(Body::new), full, answer).await;
+                // The process may have joined a cluster during the request.
+                if let Some(cluster) = cluster.or_else(|| (self.cluster)()) {
+                    cluster.mark(&mut response);
+                }
+                if let Some(page) = page {
+                    origin::share(&mut response, page);
+                }
                 Ok::<_, ConnectionClosed>(response.map(|body| TrackedBody { body, in_flight }))
             }
         });
@@ -217,40 +224,31 @@ impl Port {
             .await;
     }
 
-    async fn answer<F: Future<Output = Response>>(
+    /// Checks the head of a request. Returns the response if the port answers it itself, and the origin
+    /// of a foreign page that may read the response.
+    fn check(
         &self,
-        request: Request<Body>,
-        full: Option<Full>,
-        answer: impl Fn(Request<Body>, Option<Full>) -> F,
-    ) -> Response {
-        let cluster = (self.cluster)();
-        let (mut response, page) = match self.allowed.check(&request) {
-            Verdict::Accepted => (Self::carry_out(request, cluster.as_ref(), full, answer).await, None),
-            Verdict::AcceptedFrom(page) => {
-                (Self::carry_out(request, cluster.as_ref(), full, answer).await, Some(page))
-            }
-            Verdict::Answered(response) => (response, None),
+        request: &Request<Body>,
+        cluster: Option<&ClusterHeader>,
+    ) -> (Option<Box<Response>>, Option<HeaderValue>) {
+        let page = match self.allowed.check(request) {
+            Verdict::Accepted => None,
+            Verdict::AcceptedFrom(page) => Some(page),
+            Verdict::Answered(response) => return (Some(response.into()), None),
         };
-        // The process may have joined a cluster during the request.
-        if let Some(cluster) = cluster.or_else(|| (self.cluster)()) {
-            cluster.mark(&mut response);
-        }
-        if let Some(page) = page {
-            origin::share(&mut response, page);
-        }
-        response
+        let problem = cluster.and_then(|cluster| cluster.check(request.headers()).err());
+        (problem.map(|problem| problem.into_response().into()), page)
     }
 
-    async fn carry_out<F: Future<Output = Response>>(
-        request: Request<Body>,
-        cluster: Option<&ClusterHeader>,
-        full: Option<Full>,
-        answer: impl Fn(Request<Body>, Option<Full>) -> F,
-    ) -> Response {
-        if let Some(Err(problem)) = cluster.map(|cluster| cluster.check(request.headers())) {
-            return problem.into_response();
+    /// Returns why there is no room for a request on a slot of this `kind`, or `None` if there is.
+    fn lacks_room(&self, request: &Request<Body>, kind: Kind, in_flight: &InFlight) -> Option<Full> {
+        match (kind, in_flight.is_excess) {
+            (Kind::Normal, false) => None,
+            (Kind::Reserved, _) => Some(Full::Connections),
+            _ if (self.urgent)(request.method(), request.uri()) => None,
+            (_, true) => Some(Full::Requests),
+            (Kind::Spare, false) => Some(Full::Connections),
         }
-        answer(request, full).await
     }
 
     /// Closes a connection for which there is no slot, after an error response.
