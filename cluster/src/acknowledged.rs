@@ -7,7 +7,7 @@
 //! network checks each answer before openraft gets it. Once a member is known to have lost entries,
 //! nothing is sent to it any more, and openraft considers it unreachable.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_storage::raft_types::{LogId, NodeId, Vote};
@@ -18,7 +18,7 @@ use crate::message::{Evidence, Reversion};
 /// The state is shared by all links of one node.
 #[derive(Clone, Default)]
 pub(crate) struct Acknowledged {
-    upto: Arc<Mutex<HashMap<NodeId, (Vote, LogId)>>>,
+    upto: Arc<Mutex<BTreeMap<NodeId, (Vote, LogId)>>>,
     reverted: Arc<watch::Sender<Vec<Reversion>>>,
 }
 
@@ -95,7 +95,7 @@ impl Acknowledged {
         });
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, (Vote, LogId)>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (Vote, LogId)>> {
         self.upto.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,6 +1,7 @@
-//! openraft's network, implemented with [`Lane`]s.
+//! openraft's network, implemented with the peer transport.
 
 mod addresses;
+mod replication;
 mod snapshots;
 
 use std::collections::HashMap;
@@ -21,29 +22,21 @@ use openraft::raft::{
 use openraft::{OptionalSend, type_config::alias::SnapshotOf};
 use quorate_storage::raft_types::{NodeId, NodeInfo, TypeConfig, Vote};
 use quorate_storage::state_machine::SnapshotHandle;
-use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use self::addresses::{Addresses, DialMember};
+use self::replication::Replication;
 use crate::acknowledged::Acknowledged;
 use crate::confirmations::{Confirmations, SendStamp};
 use crate::message::{Reply, Request};
 use crate::terms;
 use crate::transport::Dial;
-use crate::transport::frame::{ClusterId, Kind, Route};
-use crate::transport::lane::{CallError, Lane, PendingReply};
+use crate::transport::connection::Endpoint;
+use crate::transport::frame::{ClusterId, Route};
+use crate::transport::lane::{CallError, Lane};
+use crate::transport::pipeline::Pipeline;
 
 type Rpc = RPCError<TypeConfig>;
-
-/// Maximum number of append requests in flight to one peer.
-const PIPELINE: usize = 64;
-/// A peer that answers no append for this long is presumed unreachable. The limit is longer than a
-/// slow disk's sync.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// A new commit index waits this long for entries that can carry it. Under load, that saves two
-/// messages for each entry and peer. It delays followers, which apply entries and answer reads, by at
-/// most this time.
-const COMMIT_PAUSE: Duration = Duration::from_millis(1);
 
 /// Creates the links that openraft uses.
 #[derive(Clone)]
@@ -97,8 +90,10 @@ impl PeerNetwork {
 
     /// Creates a link to one member. With `heartbeats`, it carries nothing else.
     pub(crate) fn link(&self, target: NodeId, info: &NodeInfo, heartbeats: bool) -> Link {
+        let endpoint = self.endpoint(target, info);
         Link {
-            lane: self.lane(target, info),
+            pipeline: Mutex::new(Pipeline::new(endpoint.clone())),
+            endpoint,
             control: self.control(target, info),
             acknowledged: self.acknowledged.clone(),
             confirmations: self.confirmations.clone(),
@@ -118,7 +113,7 @@ impl PeerNetwork {
         if let Some(lane) = control.get(&target).filter(|lane| lane.peer() == info.peer) {
             return Arc::clone(lane);
         }
-        let lane = self.lane(target, info);
+        let lane = Arc::new(Lane::to(self.endpoint(target, info)));
         control.insert(target, Arc::clone(&lane));
         lane
     }
@@ -132,17 +127,22 @@ impl PeerNetwork {
         self.control.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lane(&self, target: NodeId, info: &NodeInfo) -> Arc<Lane> {
+    fn endpoint(&self, target: NodeId, info: &NodeInfo) -> Endpoint {
         let route = Route { cluster: self.cluster, from: self.node, to: target };
         let (dial, addresses) = (Arc::clone(&self.dial), self.addresses.clone());
-        Arc::new(Lane::new(Arc::new(DialMember { dial, addresses, id: target }), info.peer.clone(), route))
+        Endpoint {
+            dial: Arc::new(DialMember { dial, addresses, id: target }),
+            peer: info.peer.clone(),
+            route,
+        }
     }
 }
 
 /// A connection to one peer, as openraft sees it.
 pub(crate) struct Link {
-    /// For entries and snapshots. It connects only if the link sends some.
-    lane: Arc<Lane>,
+    endpoint: Endpoint,
+    /// For entries, each request with its vote and stamp. The mutex only makes the link `Sync`.
+    pipeline: Mutex<Pipeline<(Vote, SendStamp)>>,
     control: Arc<Lane>,
     acknowledged: Acknowledged,
     confirmations: Confirmations,
@@ -159,6 +159,10 @@ impl Link {
     async fn call(&self, request: Request, action: RPCTypes, limit: Duration) -> Result<Reply, Rpc> {
         self.check_target()?;
         self.control.call(&request, limit).await.map_err(|e| self.error(action, e))
+    }
+
+    fn pipeline(&mut self) -> &mut Pipeline<(Vote, SendStamp)> {
+        self.pipeline.get_mut().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn votes_due(&self) -> MutexGuard<'_, Option<Instant>> {
@@ -215,7 +219,7 @@ impl Link {
     }
 
     fn unexpected(&self) -> Rpc {
-        NetworkError::from_string(format!("{} sent a reply of the wrong type", self.lane.peer())).into()
+        NetworkError::from_string(format!("{} sent a reply of the wrong type", self.endpoint.peer)).into()
     }
 }
 
@@ -281,30 +285,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
                 input.next().await;
                 return Err(error);
             }
-            let (sent, waiting) = mpsc::channel::<Sent>(PIPELINE);
-            // This task sends the requests as openraft produces them, while the loop below waits
-            // for the replies.
-            let sender =
-                tokio::spawn(send_all(input, Arc::clone(&self.lane), self.confirmations.clone(), sent));
-            let pipeline = Pipeline { waiting, _sender: AbortOnDrop(sender) };
-            let link = &*self;
-            let replies = futures_util::stream::unfold(Some(pipeline), move |pipeline| async move {
-                let mut pipeline = pipeline?;
-                let Sent { vote, stamp, pending } = pipeline.waiting.recv().await?;
-                let reply = match pending {
-                    Ok(pending) => pending.within(APPEND_TIMEOUT).await,
-                    Err(e) => Err(e),
-                };
-                match reply {
-                    Ok(Reply::StreamAppend(result)) => match link.examine(vote, stamp, result.into()) {
-                        Ok(result) => Some((Ok(result), Some(pipeline))),
-                        Err(e) => Some((Err(e), None)),
-                    },
-                    Ok(_) => Some((Err(link.unexpected()), None)),
-                    Err(e) => Some((Err(link.error(RPCTypes::AppendEntries, e)), None)),
-                }
-            });
-            Ok(replies.boxed())
+            Ok(Replication::new(self, input).into_replies())
         })
     }
 
@@ -379,65 +360,6 @@ impl RaftNetworkV2<TypeConfig> for Link {
         }
         Ok(answer)
     }
-}
-
-/// A request whose reply is awaited.
-struct Sent {
-    vote: Vote,
-    stamp: SendStamp,
-    pending: Result<PendingReply, CallError>,
-}
-
-struct Pipeline {
-    waiting: mpsc::Receiver<Sent>,
-    _sender: AbortOnDrop,
-}
-
-struct AbortOnDrop(tokio::task::JoinHandle<()>);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-async fn send_all<S>(input: S, lane: Arc<Lane>, confirmations: Confirmations, sent: mpsc::Sender<Sent>)
-where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
-{
-    // The loop polls the stream again after its end.
-    let mut input = input.fuse();
-    let mut next = input.next().await;
-    while let Some(request) = next.take() {
-        let request = match request.entries.is_empty() {
-            false => request,
-            // A later request has at least this commit index, and its reply also answers this
-            // request.
-            true => match timeout(COMMIT_PAUSE, input.next()).await {
-                Ok(Some(superseding)) => superseding,
-                Ok(None) | Err(_) => request,
-            },
-        };
-        let (vote, stamp) = (request.vote, confirmations.stamp());
-        assert!(vote.is_committed(), "entries are sent with the vote {vote}, which has not won");
-        debug_assert!(
-            is_contiguous(&request),
-            "the entries after {:?} are sent with a gap",
-            request.prev_log_id
-        );
-        let pending = lane.send(Kind::Ordered, &Request::StreamAppend(request.into()));
-        let failed = pending.is_err();
-        if sent.send(Sent { vote, stamp, pending }).await.is_err() || failed {
-            return;
-        }
-        next = input.next().await;
-    }
-}
-
-/// Whether the entries follow `prev_log_id` and each other.
-fn is_contiguous(request: &AppendEntriesRequest<TypeConfig>) -> bool {
-    let first = request.prev_log_id.map_or(0, |id| id.index + 1);
-    request.entries.iter().zip(first..).all(|(entry, index)| entry.log_id.index == index)
 }
 
 fn streaming(error: Rpc) -> StreamingError<TypeConfig> {

@@ -260,7 +260,7 @@ fn parts() -> String {
 fn frames() -> String {
     let line = |kind| {
         let route = Route { cluster: [7; 16], from: 1, to: 2 };
-        let mut bytes = bytes::BytesMut::new();
+        let mut bytes = Vec::new();
         Frame { kind, id: 9, route, content: Bytes::from_static(b"content") }.encode_into(&mut bytes);
         format!("Frame::{kind:?} {}\n", hex(&bytes))
     };

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
 use quorate_machine::delta::Command;
 use quorate_storage::raft_types::NodeId;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Node;
-use super::consensus::follower::AppendPipe;
 use crate::error::{Code, NodeError};
+use crate::message::raft::{Append, AppendReply};
 use crate::message::{Hello, Reply, Request};
 use crate::transport::lane::CallError;
-use crate::transport::server::{Handler, Ordered};
+use crate::transport::server::Handler;
 
 /// Time limit for a forwarded request.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -223,8 +223,6 @@ fn is_open_to_removed(request: &Request) -> bool {
 }
 
 impl Handler for PeerHandler {
-    type Pipe = AppendPipe;
-
     fn knows(&self, from: NodeId) -> bool {
         self.node.parts.core.may_be_member(from)
     }
@@ -233,22 +231,12 @@ impl Handler for PeerHandler {
         Box::pin(self.answer(from, request))
     }
 
-    fn handle_ordered<'a>(
-        &'a self,
-        from: NodeId,
-        request: Request,
-        pipe: &'a mut Option<AppendPipe>,
-    ) -> BoxFuture<'a, Ordered> {
-        Box::pin(async move {
-            let (reply, receiver) = oneshot::channel();
-            match request {
-                Request::StreamAppend(request) => match self.node.parts.senders.check(from, &request.vote) {
-                    Ok(()) => self.node.parts.follower.append(request.into(), reply, pipe).await,
-                    Err(refusal) => drop(reply.send(Err(refusal))),
-                },
-                other => drop(reply.send(self.answer(from, other).await)),
-            }
-            Ordered(receiver)
-        })
+    fn check_append(&self, from: NodeId, append: &Append) -> Result<()> {
+        self.node.parts.senders.check(from, &append.vote)?;
+        self.node.parts.follower.check_entries(append)
+    }
+
+    fn append(&self, appends: BoxStream<'static, Append>) -> BoxStream<'_, Result<AppendReply>> {
+        self.node.parts.follower.append(appends)
     }
 }

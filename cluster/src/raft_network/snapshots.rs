@@ -16,7 +16,7 @@ use quorate_storage::state_machine::State;
 use super::{Link, streaming};
 use crate::error::Code;
 use crate::message::{Reply, Request, SnapshotChunk};
-use crate::transport::lane::CallError;
+use crate::transport::lane::{CallError, Lane};
 
 const SNAPSHOT_CHUNK: usize = 1 << 20;
 /// Time limit for one piece of a snapshot.
@@ -30,8 +30,8 @@ const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
 impl Link {
     /// Asks whether the peer has room for a snapshot of `bytes` bytes before the first piece is
     /// sent.
-    async fn offer(&self, bytes: u64) -> Result<(), StreamingError<TypeConfig>> {
-        let reply = self.lane.call(&Request::Offer(bytes), CHUNK_TIMEOUT).await;
+    async fn offer(&self, lane: &Lane, bytes: u64) -> Result<(), StreamingError<TypeConfig>> {
+        let reply = lane.call(&Request::Offer(bytes), CHUNK_TIMEOUT).await;
         if let Err(CallError::Peer(e)) = &reply
             && e.code == Code::DiskFull
         {
@@ -68,7 +68,8 @@ impl Link {
         let opening =
             blocking.run(move || fs.open(&opened, Open::READ).and_then(|file| Ok((file.size()?, file))));
         let (size, mut file) = opening.await.flatten().map_err(unreadable)?;
-        self.offer(size).await?;
+        let lane = Lane::to(self.endpoint.clone());
+        self.offer(&lane, size).await?;
         tracing::info!(to = self.target, revision = meta.revision, bytes = size, "sending snapshot");
         // The node id keeps transfers from different primaries apart.
         let transfer = self.node << 32 | TRANSFERS.fetch_add(1, Ordering::Relaxed) & u64::from(u32::MAX);
@@ -85,7 +86,7 @@ impl Link {
             let last = next >= size;
             let chunk = SnapshotChunk { transfer, vote, offset, bytes: Bytes::from(bytes), last };
             let limit = if last { INSTALL_TIMEOUT } else { CHUNK_TIMEOUT };
-            let reply = self.lane.call(&piece(chunk), limit).await;
+            let reply = lane.call(&piece(chunk), limit).await;
             if let Err(CallError::Peer(e)) = &reply
                 && e.code == Code::Failed
             {

@@ -5,8 +5,10 @@
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_service::codec;
 use quorate_storage::raft_types::NodeId;
-use tokio::io::{AsyncRead, AsyncReadExt};
+use serde::Serialize;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 
@@ -18,6 +20,8 @@ const UNKNOWN_PEER_FRAME: usize = 64 << 10;
 const TLS_ALERT: u8 = 21;
 /// The first byte of a TLS connection.
 const TLS_HANDSHAKE: u8 = 22;
+/// Approximate size of one write; smaller frames are gathered.
+const WRITE_BYTES: usize = 256 << 10;
 const PREFIX: usize = 8;
 const HEADER: usize = 42;
 /// Maximum length of a frame's content.
@@ -55,7 +59,7 @@ impl Route {
 pub enum Kind {
     /// A request that may be handled concurrently with others.
     Request = 0,
-    /// A request that must be handled in order with the other ordered requests of its connection.
+    /// An append, which is handled and answered in order with the others of its connection.
     Ordered = 1,
     /// The reply to the request with the same id.
     Reply = 2,
@@ -85,23 +89,26 @@ pub struct Frame {
     pub content: Bytes,
 }
 
+/// Appends a frame to `out`. `content` appends its content.
+fn encode(kind: Kind, id: u64, route: Route, out: &mut Vec<u8>, content: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
+    out.put_bytes(0, PREFIX);
+    out.put_u8(OLDEST_PROTOCOL_VERSION);
+    out.put_u8(kind as u8);
+    out.put_u64_le(id);
+    out.put_slice(&route.cluster);
+    out.put_u64_le(route.from);
+    out.put_u64_le(route.to);
+    content(out);
+    let (mut prefix, rest) = out[start..].split_at_mut(PREFIX);
+    prefix.put_u32_le(rest.len() as u32);
+    prefix.put_u32_le(crc32fast::hash(rest));
+}
+
 impl Frame {
     /// Appends the frame's bytes to `out`.
-    pub fn encode_into(&self, out: &mut BytesMut) {
-        let length = HEADER + self.content.len();
-        out.reserve(PREFIX + length);
-        out.put_u32_le(length as u32);
-        let checksum_at = out.len();
-        out.put_u32_le(0);
-        out.put_u8(OLDEST_PROTOCOL_VERSION);
-        out.put_u8(self.kind as u8);
-        out.put_u64_le(self.id);
-        out.put_slice(&self.route.cluster);
-        out.put_u64_le(self.route.from);
-        out.put_u64_le(self.route.to);
-        out.put_slice(&self.content);
-        let checksum = crc32fast::hash(&out[checksum_at + 4..]);
-        out[checksum_at..checksum_at + 4].copy_from_slice(&checksum.to_le_bytes());
+    pub fn encode_into(&self, out: &mut Vec<u8>) {
+        encode(self.kind, self.id, self.route, out, |out| out.put_slice(&self.content));
     }
 
     /// Takes one frame from the start of `buffer`; returns `None` until the whole frame is there.
@@ -151,6 +158,59 @@ impl Frame {
         bytes.copy_to_slice(&mut cluster);
         let route = Route { cluster, from: bytes.get_u64_le(), to: bytes.get_u64_le() };
         Ok(Some(Self { kind, id, route, content: bytes }))
+    }
+}
+
+/// Queues frames and writes them to a stream. After a cancelled write, the next one continues at the
+/// same byte, so frames never mix.
+pub(super) struct FrameWriter<S> {
+    stream: S,
+    buffer: Vec<u8>,
+    /// The number of bytes in `buffer` that the stream has taken.
+    written: usize,
+}
+
+impl<S: AsyncWrite + Unpin> FrameWriter<S> {
+    pub(super) fn new(stream: S) -> Self {
+        Self { stream, buffer: Vec::new(), written: 0 }
+    }
+
+    /// The bytes that were queued since the last complete flush.
+    pub(super) fn len(&self) -> usize {
+        self.buffer.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.buffer.is_empty()
+    }
+
+    /// Whether another frame may be queued before the next flush.
+    pub(super) fn has_room(&self) -> bool {
+        self.buffer.len() < WRITE_BYTES
+    }
+
+    pub(super) fn push(&mut self, frame: &Frame) {
+        frame.encode_into(&mut self.buffer);
+    }
+
+    /// Like [`Self::push`], but encodes the content in place, which saves a copy.
+    pub(super) fn push_message(&mut self, kind: Kind, id: u64, route: Route, message: &impl Serialize) {
+        encode(kind, id, route, &mut self.buffer, |out| codec::encode_into(message, out));
+    }
+
+    /// Writes all queued frames.
+    pub(super) async fn flush(&mut self) -> io::Result<()> {
+        while self.written < self.buffer.len() {
+            match self.stream.write(&self.buffer[self.written..]).await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                bytes => self.written += bytes,
+            }
+        }
+        // TLS may keep the end of the data until the flush.
+        self.stream.flush().await?;
+        self.buffer.clear();
+        self.written = 0;
+        Ok(())
     }
 }
 
@@ -292,9 +352,9 @@ mod tests {
     }
 
     fn bytes() -> BytesMut {
-        let mut out = BytesMut::new();
+        let mut out = Vec::new();
         frame().encode_into(&mut out);
-        out
+        out[..].into()
     }
 
     #[test]

@@ -1,16 +1,19 @@
 //! The peer transport: framed, pipelined requests over long-lived TCP connections.
 //!
-//! A [`lane::Lane`] is one connection to one peer. Each replication stream, each snapshot and
-//! the forwarded requests have a lane of their own. Heartbeats and votes share another one, so that
-//! they never wait behind bulk data. [`server`] answers on `--peer-listen`. Every
+//! Each replication stream has a connection of its own, which the replicating task writes and reads
+//! (`pipeline.rs`). All other requests use a [`lane::Lane`], a connection that many tasks share. Each
+//! snapshot and the forwarded requests have a lane of their own. Heartbeats and votes share another
+//! one, so that they never wait behind bulk data. [`server`] answers on `--peer-listen`. Every
 //! frame names the protocol version, the cluster, the sender and the target, and the receiver
 //! checks them. In a secured cluster, the connections use TLS ([`tls`]), and the sender must be the
 //! server that the certificate names ([`peer`]).
 
+pub(crate) mod connection;
 pub mod frame;
 pub mod lane;
 mod lookup;
 pub mod peer;
+pub(crate) mod pipeline;
 pub mod server;
 mod slots;
 pub mod tls;
@@ -26,7 +29,6 @@ use futures_util::future::BoxFuture;
 use quorate_storage::raft_types::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinHandle;
 
 /// Time limit for a connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -95,14 +97,5 @@ impl Dial for TcpDial {
             stream.set_nodelay(true)?;
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
-    }
-}
-
-/// A task that ends when this is dropped.
-struct AbortOnDrop<T>(JoinHandle<T>);
-
-impl<T> Drop for AbortOnDrop<T> {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }

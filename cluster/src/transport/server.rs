@@ -1,26 +1,34 @@
 //! The answering side of the peer transport, on `--peer-listen`.
 
+mod appends;
+mod limits;
+
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt as _};
 use quorate_service::codec;
 use quorate_storage::raft_types::NodeId;
 use quorate_storage::task::panic_text;
-use tokio::io::{AsyncWriteExt as _, WriteHalf};
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::io::{AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
+use self::appends::Appends;
+use self::limits::{FRAME_TIMEOUT, ReplyWriter, RequestReader};
 use super::frame::{ClusterId, Frame, FrameReader, Kind, MAX_CONTENT, NO_CLUSTER, Route};
 use super::peer::Peer;
 use super::slots::{ConnectionSlot, ConnectionSlots, InFlight};
 use super::tls::PeerAcceptor;
-use super::{AbortOnDrop, Listen, Stream};
+use super::{Listen, Stream};
 use crate::error::{Code, NodeError};
+use crate::message::raft::{Append, AppendReply};
 use crate::message::{Reply, Request};
 use crate::open_files::Budget;
 use crate::repeated::Repeated;
@@ -34,16 +42,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const LOG_PERIOD: Duration = Duration::from_secs(30);
 /// Maximum number of requests of one connection that are handled concurrently.
 const MAX_REQUESTS: usize = 1024;
-/// Time limit for receiving a frame or sending a reply, in addition to the time for its length
-/// ([`BYTES_PER_SECOND`]). A new connection must also start its first frame within this time.
-const FRAME_TIMEOUT: Duration = Duration::from_secs(10);
-/// Minimum speed of a usable connection. It gives a full append of 4 MiB about a minute.
-const BYTES_PER_SECOND: usize = 64 << 10;
-/// The server closes a member's connection after this long without a frame. The member connects
-/// again when it needs to.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Approximate size of one write; smaller replies are gathered.
-const WRITE_BYTES: usize = 256 << 10;
 /// The answer to an HTTP request, from a client that uses this port instead of the one of
 /// `--listen`.
 const NOT_FOR_CLIENTS: &str = r#"{"code":"peer_port","detail":"this is a peer port, which answers only the other servers of the cluster; use the server's HTTP address (--listen)","outcome":"not_applied"}"#;
@@ -57,29 +55,25 @@ pub struct Local {
     pub node: NodeId,
 }
 
-/// The reply to an ordered request. The next request may be handled before it arrives.
-pub struct Ordered(pub oneshot::Receiver<Result<Reply, NodeError>>);
-
 /// Answers the requests of peers.
 pub trait Handler: Send + Sync + 'static {
-    /// State that the handler keeps for the ordered requests of one connection.
-    type Pipe: Send;
-
     /// Returns whether node `from` may be a member of this cluster. Others may send only small
     /// requests.
     fn knows(&self, from: NodeId) -> bool;
 
-    /// Handles one request. Many calls run concurrently.
+    /// Handles one request. Many calls run concurrently, and each runs to its end even if the
+    /// connection closes.
     fn handle(&self, from: NodeId, request: Request) -> BoxFuture<'_, Result<Reply, NodeError>>;
 
-    /// Handles a request that must stay in order with the others of its connection. Returns when
-    /// the next one may be handled. `pipe` lives as long as the connection.
-    fn handle_ordered<'a>(
-        &'a self,
-        from: NodeId,
-        request: Request,
-        pipe: &'a mut Option<Self::Pipe>,
-    ) -> BoxFuture<'a, Ordered>;
+    /// Checks that an append of node `from` may be passed to [`Self::append`].
+    ///
+    /// # Errors
+    /// The reply to the append.
+    fn check_append(&self, from: NodeId, append: &Append) -> Result<(), NodeError>;
+
+    /// Handles the appends of one connection in order, and returns a reply for each. The first
+    /// rejection or error ends the stream, and later appends get a new one.
+    fn append(&self, appends: BoxStream<'static, Append>) -> BoxStream<'_, Result<AppendReply, NodeError>>;
 }
 
 /// Accepts and serves connections until `stop` turns true, then closes them all. With `acceptor`, they
@@ -204,15 +198,8 @@ pub(super) async fn connection<H: Handler>(
     slot: ConnectionSlot,
 ) -> io::Result<()> {
     let (reader, mut writer) = tokio::io::split(stream);
-    let (outbox, replies) = mpsc::channel(MAX_REQUESTS);
     let mut frames = FrameReader::new(reader).at_home_in(local.cluster);
-    let ended = tokio::select! {
-        biased;
-        // Replies come first, so that those that are ready are sent before the end of the
-        // connection is handled.
-        ended = write_replies(&mut writer, replies) => ended,
-        ended = read_requests(&mut frames, &peer, local, handler, outbox, slot) => ended,
-    };
+    let ended = answer_requests(&mut frames, &mut writer, &peer, local, &handler, &slot).await;
     if ended.is_err() && frames.looks_like_http() {
         return answer_http(&mut writer).await;
     }
@@ -240,112 +227,74 @@ async fn answer_http(writer: &mut WriteHalf<Box<dyn Stream>>) -> io::Result<()> 
     timeout(FRAME_TIMEOUT, answering).await.unwrap_or(Ok(()))
 }
 
-async fn read_requests<H: Handler, R: tokio::io::AsyncRead + Unpin>(
-    frames: &mut FrameReader<R>,
+/// Reads requests, starts their handling, and writes the replies. It stops reading while too many
+/// requests wait, and takes no more replies while the peer does not read.
+async fn answer_requests<H: Handler>(
+    frames: &mut FrameReader<ReadHalf<Box<dyn Stream>>>,
+    writer: impl AsyncWrite + Unpin,
     peer: &Peer,
     local: Local,
-    handler: Arc<H>,
-    outbox: mpsc::Sender<Frame>,
-    slot: ConnectionSlot,
+    handler: &Arc<H>,
+    slot: &ConnectionSlot,
 ) -> io::Result<()> {
-    let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
-    let mut pipe = None;
-    let (ordered, waiting) = mpsc::channel(MAX_REQUESTS);
-    let mut ordering = AbortOnDrop(tokio::spawn(send_in_order(waiting, outbox.clone())));
+    let may_send_large = |from| peer.may_be_member(from) && handler.knows(from);
+    let (mut reader, mut writer) = (RequestReader::new(frames, slot), ReplyWriter::new(writer));
+    let (mut appends, mut tasks) = (Appends::new(&**handler), FuturesUnordered::<JoinHandle<Frame>>::new());
     loop {
+        let has_room = appends.has_room() && tasks.len() < MAX_REQUESTS;
         let frame = tokio::select! {
+            // Replies that are ready share a write, and are sent before the end of the connection is
+            // handled.
             biased;
-            frame = next_frame(frames, peer, &*handler, &slot) => frame?,
-            // This task ends before the connection only if it panics. The peer then connects again
-            // and repeats its requests.
-            _ = &mut ordering.0 => return Err(io::Error::other("the task that sends its replies has ended")),
+            Some((address, reply)) = appends.next(), if writer.frames.has_room() => {
+                writer.frames.push(&address.frame(reply));
+                continue;
+            }
+            Some(reply) = tasks.next(), if writer.frames.has_room() => {
+                writer.frames.push(&reply?);
+                continue;
+            }
+            written = writer.flush(), if !writer.frames.is_empty() => {
+                written?;
+                continue;
+            }
+            frame = reader.next(may_send_large), if has_room => frame?,
         };
-        let Some(frame) = frame else { return Ok(()) };
-        let Frame { kind, id, route, content } = frame;
+        let Some(Frame { kind, id, route, content }) = frame else { return Ok(()) };
         let of_cluster = route.cluster == local.cluster;
         let is_member = peer.may_be_member(route.from) && (slot.is_member() || handler.knows(route.from));
         if of_cluster && is_member {
             slot.heard();
         }
-        // An unknown peer gets back the cluster id that it sent, and not this server's.
-        let from = if of_cluster { local.node } else { 0 };
-        let back = Route { cluster: route.cluster, from, to: route.from };
         let checked = check(route, local, &content).and_then(|request| {
             let checked = peer.check(route.from, is_member, &request);
             checked.inspect_err(note_refused).map(|()| request)
         });
-        let request = match checked {
-            Ok(request) => request,
-            Err(refused) => {
-                let _ = outbox.send(reply_frame(id, back, Err(refused))).await;
-                continue;
-            }
-        };
+        // An unknown peer gets back the cluster id that it sent, and not this server's.
+        let from = if of_cluster { local.node } else { 0 };
+        let back = Route { cluster: route.cluster, from, to: route.from };
+        let address = ReturnAddress { id, route: back, _in_flight: slot.begin() };
         let sender = peer.sender(route.from);
-        match kind {
-            Kind::Reply => {}
-            Kind::Ordered => {
-                let Ordered(reply) = handler.handle_ordered(sender, request, &mut pipe).await;
-                let _ = ordered.send((id, back, reply, slot.begin())).await;
-            }
-            Kind::Request => {
-                let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
-                    return Ok(());
-                };
-                let (handler, outbox, in_flight) = (Arc::clone(&handler), outbox.clone(), slot.begin());
-                tokio::spawn(async move {
-                    let reply = AssertUnwindSafe(handler.handle(sender, request)).catch_unwind().await;
-                    let reply = reply.unwrap_or_else(|panic| {
-                        let text = format!("the request handler panicked: {}", panic_text(&*panic));
-                        Err(NodeError::unknown(Code::Failed, text))
-                    });
-                    let _ = outbox.send(reply_frame(id, back, reply)).await;
-                    drop((permit, in_flight));
-                });
-            }
+        match (kind, checked) {
+            (Kind::Reply, Ok(_)) => {}
+            (Kind::Ordered, Ok(Request::StreamAppend(append))) => appends.push(sender, append, address),
+            (_, request) => tasks.push(tokio::spawn(answer(Arc::clone(handler), sender, request, address))),
         }
     }
 }
 
-/// Returns the next frame, or `None` when the connection has ended or was quiet for too long. A
-/// member's connection may be quiet for longer, and only members may send large frames.
-async fn next_frame<H: Handler, R: tokio::io::AsyncRead + Unpin>(
-    frames: &mut FrameReader<R>,
-    peer: &Peer,
-    handler: &H,
-    slot: &ConnectionSlot,
-) -> io::Result<Option<Frame>> {
-    let patience = if slot.is_member() { IDLE_TIMEOUT } else { FRAME_TIMEOUT };
-    let quiet_since = Instant::now();
-    let (mut begun, mut is_large) = (None, false);
-    loop {
-        if let Some(frame) = frames.take()? {
-            if is_large {
-                slot.received();
-            }
-            return Ok(Some(frame));
-        }
-        if let Some((from, bytes)) = frames.large() {
-            if !is_large && (!peer.may_be_member(from) || !handler.knows(from)) {
-                let text = format!("node {from} is not a known member, but sends a large request");
-                return Err(io::Error::new(io::ErrorKind::InvalidData, text));
-            }
-            is_large = true;
-            slot.receives(from, bytes);
-        }
-        let until = match frames.arriving() {
-            Some(length) => *begun.get_or_insert_with(Instant::now) + time_for(length),
-            None => quiet_since + patience,
-        };
-        match timeout_at(until, frames.fill()).await {
-            Ok(Ok(true)) => {}
-            Ok(ended) => return ended.map(|_| None),
-            Err(_) if begun.is_some() => {
-                return Err(io::Error::new(io::ErrorKind::TimedOut, "a frame did not arrive in time"));
-            }
-            Err(_) => return Ok(None),
-        }
-    }
+/// Handles a request, unless it was refused already.
+async fn answer(
+    handler: Arc<impl Handler>,
+    from: NodeId,
+    request: Result<Request, NodeError>,
+    address: ReturnAddress,
+) -> Frame {
+    let reply = AssertUnwindSafe(async { handler.handle(from, request?).await }).catch_unwind().await;
+    address.frame(reply.unwrap_or_else(|panic| {
+        let text = format!("the request handler panicked: {}", panic_text(&*panic));
+        Err(NodeError::unknown(Code::Failed, text))
+    }))
 }
 
 /// Logs that a peer may not send a request.
@@ -354,11 +303,6 @@ pub(crate) fn note_refused(refusal: &NodeError) {
     if let Some(times) = REFUSED.note() {
         tracing::warn!(cause = %refusal, times, "peer request refused");
     }
-}
-
-/// Returns the time limit for transferring `bytes` bytes.
-fn time_for(bytes: usize) -> Duration {
-    FRAME_TIMEOUT + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64)
 }
 
 /// Checks the cluster and the target of a request, and decodes it. A server that joins knows
@@ -404,61 +348,27 @@ pub fn hex(id: &ClusterId) -> String {
     id.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-type Waiting = (u64, Route, oneshot::Receiver<Result<Reply, NodeError>>, InFlight);
-
-async fn send_in_order(mut waiting: mpsc::Receiver<Waiting>, outbox: mpsc::Sender<Frame>) {
-    while let Some((id, back, reply, _under_way)) = waiting.recv().await {
-        let reply = reply.await.unwrap_or_else(|_| {
-            Err(NodeError::unknown(
-                Code::Failed,
-                "the request was dropped: this server is stopping, or the stream was reset",
-            ))
-        });
-        if outbox.send(reply_frame(id, back, reply)).await.is_err() {
-            return;
-        }
-    }
+/// Where the reply to a request goes.
+struct ReturnAddress {
+    id: u64,
+    route: Route,
+    _in_flight: InFlight,
 }
 
-/// Encodes a reply. A reply that is too long for a frame is replaced by an error, because the peer
-/// would close the connection and lose all requests that are in flight on it.
-fn reply_frame(id: u64, route: Route, reply: Result<Reply, NodeError>) -> Frame {
-    let mut content = codec::encode(&reply);
-    if content.len() > MAX_CONTENT {
-        let text = format!(
-            "the request was applied, but its replies have {} bytes, and a message between servers may have \
-             at most {MAX_CONTENT}. To get the replies, retry the commands one by one with the same session \
-             and sequences",
-            content.len()
-        );
-        content = codec::encode(&Err::<Reply, _>(NodeError::unknown(Code::Failed, text)));
-    }
-    Frame { kind: Kind::Reply, id, route, content: content.into() }
-}
-
-async fn write_replies(
-    writer: &mut WriteHalf<Box<dyn Stream>>,
-    mut replies: mpsc::Receiver<Frame>,
-) -> io::Result<()> {
-    let mut buffer = BytesMut::with_capacity(16 << 10);
-    while let Some(frame) = replies.recv().await {
-        buffer.clear();
-        frame.encode_into(&mut buffer);
-        while buffer.len() < WRITE_BYTES {
-            match replies.try_recv() {
-                Ok(frame) => frame.encode_into(&mut buffer),
-                Err(_) => break,
-            }
+impl ReturnAddress {
+    /// Encodes the reply. A reply that is too long for a frame is replaced by an error, because the
+    /// peer would close the connection and lose all requests that are in flight on it.
+    fn frame(self, reply: Result<Reply, NodeError>) -> Frame {
+        let mut content = codec::encode(&reply);
+        if content.len() > MAX_CONTENT {
+            let text = format!(
+                "the request was applied, but its replies have {} bytes, and a message between servers may \
+                 have at most {MAX_CONTENT}. To get the replies, retry the commands one by one with the same \
+                 session and sequences",
+                content.len()
+            );
+            content = codec::encode(&Err::<Reply, _>(NodeError::unknown(Code::Failed, text)));
         }
-        let writing = async {
-            writer.write_all(&buffer).await?;
-            // TLS buffers data until the flush.
-            writer.flush().await
-        };
-        let written = timeout(time_for(buffer.len()), writing).await;
-        written.map_err(|_| {
-            io::Error::new(io::ErrorKind::TimedOut, "the peer did not read its replies in time")
-        })??;
+        Frame { kind: Kind::Reply, id: self.id, route: self.route, content: content.into() }
     }
-    Ok(())
 }

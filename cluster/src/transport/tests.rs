@@ -1,6 +1,7 @@
 //! Tests of both sides of the peer transport, over loopback TCP and over streams whose other end
 //! the test holds.
 
+mod appends;
 mod panics;
 mod secured;
 mod unknown_peers;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{Bytes, BytesMut};
+use futures_util::stream::{BoxStream, StreamExt as _};
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_service::codec;
 use quorate_storage::raft_types::{NodeId, NodeInfo, log_id};
@@ -18,11 +20,12 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use super::frame::{Frame, FrameReader, Kind, MAX_FRAME, Route};
-use super::lane::{CallError, Lane, PendingReply};
-use super::server::{Handler, Local, Ordered, serve};
+use super::lane::{CallError, Lane};
+use super::server::{Handler, Local, serve};
 use super::tls::PeerAcceptor;
 use super::*;
 use crate::error::{Attempt, Code, NodeError};
+use crate::message::raft::{Append, AppendReply, Rejection};
 use crate::message::{Hello, JoinRequest, Reply, Request};
 
 const LOCAL: Local = Local { cluster: [7; 16], node: 2 };
@@ -39,8 +42,6 @@ struct Gate {
 }
 
 impl Handler for Gate {
-    type Pipe = u64;
-
     fn knows(&self, from: NodeId) -> bool {
         from == ROUTE.from
     }
@@ -63,26 +64,28 @@ impl Handler for Gate {
         })
     }
 
-    /// Replies with the number of the request on its connection.
-    fn handle_ordered<'a>(
-        &'a self,
-        _: NodeId,
-        request: Request,
-        pipe: &'a mut Option<u64>,
-    ) -> BoxFuture<'a, Ordered> {
-        Box::pin(async move {
-            let number = *pipe.insert(pipe.unwrap_or(0) + 1);
-            let (reply, receiver) = oneshot::channel();
-            let open = Arc::clone(&self.open);
-            tokio::spawn(async move {
-                if let Request::ReadIndex { lease: true } = request {
-                    open.notified().await;
-                }
-                reply.send(Ok(Reply::ReadIndex(Some(log_id(1, number)))))
-            });
-            Ordered(receiver)
-        })
+    fn check_append(&self, _: NodeId, append: &Append) -> Result<(), NodeError> {
+        append
+            .vote
+            .is_committed()
+            .then_some(())
+            .ok_or(NodeError::not_applied(Code::Refused, "it has not won"))
     }
+
+    /// An append with a commit index is slow. The reply names its previous entry.
+    fn append(&self, appends: BoxStream<'static, Append>) -> BoxStream<'_, Result<AppendReply, NodeError>> {
+        let replies = appends.then(move |append| async move {
+            if append.leader_commit.is_some() {
+                self.open.notified().await;
+            }
+            Ok(append.prev_log_id.map_or_else(conflict, |id| AppendReply::Matches(Some(id))))
+        });
+        replies.boxed()
+    }
+}
+
+fn conflict() -> AppendReply {
+    AppendReply::Rejected(Rejection::Conflict(log_id(1, 0)))
 }
 
 /// A running peer server.
@@ -112,13 +115,6 @@ impl Server {
     }
 }
 
-fn ordered(reply: Result<Reply, CallError>) -> u64 {
-    match reply.unwrap() {
-        Reply::ReadIndex(Some(id)) => id.index,
-        other => panic!("{other:?}"),
-    }
-}
-
 #[tokio::test]
 async fn a_quick_request_overtakes_a_slow_one() {
     let server = Server::start().await;
@@ -127,25 +123,6 @@ async fn a_quick_request_overtakes_a_slow_one() {
     lane.call(&QUICK, LIMIT).await.unwrap();
     server.gate.notify_one();
     slow.within(LIMIT).await.unwrap();
-}
-
-#[tokio::test]
-async fn ordered_requests_are_handled_and_answered_in_order() {
-    let server = Server::start().await;
-    let lane = server.lane(ROUTE);
-    let slow = lane.send(Kind::Ordered, &SLOW).unwrap();
-    let next: Vec<PendingReply> = (0..5).map(|_| lane.send(Kind::Ordered, &QUICK).unwrap()).collect();
-    let held_back = lane.send(Kind::Ordered, &QUICK).unwrap().within(MOMENT).await;
-    assert!(matches!(held_back, Err(CallError::TimedOut { .. })), "{held_back:?}");
-    lane.call(&QUICK, LIMIT).await.unwrap();
-    server.gate.notify_one();
-    assert_eq!(ordered(slow.within(LIMIT).await), 1);
-    for (number, pending) in (2..).zip(next) {
-        assert_eq!(ordered(pending.within(LIMIT).await), number);
-    }
-    // The handler's state belongs to the connection: a new connection counts from 1.
-    let other = server.lane(ROUTE);
-    assert_eq!(ordered(other.send(Kind::Ordered, &QUICK).unwrap().within(LIMIT).await), 1);
 }
 
 #[tokio::test]
@@ -187,7 +164,7 @@ async fn cluster_and_target_are_checked_on_every_request() {
 async fn a_malformed_request_is_rejected_and_the_connection_stays_open() {
     let server = Server::start().await;
     let mut stream = TcpStream::connect(&server.address).await.unwrap();
-    let mut bytes = BytesMut::new();
+    let mut bytes = Vec::new();
     for (id, content) in [(1, Bytes::from_static(b"\xff\xffwhat")), (2, codec::encode(&QUICK).into())] {
         Frame { kind: Kind::Request, id, route: ROUTE, content }.encode_into(&mut bytes);
     }
@@ -276,7 +253,7 @@ async fn answer(end: DuplexStream) {
             continue;
         }
         let reply: Result<Reply, NodeError> = Ok(Reply::ReadIndex(None));
-        let mut bytes = BytesMut::new();
+        let mut bytes = Vec::new();
         let route = Route { from: ROUTE.to, to: ROUTE.from, ..ROUTE };
         let content = codec::encode(&reply).into();
         Frame { kind: Kind::Reply, id: frame.id, route, content }.encode_into(&mut bytes);
@@ -292,7 +269,7 @@ async fn a_reply_of_another_server_is_not_accepted() {
         let pending = lane.send(Kind::Request, &QUICK).unwrap();
         let mut end = ends.recv().await.unwrap();
         let reply: Result<Reply, NodeError> = Ok(Reply::ReadIndex(None));
-        let mut bytes = BytesMut::new();
+        let mut bytes = Vec::new();
         let (route, content) = (Route { cluster, from, to: ROUTE.from }, codec::encode(&reply).into());
         Frame { kind: Kind::Reply, id: 1, route, content }.encode_into(&mut bytes);
         end.write_all(&bytes).await.unwrap();
@@ -308,7 +285,7 @@ async fn a_peer_without_a_common_protocol_version_is_named() {
     let mut end = ends.recv().await.unwrap();
     let peer = Hello { build: "9.9.9".to_owned(), oldest: 200, newest: 201, lineage: Vec::new() };
     let reply: Result<Reply, NodeError> = Ok(Reply::Hello(peer));
-    let mut bytes = BytesMut::new();
+    let mut bytes = Vec::new();
     let (route, content) = (Route { from: ROUTE.to, to: ROUTE.from, ..ROUTE }, codec::encode(&reply).into());
     Frame { kind: Kind::Reply, id: 0, route, content }.encode_into(&mut bytes);
     end.write_all(&bytes).await.unwrap();

@@ -18,11 +18,12 @@ use quorate_tls::{Keyring, Role, Subject, cause, subject_of};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::peer::Peer;
-use super::{AbortOnDrop, Dial, Stream};
+use super::{Dial, Stream};
 
 /// Time limit for a handshake. It takes milliseconds, unless the other side hangs.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,6 +60,15 @@ impl Handshakes {
                 Err(io::Error::new(io::ErrorKind::TimedOut, text))
             }
         }
+    }
+}
+
+/// A task that ends when this is dropped.
+struct AbortOnDrop<T>(JoinHandle<T>);
+
+impl<T> Drop for AbortOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.abort();
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::Bytes;
 use quorate_cluster::message::raft::{Append, Transfer, VoteRequest};
 use quorate_cluster::message::{MemberOp, MembersRequest, Reply, Request, SnapshotChunk};
 use quorate_cluster::node::parse_cluster_id;
@@ -87,10 +87,10 @@ async fn half_requests_in_the_name_of_a_member_use_limited_memory() {
     let cluster = Cluster::single(Options::default()).await;
     let cluster_id = parse_cluster_id(cluster.node("S1").cluster_id()).unwrap();
     let route = Route { cluster: cluster_id, from: 1, to: 1 };
-    let mut request = BytesMut::new();
+    let mut request = Vec::new();
     let content = vec![0; MAX_CONTENT].into();
     Frame { kind: Kind::Request, id: 1, route, content }.encode_into(&mut request);
-    let half = request.freeze().slice(..16 << 20);
+    let half = Bytes::from(request).slice(..16 << 20);
     let mut open = JoinSet::new();
     for _ in 0..10 {
         let mut stream = cluster.dial_as("S1", 1).dial(&cluster.address("S1")).await.unwrap();

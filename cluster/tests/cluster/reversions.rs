@@ -5,15 +5,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, StreamExt as _};
 use quorate_cluster::error::{Attempt, Code, NodeError};
+use quorate_cluster::message::raft::{Append, AppendReply};
 use quorate_cluster::message::{MemberOp, MembersRequest, NodeStatus, Reply, Request};
 use quorate_cluster::node::{StartError, parse_cluster_id};
-use quorate_cluster::transport::server::{self, Handler, Local, Ordered};
+use quorate_cluster::transport::server::{self, Handler, Local};
 use quorate_storage::fence::{self, SET_ASIDE};
 use quorate_storage::fs::Open;
 use quorate_storage::node_disk::DiskError;
 use quorate_storage::raft_types::NodeId;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use crate::support::client::{Client, Load};
 use crate::support::disk::Disk;
@@ -190,8 +192,6 @@ async fn leadership_does_not_move_to_a_server_that_lost_entries() {
 struct Behind(NodeStatus);
 
 impl Handler for Behind {
-    type Pipe = ();
-
     fn knows(&self, _: NodeId) -> bool {
         true
     }
@@ -205,17 +205,12 @@ impl Handler for Behind {
         })
     }
 
-    fn handle_ordered<'a>(
-        &'a self,
-        from: NodeId,
-        request: Request,
-        _: &'a mut Option<()>,
-    ) -> BoxFuture<'a, Ordered> {
-        Box::pin(async move {
-            let (reply, receiver) = oneshot::channel();
-            let _ = reply.send(self.handle(from, request).await);
-            Ordered(receiver)
-        })
+    fn check_append(&self, _: NodeId, _: &Append) -> Result<(), NodeError> {
+        Err(NodeError::not_applied(Code::NotReady, "it has just started"))
+    }
+
+    fn append(&self, _: BoxStream<'static, Append>) -> BoxStream<'_, Result<AppendReply, NodeError>> {
+        stream::empty().boxed()
     }
 }
 

@@ -94,7 +94,7 @@ async fn counter(cluster: &Cluster) -> Value {
 
 /// Encodes a complete frame of the peer protocol.
 fn frame(route: Route, kind: Kind, content: impl Into<Bytes>) -> BytesMut {
-    let mut bytes = BytesMut::new();
+    let mut bytes = Vec::new();
     Frame { kind, id: 1, route, content: content.into() }.encode_into(&mut bytes);
-    bytes
+    bytes[..].into()
 }

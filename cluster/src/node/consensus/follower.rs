@@ -8,32 +8,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::FutureExt as _;
-use futures_util::stream::StreamExt as _;
+use futures_util::stream::{BoxStream, StreamExt as _};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use quorate_storage::raft_types::{Entry, LogId, Payload, SnapshotMeta, TypeConfig, Vote, term_of};
 use quorate_storage::state_machine::{INCOMING, SnapshotHandle, State};
-use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::fencing::Fencing;
 use super::snapshot_receiver;
 use crate::error::{Code, NodeError};
-use crate::message::{Reply, SnapshotChunk};
+use crate::message::SnapshotChunk;
+use crate::message::raft::{Append, AppendReply};
 use crate::node::requests::admission::Admission;
 use crate::node::shared::core::Core;
 use crate::node::shared::lifecycle::Lifecycle;
 use crate::sometimes;
 
-/// Maximum number of append requests of one connection that wait for the disk.
-const PIPELINE: usize = 128;
-
 type Result<T> = std::result::Result<T, NodeError>;
-pub(crate) type ReplyTo = oneshot::Sender<Result<Reply>>;
 
 /// The part that checks Raft requests and passes them to openraft.
 pub(crate) struct Follower {
@@ -44,11 +40,6 @@ pub(crate) struct Follower {
     fencing: Arc<Fencing>,
     /// The number of transfers of leadership that a primary has announced to this server.
     transfers: AtomicU64,
-}
-
-/// Passes the append requests of one connection to openraft, in order.
-pub(crate) struct AppendPipe {
-    requests: mpsc::Sender<(AppendEntriesRequest<TypeConfig>, ReplyTo)>,
 }
 
 impl Follower {
@@ -187,7 +178,7 @@ impl Follower {
     /// A follower with little disk space rejects commands long before it has to stop. It still
     /// accepts heartbeats and the few bytes that an election writes, because reads need a primary.
     /// It also accepts entries that it already has, because a new primary sends them again.
-    fn check_entries(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<()> {
+    pub(crate) fn check_entries(&self, request: &Append) -> Result<()> {
         let theirs = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
         self.check_primary(&request.vote, theirs)?;
         if !self.admission.disk.is_nearly_full() {
@@ -203,73 +194,24 @@ impl Follower {
         Ok(())
     }
 
-    /// Passes entries to openraft, in the order of their connection. `pipe` belongs to that
-    /// connection.
-    pub(crate) async fn append(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-        reply: ReplyTo,
-        pipe: &mut Option<AppendPipe>,
-    ) {
-        if let Err(refusal) = self.check_entries(&request) {
-            drop(reply.send(Err(refusal)));
-            return;
-        }
-        // A pipe ends after the first conflict or higher vote. Later requests need a new one.
-        if pipe.as_ref().is_none_or(|pipe| pipe.requests.is_closed()) {
-            *pipe = Some(self.append_pipe());
-        }
-        if let Some(pipe) = pipe {
-            // If the pipe has just ended, it drops the sender of the reply, and the peer gets an
-            // error.
-            let _ = pipe.requests.send((request, reply)).await;
-        }
-    }
-
-    fn append_pipe(&self) -> AppendPipe {
-        let (requests, mut inbox) = mpsc::channel::<(AppendEntriesRequest<TypeConfig>, ReplyTo)>(PIPELINE);
-        let (feed, fed) = mpsc::channel(1);
-        let (waiting, mut replies) = mpsc::channel::<ReplyTo>(PIPELINE);
-        let results = self.core.raft.stream_append(receiver_stream(fed));
-        let (core, lifecycle) = (Arc::clone(&self.core), Arc::clone(&self.lifecycle));
-        let log = self.state.log().clone();
-        tokio::spawn(async move {
-            // openraft's stream panics when it is polled after its end.
-            let mut results = Box::pin(results.fuse());
-            let feeding = async {
-                while let Some((request, reply)) = inbox.recv().await {
-                    if waiting.send(reply).await.is_err() || feed.send(request).await.is_err() {
-                        break;
-                    }
-                }
-                drop(feed);
-                std::future::pending::<()>().await;
-            };
-            let answering = async {
-                while let Some(result) = results.next().await {
-                    let Some(reply) = replies.recv().await else { break };
-                    let result: Result<StreamAppendResult<TypeConfig>> =
-                        result.map_err(|e| lifecycle.fatal(e));
-                    if !matches!(result, Ok(Err(StreamAppendError::HigherVote(_))) | Err(_)) {
-                        core.hear(true);
-                    }
-                    if let Ok(Ok(Some(last))) = result {
-                        debug_assert!(
-                            !log.awaits_sync(last),
-                            "entry {last} is acknowledged before it is synced"
-                        );
-                        sometimes::ACKNOWLEDGEMENT.reach();
-                    }
-                    let _ = reply.send(result.map(|result| Reply::StreamAppend(result.into())));
-                }
-            };
-            tokio::select! {
-                biased;
-                () = feeding => {}
-                () = answering => {}
+    /// Passes checked entries to openraft in order, and returns its replies.
+    pub(crate) fn append(&self, appends: BoxStream<'static, Append>) -> BoxStream<'_, Result<AppendReply>> {
+        let results = self.core.raft.stream_append(appends.map(Into::into));
+        let replies = results.map(|result| {
+            let result = result.map_err(|e| self.lifecycle.fatal(e))?;
+            if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+                self.core.hear(true);
             }
+            if let Ok(Some(last)) = result {
+                debug_assert!(
+                    !self.state.log().awaits_sync(last),
+                    "entry {last} is acknowledged before it is synced"
+                );
+                sometimes::ACKNOWLEDGEMENT.reach();
+            }
+            Ok(result.into())
         });
-        AppendPipe { requests }
+        replies.boxed()
     }
 
     /// Checks that there is room for a snapshot of `bytes` bytes.
@@ -307,14 +249,4 @@ impl Follower {
             AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         self.core.raft.append_entries(request).await.map(drop).map_err(|e| self.lifecycle.fatal(e))
     }
-}
-
-/// Turns a channel into a stream.
-fn receiver_stream<T: Send + 'static>(
-    receiver: mpsc::Receiver<T>,
-) -> impl futures_util::Stream<Item = T> + Send {
-    futures_util::stream::unfold(receiver, |mut receiver| async move {
-        let item = receiver.recv().await?;
-        Some((item, receiver))
-    })
 }

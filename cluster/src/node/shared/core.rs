@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -47,7 +47,7 @@ pub(crate) struct Core {
     pub(crate) metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     pub(crate) started: Instant,
     /// When this server last heard the primary.
-    heard: watch::Sender<Option<Instant>>,
+    heard: Mutex<Option<Instant>>,
     /// Set when the cluster has confirmed that this server was removed from the membership.
     removed: watch::Sender<Option<Removal>>,
     pub(crate) last_search: LastSearch,
@@ -82,7 +82,7 @@ impl Core {
             metrics: raft.metrics(),
             raft,
             started,
-            heard: watch::Sender::new(None),
+            heard: Mutex::default(),
             removed: watch::Sender::new(None),
             last_search: LastSearch::default(),
             slow_link: Mutex::default(),
@@ -115,7 +115,7 @@ impl Core {
         let leader = self.leader()?;
         let in_contact = match leader == self.id {
             true => self.quorum_age() < self.recent(),
-            false => self.heard.borrow().is_some_and(|at| at.elapsed() < self.recent()),
+            false => self.heard().is_some_and(|at| at.elapsed() < self.recent()),
         };
         in_contact.then_some(leader)
     }
@@ -126,7 +126,7 @@ impl Core {
         let silence = match self.leader().filter(|leader| *leader != id) {
             None => None,
             Some(leader) if leader == self.id => Some(self.quorum_age()),
-            Some(_) => self.heard.borrow().map(|at| at.elapsed()),
+            Some(_) => self.heard().map(|at| at.elapsed()),
         };
         silence.is_some_and(|silence| silence < self.timing.election.1)
     }
@@ -144,7 +144,11 @@ impl Core {
     /// Records that the primary was heard just now. With `false`, clears the record, so that no
     /// primary counts as heard.
     pub(crate) fn hear(&self, primary: bool) {
-        self.heard.send_replace(primary.then(Instant::now));
+        *self.heard() = primary.then(Instant::now);
+    }
+
+    fn heard(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A server that has been silent for this long counts as unreachable.

@@ -209,7 +209,8 @@ impl Lifecycle {
             if now >= *end.get_or_insert(now + limit) {
                 return Err(self.core.no_primary());
             }
-            self.core.leader_may_change(RETRY_PAUSE).await;
+            // Boxed, so that it does not make the future of each request larger.
+            Box::pin(self.core.leader_may_change(RETRY_PAUSE)).await;
         }
         Ok(())
     }

@@ -97,6 +97,15 @@ async fn a_server_speaks_only_for_itself() {
     assert!(other.call(&large, LIMIT).await.is_err(), "nothing large is read from it");
 }
 
+/// TLS keeps the end of a write in its own buffer while the socket is full.
+#[tokio::test]
+async fn cancelled_writes_never_mix_frames_in_tls() {
+    let issuer = Issuer::new();
+    let server = serve_as(issuer.keys(LOCAL.node)).await;
+    let dial = TlsDial::new(Arc::new(TcpDial), issuer.keys(ROUTE.from), Handshakes::default());
+    appends::survives_cancellation(Arc::new(dial), server.address.clone(), 4 << 20).await;
+}
+
 /// Another server has the address of node 2, and would answer in its name.
 #[tokio::test]
 async fn another_server_at_the_address_is_not_asked() {

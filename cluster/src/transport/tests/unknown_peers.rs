@@ -13,8 +13,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const OTHER: ClusterId = [8; 16];
 const NOBODY: ClusterId = [0; 16];
 
-fn request(cluster: ClusterId, content: impl Into<Bytes>) -> BytesMut {
-    let mut bytes = BytesMut::new();
+fn request(cluster: ClusterId, content: impl Into<Bytes>) -> Vec<u8> {
+    let mut bytes = Vec::new();
     let route = Route { cluster, ..ROUTE };
     Frame { kind: Kind::Request, id: 1, route, content: content.into() }.encode_into(&mut bytes);
     bytes
@@ -79,7 +79,7 @@ async fn only_members_may_keep_a_quiet_connection_open() {
 /// An unknown peer gets an error, which contains neither the cluster id nor the node id.
 #[tokio::test(start_paused = true)]
 async fn an_unknown_peer_learns_nothing_about_the_cluster() {
-    let http = BytesMut::from("GET / HTTP/1.1\r\n\r\n");
+    let http = Vec::from("GET / HTTP/1.1\r\n\r\n");
     let hello = |cluster| request(cluster, codec::encode(&Request::Hello(Hello::of(cluster))));
     let status = |cluster| request(cluster, codec::encode(&Request::Status));
     for sent in
@@ -105,7 +105,7 @@ async fn an_unknown_peer_learns_nothing_about_the_cluster() {
 #[tokio::test(start_paused = true)]
 async fn only_members_may_send_large_requests() {
     for (from, seconds) in [(ROUTE.from, 10), (77, 0)] {
-        let mut bytes = BytesMut::new();
+        let mut bytes = Vec::new();
         let content = vec![0; 100 << 10].into();
         Frame { kind: Kind::Request, id: 1, route: Route { from, ..ROUTE }, content }.encode_into(&mut bytes);
         let mut far = served(1 << 20);

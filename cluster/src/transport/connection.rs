@@ -1,0 +1,143 @@
+//! One connection of the requesting side. It has no task: its owner queues requests, and calls
+//! [`Connection::advance`] to write them and to read the replies.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_service::codec;
+use tokio::io::{ReadHalf, WriteHalf};
+
+use super::frame::{Frame, FrameReader, FrameWriter, Kind, Route};
+use super::{Dial, Stream};
+use crate::PROTOCOL_VERSION;
+use crate::error::NodeError;
+use crate::message::{Hello, Reply, Request};
+
+/// The id of the first request on each connection, [`Request::Hello`]. Nobody waits for its reply.
+const HELLO: u64 = 0;
+
+/// Why a call got no reply, or an error.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum CallError {
+    /// The request was not sent.
+    #[error("{peer} cannot be reached: {cause}")]
+    Unreachable {
+        /// The peer's address.
+        peer: String,
+        /// The error of the connection.
+        cause: String,
+    },
+    /// The connection broke before the reply. The peer may have received the request.
+    #[error("the connection to {peer} broke: {cause}")]
+    Lost {
+        /// The peer's address.
+        peer: String,
+        /// The error of the connection.
+        cause: String,
+    },
+    /// No reply arrived within the time limit. The peer may have received the request.
+    #[error("{peer} did not answer within {after:?}")]
+    TimedOut {
+        /// The peer's address.
+        peer: String,
+        /// The time limit.
+        after: Duration,
+    },
+    /// The peer answered with an error.
+    #[error("{0}")]
+    Peer(#[from] NodeError),
+}
+
+impl CallError {
+    /// Returns true if the peer certainly did not receive the request.
+    pub fn not_sent(&self) -> bool {
+        matches!(self, Self::Unreachable { .. })
+    }
+}
+
+/// A peer, and how to reach it.
+#[derive(Clone)]
+pub(crate) struct Endpoint {
+    pub(crate) dial: Arc<dyn Dial>,
+    /// `host:port`.
+    pub(crate) peer: String,
+    pub(crate) route: Route,
+}
+
+impl Endpoint {
+    /// Opens a connection. Its requests must have ids from 1 on.
+    pub(super) async fn connect(&self) -> Result<Connection, CallError> {
+        let stream = self.dial.dial_node(&self.peer, self.route.to).await.map_err(|e| self.unreachable(e))?;
+        let (reader, writer) = tokio::io::split(stream);
+        let reader = FrameReader::new(reader).at_home_in(self.route.cluster);
+        let mut writer = FrameWriter::new(writer);
+        writer.push_message(Kind::Request, HELLO, self.route, &Request::Hello(Hello::of(self.route.cluster)));
+        Ok(Connection { reader, writer, route: self.route })
+    }
+
+    /// Decodes a reply, and checks that it comes from this peer.
+    pub(super) fn decode(&self, frame: &Frame) -> Result<Reply, CallError> {
+        let reply: Result<Reply, NodeError> = codec::decode(&frame.content).map_err(|e| self.lost(e))?;
+        if reply.is_ok() && !self.route.is_answered_by(frame.route) {
+            return Err(self.lost(format!("another server answered, node {}", frame.route.from)));
+        }
+        Ok(reply?)
+    }
+
+    pub(super) fn unreachable(&self, cause: impl ToString) -> CallError {
+        CallError::Unreachable { peer: self.peer.clone(), cause: cause.to_string() }
+    }
+
+    pub(super) fn lost(&self, cause: impl ToString) -> CallError {
+        CallError::Lost { peer: self.peer.clone(), cause: cause.to_string() }
+    }
+
+    pub(super) fn timed_out(&self, after: Duration) -> CallError {
+        CallError::TimedOut { peer: self.peer.clone(), after }
+    }
+}
+
+/// An open connection. Dropping it closes it.
+pub(super) struct Connection {
+    reader: FrameReader<ReadHalf<Box<dyn Stream>>>,
+    pub(super) writer: FrameWriter<WriteHalf<Box<dyn Stream>>>,
+    route: Route,
+}
+
+impl Connection {
+    /// Writes and reads until all queued requests are written, or a reply has arrived. Cancelling it
+    /// loses nothing.
+    ///
+    /// # Errors
+    /// Why the connection is no longer usable.
+    pub(super) async fn advance(&mut self) -> Result<Option<Frame>, String> {
+        let read = tokio::select! {
+            biased;
+            written = self.writer.flush(), if !self.writer.is_empty() => written.map(|()| None),
+            frame = self.reader.next() => match frame {
+                Ok(None) => return Err("closed by the peer".to_owned()),
+                frame => frame,
+            },
+        };
+        match read.map_err(|e| e.to_string())? {
+            Some(frame) if frame.id == HELLO => self.check_hello(&frame).map(|()| None),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Checks that this build and the peer's have a version of the protocol in common. Any other
+    /// reply comes from an older build, or from a server that refuses the other requests as well.
+    fn check_hello(&self, frame: &Frame) -> Result<(), String> {
+        let Ok(Ok(Reply::Hello(peer))) = codec::decode::<Result<Reply, NodeError>>(&frame.content) else {
+            return Ok(());
+        };
+        if Hello::of(self.route.cluster).common_version(&peer).is_some() {
+            return Ok(());
+        }
+        let Hello { build, oldest, newest, .. } = peer;
+        Err(format!(
+            "the peer runs version {build}, which supports only the peer protocols {oldest} to {newest}, and \
+             this build uses {PROTOCOL_VERSION}"
+        ))
+    }
+}

@@ -1,0 +1,112 @@
+//! Sends appends to one peer and reads their replies, on the task of the caller.
+//!
+//! Invariant: each reply is returned with the tag of the request that it answers, in the order of the
+//! requests. Any error closes the connection, so no reply arrives after a request was given up.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::connection::{CallError, Connection, Endpoint};
+use super::frame::Kind;
+use crate::message::raft::{Append, AppendReply};
+use crate::message::{Reply, Request};
+
+/// Maximum number of appends in flight.
+pub(super) const IN_FLIGHT: usize = 64;
+/// A peer that answers no append for this long is presumed unreachable. The limit is longer than a
+/// slow disk's sync.
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The appends in flight to one peer, each with a tag `T`. It connects at the first one.
+pub(crate) struct Pipeline<T> {
+    endpoint: Endpoint,
+    open: Option<Open<T>>,
+}
+
+struct Open<T> {
+    connection: Connection,
+    /// The id of the last request that was answered.
+    answered: u64,
+    /// The tags of the requests after it.
+    in_flight: VecDeque<T>,
+    /// The time limit for the next reply. Postponing a timer costs less than creating one.
+    deadline: Pin<Box<Sleep>>,
+}
+
+impl<T> Pipeline<T> {
+    pub(crate) fn new(endpoint: Endpoint) -> Self {
+        Self { endpoint, open: None }
+    }
+
+    /// Whether all requests are answered.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.open.as_ref().is_none_or(|open| open.in_flight.is_empty())
+    }
+
+    /// Whether another request may be sent. Otherwise the peer or the network is behind.
+    pub(crate) fn has_room(&self) -> bool {
+        let Some(open) = &self.open else { return true };
+        open.in_flight.len() < IN_FLIGHT && open.connection.writer.has_room()
+    }
+
+    /// Gives up the requests in flight, if there are any.
+    pub(crate) fn abandon(&mut self) {
+        self.open.take_if(|open| !open.in_flight.is_empty());
+    }
+
+    /// Queues a request for [`Self::advance`]. It waits only to connect.
+    pub(crate) async fn send(&mut self, append: Append, tag: T) -> Result<(), CallError> {
+        let open = match &mut self.open {
+            Some(open) => open,
+            closed => closed.insert(Open {
+                connection: self.endpoint.connect().await?,
+                answered: 0,
+                in_flight: VecDeque::new(),
+                deadline: Box::pin(sleep(REPLY_TIMEOUT)),
+            }),
+        };
+        if open.in_flight.is_empty() {
+            open.deadline.as_mut().reset(Instant::now() + REPLY_TIMEOUT);
+        }
+        open.in_flight.push_back(tag);
+        let (id, request) = (open.answered + open.in_flight.len() as u64, Request::StreamAppend(append));
+        open.connection.writer.push_message(Kind::Ordered, id, self.endpoint.route, &request);
+        Ok(())
+    }
+
+    /// Writes and reads until a reply has arrived, or until [`Self::has_room`] may have changed.
+    /// Cancelling it loses nothing.
+    pub(crate) async fn advance(&mut self) -> Result<Option<(T, AppendReply)>, CallError> {
+        let Some(open) = &mut self.open else { return std::future::pending().await };
+        let reply = open.advance(&self.endpoint).await;
+        let was_idle = open.in_flight.is_empty();
+        self.open.take_if(|_| reply.is_err());
+        // The end of an unused connection is no error: the next request opens a new one.
+        reply.or_else(|error| if was_idle { Ok(None) } else { Err(error) })
+    }
+}
+
+impl<T> Open<T> {
+    async fn advance(&mut self, endpoint: &Endpoint) -> Result<Option<(T, AppendReply)>, CallError> {
+        let frame = tokio::select! {
+            biased;
+            frame = self.connection.advance() => frame.map_err(|cause| endpoint.lost(cause))?,
+            () = &mut self.deadline, if !self.in_flight.is_empty() => {
+                return Err(endpoint.timed_out(REPLY_TIMEOUT));
+            }
+        };
+        let Some(frame) = frame else { return Ok(None) };
+        let Reply::StreamAppend(reply) = endpoint.decode(&frame)? else {
+            return Err(endpoint.lost("the peer sent a reply of the wrong type"));
+        };
+        let Some(tag) = self.in_flight.pop_front_if(|_| frame.id == self.answered + 1) else {
+            return Err(endpoint.lost("the peer sent a reply out of order"));
+        };
+        self.answered = frame.id;
+        self.deadline.as_mut().reset(Instant::now() + REPLY_TIMEOUT);
+        Ok(Some((tag, reply)))
+    }
+}
