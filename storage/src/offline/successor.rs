@@ -91,8 +91,9 @@ impl Successor {
         };
         let (mark, membership) = writing.await.map_err(io_at(&dir))?;
         let meta = FlushMeta { applied: Some(first), membership, revision, time, hash: rows.hash(), mark };
-        let changed = rows.freeze();
-        rows.store().flush(&mut changed.changes(), &meta).map_err(io_at(&dir))?;
+        rows.freeze();
+        let mut changes = rows.take_frozen();
+        rows.store().flush(&mut changes.sorted(), &meta).map_err(io_at(&dir))?;
         let mut identity = identity.clone();
         if rows.store().separates_values() {
             identity.format_version = NEWEST_FORMAT_VERSION;

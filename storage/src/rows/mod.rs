@@ -1,70 +1,42 @@
-//! The rows of a replica: recent changes in memory over the store on disk, and the hash of all
-//! rows.
+//! The rows of a replica: a write-back cache over the store on disk, and the hash of all rows.
 //!
 //! Invariants:
-//! - `live` contains the changes since the last freeze, `frozen` those that a flush is writing, and
-//!   `store` the rows as of the last flush. They are searched in this order.
-//! - A row in `cache` is equal to the one in `store`, unless `frozen` has a newer one. So a flush
-//!   updates the cache before it drops the frozen rows.
-//! - `hash` is the wrapping sum of [`row_hash`] over all rows.
-//! - A flush only changes rows of `store` that are also in `frozen`, so a read never sees a partial
+//! - A row in the cache is current. For any other key, the store is.
+//! - A flush only changes rows of the store that are in the cache, so a read never sees a partial
 //!   flush.
+//! - `hash` is the wrapping sum of [`row_hash`](quorate_service::tables::row_hash) over all rows.
 
 mod cache;
 mod key_count;
-mod overlay;
-mod row_key;
+mod map;
+mod row;
 
 #[cfg(test)]
 mod model_test;
 
 use std::borrow::Cow;
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::io;
-use std::ops::{Bound, ControlFlow};
-use std::sync::Arc;
+use std::ops::Bound;
 
-use quorate_service::tables::{EachRow, Rows, row_hash};
+use quorate_service::tables::{EachRow, Rows};
 
-use self::cache::RowCache;
+pub use self::cache::Changes;
+use self::cache::{CACHE_BYTES, RowCache};
 use self::key_count::KeyCount;
 pub use self::key_count::{Classify, Counts};
-pub use self::overlay::Overlay;
-use self::overlay::{Dirty, Value};
-use self::row_key::RowKey;
+use self::row::Row;
 use crate::store::Store;
 
-/// Approximate memory that a dirty row takes besides its key and value, in bytes: the fixed size of
-/// its slot in the map, and slots that are not used yet.
-const ROW_OVERHEAD: usize = 192;
+/// Maximum number of rows that were read from the store and wait for the cache.
+const MAX_READS: usize = 32;
 
-/// Number of rows that are copied to the cache while the state is locked.
-const COPIED: usize = 512;
-
-/// The rows that a flush is writing, and the memory that they take.
-struct Frozen {
-    rows: Arc<Overlay>,
-    bytes: usize,
-}
-
-/// A row that was read from the layers below the live overlay. Valid until the next freeze.
-struct Read {
-    key: RowKey,
-    /// The hash of the row, or `None` if it does not exist.
-    hash: Option<u128>,
-}
-
-/// The rows of one replica: an overlay of dirty rows above a store.
+/// The rows of one replica: those in memory, laid over a store.
 pub struct OverlaidRows {
-    live: Overlay,
-    live_bytes: usize,
-    /// The index of the last row that was found. Most rows are written right after they are read.
-    last: Cell<usize>,
-    /// The last row that was read from the layers below `live`. The write that usually follows need
-    /// not look it up again.
-    read: RefCell<Option<Read>>,
-    frozen: Option<Frozen>,
-    cache: RefCell<RowCache>,
+    cache: RowCache,
+    /// Rows that were just read from the store, also absent ones. A read cannot add them to the
+    /// cache, which lends out its values. The write that usually follows finds the row here.
+    reads: RefCell<Vec<Row>>,
     store: Box<dyn Store>,
     hash: u128,
     /// One for each set of tables that [`Self::count_keys`] was called for.
@@ -74,17 +46,8 @@ pub struct OverlaidRows {
 impl OverlaidRows {
     /// Creates the rows over `store`, whose rows have the hash `hash`.
     pub fn new(store: Box<dyn Store>, hash: u128) -> Self {
-        Self {
-            live: Overlay::default(),
-            live_bytes: 0,
-            last: Cell::new(0),
-            read: RefCell::new(None),
-            frozen: None,
-            cache: RefCell::default(),
-            store,
-            hash,
-            key_counts: Vec::new(),
-        }
+        let cache = RowCache::new(CACHE_BYTES);
+        Self { cache, reads: RefCell::default(), store, hash, key_counts: Vec::new() }
     }
 
     /// The store below.
@@ -92,9 +55,9 @@ impl OverlaidRows {
         &*self.store
     }
 
-    /// The memory that the dirty rows take, in bytes, including those that are being flushed.
+    /// The size of the dirty rows, in bytes, including those that are being flushed.
     pub fn dirty_bytes(&self) -> usize {
-        self.live_bytes + self.frozen.as_ref().map_or(0, |frozen| frozen.bytes)
+        self.cache.dirty_bytes()
     }
 
     /// Counts the distinct keys in the tables whose rows begin with these prefixes. Each call reads a
@@ -111,199 +74,115 @@ impl OverlaidRows {
         Ok(total)
     }
 
-    /// The index of the row in the live overlay.
-    fn find(&self, row: &RowKey) -> Option<usize> {
-        let found = self.live.find(row, self.last.get());
-        if let Some(index) = found {
-            self.last.set(index);
-        }
-        found
-    }
-
-    fn find_mut(&mut self, row: &RowKey) -> Option<&mut Dirty> {
-        self.find(row).and_then(|index| self.live.at_mut(index))
-    }
-
-    /// Inserts a new row into the live overlay. `below` is the hash of the row that it replaces in
-    /// the lower layers, if any.
-    fn insert(&mut self, key_bytes: usize, key: RowKey, value: &[u8], hash: u128, below: Option<u128>) {
-        self.hash = self.hash.wrapping_sub(below.unwrap_or(0)).wrapping_add(hash);
-        self.live_bytes += key_bytes + value.len() + ROW_OVERHEAD;
-        self.live.insert(key, Dirty { value: Some(Value::from_slice(value)), hash, fresh: below.is_none() });
+    /// Offers the rows that were read from the store to the cache. Call it after a query or an entry.
+    pub fn cache_reads(&mut self) {
+        self.reads.get_mut().drain(..).for_each(|row| self.cache.offer(row));
     }
 
     /// Whether a flush is running. A failed flush counts as running forever.
     pub fn is_frozen(&self) -> bool {
-        self.frozen.is_some()
+        self.cache.is_frozen()
     }
 
-    /// Freezes the dirty rows for a flush and starts a new overlay. One flush runs at a time.
-    pub fn freeze(&mut self) -> Arc<Overlay> {
-        assert!(self.frozen.is_none(), "a flush is already running");
-        self.read.take();
-        let rows = Arc::new(std::mem::take(&mut self.live));
-        self.frozen = Some(Frozen { rows: Arc::clone(&rows), bytes: std::mem::take(&mut self.live_bytes) });
-        rows
+    /// Begins a flush of the rows as they are now. One flush runs at a time.
+    pub fn freeze(&mut self) {
+        self.cache.freeze();
     }
 
-    /// Copies frozen rows to the cache, after a flush has written them to the store. Begins at row
-    /// number `from`, and returns where to continue, or `None` at the end.
-    pub fn cache_frozen(&mut self, from: usize) -> Option<usize> {
-        let rows = &self.frozen.as_ref()?.rows;
-        let cache = self.cache.get_mut();
-        let to = from + COPIED;
-        for (key, dirty) in (from..to).map_while(|index| rows.row(index)) {
-            cache.set(key, dirty.value());
-        }
-        rows.row(to).map(|_| to)
+    /// Does a part of the work of [`Self::take_frozen`], for at most `most` rows. Returns whether
+    /// none is left.
+    pub fn copy_frozen(&mut self, most: usize) -> bool {
+        self.cache.copy_frozen(most)
     }
 
-    /// Removes the frozen rows, when all are in the store and [`Self::cache_frozen`] has reached
-    /// the end. To drop them takes milliseconds, so the caller unlocks the state first.
-    ///
-    /// # Panics
-    /// If no flush is running.
-    #[must_use = "drop the rows after unlocking the state"]
-    pub fn thawed(&mut self) -> Arc<Overlay> {
-        self.frozen.take().expect("a flush is running").rows
+    /// Returns the changes for the running flush to write.
+    pub fn take_frozen(&mut self) -> Changes {
+        self.cache.take_frozen()
     }
 
-    /// Reads a row from the cache or the store.
-    fn stored(&self, key: &[u8], row: &RowKey) -> io::Result<Option<Value>> {
-        if let Some(value) = self.cache.borrow().get(row) {
-            return Ok(Some(value));
-        }
-        let value = self.store.get(key)?;
-        if value.is_some() {
-            self.cache.borrow_mut().set(row, value.as_deref());
-        }
-        Ok(value.map(Value::from_vec))
+    /// Records for at most `most` rows that the flush has written them. Returns whether none is left,
+    /// which ends the flush.
+    pub fn release_frozen(&mut self, most: usize) -> bool {
+        self.cache.release_frozen(most)
     }
 
-    /// The hash of the row in the layers below the live overlay, or `None` if it does not exist
-    /// there.
-    fn hash_below(&self, key: &[u8], row: &RowKey) -> io::Result<Option<u128>> {
-        if let Some(read) = self.read.take().filter(|read| read.key == *row) {
-            return Ok(read.hash);
+    /// Sets or removes a row. Calls `stored` for its old value, unless that is in memory.
+    fn write(
+        &mut self,
+        key: &[u8],
+        value: Option<&[u8]>,
+        stored: impl FnOnce(&dyn Store) -> io::Result<Option<Vec<u8>>>,
+    ) -> io::Result<()> {
+        for count in &self.key_counts {
+            count.before_change(self, key, value)?;
         }
-        if let Some(dirty) = self.frozen.as_ref().and_then(|frozen| frozen.rows.get(row)) {
-            return Ok(dirty.value.is_some().then_some(dirty.hash));
-        }
-        Ok(self.stored(key, row)?.map(|value| row_hash(key, &value)))
+        let slot = match self.cache.find(key) {
+            Some(slot) => slot,
+            None => {
+                // All reads of this key, because they are about to be out of date.
+                let row = match self.reads.get_mut().extract_if(.., |row| *row.key == *key).last() {
+                    Some(row) => row,
+                    None => Row::clean(key, stored(&*self.store)?.as_deref()),
+                };
+                self.cache_reads();
+                self.cache.insert(row)
+            }
+        };
+        self.hash = self.hash.wrapping_add(self.cache.set(slot, value));
+        Ok(())
     }
 }
 
 impl Rows for OverlaidRows {
     fn get(&self, key: &[u8]) -> io::Result<Option<Cow<'_, [u8]>>> {
-        let row = RowKey::from(key);
-        if let Some(dirty) = self.find(&row).and_then(|index| self.live.at(index)) {
-            return Ok(dirty.value().map(Cow::Borrowed));
+        if let Some(row) = self.cache.get(key) {
+            return Ok(row.value().map(Cow::Borrowed));
         }
-        let (value, hash) = match self.frozen.as_ref().and_then(|frozen| frozen.rows.get(&row)) {
-            Some(dirty) => (dirty.value().map(Cow::Borrowed), dirty.hash),
-            None => {
-                let value = self.stored(key, &row)?;
-                let hash = value.as_ref().map_or(0, |value| row_hash(key, value));
-                (value.map(|value| Cow::Owned(value.into_vec())), hash)
-            }
-        };
-        self.read.replace(Some(Read { key: row, hash: value.is_some().then_some(hash) }));
-        Ok(value)
+        let value = self.store.get(key)?;
+        let mut reads = self.reads.borrow_mut();
+        reads.truncate(MAX_READS - 1);
+        reads.push(Row::clean(key, value.as_deref()));
+        Ok(value.map(Cow::Owned))
     }
 
     fn scan(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, each: &mut EachRow<'_>) -> io::Result<()> {
         if is_empty(from, to) {
             return Ok(());
         }
-        let (first, last) = (from.map(RowKey::from), to.map(RowKey::from));
-        let nothing = Overlay::default();
-        let frozen = self.frozen.as_ref().map_or(&nothing, |frozen| &*frozen.rows);
-        let with_bytes = |(key, dirty): (&RowKey, _)| (key.to_vec(), dirty);
-        let mut live = self.live.range(first.clone(), last.clone()).map(with_bytes).peekable();
-        let mut frozen = frozen.range(first, last).map(with_bytes).peekable();
-        let mut stored = self.store.range(from, to).peekable();
+        let [mut live, mut frozen] =
+            self.cache.added().map(|keys| keys.range::<[u8], _>((from, to)).map(|key| &**key).peekable());
+        let mut store = self.store.range(from, to);
+        let mut stored = store.next().transpose()?;
         loop {
-            if let Some(Err(_)) = stored.peek() {
-                return stored.next().map_or(Ok(()), |row| row.map(|_| ()));
+            let keys = [live.peek().copied(), frozen.peek().copied(), stored.as_ref().map(|(key, _)| &**key)];
+            let Some(key) = keys.into_iter().flatten().min() else { return Ok(()) };
+            live.next_if(|added| *added == key);
+            frozen.next_if(|added| *added == key);
+            let in_store = stored.as_ref().filter(|(other, _)| other == key).map(|(_, value)| &**value);
+            let value = self.cache.get(key).map_or(in_store, Row::value);
+            if value.is_some_and(|value| each(key, value).is_break()) {
+                return Ok(());
             }
-            let stored_key = stored.peek().and_then(|row| row.as_ref().ok()).map(|(key, _)| &key[..]);
-            let keys =
-                [live.peek().map(|(key, _)| &key[..]), frozen.peek().map(|(key, _)| &key[..]), stored_key];
-            let Some(key) = keys.iter().flatten().min().map(|key| key.to_vec()) else {
-                return Ok(());
-            };
-            // Advance every layer that has this key. The topmost one has the current value.
-            let in_live = live.next_if(|(k, _)| *k == key);
-            let in_frozen = frozen.next_if(|(k, _)| *k == key);
-            let in_store = stored.next_if(|row| matches!(row, Ok((k, _)) if k[..] == key[..]));
-            let flow = match (in_live.or(in_frozen), in_store) {
-                (Some((_, dirty)), _) => dirty.value().map(|value| each(&key, value)),
-                (None, Some(Ok((_, value)))) => Some(each(&key, &value)),
-                (None, _) => None,
-            };
-            if flow == Some(ControlFlow::Break(())) {
-                return Ok(());
+            if in_store.is_some() {
+                stored = store.next().transpose()?;
             }
         }
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        for count in &self.key_counts {
-            count.before_change(self, key, Some(value))?;
-        }
-        let hash = row_hash(key, value);
-        let row = RowKey::from(key);
-        if let Some(dirty) = self.find_mut(&row) {
-            let before = std::mem::replace(&mut dirty.hash, hash);
-            let old = dirty.value.get_or_insert_default();
-            let old_len = old.len();
-            if old_len == value.len() {
-                // The common case: counters and sessions rarely change their size.
-                old.copy_from_slice(value);
-            } else {
-                *old = Value::from_slice(value);
-            }
-            self.hash = self.hash.wrapping_sub(before).wrapping_add(hash);
-            self.live_bytes = self.live_bytes + value.len() - old_len;
-            return Ok(());
-        }
-        let below = self.hash_below(key, &row)?;
-        self.insert(key.len(), row, value, hash, below);
-        Ok(())
+        self.write(key, Some(value), |store| store.get(key))
     }
 
     fn put_new(&mut self, key: &[u8], value: &[u8]) {
         debug_assert!(matches!(self.get(key), Ok(None) | Err(_)), "the row exists");
-        if self.key_counts.iter().any(|count| count.before_change(self, key, Some(value)).is_err()) {
-            // This method cannot fail. The next count starts anew, and meets the same error.
+        // Only a count of keys can fail here. The next one starts anew, and meets the same error.
+        while self.write(key, Some(value), |_| Ok(None)).is_err() {
             self.key_counts.clear();
         }
-        let hash = row_hash(key, value);
-        self.insert(key.len(), RowKey::from(key), value, hash, None);
     }
 
     fn remove(&mut self, key: &[u8]) -> io::Result<()> {
-        for count in &self.key_counts {
-            count.before_change(self, key, None)?;
-        }
-        let row = RowKey::from(key);
-        let Some(dirty) = self.find_mut(&row) else {
-            if let Some(below) = self.hash_below(key, &row)? {
-                self.hash = self.hash.wrapping_sub(below);
-                self.live_bytes += key.len() + ROW_OVERHEAD;
-                self.live.insert(row, Dirty { value: None, hash: 0, fresh: false });
-            }
-            return Ok(());
-        };
-        let (hash, value) = (std::mem::take(&mut dirty.hash), dirty.value.take());
-        let fresh = dirty.fresh;
-        self.hash = self.hash.wrapping_sub(hash);
-        self.live_bytes -= value.map_or(0, |old| old.len());
-        if fresh {
-            self.live_bytes -= key.len() + ROW_OVERHEAD;
-            self.live.remove(&row);
-        }
-        Ok(())
+        self.write(key, None, |store| store.get(key))
     }
 
     fn hash(&self) -> u128 {
@@ -311,7 +190,7 @@ impl Rows for OverlaidRows {
     }
 }
 
-/// Whether no key can be within the bounds. `BTreeMap::range` panics on such bounds.
+/// Whether no key can be within the bounds. `BTreeSet::range` panics on such bounds.
 fn is_empty(from: Bound<&[u8]>, to: Bound<&[u8]>) -> bool {
     match (from, to) {
         (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,

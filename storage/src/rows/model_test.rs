@@ -1,16 +1,17 @@
 //! Compares the tables with a `BTreeMap`, including flushes, reads during a flush, and restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::Arc;
 
 use proptest::prelude::*;
 use quorate_service::codec;
-use quorate_service::tables::{Key as _, Scratch, Table, Tables, View};
+use quorate_service::tables::{Key as _, Scratch, Table, Tables, View, row_hash};
 
 use super::*;
 use crate::medium::Medium;
 use crate::simulated::SimDisk;
+use crate::state_machine::check_hash;
 use crate::store::{FlushMeta, Store};
 
 type Key = (String, u64);
@@ -29,8 +30,10 @@ enum Step {
     Remove(Key),
     Get(Key),
     Range(Bound<Key>, Bound<Key>, usize),
-    /// Starts a flush. Later changes go into a new overlay.
+    /// Starts a flush.
     Freeze,
+    /// Does the next part of the running flush, for this many rows.
+    Continue(usize),
     /// Finishes the flush, if one is running.
     Flush,
     /// Kills and restarts the process.
@@ -40,7 +43,7 @@ enum Step {
 fn keys() -> impl Strategy<Value = Key> {
     // Few different keys, so that steps often use the same one. Zero bytes and shared prefixes test
     // the order.
-    ("[ab\0]{0,2}", 0u64..4)
+    ("[ab\0]{0,2}|a{50}", 0u64..3)
 }
 
 fn bounds() -> impl Strategy<Value = Bound<Key>> {
@@ -48,18 +51,24 @@ fn bounds() -> impl Strategy<Value = Bound<Key>> {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let value = prop_oneof![9 => "[a-z]{0,8}", 1 => "[a-z]{2000,3000}"];
+    let value = prop_oneof![8 => "[a-z]{0,8}", 1 => "[a-z]{18,24}", 1 => "[a-z]{2000,3000}"];
     let step = prop_oneof![
         12 => (keys(), value.clone()).prop_map(|(key, value)| Step::Put(key, value)),
         6 => (keys(), value).prop_map(|(key, value)| Step::PutNew(key, value)),
         6 => keys().prop_map(Step::Remove),
         6 => keys().prop_map(Step::Get),
         6 => (bounds(), bounds(), 1usize..8).prop_map(|(from, to, limit)| Step::Range(from, to, limit)),
-        2 => Just(Step::Freeze),
-        2 => Just(Step::Flush),
+        4 => Just(Step::Freeze),
+        8 => (1usize..4).prop_map(Step::Continue),
+        1 => Just(Step::Flush),
         1 => Just(Step::Restart),
     ];
     proptest::collection::vec(step, 1..80)
+}
+
+/// The rows of `store`, with room for only a few in the cache.
+fn cramped(store: Box<dyn Store>, hash: u128) -> OverlaidRows {
+    OverlaidRows { cache: RowCache::new(1_000), ..OverlaidRows::new(store, hash) }
 }
 
 /// The tables and the model with their expected contents.
@@ -71,9 +80,9 @@ struct Run<'a> {
     model: Model,
     /// All keys that have ever had a row.
     used: BTreeSet<Key>,
-    /// The running flush: its rows, their hash, and the model at its start.
-    frozen: Option<(Arc<Overlay>, u128, Model)>,
-    /// The model as of the last finished flush.
+    /// The hash and the model at the start of the running flush, until it has written its rows.
+    frozen: Option<(u128, Model)>,
+    /// The model as of the last written flush.
     flushed: Model,
     neighbours: u128,
     /// A store to use while the tested one is closed.
@@ -83,7 +92,7 @@ struct Run<'a> {
 
 impl<'a> Run<'a> {
     fn new(medium: &'a Medium, dir: &'a Path) -> Self {
-        let mut rows = OverlaidRows::new(medium.open_store(dir).unwrap(), 0);
+        let mut rows = cramped(medium.open_store(dir).unwrap(), 0);
         let scratch = Scratch::default();
         for (namespace, table) in &NEIGHBOURS {
             let mut tables = Tables::new(&mut rows, &scratch, namespace);
@@ -134,6 +143,7 @@ impl<'a> Run<'a> {
             }
             Step::Range(from, to, limit) => self.check_range(&from, &to, limit),
             Step::Freeze => self.freeze(),
+            Step::Continue(rows) => self.continue_flush(rows),
             Step::Flush => self.flush(),
             Step::Restart => self.restart(),
         }
@@ -149,25 +159,28 @@ impl<'a> Run<'a> {
     }
 
     fn freeze(&mut self) {
-        if self.frozen.is_none() {
-            self.frozen = Some((self.rows.freeze(), self.rows.hash(), self.model.clone()));
+        if !self.rows.is_frozen() {
+            self.rows.freeze();
+            self.frozen = Some((self.rows.hash(), self.model.clone()));
+        }
+    }
+
+    fn continue_flush(&mut self, rows: usize) {
+        if let Some((hash, model)) = self.frozen.take_if(|_| self.rows.copy_frozen(rows)) {
+            let (mut changes, meta) = (self.rows.take_frozen(), FlushMeta { hash, ..FlushMeta::default() });
+            self.rows.store().flush(&mut changes.sorted(), &meta).unwrap();
+            check_hash(self.rows.store(), &meta).unwrap();
+            self.flushed = model;
+        } else if self.frozen.is_none() && self.rows.is_frozen() {
+            self.rows.release_frozen(rows);
         }
     }
 
     fn flush(&mut self) {
-        let Some((frozen, hash, model)) = self.frozen.take() else {
-            return;
-        };
-        let meta = FlushMeta { hash, ..FlushMeta::default() };
-        self.rows.store().flush(&mut frozen.changes(), &meta).unwrap();
-        // Until `thawed`, reads go through all three layers.
-        self.check();
-        let mut next = Some(0);
-        while let Some(from) = next {
-            next = self.rows.cache_frozen(from);
+        while self.rows.is_frozen() {
+            self.continue_flush(usize::MAX);
+            self.check();
         }
-        drop(self.rows.thawed());
-        self.flushed = model;
     }
 
     fn restart(&mut self) {
@@ -175,7 +188,7 @@ impl<'a> Run<'a> {
         self.rows = OverlaidRows::new(self.nothing.handle(), 0);
         let store = self.medium.open_store(self.dir).unwrap();
         let meta = store.meta().unwrap().unwrap();
-        self.rows = OverlaidRows::new(store, meta.hash);
+        self.rows = cramped(store, meta.hash);
         self.frozen = None;
         self.model = self.flushed.clone();
         assert_eq!(self.rows.dirty_bytes(), 0);
@@ -248,6 +261,19 @@ proptest! {
     }
 }
 
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+
+    /// Many more cases than above, without the time that sled takes to open.
+    #[test]
+    fn rows_can_change_between_any_two_steps_of_a_flush(steps in steps()) {
+        let medium = SimDisk::new(1).boot();
+        let mut run = Run::new(&medium, Path::new("/tables"));
+        steps.into_iter().for_each(|step| run.step(step));
+        run.flush();
+    }
+}
+
 /// Puts, flushes and removes a row, and puts it again while its removal is being flushed.
 #[test]
 fn a_row_can_change_while_it_is_being_flushed() {
@@ -274,7 +300,7 @@ fn a_row_can_change_while_it_is_being_flushed() {
     assert!(run.model.is_empty(), "the removal was flushed, the last put was not");
 }
 
-/// A write does not look up the row again that was just read, unless a flush began in between.
+/// A write does not look up the row again that was just read.
 #[test]
 fn a_row_can_be_read_flushed_and_then_written() {
     let (medium, dir) = (Medium::default(), tempfile::tempdir().unwrap());

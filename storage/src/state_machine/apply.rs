@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use quorate_machine::delta::Outcome;
 use tokio::time::Instant;
 
-use super::{Applied, FLUSH_BYTES, FULL_BYTES, State, damaged};
+use super::{Applied, FULL_BYTES, State, damaged};
 use crate::raft_types::{Entry, LogId, Payload};
 use crate::sometimes;
 
 impl State {
-    /// Applies one entry. Waits for a flush while the overlay is full.
+    /// Applies one entry. Waits for a flush while too many bytes are dirty.
     pub(crate) async fn apply(&self, log_id: LogId, payload: &Payload) -> io::Result<Vec<Outcome>> {
         let _applying = self.shared.applying.lock().await;
         // A deposed primary may have a client that waits for one of these entries. Without an
@@ -27,14 +27,15 @@ impl State {
     pub(super) async fn apply_alone(&self, log_id: LogId, payload: &Payload) -> io::Result<Vec<Outcome>> {
         loop {
             let room = self.shared.room.notified();
-            let (dirty, checkpoint_frozen) = {
+            let (has_room, wants_flush) = {
                 let mut replica = self.replica()?;
-                (replica.rows().dirty_bytes(), replica.freeze_checkpoint()?)
+                let has_room = replica.freeze_checkpoint()? && replica.rows().dirty_bytes() < FULL_BYTES;
+                (has_room, replica.wants_flush())
             };
-            if dirty >= FLUSH_BYTES {
+            if wants_flush {
                 self.shared.flush_wanted.notify_one();
             }
-            if dirty < FULL_BYTES && checkpoint_frozen {
+            if has_room {
                 break;
             }
             sometimes::APPLY_WAITS.reach();
@@ -75,8 +76,8 @@ impl State {
     }
 
     /// Applies the committed entries that are not flushed yet. Runs before openraft starts.
-    /// openraft would read 64 entries at once, whatever their size, and would wait forever on a
-    /// full overlay, because no flushes run before it has started.
+    /// openraft would read 64 entries at once, whatever their size, and would wait forever for
+    /// room, because no flushes run before it has started.
     ///
     /// # Errors
     /// If an entry cannot be read or applied, or a flush fails. The node must then not start.
@@ -92,11 +93,7 @@ impl State {
                 return Err(damaged(format!("entry {next} is committed but missing in the log")));
             }
             for Entry { log_id, payload } in entries {
-                let flush = {
-                    let replica = self.replica()?;
-                    replica.wants_flush() || replica.rows().dirty_bytes() >= FLUSH_BYTES
-                };
-                if flush {
+                if self.replica()?.wants_flush() {
                     self.flush().await?;
                 }
                 self.apply(log_id, &payload).await?;

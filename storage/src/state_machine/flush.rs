@@ -9,9 +9,11 @@ use tokio::time::Instant;
 
 use super::{State, to_the_end};
 use crate::identity::Identity;
-use crate::rows::Overlay;
 use crate::sometimes;
 use crate::store::{FlushMeta, Store};
+
+/// Number of rows that a flush handles while the state is locked: less than a millisecond's work.
+const STEP: usize = 4_096;
 
 impl State {
     /// Writes the dirty rows to disk as one atomic batch. Returns the position of the last flush.
@@ -62,7 +64,7 @@ impl State {
     pub(super) async fn flush_gated(&self) -> io::Result<FlushMeta> {
         loop {
             let last = self.last_flush();
-            let (held, (frozen, meta), store) = {
+            let (held, meta, store) = {
                 let mut replica = self.replica()?;
                 let store = replica.rows().store().handle();
                 // First the rows as of a checkpoint, then the later ones.
@@ -76,19 +78,14 @@ impl State {
                     None => (false, replica.freeze()?, store),
                 }
             };
-            let meta = self.write_frozen(frozen, meta, store).await?;
+            let meta = self.write_frozen(meta, store).await?;
             if !held {
                 return Ok(meta);
             }
         }
     }
 
-    async fn write_frozen(
-        &self,
-        frozen: Arc<Overlay>,
-        mut meta: FlushMeta,
-        store: Box<dyn Store>,
-    ) -> io::Result<FlushMeta> {
+    async fn write_frozen(&self, mut meta: FlushMeta, store: Box<dyn Store>) -> io::Result<FlushMeta> {
         let begun = Instant::now();
         // Safety: the log on disk must contain all entries that the flush covers.
         meta.mark = self.shared.log.sync().await?;
@@ -98,6 +95,10 @@ impl State {
             "a flush has entries that are not synced"
         );
         assert!(meta.applied >= self.last_flush().applied, "a flush is older than the last one");
+        while !self.replica()?.rows_mut().copy_frozen(STEP) {
+            tokio::task::yield_now().await;
+        }
+        let mut changes = self.replica()?.rows_mut().take_frozen();
         let (dir, version) = (self.shared.dir.clone(), self.read(|reader| reader.versions().cluster)?);
         let fs = Arc::clone(self.fs());
         let writing = move || {
@@ -105,24 +106,18 @@ impl State {
                 Identity::raise_format(&*fs, &dir)?;
                 store.separate_values()?;
             }
-            store.flush(&mut frozen.changes(), &meta).map(|()| meta)
+            store.flush(&mut changes.sorted(), &meta).map(|()| meta)
         };
         let meta = self.run(writing).await?;
         sometimes::FLUSH.reach();
         let time = begun.elapsed();
         self.shared.flush_ms.store(time.as_millis() as u64, Ordering::Relaxed);
         self.shared.log.report(|observer| observer.flushed(time));
-        let mut next = Some(0);
-        while let Some(from) = next {
-            next = self.replica()?.cache_frozen(from);
-            // Entries may be applied in between.
+        while !self.replica()?.rows_mut().release_frozen(STEP) {
             tokio::task::yield_now().await;
         }
-        let thawed = self.replica()?.thawed();
         *self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner) = meta.clone();
         self.shared.room.notify_waiters();
-        // Dropping many rows takes milliseconds, so neither apply nor this thread may wait for it.
-        self.blocking().run(move || drop(thawed)).await?;
         Ok(meta)
     }
 }

@@ -173,7 +173,7 @@ struct Shared {
     checkpoints: watch::Sender<Vec<Checkpoint>>,
     /// Wakes the task that runs the flushes. Apply notifies it when many bytes are dirty.
     flush_wanted: Notify,
-    /// Wakes apply after a flush, when the overlay has room again.
+    /// Wakes apply after a flush, when there is room for dirty rows again.
     room: Notify,
     positions: Mutex<Positions>,
     /// Bytes that snapshots must leave free on the disk.
@@ -228,7 +228,10 @@ impl State {
     /// primary lacks an entry that is committed here ([`DeltaLog::overwritten`]), because no other
     /// server has this state.
     pub fn read<R>(&self, read: impl FnOnce(&Reader<'_>) -> R) -> io::Result<R> {
-        Ok(read(&self.replica()?.reader()))
+        let mut replica = self.replica()?;
+        let result = read(&replica.reader());
+        replica.rows_mut().cache_reads();
+        Ok(result)
     }
 
     /// Like [`Self::read`], but also passes the state hash at that revision.
@@ -248,7 +251,7 @@ impl State {
     /// As [`Self::read_hashed`].
     pub async fn count_keys(&self, tables: &[Vec<u8>], classify: Classify) -> io::Result<Counts> {
         loop {
-            if let Some(keys) = self.replica()?.count_keys(tables, classify)? {
+            if let Some(keys) = self.replica()?.rows_mut().count_keys(tables, classify)? {
                 return Ok(keys);
             }
             tokio::task::yield_now().await;
@@ -389,7 +392,10 @@ impl State {
 
     /// Waits until a flush should run.
     pub async fn flush_wanted(&self) {
-        self.shared.flush_wanted.notified().await;
+        // A notification may be older than the last flush.
+        while !self.replica().is_ok_and(|replica| replica.wants_flush()) {
+            self.shared.flush_wanted.notified().await;
+        }
     }
 
     /// The server's directory.

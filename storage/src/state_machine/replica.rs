@@ -2,21 +2,17 @@
 //! applied log entry.
 
 use std::io;
-use std::sync::Arc;
 
 use quorate_machine::delta::Outcome;
 use quorate_machine::{Checkpoint, Machine, Reader, Registry};
 use quorate_service::tables::Rows as _;
 
-use super::damaged;
+use super::{FLUSH_BYTES, damaged};
 use crate::log::LogMark;
 use crate::raft_types::{LogId, Payload, StoredMembership};
-use crate::rows::{Classify, Counts, OverlaidRows, Overlay};
+use crate::rows::OverlaidRows;
 use crate::sometimes;
 use crate::store::{FlushMeta, Store};
-
-/// The input of a flush: the rows and their position.
-type Frozen = (Arc<Overlay>, FlushMeta);
 
 /// The state of one replica as of one log entry.
 pub(super) struct Replica {
@@ -26,8 +22,8 @@ pub(super) struct Replica {
     membership: StoredMembership,
     /// The last entry set a checkpoint, and its rows are not frozen yet.
     at_checkpoint: bool,
-    /// The rows as of a checkpoint, waiting for their flush.
-    held: Option<Frozen>,
+    /// The position of a checkpoint whose rows are frozen, and wait for their flush.
+    held: Option<FlushMeta>,
     /// The revision of the snapshot that the rows came from; `None` if this server had them.
     installed: Option<u64>,
 }
@@ -74,6 +70,7 @@ impl Replica {
                 outcomes
             }
         };
+        self.rows.cache_reads();
         self.applied = Some(log_id);
         Ok(outcomes)
     }
@@ -99,6 +96,11 @@ impl Replica {
 
     pub(super) fn rows(&self) -> &OverlaidRows {
         &self.rows
+    }
+
+    /// For flushes and counts. Only the machine may change rows.
+    pub(super) fn rows_mut(&mut self) -> &mut OverlaidRows {
+        &mut self.rows
     }
 
     pub(super) fn applied(&self) -> Option<&LogId> {
@@ -144,18 +146,19 @@ impl Replica {
         self.at_checkpoint
     }
 
-    /// Whether a checkpoint is waiting for its flush.
+    /// Whether a checkpoint is waiting for its flush, or many bytes are dirty and no flush is running.
     pub(super) fn wants_flush(&self) -> bool {
-        self.at_checkpoint || self.held.is_some()
+        let is_large = !self.rows.is_frozen() && self.rows.dirty_bytes() >= FLUSH_BYTES;
+        self.at_checkpoint || self.held.is_some() || is_large
     }
 
-    /// Takes the rows of the checkpoint that is waiting for its flush.
-    pub(super) fn take_held(&mut self) -> Option<Frozen> {
+    /// Takes the position of the checkpoint that is waiting for its flush.
+    pub(super) fn take_held(&mut self) -> Option<FlushMeta> {
         self.held.take()
     }
 
-    /// Freezes the dirty rows for a flush. The flush sets the log mark later.
-    pub(super) fn freeze(&mut self) -> io::Result<Frozen> {
+    /// Freezes the dirty rows for a flush, and returns their position. The flush sets the log mark.
+    pub(super) fn freeze(&mut self) -> io::Result<FlushMeta> {
         let meta = FlushMeta {
             hash: self.hash()?,
             applied: self.applied,
@@ -165,25 +168,7 @@ impl Replica {
             mark: LogMark::default(),
         };
         self.at_checkpoint = false;
-        Ok((self.rows.freeze(), meta))
-    }
-
-    /// See [`OverlaidRows::count_keys`].
-    pub(super) fn count_keys(
-        &mut self,
-        tables: &[Vec<u8>],
-        classify: Classify,
-    ) -> io::Result<Option<Counts>> {
-        self.rows.count_keys(tables, classify)
-    }
-
-    /// See [`OverlaidRows::cache_frozen`].
-    pub(super) fn cache_frozen(&mut self, from: usize) -> Option<usize> {
-        self.rows.cache_frozen(from)
-    }
-
-    /// See [`OverlaidRows::thawed`].
-    pub(super) fn thawed(&mut self) -> Arc<Overlay> {
-        self.rows.thawed()
+        self.rows.freeze();
+        Ok(meta)
     }
 }

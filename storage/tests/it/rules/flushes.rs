@@ -234,9 +234,23 @@ async fn a_flush_finishes_even_if_its_caller_is_dropped() {
     assert_eq!(meta.applied, Some(log_id(1, 21)));
 }
 
+/// A second flush would write the same pages again, for the few rows that have changed meanwhile.
+#[tokio::test]
+async fn many_dirty_bytes_cause_only_one_flush() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, mut machine) = server_with(dir.path(), 1).await;
+    let long =
+        |index: u64| entry_of(1, index, &[(format!("long-{index}"), Some("x".repeat(FLUSH_BYTES / 10)))]);
+    apply(&mut machine, (2..=12).map(long)).await;
+    assert!(disk.state.flush_wanted().now_or_never().is_some());
+    apply(&mut machine, vec![entry(1, 13)]).await;
+    disk.state.flush().await.unwrap();
+    assert!(disk.state.flush_wanted().now_or_never().is_none());
+}
+
 /// Committed entries cannot be rejected, so apply waits to keep memory bounded.
 #[tokio::test]
-async fn apply_waits_for_a_flush_while_the_overlay_is_full() {
+async fn apply_waits_for_a_flush_while_too_many_bytes_are_dirty() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, mut machine) = server_with(dir.path(), 1).await;
     let (more, room) = (FULL_BYTES + (16 << 20), 4 << 20);
