@@ -3,6 +3,7 @@
 pub mod args;
 
 use std::io;
+use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -21,7 +22,6 @@ use quorate_text::shell;
 use quorate_tls::{HttpCertificate, JoinToken, KeyError, TokenError};
 use rustix::fs::Mode;
 use rustix::process::umask;
-use tokio::runtime::Handle;
 
 use self::args::{InitArgs, Role, ServerArgs};
 use crate::exit::Exit;
@@ -247,14 +247,10 @@ pub(crate) fn run_with(
     check_files()?;
     keep_private();
     let runtime = runtime()?;
-    let second = second_runtime()?;
     // First, so that a signal cannot start the time limit without also starting the shutdown.
     let signals = runtime.block_on(async { Signals::listen() }).map_err(cannot_listen)?;
     stopping::end_in_time().map_err(cannot_listen)?;
-    let result = runtime.block_on(serve(args, services, adjust, second.handle().clone(), signals));
-    // A client that is still reading must not delay the exit.
-    second.shutdown_background();
-    result
+    runtime.block_on(serve(args, services, adjust, signals))
 }
 
 /// Joins a cluster with an empty data directory, and stops the server again.
@@ -280,28 +276,21 @@ pub(crate) fn keep_private() {
     umask(Mode::RWXG | Mode::RWXO);
 }
 
-/// A single thread serves small requests faster than several (docs/book/src/performance.md).
-/// Blocking disk operations run on other threads.
+/// The runtime of Raft and apply, which are serial. It also serves the connections while they have
+/// little to do. Blocking disk operations run on other threads.
 fn runtime() -> Result<Runtime, ServerError> {
     Runtime::on_this_thread().map_err(|error| ServerError::System { what: "cannot start the runtime", error })
 }
 
-/// Creates the runtime that takes over connections when there are many. A current-thread runtime
-/// would need a system call for each reply to wake it.
-fn second_runtime() -> Result<tokio::runtime::Runtime, ServerError> {
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .thread_name("http")
-        .enable_all()
-        .build()
-        .map_err(|error| ServerError::System { what: "cannot start the runtime", error })
+/// The number of cores that this process may use, by its CPU affinity and its cgroup's quota.
+pub(crate) fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, NonZero::get)
 }
 
 async fn serve(
     args: ServerArgs,
     services: Services,
     adjust: impl FnOnce(Builder) -> Builder,
-    second: Handle,
     mut signals: Signals,
 ) -> Result<(), ServerError> {
     let remedy = Remedy::new(&args);
@@ -309,7 +298,7 @@ async fn serve(
         (join_token(&args)?, args.text_token_file.as_deref().map(read_token).transpose()?);
     let certificate = args.http_certificate.as_ref().map(|(chain, key)| HttpCertificate::open(chain, key));
     let dev = dev::Remote::of_server(&args.data);
-    let mut builder = adjust(builder(args, services)).second_runtime(second);
+    let mut builder = adjust(builder(args, services).threads(cores()));
     if let Some(control) = dev {
         builder = builder.dev(Arc::new(control));
     }

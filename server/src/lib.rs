@@ -18,8 +18,9 @@
 //! }
 //! ```
 //!
-//! The server needs a tokio runtime with IO and time enabled. This library creates no runtime,
-//! parses no arguments, handles no signals, and never ends the process. The program does that.
+//! The server needs a tokio runtime with IO and time enabled. This library parses no arguments,
+//! handles no signals, and never ends the process. The program does that. It creates further runtimes
+//! only if [`Builder::threads`] allows it.
 
 #[doc(hidden)]
 pub mod access;
@@ -64,4 +65,4 @@ pub use self::http::LocalCall;
 pub use self::metrics::SLOW_REQUEST;
 #[doc(hidden)]
 pub use self::server::Host;
-pub use self::server::{Bound, Builder, DISK_RESERVE, Handle, Server, ServerError};
+pub use self::server::{Bound, Builder, DISK_RESERVE, Handle, MAX_THREADS, Server, ServerError};

@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_server::{DISK_RESERVE, LOG_KEEP, SLOW_REQUEST, ServerError, Timing};
+use quorate_server::{DISK_RESERVE, LOG_KEEP, MAX_THREADS, SLOW_REQUEST, ServerError, Timing};
 
 use super::addresses::{self, Exposure};
 use super::allow::AllowFlags;
 use super::identity::{ADDRESSES, IDENTITY, IdentityFlags};
 use super::log_flags::LogFlags;
 use crate::config::{self, Config, ConfigError};
-use crate::server::args;
+use crate::server::{args, cores};
 
 /// The former path of [`args::ServerArgs`].
 #[deprecated(since = "0.2.0", note = "use `quorate::server::args::ServerArgs`")]
@@ -73,6 +73,10 @@ pub(crate) struct ServerFlags {
     /// [default: 500ms]
     #[arg(long, value_name = "TIME", value_parser = duration_or_off)]
     slow_request: Option<Duration>,
+    /// Number of threads for Raft and the clients' connections, from 1 to 256. All but the first start
+    /// under load [default: the number of cores]
+    #[arg(long, value_name = "N", value_parser = config::whole(1..=MAX_THREADS))]
+    threads: Option<usize>,
     /// Print heartbeats, requests with the state before and after, checkpoints and roles on stdout
     #[arg(long)]
     transcript: bool,
@@ -140,6 +144,10 @@ impl ServerFlags {
         Ok(config.pick("slow-request", self.slow_request, duration_or_off)?.unwrap_or(SLOW_REQUEST))
     }
 
+    pub(crate) fn threads(&self, config: &Config) -> Result<usize, ConfigError> {
+        Ok(config.pick("threads", self.threads, config::whole(1..=MAX_THREADS))?.unwrap_or_else(cores))
+    }
+
     pub(crate) fn redis_scripts(&self, config: &Config) -> Result<bool, ConfigError> {
         Ok(config.pick("redis-scripts", self.redis_scripts, switch)?.unwrap_or(true))
     }
@@ -148,6 +156,7 @@ impl ServerFlags {
         // A detector must notice a wrong value before it launches the server.
         self.redis_scripts(config)?;
         self.slow_request(config)?;
+        self.threads(config)?;
         self.log.format(config)?;
         let insecure = self.identity.insecure(config)?;
         let identity = self.identity.resolve(config, false)?;

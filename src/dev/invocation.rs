@@ -20,7 +20,7 @@ const BIN: &str = "QUORATE_BIN";
 const OF_CLUSTER: &str = "_QUORATE_DEV";
 /// The settings that the processes inherit. Others, such as `QUORATE_LISTEN`, would give all servers
 /// the same address.
-const INHERITED: [&str; 10] = [
+const INHERITED: [&str; 11] = [
     "QUORATE_ALLOW_ORIGIN",
     "QUORATE_DETECTOR_HEARTBEAT",
     "QUORATE_DETECTOR_TIMEOUT",
@@ -31,6 +31,7 @@ const INHERITED: [&str; 10] = [
     "QUORATE_LOG_KEEP",
     "QUORATE_LOG_LEVEL",
     "QUORATE_SLOW_REQUEST",
+    "QUORATE_THREADS",
 ];
 
 /// How the user has called `quorate dev`.

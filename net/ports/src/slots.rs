@@ -106,8 +106,6 @@ pub struct Slots {
     additional: AtomicUsize,
     /// How many of those are [`Parked`].
     parked: AtomicUsize,
-    /// The number of connections that had no request between the last two ticks.
-    resting: AtomicUsize,
     opened: AtomicU64,
     refused: AtomicU64,
     ticks: AtomicU64,
@@ -194,7 +192,6 @@ impl Slots {
             open: Mutex::default(),
             additional: AtomicUsize::new(0),
             parked: AtomicUsize::new(0),
-            resting: AtomicUsize::new(0),
             opened: AtomicU64::new(0),
             refused: AtomicU64::new(0),
             ticks: AtomicU64::new(0),
@@ -206,10 +203,6 @@ impl Slots {
     /// Returns the number of open connections, and the number of those refused since the start.
     pub fn counts(&self) -> (usize, u64) {
         (self.all().len(), self.refused.load(Ordering::Relaxed))
-    }
-
-    pub(crate) fn resting(&self) -> usize {
-        self.resting.load(Ordering::Relaxed)
     }
 
     /// Exempts one HTTP/2 request from the limit on requests in progress, because it only waits. The
@@ -363,21 +356,17 @@ impl Slots {
     }
 
     /// Runs on each tick: closes the connections whose clients have sent nothing, or read nothing
-    /// of a response, for too long. Counts the resting ones.
+    /// of a response, for too long.
     fn end_silent(&self) {
         let now = self.ticks.fetch_add(1, Ordering::Relaxed) + 1;
-        let mut resting = 0;
         for open in self.all().values() {
-            let Activity { stall, unsent, requests, idle_since, .. } = &*open.activity;
-            let idle_since = idle_since.load(Ordering::Relaxed);
+            let Activity { stall, unsent, idle_since, .. } = &*open.activity;
             if stall.tick(self.limits.stall) || unsent.tick(self.limits.stall) {
                 open.end();
-            } else if idle_since + self.limits.silence < now {
+            } else if idle_since.load(Ordering::Relaxed) + self.limits.silence < now {
                 open.end_idle();
             }
-            resting += usize::from(idle_since + 1 < now && requests.load(Ordering::SeqCst) == 0);
         }
-        self.resting.store(resting, Ordering::Relaxed);
     }
 
     /// Aborts the tasks of all connections, also those with a request in progress.

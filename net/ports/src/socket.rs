@@ -102,27 +102,3 @@ impl Accept for Listener {
         })
     }
 }
-
-/// A connection that can move to another runtime.
-pub trait Movable: Sized + Send + 'static {
-    /// Binds the connection to the current runtime, instead of the one that created it.
-    ///
-    /// # Errors
-    /// If the runtime cannot register the socket.
-    fn move_here(self) -> io::Result<Self>;
-}
-
-impl Movable for TcpStream {
-    fn move_here(self) -> io::Result<Self> {
-        Self::from_std(self.into_std()?)
-    }
-}
-
-impl Movable for Connection {
-    fn move_here(self) -> io::Result<Self> {
-        match self {
-            Self::Tcp(stream) => stream.move_here().map(Self::Tcp),
-            Self::Simulated(_) => Ok(self),
-        }
-    }
-}

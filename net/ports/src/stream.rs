@@ -12,11 +12,12 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 use crate::stalls::{Stall, StallDetector};
+use crate::threads;
 
 /// The stream of a connection. It records whether a write waits for the client.
 pub enum Stream {
     /// Without TLS.
-    Plain(StallDetector<TcpStream>),
+    Plain(Socket),
     /// Boxed, so that it takes no memory in plain connections.
     Secured(Box<TlsStream<Socket>>),
     /// On a simulated network.
@@ -26,13 +27,13 @@ pub enum Stream {
 impl Stream {
     /// Wraps a connection without TLS.
     pub fn plain(stream: TcpStream, stall: Arc<Stall>) -> Self {
-        Self::Plain(StallDetector { stream, stall })
+        Self::Plain(Socket::new(stream, stall))
     }
 
     /// Reads what has already arrived. Returns the number of bytes, 0 if there are none.
     pub fn read_arrived(&mut self, buffer: &mut Vec<u8>) -> usize {
         let read = match self {
-            Self::Plain(plain) => plain.stream.try_read_buf(buffer).ok(),
+            Self::Plain(socket) => socket.stream.as_ref().and_then(|tcp| tcp.try_read_buf(buffer).ok()),
             other => other.read_buf(buffer).now_or_never().and_then(Result::ok),
         };
         read.unwrap_or(0)
@@ -74,30 +75,31 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// The socket below a TLS stream. It can leave the stream, to move to another runtime: a tokio
-/// socket is bound to the runtime that created it.
+/// A socket that follows its connection to another runtime ([`threads`]). Otherwise the runtime that
+/// accepted it would still receive all its events.
 pub struct Socket {
+    /// `None` if a runtime could not register it. Then reads and writes fail.
     stream: Option<TcpStream>,
+    is_away: bool,
     stall: Arc<Stall>,
 }
 
 impl Socket {
     pub(crate) fn new(stream: TcpStream, stall: Arc<Stall>) -> Self {
-        Self { stream: Some(stream), stall }
+        Self { stream: Some(stream), is_away: false, stall }
     }
 
-    /// Takes the socket out. Until [`Socket::enter`], reads and writes fail.
-    pub(crate) fn leave(&mut self) -> io::Result<std::net::TcpStream> {
-        self.stream.take().ok_or(io::ErrorKind::NotConnected)?.into_std()
-    }
-
-    /// Puts the socket back, bound to this runtime.
-    pub(crate) fn enter(&mut self, socket: std::net::TcpStream) -> io::Result<()> {
-        self.stream = Some(TcpStream::from_std(socket)?);
-        Ok(())
+    pub(crate) fn into_tcp(self) -> Option<TcpStream> {
+        self.stream
     }
 
     fn stream(&mut self) -> io::Result<Pin<&mut TcpStream>> {
+        if self.is_away != threads::is_away()
+            && let Some(stream) = self.stream.take()
+        {
+            self.stream = Some(TcpStream::from_std(stream.into_std()?)?);
+            self.is_away = !self.is_away;
+        }
         self.stream.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 }

@@ -1,102 +1,156 @@
-//! Distributes the connections of a port between two runtimes.
+//! Decides on which threads the connections of a process run.
+//!
+//! They begin *at home*, in the runtime that runs Raft and apply: waking another thread costs more
+//! than a request. While the `Demand` is high, each connection moves *away* at its next poll, to
+//! a work-stealing pool. It returns in the same way. So a connection can change threads in the
+//! middle of a request. Its socket follows it (`stream::Socket`).
+//!
+//! TLS handshakes have threads of their own. So strangers cannot delay heartbeats or requests with
+//! them.
 
+mod demand;
+mod pool;
+#[cfg(test)]
+mod tests;
+
+use std::future::poll_fn;
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinSet};
 
-use crate::slots::Slots;
-use crate::socket::Movable;
+use self::demand::{Demand, Meter, Size};
+use self::pool::Pool;
 
-/// If this many connections are in use, new ones go to the second runtime while that has fewer.
-const MANY: usize = 80;
+/// Maximum number of threads, including the one at home.
+pub const MAX: usize = 256;
+/// With this many handshakes in progress on their first thread, further ones go to a pool.
+const MANY_HANDSHAKES: usize = 16;
 
-/// Chooses the runtime for each connection: the node's own, or a second one if there are many
-/// connections.
-///
-/// Clients' connections use most of a primary's CPU time, so a second thread helps. But with few clients, waking
-/// that thread would only add latency. So watches, long polls and the resting connections in clients'
-/// pools do not count.
-pub struct Threads {
-    slots: Arc<Slots>,
-    second: Option<Handle>,
-    /// The load of this runtime, and of the second one.
-    live: [Load; 2],
+tokio::task_local! {
+    static AWAY: ();
 }
 
-/// The number of connections in a runtime, without watches.
+/// Whether the current task is a connection that has left its home.
+pub(crate) fn is_away() -> bool {
+    AWAY.try_with(|()| ()).is_ok()
+}
+
+/// The threads for connections and handshakes. By default, everything runs at home. Own threads
+/// end when the last clone is dropped.
 #[derive(Debug, Clone, Default)]
-pub struct Load(Arc<AtomicUsize>);
+pub struct Threads(Arc<Shared>);
 
-impl Load {
-    fn add(&self) -> Counted {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        Counted(self.clone())
-    }
-
-    /// Does not count one of the connections until the result is dropped.
-    pub fn without_one(&self) -> Uncounted {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-        Uncounted(self.clone())
-    }
+#[derive(Debug, Default)]
+struct Shared {
+    clients: Pool,
+    handshakes: Pool,
+    more_handshakes: Pool,
+    demand: Demand,
+    /// Alternates, if only every second connection moves.
+    moves_next: AtomicBool,
 }
 
 impl Threads {
-    /// Without a `second` runtime, all connections run on the current one.
-    pub fn new(slots: &Arc<Slots>, second: Option<Handle>) -> Self {
-        Self { slots: Arc::clone(slots), second, live: Default::default() }
+    /// Connections use up to `count` threads, including the one at home. `count` is clamped to
+    /// 1 – [`MAX`]. Threads start when they are first needed.
+    pub fn own(count: usize) -> Self {
+        let count = count.clamp(1, MAX);
+        Self(Arc::new(Shared {
+            clients: Pool::own("clients", count - 1),
+            handshakes: Pool::own("tls", 1),
+            more_handshakes: Pool::own("tls", (count / 2).saturating_sub(1)),
+            demand: Demand::new(if count > 2 { Size::Large } else { Size::Small }),
+            moves_next: AtomicBool::default(),
+        }))
     }
 
-    /// Serves a connection in a new task.
-    pub fn spawn<S: Movable, F>(
+    /// `runtime` takes all handshakes, and half of the connections while there are many.
+    pub fn second(runtime: Handle) -> Self {
+        let (clients, handshakes) = (Pool::Given(runtime.clone()), Pool::Given(runtime));
+        Self(Arc::new(Shared { clients, handshakes, ..Shared::default() }))
+    }
+
+    /// Serves a connection in a new task. The current runtime is its home.
+    pub fn spawn(&self, connection: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+        if matches!(self.0.clients, Pool::None) {
+            return tokio::spawn(connection).abort_handle();
+        }
+        let (future, shared) = (Box::pin(connection), Arc::clone(&self.0));
+        let connection = Connection { future, meter: shared.demand.meter(), moves: None, shared };
+        tokio::spawn(connection.serve()).abort_handle()
+    }
+
+    /// The runtime for handshakes, if there is one. This starts its thread.
+    pub fn handshakes(&self) -> Option<&Handle> {
+        self.0.handshakes.handle()
+    }
+
+    /// Runs a handshake. Dropping the future ends it.
+    pub(crate) async fn shake_hands<T: Send + 'static>(
         &self,
-        stream: S,
-        serve: impl FnOnce(S, Load) -> F + Send + 'static,
-    ) -> AbortHandle
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        let [here, there] = &self.live;
-        let [here_now, there_now] = [here, there].map(|load| load.0.load(Ordering::Relaxed));
-        let is_busy = here_now + there_now >= MANY + self.slots.resting() && there_now < here_now;
-        let second = self.second.as_ref().filter(|_| is_busy);
-        let load = if second.is_some() { there.clone() } else { here.clone() };
-        let counted = load.add();
-        let Some(second) = second else {
-            let task = tokio::spawn(async move {
-                serve(stream, load).await;
-                drop(counted);
-            });
-            return task.abort_handle();
-        };
-        let task = second.spawn(async move {
-            match stream.move_here() {
-                Ok(stream) => serve(stream, load).await,
-                Err(e) => {
-                    tracing::warn!(error = %e, "connection dropped: cannot move it to the second runtime")
-                }
+        handshake: impl Future<Output = io::Result<T>> + Send + 'static,
+    ) -> io::Result<T> {
+        let Some(first) = self.handshakes() else { return handshake.await };
+        let is_busy = first.metrics().num_alive_tasks() >= MANY_HANDSHAKES;
+        let more = if is_busy { self.0.more_handshakes.handle() } else { None };
+        run_on(more.unwrap_or(first), handshake).await.ok_or(io::ErrorKind::Interrupted)?
+    }
+}
+
+/// Runs `work` in a task of `runtime`, until it ends or this future is dropped. Returns `None` if
+/// it panics, or the runtime shuts down.
+async fn run_on<T: Send + 'static>(
+    runtime: &Handle,
+    work: impl Future<Output = T> + Send + 'static,
+) -> Option<T> {
+    let mut task = JoinSet::new();
+    task.spawn_on(work, runtime);
+    task.join_next().await?.ok()
+}
+
+/// A connection that can move between runtimes.
+struct Connection {
+    future: BoxFuture<'static, ()>,
+    meter: Meter,
+    /// Whether it leaves its home when the demand is high. `None` until that first happens.
+    moves: Option<bool>,
+    shared: Arc<Shared>,
+}
+
+impl Connection {
+    /// The task at home. It waits while the connection is away, so aborting it always ends the
+    /// connection.
+    async fn serve(mut self) -> Option<()> {
+        let shared = Arc::clone(&self.shared);
+        loop {
+            let leaving = self.stay(false).await?;
+            self = run_on(shared.clients.handle()?, AWAY.scope((), leaving.stay(true))).await??;
+        }
+    }
+
+    /// Runs the connection in this task. Returns it when it has to move, or `None` when it has ended.
+    async fn stay(mut self, is_away: bool) -> Option<Self> {
+        let has_to_move = poll_fn(|context| {
+            if self.belongs_away() != is_away {
+                return Poll::Ready(true);
             }
-            drop(counted);
+            let poll = || self.future.as_mut().poll(context);
+            self.shared.demand.measure(&mut self.meter, poll).map(|()| false)
         });
-        task.abort_handle()
+        has_to_move.await.then_some(self)
     }
-}
 
-/// Counts a connection until it is dropped, even if its task is aborted.
-struct Counted(Load);
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// See [`Load::without_one`].
-pub struct Uncounted(Load);
-
-impl Drop for Uncounted {
-    fn drop(&mut self) {
-        self.0.0.fetch_add(1, Ordering::Relaxed);
+    fn belongs_away(&mut self) -> bool {
+        let Shared { clients, demand, moves_next, .. } = &*self.shared;
+        demand.is_high()
+            && *self.moves.get_or_insert_with(|| {
+                let has_turn = demand.size == Size::Large || moves_next.fetch_not(Ordering::Relaxed);
+                has_turn && clients.handle().is_some()
+            })
     }
 }

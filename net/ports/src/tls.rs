@@ -1,8 +1,7 @@
 //! TLS for the connections of a port.
 //!
-//! A handshake takes as much CPU time as many small requests. So it runs on a second runtime if
-//! there is one, and not on the thread that sends heartbeats. Afterwards, the connection moves to
-//! the runtime that serves it.
+//! A handshake takes as much CPU time as many small requests. So it runs on a thread for handshakes
+//! ([`Threads`]), and not on the one that sends heartbeats.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -16,17 +15,15 @@ use quorate_cluster::repeated::Repeated;
 use quorate_storage::task::Blocking;
 use quorate_tls::{HttpCertificate, Keyring, Subject, subject_of};
 use tokio::net::TcpStream;
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
 
 use crate::close::{hang_up, last_answer};
 use crate::problem::ErrorResponse;
 use crate::stalls::Stall;
 use crate::stream::{Socket, Stream};
+use crate::threads::Threads;
 
 /// The time limit for a handshake, from the connection's beginning.
 pub(crate) const LIMIT: Duration = Duration::from_secs(10);
@@ -51,8 +48,7 @@ pub struct Tls {
     certificate: Option<HttpCertificate>,
     /// The name of the port in log lines.
     port: &'static str,
-    /// The runtime for handshakes. `None`: the connection's own.
-    runtime: Option<Handle>,
+    threads: Threads,
     /// Dropping a sender ends its handshake. The oldest comes first.
     handshakes: Mutex<VecDeque<oneshot::Sender<()>>>,
     /// The answer to a client that does not use TLS.
@@ -71,29 +67,31 @@ pub struct Secured {
 }
 
 impl Tls {
-    /// Secures an HTTP port. `port` is its name in log lines, and `runtime` is for the handshakes.
-    pub fn http(keyring: Keyring, port: &'static str, runtime: Option<Handle>) -> Self {
+    /// Secures an HTTP port. `port` is its name in log lines, and `threads` run the handshakes.
+    pub fn http(keyring: Keyring, port: &'static str, threads: Threads) -> Self {
         let text = "this port requires TLS: nothing was done. Run `quorate login`, or use https:// in \
                     the URL and give the certificate of the cluster's authority (--ca). Commands with \
                     --ca, or with http:// in --servers, do not use the login";
         // It does not name the cluster, because the client is unknown.
         let answer = last_answer("400 Bad Request", &ErrorResponse::new(400, code::TLS_REQUIRED, text), None);
-        Self::new(keyring, port, runtime, answer)
+        Self::new(keyring, port, threads, answer)
     }
 
     /// Secures a port with another protocol. `plain_answer` is for clients that do not use TLS.
     pub fn new(
         keyring: Keyring,
         port: &'static str,
-        runtime: Option<Handle>,
+        threads: Threads,
         plain_answer: impl Into<Vec<u8>>,
     ) -> Self {
+        // The thread starts here, because later the process may have no file descriptors left for it.
+        threads.handshakes();
         let (handshakes, failures) = (Mutex::default(), Repeated::every(LOG_PERIOD));
         Self {
             keyring,
             certificate: None,
             port,
-            runtime,
+            threads,
             handshakes,
             plain_answer: plain_answer.into(),
             failures,
@@ -144,24 +142,13 @@ impl Tls {
         });
         let (abort, ended) = oneshot::channel();
         self.begin(abort);
-        let socket = stream.into_std()?;
         let handshake = async move {
             tokio::select! {
-                secured = shake_hands(acceptor, socket, stall) => secured,
+                secured = acceptor.accept(Socket::new(stream, stall)) => secured,
                 _ = ended => Err(io::Error::other("too many handshakes in progress")),
             }
         };
-        let (mut stream, socket) = match &self.runtime {
-            None => handshake.await?,
-            Some(runtime) => {
-                // Dropping the set ends the handshake.
-                let mut tasks = JoinSet::new();
-                tasks.spawn_on(handshake, runtime);
-                let ended = tasks.join_next().await.transpose()?;
-                ended.ok_or(io::ErrorKind::Interrupted)??
-            }
-        };
-        stream.get_mut().0.enter(socket)?;
+        let stream = self.threads.shake_hands(handshake).await?;
         let session = stream.get_ref().1;
         let is_http2 = session.alpn_protocol() == Some(HTTP2);
         let member = session.peer_certificates().and_then(subject_of);
@@ -218,18 +205,6 @@ pub async fn follow(certificate: Option<HttpCertificate>) -> Infallible {
             _ => {}
         }
     }
-}
-
-/// Returns the secured stream, and its socket, which is not bound to a runtime.
-async fn shake_hands(
-    acceptor: TlsAcceptor,
-    socket: std::net::TcpStream,
-    stall: Arc<Stall>,
-) -> io::Result<(TlsStream<Socket>, std::net::TcpStream)> {
-    let socket = Socket::new(TcpStream::from_std(socket)?, stall);
-    let mut stream = acceptor.accept(socket).await?;
-    let socket = stream.get_mut().0.leave()?;
-    Ok((stream, socket))
 }
 
 #[cfg(test)]
@@ -290,10 +265,8 @@ mod tests {
     #[tokio::test]
     async fn handshakes_on_another_runtime_name_the_client_and_its_protocol() {
         let (keyring, _dir) = keyring();
-        let second = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let second = second.unwrap();
-        for runtime in [None, Some(second.handle().clone())] {
-            let tls = Tls::http(keyring.clone(), "test", runtime);
+        for threads in [Threads::default(), Threads::own(1)] {
+            let tls = Tls::http(keyring.clone(), "test", threads);
             let server = talk(&tls, keyring.caller_config()).await;
             assert!(server.is_http2 && server.member.is_some_and(|member| member.node_id == 7));
             let mut config = ClientConfig::clone(&client_config(&keyring.authority_pem()).unwrap());
@@ -301,14 +274,13 @@ mod tests {
             let other = talk(&tls, Arc::new(config)).await;
             assert!(!other.is_http2 && other.member.is_none());
         }
-        second.shutdown_background();
     }
 
     #[tokio::test]
     async fn a_connection_with_a_certificate_ends_when_its_authority_is_replaced() {
         let (keyring, _dir) = keyring();
         let port = Port::new(Allowed::default(), |_, _| true, || None);
-        let port = Arc::new(port.secured(Some(Tls::http(keyring.clone(), "test", None))));
+        let port = Arc::new(port.secured(Some(Tls::http(keyring.clone(), "test", Threads::default()))));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let slots = Slots::new(Limits { port: "test", slots: 4, spare: 0, silence: 600, stall: 600 });
@@ -329,7 +301,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_does_not_use_tls_gets_an_answer() {
         let (keyring, _dir) = keyring();
-        let tls = Tls::http(keyring, "test", None);
+        let tls = Tls::http(keyring, "test", Threads::default());
         let (mut client, server) = connection().await;
         client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
         assert!(tls.accept(server, Arc::default()).await.is_none());
@@ -342,7 +314,7 @@ mod tests {
     #[tokio::test]
     async fn the_oldest_handshake_ends_if_there_are_too_many() {
         let (keyring, _dir) = keyring();
-        let tls = Tls::http(keyring, "test", None);
+        let tls = Tls::http(keyring, "test", Threads::default());
         let begin = || {
             let (abort, ended) = oneshot::channel();
             tls.begin(abort);

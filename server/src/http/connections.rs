@@ -14,7 +14,6 @@ use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_ports::slots::{Acceptor, ConnectionSlot, Kind, Limits};
 use quorate_ports::socket::Listener;
-use quorate_ports::threads::{Load, Threads};
 use quorate_ports::{Caller, ErrorResponse, Full, Port, RETRY_MS, closing};
 use tokio::sync::{SemaphorePermit, watch};
 
@@ -42,7 +41,7 @@ pub(super) async fn serve(
     mut stop: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let slots = Arc::clone(&app.slots);
-    let threads = Threads::new(&slots, app.options.second_runtime.clone());
+    let threads = app.options.threads.clone();
     let reject = |stream| port.reject(stream);
     let mut acceptor = Acceptor::new(&slots, &listener, &reject);
     loop {
@@ -53,10 +52,10 @@ pub(super) async fn serve(
         let (app, router, port) = (Arc::clone(&app), router.clone(), Arc::clone(&port));
         slots.open(free, |slot| {
             let slot = Arc::new(slot);
-            threads.spawn(stream, async move |stream, load| {
+            threads.spawn(async move {
                 // Only needed for requests without a valid token.
                 let address = app.pipeline.is_secured().then(|| stream.peer_addr()).flatten();
-                let connection = Connection { app, router, load, address, slot: Arc::clone(&slot) };
+                let connection = Connection { app, router, address, slot: Arc::clone(&slot) };
                 port.serve_all(stream, slot, |request, full| connection.handle(request, full)).await;
             })
         });
@@ -70,7 +69,6 @@ pub(super) async fn serve(
 struct Connection {
     app: Arc<App>,
     router: Router,
-    load: Load,
     /// The client's address, if it needs a token.
     address: Option<SocketAddr>,
     slot: Arc<ConnectionSlot>,
@@ -91,7 +89,7 @@ impl Connection {
             },
         };
         app.requests.fetch_add(1, Ordering::Relaxed);
-        let response = dispatch::answer(app, &self.router, &caller, &mut request, &self.load).await;
+        let response = dispatch::answer(app, &self.router, &caller, &mut request).await;
         if response.status().is_server_error() {
             app.errors.fetch_add(1, Ordering::Relaxed);
         }

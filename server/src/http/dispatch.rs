@@ -9,9 +9,8 @@ use std::mem::take;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::{Method, Version};
+use axum::http::Method;
 use axum::response::{IntoResponse as _, Response};
-use quorate_ports::threads::Load;
 use quorate_ports::{Caller, input, unify};
 use tower::ServiceExt as _;
 
@@ -20,13 +19,7 @@ use super::{Answer, App, gateway, local, query};
 
 /// Answers one request, with integers as strings if its URL says `ints=string`. The request is
 /// borrowed, so that the futures on its way do not each hold a copy.
-pub(super) async fn answer(
-    app: &App,
-    router: &Router,
-    caller: &Caller,
-    request: &mut Request,
-    load: &Load,
-) -> Response {
+pub(super) async fn answer(app: &App, router: &Router, caller: &Caller, request: &mut Request) -> Response {
     let strings = match options::take_ints(request) {
         Ok(strings) => strings,
         Err(problem) => return problem.into_response(),
@@ -34,9 +27,6 @@ pub(super) async fn answer(
     if strings {
         request.extensions_mut().insert(StringInts);
     }
-    // An HTTP/2 connection stays counted, because it can have other requests besides a watch or a
-    // long poll.
-    let load = (request.version() < Version::HTTP_2).then_some(load);
     let checked = input::check_headers(request.headers()).and_then(|()| input::check_bodiless(request));
     let named = gateway::named(app, request.uri()).map(|(service, name)| (service, name.to_owned()));
     let answer = match (checked, named) {
@@ -45,27 +35,18 @@ pub(super) async fn answer(
             gateway::run(app, caller, service, &name, request).await
         }
         (_, Some((service, name))) if request.method() == Method::GET => {
-            query::ask(app, caller, service.name(), &name, request, load).await
+            query::ask(app, caller, service.name(), &name, request).await
         }
         // The rare steps are boxed, so that the future of each command and query stays small.
-        _ => Box::pin(route(app, router, caller, take(request), load)).await,
+        _ => Box::pin(route(app, router, caller, take(request))).await,
     };
     let response = answer.unwrap_or_else(|problem| problem.into_response());
     if strings { Box::pin(options::with_string_ints(response)).await } else { response }
 }
 
-async fn route(
-    app: &App,
-    router: &Router,
-    caller: &Caller,
-    mut request: Request,
-    load: Option<&Load>,
-) -> Answer {
+async fn route(app: &App, router: &Router, caller: &Caller, mut request: Request) -> Answer {
     if local::name(request.uri()).is_some() {
         return local::call(app, caller, request).await;
-    }
-    if let Some(load) = load {
-        request.extensions_mut().insert(load.clone());
     }
     request.extensions_mut().insert(caller.clone());
     let Ok(response) = router.clone().oneshot(request).await;

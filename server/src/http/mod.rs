@@ -53,13 +53,13 @@ use quorate_ports::shares::Quota;
 use quorate_ports::slots::Slots;
 use quorate_ports::socket::Listener;
 pub use quorate_ports::sse::{Events, UNBUFFERED};
+use quorate_ports::threads::Threads;
 use quorate_ports::tls::{self, Tls};
 use quorate_ports::transcript::Transcript;
 use quorate_ports::{ClusterHeader, ErrorResponse, Port};
 use quorate_storage::identity::valid_name;
 use quorate_storage::state_machine::EventSink;
 use quorate_tls::{HttpCertificate, Keyring};
-use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, Semaphore, watch as watch_channel};
 use tokio::time::Instant;
 
@@ -100,8 +100,8 @@ pub struct HttpOptions {
     pub dashboard: Dashboard,
     /// How many quarters of the clients' connections the port gets.
     pub quarters: usize,
-    /// Serves some of the connections when there are many.
-    pub second_runtime: Option<Handle>,
+    /// The threads for connections and handshakes.
+    pub threads: Threads,
     /// The operator's own certificate.
     pub certificate: Option<HttpCertificate>,
     /// Whether `/metrics` needs no token.
@@ -119,7 +119,7 @@ pub struct HttpOptions {
 impl HttpOptions {
     /// Secures the port whose name in log lines is `port`.
     fn tls(&self, keyring: Keyring, port: &'static str) -> Tls {
-        Tls::http(keyring, port, self.second_runtime.clone()).with_certificate(self.certificate.clone())
+        Tls::http(keyring, port, self.threads.clone()).with_certificate(self.certificate.clone())
     }
 
     /// Answers `GET /healthz`. The response identifies the process, and its replica once that is

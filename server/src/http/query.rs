@@ -6,10 +6,10 @@ use std::pin::pin;
 use std::time::Duration;
 
 use axum::extract::{Extension, Path, Request, State};
+use axum::http::Version;
 use quorate_cluster::node::{Node, ReadLevel, ReadPoint};
 use quorate_cluster::stages;
 use quorate_machine::{BadRequest, QueryError};
-use quorate_ports::threads::Load;
 use quorate_ports::{Caller, ErrorResponse};
 use quorate_service::Millis;
 use serde::Deserialize;
@@ -31,24 +31,23 @@ pub(super) async fn get(
     State(app): Shared,
     Extension(caller): Extension<Caller>,
     Path((service, name)): Path<(String, String)>,
-    load: Option<Extension<Load>>,
     mut request: Request,
 ) -> Answer {
     app.pipeline.identify(&caller).await?;
     let service = find_service(&app.node, &service)?.name();
-    ask(&app, &caller, service, &name, &mut request, load.as_deref()).await
+    ask(&app, &caller, service, &name, &mut request).await
 }
 
-/// Runs the query `name` of `service`. `load` counts the connection, unless that uses HTTP/2.
+/// Runs the query `name` of `service`.
 pub(super) async fn ask(
     app: &App,
     caller: &Caller,
     service: &str,
     name: &str,
     request: &mut Request,
-    load: Option<&Load>,
 ) -> Answer {
     let (level, fields) = split_params(request.uri().query().unwrap_or_default())?;
+    let is_http2 = request.version() == Version::HTTP_2;
     release_head(request);
     let query = Query { app, caller, service, name, fields: &fields, level };
     let (first, stages) = stages::timed(pin!(async {
@@ -62,7 +61,7 @@ pub(super) async fn ask(
     let answer = match first? {
         (_, (answer, None)) => answer,
         // Boxed, so that it does not make the future of other queries larger.
-        (point, (_, Some(wait))) => Box::pin(long_poll::hold(&query, point, wait, load)).await,
+        (point, (_, Some(wait))) => Box::pin(long_poll::hold(&query, point, wait, is_http2)).await,
     };
     Ok(json_for(request, answer?))
 }

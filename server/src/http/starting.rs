@@ -107,6 +107,7 @@ mod tests {
     use std::process::Command;
 
     use quorate_ports::origin::Allowed;
+    use quorate_ports::threads::Threads;
     use quorate_ports::transcript::Transcript;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::{TcpListener, TcpStream};
@@ -132,7 +133,7 @@ mod tests {
             allowed: Allowed::default(),
             dashboard: Dashboard::new(None, None),
             quarters: QUARTERS,
-            second_runtime: None,
+            threads: Threads::default(),
             certificate: None,
             metrics_open: false,
             insecure: false,

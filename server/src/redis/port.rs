@@ -14,7 +14,6 @@ use quorate_ports::threads::Threads;
 use quorate_ports::tls::Tls;
 use quorate_ports::{hang_up, hang_up_stream};
 use quorate_tls::Keyring;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::connection::Connection;
@@ -75,12 +74,12 @@ impl RedisPort {
         self,
         listener: impl Into<Listener>,
         keyring: Option<Keyring>,
-        second_runtime: Option<Handle>,
+        threads: Threads,
         mut stop: watch::Receiver<bool>,
     ) {
         let (Self(port), listener) = (self, listener.into());
-        let tls = keyring.map(|keyring| Tls::new(keyring, LIMITS.port, second_runtime.clone(), NEEDS_TLS));
-        let (tls, threads) = (Arc::new(tls), Threads::new(&port.slots, second_runtime));
+        let tls = keyring.map(|keyring| Tls::new(keyring, LIMITS.port, threads.clone(), NEEDS_TLS));
+        let tls = Arc::new(tls);
         let reject = |connection| close(connection, tls.is_some(), &format!("-ERR {FULL}\r\n"));
         let mut acceptor = Acceptor::new(&port.slots, &listener, &reject);
         let (mut revocations, mut members) = (pin!(port.follow_revocations()), pin!(port.sentinel.follow()));
@@ -95,7 +94,7 @@ impl RedisPort {
             };
             let (shared, tls) = (Arc::clone(&port), Arc::clone(&tls));
             port.slots.open(free, |slot| {
-                threads.spawn(connection, async move |connection, _| {
+                threads.spawn(async move {
                     serve(&shared, Option::as_ref(&tls), connection, slot).await;
                 })
             });

@@ -10,6 +10,7 @@ use quorate_cluster::node::{LOG_KEEP, Timing};
 use quorate_machine::{ErasedService, Registry};
 use quorate_ports::Caller;
 use quorate_ports::origin::Allowed;
+use quorate_ports::threads::{self, Threads};
 use quorate_ports::transcript::Transcript;
 use quorate_storage::fs::FileSystem;
 use quorate_storage::identity;
@@ -28,6 +29,8 @@ use crate::metrics::SLOW_REQUEST;
 /// The server refuses writes when the disk has fewer free bytes than this.
 /// [`Builder::disk_reserve`] overrides the value.
 pub const DISK_RESERVE: u64 = 256 << 20;
+/// The largest value of [`Builder::threads`].
+pub const MAX_THREADS: usize = threads::MAX;
 
 /// One server of a cluster. [`Server::builder`] configures one.
 pub struct Server;
@@ -68,6 +71,7 @@ impl Server {
             transcript: Transcript::default(),
             allowed: Allowed::default(),
             dev: None,
+            threads: None,
             second_runtime: None,
             host: Host::default(),
         }
@@ -109,6 +113,7 @@ pub struct Builder {
     pub(super) transcript: Transcript,
     pub(super) allowed: Allowed,
     pub(super) dev: Option<Arc<dyn DevControl>>,
+    pub(super) threads: Option<usize>,
     pub(super) second_runtime: Option<tokio::runtime::Handle>,
     pub(super) host: Host,
 }
@@ -309,8 +314,20 @@ impl Builder {
         self
     }
 
-    /// A second runtime, which serves some of the clients' connections when there are many. It
-    /// helps if the server's own runtime has only one thread.
+    /// Lets the clients' connections use up to `count` threads under load; `count` is clamped to
+    /// 1 – [`MAX_THREADS`]. The runtime that starts the server counts as one, and should be a
+    /// current-thread runtime. The server starts the others, and those for TLS handshakes, when it
+    /// needs them. They end with the server, and so do tasks that hooks and routes have spawned there.
+    ///
+    /// By default, everything runs in the runtime that starts the server.
+    pub fn threads(mut self, count: usize) -> Self {
+        self.threads = Some(count);
+        self
+    }
+
+    /// A second runtime, which runs TLS handshakes, and serves half of the clients' connections when
+    /// many are busy. It helps if the server's own runtime has only one thread. [`Self::threads`]
+    /// overrides it.
     pub fn second_runtime(mut self, runtime: tokio::runtime::Handle) -> Self {
         self.second_runtime = Some(runtime);
         self
@@ -343,6 +360,12 @@ impl Builder {
     pub fn dev(mut self, control: Arc<dyn DevControl>) -> Self {
         self.dev = Some(control);
         self
+    }
+
+    /// Creates the threads for one server.
+    pub(super) fn new_threads(&self) -> Threads {
+        let second = || self.second_runtime.clone().map(Threads::second);
+        self.threads.map(Threads::own).or_else(second).unwrap_or_default()
     }
 
     /// The file system of the data directory.

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use quorate_api::status::OwnStatus;
 use quorate_cluster::failure::Failure;
 use quorate_cluster::node::Node;
+use quorate_ports::threads::Threads;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -32,6 +33,8 @@ pub(super) struct Running {
     pub(super) ports: Vec<JoinHandle<()>>,
     /// While this exists, the node can run the scripts of other servers.
     pub(super) scripts: Scripts,
+    /// They must outlive the node, whose handshakes they run.
+    pub(super) threads: Threads,
 }
 
 /// A running server. [`Handle::shutdown`] stops it in order. If the handle is dropped instead, the
@@ -91,7 +94,9 @@ impl Handle {
     /// # Errors
     /// [`ServerError::Hangs`] if the shutdown takes longer than `limit`.
     pub async fn shutdown(mut self, limit: Duration) -> Result<(), ServerError> {
-        let Some(Running { node, stop, ports, scripts, .. }) = self.running.take() else { return Ok(()) };
+        let Some(Running { node, stop, ports, scripts, threads, .. }) = self.running.take() else {
+            return Ok(());
+        };
         let waited_for = watch::Sender::new("another server to take over the leadership");
         let stopping = async {
             if node.failed().now_or_never().is_none() {
@@ -110,6 +115,7 @@ impl Handle {
             drop(scripts);
             waited_for.send_replace("its disk, to flush the state and close the log");
             node.shutdown().await;
+            drop(threads);
         };
         let stopped = timeout(limit, stopping).await;
         stopped.map_err(|_| ServerError::Hangs { limit, waited_for: *waited_for.borrow() })

@@ -21,7 +21,7 @@ mod start;
 mod tests;
 
 pub use self::bound::Bound;
-pub use self::builder::{Builder, DISK_RESERVE, Server};
+pub use self::builder::{Builder, DISK_RESERVE, MAX_THREADS, Server};
 pub use self::error::ServerError;
 pub use self::handle::Handle;
 pub use self::host::Host;

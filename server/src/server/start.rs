@@ -8,6 +8,7 @@ use quorate_cluster::open_files::Budget;
 use quorate_cluster::transport::tls::Handshakes;
 use quorate_ports::client::{Client, Keys};
 use quorate_ports::socket::Listener;
+use quorate_ports::threads::Threads;
 use quorate_storage::raft_types::NodeInfo;
 use quorate_storage::{node_disk, task};
 use quorate_tls::Keyring;
@@ -57,9 +58,12 @@ impl Bound {
         let (keys, aliases) = (Keys::default(), options.allowed.hosts());
         let text = text_listener.as_ref().map(|(_, address)| address.clone());
         let redis = redis_listener.as_ref().map(|(_, address)| address.to_string());
-        let http_options = options.http_options(&info, &keys, insecure, text, redis)?;
+        let threads = options.new_threads();
+        let http_options = options.http_options(&info, &keys, insecure, text, redis, threads.clone())?;
+        let handshakes = if options.is_secured()? { threads.handshakes().cloned() } else { None };
+        let handshakes = handshakes.map(Handshakes::on).unwrap_or_default();
         let (url, peer, own) = (info.url.clone(), info.peer.clone(), info.clone());
-        let starting = Node::start(options.node_options(info, peer_listener));
+        let starting = Node::start(options.node_options(info, peer_listener, handshakes));
         let node = tokio::select! {
             node = starting => node?,
             never = http::starting::answer(&listener, doing, &options.host.medium, &options.data, &http_options) => match never {},
@@ -97,7 +101,7 @@ impl Bound {
             tracing::info!(target: LOG_TARGET, listen = address.to_string(), "redis port started");
             let client = options.host.http.clone().or_else(|| Client::new(Arc::clone(&keys)).ok());
             let port = RedisPort::new(pipeline.clone(), redis::limits(), address, client, scripts.clone());
-            let serving = port.serve(listener, keyring.clone(), options.second_runtime, stop.subscribe());
+            let serving = port.serve(listener, keyring.clone(), threads.clone(), stop.subscribe());
             let served = node.clone();
             task::spawn_vital("redis port", serving, move |cause| served.fail(cause))
         });
@@ -113,12 +117,18 @@ impl Bound {
         let http_port = task::spawn_vital("HTTP port", serving, move |cause| served.fail(cause));
         let ports = redis_port.into_iter().chain([http_port]).collect();
         let (pid, incarnation) = (options.host.pid, options.incarnation);
-        Ok(Handle::new(Running { node, pid, incarnation, insecure, stop, ports, scripts }, url, peer))
+        let running = Running { node, pid, incarnation, insecure, stop, ports, scripts, threads };
+        Ok(Handle::new(running, url, peer))
     }
 }
 
 impl Builder {
-    fn node_options(&self, info: NodeInfo, peer_listener: Listener) -> NodeOptions<Listener> {
+    fn node_options(
+        &self,
+        info: NodeInfo,
+        peer_listener: Listener,
+        handshakes: Handshakes,
+    ) -> NodeOptions<Listener> {
         NodeOptions {
             dir: self.data.clone(),
             info,
@@ -128,7 +138,7 @@ impl Builder {
             registry: self.registry.clone(),
             peer_listener,
             dial: Arc::clone(&self.host.dial),
-            handshakes: self.second_runtime.clone().map(Handshakes::on).unwrap_or_default(),
+            handshakes,
             clock: Arc::clone(&self.host.clock),
             timing: self.timing,
             disk_reserve: self.disk_reserve,
@@ -146,6 +156,7 @@ impl Builder {
         insecure: bool,
         text: Option<String>,
         redis: Option<String>,
+        threads: Threads,
     ) -> Result<HttpOptions, ServerError> {
         let client = self.host.http.clone().or_else(|| Client::new(Arc::clone(keys)).ok());
         let dashboard = Dashboard::new(client, self.dev.clone());
@@ -159,7 +170,7 @@ impl Builder {
             allowed: allowed.with_dashboard(dashboard.origins.clone()),
             dashboard,
             quarters: http::QUARTERS - self.redis_listen.as_ref().map_or(0, |_| redis::QUARTERS),
-            second_runtime: self.second_runtime.clone(),
+            threads,
             certificate: self.http_certificate.clone(),
             metrics_open: self.metrics_open,
             insecure,

@@ -4,6 +4,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quorate_backup::Credentials;
 use quorate_ports::origin::Allowed;
 use quorate_ports::slots::Limits;
+use quorate_ports::threads::Threads;
 use quorate_ports::transcript::Transcript;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
@@ -46,7 +47,7 @@ impl SmallPort {
             allowed: Allowed::default(),
             dashboard: http::Dashboard::new(None, None),
             quarters: 0,
-            second_runtime: None,
+            threads: Threads::default(),
             certificate: None,
             metrics_open: false,
             insecure: false,
@@ -65,7 +66,7 @@ impl SmallPort {
         let limits = Limits { port: "redis", slots, spare: 0, silence: 600, stall: 600 };
         let scripts = Scripts::start(pipeline.clone(), false);
         let port = RedisPort::new(pipeline, limits, listener.local_addr().unwrap(), None, scripts);
-        tokio::spawn(port.serve(listener, None, None, stopped));
+        tokio::spawn(port.serve(listener, None, Threads::default(), stopped));
         (secured, Self { address, _stop: stop })
     }
 

@@ -18,10 +18,10 @@ use quorate_ports::input;
 use quorate_ports::metrics::Scrape;
 use quorate_ports::slots::{Acceptor, Limits, Slots};
 use quorate_ports::socket::Listener;
+use quorate_ports::threads::Threads;
 use quorate_ports::tls::Tls;
 use quorate_ports::{ErrorResponse, Port, unify};
 use quorate_tls::Keyring;
-use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::time::timeout;
 use tower::ServiceExt as _;
 
@@ -36,35 +36,6 @@ const MAX_BODY: usize = 64 << 10;
 /// Maximum time to receive a body after its head.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A thread for TLS handshakes. Each takes about a millisecond, so strangers could delay the
-/// heartbeats with them.
-struct Handshakes(Option<Runtime>);
-
-impl Handshakes {
-    /// Starts the thread. If that fails, the handshakes run on the thread of the heartbeats.
-    fn start() -> Self {
-        let mut builder = Builder::new_multi_thread();
-        let runtime = builder.worker_threads(1).thread_name("tls").enable_all().build();
-        if let Err(error) = &runtime {
-            tracing::warn!(%error, "cannot start a thread for TLS handshakes");
-        }
-        Self(runtime.ok())
-    }
-
-    fn handle(&self) -> Option<Handle> {
-        self.0.as_ref().map(|runtime| runtime.handle().clone())
-    }
-}
-
-impl Drop for Handshakes {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            // Unlike a plain drop, this does not wait for the thread, so a task may do it.
-            runtime.shutdown_background();
-        }
-    }
-}
-
 /// Serves `router` and `metrics` until the future is dropped. `kind` is the kind of this process. In a
 /// secured cluster, `secured` has the keys for TLS, and decides who may use the port.
 pub async fn serve(
@@ -76,9 +47,7 @@ pub async fn serve(
     secured: Option<(Keyring, Guard)>,
 ) -> Infallible {
     let (keyring, guard) = secured.unzip();
-    let handshakes = keyring.as_ref().map(|_| Handshakes::start());
-    let runtime = handshakes.as_ref().and_then(Handshakes::handle);
-    let port = port.secured(keyring.map(|keyring| Tls::http(keyring, LIMITS.port, runtime)));
+    let port = port.secured(keyring.map(|keyring| Tls::http(keyring, LIMITS.port, Threads::own(1))));
     let guard = Arc::new(guard);
     let router = router
         .route_layer(from_fn(input::no_session))

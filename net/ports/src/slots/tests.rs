@@ -16,20 +16,6 @@ async fn a_parked_request_leaves_room_for_another() {
     assert!(is_full());
 }
 
-#[tokio::test]
-async fn a_connection_rests_after_a_whole_tick_without_a_request() {
-    let slots = Slots::new(LIMITS);
-    let (pooled, waiting) = (open(&slots).await.unwrap(), open(&slots).await.unwrap());
-    let _poll = InFlight::begin(&waiting).unwrap();
-    let after_tick = || {
-        slots.end_silent();
-        slots.resting()
-    };
-    assert_eq!([after_tick(), after_tick()], [0, 1]);
-    drop(InFlight::begin(&pooled));
-    assert_eq!([after_tick(), after_tick()], [0, 1]);
-}
-
 /// Opens a connection that lasts until it is closed from outside.
 async fn open(slots: &Arc<Slots>) -> Option<Arc<ConnectionSlot>> {
     let free = slots.acquire().await?;

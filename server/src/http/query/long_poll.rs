@@ -13,25 +13,23 @@ use quorate_api::service::MAX_WAIT;
 use quorate_cluster::node::{ReadLevel, ReadPoint};
 use quorate_machine::EventFilter;
 use quorate_ports::ErrorResponse;
-use quorate_ports::threads::Load;
 use quorate_service::Millis;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Json, Query};
 use crate::http::watch::{self, News, Subscription};
 
-/// Returns the first answer that is final, or the current one after `wait_ms`. `load` counts the
-/// connection, unless that uses HTTP/2.
+/// Returns the first answer that is final, or the current one after `wait_ms`.
 pub(super) async fn hold(
     query: &Query<'_>,
     mut point: ReadPoint,
     (mut topic, wait_ms): (String, Millis),
-    load: Option<&Load>,
+    is_http2: bool,
 ) -> Json {
     let Query { app, caller, level, .. } = *query;
     let until = Instant::now() + MAX_WAIT.min(Duration::from_millis(wait_ms));
     let _permit = watch::permit(app, caller)?;
-    let _idle = (load.map(Load::without_one), load.is_none().then(|| app.slots.park()));
+    let _parked = is_http2.then(|| app.slots.park());
     let mut subscription = subscribe(query, &topic);
     while Instant::now() < until {
         // Also right after subscribing: the event may have come just before.
