@@ -61,12 +61,22 @@ impl Periodic {
         Self { core, lifecycle, state, clock, admission, proposer }
     }
 
+    fn max_log_bytes(&self) -> u64 {
+        if self.admission.disk.is_low() { LOG_BYTES_LOW } else { LOG_BYTES }
+    }
+
+    /// Whether so many entries wait for a flush that they alone may exceed the log's maximum size.
+    fn fills_log(&self, unflushed: u64) -> bool {
+        let log = self.state.log();
+        let entry_bytes = log.range().map_or(0, |(first, last)| log.disk_bytes() / (last + 1 - first));
+        unflushed >= FLUSH_ENTRIES || unflushed * entry_bytes > self.max_log_bytes()
+    }
+
     /// Returns the index up to which the log should be purged if it exceeds its maximum size. The
     /// number of entries has a limit of its own.
     fn excess(&self, flushed: u64) -> Option<u64> {
         let log = self.state.log();
-        let most = if self.admission.disk.is_low() { LOG_BYTES_LOW } else { LOG_BYTES };
-        let bytes = log.disk_bytes();
+        let (most, bytes) = (self.max_log_bytes(), log.disk_bytes());
         let (first, last) = log.range().filter(|_| bytes > most)?;
         // Keep about half of the maximum, so that this is rare. Entries differ in size, so it is an
         // estimate.
@@ -100,7 +110,7 @@ pub(crate) async fn flush(periodic: Arc<Periodic>) {
         }
         let applied = state.applied().borrow().log_id.as_ref().map_or(0, |id| id.index);
         let interval = (state.flush_time() * FLUSH_PAUSES).clamp(FLUSH_INTERVAL, MAX_FLUSH_INTERVAL);
-        let due = applied >= flushed + FLUSH_ENTRIES || (applied > flushed && last.elapsed() >= interval);
+        let due = applied > flushed && (last.elapsed() >= interval || periodic.fills_log(applied - flushed));
         if !forced && !due {
             continue;
         }
