@@ -59,6 +59,7 @@ class Overview:
             for row in rows:
                 for name in self.comparison.turns(systems):
                     self.load(row, name, systems[name], TURN)
+                    systems[name].settle()
 
     def measure_values(self) -> None:
         if rows := self.rows("set"):

@@ -111,6 +111,7 @@ def measure_watches(comparison: Comparison) -> None:
         for _ in range(WATCHES_FACTOR):
             for watches in comparison.turns(POINTS["watches"][comparison.flags.quick]):
                 comparison.bench(cluster, ("watches", "add", watches, ""), TURN, clients=64, watches=watches)
+                cluster.settle()
 
 
 def measure_services(comparison: Comparison) -> None:

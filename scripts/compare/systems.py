@@ -16,6 +16,8 @@ QUORATE_PORT, ETCD_PORT, REDIS_PORT, BASELINE_PORT = 21000, 22000, 23000, 24000
 START_TIMEOUT, STOP_TIMEOUT = 60, 20
 # Maximum time that a load generator needs to exit after its measurement.
 EXIT_SECS = 0.2
+# Servers are idle if they use less than this many cores. A turn waits at most this long for that.
+IDLE_CORES, SETTLE_TIMEOUT = 0.2, 2
 # Number of connections that prepare the data, and of counters in each request.
 CONNECTIONS, BATCH = 8, 1_000
 # The TTL of sessions and leases that must outlive a measurement.
@@ -139,6 +141,15 @@ class System:
         """The user and system time of all servers since their start."""
         # The clock that clock_getcpuclockid(3) returns for a process. /proc has only steps of 10 ms.
         return sum(time.clock_gettime(~process.pid << 3 | 2) for process in self.processes.values())
+
+    def settle(self):
+        """Waits until the servers have done the work that a load has left them, such as closing connections."""
+        end = time.monotonic() + SETTLE_TIMEOUT
+        while time.monotonic() < end:
+            before = self.cpu_secs()
+            time.sleep(0.02)
+            if self.cpu_secs() - before < 0.02 * IDLE_CORES:
+                return
 
     def main_thread_secs(self):
         """The same for the main thread of each server. In Quorate, it runs Raft and applies the commands."""
