@@ -95,12 +95,7 @@ impl PeerNetwork {
             pipeline: Mutex::new(Pipeline::new(endpoint.clone())),
             endpoint,
             control: self.control(target, info),
-            acknowledged: self.acknowledged.clone(),
-            confirmations: self.confirmations.clone(),
-            quorum_lost: Arc::clone(&self.quorum_lost),
-            silent: Arc::clone(&self.silent),
-            votes_due: Arc::clone(&self.votes_due),
-            node: self.node,
+            network: self.clone(),
             target,
             heartbeats,
         }
@@ -144,12 +139,7 @@ pub(crate) struct Link {
     /// For entries, each request with its vote and stamp. The mutex only makes the link `Sync`.
     pipeline: Mutex<Pipeline<(Vote, SendStamp)>>,
     control: Arc<Lane>,
-    acknowledged: Acknowledged,
-    confirmations: Confirmations,
-    quorum_lost: Arc<AtomicBool>,
-    silent: Arc<AtomicBool>,
-    votes_due: Arc<Mutex<Option<Instant>>>,
-    node: NodeId,
+    network: PeerNetwork,
     target: NodeId,
     /// Whether the link carries only heartbeats.
     heartbeats: bool,
@@ -166,13 +156,13 @@ impl Link {
     }
 
     fn votes_due(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.votes_due.lock().unwrap_or_else(PoisonError::into_inner)
+        self.network.votes_due.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn error(&self, action: RPCTypes, error: CallError) -> Rpc {
         match error {
             CallError::TimedOut { after, .. } => {
-                Timeout { action, id: self.node, target: self.target, timeout: after }.into()
+                Timeout { action, id: self.network.node, target: self.target, timeout: after }.into()
             }
             // With `Unreachable`, openraft pauses before it retries. With a `NetworkError` it would
             // retry at once.
@@ -183,7 +173,7 @@ impl Link {
 
     /// Reports a member that lost acknowledged entries as unreachable to openraft.
     fn check_target(&self) -> Result<(), Rpc> {
-        match self.acknowledged.is_reverted(self.target) {
+        match self.network.acknowledged.is_reverted(self.target) {
             true => Err(self.reverted()),
             false => Ok(()),
         }
@@ -204,16 +194,16 @@ impl Link {
     fn examine(&self, vote: Vote, sent: SendStamp, answer: StreamAppendResult<TypeConfig>) -> Appended {
         match answer {
             Err(StreamAppendError::HigherVote(higher)) => self.check_vote(&vote, &higher)?,
-            Ok(Some(upto)) => self.acknowledged.note(self.target, vote, upto),
+            Ok(Some(upto)) => self.network.acknowledged.note(self.target, vote, upto),
             Err(StreamAppendError::Conflict(lacks))
-                if self.acknowledged.conflicts(self.target, vote, lacks) =>
+                if self.network.acknowledged.conflicts(self.target, vote, lacks) =>
             {
                 return Err(self.reverted());
             }
             _ => {}
         }
         if !matches!(answer, Err(StreamAppendError::HigherVote(_))) {
-            self.confirmations.note(self.target, vote.leader_id.term, sent);
+            self.network.confirmations.note(self.target, vote.leader_id.term, sent);
         }
         Ok(answer)
     }
@@ -234,10 +224,10 @@ impl RaftNetworkV2<TypeConfig> for Link {
         mut request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, Rpc> {
-        if self.silent.load(Ordering::Relaxed) {
+        if self.network.silent.load(Ordering::Relaxed) {
             return Err(Unreachable::from_string("heartbeats pause, so that the others can elect").into());
         }
-        if self.quorum_lost.load(Ordering::Relaxed) {
+        if self.network.quorum_lost.load(Ordering::Relaxed) {
             // A heartbeat without a commit index means that there is no working primary. The member
             // misses nothing, because nothing new is committed.
             request.leader_commit = None;
@@ -246,12 +236,12 @@ impl RaftNetworkV2<TypeConfig> for Link {
         // In a heartbeat, openraft sets `prev_log_id` to the last entry that the member
         // acknowledged.
         let (vote, acknowledged) = (request.vote, request.prev_log_id);
-        let sent = self.confirmations.stamp();
+        let sent = self.network.confirmations.stamp();
         match self.call(Request::Heartbeat(request.into()), RPCTypes::AppendEntries, limit).await? {
             Reply::Heartbeat(reply) => match (reply.into(), acknowledged) {
                 (AppendEntriesResponse::Conflict, Some(lacks)) => {
-                    self.acknowledged.note(self.target, vote, lacks);
-                    self.acknowledged.conflicts(self.target, vote, lacks);
+                    self.network.acknowledged.note(self.target, vote, lacks);
+                    self.network.acknowledged.conflicts(self.target, vote, lacks);
                     Err(self.reverted())
                 }
                 (AppendEntriesResponse::HigherVote(higher), _) => {
@@ -259,7 +249,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
                     Ok(AppendEntriesResponse::HigherVote(higher))
                 }
                 (reply, _) => {
-                    self.confirmations.note(self.target, vote.leader_id.term, sent);
+                    self.network.confirmations.note(self.target, vote.leader_id.term, sent);
                     Ok(reply)
                 }
             },
@@ -356,7 +346,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         if let Some(upto) = snapshot.meta.last_log_id
             && answer.vote == vote
         {
-            self.acknowledged.note(self.target, vote, upto);
+            self.network.acknowledged.note(self.target, vote, upto);
         }
         Ok(answer)
     }

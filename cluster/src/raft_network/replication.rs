@@ -71,7 +71,9 @@ impl<'a, S: Stream<Item = Request> + Send + Unpin + 'a> Replication<'a, S> {
             let request = tokio::select! {
                 biased;
                 reply = pipeline.advance() => match reply? {
-                    Some(((vote, sent), reply)) => return Ok(Some(self.link.examine(vote, sent, reply.into()))),
+                    Some(((vote, sent), reply)) => {
+                        return Ok(Some(self.link.examine(vote, sent, reply.into())));
+                    }
                     None => None,
                 },
                 next = self.requests.next(), if wants_request => self.choose(next),
@@ -104,7 +106,7 @@ impl<'a, S: Stream<Item = Request> + Send + Unpin + 'a> Replication<'a, S> {
             "the entries after {:?} are sent with a gap",
             request.prev_log_id
         );
-        let stamp = self.link.confirmations.stamp();
+        let stamp = self.link.network.confirmations.stamp();
         self.link.pipeline().send(request.into(), (vote, stamp)).await
     }
 }

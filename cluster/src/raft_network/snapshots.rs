@@ -72,7 +72,8 @@ impl Link {
         self.offer(&lane, size).await?;
         tracing::info!(to = self.target, revision = meta.revision, bytes = size, "sending snapshot");
         // The node id keeps transfers from different primaries apart.
-        let transfer = self.node << 32 | TRANSFERS.fetch_add(1, Ordering::Relaxed) & u64::from(u32::MAX);
+        let transfer =
+            self.network.node << 32 | TRANSFERS.fetch_add(1, Ordering::Relaxed) & u64::from(u32::MAX);
         let mut offset = 0;
         loop {
             let reading = blocking.run(move || {
