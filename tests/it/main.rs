@@ -41,5 +41,6 @@ mod shutdown;
 mod support;
 mod text_port;
 mod texts;
+mod threads;
 mod watches;
 mod web;
