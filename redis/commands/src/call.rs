@@ -6,15 +6,16 @@
 use std::ops::Deref;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use smallvec::SmallVec;
 
-use crate::glob;
 use crate::keyspace::Database;
 use crate::limits::{check_count, check_database, check_key, check_value};
 use crate::reply::Reply;
 use crate::time::{Time, Unit};
+use crate::{glob, readable};
 
-/// A key, a value or a pattern: any bytes. JSON shows them as [text](crate::readable) if it can.
+/// A value or a pattern: any bytes. JSON shows them as [text](crate::readable) if it can.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Word(#[serde(with = "crate::readable")] pub Bytes);
@@ -30,6 +31,36 @@ impl Deref for Word {
 impl From<&[u8]> for Word {
     fn from(bytes: &[u8]) -> Self {
         Self(Bytes::copy_from_slice(bytes))
+    }
+}
+
+/// Like a [`Word`], for the name of a key. Most names are short, and need no allocation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyName(SmallVec<[u8; 32]>);
+
+impl Serialize for KeyName {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        readable::serialize(self, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for KeyName {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        readable::deserialize_with(deserializer, |bytes| bytes.into())
+    }
+}
+
+impl Deref for KeyName {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl From<&[u8]> for KeyName {
+    fn from(bytes: &[u8]) -> Self {
+        Self(SmallVec::from_slice(bytes))
     }
 }
 
@@ -59,21 +90,21 @@ pub enum Action {
 #[expect(missing_docs, reason = "the fields are the arguments of the Redis command")]
 pub enum Read {
     /// `GET`.
-    Get { key: Word },
+    Get { key: KeyName },
     /// `MGET`.
-    GetAll { keys: Vec<Word> },
+    GetAll { keys: Vec<KeyName> },
     /// `GETRANGE` and `SUBSTR`.
-    GetRange { key: Word, start: i64, end: i64 },
+    GetRange { key: KeyName, start: i64, end: i64 },
     /// `STRLEN`.
-    Length { key: Word },
+    Length { key: KeyName },
     /// `DIGEST`.
-    Digest { key: Word },
+    Digest { key: KeyName },
     /// `EXISTS` and `TOUCH`.
-    Exists { keys: Vec<Word> },
+    Exists { keys: Vec<KeyName> },
     /// `TYPE`.
-    Type { key: Word },
+    Type { key: KeyName },
     /// `TTL`, `PTTL`, `EXPIRETIME` and `PEXPIRETIME`.
-    Ttl { key: Word, unit: Unit },
+    Ttl { key: KeyName, unit: Unit },
     /// `KEYS`.
     Keys { pattern: Word },
     /// `SCAN`. The interpreter has no cursors, and returns all keys at once. See
@@ -93,37 +124,37 @@ pub enum Read {
 #[expect(missing_docs, reason = "the fields are the arguments of the Redis command")]
 pub enum Write {
     /// `INCR`, `INCRBY`, `DECR` and `DECRBY`.
-    Increase { key: Word, by: i64 },
+    Increase { key: KeyName, by: i64 },
     /// `INCRBYFLOAT`. `by` is the client's text.
-    IncreaseFloat { key: Word, by: Word },
+    IncreaseFloat { key: KeyName, by: Word },
     /// `SET` and `GETSET`. With `get`, the reply is the previous value.
-    Set { key: Word, value: Word, only_if: Condition, ttl: NewTtl, get: bool },
+    Set { key: KeyName, value: Word, only_if: Condition, ttl: NewTtl, get: bool },
     /// `SETEX` and `PSETEX`.
-    SetExpiring { key: Word, value: Word, time: Time },
+    SetExpiring { key: KeyName, value: Word, time: Time },
     /// `MSET`; with `only_new`, `MSETNX` and `SETNX`.
-    SetAll { pairs: Vec<(Word, Word)>, only_new: bool },
+    SetAll { pairs: Vec<(KeyName, Word)>, only_new: bool },
     /// `SETRANGE`.
-    SetRange { key: Word, offset: u64, value: Word },
+    SetRange { key: KeyName, offset: u64, value: Word },
     /// `APPEND`.
-    Append { key: Word, value: Word },
+    Append { key: KeyName, value: Word },
     /// `GETDEL`.
-    GetDelete { key: Word },
+    GetDelete { key: KeyName },
     /// `GETEX`.
-    GetExpire { key: Word, ttl: NewTtl },
+    GetExpire { key: KeyName, ttl: NewTtl },
     /// `DEL` and `UNLINK`.
-    Delete { keys: Vec<Word> },
+    Delete { keys: Vec<KeyName> },
     /// `DELEX` and `DELIFEQ`.
-    DeleteIf { key: Word, only_if: Condition },
+    DeleteIf { key: KeyName, only_if: Condition },
     /// `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`.
-    Expire { key: Word, time: Time, only_if: ExpireIf },
+    Expire { key: KeyName, time: Time, only_if: ExpireIf },
     /// `PERSIST`.
-    Persist { key: Word },
+    Persist { key: KeyName },
     /// `RENAME`; without `replace`, `RENAMENX`.
-    Rename { key: Word, to: Word, replace: bool },
+    Rename { key: KeyName, to: KeyName, replace: bool },
     /// `COPY`. `database` is that of the copy.
-    Copy { key: Word, to: Word, database: Database, replace: bool },
+    Copy { key: KeyName, to: KeyName, database: Database, replace: bool },
     /// `MOVE`.
-    Move { key: Word, database: Database },
+    Move { key: KeyName, database: Database },
     /// `FLUSHDB`; with `all`, `FLUSHALL`.
     Flush { all: bool },
 }
@@ -305,7 +336,7 @@ impl Read {
 
 impl Write {
     fn check(&self) -> Result<(), Reply> {
-        let check_pair = |key: &Word, value: &Word| check_key(key).and_then(|()| check_value(value.len()));
+        let check_pair = |key: &KeyName, value: &Word| check_key(key).and_then(|()| check_value(value.len()));
         match self {
             Self::Increase { key, .. } | Self::IncreaseFloat { key, .. } => check_key(key),
             Self::Set { key, value, .. }

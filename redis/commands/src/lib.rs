@@ -30,7 +30,9 @@ mod write;
 
 pub use bytes::Bytes;
 
-pub use self::call::{Access, Action, Call, Condition, ExpireIf, NewTtl, Read, Scan, Target, Word, Write};
+pub use self::call::{
+    Access, Action, Call, Condition, ExpireIf, KeyName, NewTtl, Read, Scan, Target, Word, Write,
+};
 pub use self::glob::matches as glob_matches;
 pub use self::keyspace::{Database, Entry, Key, Keyspace, Lookup, Page, Value, whole_number};
 pub use self::limits::{DATABASES, MAX_KEY_BYTES, MAX_KEYS, MAX_REPLY_BYTES, MAX_VALUE_BYTES};

@@ -1,7 +1,7 @@
 //! Turns the words of a request into a [`Call`]. If several arguments are wrong, the error is the one
 //! that Redis reports first.
 
-use crate::call::{Action, Call, Condition, ExpireIf, NewTtl, Read, Scan, Word, Write};
+use crate::call::{Action, Call, Condition, ExpireIf, KeyName, NewTtl, Read, Scan, Word, Write};
 use crate::keyspace::{Database, whole_number};
 use crate::limits::{DATABASES, no_such_database};
 use crate::reply::Reply;
@@ -137,11 +137,11 @@ fn database(word: &[u8]) -> Result<Database, Reply> {
     integer(word)?.try_into().ok().filter(|number| *number < DATABASES).ok_or_else(no_such_database)
 }
 
-fn owned(word: &[u8]) -> Word {
+fn owned<'a, T: From<&'a [u8]>>(word: &'a [u8]) -> T {
     word.into()
 }
 
-fn all_owned(words: &[&[u8]]) -> Vec<Word> {
+fn all_owned(words: &[&[u8]]) -> Vec<KeyName> {
     words.iter().map(|word| owned(word)).collect()
 }
 

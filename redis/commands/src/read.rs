@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::call::{Read, Scan, Word};
+use crate::call::{KeyName, Read, Scan};
 use crate::keyspace::{Database, Entry, Key, Lookup, Value};
 use crate::limits::{MAX_KEY_BYTES, MAX_REPLY_BYTES, check_database};
 use crate::reply::Reply;
@@ -14,7 +14,7 @@ pub fn query<K: Lookup>(keys: &mut K, database: Database, read: &Read) -> Result
         return Ok(error);
     }
     let now = keys.now();
-    let mut get = |name: &Word| lookup(keys, Key { database, name });
+    let mut get = |name: &KeyName| lookup(keys, Key { database, name });
     Ok(match read {
         Read::Get { key } => value_or_null(get(key)?),
         Read::GetAll { keys: names } => get_all(keys, database, names)?,
@@ -64,7 +64,7 @@ fn array(strings: Vec<Bytes>) -> Reply {
     Reply::Array(strings.into_iter().map(Reply::Bulk).collect())
 }
 
-fn get_all<K: Lookup>(keys: &mut K, database: Database, names: &[Word]) -> Result<Reply, K::Error> {
+fn get_all<K: Lookup>(keys: &mut K, database: Database, names: &[KeyName]) -> Result<Reply, K::Error> {
     let (mut values, mut bytes) = (Vec::with_capacity(names.len()), 0);
     for name in names {
         let value = value_or_null(lookup(keys, Key { database, name })?);

@@ -25,15 +25,23 @@ pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S:
     }
 }
 
-/// Reads what [`serialize`] has written.
+/// Reads what [`serialize`] has written. A binary format must be able to lend its input.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+    deserialize_with(deserializer, Bytes::copy_from_slice)
+}
+
+/// Like [`deserialize`], and returns what `copy` makes of the bytes.
+pub(crate) fn deserialize_with<'de, D: Deserializer<'de>, T>(
+    deserializer: D,
+    copy: impl FnOnce(&[u8]) -> T,
+) -> Result<T, D::Error> {
     if !deserializer.is_human_readable() {
-        return Bytes::deserialize(deserializer);
+        return <&[u8]>::deserialize(deserializer).map(copy);
     }
     match Json::deserialize(deserializer)? {
-        Json::Text(text) => Ok(text.into()),
+        Json::Text(text) => Ok(copy(text.as_bytes())),
         Json::Binary { base64 } => match BASE64_STANDARD.decode(base64) {
-            Ok(bytes) => Ok(bytes.into()),
+            Ok(bytes) => Ok(copy(&bytes)),
             Err(error) => Err(D::Error::custom(format_args!("invalid base64 ({error})"))),
         },
     }

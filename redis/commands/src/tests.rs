@@ -240,12 +240,12 @@ fn values_and_replies_have_limits() {
 
 #[test]
 fn a_call_that_no_parser_made_is_checked_too() {
-    let key = || Word("a".into());
+    let key = || KeyName::from(&b"a"[..]);
     for (database, action) in [
         (DATABASES, Action::Read(Read::Get { key: key() })),
         (DATABASES, Action::Write(Write::Increase { key: key(), by: 1 })),
         (0, Action::Write(Write::Move { key: key(), database: DATABASES })),
-        (0, Action::Write(Write::SetRange { key: key(), offset: u64::MAX, value: key() })),
+        (0, Action::Write(Write::SetRange { key: key(), offset: u64::MAX, value: Word("a".into()) })),
     ] {
         let call = Call { database, action };
         assert!(matches!(execute(&mut Memory::new(), &call), Ok(Reply::Error(_))), "{call:?}");
@@ -327,7 +327,7 @@ fn other_types_are_refused_with_the_reason() {
 #[test]
 fn json_shows_text_as_text_and_other_bytes_as_base64() {
     let action =
-        Action::Write(Write::Append { key: Word("ä".into()), value: Word(vec![0x80, 0xff, 0].into()) });
+        Action::Write(Write::Append { key: "ä".as_bytes().into(), value: Word(vec![0x80, 0xff, 0].into()) });
     let json = r#"{"write":{"append":{"key":"ä","value":{"base64":"gP8A"}}}}"#;
     assert_eq!(serde_json::to_string(&action).unwrap(), json);
     assert_eq!(serde_json::from_str::<Action>(json).unwrap(), action);

@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use quorate_ports::pipelined::{MARK, is_utf16};
 use quorate_redis::MAX_VALUE_BYTES;
+use smallvec::SmallVec;
 
 /// The limits of the port's requests.
 const LIMITS: Limits = Limits { word: MAX_VALUE_BYTES, request: MAX_REQUEST, words: MAX_WORDS };
@@ -67,7 +68,9 @@ pub(super) enum TooLarge {
 }
 
 /// A request that has arrived completely: the name of the command, and its arguments.
-pub(super) type Request<'a> = Result<Vec<&'a [u8]>, TooLarge>;
+pub(super) type Request<'a> = Result<Words<'a>, TooLarge>;
+/// Most requests have few words, and need no allocation.
+type Words<'a> = SmallVec<[&'a [u8]; 6]>;
 
 /// Splits the input into requests.
 pub(super) struct RequestReader {
@@ -162,7 +165,7 @@ impl RequestReader {
         }))
     }
 
-    fn words_in<'a>(&self, request: &'a [u8]) -> Vec<&'a [u8]> {
+    fn words_in<'a>(&self, request: &'a [u8]) -> Words<'a> {
         self.words.iter().map(|range| &request[range.clone()]).collect()
     }
 
