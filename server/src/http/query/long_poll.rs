@@ -56,7 +56,7 @@ pub(super) async fn hold(
 
 fn subscribe(query: &Query<'_>, topic: &str) -> Subscription {
     let (service, topics) = (Some(query.service.to_owned()), vec![topic.to_owned()]);
-    query.app.hub.open(&EventFilter { service, topics, ..EventFilter::default() })
+    query.app.hub.open_poll(&EventFilter { service, topics, ..EventFilter::default() })
 }
 
 /// Waits until the topic may have had an event.

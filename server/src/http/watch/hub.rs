@@ -40,6 +40,8 @@ const MOST_AT_ONCE: (usize, usize) = (256, 256 << 10);
 const REST: Duration = Duration::from_micros(200);
 /// Number of groups of watches. [`Hub::remind`] takes them in turn.
 pub(super) const GROUPS: usize = 25;
+/// One more group holds the long polls. They send no sign of life, so they have no turn.
+const POLLS: usize = GROUPS;
 
 /// An event that was just applied.
 pub(super) struct Published {
@@ -77,7 +79,7 @@ pub(super) enum Next {
 pub(in crate::http) enum News {
     /// There are new events.
     Events,
-    /// The client needs a sign of life.
+    /// The client needs a sign of life, or its token may have ended.
     Reminder,
     /// The watch has to end.
     End,
@@ -127,7 +129,7 @@ struct Feeds {
     /// The feed and the size of each recent event, oldest first. The feed may be gone.
     recent: VecDeque<(u64, usize)>,
     bytes: usize,
-    groups: [Watches; GROUPS],
+    groups: [Watches; GROUPS + 1],
     open: usize,
     /// The number of the last feed or watch.
     last_number: u64,
@@ -269,7 +271,16 @@ impl Hub {
     }
 
     /// Opens a watch.
-    pub(in crate::http) fn open(self: &Arc<Self>, filter: &EventFilter) -> Subscription {
+    pub(super) fn open(self: &Arc<Self>, filter: &EventFilter) -> Subscription {
+        self.subscribe(filter, |number| number as usize % GROUPS)
+    }
+
+    /// Opens a long poll.
+    pub(in crate::http) fn open_poll(self: &Arc<Self>, filter: &EventFilter) -> Subscription {
+        self.subscribe(filter, |_| POLLS)
+    }
+
+    fn subscribe(self: &Arc<Self>, filter: &EventFilter, group_of: fn(u64) -> usize) -> Subscription {
         let mut feeds = self.feeds();
         feeds.open += 1;
         self.wanted.store(true, Ordering::Release);
@@ -282,10 +293,11 @@ impl Hub {
                 feed.watches.insert(number, Arc::clone(&bell));
             }
         }
-        feeds.groups[number as usize % GROUPS].insert(number, Arc::clone(&bell));
+        let group = group_of(number);
+        feeds.groups[group].insert(number, Arc::clone(&bell));
         drop(feeds);
         self.opened.notify_one();
-        Subscription { hub: Arc::clone(self), number, keys: keys.into(), bell }
+        Subscription { hub: Arc::clone(self), number, group, keys: keys.into(), bell }
     }
 
     fn close(&self, subscription: &Subscription) {
@@ -300,7 +312,7 @@ impl Hub {
                 feeds.index.remove(key);
             }
         }
-        feeds.groups[subscription.number as usize % GROUPS].remove(&subscription.number);
+        feeds.groups[subscription.group].remove(&subscription.number);
         feeds.open -= 1;
         if feeds.open == 0 {
             feeds.recent = VecDeque::new();
@@ -319,6 +331,11 @@ impl Hub {
     /// Asks the watches of a group to send a sign of life.
     pub(super) fn remind(&self, group: usize) {
         self.feeds().groups[group % GROUPS].values().for_each(|bell| bell.ring(REMINDER));
+    }
+
+    /// Wakes all watches and long polls, so that they check their tokens.
+    pub(super) fn remind_all(&self) {
+        self.feeds().groups.iter().flat_map(Watches::values).for_each(|bell| bell.ring(REMINDER));
     }
 
     /// Wakes the watches of feeds that got events while they rested.
@@ -375,6 +392,7 @@ impl EventSink for Hub {
 pub(in crate::http) struct Subscription {
     hub: Arc<Hub>,
     number: u64,
+    group: usize,
     keys: Box<[Key]>,
     bell: Arc<Bell>,
 }
@@ -574,6 +592,17 @@ mod tests {
         assert!(matches!(slow.next((9_999, u32::MAX)), Next::InTable));
         let feeds = hub.feeds();
         assert!(feeds.bytes <= MAX_RECENT.1 && feeds.recent.len() <= MAX_RECENT.0);
+    }
+
+    #[test]
+    fn a_long_poll_is_reminded_only_to_check_its_token() {
+        use futures_util::FutureExt as _;
+        let hub = Hub::new();
+        let poll = hub.open_poll(&filter("a", &["x"]));
+        (0..2 * GROUPS).for_each(|group| hub.remind(group));
+        assert_eq!(poll.news().now_or_never(), None);
+        hub.remind_all();
+        assert_eq!(poll.news().now_or_never(), Some(News::Reminder));
     }
 
     #[tokio::test(start_paused = true)]

@@ -458,7 +458,7 @@ async fn supervise(hub: &Hub, node: &Node) -> Infallible {
         // A watch whose token is no longer valid ends when it wakes.
         let changed = node.state().permissions();
         if std::mem::replace(&mut permissions, changed) != changed {
-            (0..GROUPS).for_each(|group| hub.remind(group));
+            hub.remind_all();
         }
         if node.ready() {
             ready_at = Instant::now();
