@@ -14,7 +14,7 @@ use super::keys::Keys;
 use super::overlay::{Claim, Overlay, Pending, Trace, exceeded};
 use super::replica::Replica;
 use super::request::{Stamp, Work};
-use super::steps;
+use super::steps::{self, Sources};
 use crate::access::User;
 
 /// Maximum size of a transaction: its conditions, its effects and its reply.
@@ -75,13 +75,14 @@ pub(super) struct Stage {
     pub(super) pending: Pending,
     /// During a turn, the keys that no other command can change.
     pub(super) held: Option<Arc<Keys>>,
+    pub(super) sources: Sources,
 }
 
 impl Stage {
     /// Runs a job. Its effects stay pending for the next ones.
     pub(super) fn run(&mut self, job: &Job, sandbox: &mut Sandbox, limits: Limits) -> Attempt<Command> {
         let mut overlay = Overlay::new(&self.replica, &self.pending, self.held.as_deref());
-        let result = steps::run(&job.work, &job.user, &mut overlay, sandbox, limits);
+        let result = steps::run(&job.work, &job.user, &mut overlay, &mut self.sources, sandbox, limits);
         let trace = overlay.into_trace();
         match result {
             Ok(reply) => self.judge(job, reply, trace),

@@ -24,6 +24,7 @@ use super::attempt::{Attempt, Job, Stage, Verdict};
 use super::keys::Keys;
 use super::overlay::Pending;
 use super::replica::Replica;
+use super::steps::Sources;
 use super::worker::{Batch, Finished, Worker};
 use crate::hooks::Call;
 use crate::pipeline::{Pipeline, deadline};
@@ -154,7 +155,8 @@ impl Task {
         };
         let jobs = queue.0.iter().map(|waiting| Arc::clone(&waiting.job)).collect();
         let held = hold.as_ref().map(|hold| Arc::clone(&hold.keys));
-        let stage = Stage { replica, pending: std::mem::take(&mut self.pending), held };
+        let stage =
+            Stage { replica, pending: std::mem::take(&mut self.pending), held, sources: Sources::default() };
         let finished = {
             let mut running = pin!(self.worker.run(Batch { jobs, stage }));
             loop {

@@ -1,5 +1,7 @@
 //! Runs the steps of a job, and the commands that its scripts call.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use quorate_lua::{Aborted, Limits, Sandbox, Script};
 use quorate_redis::{Call, Database, Lookup as _, MAX_REPLY_BYTES, Parsed, Rejected, Reply, execute, find};
@@ -11,6 +13,20 @@ use super::overlay::{Overlay, exceeded};
 use super::request::{Eval, Step, Work};
 use crate::access::User;
 
+/// The scripts that the jobs of a batch have used. Most jobs have the same source, so its SHA-1 is
+/// computed once.
+#[derive(Default)]
+pub(super) struct Sources(BTreeMap<Bytes, Script>);
+
+impl Sources {
+    fn script(&mut self, source: &Bytes) -> Result<Script, Reply> {
+        if let Some(script) = self.0.get(source) {
+            return Ok(script.clone());
+        }
+        Script::new(source.clone()).inspect(|script| drop(self.0.insert(source.clone(), script.clone())))
+    }
+}
+
 /// Runs `work` for `user`, and returns its reply.
 ///
 /// # Errors
@@ -19,6 +35,7 @@ pub(super) fn run(
     work: &Work,
     user: &User,
     keys: &mut Overlay<'_>,
+    sources: &mut Sources,
     sandbox: &mut Sandbox,
     limits: Limits,
 ) -> Result<Reply, Aborted> {
@@ -35,7 +52,10 @@ pub(super) fn run(
         }
         let reply = match step {
             Step::Call(call) => execute_for(user, keys, call)?,
-            Step::Eval(database, eval) => evaluate(eval, *database, user, keys, sandbox)?,
+            Step::Eval(database, eval) => match sources.script(&eval.script) {
+                Ok(script) => evaluate(&script, eval, *database, user, keys, sandbox)?,
+                Err(error) => error,
+            },
             Step::Compile(source) => Script::new(source.clone())
                 .and_then(|script| sandbox.compile(&script).map(|()| Reply::bulk(script.sha().to_owned())))
                 .unwrap_or_else(|error| error),
@@ -53,31 +73,24 @@ pub(super) fn run(
 }
 
 fn evaluate(
+    script: &Script,
     eval: &Eval,
     mut database: Database,
     user: &User,
     keys: &mut Overlay<'_>,
     sandbox: &mut Sandbox,
 ) -> Result<Reply, Aborted> {
-    let script = match Script::new(eval.script.clone()) {
-        Ok(script) => script,
-        Err(error) => return Ok(error),
-    };
     let is_read_only = eval.is_read_only || script.is_read_only();
-    sandbox.run(
-        &script,
-        &eval.keys,
-        &eval.arguments,
-        &mut |words| match parse(&words, database, is_read_only) {
-            Ok(Parsed::Call(call)) => execute_for(user, keys, &call),
-            Ok(Parsed::Select(selected)) => {
-                database = selected;
-                Ok(Reply::OK)
-            }
-            Ok(Parsed::Other) => Ok(Reply::error("This Redis command is not allowed from script")),
-            Ok(Parsed::Reply(reply)) | Err(reply) => Ok(reply),
-        },
-    )
+    sandbox.run(script, &eval.keys, &eval.arguments, &mut |words| match parse(&words, database, is_read_only)
+    {
+        Ok(Parsed::Call(call)) => execute_for(user, keys, &call),
+        Ok(Parsed::Select(selected)) => {
+            database = selected;
+            Ok(Reply::OK)
+        }
+        Ok(Parsed::Other) => Ok(Reply::error("This Redis command is not allowed from script")),
+        Ok(Parsed::Reply(reply)) | Err(reply) => Ok(reply),
+    })
 }
 
 /// Parses the arguments of `redis.call`. The errors have the words of Redis.

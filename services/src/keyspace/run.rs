@@ -28,51 +28,61 @@ pub(super) fn command(
     let reply = match command {
         Command::Call(one) => call(tables, context, &one)?,
         Command::Pipeline { calls } => pipeline(tables, context, &calls),
-        Command::Multi { conditions, calls } => {
-            atomically(tables, context, |keys| transaction::run(keys, &conditions, &calls, execute))?
-        }
+        Command::Multi { conditions, calls } => metered(tables, context, Writes::Anytime, |keys| {
+            transaction::run(keys, &conditions, &calls, execute)
+        })?,
         Command::Script { conditions, effects, reply, .. } => {
-            atomically(tables, context, |keys| script(keys, &conditions, effects))?;
+            let writes = match effects[..] {
+                [] | [Effect::Put { .. } | Effect::Remove { .. }] => Writes::Last,
+                _ => Writes::Anytime,
+            };
+            metered(tables, context, writes, |keys| script(keys, &conditions, effects))?;
             reply
         }
         Command::Flush(first) => {
-            return atomically(tables, context, |keys| flush(keys, first))
+            return metered(tables, context, Writes::Anytime, |keys| flush(keys, first))
                 .map(|rest| Applied::Flushed { rest });
         }
     };
     Ok(Applied::Reply(reply))
 }
 
+/// When a command writes.
+#[derive(Clone, Copy)]
+enum Writes {
+    /// It ends with its only write, so no refusal can follow that.
+    Last,
+    /// Its writes must be undone after a refusal.
+    Anytime,
+}
+
 /// Runs `work` within the limits of one command, and charges it to the entry.
 fn metered<T>(
     tables: &mut Tables<'_>,
     context: &mut Context<'_>,
-    work: impl FnOnce(&mut Writing<'_, '_, '_>) -> T,
-) -> T {
+    writes: Writes,
+    work: impl FnOnce(&mut Writing<'_, '_, '_>) -> Result<T, Refusal>,
+) -> Result<T, Refusal> {
     let mut meter = Meter::default();
-    let result = work(&mut Writing { tables, context, meter: &mut meter });
+    let run = |tables: &mut Tables<'_>, context: &mut Context<'_>| {
+        work(&mut Writing { tables, context, meter: &mut meter })
+    };
+    let result = match writes {
+        Writes::Last => run(tables, context),
+        Writes::Anytime => tables.all_or_nothing(context, run),
+    };
     context.spend(meter.spent());
     result
 }
 
-/// Like [`metered`], and discards the writes after a refusal.
-fn atomically<T>(
-    tables: &mut Tables<'_>,
-    context: &mut Context<'_>,
-    work: impl FnOnce(&mut Writing<'_, '_, '_>) -> Result<T, Refusal>,
-) -> Result<T, Refusal> {
-    tables.all_or_nothing(context, |tables, context| metered(tables, context, work))
-}
-
 fn call(tables: &mut Tables<'_>, context: &mut Context<'_>, call: &Call) -> Result<Reply, Refusal> {
-    let run = |keys: &mut Writing<'_, '_, '_>| execute(keys, call);
-    match call.action {
-        // The most frequent calls end with their only write, so no refusal can follow it.
+    let writes = match call.action {
         Action::Write(
             Write::Increase { .. } | Write::Set { .. } | Write::SetExpiring { .. } | Write::Expire { .. },
-        ) => metered(tables, context, run),
-        _ => atomically(tables, context, run),
-    }
+        ) => Writes::Last,
+        _ => Writes::Anytime,
+    };
+    metered(tables, context, writes, |keys| execute(keys, call))
 }
 
 fn pipeline(tables: &mut Tables<'_>, context: &mut Context<'_>, calls: &[Call]) -> Reply {
