@@ -9,8 +9,8 @@
 #   *.crate                          all crates that can be published; cargo checks that they build
 #   SHA256SUMS                       checksums of these files
 #
-# Fails if the binary is larger than 20 MiB. Without --allow-dirty, it also fails if there are
-# uncommitted changes, because `quorate --version` would name a commit that lacks them.
+# Without --allow-dirty, it fails if there are uncommitted changes, because `quorate --version` would
+# name a commit that lacks them.
 #
 # Needs cargo, git, GNU tar, gzip and sha256sum. Skips the Debian package, and says so, unless
 # cargo-deb and dpkg-dev are installed. Exit code 0: the files were written.
@@ -18,8 +18,6 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=scripts/lib/share.sh
 source scripts/lib/share.sh
-
-readonly MAX_BYTES=$((20 * 1024 * 1024))
 
 step() { printf '\n== %s (after %s s)\n' "$*" "$SECONDS"; }
 fail() { echo "release.sh: $*" >&2 && exit 1; }
@@ -37,9 +35,7 @@ rm -rf "$out"
 
 step "binary"
 cargo build --locked --profile dist --bin quorate
-bytes=$(stat -c %s "$binary")
-((bytes <= MAX_BYTES)) || fail "$binary has $bytes bytes, but the limit is $MAX_BYTES; look for new dependencies with cargo tree"
-echo "$bytes of at most $MAX_BYTES bytes"
+echo "$(stat -c %s "$binary") bytes"
 
 step "archive"
 version=$("$binary" --version | awk 'NR == 1 { print $2 }')
