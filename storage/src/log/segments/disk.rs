@@ -119,11 +119,11 @@ impl SegmentFile {
     }
 
     fn fill(&mut self, mut length: u64, size: u64, pause: impl Fn()) -> io::Result<()> {
-        let zeros = [0; 64 << 10];
         let mut buffer = Buffer::default();
+        let zeros = buffer.fill(&[0; 64 << 10]);
         while length < size {
             let bytes = zeros.len().min((size - length) as usize);
-            self.write_piece(buffer.fill(&zeros[..bytes]), length)?;
+            self.write_piece(&zeros[..bytes.next_multiple_of(BLOCK)], length)?;
             length += bytes as u64;
             pause();
         }
