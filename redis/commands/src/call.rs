@@ -74,6 +74,9 @@ pub struct Call {
     pub action: Action,
 }
 
+// A call is moved often, and a larger one would take a call of `memcpy` each time.
+const _: () = assert!(size_of::<Call>() <= 128);
+
 /// What a [`Call`] does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -159,7 +162,7 @@ pub enum Write {
     Flush { all: bool },
 }
 
-/// The condition of `SET` or `DELEX`.
+/// The condition of `SET` or `DELEX`. Its operand is boxed, to keep a [`Call`] small.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
@@ -170,13 +173,13 @@ pub enum Condition {
     /// `XX`: the key exists.
     Present,
     /// `IFEQ`: the key has this value.
-    Equal(Word),
+    Equal(Box<Word>),
     /// `IFNE`: the key is absent, or has another value.
-    NotEqual(Word),
+    NotEqual(Box<Word>),
     /// `IFDEQ`: the value has this digest.
-    DigestEqual(Word),
+    DigestEqual(Box<Word>),
     /// `IFDNE`: the key is absent, or its value has another digest.
-    DigestNotEqual(Word),
+    DigestNotEqual(Box<Word>),
 }
 
 /// What `SET` or `GETEX` does to the deadline.

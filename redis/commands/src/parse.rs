@@ -106,12 +106,12 @@ fn write(name: &str, selected: Database, arguments: &[&[u8]]) -> Result<Write, R
         ("GETEX", [key, options @ ..]) => get_expire(key, options)?,
         ("DEL" | "UNLINK", keys) | ("DELEX", keys @ [_]) => Write::Delete { keys: all_owned(keys) },
         ("DELIFEQ", [key, value]) => {
-            Write::DeleteIf { key: owned(key), only_if: Condition::Equal(owned(value)) }
+            Write::DeleteIf { key: owned(key), only_if: Condition::Equal(Box::new(owned(value))) }
         }
         ("DELEX", [key, option, operand]) => {
             let compare = comparison(option)
                 .ok_or_else(|| Reply::error("Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"))?;
-            Write::DeleteIf { key: owned(key), only_if: compare(owned(operand)) }
+            Write::DeleteIf { key: owned(key), only_if: compare(Box::new(owned(operand))) }
         }
         ("EXPIRE", [key, amount, options @ ..]) => expire(key, amount, Unit::Ex, options)?,
         ("PEXPIRE", [key, amount, options @ ..]) => expire(key, amount, Unit::Px, options)?,
@@ -159,11 +159,11 @@ fn operand<'a>(words: &mut std::slice::Iter<'_, &'a [u8]>) -> Result<&'a [u8], R
     words.next().copied().ok_or_else(Reply::syntax_error)
 }
 
-fn comparison(word: &[u8]) -> Option<fn(Word) -> Condition> {
+fn comparison(word: &[u8]) -> Option<fn(Box<Word>) -> Condition> {
     meaning(
         word,
         [
-            ("IFEQ", Condition::Equal as fn(Word) -> Condition),
+            ("IFEQ", Condition::Equal as fn(Box<Word>) -> Condition),
             ("IFNE", Condition::NotEqual),
             ("IFDEQ", Condition::DigestEqual),
             ("IFDNE", Condition::DigestNotEqual),
@@ -206,7 +206,7 @@ fn set(key: &[u8], value: &[u8], options: &[&[u8]]) -> Result<Write, Reply> {
         if let Some(condition) = meaning(option, [("NX", Condition::Absent), ("XX", Condition::Present)]) {
             only_if.choose(option, condition)?;
         } else if let Some(compare) = comparison(option) {
-            only_if.choose(option, compare(owned(operand(&mut options)?)))?;
+            only_if.choose(option, compare(Box::new(owned(operand(&mut options)?))))?;
         } else if is(option, "GET") {
             get = true;
         } else if is(option, "KEEPTTL") {

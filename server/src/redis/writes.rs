@@ -23,6 +23,8 @@ use crate::hooks::legacy;
 use crate::pipeline::{Pipeline, RequestError};
 use crate::scripts::Stamp;
 
+type Replies = Vec<Result<Reply, RequestError>>;
+
 /// A command for the log.
 pub(super) struct Write {
     pub(super) stamp: Stamp,
@@ -36,16 +38,13 @@ enum Form {
     Legacy,
 }
 
+impl From<Call> for Write {
+    fn from(call: Call) -> Self {
+        Self::unstamped(keyspace::Command::Call(call))
+    }
+}
+
 impl Write {
-    /// Whether this is one call outside a client's session.
-    fn is_plain(&self) -> bool {
-        self.stamp.session == 0 && matches!(self.command, keyspace::Command::Call(_))
-    }
-
-    fn into_call(self) -> Option<Call> {
-        if let keyspace::Command::Call(call) = self.command { Some(call) } else { None }
-    }
-
     fn unstamped(command: keyspace::Command) -> Self {
         Self { stamp: Stamp::default(), command }
     }
@@ -100,16 +99,13 @@ impl Writes {
         Self { pipeline, has_keyspace: AtomicBool::new(false) }
     }
 
-    /// Carries out writes in order, and returns a result for each.
-    pub(super) async fn run(
-        &self,
-        caller: &Caller,
-        mut writes: Vec<Write>,
-    ) -> Vec<Result<Reply, RequestError>> {
+    /// Carries out `writes` and then `calls`, in order, and returns a result for each.
+    pub(super) async fn run(&self, caller: &Caller, mut writes: Vec<Write>, mut calls: Vec<Call>) -> Replies {
         let mut results = Vec::new();
-        if self.can_join(&writes) {
-            results = Box::pin(self.run_joined(caller, &mut writes)).await;
+        if writes.is_empty() && calls.len() > 1 && self.can_join() {
+            (results, calls) = self.run_joined(caller, calls).await;
         }
+        writes.extend(calls.into_iter().map(Write::from));
         if !writes.is_empty() {
             results.extend(self.propose(caller, &writes).await.into_iter().map(|done| done?.reply()));
         }
@@ -117,31 +113,26 @@ impl Writes {
     }
 
     /// Hooks must see each call by itself.
-    fn can_join(&self, writes: &[Write]) -> bool {
-        writes.len() > 1
-            && self.has_keyspace.load(Ordering::Relaxed)
-            && self.pipeline.hooked().0.is_none()
-            && writes.iter().all(Write::is_plain)
+    fn can_join(&self) -> bool {
+        self.has_keyspace.load(Ordering::Relaxed) && self.pipeline.hooked().0.is_none()
     }
 
-    /// Proposes plain writes as one command. Returns the results of the first ones, and leaves the others in
-    /// `writes`: those were not applied, and never will be by this attempt.
-    async fn run_joined(&self, caller: &Caller, writes: &mut Vec<Write>) -> Vec<Result<Reply, RequestError>> {
-        let mut calls = Vec::with_capacity(writes.len());
-        calls.extend(writes.drain(..).filter_map(Write::into_call));
+    /// Proposes calls as one command. Returns the results of the first ones, and the other calls: those
+    /// were not applied, and this command never applies them.
+    async fn run_joined(&self, caller: &Caller, calls: Vec<Call>) -> (Replies, Vec<Call>) {
         let (count, joined) = (calls.len(), Write::unstamped(keyspace::Command::Pipeline { calls }));
-        let replies = match self.run_one(caller, &joined).await {
-            Ok(Reply::Array(replies)) => replies,
-            Ok(_) => return vec![Err(RequestError::internal("the reply is no array")); count],
+        let results: Replies = match self.run_one(caller, &joined).await {
+            Ok(Reply::Array(replies)) if replies.len() <= count => replies.into_iter().map(Ok).collect(),
+            Ok(_) => vec![Err(RequestError::internal("the replies do not match the commands")); count],
             // A missing permission or a full state may concern only some of the calls.
             Err(error) if is_refusal(&error) => Vec::new(),
-            Err(error) => return vec![Err(error); count],
+            Err(error) => vec![Err(error); count],
         };
-        if let keyspace::Command::Pipeline { calls } = joined.command {
-            let rest = calls.into_iter().skip(replies.len());
-            writes.extend(rest.map(|call| Write::unstamped(keyspace::Command::Call(call))));
-        }
-        replies.into_iter().map(Ok).collect()
+        let rest = match joined.command {
+            keyspace::Command::Pipeline { mut calls } => calls.split_off(results.len()),
+            _ => Vec::new(),
+        };
+        (results, rest)
     }
 
     pub(super) async fn run_one(&self, caller: &Caller, write: &Write) -> Result<Reply, RequestError> {

@@ -20,38 +20,23 @@ const MAX_BYTES: usize = 1 << 20;
 /// Maximum number of writes and scripts that can return values. Their replies arrive all at once.
 const MAX_WITH_VALUES: usize = 64;
 
-/// A request that can be part of a batch.
-pub(super) enum Job {
-    Read(Call),
-    /// With the outline if it is an `EXEC`.
-    Write(Write, Option<Outline>),
-    Script(Eval),
+/// What the jobs of a batch are.
+#[derive(Clone, Copy)]
+pub(super) enum Kind {
+    Reads,
+    Writes,
+    Scripts,
 }
 
-impl Job {
-    fn can_return_values(&self) -> bool {
-        let returns = |call: &Call| match &call.action {
-            Action::Read(_) => true,
-            Action::Write(write) => {
-                matches!(write, Set { get: true, .. } | GetDelete { .. } | GetExpire { .. })
-            }
-        };
-        match self {
-            // Reads are answered one by one.
-            Self::Read(_) => false,
-            Self::Write(Write { command: Command::Call(call), .. }, _) => returns(call),
-            Self::Write(Write { command: Command::Multi { calls, .. }, .. }, _) => calls.iter().any(returns),
-            Self::Write(..) | Self::Script(_) => true,
-        }
-    }
-}
-
-/// Invariant: at most one of `reads`, `writes` and `scripts` is not empty. So each request sees the
-/// effects of those before it, and of no later one.
+/// Invariant: all jobs are of one [`Kind`]. So each request sees the effects of those before it, and of
+/// no later one.
 #[derive(Default)]
 pub(super) struct Batch {
     pub(super) reads: Vec<Call>,
+    /// The writes up to the last one that is an `EXEC` or has a client's session.
     pub(super) writes: Vec<Write>,
+    /// The writes that follow those.
+    pub(super) calls: Vec<Call>,
     /// The outline of each `EXEC`, with its place among the writes.
     pub(super) outlines: VecDeque<(usize, Outline)>,
     pub(super) scripts: Vec<Eval>,
@@ -65,7 +50,7 @@ pub(super) struct Batch {
 impl Batch {
     /// The number of jobs.
     pub(super) fn len(&self) -> usize {
-        self.reads.len() + self.writes.len() + self.scripts.len()
+        self.reads.len() + self.writes.len() + self.calls.len() + self.scripts.len()
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -74,31 +59,50 @@ impl Batch {
             || self.with_values >= MAX_WITH_VALUES
     }
 
-    /// Whether all jobs are of the same kind as `job`.
-    pub(super) fn takes(&self, job: &Job) -> bool {
+    /// Whether all jobs are of this kind.
+    pub(super) fn takes(&self, kind: Kind) -> bool {
         self.len()
-            == match job {
-                Job::Read(_) => self.reads.len(),
-                Job::Write(..) => self.writes.len(),
-                Job::Script(_) => self.scripts.len(),
+            == match kind {
+                Kind::Reads => self.reads.len(),
+                Kind::Writes => self.writes.len() + self.calls.len(),
+                Kind::Scripts => self.scripts.len(),
             }
     }
 
-    /// Adds a job whose request has this many bytes.
-    pub(super) fn push(&mut self, job: Job, bytes: usize) {
-        debug_assert!(self.takes(&job), "a batch has one kind of job");
-        self.bytes += bytes;
-        self.with_values += usize::from(job.can_return_values());
-        match job {
-            Job::Read(call) => self.reads.push(call),
-            Job::Write(write, outline) => {
-                if let Some(outline) = outline {
-                    self.outlines.push_back((self.writes.len(), outline));
-                }
-                self.writes.push(write);
-            }
-            Job::Script(eval) => self.scripts.push(eval),
+    /// Adds a read, or a write outside a client's session. Its request has this many bytes.
+    pub(super) fn push_call(&mut self, call: Call, bytes: usize) {
+        if call.writes() {
+            self.count(Kind::Writes, bytes, returns_values(&call));
+            self.calls.push(call);
+        } else {
+            // Reads are answered one by one.
+            self.count(Kind::Reads, bytes, false);
+            self.reads.push(call);
         }
+    }
+
+    /// Adds any other write, with the outline if it is an `EXEC`.
+    pub(super) fn push_write(&mut self, write: Write, outline: Option<Outline>, bytes: usize) {
+        let returns_values = match &write.command {
+            Command::Call(call) => returns_values(call),
+            Command::Multi { calls, .. } => calls.iter().any(returns_values),
+            _ => true,
+        };
+        self.count(Kind::Writes, bytes, returns_values);
+        self.writes.extend(self.calls.drain(..).map(Write::from));
+        self.outlines.extend(outline.map(|outline| (self.writes.len(), outline)));
+        self.writes.push(write);
+    }
+
+    pub(super) fn push_script(&mut self, eval: Eval, bytes: usize) {
+        self.count(Kind::Scripts, bytes, true);
+        self.scripts.push(eval);
+    }
+
+    fn count(&mut self, kind: Kind, bytes: usize, returns_values: bool) {
+        debug_assert!(self.takes(kind), "a batch has one kind of job");
+        self.bytes += bytes;
+        self.with_values += usize::from(returns_values);
     }
 
     /// Keeps a reply until the jobs before it are answered.
@@ -113,4 +117,11 @@ impl Batch {
             write(&reply);
         }
     }
+}
+
+fn returns_values(call: &Call) -> bool {
+    matches!(
+        call.action,
+        Action::Read(_) | Action::Write(Set { get: true, .. } | GetDelete { .. } | GetExpire { .. })
+    )
 }

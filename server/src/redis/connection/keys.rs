@@ -8,54 +8,61 @@ use quorate_services::keyspace;
 use tokio::task::coop::consume_budget;
 
 use super::Connection;
-use super::batch::{Batch, Job};
+use super::batch::{Batch, Kind};
 use crate::pipeline::RequestError;
 use crate::redis::command::Command;
 use crate::redis::errors::lacks_primary;
 use crate::redis::writes::Write;
 use crate::scripts::Item;
 
+/// The kind of batch for an ordinary call, which most requests are. `None` if it needs
+/// [`Connection::submit`].
+pub(super) fn ordinary(call: &Call, command: &Command<'_>) -> Option<Kind> {
+    match call.action {
+        Action::Read(Read::Time) | Action::Write(Flush { .. }) => None,
+        Action::Read(_) => Some(Kind::Reads),
+        Action::Write(_) => command.stamp.is_none().then_some(Kind::Writes),
+    }
+}
+
 impl Connection<'_> {
-    /// Has `item` carried out, which is the meaning of `command`.
+    /// Has `item` carried out, which is the meaning of `command`, and no [`ordinary`] call.
     pub(super) async fn submit(&mut self, item: Item, command: &Command<'_>) -> io::Result<()> {
         let (port, stamp) = (self.port, command.stamp.unwrap_or_default());
-        let job = match item {
+        match item {
             // As in Redis, this needs no other server.
             Item::Call(Call { action: Action::Read(Read::Time), .. }) => {
                 let unix = port.pipeline.node().wall();
                 let parts = [unix / 1_000, unix % 1_000 * 1_000].map(|part| Reply::bulk(part.to_string()));
                 self.answer(Reply::Array(parts.into()));
-                return Ok(());
             }
             Item::Call(Call { action: Action::Write(Flush { all }), database }) => {
                 self.finish_batch().await?;
                 let flushed =
                     Box::pin(port.writes.flush(&self.caller, stamp, (!all).then_some(database))).await;
                 self.answer(flushed.unwrap_or_else(Reply::from));
-                return Ok(());
+            }
+            Item::Call(call) => {
+                self.prepare_batch(Kind::Writes).await?;
+                let write = Write { stamp, command: keyspace::Command::Call(call) };
+                self.batch.push_write(write, None, command.size());
             }
             Item::Eval(eval) if command.stamp.is_some() => {
                 self.finish_batch().await?;
                 let result = Box::pin(port.scripts.eval(&self.caller, stamp, self.database, eval)).await;
                 self.answer(result.unwrap_or_else(Reply::from));
-                return Ok(());
             }
-            Item::Eval(eval) => Job::Script(eval),
-            Item::Call(call) if call.writes() => {
-                Job::Write(Write { stamp, command: keyspace::Command::Call(call) }, None)
+            Item::Eval(eval) => {
+                self.prepare_batch(Kind::Scripts).await?;
+                self.batch.push_script(eval, command.size());
             }
-            Item::Call(call) => Job::Read(call),
-        };
-        self.add_to_batch(job, command.size()).await
+        }
+        Ok(())
     }
 
-    /// Adds a job whose request has this many bytes.
-    pub(super) async fn add_to_batch(&mut self, job: Job, bytes: usize) -> io::Result<()> {
-        if !self.batch.takes(&job) {
-            self.finish_batch().await?;
-        }
-        self.batch.push(job, bytes);
-        Ok(())
+    /// Finishes the batch unless it takes a job of this kind.
+    pub(super) async fn prepare_batch(&mut self, kind: Kind) -> io::Result<()> {
+        if self.batch.takes(kind) { Ok(()) } else { self.finish_batch().await }
     }
 
     /// Like [`Self::run_batch`], within a round. Boxed, so that the future of each request stays small.
@@ -72,8 +79,9 @@ impl Connection<'_> {
         let mut batch = take(&mut self.batch);
         if let Some(error) = self.outage.clone() {
             self.refuse_all(&mut batch, jobs, error);
-        } else if !batch.writes.is_empty() {
-            let results = port.writes.run(&self.caller, take(&mut batch.writes)).await;
+        } else if batch.takes(Kind::Writes) {
+            let results =
+                port.writes.run(&self.caller, take(&mut batch.writes), take(&mut batch.calls)).await;
             for (place, result) in results.into_iter().enumerate() {
                 let result = self.note_outage(result);
                 let reply = match batch.outlines.pop_front_if(|(of, _)| *of == place) {
@@ -82,7 +90,7 @@ impl Connection<'_> {
                 };
                 self.answer_job(&mut batch, &reply);
             }
-        } else if !batch.scripts.is_empty() {
+        } else if batch.takes(Kind::Scripts) {
             let scripts = take(&mut batch.scripts);
             for result in Box::pin(port.scripts.eval_each(&self.caller, self.database, scripts)).await {
                 let reply = self.note_outage(result).unwrap_or_else(Reply::from);

@@ -32,6 +32,7 @@ use quorate_ports::stream::Stream;
 use quorate_redis::{Database, Protocol, Reply};
 
 use self::batch::Batch;
+use self::keys::ordinary;
 use self::wire::{SMALL, Wire};
 use super::clients::Client;
 use super::command::{Command, Meaning};
@@ -40,7 +41,7 @@ use super::sentinel::Subscriptions;
 use super::shared::Shared;
 use super::transaction::Transaction;
 use crate::pipeline::RequestError;
-use crate::scripts::Stamp;
+use crate::scripts::{Item, Stamp};
 
 /// A connection to the Redis port.
 pub(super) struct Connection<'a> {
@@ -230,14 +231,20 @@ impl<'a> Connection<'a> {
                 self.wire.reply(&reply);
             }
             (_, Some(_), Some(user)) => self.enqueue(&command, &user),
-            (_, None, Some(_)) => self.carry_out(&command).await?,
+            (_, None, Some(_)) => match command.meaning(self.database) {
+                Meaning::Keys(Item::Call(call)) if let Some(kind) = ordinary(&call, &command) => {
+                    self.prepare_batch(kind).await?;
+                    self.batch.push_call(call, command.size());
+                }
+                meaning => self.carry_out(&command, meaning).await?,
+            },
         }
         Ok(())
     }
 
-    /// Carries out a command outside a transaction.
-    async fn carry_out(&mut self, command: &Command<'_>) -> io::Result<()> {
-        match (command.spec.name, command.meaning(self.database)) {
+    /// Carries out a command outside a transaction, which is no [`ordinary`] call.
+    async fn carry_out(&mut self, command: &Command<'_>, meaning: Meaning) -> io::Result<()> {
+        match (command.spec.name, meaning) {
             (_, Meaning::Keys(item)) => self.submit(item, command).await?,
             ("PING", Meaning::Known(_))
                 if self.wire.protocol == Protocol::Resp2 && !self.subscriptions.is_empty() =>
