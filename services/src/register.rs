@@ -14,6 +14,8 @@
 //!   `"binary":true`. `get` refuses it with the code `binary`. Over HTTP, `list` has it in a list of its
 //!   own.
 
+use std::borrow::Cow;
+
 use quorate_redis::{Bytes, Word};
 use quorate_service::codec::{self, CodecError, Raw};
 use quorate_service::{Context, Names, QueryContext, Refusal, Service, Table, Tables, View};
@@ -49,6 +51,7 @@ pub enum Command {
         #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         name: String,
         /// The new text.
+        #[serde(deserialize_with = "copied")]
         #[cfg_attr(feature = "schemas", schemars(length(max = MAX_TEXT_BYTES)))]
         text: String,
     },
@@ -59,6 +62,7 @@ pub enum Command {
         #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES)))]
         name: String,
         /// The text to append.
+        #[serde(deserialize_with = "copied")]
         #[cfg_attr(feature = "schemas", schemars(length(max = MAX_TEXT_BYTES)))]
         text: String,
     },
@@ -74,6 +78,7 @@ pub enum Command {
         #[cfg_attr(feature = "schemas", schemars(schema_with = "crate::schemas::text_or_null"))]
         expect: Option<String>,
         /// The new text.
+        #[serde(deserialize_with = "copied")]
         #[cfg_attr(feature = "schemas", schemars(length(max = MAX_TEXT_BYTES)))]
         text: String,
     },
@@ -100,6 +105,14 @@ impl Command {
 /// serde reads a missing `Option` field as null, unless a function deserializes the field.
 fn required<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
     Option::deserialize(deserializer)
+}
+
+/// Copies a long text from the input. For a `String`, bincode first fills a buffer with zeros.
+fn copied<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(transparent)]
+    struct Borrowed<'a>(#[serde(borrow)] Cow<'a, str>);
+    Ok(Borrowed::deserialize(deserializer)?.0.into_owned())
 }
 
 /// The reply to a [`Command`]. If a length is present without its text, the text is longer than
@@ -209,36 +222,54 @@ struct Changed<'a> {
 /// Invariant: its record begins with a text, so a service that reads the table as texts finds no damage.
 /// For a binary value that text is empty, and the bytes are in an extension.
 #[derive(PartialEq)]
-pub(super) struct Data(pub(super) Bytes);
+pub(super) struct Data {
+    bytes: Bytes,
+    /// Whether the bytes are not UTF-8. A write needs that twice, and the check reads all bytes.
+    is_binary: bool,
+}
+
+impl Data {
+    pub(super) fn new(bytes: Bytes) -> Self {
+        Self { is_binary: str::from_utf8(&bytes).is_err(), bytes }
+    }
+
+    fn text(text: String) -> Self {
+        Self { bytes: text.into(), is_binary: false }
+    }
+
+    pub(super) fn bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+}
 
 impl Content for Data {
     const TAG: char = 'r';
     const TABLE: Table<String, Self> = Table::of(Register::NAME, TABLE);
 
     fn encode(&self, record: &mut Vec<u8>) {
-        let text = str::from_utf8(&self.0);
-        codec::encode_into(text.unwrap_or_default(), record);
-        if text.is_err() {
-            codec::extend(record, BINARY, &Raw(&self.0));
+        if self.is_binary {
+            codec::encode_into("", record);
+            codec::extend(record, BINARY, &Raw(&self.bytes));
+        } else {
+            codec::encode_into(&Raw(&self.bytes), record);
         }
     }
 
     fn decode(record: &[u8]) -> Result<(Self, Option<End>), CodecError> {
-        let (mut bytes, end): (&[u8], _) = expiry::decode(record)?;
-        if bytes.is_empty() {
-            bytes = codec::decode_extended::<&[u8], _>(record, BINARY)?.1.unwrap_or(bytes);
-        }
-        Ok((Self(Bytes::copy_from_slice(bytes)), end))
+        let (text, end): (&[u8], _) = expiry::decode(record)?;
+        let binary =
+            if text.is_empty() { codec::decode_extended::<&[u8], _>(record, BINARY)?.1 } else { None };
+        let bytes = Bytes::copy_from_slice(binary.unwrap_or(text));
+        Ok((Self { bytes, is_binary: binary.is_some() }, end))
     }
 
     fn size(&self) -> usize {
-        self.0.len()
+        self.bytes.len()
     }
 
     fn emit_change(context: &mut Context<'_>, name: &str, previous: Option<&Self>, new: Option<&Self>) {
         if new != previous {
-            let bytes = new.map(|new| &new.0[..]);
-            let binary = bytes.is_some_and(|bytes| str::from_utf8(bytes).is_err());
+            let (bytes, binary) = (new.map(|new| &new.bytes[..]), new.is_some_and(|new| new.is_binary));
             let event =
                 Changed { name, text: repeated(bytes), length: length(bytes), binary, expired: false };
             context.emit_for(Register::NAME, name, &event);
@@ -268,17 +299,18 @@ impl Service for Register {
         let name = command.name().clone();
         names::check(&name)?;
         let slot = Slot::<Data>::read(tables, &name);
-        let previous = slot.value().map(|data| &data.0[..]);
+        let previous = slot.value().map(|data| &data.bytes[..]);
         let appends = matches!(command, Command::Append { .. });
-        let text = text_after(command, previous)?;
+        let new = data_after(command, previous)?;
+        let text = new.as_ref().map(|data| &data.bytes[..]);
         let reply = Reply {
             previous: repeated(previous).filter(|_| !appends).map(str::to_owned),
             previous_length: length(previous),
-            text: repeated(text.as_deref()).map(str::to_owned),
-            length: length(text.as_deref()),
+            text: repeated(text).map(str::to_owned),
+            length: length(text),
         };
         let end = slot.end().filter(|_| appends);
-        slot.write(tables, context, text.map(|text| Data(text.into())).as_ref(), end);
+        slot.write(tables, context, new.as_ref(), end);
         Ok(reply)
     }
 
@@ -329,7 +361,7 @@ fn answer(view: &View<'_>, query: Query) -> Result<FullAnswer, Refusal> {
     Ok(match query {
         Query::Get { name } => {
             names::check(&name)?;
-            let text = expiry::get::<Data>(view, &name).map(|data| text_of(&name, data.0)).transpose()?;
+            let text = expiry::get::<Data>(view, &name).map(|data| text_of(&name, data.bytes)).transpose()?;
             FullAnswer::Get { text }
         }
         Query::List(listing) => {
@@ -337,7 +369,7 @@ fn answer(view: &View<'_>, query: Query) -> Result<FullAnswer, Refusal> {
             let mut registers = Vec::with_capacity(page.rows.len());
             let mut binary = Vec::new();
             for (name, data) in page.rows {
-                match String::from_utf8(data.0.into()) {
+                match String::from_utf8(data.bytes.into()) {
                     Ok(text) => registers.push(Row { name, text }),
                     Err(other) => binary.push(BinaryRow { name, value: Word(other.into_bytes().into()) }),
                 }
@@ -377,24 +409,24 @@ pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
     })
 }
 
-/// Returns the register's text after the command.
-fn text_after(command: Command, previous: Option<&[u8]>) -> Result<Option<Vec<u8>>, Refusal> {
+/// Returns the register's value after the command.
+fn data_after(command: Command, previous: Option<&[u8]>) -> Result<Option<Data>, Refusal> {
     match command {
         Command::Set { text, .. } => {
             check_length(text.len())?;
-            Ok(Some(text.into()))
+            Ok(Some(Data::text(text)))
         }
         Command::Append { text, .. } => {
             let previous = previous.unwrap_or_default();
             check_length(previous.len() + text.len())?;
-            Ok(Some([previous, text.as_bytes()].concat()))
+            Ok(Some(Data::new([previous, text.as_bytes()].concat().into())))
         }
         Command::CompareAndSet { expect, text, .. } => {
             check_length(text.len())?;
             if expect.as_ref().map(String::as_bytes) != previous {
                 return Err(compare_failed(previous));
             }
-            Ok(Some(text.into()))
+            Ok(Some(Data::text(text)))
         }
         Command::Delete { .. } => Ok(None),
     }

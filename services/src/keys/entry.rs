@@ -33,7 +33,7 @@ impl<'a> Entry<'a> {
             }
             Kind::Register => {
                 let slot = Slot::<Data>::read(tables, &key.name);
-                let value = slot.value().map(|data| Value::Bytes(data.0.to_vec()));
+                let value = slot.value().map(|data| Value::Bytes(data.bytes().to_vec()));
                 Self { key, value, end: slot.end(), row: Row::Register(slot) }
             }
         }
@@ -79,7 +79,12 @@ impl<'a> Entry<'a> {
             }
             Row::Register(slot) => {
                 let bytes = value.map(|value| check::bytes(self.key, value)).transpose()?;
-                slot.write(tables, context, bytes.map(|bytes| Data(bytes.to_vec().into())).as_ref(), end);
+                slot.write(
+                    tables,
+                    context,
+                    bytes.map(|bytes| Data::new(bytes.to_vec().into())).as_ref(),
+                    end,
+                );
             }
         }
         Ok(Outcome { previous, ..describe(tables, self.key, value, end) })

@@ -98,7 +98,7 @@ impl<'a> Named<'a> {
     pub(crate) fn value(&self) -> Option<Value> {
         match &self.register {
             None => self.counter.value().copied().map(Value::Number),
-            Some(register) => register.value().map(|data| Value::Bytes(data.0.clone())),
+            Some(register) => register.value().map(|data| Value::Bytes(data.bytes().clone())),
         }
     }
 
@@ -132,7 +132,7 @@ impl<'a> Named<'a> {
         let register = self.register.unwrap_or_else(|| Slot::read(tables, self.name));
         let read = if is_unread { register.size() } else { 0 };
         self.counter.remove(tables, context);
-        register.write(tables, context, value.map(|value| Data(value.into_bytes())).as_ref(), end);
+        register.write(tables, context, value.map(|value| Data::new(value.into_bytes())).as_ref(), end);
         read
     }
 }
