@@ -120,7 +120,8 @@ impl RowCache {
     }
 
     /// Changes or removes a row. Returns the amount by which that changes the state hash.
-    pub(super) fn set(&mut self, slot: usize, value: Option<&[u8]>) -> u128 {
+    /// A blind write is one to a row that was neither read nor in the cache.
+    pub(super) fn set(&mut self, slot: usize, value: Option<&[u8]>, is_blind: bool) -> u128 {
         let (row, live) = (&mut self.rows[slot], &mut self.live);
         let dirty = match row.dirty {
             Some(dirty) if dirty.epoch == live.id => {
@@ -135,7 +136,7 @@ impl RowCache {
                 }
                 let (place, is_new) = (live.slots.len() as u32, frozen.is_none() && row.value.is_none());
                 live.slots.push(slot as u32);
-                *row.dirty.insert(Dirty { epoch: live.id, place, is_new })
+                *row.dirty.insert(Dirty { epoch: live.id, place, is_new, is_blind })
             }
         };
         if row.value.is_none() && value.is_some() {
@@ -195,8 +196,8 @@ impl RowCache {
     pub(super) fn release_frozen(&mut self, most: usize) -> bool {
         for place in (0..self.frozen.slots.len()).rev().take(most) {
             if let Some(slot) = self.frozen.slot(place, &self.rows) {
-                self.rows[slot].dirty = None;
-                if !is_worth_keeping(&self.rows[slot]) || self.weight > self.budget {
+                let is_blind = self.rows[slot].dirty.take().is_some_and(|dirty| dirty.is_blind);
+                if is_blind || !is_worth_keeping(&self.rows[slot]) || self.weight > self.budget {
                     self.remove(slot);
                 }
             }
@@ -280,7 +281,7 @@ mod tests {
 
     fn overwrite(cache: &mut RowCache, key: u8, value: &[u8]) {
         let slot = cache.find(&[key]).unwrap_or_else(|| cache.insert(Row::clean(&[key], Some(b"old"))));
-        cache.set(slot, Some(value));
+        cache.set(slot, Some(value), false);
     }
 
     fn flush(cache: &mut RowCache) {
@@ -310,14 +311,16 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_leaves_only_short_rows() {
+    fn a_flush_leaves_only_short_rows_that_were_read() {
         let mut cache = RowCache::new(CACHE_BYTES);
         overwrite(&mut cache, 1, &[7; MAX_CLEAN_VALUE]);
         overwrite(&mut cache, 2, &[7; MAX_CLEAN_VALUE + 1]);
         overwrite(&mut cache, 3, b"removed");
-        cache.set(cache.find(&[3]).unwrap(), None);
+        cache.set(cache.find(&[3]).unwrap(), None, false);
+        let blind = cache.insert(Row::clean(&[4], None));
+        cache.set(blind, Some(b"blind"), true);
         flush(&mut cache);
-        assert_eq!([1, 2, 3].map(|key| cache.get(&[key]).is_some()), [true, false, false]);
+        assert_eq!([1, 2, 3, 4].map(|key| cache.get(&[key]).is_some()), [true, false, false, false]);
         assert_eq!(cache.weight, ROW_BYTES + MAX_CLEAN_VALUE);
     }
 }

@@ -116,19 +116,19 @@ impl OverlaidRows {
         for count in &self.key_counts {
             count.before_change(self, key, value)?;
         }
-        let slot = match self.cache.find(key) {
-            Some(slot) => slot,
+        let (slot, is_blind) = match self.cache.find(key) {
+            Some(slot) => (slot, false),
             None => {
                 // All reads of this key, because they are about to be out of date.
-                let row = match self.reads.get_mut().extract_if(.., |row| *row.key == *key).last() {
-                    Some(row) => row,
-                    None => Row::clean(key, stored(&*self.store)?.as_deref()),
-                };
+                let read = self.reads.get_mut().extract_if(.., |row| *row.key == *key).last();
                 self.cache_reads();
-                self.cache.insert(row)
+                match read {
+                    Some(row) => (self.cache.insert(row), false),
+                    None => (self.cache.insert(Row::clean(key, stored(&*self.store)?.as_deref())), true),
+                }
             }
         };
-        self.hash = self.hash.wrapping_add(self.cache.set(slot, value));
+        self.hash = self.hash.wrapping_add(self.cache.set(slot, value, is_blind));
         Ok(())
     }
 }

@@ -33,6 +33,9 @@ pub(super) struct Dirty {
     pub(super) place: u32,
     /// Neither the store nor a flush has this key, so a removal leaves nothing to flush.
     pub(super) is_new: bool,
+    /// The row was written without being read, like an entry of an index or a queue. Few such rows are
+    /// looked up later.
+    pub(super) is_blind: bool,
 }
 
 impl Row {

@@ -12,7 +12,7 @@ use crate::identity::Identity;
 use crate::sometimes;
 use crate::store::{FlushMeta, Store};
 
-/// Number of rows that a flush handles while the state is locked: less than a millisecond's work.
+/// Number of rows that a flush handles while the state is locked: a few milliseconds' work at most.
 const STEP: usize = 4_096;
 
 impl State {
