@@ -27,7 +27,7 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_FLUSH_INTERVAL: Duration = Duration::from_secs(20);
 /// The interval is at least this many times as long as a flush takes. A flush of a large table
 /// writes nearly all of its pages, even if only one row in a thousand has changed.
-const FLUSH_PAUSES: u32 = 20;
+const FLUSH_PAUSES: u32 = 40;
 /// Maximum number of log entries between flushes. It bounds the replay after a crash, and the size
 /// of the log.
 const FLUSH_ENTRIES: u64 = 20_000;
