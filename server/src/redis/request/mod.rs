@@ -210,10 +210,20 @@ impl RequestReader {
 
     /// Reads a line with a length, such as `$5`. A null array counts as an empty one, as in Redis.
     fn length(&mut self, kind: u8) -> Result<Option<usize>, ProtocolError> {
-        match self.input.get(self.at) {
-            Some(&found) if found != kind => return Err(ProtocolError::Unexpected { wanted: kind, found }),
-            _ => {}
-        }
+        let (length, bytes) = match self.input[self.at..] {
+            [found, ..] if found != kind => return Err(ProtocolError::Unexpected { wanted: kind, found }),
+            // Most lengths have one or two digits.
+            [_, ones @ b'0'..=b'9', b'\r', b'\n', ..] => (ones - b'0', 4),
+            [_, tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
+                (10 * (tens - b'0') + (ones - b'0'), 5)
+            }
+            _ => return self.any_length(kind),
+        };
+        self.at += bytes;
+        Ok(Some(length.into()))
+    }
+
+    fn any_length(&mut self, kind: u8) -> Result<Option<usize>, ProtocolError> {
         let Some(line) = self.take_line(MAX_LENGTH_LINE)? else { return Ok(None) };
         let digits = self.input[line].get(1..).unwrap_or_default();
         if kind == b'*' && digits == b"-1" {
