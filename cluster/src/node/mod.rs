@@ -208,12 +208,12 @@ impl Node {
     /// Those of [`Self::propose`], for all commands together.
     ///
     /// [`MAX_DELTAS_PER_ENTRY`]: quorate_machine::delta::MAX_DELTAS_PER_ENTRY
-    pub async fn propose_all(
+    pub fn propose_all(
         &self,
         commands: impl Into<Arc<Vec<Command>>>,
         deadline: impl Into<Instant>,
-    ) -> Result<Vec<Outcome>> {
-        self.parts.proposer.propose_all(commands.into(), deadline.into()).await
+    ) -> impl Future<Output = Result<Vec<Outcome>>> {
+        self.parts.proposer.propose_all(commands.into(), deadline.into())
     }
 
     /// From now on, `runner` answers the commands of [`SCRIPT_SERVICE`] while this server leads. Only
@@ -310,8 +310,12 @@ impl Node {
     ///
     /// # Errors
     /// When that does not happen before `deadline`. A read never changes anything.
-    pub async fn read_point(&self, level: ReadLevel, deadline: impl Into<Instant>) -> Result<ReadPoint> {
-        self.parts.reader.read_point(level, deadline.into()).await
+    pub fn read_point(
+        &self,
+        level: ReadLevel,
+        deadline: impl Into<Instant>,
+    ) -> impl Future<Output = Result<ReadPoint>> {
+        self.parts.reader.read_point(level, deadline.into())
     }
 
     /// Waits until this server has applied more than `revision`. A query calls this when it has found a
@@ -389,6 +393,11 @@ impl Node {
     /// Like [`Self::check_serves`], without waiting.
     pub fn serves(&self) -> bool {
         self.parts.mode.serves()
+    }
+
+    /// Returns whether [`Self::check_serves`] and [`Self::await_primary`] would succeed at once.
+    pub fn admits(&self) -> bool {
+        self.parts.mode.admits()
     }
 
     /// Waits until there is a primary, for at most `limit`.

@@ -174,8 +174,16 @@ impl Pipeline {
         Ok(self.node.check_serves(NO_PRIMARY_PATIENCE).await?)
     }
 
+    /// Checks that this server serves clients, and waits for a primary.
     async fn admit(&self) -> Result<(), RequestError> {
-        self.serves().await?;
-        self.primary().await
+        if self.node.admits() {
+            return Ok(());
+        }
+        // Boxed, because it is rare, and would make the future of every request larger.
+        Box::pin(async {
+            self.serves().await?;
+            self.primary().await
+        })
+        .await
     }
 }

@@ -34,14 +34,13 @@ impl Pipeline {
             }
             level => level,
         };
-        let confirming = async {
-            self.serves().await?;
-            if !matches!(level, ReadLevel::Stale { .. }) {
-                self.primary().await?;
-            }
-            self.confirm(level, deadline()).await
+        let note = |error: &RequestError| self.refusals.note(error, 1);
+        let admitted = match level {
+            ReadLevel::Stale { .. } => self.serves().await,
+            ReadLevel::Linearizable | ReadLevel::Lease => self.admit().await,
         };
-        confirming.await.inspect_err(|error| self.refusals.note(error, 1))
+        admitted.inspect_err(note)?;
+        self.confirm(level, deadline()).await.inspect_err(note)
     }
 
     /// Asks the node for a read point, and measures how long a confirmation takes.

@@ -75,6 +75,11 @@ impl Mode {
         !self.core.info.witness && (!self.is_passive() || self.core.is_leader())
     }
 
+    /// Whether this server can serve a request now, without waiting for a primary.
+    pub(crate) fn admits(&self) -> bool {
+        self.serves() && self.core.working_leader().is_some() && self.lifecycle.check_readable().is_ok()
+    }
+
     /// On the primary: the time since it last heard a server that serves clients, which is zero if it
     /// serves them itself. `None` if there is no such server.
     pub(crate) fn serving_silence(&self) -> Option<Duration> {
