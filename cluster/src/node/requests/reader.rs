@@ -39,6 +39,9 @@ const OPEN_GROUPS: usize = 4;
 /// Maximum number of rounds in flight. A second round can start while the first is still waiting
 /// for replies.
 const ROUNDS: usize = 2;
+/// After a round with this many reads, a second one starts only for at least as many. Reads from other
+/// threads arrive one by one, and would otherwise cause many small rounds.
+const CROWD: usize = 16;
 /// Time limit for a round.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -121,6 +124,8 @@ struct Waiting {
 struct Queue {
     groups: Vec<Waiting>,
     reads: usize,
+    /// The number of reads that [`run`] waits for.
+    wanted: usize,
     /// Whether [`run`] has stopped.
     is_closed: bool,
 }
@@ -133,7 +138,7 @@ pub(crate) struct Reader {
     lanes: Arc<Lanes>,
     clock: Arc<LeaderClock>,
     queue: Mutex<Queue>,
-    /// Wakes [`run`] for the first read in the queue.
+    /// Wakes [`run`] when the queue has the reads that it waits for.
     arrived: Notify,
     /// The start of the last confirmed round whose index has been applied here.
     confirmed: Mutex<Option<Instant>>,
@@ -143,9 +148,10 @@ pub(crate) struct Reader {
 pub(crate) struct Inbox(Arc<Reader>);
 
 impl Inbox {
-    /// Waits for reads, and takes all of them.
-    async fn take(&self, is_alone: bool) -> Queue {
-        while self.0.queue().groups.is_empty() {
+    /// Waits for `wanted` reads, and takes all that are waiting.
+    async fn take(&self, wanted: usize, is_alone: bool) -> Queue {
+        self.0.queue().wanted = wanted;
+        while self.0.queue().reads < wanted {
             self.0.arrived.notified().await;
         }
         if !is_alone {
@@ -257,6 +263,9 @@ impl Reader {
             return Err(NodeError::not_applied(Code::Overloaded, text).retry_after(50));
         }
         queue.reads += 1;
+        if queue.reads == queue.wanted {
+            self.arrived.notify_one();
+        }
         let mut open = queue.groups.iter().rev().take(OPEN_GROUPS);
         if let Some(waiting) = open.find(|waiting| waiting.kind == kind && waiting.group.suits(deadline)) {
             return Ok(waiting.group.join());
@@ -274,8 +283,6 @@ impl Reader {
         });
         let answer = group.join();
         queue.groups.push(Waiting { kind, group, reply });
-        drop(queue);
-        self.arrived.notify_one();
         Ok(answer)
     }
 
@@ -438,10 +445,11 @@ pub(crate) async fn run(reader: Arc<Reader>, inbox: Inbox) {
     let (mut rounds, mut last_reads) = (FuturesUnordered::new(), 0);
     loop {
         let (room, is_alone) = (rounds.len() < ROUNDS, last_reads <= 1 && rounds.is_empty());
+        let wanted = if rounds.is_empty() || last_reads < CROWD { 1 } else { last_reads };
         let Queue { groups, reads, .. } = tokio::select! {
             biased;
             Some(()) = rounds.next(), if !rounds.is_empty() => continue,
-            queue = inbox.take(is_alone), if room => queue,
+            queue = inbox.take(wanted, is_alone), if room => queue,
         };
         last_reads = reads;
         let (leases, confirmed): (Vec<_>, Vec<_>) =
