@@ -10,7 +10,7 @@ use quorate_service::{Millis, Readable, Table, Tables, Timed as _};
 /// The work of one sweep, in bytes that it reads.
 pub(super) const SWEEP_BUDGET: usize = 4 << 20;
 /// Removing a row takes as long as reading this many bytes.
-pub(super) const ROW_COST: usize = 4 << 10;
+pub(super) const ROW_COST: usize = 8 << 10;
 
 type Entry = (u64, String);
 

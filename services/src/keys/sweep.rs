@@ -1,4 +1,4 @@
-//! Removes the rows of expired keys, and emits their events. A tick removes at most about 1,000 for
+//! Removes the rows of expired keys, and emits their events. A tick removes at most about 500 for
 //! TTLs, and as many for leases, so that neither delays the other.
 
 use quorate_service::{Context, Tables};

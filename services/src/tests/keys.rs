@@ -122,7 +122,7 @@ fn ticks_remove_keys_that_expire_together_in_bounded_steps() {
     cluster.post_many(2_500, "keys/add", |n| json!({"counter": format!("c{n}"), "amount": 1, "ttl_ms": 100}));
     assert_eq!(cluster.next_deadline(), Some(100));
     cluster.now = 100;
-    assert_eq!(cluster.drain("counter", "counters"), [1_477, 454, 0]);
+    assert_eq!(cluster.drain("counter", "counters"), [1_988, 1_476, 964, 452, 0]);
     assert_eq!(cluster.next_deadline(), None);
 
     let lease = cluster.post("locks/create_lease", json!({})).unwrap()["lease"].take();
@@ -132,7 +132,7 @@ fn ticks_remove_keys_that_expire_together_in_bounded_steps() {
         |n| json!({"counter": format!("c{n}"), "amount": 1, "lease": lease}),
     );
     cluster.post("locks/revoke_lease", json!({"lease": lease})).unwrap();
-    assert_eq!(cluster.drain("counter", "counters"), [1_477, 454, 0]);
+    assert_eq!(cluster.drain("counter", "counters"), [1_988, 1_476, 964, 452, 0]);
     assert_eq!(cluster.next_deadline(), None);
 }
 
