@@ -27,6 +27,8 @@ pub use self::members::MemberOrigins;
 use crate::problem::ErrorResponse;
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+/// The headers besides `Host` for which a request can be refused, or its response shared.
+static CHECKED: [HeaderName; 3] = [header::ORIGIN, SEC_FETCH_SITE, header::CONTENT_ENCODING];
 const PRIVATE_NETWORK: HeaderName = HeaderName::from_static("access-control-request-private-network");
 const ALLOW_PRIVATE_NETWORK: HeaderName = HeaderName::from_static("access-control-allow-private-network");
 /// All methods that our ports use.
@@ -249,6 +251,10 @@ impl Allowed {
             Ok(sent_to) => sent_to,
             Err(problem) => return Verdict::refused(problem),
         };
+        // One pass over the names costs less than the look-ups below.
+        if !headers.keys().any(|name| CHECKED.contains(name)) {
+            return Verdict::Accepted;
+        }
         let origin = match self.check_origin(headers, sent_to.as_ref()) {
             Ok(origin) => origin,
             Err(_) if self.members.is_some() && members::is_link_to_dashboard(request) => None,
