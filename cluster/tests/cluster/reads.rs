@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_cluster::error::Code;
 use quorate_cluster::node::{Node, ReadLevel};
 use tokio::time::Instant;
@@ -120,5 +121,30 @@ async fn a_server_that_has_not_caught_up_answers_no_reads() {
     eventually("two of three servers recover", async || node.ready()).await;
     assert_eq!(tally::read(&node, "hits", ReadLevel::Linearizable, within(5000)).await.unwrap(), 1);
     cluster.start("S3").await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_never_share_a_round_in_flight_and_only_a_crowd_overlaps_with_a_crowd() {
+    let cluster = Cluster::start_three().await;
+    let primary = cluster.primary().await;
+    let name = cluster.others(&primary).remove(0);
+    let node = cluster.node(&name);
+    // The later reads begin so soon that their deadlines would suit the group of the first ones.
+    let (trip, pause) = (Duration::from_millis(40), Duration::from_millis(2));
+    cluster.net.delay(&name, &primary, trip);
+    let read = async |count| {
+        let begun = Instant::now();
+        join_all((0..count).map(|_| age(&node, ReadLevel::Linearizable))).await;
+        begun.elapsed()
+    };
+    for (first, later, overlaps) in [(3, 1, true), (20, 20, true), (20, 1, false)] {
+        let (_, time) = tokio::join!(read(first), async {
+            tokio::time::sleep(pause).await;
+            read(later).await
+        });
+        assert!(time >= trip, "{later} after {first}: {time:?}");
+        assert_eq!(time < trip * 3 / 2, overlaps, "{later} after {first}: {time:?}");
+    }
     cluster.finish().await;
 }
