@@ -113,11 +113,18 @@ impl Pipeline {
 
     /// Waits for a primary, and checks that this server serves clients.
     async fn await_election(&self) -> Result<(), RequestError> {
-        if self.node.await_primary(Duration::ZERO).await.is_err() && !self.node.is_witness() {
-            let patience = if self.note_primary() { NO_PRIMARY_PATIENCE } else { REQUEST_TIMEOUT };
-            self.node.await_primary(patience).await?;
+        if self.node.admits() {
+            return Ok(());
         }
-        self.serves().await
+        // Boxed, because it is rare, and would make the future of every request larger.
+        Box::pin(async {
+            if self.node.await_primary(Duration::ZERO).await.is_err() && !self.node.is_witness() {
+                let patience = if self.note_primary() { NO_PRIMARY_PATIENCE } else { REQUEST_TIMEOUT };
+                self.node.await_primary(patience).await?;
+            }
+            self.serves().await
+        })
+        .await
     }
 
     /// Notes whether this server knows a primary, and returns whether it has known none for longer than
