@@ -3,7 +3,7 @@
 //!
 //! 64 sessions in turn, or one session as in a batch, add to 1,000 counters. Each request
 //! acknowledges the replies to all requests before its own log entry. No flush runs, so the rows
-//! stay in the overlay, and the result is the work of one core per command. Entries are encoded
+//! stay in the cache, and the result is the work of one core per command. Entries are encoded
 //! outside the measured time. A "repeated batch" is the retry of the entry before it.
 
 mod support;

@@ -4,8 +4,7 @@ use std::process::ExitCode;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Under load, jemalloc halved the 99th percentile of latency compared with mimalloc. See
-/// docs/book/src/performance.md.
+/// Under load, jemalloc halved the 99th percentile of latency compared with mimalloc.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
