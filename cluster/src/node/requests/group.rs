@@ -21,14 +21,16 @@ pub(super) struct Group<T> {
 
 impl<T: Send + Sync + 'static> Group<T> {
     /// Opens a group that gets the output of `wait`, which must end by `deadline`. It runs in a task of
-    /// its own, so it does not depend on any request that may be cancelled.
-    pub(super) fn open(deadline: Instant, wait: impl Future<Output = T> + Send + 'static) -> Self {
+    /// its own, so it does not depend on any request that may be cancelled. If the runtime of that task
+    /// shuts down first, the group gets `lost()`.
+    pub(super) fn open(
+        deadline: Instant,
+        wait: impl Future<Output = T> + Send + 'static,
+        lost: fn() -> T,
+    ) -> Self {
         let answer = Arc::new(SetOnce::new());
-        let shared = Arc::clone(&answer);
-        tokio::spawn(async move {
-            // Nothing else sets it.
-            let _ = shared.set(wait.await);
-        });
+        let promise = Promise { answer: Arc::clone(&answer), lost };
+        tokio::spawn(async move { promise.keep(wait.await) });
         Self { deadline, answer }
     }
 
@@ -41,5 +43,41 @@ impl<T: Send + Sync + 'static> Group<T> {
     /// Returns the answer, to wait for.
     pub(super) fn join(&self) -> Arc<SetOnce<T>> {
         Arc::clone(&self.answer)
+    }
+}
+
+/// Sets an answer, at the latest when it is dropped.
+struct Promise<T> {
+    answer: Arc<SetOnce<T>>,
+    lost: fn() -> T,
+}
+
+impl<T> Promise<T> {
+    fn keep(&self, answer: T) {
+        // Nothing else sets it.
+        let _ = self.answer.set(answer);
+    }
+}
+
+impl<T> Drop for Promise<T> {
+    fn drop(&mut self) {
+        if !self.answer.initialized() {
+            self.keep((self.lost)());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_is_answered_when_its_runtime_shuts_down() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let answer =
+            runtime.block_on(async { Group::open(Instant::now(), std::future::pending(), || "lost").join() });
+        assert_eq!(answer.get(), None);
+        drop(runtime);
+        assert_eq!(answer.get(), Some(&"lost"));
     }
 }

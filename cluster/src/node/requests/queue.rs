@@ -122,16 +122,16 @@ struct Waiting {
 impl Waiting {
     fn open(&Submission { deadline, forwarded, .. }: &Submission<'_>) -> Self {
         let (reply, done) = oneshot::channel();
-        let group = Group::open(deadline, async move {
+        let stopped = || {
+            Err(NodeError::unknown(Code::ShuttingDown, "this server stopped before the command was finished"))
+        };
+        let wait = async move {
             match timeout_at(deadline, done).await {
-                Ok(Ok(done)) => done,
-                Ok(Err(_)) => {
-                    let text = "this server stopped before the command was finished";
-                    Err(NodeError::unknown(Code::ShuttingDown, text))
-                }
+                Ok(done) => done.unwrap_or_else(|_| stopped()),
                 Err(_) => Err(timed_out()),
             }
-        });
+        };
+        let group = Group::open(deadline, wait, stopped);
         Self { requests: Vec::new(), size: Size::default(), forwarded, group, reply }
     }
 

@@ -273,14 +273,17 @@ impl Reader {
         let (reply, round) = oneshot::channel();
         // Weak, because a cancelled read must not keep the state of a stopped node open.
         let reader = Arc::downgrade(self);
-        let group = Group::open(deadline, async move {
+        let wait = async move {
             let mut round = await_round(round, deadline).await;
             let confirmed = Instant::now();
             if let (Ok(done), true) = (&round, kind.catches_up) {
                 round = await_applied(&reader, *done, kind.lease, deadline).await;
             }
             Answer { round, confirmed, caught_up: Instant::now() }
-        });
+        };
+        let lost =
+            || Answer { round: Err(shutting_down()), confirmed: Instant::now(), caught_up: Instant::now() };
+        let group = Group::open(deadline, wait, lost);
         let answer = group.join();
         queue.groups.push(Waiting { kind, group, reply });
         Ok(answer)

@@ -49,7 +49,7 @@ impl Default for Scripts {
 pub struct Submitted(Pending);
 
 impl Submitted {
-    /// Waits for the outcome.
+    /// Waits for the outcome until `deadline`, but at most until 10 s after the submission.
     ///
     /// # Errors
     /// Those of [`Node::propose`](crate::node::Node::propose), after one attempt on this server.
@@ -111,7 +111,6 @@ impl Proposer {
     }
 
     fn submit_one(&self, command: Command, passes_hold: bool) -> Result<Submitted> {
-        // The caller's own deadline is earlier.
         let (commands, deadline) = (&Arc::new(vec![command]), Instant::now() + FORWARD_TIMEOUT);
         let request = Submission { commands, deadline, forwarded: true, passes_hold };
         self.queue.submit(&request, || self.check_accepts()).map(Submitted)
