@@ -124,14 +124,15 @@ impl Kept {
         }
     }
 
-    /// Returns up to `limit` events after `after` that `wanted` accepts, and the position for the
-    /// next call.
+    /// Returns up to `limit` events after `after` that both filters accept, and the position for the
+    /// next call. Only those with a `wanted_topic` are converted to JSON.
     pub(super) fn read(
         &self,
         tables: &View<'_>,
         after: Position,
         limit: usize,
-        wanted: impl Fn(&Stored<'_>) -> bool,
+        wanted_topic: impl Fn(&str, &str) -> bool,
+        wanted: impl Fn(&Event) -> bool,
     ) -> Result<(Vec<(Position, Event)>, Position), Compacted> {
         let evicted = tables.get(&STATE, &()).unwrap_or_default();
         if after < evicted.through {
@@ -148,8 +149,8 @@ impl Kept {
                 }
                 if event.position > after {
                     next = event.position;
-                    if wanted(&event) {
-                        found.push((event.position, event.render()?));
+                    if wanted_topic(event.service, event.topic) {
+                        found.extend(Some((next, event.render()?)).filter(|(_, event)| wanted(event)));
                     }
                 }
             }

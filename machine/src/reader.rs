@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use quorate_service::events::{Emitted, Stored};
+use quorate_service::events::Emitted;
 use quorate_service::tables::{Damage, Rows, Scratch, View};
 use quorate_service::{Context, Event, Lookup, Millis, Position, QueryContext, Refusal, Waits};
 
@@ -349,9 +349,23 @@ impl<'a> Reader<'a> {
         &self,
         after: Position,
         limit: usize,
-        wanted: impl Fn(&Stored<'_>) -> bool,
+        wanted: impl Fn(&Event) -> bool,
     ) -> Result<Result<(Vec<(Position, Event)>, Position), Compacted>, Damage> {
-        self.view(events::NAMESPACE, |view| self.machine.events.read(view, after, limit, wanted))
+        self.view(events::NAMESPACE, |view| self.machine.events.read(view, after, limit, |_, _| true, wanted))
+    }
+
+    /// Like [`Self::events`], but `wanted` gets only the service and the topic, which is faster.
+    ///
+    /// # Errors
+    /// Those of [`Self::events`].
+    #[expect(clippy::type_complexity, reason = "callers handle the two errors at different places")]
+    pub fn events_by_topic(
+        &self,
+        after: Position,
+        limit: usize,
+        wanted: impl Fn(&str, &str) -> bool,
+    ) -> Result<Result<(Vec<(Position, Event)>, Position), Compacted>, Damage> {
+        self.view(events::NAMESPACE, |view| self.machine.events.read(view, after, limit, wanted, |_| true))
     }
 
     /// Whether there may be events after `after` that `filter` accepts. If not, a watch misses

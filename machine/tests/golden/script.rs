@@ -244,8 +244,7 @@ impl Runner {
         let after = args.take_key("after").map(position).transpose()?.unwrap_or((0, 0));
         let limit = parsed(args.take_key("limit"))?.unwrap_or(usize::MAX);
         let topic = args.take_key("topic");
-        let wanted =
-            |event: &quorate_service::events::Stored<'_>| topic.is_none_or(|topic| event.topic == topic);
+        let wanted = |event: &quorate_service::Event| topic.is_none_or(|topic| event.topic == topic);
         let (events, (revision, number)) = match self.replicas.ask(|m| m.events(after, limit, wanted))? {
             Ok(found) => found,
             Err(compacted) => return Ok(format!("{compacted:?}")),

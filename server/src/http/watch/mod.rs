@@ -387,8 +387,8 @@ impl Watch {
         if !machine.may_have_events(self.after, &self.filter) {
             return Ok(Ok((Vec::new(), reached)));
         }
-        let page = machine.events(self.after, PAGE, |event| {
-            self.filter.accepts(event.service, event.topic) && self.may_see(event.service, event.topic)
+        let page = machine.events_by_topic(self.after, PAGE, |service, topic| {
+            self.filter.accepts(service, topic) && self.may_see(service, topic)
         })?;
         Ok(page.map(|(events, next)| {
             let next = if events.len() < PAGE { reached } else { next };
