@@ -184,8 +184,11 @@ async fn long_transactions_count_against_the_share_of_their_token() {
 
 #[tokio::test]
 async fn a_retry_counts_once_although_the_cluster_is_finalized_in_between() {
-    let address = free_address();
-    let old = Secured::before_version_3(|builder| coordinating(builder).redis_listen(&address)).await;
+    // The port is chosen just before it is bound: another server starts first, and could take it.
+    let address = std::cell::OnceCell::new();
+    let listen = |builder| coordinating(builder).redis_listen(address.get_or_init(free_address));
+    let old = Secured::before_version_3(listen).await;
+    let address = address.into_inner().unwrap();
     let session = codes(&address, "", "QUORATE OPEN").await.replace(':', "");
     let once = format!("QUORATE SESSION {session} 1 INCR n");
     let requests = format!("{once}; SET t a NX; SET t b EX 9; APPEND t c; GET t; TTL t; DEL t");
