@@ -133,6 +133,25 @@ async fn a_server_that_comes_back_without_its_fence_file_is_fenced_again() {
     cluster.finish().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_server_that_caught_up_under_another_primary_also_follows_the_one_that_fenced_it() {
+    let cluster = Cluster::start_three().await;
+    let mut client = Client::open(&cluster.nodes, "hits").await;
+    let primary = cluster.primary().await;
+    let [other, name] = <[String; 2]>::try_from(cluster.others(&primary)).unwrap();
+    revert(&cluster, &name, async || add_some(&mut client).await).await;
+    check_fenced(&cluster, &name, cluster.status(&name).node_id).await;
+    cluster.change(MemberOp::Transfer, &other).await;
+    cluster.disk(&name).fs().remove_file(&cluster.dir(&name).join(fence::FILE)).unwrap();
+    cluster.start(&name).await;
+    cluster.converge().await;
+    cluster.change(MemberOp::Transfer, &primary).await;
+    client.add().await;
+    cluster.converge().await;
+    assert_eq!(tally::held(&cluster.node(&name), "hits"), client.acked());
+    cluster.finish().await;
+}
+
 /// Two of three servers have an acknowledged write, and one of them loses it. The primary must no
 /// longer count that server, and reports that it cannot commit. It accepts writes again when the
 /// third server is back.
