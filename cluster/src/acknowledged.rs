@@ -5,7 +5,7 @@
 //! last entry that it acknowledged, its disk has lost entries. openraft does not handle that: a
 //! debug build panics, and a release build requests the lost entries for ever. Therefore the
 //! network checks each answer before openraft gets it. Once a member is known to have lost entries,
-//! nothing is sent to it any more, and openraft considers it unreachable.
+//! nothing more is sent to it in that term, and openraft considers it unreachable.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -88,9 +88,19 @@ impl Acknowledged {
     /// Drops the records of servers that are no longer members. Node ids are never reused.
     pub(crate) fn retain(&self, member: impl Fn(&NodeId) -> bool) {
         self.lock().retain(|id, _| member(id));
+        self.retain_reversions(|reversion| member(&reversion.node_id));
+    }
+
+    /// Drops the losses that were noticed before `term`. A member accepts evidence only from the
+    /// current term, and may have caught up under another primary.
+    pub(crate) fn forget_before(&self, term: u64) {
+        self.retain_reversions(|reversion| reversion.evidence.vote.leader_id.term >= term);
+    }
+
+    fn retain_reversions(&self, keep: impl FnMut(&Reversion) -> bool) {
         self.reverted.send_if_modified(|reverted| {
             let before = reverted.len();
-            reverted.retain(|reversion| member(&reversion.node_id));
+            reverted.retain(keep);
             reverted.len() < before
         });
     }

@@ -265,8 +265,10 @@ pub(crate) async fn watch(fencing: Arc<Fencing>) {
     let mut logged = BTreeSet::new();
     let mut repeated = Instant::now();
     loop {
+        core.acknowledged.forget_before(core.term());
         let repeats = repeated.elapsed() >= FENCE_AGAIN;
         let seen = reversions.borrow_and_update().clone();
+        logged.retain(|id| seen.iter().any(|reversion| reversion.node_id == *id));
         let members = core.members();
         for reversion in seen {
             let id = reversion.node_id;
@@ -296,7 +298,6 @@ pub(crate) async fn watch(fencing: Arc<Fencing>) {
             repeated = Instant::now();
         }
         core.acknowledged.retain(|id| members.contains_key(id));
-        logged.retain(|id| members.contains_key(id));
         tokio::select! {
             biased;
             _ = reversions.changed() => {}
