@@ -181,3 +181,15 @@ async fn heartbeats_do_not_wait_behind_large_entries() {
     }
     cluster.finish().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_large_entry_commits_over_slow_links() {
+    let cluster = Cluster::start_three().await;
+    let primary = cluster.primary().await;
+    for follower in cluster.others(&primary) {
+        cluster.net.limit(&primary, &follower, 500_000);
+    }
+    cluster.node(&primary).propose(tally::put("text", 4_000_000), within(20_000)).await.unwrap();
+    cluster.converge().await;
+    cluster.finish().await;
+}
