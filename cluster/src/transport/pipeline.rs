@@ -19,6 +19,8 @@ pub(super) const IN_FLIGHT: usize = 64;
 /// A peer that answers no append for this long is presumed unreachable. The limit is longer than a
 /// slow disk's sync.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// A large append gets a second more for each part of this size, so that it can pass a slow link.
+const SLOWEST_BYTES_PER_SECOND: usize = 256 << 10;
 
 /// The appends in flight to one peer, each with a tag `T`. It connects at the first one.
 pub(crate) struct Pipeline<T> {
@@ -30,8 +32,8 @@ struct Open<T> {
     connection: Connection,
     /// The id of the last request that was answered.
     answered: u64,
-    /// The tags of the requests after it.
-    in_flight: VecDeque<T>,
+    /// The tags and time limits of the requests after it.
+    in_flight: VecDeque<(T, Duration)>,
     /// The time limit for the next reply. Postponing a timer costs less than creating one.
     deadline: Pin<Box<Sleep>>,
 }
@@ -68,12 +70,14 @@ impl<T> Pipeline<T> {
                 deadline: Box::pin(sleep(REPLY_TIMEOUT)),
             }),
         };
-        if open.in_flight.is_empty() {
-            open.deadline.as_mut().reset(Instant::now() + REPLY_TIMEOUT);
+        let (id, writer) = (open.answered + open.in_flight.len() as u64 + 1, &mut open.connection.writer);
+        let before = writer.len();
+        writer.push_message(Kind::Ordered, id, self.endpoint.route, &Request::StreamAppend(append));
+        let transfer = Duration::from_secs(((writer.len() - before) / SLOWEST_BYTES_PER_SECOND) as u64);
+        open.in_flight.push_back((tag, REPLY_TIMEOUT + transfer));
+        if open.in_flight.len() == 1 {
+            open.await_oldest();
         }
-        open.in_flight.push_back(tag);
-        let (id, request) = (open.answered + open.in_flight.len() as u64, Request::StreamAppend(append));
-        open.connection.writer.push_message(Kind::Ordered, id, self.endpoint.route, &request);
         Ok(())
     }
 
@@ -90,23 +94,31 @@ impl<T> Pipeline<T> {
 }
 
 impl<T> Open<T> {
+    /// Starts the time limit of the oldest request.
+    fn await_oldest(&mut self) {
+        if let Some((_, limit)) = self.in_flight.front() {
+            self.deadline.as_mut().reset(Instant::now() + *limit);
+        }
+    }
+
     async fn advance(&mut self, endpoint: &Endpoint) -> Result<Option<(T, AppendReply)>, CallError> {
+        let limit = self.in_flight.front().map(|(_, limit)| *limit);
         let frame = tokio::select! {
             biased;
             frame = self.connection.advance() => frame.map_err(|cause| endpoint.lost(cause))?,
-            () = &mut self.deadline, if !self.in_flight.is_empty() => {
-                return Err(endpoint.timed_out(REPLY_TIMEOUT));
+            () = &mut self.deadline, if limit.is_some() => {
+                return Err(endpoint.timed_out(limit.unwrap_or_default()));
             }
         };
         let Some(frame) = frame else { return Ok(None) };
         let Reply::StreamAppend(reply) = endpoint.decode(&frame)? else {
             return Err(endpoint.lost("the peer sent a reply of the wrong type"));
         };
-        let Some(tag) = self.in_flight.pop_front_if(|_| frame.id == self.answered + 1) else {
+        let Some((tag, _)) = self.in_flight.pop_front_if(|_| frame.id == self.answered + 1) else {
             return Err(endpoint.lost("the peer sent a reply out of order"));
         };
         self.answered = frame.id;
-        self.deadline.as_mut().reset(Instant::now() + REPLY_TIMEOUT);
+        self.await_oldest();
         Ok(Some((tag, reply)))
     }
 }
