@@ -12,8 +12,8 @@
 # Without --allow-dirty, it fails if there are uncommitted changes, because `quorate --version` would
 # name a commit that lacks them.
 #
-# Needs cargo, git, GNU tar, gzip and sha256sum. Skips the Debian package, and says so, unless
-# cargo-deb and dpkg-dev are installed. Exit code 0: the files were written.
+# Needs git, GNU tar, gzip, sha256sum, and what scripts/pgo.sh needs. Skips the Debian package, and
+# says so, unless cargo-deb and dpkg-dev are installed. Exit code 0: the files were written.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=scripts/lib/share.sh
@@ -30,11 +30,11 @@ esac
 
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-target}
 out=$CARGO_TARGET_DIR/release-files
-binary=$CARGO_TARGET_DIR/dist/quorate
+binary=$CARGO_TARGET_DIR/pgo/quorate
 rm -rf "$out"
 
 step "binary"
-cargo build --locked --profile dist --bin quorate
+scripts/pgo.sh "$binary"
 echo "$(stat -c %s "$binary") bytes"
 
 step "archive"
