@@ -25,7 +25,8 @@ pub(crate) struct Up {
 }
 
 impl Cluster {
-    /// Starts whatever does not run, and waits until all servers are ready and vote.
+    /// Starts whatever does not run, and waits until all servers are ready and vote. The primary
+    /// of a new cluster is S1.
     ///
     /// Checks everything before it changes anything. If it fails later, a cluster that was down is
     /// down again.
@@ -130,14 +131,36 @@ impl Cluster {
                 self.promote(*server).await?;
             }
         }
-        if up.bare {
-            return Ok(());
+        if !up.bare {
+            self.launch(Name::Rm).await?;
+            let is_complete = async || {
+                self.is_repaired().await
+                    && self.is_ready(Name::WITNESS).await
+                    && self.all_vote(&servers).await
+            };
+            self.until(&format!("{} are voters and ready", listed(&servers)), is_complete).await?;
         }
-        self.launch(Name::Rm).await?;
-        let is_complete = async || {
-            self.is_repaired().await && self.is_ready(Name::WITNESS).await && self.all_vote(&servers).await
+        if is_new {
+            self.let_first_lead(&servers).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes S1 the primary, as scripts and examples expect of a new cluster. On a busy machine,
+    /// another server may have won an election during the start.
+    async fn let_first_lead(&self, servers: &[Name]) -> Result {
+        let first = Name::FIRST.to_string();
+        let mut refusal = String::new();
+        let leads = async || {
+            if self.primary().await.is_some_and(|primary| primary != Name::FIRST)
+                && let Err(error) = self.admin(&["cluster", "transfer", &first]).await
+            {
+                refusal = format!("\n{error}");
+            }
+            self.all_vote(servers).await && self.primary().await == Some(Name::FIRST)
         };
-        self.until(&format!("{} are voters and ready", listed(&servers)), is_complete).await
+        let led = self.until(&format!("{first} is the primary"), leads).await;
+        led.map_err(|error| Error::Failed(format!("{error}{refusal}")))
     }
 
     /// Starts the servers that do not run, through their detectors if the cluster has some.

@@ -233,6 +233,17 @@ fn a_failed_start_leaves_no_process() {
     assert!(!status.contains(&base.address(HTTP)), "the flags are not kept: {status}");
 }
 
+#[test]
+fn s1_leads_a_new_cluster_even_after_an_election_during_the_start() {
+    let (user, base) = (User::new(), Base::reserve());
+    let mut up = user.command(&user.program);
+    up.args(["dev", "up", "2", "--bare", "--base-port", &base.0.to_string()]);
+    up.env("QUORATE_BIN", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/elects_s2.sh"));
+    up.env("PROGRAM", &user.program);
+    says(&text_of(&mut up, 0), &["the primary is S1"]);
+    assert!(user.home.path().join("elected").exists(), "S2 was never the primary");
+}
+
 /// A copy of a directory has the pid files of the original.
 #[test]
 fn processes_of_another_directory_are_left_alone() {
