@@ -11,8 +11,9 @@ use super::sink::Sink;
 /// Number of log lines that a failed test prints for each server.
 const TAIL: usize = 25;
 /// Below the ports that the kernel uses for outgoing connections. Otherwise another process could
-/// take the port of a server that is down.
-const PORTS: std::ops::Range<u16> = 10_000..32_000;
+/// take the port of a server that is down. For the same reason, they are below those of
+/// `quorate dev demo`, and of the tests of the clients and the dashboard.
+const PORTS: std::ops::Range<u16> = 10_000..16_000;
 
 /// Opens the file that a test locks while it uses a port. Tests may run in separate processes.
 pub(crate) fn port_lock(number: u16) -> File {
