@@ -6,6 +6,7 @@ mod callers;
 mod chaos;
 mod chat;
 mod cli;
+mod clients;
 mod clusters;
 mod command_line;
 mod detectors;

@@ -1,12 +1,13 @@
-//! A TCP proxy in front of a server. It forwards each request, but can drop the reply.
+//! A TCP proxy in front of a server. It can drop replies, or cut the clients off.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::Mutex;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::http::Reply;
@@ -16,6 +17,7 @@ use super::http::Reply;
 pub(crate) struct Proxy {
     port: u16,
     plan: Arc<Mutex<Plan>>,
+    is_cut: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
 
@@ -42,8 +44,9 @@ impl Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("the port").port();
         let plan = Arc::new(Mutex::new(Plan::default()));
-        let task = tokio::spawn(accept(listener, target, Arc::clone(&plan)));
-        Self { port, plan, task }
+        let is_cut = watch::Sender::new(false);
+        let task = tokio::spawn(accept(listener, target, Arc::clone(&plan), is_cut.subscribe()));
+        Self { port, plan, is_cut, task }
     }
 
     pub(crate) fn url(&self) -> String {
@@ -63,8 +66,20 @@ impl Proxy {
         self.plan.lock().expect("the plan's lock").every = Some(n);
     }
 
-    /// Stops dropping replies. Returns the number of replies dropped so far.
+    /// Forwards nothing from now on, like a network that drops all packets. Connections stay open until
+    /// [`Proxy::heal`] closes them.
+    pub(crate) fn cut(&self) {
+        self.is_cut.send_replace(true);
+    }
+
+    /// The number of replies dropped so far.
+    pub(crate) fn lost(&self) -> u64 {
+        self.plan.lock().expect("the plan's lock").lost
+    }
+
+    /// Ends a cut, and stops dropping replies. Returns the number of replies dropped so far.
     pub(crate) fn heal(&self) -> u64 {
+        self.is_cut.send_replace(false);
         let mut plan = self.plan.lock().expect("the plan's lock");
         (plan.every, plan.next) = (None, None);
         plan.lost
@@ -89,21 +104,37 @@ impl Plan {
     }
 }
 
-async fn accept(listener: TcpListener, target: String, plan: Arc<Mutex<Plan>>) {
+async fn accept(
+    listener: TcpListener,
+    target: String,
+    plan: Arc<Mutex<Plan>>,
+    is_cut: watch::Receiver<bool>,
+) {
     while let Ok((client, _)) = listener.accept().await {
-        let (target, plan) = (target.clone(), Arc::clone(&plan));
+        let (target, plan, mut is_cut) = (target.clone(), Arc::clone(&plan), is_cut.clone());
         tokio::spawn(async move {
-            // If the server is down, the client sees a closed connection instead of a refused one.
-            let Ok(server) = TcpStream::connect(target).await else { return };
-            let _ = (client.set_nodelay(true), server.set_nodelay(true));
-            let (from_client, to_client) = client.into_split();
-            let (from_server, to_server) = server.into_split();
-            // If one side closes its connection, both are closed.
+            let mut forwarding = pin!(forward(client, target, plan));
             tokio::select! {
-                () = pass_requests(from_client, to_server) => {}
-                () = pass_replies(from_server, to_client, plan) => {}
+                biased;
+                _ = is_cut.wait_for(|is_cut| *is_cut) => {}
+                () = &mut forwarding => return,
             }
+            // `forwarding` keeps the connections open meanwhile.
+            let _ = is_cut.wait_for(|is_cut| !is_cut).await;
         });
+    }
+}
+
+async fn forward(client: TcpStream, target: String, plan: Arc<Mutex<Plan>>) {
+    // If the server is down, the client sees a closed connection instead of a refused one.
+    let Ok(server) = TcpStream::connect(target).await else { return };
+    let _ = (client.set_nodelay(true), server.set_nodelay(true));
+    let (from_client, to_client) = client.into_split();
+    let (from_server, to_server) = server.into_split();
+    // If one side closes its connection, both are closed.
+    tokio::select! {
+        () = pass_requests(from_client, to_server) => {}
+        () = pass_replies(from_server, to_client, plan) => {}
     }
 }
 
