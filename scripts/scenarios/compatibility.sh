@@ -20,10 +20,14 @@ for recording in "$ROOT"/tests/it/pins/releases/*.tar.gz; do
     use_keys_of 1
     # The recorded certificates must not tie this test to the date.
     soon prints '"value":11,' request 1 'v1/counter/get?name=hits' --insecure
+    # The recordings of 0.2.0 have no answers. A watch ends only at its time limit.
+    [[ ! -e expected/answers ]] || while read -r path text; do
+        soon prints "$text" request 1 "v1/$path" --insecure --max-time 1
+    done <expected/answers
     kill_all
     rm -r d1
     as_server 1 quorate cluster restore backups 2>>S1.log
-    ok "a server starts with the directory, and the backup is restored"
+    ok "a server starts with the directory and gives the recorded answers, and the backup is restored"
 done
 
 step "A directory of cluster version 1"

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Records releases/VERSION.tar.gz: the directory of a server that was killed at work, a snapshot, a
-# backup, and their state hashes. The directory has a session with replies and refusals, rows of every
-# service, and entries that were not flushed.
+# backup, their state hashes, and answers to queries. The directory has a session with replies and
+# refusals, rows of every service, events, large values, and entries that were not flushed.
 #
 # The cluster is secured, so the recording contains keys and a token. They protect nothing.
 #
-# Run this once for each release. Never change an existing recording.
+# Needs redis-cli. Run this once for each release. Never change an existing recording.
 set -euo pipefail
 
 # shellcheck source=scripts/lib/by_hand.sh
@@ -13,27 +13,81 @@ source "$(dirname "${BASH_SOURCE[0]}")/../../../scripts/lib/by_hand.sh"
 
 recording=$ROOT/tests/it/pins/releases/v$(quorate -V | cut -d ' ' -f 2).tar.gz
 [[ ! -e $recording ]] || die "$recording exists already"
-new_cluster 1 --tls
-session=$(request 1 v1/sessions -d '{"name":"ada","ttl_ms":86400000}' | json_field session)
-sequence=0
-post() { request 1 "v1/$1" -d "$2" -H "Quorate-Session: $session" -H "Quorate-Sequence: $((++sequence))" && echo; }
+QUORATE_REDIS_LISTEN=$HOST:6379 new_cluster 1 --tls
+# The longest TTL of a session or a lease. TTLs count only the time in which the cluster runs.
+DAY=86400000
+session=$(request 1 v1/sessions -d '{"name":"ada","ttl_ms":'$DAY'}' | json_field session)
+
+# post PATH JSON [CURL OPTION…]: sends a command in the session, and prints its reply.
+post() {
+    echo >>sent
+    request 1 "v1/$1" -d "$2" -H "Quorate-Session: $session" -H "Quorate-Sequence: $(wc -l <sent)" --fail-with-body "${@:3}" && echo
+}
+# redis COMMAND…: sends each argument as a command, on one connection.
+redis() {
+    local replies
+    replies=$(say "$@" | REDISCLI_AUTH=$(<admin.token) redis-cli -h "$HOST" --tls --cacert ca.pem --no-raw)
+    [[ $replies != *'(error)'* ]] || die "a Redis command failed: $replies"
+}
+# expect PATH TEXT: checks that the answer to a query contains TEXT, and records that for later builds.
+expect() {
+    prints "$2" request 1 "v1/$1" --max-time 1
+    say "$1 $2" >>expected/answers
+}
+is_expired() { prints '"exists":false' request 1 "v1/keys/get?counter=$1"; }
+
+# coordinate NAME: writes the data that cluster version 3 has added, under names that begin with NAME.
+coordinate() {
+    local lease token large
+    lease=$(post locks/create_lease '{"ttl_ms":'$DAY'}' | json_field lease)
+    token=$(post locks/acquire '{"name":"'"$1"'","lease":'"$lease"',"value":"ada"}' | json_field token)
+    post locks/acquire '{"name":"'"$1"'","ttl_ms":'$DAY',"wait_ms":'$DAY',"value":"bob"}'
+    post counter/add '{"name":"'"$1"'/fenced","amount":1}' -H "Quorate-Fence: $token"
+    post keys/set '{"register":"'"$1"'/leased","value":"here","lease":'"$lease"'}'
+    post keys/transaction '{"then":[{"add":{"counter":"'"$1"'/timed","amount":3,"max":5,"ttl_ms":'$DAY'}}]}'
+    post keys/set '{"counter":"'"$1"'/expired","value":1,"ttl_ms":100}'
+    soon is_expired "$1/expired"
+    post limits/take '{"name":"'"$1"'","rate":1,"per_ms":'$DAY',"burst":9,"amount":2}'
+    large=$(seq -s , 1000)
+    post register/set '{"name":"'"$1"'/large","text":"'"$large"'"}' >/dev/null
+    redis "SET $1/binary \"\\x00\\xff\" PX $DAY" "EVAL 'return redis.call(\"INCR\", KEYS[1])' 1 $1/scripted" \
+        'SELECT 1' MULTI "SET \"$1\\xff\" $large" "INCRBY $1 7" EXEC
+
+    expect "locks/held?token=$token" '"held":true'
+    expect "locks/show?name=$1" '"value":"bob"'
+    expect "keys/get?register=$1/leased" "\"lease\":$lease"
+    expect "keys/ttl?counter=$1/timed" '"ttl_ms":86'
+    expect "limits/get?name=$1" '"full_in_ms":172'
+    expect "register/get?name=$1/large" "\"$large\""
+    expect "keys/get?register=$1/binary" '"base64":"AP8="'
+    expect "counter/get?name=$1/scripted" '"value":1,'
+    expect "watch?service=counter&topic=$1/expired&from=0" '"expired":true'
+}
 
 mkdir expected
 post counter/add '{"name":"hits","amount":5}'
-post counter/compare_and_set '{"name":"hits","expect":1,"value":2}'
+refused compare_failed post counter/compare_and_set '{"name":"hits","expect":1,"value":2}'
 post register/set '{"text":"hello"}'
 post exchange/add_stock '{"name":"A","price":1250,"quantity":9}'
 post jobs/submit '{"queue":"mails","payload":"to ada"}'
 post chat/login '{"name":"ada","device":"phone","create":true}'
+quorate cluster set max-state-size 1GiB
+quorate cluster set principal-share 50%
+coordinate stored
 quorate backup create backups --json | grep -o '"revision":[0-9]*,"state_hash":"[0-9a-f]*"' >expected/snapshot
+soon grep -qa "$(seq -s , 1000)" d1/state/values
+
 quorate token create reader --allow '*=read' >/dev/null
+quorate token create --server >/dev/null
 quorate cluster set target-size 1
 post counter/add '{"name":"hits","amount":6}'
 post register/append '{"text":" world"}'
 post exchange/order '{"stock":"A","side":"buy","quantity":2,"client":"ada"}'
-post exchange/order '{"stock":"A","side":"buy","quantity":99,"client":"ada"}'
+refused '"refusal"' post exchange/order '{"stock":"A","side":"buy","quantity":99,"client":"ada"}'
 post jobs/submit '{"queue":"mails","payload":"to bob"}'
-post chat/login '{"name":"bob","device":"phone","create":true}'
+refused logged_in post chat/login '{"name":"bob","device":"phone","create":true}'
+coordinate logged
 state_of 1 >expected/log
 kill_all
+prints "$(<expected/log)" quorate recover plan d1 --json || die "the server logged a tick just before its end; run this again"
 tar czf "$recording" d1 backups expected
