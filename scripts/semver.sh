@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks that programs written for a release still compile against the stable crates.
 #
-# Usage: scripts/semver.sh [COMMIT]        the default is e4a6112
+# Usage: scripts/semver.sh [COMMIT]        by default, both e4a6112 and the newest release in RELEASES.md
 #
 # Runs `cargo semver-checks --release-type minor` on each stable crate. That tool does not follow
 # re-exports from another crate, so it reports an item that only moved there as missing. The script
@@ -11,6 +11,8 @@
 # cargo, git and cargo-semver-checks. Exit codes: 0 compatible, 1 not compatible or failed, 2 usage.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# shellcheck source=scripts/lib/releases.sh
+source scripts/lib/releases.sh
 
 readonly STABLE=(quorate quorate-api quorate-client quorate-server quorate-service quorate-services quorate-testing)
 readonly OLD_PATHS=tests/it/package/old_paths.rs
@@ -18,8 +20,12 @@ readonly OLD_PATHS=tests/it/package/old_paths.rs
 fail() { echo "semver.sh: $*" >&2 && exit 1; }
 
 [[ $# -le 1 && ${1:-} != -* ]] || { echo "usage: scripts/semver.sh [COMMIT]" >&2 && exit 2; }
-commit=$(git rev-parse --quiet --verify "${1:-e4a6112}^{commit}") ||
-    fail "${1:-e4a6112} is not a commit of this clone; in a shallow clone, run: git fetch --unshallow"
+(($#)) || set -- "$(first_release)" "$(newest_release .)"
+commits=()
+for release; do
+    commits+=("$(git rev-parse --quiet --verify "$release^{commit}")") ||
+        fail "$release is not a commit of this clone; in a shallow clone, run: git fetch --unshallow"
+done
 cargo semver-checks --version >/dev/null 2>&1 ||
     fail "cargo-semver-checks is missing; install it with: cargo install --locked cargo-semver-checks"
 work=$(realpath -m "${CARGO_TARGET_DIR:-target}/semver")
@@ -45,29 +51,33 @@ unexplained() {
     done
 }
 
-if [[ ! -d $work/$commit ]]; then
-    tree=$(mktemp -d)
-    trap 'rm -rf "$tree"' EXIT
-    git archive "$commit" | tar -x -C "$tree"
-    describe "$tree" "$work/$commit"
-fi
-describe . "$work/current"
-
-broken=()
-for crate in "${STABLE[@]}"; do
-    json=${crate//-/_}.json report=$work/$crate.txt status=0
+# compare COMMIT CRATE: prints the result, and adds the crate to `broken` if it is not compatible.
+compare() {
+    local crate=$2 json=${2//-/_}.json report=$work/$2-${1:0:7}.txt status=0 findings
     cargo semver-checks --release-type minor --color never \
-        --baseline-rustdoc "$work/$commit/$json" --current-rustdoc "$work/current/$json" >"$report" || status=$?
+        --baseline-rustdoc "$work/$1/$json" --current-rustdoc "$work/current/$json" >"$report" || status=$?
     # 100 means that it has findings.
     ((status == 0 || status == 100)) || fail "cargo semver-checks could not check $crate; see its message above"
     findings=$(unexplained "$report")
     if ((status == 0)); then
-        echo "$crate: compatible"
+        echo "$crate: compatible with ${1:0:7}"
     elif [[ -z $findings ]] && grep -q '^Failed in:' "$report"; then
-        echo "$crate: compatible; $OLD_PATHS covers all findings in $report"
+        echo "$crate: compatible with ${1:0:7}; $OLD_PATHS covers all findings in $report"
     else
-        printf '%s: NOT COMPATIBLE; %s has the details\n%s\n' "$crate" "$report" "$findings"
-        broken+=("$crate")
+        printf '%s: NOT COMPATIBLE with %s; %s has the details\n%s\n' "$crate" "${1:0:7}" "$report" "$findings"
+        broken+=("$crate of ${1:0:7}")
     fi
+}
+
+trees=$(mktemp -d)
+trap 'rm -rf "$trees"' EXIT
+describe . "$work/current"
+broken=()
+for commit in "${commits[@]}"; do
+    if [[ ! -d $work/$commit ]]; then
+        git archive --prefix="$commit/" "$commit" | tar -x -C "$trees"
+        describe "$trees/$commit" "$work/$commit"
+    fi
+    for crate in "${STABLE[@]}"; do compare "$commit" "$crate"; done
 done
 ((${#broken[@]} == 0)) || fail "programs that use ${broken[*]} may no longer compile; keep the old items, and deprecate them"

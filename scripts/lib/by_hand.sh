@@ -112,13 +112,14 @@ same_state() {
     for n; do prints "$first" state_of "$n" || return; done
 }
 
-# Adds 1 to a counter again and again. Each reply is a line in the file `adds`: its time and the value.
+# Adds 1 to a counter again and again, with the program in PROGRAM, or with quorate. Each reply is a
+# line in the file `adds`: its time and the value.
 start_load() {
     : >adds
     touch loading
     (
         while [[ -e loading ]]; do
-            value=$(quorate client add 1 2>>load.log)
+            value=$("${PROGRAM:-quorate}" client add 1 2>>load.log)
             say "$(now_ms) $value" >>adds
             sleep 0.05
         done

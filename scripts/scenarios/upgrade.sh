@@ -1,26 +1,61 @@
 #!/usr/bin/env bash
-# Upgrades a cluster of the last release under load, server by server, to a test build with higher
-# versions (tests/programs/). While both run, it kills servers, sends snapshots both ways, promotes
-# a learner, replaces the witness and downgrades a server. Then it finalizes the upgrade.
+# Upgrades a cluster under load, server by server. While both programs run, it kills servers, sends
+# snapshots both ways, promotes a learner, replaces the witness and downgrades a server. Then it
+# finalizes the upgrade.
 #
-# Builds the newest release in RELEASES.md once, in target/releases/. QUORATE_BIN replaces that build.
-# Exit codes: 0 passed, 1 failed.
+# Usage: scripts/scenarios/upgrade.sh [RELEASE]
+#
+# RELEASE is a commit or the path of a program, with an earlier cluster version. The script upgrades
+# it to this build, or to QUORATE_BIN.
+#
+# Without RELEASE, it does that for 0.2.0 (e4a6112). Then it upgrades the newest release in RELEASES.md
+# to a test build with higher versions (tests/programs/). If QUORATE_BIN is set, it only upgrades that
+# program to the test build.
+#
+# Builds each commit once, in target/releases/. Exit codes: 0 passed, 1 failed.
 set -euo pipefail
 
+release=
+if [[ $# == 1 && $1 != -* ]]; then
+    release=$1
+    [[ ! -f $release ]] || release=$(realpath "$release")
+    shift
+fi
 # shellcheck source=scripts/lib/by_hand.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/by_hand.sh"
+# shellcheck source=scripts/lib/releases.sh
+source "$ROOT/scripts/lib/releases.sh"
 
-old=$BIN new=$(next_version)
-if [[ -z ${QUORATE_BIN:-} ]]; then
-    commit=$(grep -m 1 -oE '[0-9a-f]{40}' "$ROOT/RELEASES.md")
+# upgrade_from RELEASE: sets `old` to the program of a commit or a path.
+upgrade_from() {
+    local commit
+    old=$1
+    [[ ! -f $old ]] || return 0
+    commit=$(git -C "$ROOT" rev-parse --quiet --verify "$1^{commit}") || die "$1 is neither a program nor a commit of this clone"
     old=$TARGET/releases/$commit
-    if [[ ! -x $old ]]; then
-        say "Building the release $commit; this takes a few minutes."
-        git clone --quiet --no-checkout "$ROOT" release
-        git -C release checkout --quiet "$commit"
-        cargo build --locked --quiet --manifest-path release/Cargo.toml --target-dir "$TARGET/releases/build" --bin quorate
-        mv "$TARGET/releases/build/debug/quorate" "$old"
+    [[ ! -x $old ]] || return 0
+    say "Building the release $commit; this takes a few minutes."
+    git clone --quiet --no-checkout "$ROOT" release
+    git -C release checkout --quiet "$commit"
+    cargo build --locked --quiet --manifest-path release/Cargo.toml --target-dir "$TARGET/releases/build" --bin quorate
+    mv "$TARGET/releases/build/debug/quorate" "$old"
+}
+cluster_version() { "$1" --version | sed -n 's/^cluster version //p'; }
+
+# `next` is the cluster version after the upgrade, and `novelty` a command that needs it.
+if [[ -n $release ]]; then
+    upgrade_from "$release"
+    new=$BIN next=$(cluster_version "$BIN") novelty=v1/locks/create_lease
+    (($(cluster_version "$old") < next)) || die "$release has the cluster version of this build; run this script without RELEASE"
+else
+    old=$BIN
+    if [[ -z ${QUORATE_BIN:-} ]]; then
+        "$ROOT/scripts/scenarios/upgrade.sh" "$(first_release)"
+        upgrade_from "$(newest_release "$ROOT")"
     fi
+    new=$(next_version)
+    # The test build supports one version more than it prints.
+    next=$(($(cluster_version "$new") + 1)) novelty=v1/novelty/touch
 fi
 # Servers purge their logs at each checkpoint, so a new replica needs a snapshot.
 export QUORATE_LOG_KEEP=0
@@ -67,21 +102,24 @@ replace() {
     soon grep 'installing snapshot' "S$1.log"
 }
 
-step "1. Start the release: three servers and the witness S4"
+step "1. Start $("$old" -V): three servers and the witness S4"
 PROGRAM=$old new_cluster 3
 PROGRAM=$old join 4 --role witness
 quorate cluster set checkpoint-interval 1s
 version=$(quorate cluster version)
-start_load
+PROGRAM=$old start_load
 
-step "2. Upgrade S1, and let both programs lead and crash"
+step "2. Upgrade S1 to $("$new" -V), and let both programs lead and crash"
 switch 1 "$new"
 crash 1 "$new"
 crash 2 "$old"
 soon cannot_finalize
-soon led_by 1 prints 'upgrade finalize' request 1 v1/novelty/touch -d '{}'
-soon led_by 1 prints 'a reworded text' quorate client cas 7 8 --counter other --session remembers
-ok "the new service waits for the end of the upgrade; the new wording is in use"
+soon led_by 1 prints 'upgrade finalize' request 1 "$novelty" -d '{}'
+ok "the new service waits for the end of the upgrade"
+if [[ -z $release ]]; then
+    soon led_by 1 prints 'a reworded text' quorate client cas 7 8 --counter other --session remembers
+    ok "the new wording is in use"
+fi
 
 step "3. Send snapshots both ways"
 replace 3 "$old" 1
@@ -99,10 +137,8 @@ for n in 1 2 3; do switch "$n" "$new"; done
 
 step "5. Finalize"
 soon quorate cluster upgrade finalize
-# The test build supports one version more than it prints.
-next=$(($("$new" --version | sed -n 's/^cluster version //p') + 1))
 soon prints "the cluster version is $next" quorate cluster upgrade status
-soon request 1 v1/novelty/touch --fail -d '{}'
+soon request 1 "$novelty" --fail -d '{}'
 load_continues
 check_load
 # Tests set QUORATE_BIN. They share the machine, so their times mean nothing.
