@@ -7,15 +7,23 @@
 #   quorate-VERSION-PLATFORM.tar.gz  stripped binary, completions, man pages, licences, book and deploy/
 #   quorate_VERSION-1_ARCH.deb       the same for Debian and Ubuntu, with the user and the units
 #   *.crate                          all crates that can be published; cargo checks that they build
+#   quorate-VERSION-py3-none-any.whl the Python client; its source distribution is in sdist/
+#   quorate-VERSION.tgz              the TypeScript client, for npm
 #   SHA256SUMS                       checksums of these files
 #
 # Without --allow-dirty, it fails if there are uncommitted changes, because `quorate --version` would
 # name a commit that lacks them.
 #
-# Needs git, GNU tar, gzip, sha256sum, and what scripts/pgo.sh needs. Skips the Debian package, and
-# says so, unless cargo-deb and dpkg-dev are installed. Exit code 0: the files were written.
+# scripts/pgo.sh builds the binary, unless QUORATE_BIN names one.
+#
+# Needs git, GNU tar, gzip, sha256sum, python3 with venv, npm, and what scripts/pgo.sh needs. Skips the
+# Debian package, and says so, unless cargo-deb and dpkg-dev are installed. Exit code 0: the files were
+# written.
 set -euo pipefail
+[[ -z ${QUORATE_BIN:-} ]] || QUORATE_BIN=$(realpath -m "$QUORATE_BIN")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# shellcheck source=scripts/lib/packages.sh
+source scripts/lib/packages.sh
 # shellcheck source=scripts/lib/share.sh
 source scripts/lib/share.sh
 
@@ -29,16 +37,32 @@ case $* in
 esac
 
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-target}
-out=$CARGO_TARGET_DIR/release-files
-binary=$CARGO_TARGET_DIR/pgo/quorate
+out=$(realpath -m "$CARGO_TARGET_DIR/release-files")
+binary=${QUORATE_BIN:-$CARGO_TARGET_DIR/pgo/quorate}
+version=$(cargo pkgid --package quorate | sed 's/.*[#@]//')
+if [[ -n ${QUORATE_BIN:-} ]]; then
+    [[ -f $binary && -x $binary ]] || fail "QUORATE_BIN=$binary is not an executable file"
+    [[ $("$binary" -V) == "quorate $version" ]] || fail "QUORATE_BIN is $("$binary" -V), but Cargo.toml has the version $version"
+fi
 rm -rf "$out"
+mkdir -p "$out/sdist"
+
+# The clients come first: they take seconds, and the binary takes long.
+step "Python package"
+package_python . "$out"
+[[ -e $out/quorate-$version.tar.gz ]] || fail "the Python package has another version; set $version in sdk/python"
+# Beside the archive, it would match the same patterns.
+mv "$out/quorate-$version.tar.gz" "$out/sdist"
+
+step "npm package"
+package_typescript . "$out"
+[[ -e $out/quorate-$version.tgz ]] || fail "the npm package has another version; set $version in sdk/typescript"
 
 step "binary"
-scripts/pgo.sh "$binary"
-echo "$(stat -c %s "$binary") bytes"
+[[ -n ${QUORATE_BIN:-} ]] || scripts/pgo.sh "$binary"
+stat -c %s "$binary" | awk '{ printf "%d bytes, %.1f MiB\n", $1, $1 / 2^20 }'
 
 step "archive"
-version=$("$binary" --version | awk 'NR == 1 { print $2 }')
 name=quorate-$version-$(rustc --print host-tuple)
 # bin/ and share/ have the layout of /usr/local.
 install -D "$binary" "$out/$name/bin/quorate"
@@ -58,11 +82,10 @@ fi
 
 step "crates"
 rm -f "$CARGO_TARGET_DIR"/package/*.crate
-# --workspace includes the crates with `publish = false`. --no-metadata: there is no public URL yet.
-cargo package --locked --no-metadata --workspace --exclude quorate-testkit --exclude tickets "$@"
+package_crates . "$@"
 cp "$CARGO_TARGET_DIR"/package/*.crate "$out"
 
 step "checksums"
-(cd "$out" && sha256sum -- quorate* | tee SHA256SUMS)
+(cd "$out" && sha256sum -- quorate* sdist/* | tee SHA256SUMS)
 
 step "The release is in $out"

@@ -9,9 +9,12 @@
 #           program that depends on Quorate has, gets the same version of all openraft crates.
 #
 # The defaults are `both` and `release`, which takes half an hour on two cores; `quick` is much
-# faster. Builds in target/ (or CARGO_TARGET_DIR). Exit codes: 0 passed, 1 failed, 2 usage.
+# faster. Builds in target/ (or CARGO_TARGET_DIR). `crates` needs python3. Exit codes: 0 passed,
+# 1 failed, 2 usage.
 set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+# shellcheck source=scripts/lib/packages.sh
+source "$root/scripts/lib/packages.sh"
 
 ok() { echo "  ok  $* (after $SECONDS s)"; }
 die() { echo "install.sh: $*" >&2 && exit 1; }
@@ -44,8 +47,7 @@ if [[ $way != crates ]]; then
 fi
 
 if [[ $way != git ]]; then
-    cargo package --quiet --locked --no-verify --no-metadata --workspace --exclude quorate-testkit --exclude tickets \
-        --manifest-path clone/Cargo.toml --target-dir packaged
+    package_crates clone --quiet --no-verify --target-dir packaged
     # The commands of docs/book/src/install.md.
     for crate in packaged/package/*.crate; do tar -xf "$crate"; done
     for crate in quorate-[a-z]*/; do echo "patch.crates-io.${crate%%-[0-9]*}.path = '$PWD/$crate'"; done >crates.toml
