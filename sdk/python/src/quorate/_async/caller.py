@@ -1,0 +1,25 @@
+"""What a client shares with the handles that it returns."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from .._bridge import AsyncBridge, Bridges
+from .._core import request
+from .._core.session import Command
+
+
+@dataclass(frozen=True)
+class AsyncCaller:
+    """Makes calls with one time limit and one fence."""
+
+    bridges: Bridges[AsyncBridge]
+    timeout: float
+    fence: int | None = None
+
+    async def call(self, service: str, name: str, fields: Mapping[str, object]) -> Any:
+        return await self.bridges.here().command(Command(service, name, fields, self.timeout, self.fence))
+
+    async def query(self, service: str, name: str, params: Mapping[str, object]) -> Any:
+        bridge = self.bridges.here()
+        return await bridge.run(bridge.engine.transport.query, request.query(service, name, params), self.timeout)

@@ -1,0 +1,168 @@
+"""The client."""
+
+import copy
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import Any
+
+from typing_extensions import Self
+
+from .._bridge import AsyncBridge, Bridges
+from .._core.events import Cursor, Event
+from .._core.request import Read
+from .._core.servers import CLUSTER_ID, Servers
+from .._core.timer import millis, positive
+from .._engine.engine import Cluster
+from .._engine.hold import Claim
+from .._settings import Authority, find_access
+from ..types import KeysCondition, KeysOnError, KeysOperation, KeysTransaction
+from .caller import AsyncCaller
+from .jobs import AsyncQueue
+from .keys import KEYS, AsyncCounter, AsyncLimit, AsyncRegister
+from .locks import AsyncElection, AsyncLock
+from .watch import AsyncWatch
+
+
+class AsyncClient:
+    """A client of one cluster. Create one for the whole program, and share it.
+
+    A command that returns was applied exactly once. Otherwise it raises `RefusedError`, `NotAppliedError`
+    or `OutcomeUnknownError`. All times are in seconds.
+
+    Args:
+        servers: One address, several with commas, or a list. One that answers is enough. By default
+            `QUORATE_SERVERS`, the login that `quorate login` saved, or the cluster of `quorate dev up`.
+        token: The access token. By default from the file `QUORATE_TOKEN_FILE`, or from the login.
+        ca: The CA's certificate as a path or PEM text, or an `ssl.SSLContext`. By default the file
+            `QUORATE_CA`, the login's CA, or the system's roots.
+        timeout: The time for one call, with all its attempts.
+        attempt_timeout: The time after which the client leaves a server that hangs. It doubles each time.
+        session_ttl: How long the cluster keeps the session of a client that it does not hear from.
+        cluster: The id of the only cluster to accept. By default, that of the first one that answers.
+    """
+
+    def __init__(
+        self,
+        servers: str | Iterable[str] | None = None,
+        *,
+        token: str | None = None,
+        ca: Authority | None = None,
+        timeout: float = 5,
+        attempt_timeout: float = 1,
+        session_ttl: float = 60,
+        cluster: str | None = None,
+    ) -> None:
+        if cluster is not None and not CLUSTER_ID.fullmatch(cluster := cluster.lower()):
+            raise ValueError(f"cluster must be an id of 32 hexadecimal digits, not {cluster!r}")
+        access = find_access(servers, token, ca)
+        shared = Cluster(
+            access,
+            Servers(access.servers, cluster),
+            positive("attempt_timeout", attempt_timeout),
+            millis("session_ttl", session_ttl),
+        )
+        self._caller = AsyncCaller(Bridges(AsyncBridge, shared), positive("timeout", timeout))
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {','.join(self._caller.bridges.cluster.access.servers)}>"
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Releases the locks, and ends the session, the watches and the calls in progress."""
+        for bridge in self._caller.bridges.shut():
+            await bridge.close()
+
+    @property
+    def cluster_id(self) -> str | None:
+        """The id of the cluster, once it is known. Positions and fencing tokens are valid only there."""
+        return self._caller.bridges.cluster.servers.cluster
+
+    def with_timeout(self, timeout: float) -> Self:
+        """Returns a handle on the same client whose calls have another time limit."""
+        return self._with(replace(self._caller, timeout=positive("timeout", timeout)))
+
+    def fenced(self, token: int) -> Self:
+        """Returns a handle on the same client whose commands are applied only while this grant is held."""
+        # None would silently remove the fence.
+        if not isinstance(token, int):
+            raise TypeError(f"a fencing token must be an int, not {type(token).__name__}")
+        return self._with(replace(self._caller, fence=token))
+
+    def _with(self, caller: AsyncCaller) -> Self:
+        handle = copy.copy(self)
+        handle._caller = caller
+        return handle
+
+    def counter(self, name: str) -> AsyncCounter:
+        """Returns a handle on a counter."""
+        return AsyncCounter(self._caller, name)
+
+    def register(self, name: str) -> AsyncRegister:
+        """Returns a handle on a register, which holds a text."""
+        return AsyncRegister(self._caller, name)
+
+    def limit(self, name: str, *, rate: int, per: float = 1, burst: int | None = None) -> AsyncLimit:
+        """Returns a bucket that gains `rate` tokens in `per` seconds, and holds `burst`, by default `rate`."""
+        return AsyncLimit(self._caller, name, rate, per, burst)
+
+    def lock(
+        self, name: str, *, ttl: float = 10, wait: float | None = None, permits: int = 1, value: str = ""
+    ) -> AsyncLock:
+        """Returns a lock that is not held yet. A `with` statement acquires and releases it.
+
+        Args:
+            name: Up to 256 bytes.
+            ttl: How long the lock outlives a holder that has died, from 1 s to 24 h.
+            wait: The longest time to wait for the lock. With 0, the client only tries.
+            permits: How many may hold the lock together, up to 4,096, if all state the same number.
+            value: A text that others can read, such as the holder's address.
+        """
+        if wait is not None:
+            millis("wait", wait)
+        return AsyncLock(self._caller, Claim(name, millis("ttl", ttl), wait, permits, value), self.fenced)
+
+    def election(self, name: str) -> AsyncElection:
+        """Returns a handle on an election."""
+        return AsyncElection(self._caller, name, self.fenced)
+
+    def queue(self, name: str) -> AsyncQueue:
+        """Returns a handle on a job queue."""
+        return AsyncQueue(self._caller, name)
+
+    async def transaction(
+        self,
+        *,
+        if_: Iterable[KeysCondition] = (),
+        then: Iterable[KeysOperation] = (),
+        else_: Iterable[KeysOperation] = (),
+        on_error: KeysOnError = "abort",
+    ) -> KeysTransaction:
+        """Runs `then` if all conditions hold, and otherwise `else_`, as one step."""
+        fields = {"if": list(if_), "then": list(then), "else": list(else_), "on_error": on_error}
+        reply: KeysTransaction = await self._caller.call(KEYS, "transaction", fields)
+        return reply
+
+    async def call(self, service: str, command: str, fields: Mapping[str, object] | None = None) -> Any:
+        """Runs a command of any service, and returns the JSON object of its reply."""
+        return await self._caller.call(service, command, dict(fields or {}))
+
+    async def query(
+        self, service: str, query: str, params: Mapping[str, object] | None = None, *, read: Read | None = None
+    ) -> Any:
+        """Runs a query of any service, and returns the JSON object of its answer.
+
+        With the parameter `wait_ms`, it is a long poll, and the timeout begins after that wait.
+        """
+        return await self._caller.query(service, query, {"read": read, **(params or {})})
+
+    def watch(self, service: str, *topics: str, prefix: str = "", after: int | str | None = None) -> AsyncWatch[Event]:
+        """Returns the events of any service: on these topics, on those with a prefix, or on all.
+
+        The watch begins after a revision or an event's position; by default, now.
+        """
+        return AsyncWatch(self._caller, Cursor(service, topics, prefix, after))

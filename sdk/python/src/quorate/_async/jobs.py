@@ -1,0 +1,129 @@
+"""Job queues and their workers."""
+
+import inspect
+import secrets
+import socket
+
+from .._bridge import AsyncBridge, AsyncHandler
+from .._core.job import Job
+from .._core.request import present
+from .._core.timer import millis
+from .._engine.member import Member, Post
+from .._engine.tasks import log
+from ..types import JobsResult, JobsSubmit
+from .caller import AsyncCaller
+
+
+class AsyncWorker:
+    """Takes jobs from a queue, one at a time. A job runs at least once."""
+
+    def __init__(self, caller: AsyncCaller, handler: AsyncHandler, post: Post) -> None:
+        if inspect.iscoroutinefunction(handler) and not AsyncBridge.AWAITS:
+            raise TypeError("the handler is a coroutine function, which needs the client for asyncio")
+        self._caller = caller
+        self._handler = handler
+        self._post = post
+        self._running: tuple[AsyncBridge, Member] | None = None
+        self._is_stopped = False
+
+    async def run(self) -> None:
+        """Works until `stop`, also through an outage. An interruption returns the job to its queue."""
+        if self._running:
+            raise RuntimeError("this worker is already running; create one for each job that runs at a time")
+        bridge = self._caller.bridges.here()
+        member = Member(bridge.engine, self._post, self._caller.timeout)
+        self._running = bridge, member
+        try:
+            while not self._is_stopped and (job := await bridge.run(member.next)):
+                await bridge.run(member.finish, job, *await self._attempt(bridge, job))
+        finally:
+            self._running = None
+            await bridge.tidy(member.leave)
+
+    def stop(self) -> None:
+        """Makes `run` return after the current job. Any thread or signal handler may call this."""
+        self._is_stopped = True
+        if running := self._running:
+            bridge, member = running
+            bridge.soon(member.stop)
+
+    async def _attempt(self, bridge: AsyncBridge, job: Job) -> tuple[str, str | None]:
+        """Returns the result and the error."""
+        try:
+            result = await bridge.attend(self._handler, job)
+            if not isinstance(result, str | None):
+                raise TypeError(f"the handler must return a str or None, not {type(result).__name__}")
+            if len((result or "").encode()) > 1 << 16:
+                raise ValueError("the handler's result is larger than 64 KiB")
+        except Exception as error:  # noqa: BLE001 - any error of the handler fails only its job
+            log.warning("job failed: %d", job.id, exc_info=True)
+            return "", f"{type(error).__name__}: {error}"[:1024].encode(errors="replace").decode()
+        return result or "", None
+
+
+class AsyncQueue:
+    """A queue of jobs."""
+
+    def __init__(self, caller: AsyncCaller, name: str) -> None:
+        self._caller = caller
+        self.name = name
+
+    async def submit(
+        self,
+        payload: str,
+        *,
+        key: str | None = None,
+        priority: int | None = None,
+        delay: float = 0,
+        attempts: int | None = None,
+        backoff: float | None = None,
+    ) -> int:
+        """Puts a job into the queue, and returns its id.
+
+        Args:
+            payload: The text that the handler gets, up to 64 KiB.
+            key: Jobs of one key run one after the other, in the order of their submission.
+            priority: From 0 to 9; by default 5. The highest runs first.
+            delay: Seconds before the job may start.
+            attempts: After this number of failures, the job becomes a dead letter.
+            backoff: Seconds before the second attempt. They double for each further one.
+        """
+        fields = present(
+            queue=self.name,
+            payload=payload,
+            key=key,
+            priority=priority,
+            delay_ms=millis("delay", delay),
+            attempts=attempts,
+            backoff_ms=None if backoff is None else millis("backoff", backoff),
+        )
+        reply: JobsSubmit = await self._caller.call("jobs", "submit", fields)
+        return reply["id"]
+
+    async def job(self, id: int) -> JobsResult:
+        """Returns a job with its `state`, `result` and `error`."""
+        job: JobsResult = await self._caller.query("jobs", "result", {"id": id})
+        return job
+
+    async def cancel(self, id: int) -> None:
+        """Cancels a job that has not ended, or a dead letter."""
+        await self._caller.call("jobs", "cancel", {"id": id})
+
+    async def retry(self, id: int) -> None:
+        """Returns a dead letter or a cancelled job to the queue."""
+        await self._caller.call("jobs", "retry", {"id": id})
+
+    def worker(
+        self, handler: AsyncHandler, *, name: str | None = None, lease: float = 5, until_empty: bool = False
+    ) -> AsyncWorker:
+        """Returns a worker. Its method `run` calls `handler` for each job.
+
+        Args:
+            handler: Returns the job's result. If it raises an exception, the attempt has failed.
+            name: Unique in the queue; by default, the host's name and a random suffix.
+            lease: After this number of seconds without a heartbeat, the job passes to another worker.
+            until_empty: Stop when the queue has no job that could run now or later.
+        """
+        if name is None:
+            name = f"{socket.gethostname()[:48]}-{secrets.token_hex(4)}"
+        return AsyncWorker(self._caller, handler, Post(self.name, name, millis("lease", lease), until_empty))

@@ -1,0 +1,155 @@
+"""Counters, registers and rate limits."""
+
+import asyncio
+import time
+from collections.abc import Mapping
+from typing import ClassVar, Generic, TypeVar
+
+from .._core.errors import RefusedError
+from .._core.events import Change, Cursor
+from .._core.request import Read, present
+from .._core.timer import millis
+from ..types import CounterAdd, CounterGet, KeysGet, LimitsTake, RegisterGet
+from .caller import AsyncCaller
+from .watch import AsyncWatch
+
+V = TypeVar("V")
+
+# The full names, because a user's service may have the short ones.
+KEYS = "quorate-keys"
+_LIMITS = "quorate-limits"
+
+
+def _ttl_ms(ttl: float | None) -> int | None:
+    return None if ttl is None else millis("ttl", ttl)
+
+
+class _AsyncKey(Generic[V]):
+    _SERVICE: ClassVar[str]
+
+    def __init__(self, caller: AsyncCaller, name: str) -> None:
+        if not isinstance(name, str):
+            raise TypeError(f"the name of a {self._SERVICE} must be a str, not {type(name).__name__}")
+        self._caller = caller
+        self.name = name
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name!r}>"
+
+    async def read(self, *, read: Read = "linearizable") -> KeysGet:
+        """Returns whether the key `exists`, its `value` and `ttl_ms`, and the `revision` to watch from."""
+        state: KeysGet = await self._caller.query(KEYS, "get", {self._SERVICE: self.name, "read": read})
+        return state
+
+    async def delete(self) -> None:
+        """Removes the key, if it exists."""
+        await self._caller.call(self._SERVICE, "delete", {"name": self.name})
+
+    async def expire(self, ttl: float) -> None:
+        """Lets the key expire in `ttl` seconds. Refused if it does not exist."""
+        await self._caller.call(KEYS, "expire", {self._SERVICE: self.name, "ttl_ms": millis("ttl", ttl)})
+
+    async def persist(self) -> None:
+        """Removes the key's TTL. Refused if the key does not exist."""
+        await self._caller.call(KEYS, "persist", {self._SERVICE: self.name})
+
+    def watch(self, *, after: int | str | None = None) -> AsyncWatch[Change[V]]:
+        """Returns the changes after a revision or an event's position; by default, from now on."""
+        return AsyncWatch(self._caller, Cursor(self._SERVICE, [self.name], "", after))
+
+    async def _set(self, field: str, value: object, ttl: float | None) -> None:
+        if ttl is None:
+            await self._caller.call(self._SERVICE, "set", {"name": self.name, field: value})
+        else:
+            await self._caller.call(KEYS, "set", {self._SERVICE: self.name, "value": value, "ttl_ms": _ttl_ms(ttl)})
+
+    async def _compare_and_set(self, fields: Mapping[str, object]) -> bool:
+        try:
+            await self._caller.call(self._SERVICE, "compare_and_set", {"name": self.name, **fields})
+        except RefusedError as error:
+            if error.refusal == "compare_failed":
+                return False
+            raise
+        return True
+
+
+class AsyncCounter(_AsyncKey[int]):
+    """A signed 64-bit number. An absent counter is 0."""
+
+    _SERVICE = "counter"
+
+    async def get(self, *, read: Read = "linearizable") -> int:
+        """Returns the value. By default, it includes all earlier writes."""
+        answer: CounterGet = await self._caller.query("counter", "get", {"name": self.name, "read": read})
+        return answer["value"]
+
+    async def add(
+        self, amount: int = 1, *, min: int | None = None, max: int | None = None, ttl: float | None = None
+    ) -> int:
+        """Adds an amount, which may be negative, and returns the new value.
+
+        Refused with `out_of_bounds` if the result would be below `min` or above `max`. `ttl` applies only
+        if the counter has none yet, which gives a fixed window.
+        """
+        if min is None and max is None and ttl is None:
+            reply: CounterAdd = await self._caller.call("counter", "add", {"name": self.name, "amount": amount})
+        else:
+            fields = present(counter=self.name, amount=amount, min=min, max=max, ttl_ms=_ttl_ms(ttl))
+            reply = await self._caller.call(KEYS, "add", fields)
+        return int(reply["value"])
+
+    async def set(self, value: int, *, ttl: float | None = None) -> None:
+        """Replaces the value and the TTL."""
+        await self._set("value", value, ttl)
+
+    async def compare_and_set(self, expect: int, value: int) -> bool:
+        """Sets the value if it is `expect`. Returns whether it was."""
+        return await self._compare_and_set({"expect": expect, "value": value})
+
+
+class AsyncRegister(_AsyncKey[str | None]):
+    """A text. An absent register is None."""
+
+    _SERVICE = "register"
+
+    async def get(self, *, read: Read = "linearizable") -> str | None:
+        """Returns the text. By default, it includes all earlier writes."""
+        answer: RegisterGet = await self._caller.query("register", "get", {"name": self.name, "read": read})
+        return answer["text"]
+
+    async def set(self, text: str, *, ttl: float | None = None) -> None:
+        """Replaces the text and the TTL."""
+        await self._set("text", text, ttl)
+
+    async def append(self, text: str) -> None:
+        """Appends to the text, and keeps the TTL."""
+        await self._caller.call("register", "append", {"name": self.name, "text": text})
+
+    async def compare_and_set(self, expect: str | None, text: str) -> bool:
+        """Sets the text if it is `expect`, or with None if it is absent. Returns whether it was."""
+        return await self._compare_and_set({"expect": expect, "text": text})
+
+
+class AsyncLimit:
+    """A rate limit: a token bucket that all clients share."""
+
+    def __init__(self, caller: AsyncCaller, name: str, rate: int, per: float, burst: int | None) -> None:
+        self._caller = caller
+        self._bucket = present(name=name, rate=rate, per_ms=millis("per", per), burst=burst)
+
+    async def take(self, amount: int = 1, *, wait: float = 0) -> int:
+        """Takes tokens, and returns how many are left.
+
+        Refused with `rate_limited` as soon as it is clear that they will not come within `wait` seconds.
+        Callers that wait form no queue.
+        """
+        until = time.monotonic() + millis("wait", wait) / 1000
+        while True:
+            try:
+                taken: LimitsTake = await self._caller.call(_LIMITS, "take", {**self._bucket, "amount": amount})
+                return taken["remaining"]
+            except RefusedError as error:
+                pause = error.retry_after
+                if pause is None or time.monotonic() + pause > until:
+                    raise
+            await self._caller.bridges.here().run(asyncio.sleep, pause)

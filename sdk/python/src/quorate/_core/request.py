@@ -1,0 +1,62 @@
+"""Requests of the HTTP API, as data."""
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal
+from urllib.parse import quote, urlencode
+
+Read = Literal["linearizable", "lease", "stale"]
+# The longest time for which a server holds a long poll, in seconds.
+_WAIT_MAX = 60
+
+_to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+
+
+def encode(value: object) -> bytes:
+    return _to_json(value).encode()
+
+
+def present(**fields: object) -> dict[str, Any]:
+    """The fields that are not None."""
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+@dataclass(frozen=True)
+class Request:
+    """A request that is safe to repeat."""
+
+    method: str
+    target: str
+    body: bytes | None = None
+    headers: Mapping[str, str] = field(default_factory=dict)
+    # Whether a lost reply makes the outcome unknown.
+    is_change: bool = False
+    # Whether the response is a stream of events.
+    is_stream: bool = False
+    # For a long poll, the seconds for which the server may hold it. `target` then has a query.
+    wait: float = 0
+
+
+def query(service: str, name: str, params: Mapping[str, object]) -> Request:
+    """A query. With the parameter `wait_ms`, it is a long poll."""
+    for segment in (service, name):
+        if segment in ("", ".", ".."):
+            raise ValueError(f"{segment!r} is not the name of a service or a query")
+    texts = {key: _text(key, value) for key, value in params.items() if value is not None}
+    wait = min(max(int(texts.pop("wait_ms", 0)), 0) / 1000, _WAIT_MAX)
+    return Request("GET", f"/v1/{quote(service, safe='')}/{quote(name, safe='')}?{urlencode(texts)}", wait=wait)
+
+
+def _text(key: str, value: object) -> str:
+    if not isinstance(value, str | int | float):
+        raise TypeError(f"the parameter {key} must be a str, a number or a bool, not {type(value).__name__}")
+    return value if isinstance(value, str) else _to_json(value)
+
+
+def urgent(service: str, name: str, fields: Mapping[str, object]) -> Request:
+    """An idempotent command that keeps or ends a lease.
+
+    It needs no session, and is sent alone, because servers then accept it under overload.
+    """
+    return Request("POST", f"/v1/{service}/{name}", encode(fields), is_change=True)

@@ -1,0 +1,186 @@
+"""Decides after each failed attempt whether to retry, where and when, and what the error is."""
+
+import enum
+import random
+from collections import deque
+from dataclasses import dataclass, field
+from typing import Any
+
+from .errors import Error, NotAppliedError, OutcomeUnknownError, RefusedError
+from .servers import Servers, advertised
+
+_BACKOFF_FIRST = 0.015
+_BACKOFF_MAX = 0.25
+# So that two servers that point to each other cannot keep a client busy.
+_HINTS_WITHOUT_PAUSE = 3
+_SESSION_CODES = ("sequence_acked", "sequence_reused", "session_expired")
+_ADDRESS_CODES = ("peer_port", "wrong_host", "not_a_server", "tls_required")
+
+
+class Kind(enum.Enum):
+    """What a failed attempt means for its request."""
+
+    FINAL = "any server would refuse it again"
+    SESSION_LOST = "the session cannot tell whether it was applied"
+    BUSY = "the server cannot carry it out now"
+    BROKEN = "there was no answer"
+    SLOW = "it was sent, and there was no answer in time"
+    STRANGER = "the address is useless for every request"
+    FOREIGN = "the server belongs to another cluster"
+
+
+@dataclass(frozen=True)
+class Failure:
+    """A failed attempt."""
+
+    kind: Kind
+    cause: str
+    maybe_applied: bool = False
+    problem: dict[str, Any] = field(default_factory=dict)
+
+    @property
+    def code(self) -> str | None:
+        return self.problem.get("code")
+
+    @property
+    def is_final(self) -> bool:
+        return self.kind in (Kind.FINAL, Kind.SESSION_LOST)
+
+    def error(self, maybe_applied: bool) -> Error:
+        """The error of a request that ends with this answer, after attempts that may have been applied."""
+        code, refusal = self.code, self.problem.get("refusal")
+        if self.kind is Kind.SESSION_LOST:
+            return OutcomeUnknownError(f"outcome unknown: {self.cause}", code=code)
+        # A service's refusal is the stored reply to the command. Others concern only their attempt.
+        if maybe_applied and refusal is None:
+            cause = f"an earlier attempt may have been applied, and a later one failed: {self.cause}"
+            return OutcomeUnknownError(f"outcome unknown: {cause}", code=code)
+        return RefusedError(self.cause, code=code, refusal=refusal, current=self.problem.get("current"))
+
+
+def judge(status: int, problem: Any) -> Failure:
+    """Classifies an error response."""
+    is_ours = isinstance(problem, dict) and isinstance(problem.get("code"), str)
+    if not is_ours:
+        detail = "the answer comes from a proxy or another program; check the address"
+        problem = {"code": f"http_{status}", "detail": detail}
+    code = problem["code"]
+    cause = f"{problem.get('refusal') or code}: {problem.get('detail')}"
+    if problem.get("refusal") is not None:
+        return Failure(Kind.FINAL, cause, problem=problem)
+    if code in _SESSION_CODES:
+        return Failure(Kind.SESSION_LOST, cause, True, problem)
+    if code in _ADDRESS_CODES:
+        return Failure(Kind.STRANGER, cause, problem=problem)
+    if status in (408, 421, 429) or status >= 500:
+        outcome = problem.get("outcome") or ("not_applied" if status in (421, 429) else "unknown")
+        return Failure(Kind.BUSY, cause, outcome != "not_applied", problem)
+    return Failure(Kind.FINAL if is_ours or status == 413 else Kind.STRANGER, cause, problem=problem)
+
+
+def foreign(ours: str | None, theirs: str, *, maybe_applied: bool) -> Failure:
+    """The failure if a server of another cluster has answered."""
+    cause = (
+        f"wrong_cluster: this client uses cluster {ours}, but the server belongs to {theirs}. "
+        "Check the addresses. If that cluster has replaced the old one, create a new client"
+    )
+    return Failure(Kind.FOREIGN, cause, maybe_applied, {"code": "wrong_cluster"})
+
+
+def is_lasting(error: Error, servers: Servers) -> bool:
+    """Whether it is useless to wait this error out. If no server ever answered, the address is wrong."""
+    return isinstance(error, RefusedError) or error.code == "wrong_cluster" or not servers.have_answered
+
+
+class Retries:
+    """The state of one request between its attempts."""
+
+    def __init__(self, servers: Servers, attempt_timeout: float, *, is_poll: bool = False) -> None:
+        self._servers = servers
+        self._route = deque(servers.order)
+        self._is_poll = is_poll
+        self._backoff = _BACKOFF_FIRST
+        self._hints = 0
+        self._unreachable: set[str] = set()
+        # The last failure of each server, the newest last.
+        self._failures: dict[str, Failure] = {}
+        self._ending: Failure | None = None
+        self.attempt_timeout = attempt_timeout
+        self.failed = 0
+
+    @property
+    def server(self) -> str:
+        """Where the next attempt goes."""
+        return self._route[0]
+
+    @property
+    def is_hopeless(self) -> bool:
+        return self._ending is not None
+
+    def after(self, failure: Failure) -> float | None:
+        """Records a failure. Returns the pause before the next attempt, or None to give up."""
+        server = self.server
+        self.failed += 1
+        self._failures.pop(server, None)
+        self._failures[server] = failure
+        self._route.extend([url for url in self._servers.order if url not in self._route])
+        if failure.is_final or all(map(self._is_useless, self._route)):
+            self._ending = failure
+            return None
+        if failure.kind is Kind.BUSY:
+            return self._after_busy(failure)
+        if failure.kind is Kind.SLOW:
+            # More requests do not help a slow cluster, so give the next attempt more time.
+            self.attempt_timeout *= 2
+        self._servers.avoid(server)
+        self._unreachable.add(server)
+        self._route.rotate(-1)
+        return 0 if self.failed < len(self._route) else self._pause(0)
+
+    def _is_useless(self, url: str) -> bool:
+        return url in self._failures and self._failures[url].kind in (Kind.STRANGER, Kind.FOREIGN)
+
+    def _after_busy(self, failure: Failure) -> float:
+        primary = advertised(failure.problem.get("primary"))
+        if primary in self._unreachable:
+            # Ignore this hint once, because another address of the same server may work.
+            self._unreachable.remove(primary)
+            self._route.rotate(-1)
+        elif primary and primary != self.server:
+            if primary not in self._route:
+                self._route.append(primary)
+            self._route.rotate(-self._route.index(primary))
+            self._hints += 1
+            if self._hints <= _HINTS_WITHOUT_PAUSE:
+                return 0
+        # Under overload, another server would not do better. But it may have room for a long poll.
+        elif failure.code != "overloaded" or self._is_poll:
+            self._route.rotate(-1)
+        return self._pause((failure.problem.get("retry_after_ms") or 0) / 1000)
+
+    def _pause(self, asked: float) -> float:
+        jitter = random.uniform(0.5, 1)
+        pause = max(self._backoff * jitter, asked * (0.75 + jitter / 2))
+        self._backoff = min(self._backoff * 2, _BACKOFF_MAX)
+        return pause
+
+    def error(self, maybe_applied: bool) -> Error:
+        """The error of a request that has given up, or whose time is over."""
+        if self._ending is None:
+            return self.late(maybe_applied)
+        if self._ending.kind is Kind.STRANGER:
+            return self._summary("no address is usable", maybe_applied)
+        return self._ending.error(maybe_applied)
+
+    def late(self, maybe_applied: bool) -> Error:
+        """The error of a caller whose time is over."""
+        return self._summary("no reply before the timeout", maybe_applied)
+
+    def _summary(self, cause: str, maybe_applied: bool) -> Error:
+        cause += "".join(f"\n  {url}: {failure.cause}" for url, failure in self._failures.items())
+        codes = [failure.code for failure in reversed(self._failures.values()) if failure.code]
+        # The cluster is only the wrong one if no server of the right one has answered.
+        code = min(codes, key=lambda code: code == "wrong_cluster", default=None)
+        if maybe_applied:
+            return OutcomeUnknownError(f"outcome unknown: {cause}", code=code)
+        return NotAppliedError(f"not applied: {cause}", code=code)

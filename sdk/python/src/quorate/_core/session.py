@@ -1,0 +1,165 @@
+"""Commands, their numbers in a session, and the batches that carry them.
+
+- Each command gets the next number when it is first sent, and keeps it for all retries.
+- `acked` is the largest number up to which the client waits for no reply. That includes commands
+  that it has given up: it never sends them again, and the servers refuse a delayed copy.
+- At most `WINDOW` numbers are above `acked`, because the servers keep 1,024 replies.
+"""
+
+import time
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from .errors import Error
+from .request import Request, encode
+from .retry import Failure, Kind, judge
+from .timer import clock
+
+WINDOW = 1000
+# The size of a log entry. A larger command is sent alone.
+_BATCH_BYTES = 1 << 20
+# The servers' limit for a body, without the brackets of a batch.
+_COMMAND_BYTES = (8 << 20) - 2
+
+
+class Command:
+    """A command, from its call until its outcome."""
+
+    __slots__ = ("body", "deadline", "done", "in_flight", "maybe_applied", "outcome", "sequence", "wake")
+
+    # The reply, or an `Error`.
+    outcome: Any
+    sequence: int
+    # Tells the caller that `outcome` is set.
+    wake: Callable[[], None]
+
+    def __init__(
+        self, service: str, name: str, fields: Mapping[str, object], timeout: float, fence: int | None = None
+    ) -> None:
+        item: dict[str, object] = {service: {name: fields}}
+        if fence is not None:
+            # Unlike the header, no proxy can drop this, and no old server ignores it.
+            item["Quorate-Fence"] = fence
+        self.body = encode(item)
+        if len(self.body) > _COMMAND_BYTES:
+            raise ValueError(f"the command has {len(self.body)} bytes, but the limit is 8 MiB")
+        self.deadline = time.monotonic() + timeout
+        # A caller that gives up sets this, from any thread. The command is then not sent any more.
+        self.done = False
+        self.in_flight = False
+        self.maybe_applied = False
+
+    def finish(self, outcome: object) -> None:
+        if not self.done:
+            self.outcome = outcome
+            self.done = True
+            self.wake()
+
+    def result(self) -> Any:
+        if isinstance(self.outcome, Error):
+            raise self.outcome
+        return self.outcome
+
+
+class Session:
+    """The client's state of a session."""
+
+    def __init__(self, id: int, ttl: float) -> None:
+        self.id = id
+        self.ttl = ttl
+        self.is_lost = False
+        self._renewed = clock()
+        self._next = 1
+        self._acked = 0
+        self._settled: set[int] = set()
+
+    @property
+    def is_usable(self) -> bool:
+        """False also after a long pause: in an expired session, a command's outcome would be unknown."""
+        return not self.is_lost and clock() - self._renewed < self.ttl
+
+    def renew(self) -> None:
+        self._renewed = clock()
+
+    @property
+    def room(self) -> int:
+        return WINDOW - (self._next - 1 - self._acked)
+
+    def take(self, waiting: deque[Command]) -> list[Command]:
+        """Removes the commands for one batch from `waiting`, and numbers them."""
+        batch: list[Command] = []
+        size, room = 0, self.room
+        while waiting and len(batch) < room and (not batch or size + len(waiting[0].body) <= _BATCH_BYTES):
+            command = waiting.popleft()
+            if not command.done:
+                command.sequence = self._next
+                self._next += 1
+                size += len(command.body)
+                batch.append(command)
+        return batch
+
+    def settle(self, commands: Sequence[Command]) -> list[Command]:
+        """Frees the numbers of the commands that are done, and returns the others."""
+        self._settled.update(each.sequence for each in commands if each.done and each.sequence > self._acked)
+        # Not by `done`, which another thread may have set since.
+        rest = [each for each in commands if each.sequence > self._acked and each.sequence not in self._settled]
+        while self._acked + 1 in self._settled:
+            self._acked += 1
+            self._settled.remove(self._acked)
+        return rest
+
+    def request(self, batch: Sequence[Command]) -> Request:
+        """The request for one attempt. Because it lists the numbers, the commands are independent."""
+        runs: list[list[int]] = []
+        for command in batch:
+            command.in_flight = True
+            if runs and runs[-1][1] + 1 == command.sequence:
+                runs[-1][1] += 1
+            else:
+                runs.append([command.sequence, command.sequence])
+        headers = {
+            "Quorate-Session": str(self.id),
+            "Quorate-Sequence": ",".join(f"{first}-{last}" for first, last in runs),
+            "Quorate-Acked": str(self._acked),
+        }
+        body = b"[%b]" % b",".join([command.body for command in batch])
+        return Request("POST", "/v1/batch", body, headers, is_change=True)
+
+    def receive(self, batch: Sequence[Command], answer: Any) -> Failure | None:
+        """Finishes the commands that the answer to an attempt decides. Returns why others are left."""
+        if not isinstance(answer, Failure) and not _has_replies(answer, len(batch)):
+            answer = Failure(Kind.BROKEN, "its answer is not the reply to this batch", maybe_applied=True)
+        if isinstance(answer, Failure):
+            for command in batch:
+                self._note(command, answer)
+            return answer
+        self.renew()
+        left = None
+        for command, item in zip(batch, answer, strict=True):
+            # A reply may have a field `refused` too, but always has a revision.
+            if "revision" in item:
+                command.finish(item)
+                continue
+            failure = judge(item["refused"].get("status", 409), item["refused"])
+            self._note(command, failure)
+            if failure.is_final:
+                command.finish(failure.error(command.maybe_applied))
+            else:
+                left = failure
+        return left
+
+    def _note(self, command: Command, failure: Failure) -> None:
+        command.in_flight = False
+        command.maybe_applied |= failure.maybe_applied
+        self.is_lost |= failure.kind is Kind.SESSION_LOST
+
+
+def _has_replies(answer: Any, count: int) -> bool:
+    return (
+        isinstance(answer, list)
+        and len(answer) == count
+        and all(
+            isinstance(item, dict) and ("revision" in item or isinstance(item.get("refused"), dict)) for item in answer
+        )
+    )

@@ -1,0 +1,229 @@
+"""Gets a lock, keeps it, and gives it back.
+
+Each claim has a lease of its own. So revoking the lease ends the claim whether it waits, is held, or is
+still in flight. A repeated acquire finds the earlier claim, so a waiter keeps its place in an outage.
+"""
+
+import asyncio
+import math
+import time
+from collections.abc import Coroutine
+from dataclasses import dataclass
+from typing import Any
+
+import anyio
+
+from .._core.errors import Error, NotAppliedError, RefusedError
+from .._core.request import query, urgent
+from .._core.retry import is_lasting
+from .._core.session import Command
+from .._core.timer import Timer, clock
+from ..types import LocksHolder
+from .engine import Engine
+from .tasks import log
+
+# The full name, because a user's service may be called `locks`.
+LOCKS = "quorate-locks"
+# The pause after a failed request. Most failures have taken the request's time limit already.
+_RETRY_PAUSE = 0.05
+# The longest sleeps before a look at the clock, because a sleep does not count a suspend.
+_TIMER_CHECK = 0.25
+_RENEWAL_CHECK = 1
+# How long a lock is held before the client begins to watch for a forced release.
+_WATCH_DELAY = 1
+# How long one poll of an observer waits, and so how long a server that hangs can delay it.
+_LEADER_POLL_MS = 10_000
+_WAIT_MAX = 365 * 24 * 3600
+
+
+@dataclass(frozen=True)
+class Claim:
+    """What a caller asks for."""
+
+    name: str
+    ttl_ms: int
+    wait: float | None
+    permits: int
+    value: str
+
+
+class Hold:
+    """One claim, from its acquire until its release or loss."""
+
+    def __init__(self, engine: Engine, claim: Claim, timeout: float) -> None:
+        self._engine = engine
+        self._claim = claim
+        self._timeout = timeout
+        self._ttl = claim.ttl_ms / 1000
+        self._lease: int | None = None
+        # The time before the first attempt of the last command that renewed the lease.
+        self._renewed = -math.inf
+        self._tasks: list[asyncio.Task[Any]] = []
+        self._revoking: asyncio.Task[None] | None = None
+        self._ended = asyncio.Event()
+        # It runs from the grant.
+        self.timer = Timer(-math.inf, 0)
+
+    async def acquire(self) -> int:
+        """Returns the fencing token. If it fails or is cancelled, call `release`."""
+        self._engine.releases.add(self.release)
+        token: int = await self._spawn(self._pursue())
+        self._spawn(self._watch_timer())
+        self._spawn(self._watch_grant(token))
+        return token
+
+    async def release(self, timeout: float) -> None:
+        """Waits up to `timeout` for the cluster. The client keeps trying after that."""
+        self._end()
+        if self._revoking:
+            await asyncio.wait([self._revoking], timeout=timeout)
+
+    async def wait_ended(self, timeout: float | None) -> None:
+        with anyio.move_on_after(timeout):
+            await self._ended.wait()
+
+    def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        self._tasks.append(self._engine.tasks.spawn(work))
+        if self._ended.is_set():
+            self._tasks[-1].cancel()
+        return self._tasks[-1]
+
+    async def _pursue(self) -> int:
+        name, wait = self._claim.name, self._claim.wait
+        until = math.inf if wait is None else time.monotonic() + wait
+        while time.monotonic() < until + self._timeout:
+            try:
+                token = await self._await_turn(until)
+            except Error as error:
+                if error.refusal == "lease_ended":
+                    self._lease = None
+                elif self._is_lasting(error) or time.monotonic() >= until:
+                    raise
+                else:
+                    log.warning("lock request failed, retrying: %r: %s", name, error)
+                    await asyncio.sleep(_RETRY_PAUSE)
+                continue
+            timer = Timer(self._renewed, self._ttl)
+            # After a pause or an outage, the lease may have ended since. The next acquire renews it.
+            if token is not None and timer.remaining >= self._ttl / 2:
+                self.timer = timer
+                return token
+            if token is None and time.monotonic() >= until:
+                raise RefusedError(f"locked: {name!r} was not free within {wait} s", code="refused", refusal="locked")
+        raise NotAppliedError(f"not applied: the cluster was too slow to grant {name!r}; use a longer ttl")
+
+    async def _await_turn(self, until: float) -> int | None:
+        """Makes the claim. Returns its token, or None if the claim has ended or the wait is over."""
+        claim, lease = self._claim, self._lease or await self._create_lease()
+        key = {"name": claim.name, "lease": lease}
+        fields = {**key, "permits": claim.permits, "value": claim.value, "wait_ms": _left_ms(until, _WAIT_MAX)}
+        started = clock()
+        turn = await self._engine.command(Command(LOCKS, "acquire", fields, self._timeout))
+        self._note_renewal(started)
+        # A server that hangs delays a hand-over no longer than a holder that has died.
+        while turn["token"] is None and turn.get("state") != "ended" and (wait_ms := _left_ms(until, self._ttl)):
+            # A lease read saves a round. A grant can end right after any answer, so an old one does no harm.
+            poll = query(LOCKS, "claim", {**key, "read": "lease", "wait_ms": wait_ms})
+            turn = await self._engine.transport.call(poll, self._timeout)
+        token: int | None = turn["token"]
+        return token
+
+    async def _create_lease(self) -> int:
+        started = clock()
+        created = await self._engine.command(
+            Command(LOCKS, "create_lease", {"ttl_ms": self._claim.ttl_ms}, self._timeout)
+        )
+        lease: int = created["lease"]
+        self._lease, self._renewed = lease, started
+        self._spawn(self._keep(lease))
+        return lease
+
+    def _note_renewal(self, started: float) -> None:
+        self._renewed = max(self._renewed, started)
+        self.timer.extend(started, self._ttl)
+
+    async def _keep(self, lease: int) -> None:
+        """Renews the lease whenever a third of its TTL has passed."""
+        request = urgent(LOCKS, "renew_lease", {"lease": lease})
+        while self._lease == lease:
+            started = clock()
+            if (due_in := self._renewed + self._ttl / 3 - started) > 0:
+                await asyncio.sleep(min(due_in, _RENEWAL_CHECK))
+                continue
+            try:
+                # The short limit leaves time for another server, if one hangs.
+                await self._engine.transport.call(request, min(self._timeout, self._ttl / 3))
+            except Error as error:
+                if not self._is_lasting(error):
+                    await asyncio.sleep(_RETRY_PAUSE)
+                    continue
+                # A waiter learns of it from its own requests.
+                if self._lease == lease and self.timer.remaining:
+                    self._lose(str(error))
+                return
+            if self._lease == lease:
+                self._note_renewal(started)
+
+    async def _watch_timer(self) -> None:
+        while left := self.timer.remaining:
+            await asyncio.sleep(min(left, _TIMER_CHECK))
+        self._lose("its lease could not be renewed in time")
+
+    async def _watch_grant(self, token: int) -> None:
+        poll = query(LOCKS, "held", {"token": token, "wait_ms": self._claim.ttl_ms})
+        while self.timer.remaining:
+            await asyncio.sleep(_WATCH_DELAY)
+            try:
+                if not (await self._engine.transport.call(poll, self._timeout))["held"]:
+                    self._lose("its grant has ended")
+            except Error as error:
+                # This says nothing about the grant. If the failure lasts, the timer ends.
+                log.debug("cannot watch the lock %r: %s", self._claim.name, error)
+
+    def _lose(self, cause: str) -> None:
+        if not self._ended.is_set():
+            log.warning("lock lost: %r: %s", self._claim.name, cause)
+        self._end()
+
+    def _end(self) -> None:
+        self.timer.end()
+        self._ended.set()
+        for task in self._tasks:
+            task.cancel()
+        lease, self._lease = self._lease, None
+        self._revoking = self._revoking or self._engine.tasks.spawn(self._revoke(lease))
+
+    async def _revoke(self, lease: int | None) -> None:
+        """Insists, because an outage does not count towards the TTL."""
+        while lease is not None:
+            try:
+                await self._engine.transport.call(urgent(LOCKS, "revoke_lease", {"lease": lease}), self._timeout)
+                break
+            except Error as error:
+                log.debug("cannot release the lock %r: %s", self._claim.name, error)
+                if self._is_lasting(error):
+                    break
+            await asyncio.sleep(_RETRY_PAUSE)
+        self._engine.releases.discard(self.release)
+
+    def _is_lasting(self, error: Error) -> bool:
+        return is_lasting(error, self._engine.transport.servers)
+
+
+def _left_ms(until: float, most: float) -> int:
+    return math.ceil(max(min(until - time.monotonic(), most), 0) * 1000)
+
+
+async def next_leader(engine: Engine, name: str, known: int | None, timeout: float) -> LocksHolder | None:
+    """Waits until the token of an election's leader is not `known`, also through an outage."""
+    poll = query(LOCKS, "leader", {"name": name, "known": known, "wait_ms": _LEADER_POLL_MS})
+    while True:
+        try:
+            leader: LocksHolder | None = (await engine.transport.call(poll, timeout))["leader"]
+            if (leader["token"] if leader else None) != known:
+                return leader
+        except Error as error:
+            if is_lasting(error, engine.transport.servers):
+                raise
+            log.warning("leader request failed, retrying: %r: %s", name, error)
+            await asyncio.sleep(_RETRY_PAUSE)

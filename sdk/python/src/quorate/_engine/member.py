@@ -1,0 +1,245 @@
+"""A worker's membership in a queue: its claims, its heartbeats, and its part in resizes of the ring."""
+
+import asyncio
+import secrets
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+import anyio
+
+from .._core.errors import Error, RefusedError
+from .._core.events import Cursor, Event
+from .._core.job import Job
+from .._core.request import query, urgent
+from .._core.retry import is_lasting
+from .._core.session import Command
+from .._core.timer import Timer, clock
+from ..types import JobsStanding
+from .engine import FAREWELL, Engine
+from .feed import Feed
+from .tasks import log
+
+_PAUSE = 0.2
+# With a long lease, heartbeats are more frequent than needed, because they also reveal missed events.
+_HEARTBEAT_MAX = 5
+
+
+@dataclass(frozen=True)
+class Post:
+    """Where and how a worker works."""
+
+    queue: str
+    name: str
+    lease_ms: int
+    until_empty: bool
+
+
+class Member:
+    def __init__(self, engine: Engine, post: Post, timeout: float) -> None:
+        self._engine = engine
+        self._post = post
+        # Half of the lease leaves time for a second attempt.
+        self._timeout = min(timeout, max(post.lease_ms / 2000, _PAUSE))
+        # With the same number, a repeated join finds the membership of the first.
+        self._run = secrets.randbits(32)
+        self._id: int | None = None
+        self._job: Job | None = None
+        # The epoch and phase of the ring that the cluster has announced, and that this has acknowledged.
+        self._asked = self._acknowledged = (0, 0)
+        # Commands take turns, because each states which job the worker has.
+        self._turn = asyncio.Lock()
+        self._may_claim = asyncio.Event()
+        self._must_report = asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+        self._is_stopping = False
+        self._trouble: str | None = None
+
+    def stop(self) -> None:
+        self._is_stopping = True
+        self._may_claim.set()
+
+    async def next(self) -> Job | None:
+        """Waits for a job, also through an outage. Returns None when the worker has to stop."""
+        while not self._is_stopping:
+            self._may_claim.clear()
+            try:
+                async with self._turn:
+                    self._job = await self._claim(self._id or await self._join())
+                if self._job or (self._post.until_empty and await self._is_empty()):
+                    return self._job
+            except Error as error:
+                if error.refusal == "unknown_member":
+                    self._drop()
+                elif error.refusal != "worker_exists" and self._is_lasting(error):
+                    raise
+                await self._pause(error)
+                continue
+            await self._may_claim.wait()
+        return None
+
+    async def finish(self, job: Job, result: str, error: str | None) -> None:
+        """Reports how the handler has ended, unless the job was lost before."""
+        is_due = not job.lost
+        while is_due:
+            try:
+                async with self._turn:
+                    await self._report(job, result, error)
+                break
+            except Error as failure:
+                is_due = not self._is_lasting(failure)
+                await self._pause(failure)
+        else:
+            log.warning("job lost: %d: it was cancelled, or the worker's lease has ended", job.id)
+        self._job = None
+
+    async def leave(self) -> None:
+        """Returns the current job to the queue. If this fails, the lease expires by itself."""
+        member = self._id
+        self._drop()
+        if member is not None:
+            with suppress(Error), anyio.move_on_after(FAREWELL):
+                if self._job and self._job._progress:
+                    await self._heartbeat(member)
+                await self._engine.transport.call(urgent("jobs", "leave", {"member": member}), FAREWELL)
+
+    async def _command(self, name: str, **fields: object) -> Any:
+        reply = await self._engine.command(Command("jobs", name, fields, self._timeout))
+        self._trouble = None
+        return reply
+
+    async def _join(self) -> int:
+        post, sent = self._post, clock()
+        joined = await self._command("join", queue=post.queue, worker=post.name, lease_ms=post.lease_ms, run=self._run)
+        member: int = joined["member"]
+        self._id = member
+        self._asked = self._acknowledged = (0, 0)
+        self._note(joined, sent)
+        self._tasks = [
+            self._engine.tasks.spawn(work) for work in (self._keep(member), self._follow(joined["revision"]))
+        ]
+        return member
+
+    def _drop(self) -> None:
+        """Forgets the membership. `next` joins again, or meets the refusal that has ended it."""
+        self._id = None
+        if self._job:
+            self._job._timer.end()
+        for task in self._tasks:
+            task.cancel()
+        self._may_claim.set()
+
+    async def _claim(self, member: int) -> Job | None:
+        await self._acknowledge(member)
+        sent = clock()
+        claimed = await self._command("claim", member=member)
+        self._note(claimed["standing"], sent)
+        if not (claim := claimed["job"]):
+            return None
+        job = Job(claim, await self._last_progress(claim["id"]), Timer(sent, claimed["standing"]["left_ms"] / 1000))
+        if job.lost:
+            # The next claim returns the same job, if the worker still has it.
+            self._may_claim.set()
+            return None
+        return job
+
+    async def _last_progress(self, id: int) -> str:
+        try:
+            return str(
+                (await self._engine.transport.call(query("jobs", "status", {"id": id}), self._timeout))["progress"]
+            )
+        except RefusedError as error:
+            # An embedded server may forbid the query. The worker would then never work.
+            log.warning("cannot read the progress of job %d, starting without it: %s", id, error)
+            return ""
+
+    async def _is_empty(self) -> bool:
+        request = query("jobs", "queues", {"prefix": self._post.queue, "limit": 1})
+        rows = (await self._engine.transport.call(request, self._timeout))["queues"]
+        return not any(row["jobs"][state] for row in rows for state in ("waiting", "delayed", "ready", "running"))
+
+    async def _report(self, job: Job, result: str, error: str | None) -> None:
+        if error is None:
+            await self._command("complete", id=job.id, token=job.token, result=result)
+            return
+        if job._progress and self._id is not None:
+            await self._heartbeat(self._id)
+        await self._command("fail", id=job.id, token=job.token, error=error)
+
+    async def _keep(self, member: int) -> None:
+        while self._id == member:
+            with anyio.move_on_after(min(self._post.lease_ms / 3000, _HEARTBEAT_MAX)):
+                await self._must_report.wait()
+            self._must_report.clear()
+            try:
+                async with self._turn:
+                    await self._heartbeat(member)
+                    await self._acknowledge(member)
+                # The event of a new job may have been missed.
+                self._may_claim.set()
+            except Error as error:
+                if self._is_lasting(error):
+                    self._drop()
+                    return
+                await self._pause(error)
+                self._must_report.set()
+
+    async def _heartbeat(self, member: int) -> None:
+        job, sent = self._job, clock()
+        fields = {"member": member, "token": job.token if job else 0, "progress": job._progress if job else ""}
+        self._note(await self._engine.transport.call(urgent("jobs", "heartbeat", fields), self._timeout), sent)
+
+    async def _acknowledge(self, member: int) -> None:
+        while (asked := self._asked) > self._acknowledged:
+            token, sent = self._job.token if self._job else 0, clock()
+            try:
+                self._note(
+                    await self._command("acknowledge", member=member, epoch=asked[0], phase=asked[1], token=token), sent
+                )
+            except RefusedError as error:
+                if error.refusal != "bad_phase":
+                    raise
+            self._acknowledged = asked
+
+    def _note(self, standing: JobsStanding, sent: float) -> None:
+        if self._job and self._job.token == standing["token"]:
+            self._job._timer.extend(sent, standing["left_ms"] / 1000)
+        elif self._job:
+            self._job._timer.end()
+        if standing["asked"] and (standing["epoch"], standing["phase"]) > self._asked:
+            self._asked = (standing["epoch"], standing["phase"])
+            self._must_report.set()
+
+    async def _follow(self, revision: int | None) -> None:
+        """Reacts to the queue's events. They only save waiting for the next heartbeat."""
+        topics = [f"{kind}:{self._post.queue}" for kind in ("ready", "cancelled", "ring")]
+        while True:
+            feed = Feed(self._engine, Cursor("jobs", topics, "", revision), self._timeout)
+            try:
+                await feed.begin()
+                while True:
+                    await feed.fill()
+                    if isinstance(event := feed.items.popleft(), Event):
+                        self._react(event)
+            except Error as error:
+                log.debug("cannot watch the queue %r: %s", self._post.queue, error)
+            finally:
+                feed.stop()
+            revision = None
+            await asyncio.sleep(_PAUSE)
+
+    def _react(self, event: Event) -> None:
+        if event.topic.startswith("ready:"):
+            self._may_claim.set()
+        elif event.data.get("what") == "phase" or (self._job and event.data.get("job") == self._job.id):
+            self._must_report.set()
+
+    async def _pause(self, error: Error) -> None:
+        # Each kind of trouble is logged once.
+        if self._trouble != (trouble := error.refusal or "outage"):
+            self._trouble = trouble
+            log.warning("worker request failed: %r: %s", self._post.name, error)
+        await asyncio.sleep(_PAUSE)
+
+    def _is_lasting(self, error: Error) -> bool:
+        return is_lasting(error, self._engine.transport.servers)

@@ -1,0 +1,140 @@
+"""Finds the servers, the CA and the token: in the arguments, the environment, or the saved login."""
+
+import codecs
+import os
+import re
+import ssl
+import sys
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from ._core.servers import is_tls, keeps_secret, parse
+
+if sys.version_info >= (3, 11):
+    import tomllib
+else:
+    import tomli as tomllib
+
+Authority = str | os.PathLike[str] | ssl.SSLContext
+
+_DEFAULT_SERVERS = [f"http://127.0.0.1:{port}" for port in (8001, 8002, 8003)]
+_FILE_BYTES = 1 << 20
+
+
+@dataclass(frozen=True)
+class Access:
+    """How to reach a cluster."""
+
+    servers: list[str]
+    # Without it, the client uses plain HTTP. With it, the client uses no address without TLS.
+    tls: ssl.SSLContext | None = None
+    token: str | None = field(default=None, repr=False)
+
+
+def find_access(servers: str | Iterable[str] | None, token: str | None, ca: Authority | None) -> Access:
+    """Completes the arguments by the rules of the program `quorate`."""
+    texts = _addresses(servers)
+    # The credentials in the environment are not for a cluster that the program names as unsecured.
+    if servers is None or not all(text.startswith("http://") for text in texts):
+        if ca is None:
+            ca = _variable("QUORATE_CA")
+        if token is None and (path := _variable("QUORATE_TOKEN_FILE")):
+            token = _read(path, "the token")
+    urls = [parse(text) for text in texts]
+    tls = None if ca is None else _trust(ca)
+    if tls is None and not any(text.startswith("http://") for text in texts) and (login := _login()):
+        saved = [text if "://" in text else f"https://{text}" for text in texts]
+        # A cluster's own CA vouches only for its servers, but a proxy's CA also for strangers.
+        is_own = login.tls is not None and not login.tls.check_hostname
+        if all(parse(url) in login.servers or (is_own and url in texts) for url in saved):
+            urls, tls = [parse(url) for url in saved] or login.servers, login.tls
+            token = login.token if token is None else token
+    urls = urls or _DEFAULT_SERVERS
+    if tls is None and any(map(is_tls, urls)):
+        tls = ssl.create_default_context()
+    for url in urls:
+        if tls and not is_tls(url):
+            raise ValueError(f"{url} does not use TLS, unlike the other settings; use https://")
+        if token is not None and not keeps_secret(url):
+            raise ValueError(f"others could read a token that is sent to {url}; use https://")
+    return Access(urls, tls, None if token is None else _checked(token))
+
+
+def _addresses(servers: str | Iterable[str] | None) -> list[str]:
+    given = (_variable("QUORATE_SERVERS") or "") if servers is None else servers
+    texts = given.split(",") if isinstance(given, str) else given
+    texts = [text.strip().lower() for text in texts if text.strip()]
+    if servers is not None and not texts:
+        raise ValueError("servers is empty; name at least one, such as http://127.0.0.1:8001")
+    return texts
+
+
+def _variable(name: str) -> str | None:
+    return os.environ.get(name, "").strip() or None
+
+
+def _checked(token: str) -> str:
+    if not re.fullmatch("[!-~]+", token.strip()):
+        raise ValueError("the token is empty, or has spaces or characters that no token has")
+    return token.strip()
+
+
+def _trust(ca: Authority) -> ssl.SSLContext:
+    if isinstance(ca, ssl.SSLContext):
+        return ca
+    pem = ca if isinstance(ca, str) and "-----BEGIN" in ca else _read(ca, "the CA's certificate")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        context.load_verify_locations(cadata=_tidy(pem).encode("ascii", "ignore").decode())
+    except (ssl.SSLError, ValueError):
+        raise ValueError("ca is not a certificate in PEM format; use a server's file ca.pem") from None
+    # A cluster's own CA signs only its servers, so they are accepted at any address.
+    authorities = context.get_ca_certs()
+    is_own = len(authorities) == context.cert_store_stats()["x509"] and all(map(_is_of_cluster, authorities))
+    context.check_hostname = not is_own
+    return context
+
+
+def _is_of_cluster(authority: dict[str, Any]) -> bool:
+    names = authority.get("subjectAltName", ())
+    return any(kind == "DNS" and re.fullmatch(r"[0-9a-f]{32}\.quorate\.internal", name) for kind, name in names)
+
+
+def _login() -> Access | None:
+    """Reads what `quorate login` has saved."""
+    path = Path(_variable("XDG_CONFIG_HOME") or "~/.config", "quorate", "profile.toml")
+    if not os.path.exists(os.path.expanduser(path)):
+        return None
+    text = _read(path, "the saved login")
+    try:
+        profile = tomllib.loads(text)
+        return Access([parse(url) for url in profile["servers"]], _trust(profile["ca"]), _checked(profile["token"]))
+    except (AttributeError, KeyError, TypeError, ValueError):
+        pass  # Raised below, because the parser's error holds the text, with the token.
+    raise ValueError(f"{path} is not a saved login; run `quorate login` again, or delete the file")
+
+
+def _read(path: str | os.PathLike[str], what: str) -> str:
+    """Reads a text in UTF-8, or in UTF-16 as PowerShell writes it."""
+    try:
+        with open(os.path.expanduser(path), "rb") as file:
+            data = file.read(_FILE_BYTES + 1)
+    except OSError as error:
+        raise ValueError(f"cannot read {what} from {path}: {error.strerror}") from None
+    if len(data) > _FILE_BYTES:
+        raise ValueError(f"cannot read {what} from {path}: the file is larger than 1 MiB")
+    encoding = "utf-8"
+    if data.startswith(codecs.BOM_UTF16_LE) or data[1:2] == b"\0":
+        encoding = "utf-16-le"
+    elif data.startswith((codecs.BOM_UTF16_BE, b"\0")):
+        encoding = "utf-16-be"
+    text = _tidy(data.decode(encoding, "replace").removeprefix("\ufeff"))
+    if not text:
+        raise ValueError(f"cannot read {what} from {path}: the file is empty")
+    return text
+
+
+def _tidy(text: str) -> str:
+    return "\n".join(line.strip() for line in text.splitlines() if line.strip())

@@ -1,0 +1,109 @@
+"""Temporary clusters for tests. They need Linux, and the program `quorate` in PATH or QUORATE_BIN."""
+
+import os
+import random
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+from typing_extensions import Self
+
+from ._async.client import AsyncClient
+from ._sync.client import Client
+
+__all__ = ["DevCluster"]
+
+# Below the ports that Linux gives to outgoing connections. The peers listen 1,000 higher.
+_BASE_PORTS = range(20_000, 21_000, 10)
+_STARTS = 5
+
+
+class DevCluster:
+    """A cluster of `quorate dev` on free ports. A `with` statement starts it, and deletes it at the end.
+
+    Args:
+        size: The number of servers.
+        tls: Whether the cluster is secured. Its clients then have the administrator's token.
+        bare: Start only the servers, so that nothing restarts them.
+
+    Attributes:
+        servers: The addresses of the servers.
+    """
+
+    def __init__(self, size: int = 1, *, tls: bool = False, bare: bool = True) -> None:
+        wanted = os.environ.get("QUORATE_BIN") or "quorate"
+        program = shutil.which(wanted)
+        if program is None:
+            raise FileNotFoundError(f"cannot find {wanted}; put quorate into PATH, or set QUORATE_BIN to it")
+        self._program = os.path.abspath(program)
+        self._size = size
+        self._tls = tls
+        self._bare = bare
+        self.servers: list[str] = []
+
+    def __enter__(self) -> Self:
+        self._directory = Path(tempfile.mkdtemp(prefix="quorate-"))
+        try:
+            self._start()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.dev("down", "--clean")
+        shutil.rmtree(self._directory, ignore_errors=True)
+
+    def _start(self) -> None:
+        flags = ["--tls"] * self._tls + ["--bare"] * self._bare
+        # Not the shared generator, which test runners seed alike in all their processes.
+        for left, base in enumerate(random.SystemRandom().sample(_BASE_PORTS, _STARTS), 1 - _STARTS):
+            try:
+                self.dev("up", str(self._size), "--base-port", str(base), *flags)
+            except RuntimeError as error:
+                if left == 0 or "in use" not in str(error):
+                    raise
+                self.dev("down", "--clean")
+            else:
+                scheme = "https" if self._tls else "http"
+                self.servers = [f"{scheme}://127.0.0.1:{base + n}" for n in range(1, self._size + 1)]
+                return
+
+    def dev(self, *arguments: str) -> str:
+        """Runs a command of `quorate dev`, such as `dev("kill", "S1")`, and returns its output."""
+        done = subprocess.run(
+            [self._program, "dev", *arguments],
+            env={**os.environ, "QUORATE_DIR": str(self._directory), "QUORATE_BIN": self._program},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            encoding="utf-8",
+            check=False,
+        )
+        if done.returncode:
+            raise RuntimeError(f"`quorate dev {' '.join(arguments)}` failed: {done.stderr.strip()}")
+        return done.stdout
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """The variables with which other processes find this cluster."""
+        keys = self._directory / "keys"
+        return {
+            "QUORATE_SERVERS": ",".join(self.servers),
+            "QUORATE_CA": str(keys / "ca.pem") if self._tls else "",
+            "QUORATE_TOKEN_FILE": str(keys / "admin.token") if self._tls else "",
+        }
+
+    def client(self, *, timeout: float = 30) -> Client:
+        """Returns a new client. Its timeout is long, because test machines are often busy."""
+        token, ca = self._credentials()
+        return Client(self.servers, token=token, ca=ca, timeout=timeout)
+
+    def async_client(self, *, timeout: float = 30) -> AsyncClient:
+        """Returns a new client for asyncio."""
+        token, ca = self._credentials()
+        return AsyncClient(self.servers, token=token, ca=ca, timeout=timeout)
+
+    def _credentials(self) -> tuple[str | None, Path | None]:
+        keys = self._directory / "keys"
+        return ((keys / "admin.token").read_text(), keys / "ca.pem") if self._tls else (None, None)

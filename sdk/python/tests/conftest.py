@@ -1,0 +1,44 @@
+import os
+import secrets
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from support import Proxy
+
+
+@pytest.fixture(autouse=True)
+def no_settings(monkeypatch, tmp_path):
+    """Hides the settings and the login of the user who runs the tests."""
+    for variable in ("QUORATE_SERVERS", "QUORATE_CA", "QUORATE_TOKEN_FILE"):
+        monkeypatch.delenv(variable, raising=False)
+    monkeypatch.setenv("XDG_CONFIG_HOME", os.fspath(tmp_path))
+
+
+@pytest.fixture
+def client(quorate_client):
+    return quorate_client
+
+
+@pytest.fixture
+def name():
+    """A name that no other test uses."""
+    return f"test-{secrets.token_hex(4)}"
+
+
+@pytest.fixture
+def pool():
+    pool = ThreadPoolExecutor(64)
+    yield pool
+    # After a failure, a thread may wait until its client is closed.
+    pool.shutdown(wait=False)
+
+
+@pytest.fixture
+def proxy(quorate_cluster):
+    with Proxy(quorate_cluster.servers[0]) as proxy:
+        threading.Thread(target=proxy.serve_forever, args=[0.01]).start()
+        yield proxy
+        proxy.gate.set()
+        proxy.shutdown()

@@ -1,0 +1,159 @@
+"""Calls that are in flight at the same time, and callers that give up."""
+
+import asyncio
+import socket
+
+import pytest
+
+import quorate
+from support import PATIENCE, problem, until
+
+
+def patient(kind, proxy, **options):
+    return kind(proxy.url, timeout=PATIENCE, attempt_timeout=PATIENCE, **options)
+
+
+async def seen(proxy, count):
+    await asyncio.to_thread(until, lambda: len(proxy.batches) >= count)
+
+
+def test_threads_get_their_own_replies(client, name, pool):
+    values = pool.map(lambda _: client.counter(name).add(), range(640))
+    assert sorted(values) == list(range(1, 641))
+
+
+def test_tasks_share_requests_beyond_the_window(proxy, name):
+    async def main():
+        async with patient(quorate.AsyncClient, proxy) as client:
+            return await asyncio.gather(*(client.counter(name).add() for _ in range(1500)))
+
+    assert sorted(asyncio.run(main())) == list(range(1, 1501))
+    assert [len(items) for _, items in proxy.batches] == [1000, 500]
+
+
+def test_each_command_of_a_batch_has_its_own_error(proxy, name):
+    async def main():
+        async with patient(quorate.AsyncClient, proxy) as client:
+            counter = client.counter(name)
+            calls = [
+                counter.add(),
+                counter.add(5, max=2),
+                counter.add(2**63),
+                client.fenced(1).counter(name).add(),
+                client.call("nothing", "add"),
+                client.call("cluster", "snapshot"),
+                counter.add(),
+            ]
+            return await asyncio.gather(*calls, return_exceptions=True)
+
+    first, *errors, last = asyncio.run(main())
+    assert (first, last, {type(error) for error in errors}) == (1, 2, {quorate.RefusedError})
+    causes = [error.refusal or error.code for error in errors]
+    assert causes == ["out_of_bounds", "bad_request", "fenced", "unknown_service", "unknown_service"]
+
+
+def test_a_batch_that_is_refused_as_a_whole_is_split(proxy, name):
+    def refuse_13(items, forward):
+        return (
+            problem(400, "bad_request") if any(item["counter"]["add"]["amount"] == 13 for item in items) else forward()
+        )
+
+    async def main():
+        async with patient(quorate.AsyncClient, proxy) as client:
+            calls = [client.counter(name).add(amount) for amount in (1, 1, 13, 1, 1)]
+            return await asyncio.gather(*calls, return_exceptions=True)
+
+    proxy.on_batch = refuse_13
+    results = asyncio.run(main())
+    assert isinstance(results.pop(2), quorate.RefusedError) and results == [1, 2, 3, 4]
+
+
+def test_cancelled_callers_disturb_no_others(proxy, name):
+    async def main():
+        async with patient(quorate.AsyncClient, proxy) as client:
+            counter = client.counter(name)
+            proxy.gate.clear()
+            sent = [asyncio.create_task(counter.add()) for _ in range(1000)]
+            await seen(proxy, 1)
+            # The window is full, so these wait.
+            unsent, kept = asyncio.create_task(counter.add(10_000)), asyncio.create_task(counter.add())
+            await asyncio.sleep(0)
+            for task in [*sent[:-1], unsent]:
+                task.cancel()
+            proxy.gate.set()
+            assert (await sent[-1], await kept) == (1000, 1001)
+
+    asyncio.run(main())
+    assert proxy.batches[-1][0]["Quorate-Acked"] == "1000"
+
+
+def test_a_short_timeout_ends_only_its_own_call(proxy, name):
+    async def main():
+        async with patient(quorate.AsyncClient, proxy) as client:
+            await client.counter(name).add()
+            proxy.gate.clear()
+            hasty = asyncio.create_task(client.with_timeout(0.2).counter(name).add())
+            calm = asyncio.create_task(client.counter(name).add())
+            with pytest.raises(quorate.OutcomeUnknownError):
+                await hasty
+            proxy.gate.set()
+            assert await calm == 3
+
+    asyncio.run(main())
+
+
+def test_close_ends_the_calls_of_other_threads(proxy, name, pool):
+    client = patient(quorate.Client, proxy)
+    proxy.gate.clear()
+    add = pool.submit(client.counter(name).add)
+    poll = pool.submit(client.election(name).next_leader)
+    until(lambda: proxy.batches)
+    client.close()
+    assert isinstance(add.exception(), quorate.OutcomeUnknownError)
+    assert isinstance(poll.exception(), quorate.NotAppliedError)
+    with pytest.raises(quorate.NotAppliedError, match="closed"):
+        client.counter(name).get()
+    client.close()
+
+
+def test_an_idle_session_is_kept_alive(proxy, name, monkeypatch):
+    renewals = []
+    monkeypatch.setattr("quorate._core.session.Session.renew", lambda session: renewals.append(session.id))
+    with patient(quorate.Client, proxy, session_ttl=2) as client:
+        client.call("counter", "add", {"name": name, "amount": 1})
+        until(lambda: len(renewals) > 1)
+    assert renewals[1] == int(proxy.batches[0][0]["Quorate-Session"])
+
+
+def test_without_a_server_nothing_is_applied():
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{unused.getsockname()[1]}"
+        with quorate.Client(address, timeout=0.1) as client:
+            for call in (client.counter("any").add, client.counter("any").get, client.lock("any").acquire):
+                with pytest.raises(quorate.NotAppliedError):
+                    call()
+
+
+def test_proxies_of_the_environment_are_ignored(quorate_cluster, proxy, name, monkeypatch):
+    monkeypatch.setenv("ALL_PROXY", proxy.url)
+    monkeypatch.delenv("NO_PROXY", raising=False)
+    monkeypatch.delenv("no_proxy", raising=False)
+    with quorate_cluster.client() as client:
+        assert client.counter(name).add() == 1
+    assert not proxy.batches
+
+
+def test_bad_arguments_fail_before_anything_is_sent(client, name):
+    with pytest.raises(TypeError):
+        client.call("counter", "add", {"amount": object()})
+    with pytest.raises(TypeError):
+        client.fenced(None)
+    with pytest.raises(ValueError, match="8 MiB"):
+        client.register(name).set("x" * (8 << 20))
+    with pytest.raises(ValueError, match="ttl"):
+        client.counter(name).set(1, ttl=-1)
+    with pytest.raises(ValueError, match="name of a service"):
+        client.query("..", "metrics")
+    with pytest.raises(ValueError, match="position"):
+        client.counter(name).watch(after="1&topic=x")

@@ -1,0 +1,165 @@
+import random
+from collections import deque
+
+import pytest
+
+from quorate import NotAppliedError, OutcomeUnknownError, RefusedError
+from quorate._core import session as sessions
+from quorate._core import timer
+from quorate._core.events import Cursor, Event
+from quorate._core.retry import Failure, Kind, Retries, foreign, judge
+from quorate._core.servers import Servers, keeps_secret, parse
+from quorate._core.session import WINDOW, Command, Session
+from support import problem
+
+A, B, C = (f"http://10.0.0.{n}:8001" for n in (1, 2, 3))
+REFUSED = Failure(Kind.BROKEN, "connection refused")
+
+
+def command():
+    made = Command("counter", "add", {"amount": 1}, 5)
+    made.wake = lambda: None
+    return made
+
+
+@pytest.mark.parametrize(
+    ("text", "url"),
+    [(" Host:1 ", "http://host:1"), ("https://a.example/", "https://a.example:443"), ("[::1]:5", "http://[::1]:5")],
+)
+def test_addresses_have_one_form(text, url):
+    assert parse(text) == url
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["", "8001", "host", "a:0", "a:65536", "ftp://a:1", "a:1/v1", "a..b:1", "1.2.3.999:1", "[:::]:1", "u:pw@a:1"],
+)
+def test_a_bad_address_is_rejected(text):
+    with pytest.raises(ValueError, match="address") as raised:
+        parse(text)
+    assert "pw" not in str(raised.value)
+
+
+def test_only_tls_and_loopback_keep_a_token_secret():
+    assert all(map(keeps_secret, ["https://a:1", "http://localhost:1", "http://127.0.0.2:1", "http://[::1]:1"]))
+    assert not any(map(keeps_secret, [A, "http://localhost.example:1", "http://127.0.0.1.example:1"]))
+
+
+def test_members_are_learned_without_witnesses_and_never_from_an_older_membership():
+    def status(log_id, *urls):
+        members = [{"name": url, "url": url} for url in urls] + [{"url": "http://w:1", "role": "witness"}, {}]
+        return {"membership": {"log_id": log_id}, "primary": urls[0], "servers": members}
+
+    servers = Servers([A], None)
+    assert (servers.learn(status("2-10", B, C)), servers.order) == (B, (A, B, C))
+    assert (servers.learn(status("2-9", C)), servers.order) == (None, (A, B, C))
+    servers.avoid(A)
+    assert (servers.learn(status("3-1", C)), servers.order) == (C, (C, A))
+
+
+def test_the_first_success_pins_the_cluster():
+    servers = Servers([A], None)
+    assert servers.is_ours("b" * 32, success=False) and servers.is_ours("a" * 32, success=True)
+    assert not servers.is_ours("b" * 32, success=True)
+    assert servers.cluster == "a" * 32
+
+
+def test_a_hint_is_followed_at_once_unless_its_server_was_unreachable():
+    retries, hint = Retries(Servers([A, B], None), 1), judge(*problem(421, "not_primary", primary=C))
+    assert (retries.after(hint), retries.server) == (0, C)
+    retries.after(REFUSED)
+    assert retries.server == A
+    assert retries.after(hint) > 0 and retries.server == B
+
+
+def test_servers_that_point_to_each_other_cause_pauses():
+    retries = Retries(Servers([A, B], None), 1)
+    pauses = [retries.after(judge(*problem(421, "not_primary", primary=url))) for url in (B, A, B, A)]
+    assert pauses[:3] == [0, 0, 0] and pauses[3] > 0
+
+
+def test_a_slow_attempt_gets_more_time_and_overload_keeps_its_server():
+    servers = Servers([A, B], None)
+    retries = Retries(servers, 1)
+    assert retries.after(judge(*problem(429, "overloaded", retry_after_ms=2000))) >= 2 and retries.server == A
+    retries.after(Failure(Kind.SLOW, "no answer"))
+    assert (retries.server, retries.attempt_timeout, servers.order) == (B, 2, (B, A))
+
+
+@pytest.mark.parametrize(
+    ("failure", "first", "after_a_lost_reply"),
+    [
+        (judge(*problem(409, "refused", refusal="session_expired")), RefusedError, RefusedError),
+        (judge(*problem(401, "unauthenticated")), RefusedError, OutcomeUnknownError),
+        (judge(*problem(410, "session_expired")), OutcomeUnknownError, OutcomeUnknownError),
+        (foreign("a", "b", maybe_applied=False), RefusedError, OutcomeUnknownError),
+        (judge(404, "<html>"), NotAppliedError, OutcomeUnknownError),
+    ],
+)
+def test_only_a_services_refusal_proves_that_no_attempt_was_applied(failure, first, after_a_lost_reply):
+    retries = Retries(Servers([A], None), 1)
+    assert retries.after(failure) is None
+    assert (type(retries.error(False)), type(retries.error(True))) == (first, after_a_lost_reply)
+
+
+def test_an_error_of_a_proxy_may_hide_an_applied_command():
+    assert judge(502, None).maybe_applied and not judge(429, None).maybe_applied
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_no_number_is_used_twice_or_acknowledged_while_it_is_awaited(seed):
+    choose, session = random.Random(seed), Session(1, 60)
+    waiting, flights, numbers = deque(command() for _ in range(3 * WINDOW)), [], []
+    while waiting or flights:
+        if batch := session.take(waiting):
+            flights.append(batch)
+            numbers += [each.sequence for each in batch]
+        batch = flights.pop(choose.randrange(len(flights)))
+        headers = session.request(batch).headers
+        runs = [[int(end) for end in run.split("-")] for run in headers["Quorate-Sequence"].split(",")]
+        assert [n for first, last in runs for n in range(first, last + 1)] == [each.sequence for each in batch]
+        awaited = [each.sequence for flight in [batch, *flights] for each in flight]
+        assert numbers[-1] - WINDOW <= int(headers["Quorate-Acked"]) < min(awaited)
+        for each in batch:
+            each.done = choose.random() < 0.7
+        flights += filter(None, [session.settle(batch)])
+    assert numbers == list(range(1, 3 * WINDOW + 1)) and session.room == WINDOW
+
+
+def test_each_command_of_a_batch_has_its_own_outcome():
+    session = Session(1, 60)
+    batch = session.take(deque(command() for _ in range(3)))
+    busy, refusal = ({"refused": {**problem(status, "any")[1], "status": status}} for status in (429, 403))
+    assert session.receive(batch, [{"refused": {}, "revision": 7}, busy, refusal]).kind is Kind.BUSY
+    assert batch[0].result()["revision"] == 7 and isinstance(batch[2].outcome, RefusedError)
+    assert session.settle(batch) == [batch[1]]
+    assert session.receive([batch[1]], []).maybe_applied
+
+
+def test_a_session_is_not_used_after_a_pause_as_long_as_its_ttl(monkeypatch):
+    session = Session(1, 60)
+    assert session.is_usable
+    monkeypatch.setattr(sessions, "clock", lambda: timer.clock() + 60)
+    assert not session.is_usable
+
+
+def test_a_timer_ends_before_the_ttl_and_stays_ended(monkeypatch):
+    monkeypatch.setattr(timer, "clock", lambda: now)
+    now, lease = 50, timer.Timer(0, 100)
+    lease.extend(40, 100)
+    assert lease.remaining == 89
+    now = 139
+    lease.extend(138, 100)
+    assert lease.remaining == 0
+
+
+@pytest.mark.parametrize("size", [1, 7, 1000])
+def test_a_cursor_returns_each_event_once_however_the_stream_is_cut(size):
+    stream = ": hi\n\nid: 4.0\ndata: 0\n\nid: 5.0\r\nevent: é\r\ndata: [1,\r\ndata: 2]\r\n\r\n'
+    stream += 'id: 6\n\nid: 6.1\ndata: 3\n\nid: 7"
+    cursor, data = Cursor("own", [], "", 4), stream.encode()
+    assert cursor.request().target.endswith("from=4")
+    items = [item for at in range(0, len(data), size) for item in cursor.read(data[at : at + size])]
+    assert items == [Event("é", [1, 2], "5.0"), "6"]
+    assert cursor.request().headers == {"Last-Event-ID": "6"}
+    assert cursor.read(b"id: 8\n\n") == ["8"]

@@ -1,0 +1,114 @@
+import os
+import subprocess
+import traceback
+from pathlib import Path
+
+import pytest
+
+import quorate
+from quorate._settings import find_access
+from quorate.testing import DevCluster
+
+
+@pytest.fixture(scope="module")
+def secured():
+    with DevCluster(tls=True) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def files(secured):
+    return Path(secured.environment["QUORATE_CA"]), Path(secured.environment["QUORATE_TOKEN_FILE"])
+
+
+def run(*arguments):
+    program = os.environ.get("QUORATE_BIN", "quorate")
+    return subprocess.run([program, *arguments], check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+@pytest.fixture
+def login(secured, files):
+    run("login", secured.servers[0], "--ca", files[0], "--token-file", files[1])
+
+
+def test_the_clusters_ca_is_valid_at_any_address(secured, files, name):
+    ca, token = (file.read_text() for file in files)
+    assert not find_access(secured.servers, token, ca).tls.check_hostname
+    with quorate.Client(secured.servers, token=token, ca=ca, timeout=30) as client:
+        assert client.counter(name).add(2) == 2
+        assert token.strip() not in repr(client) + repr(vars(client)) + repr(client._caller.bridges.cluster)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
+def test_the_environment_names_files_in_any_encoding(secured, files, encoding, tmp_path, monkeypatch):
+    monkeypatch.setenv("QUORATE_SERVERS", f" {secured.servers[0]}, ")
+    for variable, file in zip(["QUORATE_CA", "QUORATE_TOKEN_FILE"], files, strict=True):
+        (tmp_path / variable).write_text(file.read_text(), encoding=encoding, newline="\r\n")
+        monkeypatch.setenv(variable, str(tmp_path / variable))
+    access = find_access(None, None, None)
+    assert (access.servers, access.token) == (secured.servers, files[1].read_text().strip())
+    assert len(access.tls.get_ca_certs()) == 1
+    unsecured = find_access("http://127.0.0.1:1", None, None)
+    assert (unsecured.token, unsecured.tls) == (None, None)
+
+
+def test_the_login_is_used_only_for_its_cluster(secured, files, login, name):
+    assert find_access(None, None, None).servers == secured.servers
+    with quorate.Client(timeout=30) as client:
+        assert client.counter(name).add(1) == 1
+    assert find_access(secured.servers[0].removeprefix("https://"), None, None).servers == secured.servers
+    assert find_access("https://127.0.0.1:1", None, None).token
+    assert find_access(None, "mine", None).token == "mine"
+    assert find_access("127.0.0.1:1", None, None).token is None
+    assert find_access(secured.servers, None, files[0]).token is None
+
+
+def test_a_token_with_few_permissions_fails_only_its_forbidden_commands(login, files, secured, pool):
+    token = run("token", "create", "few", "--allow", "register:mine*=write")
+    with quorate.Client(secured.servers, token=token, ca=files[0], timeout=30) as client:
+        watch = client.register("mine").watch()
+        calls = [pool.submit(client.register(key).set, "x") for key in ["mine", "theirs"] * 8]
+        assert [call.exception() and call.exception().code for call in calls] == [None, "forbidden"] * 8
+        assert next(watch).value == "x"
+
+
+def test_an_error_says_what_is_wrong_with_tls(secured, files, quorate_cluster):
+    cases = [
+        (secured.servers[0], None, "certificate is not trusted"),
+        (secured.servers[0].replace("https", "http"), None, "tls_required"),
+        (quorate_cluster.servers[0].replace("http", "https"), files[0], "does not use TLS"),
+    ]
+    for url, ca, text in cases:
+        with quorate.Client(url, ca=ca, timeout=30) as client, pytest.raises(quorate.NotAppliedError, match=text):
+            client.counter("any").add(1)
+    anonymous = quorate.Client(secured.servers, ca=files[0], timeout=30)
+    with anonymous, pytest.raises(quorate.RefusedError, match="unauthenticated"):
+        anonymous.lock("any").acquire()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [
+        ({"servers": []}, "empty"),
+        ({"servers": "10.0.0.1:8001", "token": "secret"}, "others could read"),
+        ({"token": "secret\nHost: x"}, "characters"),
+        ({"ca": "/no/such/file"}, "cannot read"),
+        ({"ca": "-----BEGIN nothing"}, "PEM"),
+        ({"timeout": 0}, "timeout"),
+        ({"timeout": float("nan")}, "timeout"),
+        ({"cluster": "abc"}, "32 hexadecimal"),
+    ],
+)
+def test_bad_settings_fail_at_once(arguments, text):
+    with pytest.raises(ValueError, match=text) as raised:
+        quorate.Client(**arguments)
+    assert "secret" not in str(raised.value)
+
+
+def test_a_broken_login_is_not_quoted(tmp_path):
+    (tmp_path / "quorate").mkdir()
+    (tmp_path / "quorate/profile.toml").write_text("token = hidden")
+    with pytest.raises(ValueError, match="quorate login") as raised:
+        quorate.Client()
+    assert raised.value.__context__ is None
+    assert "hidden" not in "".join(traceback.format_exception(raised.value))
