@@ -280,15 +280,17 @@ fn tokens(source: &str) -> Vec<&str> {
         let skipped = [
             r"//[^\n]*",
             r"/\*.*?\*/",
-            r##"\bb?r"[^"]*""##,
-            r###"\bb?r#".*?"#"###,
+            r##"(?-u:\b)b?r"[^"]*""##,
+            r###"(?-u:\b)b?r#".*?"#"###,
             r#""(?:[^"\\]|\\.)*""#,
             r"'(?:\\[^']*.|[^\\'])'",
             r"'\w+",
         ];
-        Regex::new(&format!(r"(?s){}|(\w+|::|\S)", skipped.join("|"))).expect("a pattern")
+        Regex::new(&format!(r"(?s){}|\w+|::|\S", skipped.join("|"))).expect("a pattern")
     });
-    TOKEN.captures_iter(source).filter_map(|found| Some(found.get(1)?.as_str())).collect()
+    // A capture group or a Unicode word boundary would need a much slower engine of `regex`.
+    let is_skipped = |token: &str| token.len() > 1 && token.contains(['/', '"', '\'']);
+    TOKEN.find_iter(source).map(|found| found.as_str()).filter(|token| !is_skipped(token)).collect()
 }
 
 /// Whether the tokens begin with an item, such as a module or a function.
