@@ -155,8 +155,8 @@ def test_a_timer_ends_before_the_ttl_and_stays_ended(monkeypatch):
 
 @pytest.mark.parametrize("size", [1, 7, 1000])
 def test_a_cursor_returns_each_event_once_however_the_stream_is_cut(size):
-    stream = ": hi\n\nid: 4.0\ndata: 0\n\nid: 5.0\r\nevent: é\r\ndata: [1,\r\ndata: 2]\r\n\r\n'
-    stream += 'id: 6\n\nid: 6.1\ndata: 3\n\nid: 7"
+    stream = ": hi\n\nid: 4.0\ndata: 0\n\nid: 5.0\r\nevent: é\r\ndata: [1,\r\ndata: 2]\r\n\r\n"
+    stream += "id: 6\n\nid: 6.1\ndata: 3\n\nid: 7"
     cursor, data = Cursor("own", [], "", 4), stream.encode()
     assert cursor.request().target.endswith("from=4")
     items = [item for at in range(0, len(data), size) for item in cursor.read(data[at : at + size])]

@@ -14,6 +14,7 @@ import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 from typing_extensions import TypeVarTuple, Unpack
@@ -131,7 +132,9 @@ class Bridge(_Base):
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster, asyncio.new_event_loop())
-        self._inbox: deque[tuple[Command, Callable[[], None]]] = deque()
+        self._inbox: deque[tuple[Command, threading.Lock]] = deque()
+        # The callers that have their outcome, and are not woken yet.
+        self._answered: deque[threading.Lock] = deque()
         self._is_rung = False
         self._thread = threading.Thread(target=self._serve, name="quorate", daemon=True)
         self._thread.start()
@@ -146,26 +149,53 @@ class Bridge(_Base):
             _RUNNING.discard(self)
 
     def command(self, command: Command) -> Any:
+        """Hands a command over in the inbox. This is the hot path, so it needs no task and no future."""
         woken = threading.Lock()
         woken.acquire()
         try:
-            self._inbox.append((command, woken.release))
-            # Waking the loop is a system call, so one is enough for all who call meanwhile.
-            if not self._is_rung:
-                self._is_rung = True
-                self.soon(self._drain)
-            self._wait(woken)
+            self._inbox.append((command, woken))
+            self._ring()
+            while not woken.acquire(timeout=_TICK) and not command.done:
+                if not self.is_alive and not command.done:
+                    self._check()
+                self._recover()
+            self._wake_next()
         except BaseException:
             command.done = True
-            # Ctrl-C may have come between the flag and the call.
-            self.soon(self._drain)
+            self._recover()
             raise
         return command.result()
+
+    def _ring(self) -> None:
+        """Wakes the loop for the inbox, unless more callers are about to resume, and to call again."""
+        if self._inbox and not self._answered and not self._is_rung:
+            self._is_rung = True
+            self.soon(self._drain)
 
     def _drain(self) -> None:
         self._is_rung = False
         while self._inbox:
-            self.engine.commands.submit(*self._inbox.popleft())
+            command, woken = self._inbox.popleft()
+            self.engine.commands.submit(command, partial(self._answer, woken))
+
+    def _answer(self, woken: threading.Lock) -> None:
+        if not self._answered:
+            self._loop.call_soon(self._wake_next)
+        self._answered.append(woken)
+
+    def _wake_next(self) -> None:
+        """Each caller wakes the next one. If all woke at once, they would only fight for the GIL."""
+        try:
+            self._answered.popleft().release()
+        except IndexError:
+            self._ring()
+
+    def _recover(self) -> None:
+        """Does what a caller may have left undone, because Ctrl-C can stop it at any point."""
+        while self._answered:
+            self._wake_next()
+        if self._inbox or self._is_rung:
+            self.soon(self._drain)
 
     def run(self, work: Callable[[Unpack[Args]], Coroutine[Any, Any, T]], *args: Unpack[Args]) -> T:
         self._check()

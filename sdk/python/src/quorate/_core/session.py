@@ -50,6 +50,11 @@ class Command:
         self.in_flight = False
         self.maybe_applied = False
 
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether the outcome is unknown if the client gives up now."""
+        return self.maybe_applied or self.in_flight
+
     def finish(self, outcome: object) -> None:
         if not self.done:
             self.outcome = outcome
@@ -101,9 +106,12 @@ class Session:
 
     def settle(self, commands: Sequence[Command]) -> list[Command]:
         """Frees the numbers of the commands that are done, and returns the others."""
-        self._settled.update(each.sequence for each in commands if each.done and each.sequence > self._acked)
-        # Not by `done`, which another thread may have set since.
-        rest = [each for each in commands if each.sequence > self._acked and each.sequence not in self._settled]
+        rest = []
+        for command in commands:
+            if not command.done:
+                rest.append(command)
+            elif command.sequence > self._acked:
+                self._settled.add(command.sequence)
         while self._acked + 1 in self._settled:
             self._acked += 1
             self._settled.remove(self._acked)

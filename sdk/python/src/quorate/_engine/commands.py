@@ -5,11 +5,13 @@ the numbering or other callers. No timer delays a command: the batches grow with
 """
 
 import asyncio
+import math
 import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain
 
 from .._core.errors import Error, closed
 from .._core.request import Request, encode
@@ -23,9 +25,8 @@ from .transport import Transport
 _LANES = 2
 # The number of batches in all, with those that are being retried.
 _FLIGHTS = 16
-# Callers that have just got their replies often call again at once. So the next batch yields to them
-# until it is as large as the last one, or this number of rounds in a row brought no more.
-_EMPTY_ROUNDS = 8
+# The shortest time between two searches for commands whose time is over.
+_EXPIRY_STEP = 0.01
 
 
 @dataclass(eq=False)
@@ -50,29 +51,44 @@ class Commands:
         self._ahead = transport.retries()
         self._pump: asyncio.Task[None] | None = None
         self._room = asyncio.Event()
-        self._expected = 0
+        self._alarm: asyncio.TimerHandle | None = None
+        self._alarm_at = math.inf
         self._is_closed = False
 
     def submit(self, command: Command, wake: Callable[[], None]) -> None:
         """Queues a command. Calls `wake` when it has its outcome, at the latest at its deadline."""
-        timer = asyncio.get_running_loop().call_later(command.deadline - time.monotonic(), self._expire, command)
-
-        def finished() -> None:
-            timer.cancel()
-            wake()
-
-        command.wake = finished
+        command.wake = wake
         if self._is_closed:
             command.finish(closed())
             return
         self._waiting.append(command)
+        if command.deadline < self._alarm_at:
+            self._set_alarm(command.deadline)
         if self._pump is None or self._pump.done():
             self._pump = self._tasks.spawn(self._dispatch())
 
-    def _expire(self, command: Command) -> None:
-        retries = next((flight.retries for flight in self._flights if command in flight.commands), self._ahead)
-        command.finish(retries.late(command.maybe_applied or command.in_flight))
-        self._trim()
+    def _set_alarm(self, at: float) -> None:
+        """One timer serves all commands, because one for each would take a large part of their time."""
+        if self._alarm:
+            self._alarm.cancel()
+        self._alarm_at = at
+        self._alarm = asyncio.get_running_loop().call_later(max(at - time.monotonic(), _EXPIRY_STEP), self._expire)
+
+    def _expire(self) -> None:
+        now, self._alarm_at = time.monotonic(), math.inf
+        for commands, retries in [
+            (self._waiting, self._ahead),
+            *((each.commands, each.retries) for each in self._flights),
+        ]:
+            for command in commands:
+                if command.deadline <= now and not command.done:
+                    command.finish(retries.late(command.is_in_doubt))
+        self._waiting = deque(command for command in self._waiting if not command.done)
+        if deadlines := [command.deadline for command in self._unfinished()]:
+            self._set_alarm(min(deadlines))
+
+    def _unfinished(self) -> list[Command]:
+        return [each for each in chain(self._waiting, *(flight.commands for flight in self._flights)) if not each.done]
 
     def _trim(self) -> bool:
         """Drops the first commands if their callers are gone. Returns whether others wait."""
@@ -86,7 +102,6 @@ class Commands:
             if session is None or not session.is_usable:
                 await self._open()
             elif session.room and self._has_lane():
-                await self._gather()
                 self._launch(session)
             else:
                 self._room.clear()
@@ -95,14 +110,8 @@ class Commands:
     def _has_lane(self) -> bool:
         return len(self._flights) < _FLIGHTS and sum(not each.retries.failed for each in self._flights) < _LANES
 
-    async def _gather(self) -> None:
-        empty = 0
-        while empty < _EMPTY_ROUNDS and (before := len(self._waiting)) < self._expected:
-            await asyncio.sleep(0)
-            empty = empty + 1 if len(self._waiting) == before else 0
-
     def _launch(self, session: Session) -> None:
-        if session.is_lost or not (commands := session.take(self._waiting)):
+        if not (commands := session.take(self._waiting)):
             return
         flight = _Flight(session, commands, self._transport.retries())
         self._flights.append(flight)
@@ -113,10 +122,9 @@ class Commands:
         for command in flight.commands:
             # Only if the task was cancelled is there a command without an outcome.
             if not command.done:
-                command.finish(closed(maybe_applied=command.maybe_applied or command.in_flight))
+                command.finish(closed(maybe_applied=command.is_in_doubt))
         flight.session.settle(flight.commands)
         self._flights.remove(flight)
-        self._expected = len(flight.commands)
         self._room.set()
 
     async def _send(self, flight: _Flight, batch: list[Command]) -> None:
@@ -125,8 +133,7 @@ class Commands:
             deadline = max(command.deadline for command in batch)
             limit = min(retries.attempt_timeout, deadline - time.monotonic())
             if limit <= 0:
-                for command in batch:
-                    self._expire(command)
+                self._expire()
                 return
             answer = await self._transport.http.attempt(session.request(batch), retries.server, limit)
             failure = session.receive(batch, answer)
@@ -181,8 +188,8 @@ class Commands:
     async def close(self, timeout: float) -> None:
         """Fails the commands that have no outcome yet, and ends the session."""
         self._is_closed = True
-        for command in [*self._waiting, *(each for flight in self._flights for each in flight.commands)]:
-            command.finish(closed(maybe_applied=command.maybe_applied or command.in_flight))
+        for command in self._unfinished():
+            command.finish(closed(maybe_applied=command.is_in_doubt))
         if self._session and not self._session.is_lost:
             # If this fails, the session expires by itself.
             with suppress(Error):

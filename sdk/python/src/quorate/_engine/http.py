@@ -3,6 +3,7 @@
 import json
 import ssl
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Any
 
 import anyio
@@ -19,6 +20,8 @@ _BODY_BYTES = 64 << 20
 _LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=32, keepalive_expiry=30)
 # A server sends something on each stream every 5 seconds.
 _SILENCE_MAX = 20
+
+_parse_url = lru_cache(maxsize=32)(httpx.URL)
 
 
 class Http:
@@ -72,7 +75,7 @@ class Http:
         url = server + request.target + (f"&wait_ms={round(request.wait * 1000)}" if request.wait else "")
         pool = self._waiting_pool if request.wait or request.is_stream else self._pool
         response = await _send(
-            pool, httpx.Request(request.method, url, headers=headers, content=request.body), timeouts
+            pool, httpx.Request(request.method, _parse_url(url), headers=headers, content=request.body), timeouts
         )
         theirs = response.headers.get("Quorate-Cluster", "")
         is_ours = self._servers.is_ours(theirs, success=response.is_success)
