@@ -1,0 +1,28 @@
+// The package's API. On Node, src/node/index.ts is the entry point.
+
+export { Client } from "./client.js";
+export { NotAppliedError, OutcomeUnknownError, QuorateError, RefusedError } from "./errors.js";
+
+export type { ClientOptions, Election, Lock, Reply, RequestOptions } from "./client.js";
+export type { CallOptions, ReadOptions } from "./connection.js";
+export type { CampaignOptions, Leader } from "./election.js";
+export type { Problem } from "./errors.js";
+export type { Params } from "./http.js";
+export type { Job, JobHandler } from "./job.js";
+export type { Fields, Int, Json } from "./json.js";
+export type {
+    AddOptions,
+    Change,
+    Counter,
+    Reading,
+    Register,
+    Transaction,
+    TransactionReply,
+    WriteOptions,
+} from "./keys.js";
+export type { Lease, LeaseOptions } from "./lease.js";
+export type { Limit, Rate, TakeOptions } from "./limit.js";
+export type { LockOptions } from "./lock.js";
+export type { JobRecord, Queue, SubmitOptions } from "./queue.js";
+export type { TopicOptions, WatchEvent, WatchOptions } from "./watch.js";
+export type { WorkOptions } from "./worker.js";

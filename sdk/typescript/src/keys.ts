@@ -1,0 +1,249 @@
+// Counters and registers, and transactions on them.
+
+import type { Caller, CallOptions, ReadOptions } from "./connection.js";
+import { isRefusal } from "./errors.js";
+import type { Fields, Int, Json } from "./json.js";
+import type { components, Replies } from "./schema.js";
+import type { TopicOptions, WatchEvent, WatchOptions } from "./watch.js";
+
+type Schemas = components["schemas"];
+type Outcome = Replies["keys_set"];
+
+interface Watcher extends Caller {
+    watch<T>(service: string, options: TopicOptions): AsyncGenerator<WatchEvent<T>, void>;
+}
+
+export interface WriteOptions extends CallOptions {
+    /** The key expires after this time. */
+    ttlMs?: number | undefined;
+    /** Instead of `ttlMs`: the key lives as long as the lease with this id. */
+    lease?: number | undefined;
+}
+
+/** `ttlMs` and `lease` apply only if the counter has neither yet. */
+export interface AddOptions extends WriteOptions {
+    /** A smaller result is refused with `out_of_bounds`. */
+    min?: Int | undefined;
+    /** A larger result is refused with `out_of_bounds`. */
+    max?: Int | undefined;
+}
+
+/** A key at one revision. */
+export interface Reading<T> {
+    value: T;
+    exists: boolean;
+    /** The time until the key expires, or `null` if it does not. */
+    ttlMs: number | null;
+    /** A watch from here misses no later change. */
+    revision: number;
+}
+
+export interface Change<T> {
+    /** The new value. */
+    value: T;
+    /** Whether the key was deleted, or has expired. */
+    deleted: boolean;
+    expired: boolean;
+    /** Pass it as `from` to continue after this change. */
+    position: string;
+}
+
+/** Runs `then` if all conditions in `if` hold, and otherwise `else`. The fields are the HTTP API's. */
+export interface Transaction {
+    if?: readonly Schemas["keys.Condition"][];
+    then?: readonly Schemas["keys.Operation"][];
+    else?: readonly Schemas["keys.Operation"][];
+    on_error?: Schemas["keys.OnError"];
+}
+
+export type TransactionReply = Replies["keys_transaction"];
+
+/** Returns `fields`. Throws if they have a number that is no integer, or that may have been rounded. */
+export function exact<T extends object>(fields: T): Fields {
+    for (const [name, value] of Object.entries(fields) as [string, Json][]) {
+        if (typeof value === "object" && value !== null) exact(value);
+        if (typeof value === "number" && !Number.isSafeInteger(value))
+            throw new RangeError(`${name} is ${value}; expected an integer, and a bigint beyond 2^53`);
+    }
+    return fields as Fields;
+}
+
+/** What counters and registers have in common. */
+abstract class Key {
+    readonly #client: Watcher;
+    readonly #service: "counter" | "register";
+    readonly name: string;
+
+    /** @internal */
+    constructor(client: Watcher, service: "counter" | "register", name: string) {
+        // Without a name, the cluster would use the key `default`.
+        if (typeof name !== "string") throw new TypeError(`the name of a ${service} must be a string`);
+        this.#client = client;
+        this.#service = service;
+        this.name = name;
+    }
+
+    async delete(options?: CallOptions): Promise<void> {
+        await this.call("delete", {}, options);
+    }
+
+    /** Lets the key expire after `ttlMs`. It must exist. */
+    async expire(ttlMs: number, options?: CallOptions): Promise<void> {
+        await this.callKeys("expire", { ttl_ms: ttlMs }, options);
+    }
+
+    /** Removes the key's TTL or lease. It must exist. */
+    async persist(options?: CallOptions): Promise<void> {
+        await this.callKeys("persist", {}, options);
+    }
+
+    /** @internal */
+    protected call<T>(command: string, fields: Fields, options?: CallOptions): Promise<T> {
+        return this.#client.call(this.#service, command, exact({ name: this.name, ...fields }), options);
+    }
+
+    /** @internal */
+    protected callKeys(command: string, fields: Fields, options?: CallOptions): Promise<Outcome> {
+        return this.#client.call(
+            "quorate-keys",
+            command,
+            exact({ [this.#service]: this.name, ...fields }),
+            options,
+        );
+    }
+
+    /** @internal */
+    protected query<T>(options?: ReadOptions): Promise<T> {
+        return this.#client.query(this.#service, "get", { name: this.name }, options);
+    }
+
+    /** @internal */
+    protected async reading<T>(
+        convert: (value: Outcome["value"]) => T,
+        options?: ReadOptions,
+    ): Promise<Reading<T>> {
+        const key = await this.#client.query<Outcome>(
+            "quorate-keys",
+            "get",
+            { [this.#service]: this.name },
+            options,
+        );
+        return {
+            value: convert(key.value),
+            exists: key.exists,
+            ttlMs: key.ttl_ms ?? null,
+            revision: key.revision,
+        };
+    }
+
+    /** @internal */
+    protected async swap(fields: Fields, options?: CallOptions): Promise<boolean> {
+        try {
+            await this.call("compare_and_set", fields, options);
+            return true;
+        } catch (error) {
+            if (isRefusal(error, "compare_failed")) return false;
+            throw error;
+        }
+    }
+
+    /** @internal */
+    protected events<T>(options?: WatchOptions) {
+        return this.#client.watch<T & { expired?: boolean }>(this.#service, {
+            ...options,
+            topics: [this.name],
+        });
+    }
+}
+
+/** A signed 64-bit number. An absent counter is 0. */
+export class Counter extends Key {
+    async get(options?: ReadOptions): Promise<bigint> {
+        return BigInt((await this.query<Replies["counter_get"]>(options)).value);
+    }
+
+    /** Like `get`, with the TTL and the revision. */
+    read(options?: ReadOptions): Promise<Reading<bigint>> {
+        return this.reading((value) => BigInt((value ?? 0) as Int), options);
+    }
+
+    /** Returns the new value. */
+    add(amount: Int = 1, options: AddOptions = {}): Promise<bigint> {
+        return this.#write("add", { amount }, options);
+    }
+
+    /** Returns the new value. */
+    minus(amount: Int = 1, options: AddOptions = {}): Promise<bigint> {
+        return this.#write("minus", { amount }, options);
+    }
+
+    /** Replaces the value, and the TTL or lease. */
+    async set(value: Int, options: WriteOptions = {}): Promise<void> {
+        await this.#write("set", { value }, options);
+    }
+
+    /** Sets the value if it is `expect`. Returns whether it was. */
+    compareAndSet(expect: Int, value: Int, options?: CallOptions): Promise<boolean> {
+        return this.swap({ expect, value }, options);
+    }
+
+    async *watch(options?: WatchOptions): AsyncGenerator<Change<bigint>, void> {
+        for await (const { data, position } of this.events<{ value: Int; deleted?: boolean }>(options))
+            yield { value: BigInt(data.value), deleted: !!data.deleted, expired: !!data.expired, position };
+    }
+
+    async #write(command: string, fields: Fields, options: AddOptions): Promise<bigint> {
+        const { min, max, ttlMs: ttl_ms, lease } = options;
+        const reply = await ((min ?? max ?? ttl_ms ?? lease) === undefined
+            ? this.call<Replies["counter_add"]>(command, fields, options)
+            : this.callKeys(command, { ...fields, min, max, ttl_ms, lease }, options));
+        return BigInt(reply.value as Int);
+    }
+}
+
+/** A text. An absent register is `null`. */
+export class Register extends Key {
+    /** A value that is not UTF-8 is refused with `binary`; `read` returns it. */
+    async get(options?: ReadOptions): Promise<string | null> {
+        return (await this.query<Replies["register_get"]>(options)).text;
+    }
+
+    /** Like `get`, with the TTL and the revision. A value that is not UTF-8 comes as bytes. */
+    read(options?: ReadOptions): Promise<Reading<string | Uint8Array | null>> {
+        return this.reading((value) => {
+            if (typeof value !== "object" || value === null) return (value ?? null) as string | null;
+            return Uint8Array.from(atob(value.base64), (byte) => byte.charCodeAt(0));
+        }, options);
+    }
+
+    /** Replaces the text, and the TTL or lease. */
+    async set(text: string, options: WriteOptions = {}): Promise<void> {
+        const { ttlMs: ttl_ms, lease } = options;
+        if ((ttl_ms ?? lease) === undefined) await this.call("set", { text }, options);
+        else await this.callKeys("set", { value: text, ttl_ms, lease }, options);
+    }
+
+    async append(text: string, options?: CallOptions): Promise<void> {
+        await this.call("append", { text }, options);
+    }
+
+    /** Sets the text if it is `expect`, or absent for `null`. Returns whether it was. */
+    compareAndSet(expect: string | null, text: string, options?: CallOptions): Promise<boolean> {
+        return this.swap({ expect, text }, options);
+    }
+
+    /** A change has no `value` if that exceeds 1 KiB or is binary: read the register then. */
+    async *watch(options?: WatchOptions): AsyncGenerator<Change<string | null | undefined>, void> {
+        for await (const { data, position } of this.events<{ text: string | null; length: number | null }>(
+            options,
+        )) {
+            const deleted = data.length === null;
+            yield {
+                value: deleted ? null : (data.text ?? undefined),
+                deleted,
+                expired: !!data.expired,
+                position,
+            };
+        }
+    }
+}

@@ -1,0 +1,53 @@
+import type { Caller, CallOptions } from "./connection.js";
+import { RefusedError } from "./errors.js";
+import type { Replies } from "./schema.js";
+import { duration, msUntil, sleep } from "./time.js";
+
+/** A bucket gains `rate` tokens in `perMs`. All its callers should state the same numbers. */
+export interface Rate {
+    rate: number;
+    perMs: number;
+    /** How many tokens the bucket holds. By default, `rate`. */
+    burst?: number | undefined;
+}
+
+export interface TakeOptions extends CallOptions {
+    /** How long to wait for the tokens. By default, not at all. Callers that wait form no queue. */
+    waitMs?: number | undefined;
+}
+
+/** A rate limit: a token bucket that all clients share. */
+export class Limit {
+    readonly #client: Caller;
+    readonly #rate: Rate;
+    readonly name: string;
+
+    /** @internal */
+    constructor(client: Caller, name: string, rate: Rate) {
+        this.#client = client;
+        this.#rate = rate;
+        this.name = name;
+    }
+
+    /** Takes tokens, and returns how many are left. Too few tokens are refused with `rate_limited`. */
+    async take(amount = 1, options: TakeOptions = {}): Promise<number> {
+        const { rate, perMs, burst } = this.#rate;
+        const fields = { name: this.name, rate, per_ms: perMs, burst, amount };
+        const deadline = performance.now() + duration("waitMs", options.waitMs ?? 0);
+        for (;;) {
+            try {
+                const taken = await this.#client.call<Replies["limits_take"]>(
+                    "quorate-limits",
+                    "take",
+                    fields,
+                    options,
+                );
+                return taken.remaining;
+            } catch (error) {
+                const pauseMs = error instanceof RefusedError ? error.retryAfterMs : undefined;
+                if (pauseMs === undefined || pauseMs > msUntil(deadline)) throw error;
+                await sleep(pauseMs, options.signal);
+            }
+        }
+    }
+}

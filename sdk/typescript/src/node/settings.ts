@@ -1,0 +1,112 @@
+// Completes the caller's settings from the environment and the saved login, by the rules of `quorate`.
+
+import { closeSync, existsSync, openSync, readSync } from "node:fs";
+import { isAbsolute, join } from "node:path";
+import { parse } from "smol-toml";
+import { redact } from "../errors.js";
+import type { Settings } from "../platform.js";
+import { isTls, parseServer } from "../servers.js";
+import { clusterName } from "./authority.js";
+
+const FILE_MAX_BYTES = 1 << 20;
+
+type Environment = Record<string, string | undefined>;
+
+interface Login {
+    servers: string[];
+    token: string;
+    ca: string;
+}
+
+export function completeSettings(given: Settings, environment: Environment): Settings {
+    const variable = (name: string) => environment[name]?.trim() || undefined;
+    const home = variable("HOME");
+    const read = (what: string, path: string | undefined) =>
+        path === undefined
+            ? undefined
+            : tidy(readText(what, home ? path.replace(/^~(?=\/)/, () => home) : path));
+    const listed = variable("QUORATE_SERVERS")
+        ?.split(",")
+        .filter((address) => address.trim());
+    const settings = {
+        servers: given.servers.length > 0 ? given.servers : (listed ?? []),
+        token: given.token ?? read("the token", variable("QUORATE_TOKEN_FILE")),
+        ca: given.ca?.includes("-----BEGIN")
+            ? tidy(given.ca)
+            : read("the CA", given.ca ?? variable("QUORATE_CA")),
+    };
+    const config = [variable("XDG_CONFIG_HOME"), home && join(home, ".config")].find(
+        (path) => path && isAbsolute(path),
+    );
+    return config ? withLogin(settings, join(config, "quorate/profile.toml")) : settings;
+}
+
+/** Adds the saved login, if its token is safe at all servers. */
+function withLogin(settings: Settings, path: string): Settings {
+    const servers = settings.servers.map((address) => parseServer(address, "https"));
+    if (settings.ca !== undefined || !servers.every(isTls) || !existsSync(path)) return settings;
+    const login = readLogin(path);
+    const isListed = (address: string) => login.servers.includes(parseServer(address, "https"));
+    // An address without a scheme is plain HTTP, unless the login lists it.
+    const isCovered = (address: string) =>
+        isListed(address) || (address.includes("://") && clusterName(login.ca));
+    if (!settings.servers.every(isCovered)) return settings;
+    return {
+        servers: servers.length > 0 ? servers : login.servers,
+        token: settings.token ?? login.token,
+        ca: login.ca,
+    };
+}
+
+function readLogin(path: string): Login {
+    const text = readText("the saved login", path);
+    try {
+        const { servers, token, ca } = parse(text) as unknown as Login;
+        if (servers.length > 0)
+            return {
+                servers: servers.map((url) => parseServer(url, "https")),
+                token: tidy(token),
+                ca: tidy(ca),
+            };
+    } catch {
+        // The parser's message could repeat a part of the token.
+    }
+    throw new Error(`${path} is not a saved login; run \`quorate login\` again, or delete the file`);
+}
+
+/** Reads a file or a pipe, in UTF-8 or UTF-16. Errors never repeat its content. */
+function readText(what: string, path: string): string {
+    const failure = (why: string) => new Error(redact(`cannot read ${what} from ${path}: ${why}`));
+    let bytes;
+    try {
+        bytes = readUpTo(path, FILE_MAX_BYTES + 1);
+    } catch (error) {
+        throw failure((error as Error).message);
+    }
+    if (bytes.length > FILE_MAX_BYTES) throw failure("it exceeds 1 MiB");
+    const [first, second] = bytes;
+    const encoding =
+        first === 0xfe || first === 0 ? "utf-16be" : first === 0xff || second === 0 ? "utf-16le" : "utf-8";
+    const text = new TextDecoder(encoding).decode(bytes).replace(/\r\n?/g, "\n");
+    if (!text.trim()) throw failure("it is empty");
+    return text;
+}
+
+function readUpTo(path: string, limit: number): Uint8Array {
+    const [file, bytes] = [openSync(path, "r"), new Uint8Array(limit)];
+    try {
+        let length = 0;
+        for (let count; (count = readSync(file, bytes.subarray(length))) > 0;) length += count;
+        return bytes.subarray(0, length);
+    } finally {
+        closeSync(file);
+    }
+}
+
+/** Drops blank lines, the spaces around a line, and the invisible characters that editors leave. */
+function tidy(text: string): string {
+    return text
+        .replace(/[\u200b\u200e\u200f\u2060]/g, "")
+        .trim()
+        .replace(/\s*[\r\n]\s*/g, "\n");
+}

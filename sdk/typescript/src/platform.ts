@@ -1,0 +1,53 @@
+// What differs between browsers and Node. Only src/node/ imports Node's modules.
+
+import { Semaphore } from "./semaphore.js";
+
+export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
+
+/** Where a cluster is, and what it requires. */
+export interface Settings {
+    /** Empty for the default servers. */
+    servers: string[];
+    token?: string | undefined;
+    ca?: string | undefined;
+}
+
+export interface Platform {
+    /** Completes the caller's settings, and returns a `fetch` that trusts the CA. */
+    connect(settings: Settings): Settings & { fetch: Fetch };
+    /** Runs `task` after the code that is ready to run, so that its calls can share a request. */
+    defer(task: () => void): void;
+    /** The maximum number of queries that one client has in flight. */
+    maxQueries: number;
+    /** Limits the requests that stay open, for all clients together. */
+    watches: Semaphore;
+    longPolls: Semaphore;
+}
+
+/** The `cause` of a failed `fetch` if no connection was made. That proves that nothing was sent. */
+export class ConnectError extends Error {
+    constructor(
+        message: string,
+        /** Whether TLS has failed, as it would again. */
+        readonly isUntrusted: boolean,
+    ) {
+        super(message);
+    }
+}
+
+export const BROWSER_WATCHES = 3;
+
+// A browser opens six HTTP/1.1 connections to a host. Requests that stay open get four of them, so
+// that the renewal of a lock never waits for one.
+export const platform: Platform = {
+    connect(settings) {
+        if (settings.ca !== undefined)
+            throw new TypeError("the option ca needs Node; in a browser, add the CA to its trust store");
+        return { ...settings, fetch: (url, init) => fetch(url, init) };
+    },
+    // Not a timer: a hidden tab runs those only once a second.
+    defer: (task) => queueMicrotask(task),
+    maxQueries: 3,
+    watches: new Semaphore(BROWSER_WATCHES),
+    longPolls: new Semaphore(1),
+};

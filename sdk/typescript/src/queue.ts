@@ -1,0 +1,65 @@
+import type { Caller, CallOptions, ReadOptions } from "./connection.js";
+import type { JobHandler } from "./job.js";
+import type { Replies } from "./schema.js";
+import type { WorkOptions } from "./worker.js";
+
+export interface SubmitOptions extends CallOptions {
+    /** Jobs with the same key run in order, one at a time. */
+    key?: string | undefined;
+    /** From 0 to 9. Jobs with a higher one run first. */
+    priority?: number | undefined;
+    delayMs?: number | undefined;
+    /** The number of failed attempts after which the job is a dead letter. */
+    attempts?: number | undefined;
+    /** The pause after the first failed attempt. It doubles with each further one. */
+    backoffMs?: number | undefined;
+}
+
+/** A job with its payload and result. The fields are the HTTP API's. */
+export type JobRecord = Replies["jobs_result"];
+
+type Work = (handler: JobHandler, options: WorkOptions) => Promise<void>;
+
+/** A queue of jobs. A job may run more than once, but only one completion counts. */
+export class Queue {
+    readonly name: string;
+    readonly #client: Caller;
+    readonly #work: Work;
+
+    /** @internal */
+    constructor(client: Caller, name: string, work: Work) {
+        // Without a name, the cluster would use the queue `default`.
+        if (typeof name !== "string") throw new TypeError("the name of a queue must be a string");
+        this.name = name;
+        this.#client = client;
+        this.#work = work;
+    }
+
+    /** Adds a job, and returns its id. */
+    async submit(payload: string, options: SubmitOptions = {}): Promise<number> {
+        const { key, priority, attempts, delayMs: delay_ms, backoffMs: backoff_ms } = options;
+        const fields = { queue: this.name, payload, key, priority, attempts, delay_ms, backoff_ms };
+        return (await this.#client.call<Replies["jobs_submit"]>("jobs", "submit", fields, options)).id;
+    }
+
+    job(id: number, options?: ReadOptions): Promise<JobRecord> {
+        return this.#client.query("jobs", "result", { id }, options);
+    }
+
+    /** Cancels a job that has not ended, or a dead letter. */
+    async cancel(id: number, options?: CallOptions): Promise<void> {
+        await this.#client.call("jobs", "cancel", { id }, options);
+    }
+
+    /** Returns a dead letter or a cancelled job to the queue. */
+    async retry(id: number, options?: CallOptions): Promise<void> {
+        await this.#client.call("jobs", "retry", { id }, options);
+    }
+
+    /** Runs `handler` for one job after another, until the worker is stopped. It outlasts an outage. */
+    async work(handler: JobHandler, options: WorkOptions = {}): Promise<void> {
+        // Otherwise, the worker would fail every job of the queue.
+        if (typeof handler !== "function") throw new TypeError("the handler must be a function");
+        await this.#work(handler, options);
+    }
+}

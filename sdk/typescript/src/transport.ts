@@ -1,0 +1,94 @@
+// Sends requests to the cluster, and keeps the list of its members up to date.
+//
+// Requests drive the look at the members. There is no timer, so an idle client does nothing.
+
+import { ignoreFailure, RefusedError } from "./errors.js";
+import type { Http, HttpRequest } from "./http.js";
+import { type Call, Retries } from "./retry.js";
+import type { components } from "./schema.js";
+import type { Servers } from "./servers.js";
+import { type Patience, within } from "./time.js";
+
+/** The time between two looks at the members; and the time if a request or the look has failed. */
+const LOOK_EVERY_MS = { usual: 20_000, urgent: 500 };
+/** The server itself waits half a second for members that are down. */
+const LOOK_LIMIT_MS = 2_000;
+/** How long a new session or watch waits for a look, so that it does not depend on one server. */
+const FIRST_LOOK_MS = 300;
+
+export type ClusterStatus = components["schemas"]["ClusterStatus"];
+
+export class Transport {
+    /** Whether the client moves to the primary, whose commands need no forwarding. */
+    seeksPrimary = true;
+    isClosed = false;
+    #look: Promise<void> | undefined;
+    #lookedAt = -Infinity;
+    #lookEveryMs = LOOK_EVERY_MS.usual;
+    /** The term and the index of the known membership. */
+    #membership = { term: 0, index: 0 };
+
+    constructor(
+        readonly http: Http,
+        readonly servers: Servers,
+    ) {}
+
+    /** Sends a request that is the same for each attempt, and returns its JSON. */
+    json<T>(request: HttpRequest, call: Omit<Call<T>, "attempt">): Promise<T> {
+        return this.send({ ...call, attempt: (server, limit) => this.http.json<T>(server, request, limit) });
+    }
+
+    async send<T>(call: Call<T>): Promise<T> {
+        const retries = new Retries(this.servers, call);
+        try {
+            return await retries.run();
+        } finally {
+            if (retries.hasMoved) this.#lookEveryMs = LOOK_EVERY_MS.urgent;
+            if (this.http.hasConnected) this.refresh();
+        }
+    }
+
+    /** Looks at the members in the background, if that is due. */
+    refresh(): void {
+        if (this.isClosed || this.#look || performance.now() - this.#lookedAt < this.#lookEveryMs) return;
+        this.#lookEveryMs = LOOK_EVERY_MS.usual;
+        this.#look = this.#lookAtMembers()
+            .catch((error: unknown) => {
+                ignoreFailure(error);
+                if (!(error instanceof RefusedError)) this.#lookEveryMs = LOOK_EVERY_MS.urgent;
+            })
+            .finally(() => {
+                this.#look = undefined;
+                this.#lookedAt = performance.now();
+            });
+    }
+
+    /** Waits a moment for a look that is under way. */
+    async awaitMembers({ deadline, signal }: Patience): Promise<void> {
+        if (!this.#look) return;
+        await within(this.#look, { deadline: Math.min(deadline, performance.now() + FIRST_LOOK_MS), signal });
+    }
+
+    async #lookAtMembers(): Promise<void> {
+        const request = { method: "GET", path: "/v1/cluster" };
+        const deadline = performance.now() + LOOK_LIMIT_MS;
+        const status = await this.json<Partial<ClusterStatus> | null>(request, {
+            effect: "none",
+            deadline,
+            slowUntil: deadline,
+            retry: false,
+        });
+        const [term = 0, index = 0] = status?.membership?.log_id?.split("-").map(Number) ?? [];
+        // A server that lags behind reports an older membership.
+        const isOlder = (term - this.#membership.term || index - this.#membership.index) < 0;
+        if (isOlder || !status?.servers?.length) return;
+        this.#membership = { term, index };
+        const all = status.servers;
+        const urls = (members: typeof all) => members.flatMap(({ url }) => this.servers.admit(url) ?? []);
+        const serving = all.filter(({ role }) => role !== "witness");
+        this.servers.setMembers(urls(serving), urls(all.filter(({ role }) => role === "witness")));
+        const [primary] = urls(serving.filter(({ name }) => name === status.primary));
+        if (!this.seeksPrimary || !primary || primary === this.servers.first) return;
+        if ((await this.http.probe(primary)) && this.seeksPrimary) this.servers.prefer(primary);
+    }
+}
