@@ -59,6 +59,8 @@ class Proxy(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Forward)
         self.upstream = server.removeprefix("http://")
         self.url = f"http://127.0.0.1:{self.server_port}"
+        self.cluster = ""
+        self.requests = []
         # The headers and items of each batch so far.
         self.batches = []
         # Batches wait while this is clear.
@@ -71,6 +73,7 @@ class Proxy(ThreadingHTTPServer):
 class Forward(BaseHTTPRequestHandler):
     def answer(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.server.requests.append((self.command, self.path))
         if self.path == "/v1/cluster":
             status, reply = problem(403, "forbidden")
         elif self.path == "/v1/batch":
@@ -82,6 +85,7 @@ class Forward(BaseHTTPRequestHandler):
         # The client may have given up.
         with suppress(ConnectionError):
             self.send_response(status)
+            self.send_header("Quorate-Cluster", self.server.cluster)
             self.end_headers()
             self.wfile.write(json.dumps(reply).encode())
 
@@ -91,6 +95,7 @@ class Forward(BaseHTTPRequestHandler):
             headers = {name: value for name, value in self.headers.items() if name != "Host"}
             upstream.request(self.command, self.path, body, headers)
             response = upstream.getresponse()
+            self.server.cluster = response.headers["Quorate-Cluster"]
             return response.status, json.loads(response.read() or "{}")
         finally:
             upstream.close()

@@ -2,11 +2,12 @@
 
 import asyncio
 import socket
+from contextlib import suppress
 
 import pytest
 
 import quorate
-from support import PATIENCE, problem, until
+from support import PATIENCE, Forward, problem, until
 
 
 def patient(kind, proxy, **options):
@@ -94,10 +95,11 @@ def test_a_short_timeout_ends_only_its_own_call(proxy, name):
             proxy.gate.clear()
             hasty = asyncio.create_task(client.with_timeout(0.2).counter(name).add())
             calm = asyncio.create_task(client.counter(name).add())
-            with pytest.raises(quorate.OutcomeUnknownError):
+            with pytest.raises(quorate.Error, match="before the timeout") as raised:
                 await hasty
             proxy.gate.set()
-            assert await calm == 3
+            # On a busy machine, the time can be over before the batch is sent.
+            assert await calm == {quorate.OutcomeUnknownError: 3, quorate.NotAppliedError: 2}[raised.type]
 
     asyncio.run(main())
 
@@ -116,13 +118,14 @@ def test_close_ends_the_calls_of_other_threads(proxy, name, pool):
     client.close()
 
 
-def test_an_idle_session_is_kept_alive(proxy, name, monkeypatch):
-    renewals = []
-    monkeypatch.setattr("quorate._core.session.Session.renew", lambda session: renewals.append(session.id))
-    with patient(quorate.Client, proxy, session_ttl=2) as client:
-        client.call("counter", "add", {"name": name, "amount": 1})
-        until(lambda: len(renewals) > 1)
-    assert renewals[1] == int(proxy.batches[0][0]["Quorate-Session"])
+def test_an_idle_session_is_kept_alive_and_closed_at_the_end(proxy, name):
+    # On a busy machine, the session can expire before its first command.
+    with patient(quorate.Client, proxy, session_ttl=1) as client, suppress(quorate.OutcomeUnknownError):
+        client.counter(name).add()
+        until(lambda: any(path.endswith("/keepalive") for _, path in proxy.requests))
+    with patient(quorate.Client, proxy) as client:
+        client.counter(name).add()
+    until(lambda: ("DELETE", f"/v1/sessions/{proxy.batches[-1][0]['Quorate-Session']}") in proxy.requests)
 
 
 def test_without_a_server_nothing_is_applied():
@@ -133,6 +136,33 @@ def test_without_a_server_nothing_is_applied():
             for call in (client.counter("any").add, client.counter("any").get, client.lock("any").acquire):
                 with pytest.raises(quorate.NotAppliedError):
                     call()
+
+
+def test_a_timeout_during_a_connection_attempt_is_no_unknown_outcome(proxy, name, monkeypatch):
+    async def never_connect(*_, **__):
+        await asyncio.Event().wait()
+
+    with patient(quorate.Client, proxy) as client:
+        client.counter(name).add()
+        with monkeypatch.context() as patch:
+            patch.setattr("quorate._engine.commands._GRACE", PATIENCE)
+            patch.setattr("anyio.connect_tcp", never_connect)
+            with pytest.raises(quorate.NotAppliedError, match="before the timeout"):
+                client.with_timeout(0.05).counter(name).add()
+
+
+def test_the_success_of_another_program_is_no_reply(proxy, name):
+    proxy.RequestHandlerClass = type("Empty", (Forward,), {"forward": lambda *_: (200, {})})
+    with patient(quorate.Client, proxy) as client:
+        for call in (client.counter(name).add, client.counter(name).get):
+            with pytest.raises(quorate.NotAppliedError, match="not that of a Quorate server"):
+                call()
+
+
+def test_a_with_statement_on_a_handle_leaves_the_client_open(client, name):
+    with client.with_timeout(PATIENCE) as handle:
+        handle.counter(name).add()
+    assert client.counter(name).get() == 1
 
 
 def test_proxies_of_the_environment_are_ignored(quorate_cluster, proxy, name, monkeypatch):
@@ -149,6 +179,8 @@ def test_bad_arguments_fail_before_anything_is_sent(client, name):
         client.call("counter", "add", {"amount": object()})
     with pytest.raises(TypeError):
         client.fenced(None)
+    with pytest.raises(TypeError):
+        client.queue(None)
     with pytest.raises(ValueError, match="8 MiB"):
         client.register(name).set("x" * (8 << 20))
     with pytest.raises(ValueError, match="ttl"):

@@ -85,6 +85,17 @@ def test_a_cancelled_job_cancels_its_coroutine(quorate_cluster, name):
     assert asyncio.run(main()) == ["cancelled", "done"]
 
 
+def test_the_async_client_runs_a_plain_function_once(quorate_cluster, name):
+    async def main():
+        async with quorate_cluster.async_client() as client:
+            queue = client.queue(name)
+            number = await queue.submit("x", attempts=1)
+            await queue.worker(lambda job: "ok", lease=60, until_empty=True).run()
+            return (await queue.job(number))["result"]
+
+    assert asyncio.run(main()) == "ok"
+
+
 def test_a_coroutine_function_needs_the_async_client(client, name):
     with pytest.raises(TypeError, match="asyncio"):
         client.queue(name).worker(asyncio.sleep)

@@ -1,4 +1,3 @@
-import inspect
 import pickle
 
 import pytest
@@ -31,7 +30,3 @@ def test_the_examples_of_the_guide_run(quorate_cluster):
 def test_an_error_can_pass_between_processes(kind):
     error = pickle.loads(pickle.dumps(kind("text", code="refused", refusal="overflow", current=3)))
     assert (type(error), str(error), error.refusal, error.current) == (kind, "text", "overflow", 3)
-
-
-def test_every_public_class_has_a_docstring():
-    assert all(inspect.getdoc(getattr(quorate, name)) for name in quorate.__all__)

@@ -5,6 +5,8 @@ import gc
 import signal
 import threading
 
+import pytest
+
 from support import claims, python, until
 
 STORM = """
@@ -21,16 +23,28 @@ random.seed(1)
 for _ in range(200):
     try:
         signal.setitimer(signal.ITIMER_REAL, random.uniform(0.00001, 0.002))
-        while True:
+        # Bounded, because Python drops an interrupt that arrives in a finalizer.
+        for _ in range(20):
             values.append(counter.add())
             counter.get()
+        signal.setitimer(signal.ITIMER_REAL, 0)
     except KeyboardInterrupt:
         pass
-before = len(values)
 values.append(counter.add())
 done.set()
 other.join()
 print(len(set(values)) == len(values), counter.get() <= len(values) + 200)
+"""
+
+IMPORTS = """
+before = set(sys.modules)
+client = quorate.Client(os.environ["QUORATE_SERVERS"].replace("127.0.0.1", "localhost"), timeout=60)
+watch = client.counter(NAME).watch()
+with client.lock(NAME, ttl=60) as lock:
+    lock.client.counter(NAME).add()
+    next(watch)
+client.close()
+print(sorted(set(sys.modules) - before))
 """
 
 FORK = """
@@ -64,6 +78,30 @@ def test_ctrl_c_leaves_the_queue_of_a_lock(quorate_cluster, client, name):
 def test_a_forked_child_has_its_own_session_and_leaves_the_parent_alone(quorate_cluster, name):
     with python(f"NAME = {name!r}{FORK}", quorate_cluster) as child:
         assert child.communicate(timeout=120)[0] == "True [2, 3, 4]\nFalse 5 [2, 3, 4, 5]\n"
+
+
+def test_the_clients_thread_imports_nothing_that_a_fork_could_interrupt(quorate_cluster, name):
+    with python(f"NAME = {name!r}{IMPORTS}", quorate_cluster) as child:
+        assert child.communicate(timeout=120)[0] == "[]\n"
+
+
+def test_close_with_an_open_watch_is_silent(quorate_cluster, name):
+    code = f"sys.stderr = sys.stdout; c = client.counter({name!r}); w = c.watch(); c.add(); next(w); client.close()"
+    with python(code, quorate_cluster) as child:
+        assert child.communicate(timeout=120)[0] == ""
+
+
+def test_code_on_the_clients_own_thread_cannot_stop_it(client, name):
+    def finalizer():
+        lock.release()
+        with pytest.raises(RuntimeError, match="own thread"):
+            client.counter(name).add()
+        done.set()
+
+    lock, done = client.lock(name, ttl=3600), threading.Event()
+    lock.acquire()
+    client._caller.bridges.here().soon(finalizer)
+    until(lambda: done.is_set() and claims(client, name) == (0, 0))
 
 
 def test_a_program_that_exits_releases_its_locks(quorate_cluster, client, name):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import inspect
 import os
 import threading
 import weakref
@@ -15,7 +16,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from typing_extensions import TypeVarTuple, Unpack
 
@@ -75,6 +76,16 @@ def _abandon(task: asyncio.Task[Any]) -> None:
     task.add_done_callback(lambda task: task.cancelled() or task.exception())
 
 
+async def _finish_generators() -> None:
+    """A response that was not read to its end leaves generators of httpx, which asyncio closes in tasks."""
+    await asyncio.get_running_loop().shutdown_asyncgens()
+    while True:
+        await asyncio.sleep(0)
+        if not (others := asyncio.all_tasks() - {asyncio.current_task()}):
+            return
+        await asyncio.wait(others)
+
+
 class AsyncBridge(_Base):
     """For the tasks of one event loop."""
 
@@ -107,7 +118,13 @@ class AsyncBridge(_Base):
 
     async def attend(self, handler: AsyncHandler, job: Job) -> str | None:
         """Runs a handler, and cancels it if its job is lost."""
-        task = asyncio.ensure_future(handler(job))
+
+        async def handle() -> str | None:
+            result: Any = handler(job)
+            # A plain function has done its work by now, so failing would only repeat it.
+            return cast("str | None", await result if inspect.isawaitable(result) else result)
+
+        task = asyncio.create_task(handle())
         try:
             while not task.done() and not job.lost:
                 await asyncio.wait([task], timeout=_TICK)
@@ -143,13 +160,14 @@ class Bridge(_Base):
         _RUNNING.add(self)
         try:
             self._loop.run_until_complete(self.engine.closed.wait())
-            self._loop.run_until_complete(self._loop.shutdown_asyncgens())
+            self._loop.run_until_complete(_finish_generators())
         finally:
             self._loop.close()
             _RUNNING.discard(self)
 
     def command(self, command: Command) -> Any:
         """Hands a command over in the inbox. This is the hot path, so it needs no task and no future."""
+        self._check_thread()
         woken = threading.Lock()
         woken.acquire()
         try:
@@ -199,6 +217,7 @@ class Bridge(_Base):
 
     def run(self, work: Callable[[Unpack[Args]], Coroutine[Any, Any, T]], *args: Unpack[Args]) -> T:
         self._check()
+        self._check_thread()
         started: list[asyncio.Task[T]] = []
         try:
             self._wait(self._start(lambda: work(*args), started))
@@ -211,7 +230,9 @@ class Bridge(_Base):
         """Like `run`, but the work continues without its caller, and is needless without the engine."""
         with suppress(NotAppliedError):
             self._check()
-            self._wait(self._start(lambda: work(*args), []))
+            woken = self._start(lambda: work(*args), [])
+            if not self._is_own_thread():
+                self._wait(woken)
 
     def _start(self, work: Callable[[], Coroutine[Any, Any, T]], started: list[asyncio.Task[T]]) -> threading.Lock:
         woken = threading.Lock()
@@ -223,6 +244,14 @@ class Bridge(_Base):
 
         self.soon(start)
         return woken
+
+    def _is_own_thread(self) -> bool:
+        """Log handlers and the garbage collector run the user's code there, where a wait would never end."""
+        return threading.get_ident() == self._thread.ident
+
+    def _check_thread(self) -> None:
+        if self._is_own_thread():
+            raise RuntimeError("a client cannot be called on its own thread, as in a handler of the logger `quorate`")
 
     def _wait(self, woken: threading.Lock) -> None:
         while not woken.acquire(timeout=_TICK):
@@ -236,7 +265,7 @@ class Bridge(_Base):
 
     def close(self) -> None:
         self.soon(self.engine.close)
-        while self._pid == os.getpid() and self._thread.is_alive():
+        while self._pid == os.getpid() and self._thread.is_alive() and not self._is_own_thread():
             self._thread.join(_TICK)
 
 

@@ -76,6 +76,8 @@ def _variable(name: str) -> str | None:
 
 
 def _checked(token: str) -> str:
+    if not isinstance(token, str):
+        raise TypeError("token must be the token's text; read its file, or name that in QUORATE_TOKEN_FILE")
     if not re.fullmatch("[!-~]+", token.strip()):
         raise ValueError("the token is empty, or has spaces or characters that no token has")
     return token.strip()

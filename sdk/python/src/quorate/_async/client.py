@@ -62,6 +62,7 @@ class AsyncClient:
             millis("session_ttl", session_ttl),
         )
         self._caller = AsyncCaller(Bridges(AsyncBridge, shared), positive("timeout", timeout))
+        self._is_original = True
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {','.join(self._caller.bridges.cluster.access.servers)}>"
@@ -70,7 +71,9 @@ class AsyncClient:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self.close()
+        # `with client.with_timeout(30):` must not close the client that others share.
+        if self._is_original:
+            await self.close()
 
     async def close(self) -> None:
         """Releases the locks, and ends the session, the watches and the calls in progress."""
@@ -95,7 +98,7 @@ class AsyncClient:
 
     def _with(self, caller: AsyncCaller) -> Self:
         handle = copy.copy(self)
-        handle._caller = caller
+        handle._caller, handle._is_original = caller, False
         return handle
 
     def counter(self, name: str) -> AsyncCounter:

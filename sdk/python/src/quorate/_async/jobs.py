@@ -6,7 +6,7 @@ import socket
 
 from .._bridge import AsyncBridge, AsyncHandler
 from .._core.job import Job
-from .._core.request import present
+from .._core.request import check_name, present
 from .._core.timer import millis
 from .._engine.member import Member, Post
 from .._engine.tasks import log
@@ -66,7 +66,7 @@ class AsyncQueue:
 
     def __init__(self, caller: AsyncCaller, name: str) -> None:
         self._caller = caller
-        self.name = name
+        self.name = check_name("queue", name)
 
     async def submit(
         self,

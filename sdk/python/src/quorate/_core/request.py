@@ -17,6 +17,15 @@ def encode(value: object) -> bytes:
     return _to_json(value).encode()
 
 
+def check_name(kind: str, name: str) -> str:
+    """The servers would take a missing name for `default`, and a watch of an empty one would never end."""
+    if not isinstance(name, str):
+        raise TypeError(f"the name of a {kind} must be a str, not {type(name).__name__}")
+    if not name:
+        raise ValueError(f"the name of a {kind} must not be empty")
+    return name
+
+
 def present(**fields: object) -> dict[str, Any]:
     """The fields that are not None."""
     return {name: value for name, value in fields.items() if value is not None}

@@ -27,6 +27,12 @@ _LANES = 2
 _FLIGHTS = 16
 # The shortest time between two searches for commands whose time is over.
 _EXPIRY_STEP = 0.01
+# The time in which an attempt at the deadline may still show that it was not sent.
+_GRACE = 0.1
+
+
+def _expiry(command: Command) -> float:
+    return command.deadline + _GRACE if command.in_flight else command.deadline
 
 
 @dataclass(eq=False)
@@ -56,7 +62,7 @@ class Commands:
         self._is_closed = False
 
     def submit(self, command: Command, wake: Callable[[], None]) -> None:
-        """Queues a command. Calls `wake` when it has its outcome, at the latest at its deadline."""
+        """Queues a command. Calls `wake` when it has its outcome, at the latest just after its deadline."""
         command.wake = wake
         if self._is_closed:
             command.finish(closed())
@@ -81,10 +87,10 @@ class Commands:
             *((each.commands, each.retries) for each in self._flights),
         ]:
             for command in commands:
-                if command.deadline <= now and not command.done:
+                if not command.done and _expiry(command) <= now:
                     command.finish(retries.late(command.is_in_doubt))
         self._waiting = deque(command for command in self._waiting if not command.done)
-        if deadlines := [command.deadline for command in self._unfinished()]:
+        if deadlines := [_expiry(command) for command in self._unfinished()]:
             self._set_alarm(min(deadlines))
 
     def _unfinished(self) -> list[Command]:
@@ -130,11 +136,12 @@ class Commands:
     async def _send(self, flight: _Flight, batch: list[Command]) -> None:
         session, retries = flight.session, flight.retries
         while batch := session.settle(batch):
-            deadline = max(command.deadline for command in batch)
-            limit = min(retries.attempt_timeout, deadline - time.monotonic())
-            if limit <= 0:
+            now, deadlines = time.monotonic(), [command.deadline for command in batch]
+            if min(deadlines) <= now:
                 self._expire()
-                return
+                continue
+            deadline = max(deadlines)
+            limit = min(retries.attempt_timeout, deadline - now)
             answer = await self._transport.http.attempt(session.request(batch), retries.server, limit)
             failure = session.receive(batch, answer)
             if failure is None:

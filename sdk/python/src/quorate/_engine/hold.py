@@ -182,8 +182,8 @@ class Hold:
 
     def _lose(self, cause: str) -> None:
         if not self._ended.is_set():
+            self._end()
             log.warning("lock lost: %r: %s", self._claim.name, cause)
-        self._end()
 
     def _end(self) -> None:
         self.timer.end()

@@ -1,8 +1,10 @@
 """One attempt of a request: sends it with httpx, and turns whatever goes wrong into a `Failure`."""
 
+import importlib
 import json
 import ssl
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
@@ -23,6 +25,19 @@ _SILENCE_MAX = 20
 
 _parse_url = lru_cache(maxsize=32)(httpx.URL)
 
+# httpx imports these on first use, which would be on the engine's thread. If the program forked at that
+# moment, the child would inherit a half-imported module and its lock.
+for _module in (
+    "anyio._backends._asyncio",
+    "concurrent.futures.thread",
+    "encodings.idna",
+    "h11",
+    "httpcore",
+    "sniffio",
+):
+    with suppress(ImportError):
+        importlib.import_module(_module)
+
 
 class Http:
     """The connections to all servers.
@@ -36,8 +51,8 @@ class Http:
         self._servers = servers
         self._tasks = tasks
         self._is_used = False
-        # Shorter than an attempt, because only a failed connection proves that nothing was sent.
-        self._timeouts = {"connect": attempt_timeout * 0.8}
+        # It is separate, so that a long poll does not wait long for a connection.
+        self._connect_timeout = attempt_timeout
         tls = access.tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._pool = httpx.AsyncHTTPTransport(verify=tls, limits=_LIMITS)
         # A pool looks at all its connections for each request, so those that wait have their own.
@@ -51,9 +66,10 @@ class Http:
         if not self._is_used:
             self._is_used = True
             self._tasks.spawn(self._close_at_end())
+        trace = _Trace()
         try:
             with anyio.move_on_after(limit):
-                return await self._exchange(request, server)
+                return await self._exchange(request, server, trace)
         except (httpx.ConnectError, httpx.ConnectTimeout) as error:
             return _unconnected(error)
         # httpx lets the errors of an established TLS connection through.
@@ -61,9 +77,11 @@ class Http:
             return Failure(Kind.BROKEN, str(error) or "the connection broke", maybe_applied=True)
         except httpx.InvalidURL as error:
             return Failure(Kind.FINAL, f"bad_request: {error}", problem={"code": "bad_request"})
+        if not trace.is_sent:
+            return Failure(Kind.BROKEN, "no connection in time")
         return Failure(Kind.SLOW, "no answer in time", maybe_applied=True)
 
-    async def _exchange(self, request: Request, server: str) -> Any:
+    async def _exchange(self, request: Request, server: str, trace: "_Trace") -> Any:
         headers, cluster = dict(request.headers), self._servers.cluster
         if cluster:
             headers["Quorate-Cluster"] = cluster
@@ -71,11 +89,15 @@ class Http:
             headers["Authorization"] = f"Bearer {self._access.token}"
         if request.body:
             headers["Content-Type"] = "application/json"
-        timeouts = {**self._timeouts, "read": _SILENCE_MAX if request.is_stream else None}
+        timeouts = {"connect": self._connect_timeout, "read": _SILENCE_MAX if request.is_stream else None}
         url = server + request.target + (f"&wait_ms={round(request.wait * 1000)}" if request.wait else "")
         pool = self._waiting_pool if request.wait or request.is_stream else self._pool
-        response = await _send(
-            pool, httpx.Request(request.method, _parse_url(url), headers=headers, content=request.body), timeouts
+        extensions = {"timeout": timeouts, "trace": trace.note}
+        response = await trace.send(
+            pool,
+            httpx.Request(
+                request.method, _parse_url(url), headers=headers, content=request.body, extensions=extensions
+            ),
         )
         theirs = response.headers.get("Quorate-Cluster", "")
         is_ours = self._servers.is_ours(theirs, success=response.is_success)
@@ -86,7 +108,7 @@ class Http:
             return foreign(self._servers.cluster, theirs, maybe_applied=cluster is None)
         if not response.is_success:
             return judge(response.status_code, body)
-        if request.is_stream or not isinstance(body, dict | list):
+        if not theirs or request.is_stream or not isinstance(body, dict | list):
             return Failure(Kind.STRANGER, "its answer is not that of a Quorate server", maybe_applied=True)
         return body
 
@@ -96,22 +118,28 @@ class Http:
             await anyio.sleep_forever()
 
 
-async def _send(pool: httpx.AsyncHTTPTransport, request: httpx.Request, timeouts: object) -> httpx.Response:
-    """Returns the head of the response. httpx would leak a connection that is cancelled while it is set up."""
-    opened = []
+class _Trace:
+    """Follows an attempt through httpx, by its extension `trace`."""
 
-    async def trace(event: str, info: dict[str, Any]) -> None:
+    def __init__(self) -> None:
+        self.is_sent = False
+        self._opened: list[Any] = []
+
+    async def note(self, event: str, info: dict[str, Any]) -> None:
         if event == "connection.connect_tcp.complete":
-            opened.append(info["return_value"])
+            self._opened.append(info["return_value"])
+        elif event == "http11.send_request_headers.started":
+            self.is_sent = True
 
-    request.extensions = {"timeout": timeouts, "trace": trace}
-    try:
-        return await pool.handle_async_request(request)
-    except BaseException:
-        with anyio.CancelScope(shield=True):
-            for stream in opened:
-                await stream.aclose()
-        raise
+    async def send(self, pool: httpx.AsyncHTTPTransport, request: httpx.Request) -> httpx.Response:
+        try:
+            return await pool.handle_async_request(request)
+        except BaseException:
+            # httpx leaks a connection that is cancelled while it is set up.
+            with anyio.CancelScope(shield=True):
+                for stream in self._opened:
+                    await stream.aclose()
+            raise
 
 
 def _has_events(response: httpx.Response) -> bool:

@@ -63,6 +63,7 @@ class Client:
             millis("session_ttl", session_ttl),
         )
         self._caller = Caller(Bridges(Bridge, shared), positive("timeout", timeout))
+        self._is_original = True
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {','.join(self._caller.bridges.cluster.access.servers)}>"
@@ -71,7 +72,9 @@ class Client:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.close()
+        # `with client.with_timeout(30):` must not close the client that others share.
+        if self._is_original:
+            self.close()
 
     def close(self) -> None:
         """Releases the locks, and ends the session, the watches and the calls in progress."""
@@ -96,7 +99,7 @@ class Client:
 
     def _with(self, caller: Caller) -> Self:
         handle = copy.copy(self)
-        handle._caller = caller
+        handle._caller, handle._is_original = caller, False
         return handle
 
     def counter(self, name: str) -> Counter:

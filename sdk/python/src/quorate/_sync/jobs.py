@@ -7,7 +7,7 @@ import socket
 
 from .._bridge import Bridge, Handler
 from .._core.job import Job
-from .._core.request import present
+from .._core.request import check_name, present
 from .._core.timer import millis
 from .._engine.member import Member, Post
 from .._engine.tasks import log
@@ -67,7 +67,7 @@ class Queue:
 
     def __init__(self, caller: Caller, name: str) -> None:
         self._caller = caller
-        self.name = name
+        self.name = check_name("queue", name)
 
     def submit(
         self,

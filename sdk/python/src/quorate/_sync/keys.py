@@ -8,7 +8,7 @@ from typing import ClassVar, Generic, TypeVar
 
 from .._core.errors import RefusedError
 from .._core.events import Change, Cursor
-from .._core.request import Read, present
+from .._core.request import Read, check_name, present
 from .._core.timer import millis
 from ..types import CounterAdd, CounterGet, KeysGet, LimitsTake, RegisterGet
 from .caller import Caller
@@ -29,10 +29,8 @@ class _Key(Generic[V]):
     _SERVICE: ClassVar[str]
 
     def __init__(self, caller: Caller, name: str) -> None:
-        if not isinstance(name, str):
-            raise TypeError(f"the name of a {self._SERVICE} must be a str, not {type(name).__name__}")
         self._caller = caller
-        self.name = name
+        self.name = check_name(self._SERVICE, name)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}>"
