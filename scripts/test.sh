@@ -1,70 +1,58 @@
 #!/usr/bin/env bash
-# Runs all checks that a change must pass: format, lints, documentation, shell scripts and tests.
+# Runs all checks that a change must pass: format, lints, documentation, shell scripts, and the tests
+# of the server, the clients and the dashboard.
 #
-# Takes no arguments. Builds in target/ (or CARGO_TARGET_DIR). Some tests need root, loop devices
-# and mkfs.ext4, Chromium, openssl, Prometheus, schemathesis, or Redis and its clients. `cargo test`
-# reports them as ignored. This script runs them if possible, and otherwise prints that it skips them.
+# Takes no arguments. Builds in target/ (or CARGO_TARGET_DIR). Needs cargo, rustfmt and clippy. With
+# pip and npm, it installs the Python and npm packages that it needs into the checkout.
 #
-# Needs cargo, rustfmt and clippy. Uses cargo-nextest, mdbook, cargo-deny, shellcheck,
-# systemd-analyze, python3, ruff, mypy and ESLint if they are installed, and the dashboard's tools
-# after `npm ci --prefix dashboard`. Exit code 0: all checks passed.
+# Some checks need root, loop devices, or programs such as Chromium, Redis, mdbook or shellcheck. The
+# script runs them if possible, and lists at its end what it has skipped. `cargo test` reports such
+# tests as ignored. Exit code 0: all checks that ran have passed.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-
-step() { printf '\n== %s (after %s s)\n' "$*" "$SECONDS"; }
+# shellcheck source=scripts/lib/tools.sh
+source scripts/lib/tools.sh
 
 (($# == 0)) || { echo "test.sh takes no arguments; for one test: cargo test --workspace NAME" >&2 && exit 2; }
 
-scratch=$(mktemp -d) linter=
-trap '[[ -z $linter ]] || kill -- "-$linter" 2>/dev/null || true; rm -rf "$scratch"' EXIT
+scratch=$(mktemp -d)
+declare -A running=()
+clean_up() {
+    local pid
+    for pid in "${running[@]}"; do kill -- "-$pid" 2>/dev/null || true; done
+    rm -rf "$scratch"
+}
+trap clean_up EXIT
 
-# start_linter FUNCTION: runs it beside the next steps. It has a process group of its own, so that the
-# trap can end all of it.
-start_linter() {
+step() { printf '\n== %s (after %s s)\n' "$*" "$SECONDS"; }
+skip() { echo "SKIPPED: $*" | tee -a "$scratch/skipped"; }
+# The other checks still run after a failure, so that one run shows as much as possible.
+failed=()
+note_failure() { echo "FAILED: $1" >&2 && failed+=("$1"); }
+
+# start FUNCTION: runs it beside the next steps. It has a process group of its own, so that the trap
+# can end all of it.
+start() {
     set -m
-    "$1" </dev/null >"$scratch/findings" 2>&1 &
-    linter=$!
+    "$1" </dev/null >"$scratch/$1" 2>&1 &
+    running[$1]=$!
     set +m
 }
-# finish_linter: waits for it, and fails with its output if it has failed.
-finish_linter() {
-    wait "$linter" || { cat "$scratch/findings" >&2 && exit 1; }
-    linter=
+# finish FUNCTION: waits for it, and prints its output.
+finish() {
+    local status=0
+    [[ -n ${running[$1]:-} ]] || return 0
+    wait "${running[$1]}" || status=$?
+    unset "running[$1]"
+    cat "$scratch/$1"
+    ((status == 0)) || note_failure "$1"
 }
 
-lint_dashboard() { npm run --silent --prefix dashboard lint && npm run --silent --prefix dashboard check-built; }
-has_dashboard_tools() { command -v npm >/dev/null && [[ -x dashboard/node_modules/.bin/vite ]]; }
-# The steps up to the build use only one core.
-if has_dashboard_tools; then start_linter lint_dashboard; fi
-
-step "cargo fmt"
-cargo fmt --all --check
-
-step "mdbook"
-if command -v mdbook >/dev/null; then
-    mdbook build docs/book
-else
-    echo "SKIPPED: mdbook is not in the PATH; \`cargo install mdbook\` installs it. The tests check the book's links and examples."
-fi
-
-step "cargo deny"
-if command -v cargo-deny >/dev/null; then
-    cargo deny --log-level warn check bans licenses sources
-else
-    echo "SKIPPED: cargo-deny is not in the PATH; \`cargo install cargo-deny\` installs it. The dependencies' licences were not checked."
-fi
-
-step "shellcheck"
-scripts=(.ci/run deploy/debian/{postinst,prerm,postrm})
-while IFS= read -r script; do scripts+=("$script"); done < <(find scripts -name '*.sh' | sort)
-if command -v shellcheck >/dev/null; then
-    shellcheck -x "${scripts[@]}"
-else
-    echo "SKIPPED: shellcheck is not in the PATH; ${#scripts[@]} scripts were not checked."
-fi
-
-step "the sown bugs of the simulator still apply"
-scripts/soak/sown-bugs.sh --check
+has_python_tools() { [[ -d $TOOLS/modules ]]; }
+has_typescript_tools() { command -v npm >/dev/null && [[ -d sdk/typescript/node_modules ]]; }
+has_dashboard_tools() { has_typescript_tools && [[ -d dashboard/node_modules ]]; }
+readonly NO_PYTHON="pip could not install the packages for that. They need Python 3.10 or later."
+readonly NO_NODE="npm could not install the packages for that. They need Node 20.19 or later."
 
 # verify_units: fails if systemd reports anything about the units in deploy/. It checks them in a
 # root directory with stubs, so that this machine's own units and programs do not matter.
@@ -82,50 +70,155 @@ verify_units() {
     return "$status"
 }
 
-step "systemd-analyze verify"
-systemd_version=$(systemd-analyze --version 2>/dev/null | awk 'NR == 1 { print $2 + 0 }') || true
-if ((${systemd_version:-0} >= 250)); then
-    verify_units
-else
-    echo "SKIPPED: systemd-analyze 250 or later is not in the PATH; the units in deploy/ were not checked."
-fi
+check_scripts() {
+    local scripts systemd_version
+    step "shellcheck"
+    mapfile -t scripts < <(find scripts tests -name '*.sh' | sort)
+    if command -v shellcheck >/dev/null; then
+        shellcheck -x .ci/run deploy/debian/{postinst,prerm,postrm} "${scripts[@]}"
+    else
+        skip "shellcheck is not in the PATH; the shell scripts were not checked."
+    fi
 
-step "ruff and mypy"
-if command -v ruff >/dev/null && command -v mypy >/dev/null; then
-    ruff check --quiet
-    # mypy checks the same files as ruff, except for tests.
-    mapfile -t sources < <(ruff check --show-files | xargs -d '\n' realpath --relative-to=. | grep -Ev '(^|/)(tests/|test_[^/]*$)')
-    mypy "${sources[@]}"
-else
-    echo "SKIPPED: ruff or mypy is not in the PATH; \`pip install ruff mypy\` installs them. The Python files were not checked."
-fi
+    step "the sown bugs of the simulator still apply"
+    scripts/soak/sown-bugs.sh --check
 
-step "ESLint"
-if command -v eslint >/dev/null; then
-    eslint tests/it/redis
-else
-    echo "SKIPPED: eslint is not in the PATH; .ci/run installs it. The JavaScript of the tests was not checked."
-fi
+    step "systemd-analyze verify"
+    systemd_version=$(systemd-analyze --version 2>/dev/null | awk 'NR == 1 { print $2 + 0 }') || true
+    if ((${systemd_version:-0} >= 250)); then
+        verify_units
+    else
+        skip "systemd-analyze 250 or later is not in the PATH; the units in deploy/ were not checked."
+    fi
+}
 
-step "python3: tests of scripts/compare"
-if command -v python3 >/dev/null; then
-    python3 -B -m unittest discover --buffer scripts/compare
-else
-    echo "SKIPPED: python3 is not in the PATH; scripts/compare was not tested."
-fi
+check_python() {
+    local sources
+    step "ruff and mypy"
+    if has_python_tools; then
+        ruff check --quiet
+        # mypy checks the same files as ruff, except for tests.
+        mapfile -t sources < <(ruff check --show-files | xargs -d '\n' realpath --relative-to=. | grep -Ev '(^|/)(tests/|test_[^/]*$)')
+        mypy "${sources[@]}"
+        env -C sdk/python ruff check --quiet
+        env -C sdk/python ruff format --check --quiet
+        env -C sdk/python mypy
+    else
+        skip "the Python files were not checked: $NO_PYTHON"
+    fi
 
-step "dashboard: tsc, ESLint, Prettier, and whether server/ui is current"
-if has_dashboard_tools; then
-    finish_linter
-else
-    echo "SKIPPED: \`npm ci --prefix dashboard\` installs the dashboard's tools. Its sources were not checked."
-fi
+    step "python3: tests of scripts/compare"
+    if command -v python3 >/dev/null; then
+        python3 -B -m unittest discover --buffer scripts/compare
+    else
+        skip "python3 is not in the PATH; scripts/compare was not tested."
+    fi
+}
 
-# Most tests wait for servers, so more of them than cores can run at once.
-export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(($(nproc) * 2))}
+check_javascript() {
+    step "tsc, ESLint, Prettier, and whether the generated types and server/ui are current"
+    if has_dashboard_tools && command -v eslint >/dev/null; then
+        eslint --config tests/it/redis/eslint.config.js tests/it/redis tests/it/clients
+        npm run --silent --prefix sdk/typescript lint
+        npm run --silent --prefix dashboard lint
+        npm run --silent --prefix dashboard check-built
+    else
+        skip "JavaScript and TypeScript were not checked: $NO_NODE"
+    fi
+}
+
+# The checks that need no build of Rust. They use the time in which the build and the tests leave a
+# core idle.
+check_sources() {
+    renice -n 19 -p "$BASHPID" >/dev/null
+    step "mdbook"
+    if command -v mdbook >/dev/null; then
+        mdbook build docs/book
+    else
+        skip "mdbook is not in the PATH; \`cargo install mdbook\` installs it. The tests check the book's links and examples."
+    fi
+
+    step "cargo deny"
+    if command -v cargo-deny >/dev/null; then
+        cargo deny --log-level warn check bans licenses sources
+    else
+        skip "cargo-deny is not in the PATH; \`cargo install cargo-deny\` installs it. The dependencies' licences were not checked."
+    fi
+
+    check_python
+    check_javascript
+    check_scripts
+}
+
+build_tests() { cargo test --workspace --locked --no-run --quiet; }
+
+check_rust() {
+    cargo test --workspace --locked --doc --quiet
+    nice -n 19 cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
+    # In the workspace, other crates turn the client's feature `tls` on.
+    nice -n 19 cargo clippy --package quorate-client --no-default-features --locked --quiet -- -D warnings
+    # The same holds for the server's feature `scripts`. This checks most libraries again, for which CI
+    # has no time.
+    [[ -n ${CI:-} ]] || nice -n 19 cargo clippy --package quorate-server --locked --quiet -- -D warnings
+    RUSTDOCFLAGS='-D warnings' nice -n 19 cargo doc --workspace --no-deps --locked --quiet
+}
+
+test_clients() {
+    QUORATE_BIN=$(realpath "${CARGO_TARGET_DIR:-target}/debug/quorate")
+    export QUORATE_BIN
+    step "the Python client"
+    if has_python_tools; then
+        env -C sdk/python python3 -m pytest --quiet
+    else
+        skip "the Python client was not tested: $NO_PYTHON"
+    fi
+
+    step "the TypeScript client"
+    if has_typescript_tools; then
+        npm test --silent --prefix sdk/typescript
+    else
+        skip "the TypeScript client was not tested: $NO_NODE"
+    fi
+
+    step "the dashboard in a browser"
+    if has_dashboard_tools && command -v chromium >/dev/null; then
+        npm test --silent --prefix dashboard
+    else
+        skip "the dashboard's tests need chromium, and the packages from npm."
+    fi
+}
+
+# can_mount: succeeds if this user can mount a file as a disk. Some containers forbid that even to
+# root.
+can_mount() {
+    local dir status=0
+    ((EUID == 0)) && command -v mkfs.ext4 >/dev/null || return 1
+    dir=$(mktemp -d)
+    { truncate -s 8M "$dir/image" && mkfs.ext4 -q "$dir/image" && mount -o loop "$dir/image" "$dir" && umount "$dir"; } \
+        >/dev/null 2>&1 || status=1
+    rm -rf "$dir"
+    return "$status"
+}
+
+start build_tests
+
+step "cargo fmt"
+cargo fmt --all --check || note_failure "cargo fmt"
+
+step "Python and npm packages"
+install_tools
+# The fault cases import the built client.
+if has_typescript_tools; then npm run --silent --prefix sdk/typescript build; fi
+start check_sources
 
 step "cargo test --no-run"
-cargo test --workspace --locked --no-run --quiet
+finish build_tests
+[[ ${failed[*]} != *build_tests* ]] || exit 1
+# If these checks have ended, their findings need not wait for the tests.
+kill -0 "${running[check_sources]}" 2>/dev/null || finish check_sources
+
+# Most tests wait for servers, so more of them than cores can run at once.
+export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(($(nproc) * 2 + 2))}
 
 # run_tests ARGUMENT...: runs the tests that these arguments of libtest select.
 if command -v cargo-nextest >/dev/null; then
@@ -143,35 +236,19 @@ else
     run_tests() { timeout --foreground 60m cargo test --workspace --locked --tests -- "$@"; }
 fi
 
-# can_mount: succeeds if this user can mount a file as a disk. Some containers forbid that even to
-# root.
-can_mount() {
-    local dir status=0
-    ((EUID == 0)) && command -v mkfs.ext4 >/dev/null || return 1
-    dir=$(mktemp -d)
-    { truncate -s 8M "$dir/image" && mkfs.ext4 -q "$dir/image" && mount -o loop "$dir/image" "$dir" && umount "$dir"; } \
-        >/dev/null 2>&1 || status=1
-    rm -rf "$dir"
-    return "$status"
-}
-
-lint() {
-    cargo test --workspace --locked --doc --quiet
-    nice -n 19 cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
-    # In the workspace, other crates turn the client's feature `tls` on.
-    nice -n 19 cargo clippy --package quorate-client --no-default-features --locked --quiet -- -D warnings
-    # The same holds for the server's feature `scripts`. This checks most libraries again, for which CI
-    # has no time.
-    [[ -n ${CI:-} ]] || nice -n 19 cargo clippy --package quorate-server --locked --quiet -- -D warnings
-    RUSTDOCFLAGS='-D warnings' nice -n 19 cargo doc --workspace --no-deps --locked --quiet
-}
-start_linter lint
+start check_rust
 
 step "tests"
-run_tests
+run_tests || note_failure tests
+
+# The lint of the dashboard writes to the folder that its tests clear.
+finish check_sources
+start test_clients
+# That takes the place of two tests.
+((RUST_TEST_THREADS <= 2)) || RUST_TEST_THREADS=$((RUST_TEST_THREADS - 2))
 
 step "tests with TLS: kills, partitions, replacements and forged requests"
-QUORATE_TEST_TLS=1 run_tests kills:: partitions:: members:: removals:: forgeries::
+QUORATE_TEST_TLS=1 run_tests kills:: partitions:: members:: removals:: forgeries:: || note_failure "tests with TLS"
 
 # Parts of the names of ignored tests to run.
 ignored=()
@@ -179,16 +256,16 @@ can_isolate() { can_mount && unshare --net --mount --pid --fork true 2>/dev/null
 if can_isolate; then
     ignored+=(root::)
 else
-    echo "SKIPPED: tests on small disks and in namespaces (root::) need root, loop devices, mkfs.ext4 and unshare."
+    skip "tests on small disks and in namespaces (root::) need root, loop devices, mkfs.ext4 and unshare."
 fi
 if command -v chromium >/dev/null; then
     ignored+=(browser::)
 else
-    echo "SKIPPED: tests in a browser (browser::) need chromium."
+    skip "tests in a browser (browser::) need chromium."
 fi
 # add_test TEST PROGRAM COMMAND...: adds the test if COMMAND succeeds.
 add_test() {
-    if "${@:3}" >/dev/null 2>&1; then ignored+=("$1"); else echo "SKIPPED: the test $1 needs $2."; fi
+    if "${@:3}" >/dev/null 2>&1; then ignored+=("$1"); else skip "the test $1 needs $2."; fi
 }
 add_test openssl_gets openssl openssl version
 add_test an_expiring_http_certificate openssl openssl version
@@ -214,17 +291,34 @@ has_libraries() {
 }
 add_test redis::libraries:: "the packages that tests/it/redis/libraries/ pins" has_libraries
 
-step "tests that need other programs or root: ${ignored[*]}"
-if ((${#ignored[@]})); then run_tests --ignored "${ignored[@]}"; fi
-
-step "the dashboard in a browser"
-if has_dashboard_tools && command -v chromium >/dev/null; then
-    QUORATE_BIN=$(realpath "${CARGO_TARGET_DIR:-target}/debug/quorate") npm test --silent --prefix dashboard
+ignored+=(clients::{network,refusals,servers,soak}::)
+export QUORATE_TEST_CLIENTS=rust
+if has_python_tools; then
+    QUORATE_TEST_CLIENTS+=,python,python-asyncio
 else
-    echo "SKIPPED: the dashboard's tests need chromium, and \`npm ci --prefix dashboard\`."
+    skip "the fault cases did not run for Python: $NO_PYTHON"
+fi
+if has_typescript_tools; then
+    QUORATE_TEST_CLIENTS+=,typescript
+else
+    skip "the fault cases did not run for TypeScript: $NO_NODE"
 fi
 
-step "examples in the documentation, cargo clippy and cargo doc"
-finish_linter
+step "tests that need other programs or root: ${ignored[*]}"
+run_tests --ignored "${ignored[@]}" || note_failure "tests that need other programs or root"
 
-step "All checks passed"
+finish test_clients
+
+step "examples in the documentation, cargo clippy and cargo doc"
+finish check_rust
+
+if ((${#failed[@]})); then
+    step "These checks failed"
+    printf '%s\n' "${failed[@]}"
+    exit 1
+elif [[ -e $scratch/skipped ]]; then
+    step "All checks passed, except that these did not run"
+    cat "$scratch/skipped"
+else
+    step "All checks passed"
+fi
