@@ -7,7 +7,7 @@ import { type Fields, toJson } from "./json.js";
 import { platform } from "./platform.js";
 import { Semaphore } from "./semaphore.js";
 import type { Sessions } from "./session.js";
-import { duration, type Patience, sleep } from "./time.js";
+import { checkUnits, duration, type Patience, sleep } from "./time.js";
 import type { Transport } from "./transport.js";
 
 /** How often the server of a watch or a long poll is probed. */
@@ -47,7 +47,6 @@ export class Connection {
     readonly #cleanups = new Set<() => Promise<unknown>>();
     readonly #closing = new AbortController();
     #closed: Promise<void> | undefined;
-    #isClosed = false;
 
     constructor(
         readonly transport: Transport,
@@ -63,9 +62,11 @@ export class Connection {
     }
 
     /** Begins the time limit of a call. Throws if the call must not begin. */
-    begin({ signal, timeoutMs = this.timeoutMs }: CallOptions = {}): Patience {
+    begin(options: CallOptions = {}): Patience {
+        const { signal, timeoutMs = this.timeoutMs } = options;
+        checkUnits(options);
         signal?.throwIfAborted();
-        if (this.#isClosed) this.closing.throwIfAborted();
+        if (this.transport.isClosed) this.closing.throwIfAborted();
         return { signal, deadline: performance.now() + duration("timeoutMs", timeoutMs) };
     }
 
@@ -134,8 +135,9 @@ export class Connection {
 
     /** Whether a call may succeed later. If no server has ever replied, the addresses are probably wrong. */
     isTemporary(error: unknown): error is QuorateError {
-        const isOpen = this.transport.http.hasConnected && !this.#isClosed;
-        return isOpen && error instanceof QuorateError && !(error instanceof RefusedError);
+        const isOpen = this.transport.http.hasConnected && !this.transport.isClosed;
+        if (!isOpen || !(error instanceof QuorateError)) return false;
+        return !(error instanceof RefusedError) && error.code !== "wrong_cluster";
     }
 
     /** Repeats `call` through an outage, until the deadline. */
@@ -165,7 +167,7 @@ export class Connection {
         const cleanups = [...this.#cleanups];
         this.#closing.abort(notApplied("closed", "the client is closed; create a new one"));
         await Promise.allSettled(cleanups.map((cleanup) => cleanup()));
-        this.#isClosed = true;
+        this.transport.isClosed = true;
         // The end of the session would make their outcome unknown.
         await Promise.allSettled(this.#commands);
         await this.#sessions.close(performance.now() + this.timeoutMs);

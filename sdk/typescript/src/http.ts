@@ -147,7 +147,8 @@ export class Http {
                 body: body ?? null,
                 signal: controller.signal,
                 credentials: "omit",
-                redirect: "error",
+                // With "error", undici fails on a 421, because it cannot send the body a second time.
+                redirect: "manual",
                 // Otherwise, a browser makes a request wait for an earlier one with the same URL.
                 cache: "no-store",
             });
@@ -209,6 +210,6 @@ function broken(server: string, error: unknown): Failure {
     const text = cause instanceof Error ? cause.message : String(cause);
     if (!(cause instanceof ConnectError && cause.isUntrusted))
         return silence("broken", server, text, !(cause instanceof ConnectError));
-    const detail = `cannot use TLS with ${server} (${text}); check the address, and the option ca`;
+    const detail = `cannot use TLS with ${server} (${text}); check the address, and the option ca or QUORATE_CA`;
     return { kind: "untrusted", status: 0, problem: { code: "untrusted", detail }, mayBeApplied: false };
 }

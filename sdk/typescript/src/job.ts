@@ -62,6 +62,8 @@ export class JobRun {
     }
 
     async #run(handler: JobHandler, job: Job): Promise<void> {
+        // The handler may close the client at once, so its worker must know this run first.
+        await Promise.resolve();
         try {
             const result = (await handler(job)) ?? "";
             if (typeof result !== "string")

@@ -1,0 +1,85 @@
+import { expect, onTestFinished, test, vi } from "vitest";
+import { platform } from "../src/platform.js";
+import { Semaphore } from "../src/semaphore.js";
+import { aborted, connect } from "./support.js";
+
+const LONG = { ttlMs: 600_000 };
+
+async function waiting(name: string, count: number) {
+    const client = connect();
+    await expect.poll(async () => (await client.query("locks", "show", { name })).waiting).toBe(count);
+}
+
+test.each([Infinity, 0])("a lock passes to its waiter, with %d connections for long polls", async (polls) => {
+    const { longPolls } = platform;
+    platform.longPolls = new Semaphore(polls);
+    onTestFinished(() => void (platform.longPolls = longPolls));
+    const [client, name] = [connect(), `turn/${polls}`];
+    const first = await client.lock(name, LONG);
+    for (const waitMs of [0, 50])
+        await expect(client.lock(name, { ...LONG, waitMs })).rejects.toMatchObject({ refusal: "locked" });
+    await waiting(name, 0);
+    const next = client.lock(name, LONG);
+    await waiting(name, 1);
+    await first.release();
+    await using second = await next;
+    expect(second.token).toBeGreaterThan(first.token);
+    expect([first.signal.aborted, first.remainingMs]).toEqual([false, 0]);
+    await expect(first.client.counter(name).add()).rejects.toMatchObject({ refusal: "fenced" });
+    expect(await second.client.counter(name).add()).toBe(1n);
+});
+
+test("an aborted waiter leaves the queue", async () => {
+    const [client, stop] = [connect(), new AbortController()];
+    await client.lock("abort", LONG);
+    const waiter = client.lock("abort", { ...LONG, signal: stop.signal });
+    await waiting("abort", 1);
+    stop.abort("enough");
+    await expect(waiter).rejects.toBe("enough");
+    await waiting("abort", 0);
+});
+
+test("readers share a lock, and close releases it", async () => {
+    const readers = connect();
+    const locks = await Promise.all([1, 2].map(() => readers.lock("shared", { ...LONG, shared: true })));
+    const writer = connect().lock("shared", LONG);
+    await readers.close();
+    expect(locks.map(({ signal }) => signal.aborted)).toEqual([true, true]);
+    expect((await writer).remainingMs).toBeGreaterThan(0);
+});
+
+test("a forced release aborts the signal", async () => {
+    const client = connect();
+    const lock = await client.lock("forced", LONG);
+    await client.call("locks", "force_release", { name: "forced" });
+    await aborted(lock.signal);
+    expect(lock.signal.reason.message).toContain("the cluster has ended its grant");
+    await lock.release();
+});
+
+test("after a suspend, the lock is lost before any timer has run", async () => {
+    const lock = await connect().lock("suspend", LONG);
+    const now = vi.spyOn(Date, "now").mockReturnValue(Date.now() + LONG.ttlMs);
+    const isLost = lock.signal.aborted;
+    now.mockRestore();
+    expect([isLost, lock.remainingMs]).toEqual([true, 0]);
+    await connect().lock("suspend", LONG);
+});
+
+test("an observer sees each leader, and the time without one", async () => {
+    const election = connect().election("boss");
+    const leaders = election.observe();
+    expect((await leaders.next()).value).toBeNull();
+    const term = await election.campaign("ada", LONG);
+    expect((await leaders.next()).value).toEqual({ value: "ada", token: term.token });
+    await term.release();
+    expect((await leaders.next()).value).toBeNull();
+});
+
+test("a key ends with its lease", async () => {
+    const client = connect();
+    const [lease, register] = [await client.lease(LONG), client.register("leased")];
+    await register.set("here", { lease: lease.id });
+    await lease.revoke();
+    await expect.poll(() => register.get()).toBeNull();
+});

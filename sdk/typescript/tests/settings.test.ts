@@ -1,0 +1,107 @@
+import { cpSync, mkdtempSync, readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { rootCertificates } from "node:tls";
+import { inspect } from "node:util";
+import { beforeAll, expect, test } from "vitest";
+import { Client } from "../src/node/index.js";
+import { completeSettings } from "../src/node/settings.js";
+import { BINARY, run } from "./cluster.mjs";
+import { connect, shared } from "./support.js";
+
+const [caFile, tokenFile] = [join(shared.keys, "ca.pem"), join(shared.keys, "admin.token")];
+const [ca, token] = [readFileSync(caFile, "utf8").trim(), readFileSync(tokenFile, "utf8").trim()];
+const HOME = mkdtempSync(join(shared.project, "home-"));
+
+beforeAll(async () => {
+    await run(BINARY, ["login", shared.secured, "--ca", caFile, "--token-file", tokenFile], {
+        HOME,
+        QUORATE_TIMEOUT: "60s",
+    });
+}, 120_000);
+
+test("a program finds a secured cluster by the saved login, or by the environment", async () => {
+    const program = `import { Client } from "quorate";
+        console.log(await new Client(undefined, { timeoutMs: 60_000 }).counter("secured").add(1));`;
+    const add = async (env: object) =>
+        (await run(process.execPath, ["--input-type=module", "-e", program], env, shared.project)).stdout;
+    expect(await add({ HOME })).toBe("1n\n");
+    expect(
+        await add({ QUORATE_SERVERS: shared.secured, QUORATE_CA: caFile, QUORATE_TOKEN_FILE: tokenFile }),
+    ).toBe("2n\n");
+});
+
+test("TLS needs the cluster's CA, and a call needs the token", async () => {
+    const get = (options: object) => connect(options, shared.secured).counter("absent").get();
+    expect(await get({ ca, token })).toBe(0n);
+    await expect(get({ token })).rejects.toMatchObject({ name: "NotAppliedError", code: "untrusted" });
+    await expect(get({ ca: caFile })).rejects.toMatchObject({
+        name: "RefusedError",
+        code: "unauthenticated",
+    });
+    await expect(connect({ ca }, shared.plain).counter("absent").add()).rejects.toMatchObject({
+        code: "untrusted",
+    });
+});
+
+test("the login applies only where its token is safe", () => {
+    const tokenFor = (servers: string[], more = {}) => completeSettings({ servers, ...more }, { HOME }).token;
+    expect(tokenFor([shared.secured.replace("https://", "")])).toBe(token);
+    expect(tokenFor(["https://other.invalid:1"])).toBe(token);
+    expect(tokenFor([], { token: "mine" })).toBe("mine");
+    expect(tokenFor(["other.invalid:1"])).toBeUndefined();
+    expect(tokenFor([shared.secured, shared.plain])).toBeUndefined();
+    expect(tokenFor([shared.secured], { ca })).toBeUndefined();
+});
+
+test("the login for a proxy applies only to its own addresses, and a damaged one is not quoted", () => {
+    const XDG_CONFIG_HOME = mkdtempSync(join(shared.project, "config-"));
+    cpSync(join(HOME, ".config"), XDG_CONFIG_HOME, { recursive: true });
+    const save = (text: string) => writeFileSync(join(XDG_CONFIG_HOME, "quorate/profile.toml"), text);
+    const tokenFor = (server: string) =>
+        completeSettings({ servers: [server] }, { HOME, XDG_CONFIG_HOME }).token;
+    save(`servers = ["https://proxy.invalid"]\ntoken = "secret"\nca = """${rootCertificates[0]}"""`);
+    expect([tokenFor("https://proxy.invalid:443"), tokenFor("https://other.invalid")]).toEqual([
+        "secret",
+        undefined,
+    ]);
+    save("token = secret");
+    expect(() => tokenFor("https://proxy.invalid")).toThrow(/^(?!.*secret).*quorate login/s);
+});
+
+test("a token file may be in UTF-16, but not empty or huge", () => {
+    const read = (content: string | Buffer) => {
+        writeFileSync(join(HOME, "token"), content);
+        return completeSettings({ servers: [] }, { HOME, QUORATE_TOKEN_FILE: " ~/token " }).token;
+    };
+    for (const text of ["\ufeffabc\r\n", "abc\u200b\r"]) {
+        const wide = Buffer.from(text, "utf16le");
+        expect([read(text), read(wide), read(wide.swap16())]).toEqual(["abc", "abc", "abc"]);
+    }
+    expect(() => read("\n")).toThrow("it is empty");
+    expect(() => read("x".repeat(2 ** 20 + 1))).toThrow("exceeds 1 MiB");
+});
+
+test.each<[unknown, object, string]>([
+    ["8001", {}, "not a server's address"],
+    ["http://host.invalid:1/v1", {}, "not a server's address"],
+    ["http://ada:secret@host.invalid:1", {}, "must not contain a user"],
+    [[], {}, "expected new Client"],
+    [{ token: "secret" }, {}, "expected new Client"],
+    ["http://host.invalid:1", { token: "secret" }, "others could read the token"],
+    ["127.0.0.1:1", { token: "secret\nsecret" }, "the token is malformed"],
+    ["127.0.0.1:1", { ca: "-----BEGIN secret" }, "not a certificate"],
+    [`q1.${"secret".repeat(7)}`, {}, "q1.[redacted]"],
+    ["127.0.0.1:1", { ca: `q1.${"secret".repeat(7)}` }, "q1.[redacted]"],
+    ["127.0.0.1:1", { timeoutMs: NaN }, "timeoutMs is NaN"],
+    ["127.0.0.1:1", { cluster: "mine" }, "32 hexadecimal digits"],
+])("bad settings fail at once, and show no secret: %j %j", (servers, options, message) => {
+    const create = () => new Client(servers as string, options);
+    expect(create).toThrow(message);
+    expect(create).not.toThrow("secret");
+});
+
+test("a printed client shows no token", () => {
+    expect(
+        inspect(new Client(shared.plain, { token: "secret" }), { depth: 9, showHidden: true }),
+    ).not.toContain("secret");
+});
