@@ -89,7 +89,9 @@ test("the page leaves a paused server, and explains a lost majority", async ({ p
     await cluster.dev("kill", second);
     await expect(summary).toContainText("The cluster cannot write");
     await expect(summary).toContainText("It needs 2 of its 3 voters, and has 1.");
-    await expect(region(page, "What is wrong, and what to do")).toContainText(`dev start ${second}`);
+    const findings = region(page, "What is wrong, and what to do").getByRole("article");
+    for (const hasText of ["has no primary", "cannot be reached"])
+        await expect(findings.filter({ hasText })).toContainText(`dev start ${second}`);
     await expectAccessible(page);
 
     await act(page, "Start", second, `dev start ${second}`);

@@ -3,14 +3,11 @@ import { Copyable } from "../../ui/CommandLine";
 import { Icon } from "../../ui/Icon";
 import { Prose } from "../../ui/Prose";
 
-/** What is wrong and what to do. A command that several findings share is shown once. */
+/** What is wrong and what to do. */
 export function Findings({ findings }: { findings: Finding[] }) {
-    const isNew = (command: string, index: number) =>
-        !findings.slice(0, index).some((f) => f.commands?.includes(command));
     return (
         <>
             {findings.map(({ code, severity, title, evidence, cause, fix, commands = [] }, index) => {
-                const own = commands.filter((command) => isNew(command, index));
                 const tone = severity === "error" ? "bad" : "warn";
                 return (
                     <article key={`${code} ${index}`} class={`finding ${tone}`}>
@@ -21,12 +18,10 @@ export function Findings({ findings }: { findings: Finding[] }) {
                                 <Sentence text={title} />
                             </span>
                         </h3>
-                        {(own.length > 0 || commands.length === 0) && (
-                            <p>
-                                <Sentence text={fix} />
-                            </p>
-                        )}
-                        {own.map((command) => (
+                        <p>
+                            <Sentence text={fix} />
+                        </p>
+                        {commands.map((command) => (
                             <Copyable key={command} text={command} />
                         ))}
                         <details>
