@@ -26,6 +26,7 @@ const target = process.env.QUORATE_SERVERS?.split(",")[0] ?? "http://127.0.0.1:8
 export default defineConfig({
     base: "/ui/",
     plugins: [checkOutput],
+    resolve: { tsconfigPaths: true },
     build: {
         outDir: "../server/ui",
         emptyOutDir: true,

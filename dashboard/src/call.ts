@@ -1,8 +1,6 @@
 // The arguments of `quorate call` and `quorate query` for a request.
 
-import { type Json, toJson } from "./api/json";
-
-export type Fields = Record<string, Json | undefined>;
+import { type Fields, type Json, toJson } from "quorate/json";
 
 export function isObject(value: Json | undefined): value is Fields {
     return typeof value === "object" && value !== null && !Array.isArray(value);

@@ -1,4 +1,4 @@
-import type { Int } from "./api/json";
+import type { Int } from "quorate";
 
 /** `1,234,567`, exact for 64 bits. */
 export function count(value: Int): string {

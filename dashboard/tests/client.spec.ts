@@ -1,10 +1,9 @@
-// The requests of all pages: retries, failover, and exact numbers.
+// The requests of all pages: retries and failover.
 
 import { execFileSync } from "node:child_process";
 
 import type { Page, Route } from "@playwright/test";
 
-import { parseJson, toJson } from "../src/api/json";
 import { shellQuote } from "../src/format";
 import { expect, open, test } from "./harness";
 
@@ -16,13 +15,6 @@ async function createCounter(page: Page, name: string) {
 }
 
 const isCommand = (url: URL) => /^\/v1\/(counter|keys)\/(compare_and_set|transaction)$/.test(url.pathname);
-
-test("64-bit integers stay exact, and digits in strings stay strings", () => {
-    const text = String.raw`[-9223372036854775808,9007199254740991,0.12345678901234568,"\"18446744073709551615"]`;
-    const value = [-9223372036854775808n, 9007199254740991, 0.12345678901234568, '"18446744073709551615'];
-    expect(parseJson(text)).toEqual(value);
-    expect(toJson(value)).toBe(text);
-});
 
 test("a shell reads each quoted word as it was", () => {
     const words = ["", "a b", "it's", "$HOME `id` !1 *", "=x", "~", "#", "\\", "a\n'\\1", "\u202e1", "é"];

@@ -23,7 +23,7 @@ test("a forced release ends the grant that was shown, and no later one", async (
     // The lock passes on at the last moment: when the page has checked it, and sends the command.
     await button(page, `Force release ${name}`).click();
     await page.route(
-        "**/v1/batch",
+        /\/force_release\b/,
         async (route) => {
             await post(page, cluster, "locks/release", { name, token });
             await route.continue();

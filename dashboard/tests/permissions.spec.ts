@@ -8,7 +8,7 @@ import { answer, button, failJobs, post, rows } from "./steps";
 const go = (page: Page, name: string) => page.getByRole("link", { name, exact: true }).click();
 const actions = (page: Page) => page.getByRole("button", { name: /^(New|Edit|Delete|Force|Retry|Cancel)/ });
 
-test("a read-only token sees the data, and no action", async ({ page, secured }) => {
+test("a read-only token sees the data and no action, until it is revoked", async ({ page, secured }) => {
     await post(page, secured, "counter/add", { name: "seen", amount: 1 });
     await post(page, secured, "locks/acquire", { name: "seen", ttl_ms: 3_600_000 });
     await failJobs(page, secured, "seen", ["no luck"]);
@@ -22,6 +22,10 @@ test("a read-only token sees the data, and no action", async ({ page, secured })
     await button(page, "keys").click();
     await expect(page.getByRole("group", { name: "Queries" })).toBeVisible();
     await expect(page.getByRole("group", { name: "Commands" })).toHaveCount(0);
+
+    await secured.run("token", "revoke", "pages-reader");
+    await expect(page.getByRole("heading", { name: "Log in to Quorate" })).toBeVisible();
+    await expect(page.getByRole("alert")).toContainText("token");
 });
 
 test("a token for a prefix sees and changes only its own names", async ({ page, secured }) => {

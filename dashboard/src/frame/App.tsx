@@ -1,10 +1,9 @@
 import "./frame.css";
 
-import { get, logins } from "../api/client";
-import { rejection } from "../api/transport";
-import type { Whoami } from "../api/types";
+import { client, get, rejection } from "../client";
 import { permissions } from "../state/access";
 import { useLoad, useStore } from "../state/hooks";
+import type { Whoami } from "../types";
 import { ErrorNote } from "../ui/Note";
 import { Frame } from "./Frame";
 import { Login } from "./Login";
@@ -15,11 +14,11 @@ export function App() {
     const { data: user, error } = useLoad(
         async (signal) => {
             if (rejected) return undefined;
-            const user = await get<Whoami>("/v1/cluster/whoami", {}, { signal });
+            const user = await get<Whoami>("/v1/cluster/whoami", { signal });
             permissions.set(user.allow);
             return user;
         },
-        [rejected, useStore(logins)],
+        [rejected, useStore(client)],
     );
     if (rejected || (user?.secured && user.allow.length === 0)) return <Login rejected={rejected} />;
     if (user) return <Frame user={user} />;

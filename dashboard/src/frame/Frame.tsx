@@ -1,8 +1,7 @@
 import type { ComponentType } from "preact";
 import { useEffect, useErrorBoundary } from "preact/hooks";
 
-import { hasQuorum, logOut } from "../api/client";
-import type { Whoami } from "../api/types";
+import { hasQuorum, logOut } from "../client";
 import { ClusterPage } from "../pages/cluster/ClusterPage";
 import { DataPage } from "../pages/data/DataPage";
 import { JobsPage } from "../pages/jobs/JobsPage";
@@ -12,6 +11,7 @@ import { useStore } from "../state/hooks";
 import { followOverview, overview } from "../state/overview";
 import { link, usePage } from "../state/route";
 import { verdict } from "../state/verdict";
+import type { Whoami } from "../types";
 import { Badge } from "../ui/Badge";
 import { ErrorNote, Note } from "../ui/Note";
 

@@ -1,6 +1,6 @@
 import { useState } from "preact/hooks";
 
-import { logIn } from "../api/client";
+import { logIn } from "../client";
 import { ErrorNote } from "../ui/Note";
 
 /** `rejected` says why the last token does not work. */

@@ -1,11 +1,9 @@
 // The health of the cluster, which every page shows.
 
-import { get, hasQuorum } from "../api/client";
-import { ApiError, UNREACHABLE } from "../api/error";
-import { otherMembers, server, setMembers } from "../api/transport";
-import type { Overview } from "../api/types";
+import { client, get, hasQuorum } from "../client";
 import { Store } from "../store";
 import { sleep, whileVisible } from "../time";
+import type { Overview } from "../types";
 import type { Loaded } from "./hooks";
 
 const PATH = "/v1/cluster/overview";
@@ -13,6 +11,7 @@ const CALM_POLL_MS = 1_000;
 const BUSY_POLL_MS = 300;
 /** Trying many paused servers takes long. After this time, the page marks its data as old meanwhile. */
 const LATE_MS = 5_000;
+export const SILENCE = new Error("The servers are silent.");
 
 export const overview = new Store<Loaded<Overview>>({});
 
@@ -25,13 +24,9 @@ export function followOverview(): () => void {
     return whileVisible(async (signal) => {
         while (!signal.aborted) {
             pause = new AbortController();
-            const late = setTimeout(
-                fail,
-                LATE_MS,
-                new ApiError(0, { code: UNREACHABLE, detail: "The servers are silent." }),
-            );
+            const late = setTimeout(fail, LATE_MS, SILENCE);
             try {
-                accept(await get<Overview>(PATH, {}, { signal }));
+                accept(await get<Overview>(PATH, { signal }));
             } catch (error) {
                 if (!signal.aborted) fail(error);
             }
@@ -55,8 +50,6 @@ function fail(error: unknown): void {
 
 function accept(data: Overview): void {
     const { servers, primary } = data.cluster;
-    const devServers = data.dev?.filter((process) => process.is_server) ?? [];
-    setMembers([...servers, ...devServers].flatMap(({ url }) => url ?? []));
     // A full disk stops writes, but not linearizable reads.
     const isLed = servers.some(({ name, ready }) => name === primary && ready);
     hasQuorum.set(data.writable || isLed);
@@ -69,11 +62,12 @@ async function searchMajority(): Promise<void> {
     if (isSearching) return;
     isSearching = true;
     const ask = async (origin: string) => {
-        if ((await get<Overview>(PATH, {}, { server: origin })).writable && !overview.value.data?.writable) {
-            server.set(origin);
+        if ((await get<Overview>(PATH, { server: origin })).writable && !overview.value.data?.writable) {
+            client.value.prefer(origin);
         }
     };
     await sleep(2_000);
-    if (!overview.value.data?.writable) await Promise.allSettled(otherMembers().map(ask));
+    const others = client.value.servers.filter((origin) => origin !== client.value.server);
+    if (!overview.value.data?.writable) await Promise.allSettled(others.map(ask));
     isSearching = false;
 }

@@ -1,9 +1,10 @@
 // The health of the cluster in a few words.
 
-import { hasCode, UNREACHABLE } from "../api/error";
-import type { Overview } from "../api/types";
+import { hasCode } from "../client";
 import { list, plural } from "../format";
+import type { Overview } from "../types";
 import type { Loaded } from "./hooks";
+import { SILENCE } from "./overview";
 
 export interface Verdict {
     tone: "ok" | "warn" | "bad";
@@ -19,7 +20,8 @@ export function verdict({ data, error }: Loaded<Overview>): Verdict | undefined 
         return { tone: "bad", word: "Another cluster", headline: "Another cluster has this address", detail };
     }
     if (error) {
-        const headline = hasCode(error, UNREACHABLE) ? "No server answers" : "No server is ready";
+        const headline =
+            hasCode(error, "unreachable") || error === SILENCE ? "No server answers" : "No server is ready";
         const detail = "This page cannot get the state of the cluster from any server. It keeps trying.";
         return { tone: "bad", word: "No connection", headline, detail };
     }

@@ -1,9 +1,10 @@
 import { useEffect, useState } from "preact/hooks";
+import type { Int } from "quorate";
 
-import type { Int } from "../api/json";
-import { hasToken, server } from "../api/transport";
+import { client, hasToken } from "../client";
 import { shellQuote } from "../format";
 import { useStore } from "../state/hooks";
+import { overview } from "../state/overview";
 
 /** The command line finds these servers by itself. */
 const DEFAULT_SERVERS = /^http:\/\/(127\.0\.0\.1|localhost):800[1-3]$/;
@@ -18,7 +19,9 @@ export interface Command {
 
 /** A command for this cluster, quoted for a shell. */
 export function CommandLine({ args, ids }: Command) {
-    const origin = useStore(server);
+    // A poll of the overview may have moved the client to another server.
+    useStore(overview);
+    const origin = client.value.server;
     if (!args) return null;
     // For a secured cluster, `quorate login` has saved the address.
     const address =

@@ -3,7 +3,7 @@
 
 import type { ComponentChildren } from "preact";
 
-import { hasCode } from "../api/error";
+import { hasCode } from "../client";
 import { may, prefixes } from "../state/access";
 import { useLoad } from "../state/hooks";
 import { useParam } from "../state/route";

@@ -1,6 +1,6 @@
 import type { ComponentChildren } from "preact";
+import { OutcomeUnknownError } from "quorate";
 
-import { ApiError } from "../api/error";
 import { Icon, type Tone } from "./Icon";
 
 /** A message in a box. Screen readers announce it. */
@@ -16,7 +16,7 @@ export function Note({ tone, children }: { tone: Tone; children: ComponentChildr
 /** Shows `error`, if there is one, and says if a command may have been applied. */
 export function ErrorNote({ error }: { error: unknown }) {
     if (!(error instanceof Error)) return null;
-    const isUnknown = error instanceof ApiError && error.problem.outcome === "unknown";
+    const isUnknown = error instanceof OutcomeUnknownError;
     return (
         <Note tone="bad">
             {isUnknown && <strong>Outcome unknown: check the state before you try again. </strong>}

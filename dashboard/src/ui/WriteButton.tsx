@@ -1,4 +1,4 @@
-import { hasQuorum } from "../api/client";
+import { hasQuorum } from "../client";
 import { may, type Need } from "../state/access";
 import { useStore } from "../state/hooks";
 import { visible } from "./UserText";

@@ -2,12 +2,12 @@ import "./activity.css";
 
 import { useMemo, useRef } from "preact/hooks";
 
-import { get } from "../../api/client";
-import type { Activity as Samples, ActivitySample, ClusterEvent, Overview } from "../../api/types";
+import { get } from "../../client";
 import { duration } from "../../format";
 import { may } from "../../state/access";
 import { useLoad } from "../../state/hooks";
 import { useParam } from "../../state/route";
+import type { Activity as Samples, ActivitySample, ClusterEvent, Overview } from "../../types";
 import { Card } from "../../ui/Card";
 import { Stale } from "../../ui/Stale";
 import { Plot } from "./Plot";
@@ -88,7 +88,7 @@ function useSamples(mayRead: boolean) {
     const load = async (signal: AbortSignal) => {
         if (!mayRead) return undefined;
         const after = kept.current.at(-1)?.time_ms;
-        const { samples } = await get<Samples>("/v1/cluster/activity", { after }, { signal });
+        const { samples } = await get<Samples>("/v1/cluster/activity", { params: { after }, signal });
         // A sample without values interrupts the line where no server has measured.
         const isGap = after !== undefined && (samples[0]?.time_ms ?? 0) > after + 1_000;
         const gap = isGap ? [{ time_ms: after + 1_000 }] : [];

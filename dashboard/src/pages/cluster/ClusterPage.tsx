@@ -1,12 +1,11 @@
 import "./cluster.css";
 
-import { get } from "../../api/client";
-import { hasCode } from "../../api/error";
-import type { ClusterEvents } from "../../api/types";
+import { get, hasCode } from "../../client";
 import { may } from "../../state/access";
 import { useLoad, useStore } from "../../state/hooks";
 import { overview } from "../../state/overview";
 import { verdict } from "../../state/verdict";
+import type { ClusterEvents } from "../../types";
 import { Card } from "../../ui/Card";
 import { Stale } from "../../ui/Stale";
 import { Activity } from "./Activity";
@@ -17,7 +16,7 @@ import { Summary } from "./Summary";
 import { Topology } from "./Topology";
 
 async function loadEvents(signal: AbortSignal) {
-    return (await get<ClusterEvents>("/v1/cluster/events", { limit: 200 }, { signal })).events;
+    return (await get<ClusterEvents>("/v1/cluster/events", { params: { limit: 200 }, signal })).events;
 }
 
 export function ClusterPage() {

@@ -1,9 +1,9 @@
 import { useState } from "preact/hooks";
 
-import { post } from "../../api/client";
-import type { Finding, Findings as Checked, ManagerStatus, Overview } from "../../api/types";
+import { post } from "../../client";
 import { clock, plural } from "../../format";
 import type { Loaded } from "../../state/hooks";
+import type { Finding, Findings as Checked, ManagerStatus, Overview } from "../../types";
 import { Action } from "../../ui/Action";
 import { Card } from "../../ui/Card";
 import { Copyable } from "../../ui/CommandLine";

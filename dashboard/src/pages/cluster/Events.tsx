@@ -1,8 +1,8 @@
 import { useState } from "preact/hooks";
 
-import type { ClusterEvent } from "../../api/types";
 import { clock } from "../../format";
 import type { Loaded } from "../../state/hooks";
+import type { ClusterEvent } from "../../types";
 import { Card } from "../../ui/Card";
 import { Icon, type Tone } from "../../ui/Icon";
 import { ErrorNote } from "../../ui/Note";

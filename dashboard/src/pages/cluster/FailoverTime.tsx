@@ -1,6 +1,6 @@
-import type { ClusterEvent } from "../../api/types";
 import { count, duration } from "../../format";
 import { useStore } from "../../state/hooks";
+import type { ClusterEvent } from "../../types";
 import { GIVE_UP_MS, measurement, WRITE_EVERY_MS } from "./failover";
 
 /** The result of the last kill, pause or transfer. */

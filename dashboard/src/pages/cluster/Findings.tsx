@@ -1,4 +1,4 @@
-import type { Finding } from "../../api/types";
+import type { Finding } from "../../types";
 import { Copyable } from "../../ui/CommandLine";
 import { Icon } from "../../ui/Icon";
 import { Prose } from "../../ui/Prose";

@@ -1,7 +1,7 @@
-import type { Overview } from "../../api/types";
 import { duration, plural } from "../../format";
 import type { Loaded } from "../../state/hooks";
 import type { Verdict } from "../../state/verdict";
+import type { Overview } from "../../types";
 import { Icon, type Tone } from "../../ui/Icon";
 import { Stale } from "../../ui/Stale";
 

@@ -1,5 +1,5 @@
-import type { ClusterEvent } from "../../api/types";
 import { clock } from "../../format";
+import type { ClusterEvent } from "../../types";
 import { Icon } from "../../ui/Icon";
 import { look } from "./Events";
 import { GUTTER } from "./Plot";

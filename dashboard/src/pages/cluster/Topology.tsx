@@ -2,7 +2,7 @@ import "./topology.css";
 
 import { useState } from "preact/hooks";
 
-import type { Overview, Viewed } from "../../api/types";
+import type { Overview, Viewed } from "../../types";
 import { ActionDialog, type ActionDialogProps } from "../../ui/Action";
 import { Badge } from "../../ui/Badge";
 import { Icon, type Tone } from "../../ui/Icon";

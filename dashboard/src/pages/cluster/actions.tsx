@@ -1,10 +1,9 @@
 // What an administrator can do to a server.
 
-import { post } from "../../api/client";
-import { server as currentServer } from "../../api/transport";
-import type { Overview } from "../../api/types";
+import { client, post } from "../../client";
 import { may } from "../../state/access";
 import { refreshOverview } from "../../state/overview";
+import type { Overview } from "../../types";
 import type { ActionDialogProps } from "../../ui/Action";
 import { Note } from "../../ui/Note";
 import { measure, measurement } from "./failover";
@@ -61,7 +60,7 @@ export function actions(target: Server, all: Server[], overview: Overview): Acti
         const command = target.process?.actions.find((offered) => offered.action === action)?.command;
         if (!command || !helper) return [];
         const send = () => {
-            if (deed && overview.server === name) currentServer.set(helper);
+            if (deed && overview.server === name) client.value.prefer(helper);
             return post("/v1/cluster/dev", { action, name }, { server: helper });
         };
         const children = (

@@ -1,7 +1,8 @@
 // Measures a failover as a client feels it: the longest pause between two acknowledged writes.
 
-import { harmlessWrite } from "../../api/client";
-import { ApiError } from "../../api/error";
+import type { Int } from "quorate";
+
+import { hasCode, post } from "../../client";
 import { Store } from "../../store";
 import { sleep } from "../../time";
 
@@ -29,8 +30,10 @@ export const measurement = new Store<Measurement | undefined>(undefined);
  */
 export async function measure(about: Measurement, origins: string[], action: () => Promise<unknown>) {
     // Without the permission to write, the action runs unmeasured.
-    const write = await harmlessWrite().catch(() => undefined);
-    if (!write) return action();
+    const opened = await post<{ session: Int }>("/v1/sessions", { ttl_ms: 5_000 }).catch(() => undefined);
+    if (!opened) return action();
+    // This write changes no data, and the session expires by itself.
+    const renewal = `/v1/sessions/${opened.session}/keepalive`;
 
     const end = new AbortController();
     let lastAck = performance.now();
@@ -45,12 +48,12 @@ export async function measure(about: Measurement, origins: string[], action: () 
         while (!end.signal.aborted) {
             const sentAt = performance.now();
             try {
-                await write(origin, end.signal);
+                await post(renewal, {}, { server: origin, signal: end.signal });
                 pauseMs = Math.max(pauseMs, performance.now() - lastAck);
                 lastAck = performance.now();
                 if (sentAt > doneAt) finish(pauseMs);
             } catch (error) {
-                if (error instanceof ApiError && error.status === 0) await sleep(200);
+                if (hasCode(error, "unreachable")) await sleep(200);
             }
             await sleep(WRITE_EVERY_MS);
         }

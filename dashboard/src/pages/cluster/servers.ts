@@ -1,7 +1,7 @@
 // What the members, the detectors and `quorate dev` say about each server, in one record.
 
-import type { DevProcess, MemberStatus, Overview, Viewed } from "../../api/types";
 import { duration, plural } from "../../format";
+import type { DevProcess, MemberStatus, Overview, Viewed } from "../../types";
 import type { Tone } from "../../ui/Icon";
 
 export interface Server {

@@ -1,6 +1,6 @@
 import { useMemo, useRef, useState } from "preact/hooks";
+import { toJson } from "quorate/json";
 
-import { toJson } from "../../api/json";
 import { prefixes } from "../../state/access";
 import { ActionDialog } from "../../ui/Action";
 import { Card } from "../../ui/Card";

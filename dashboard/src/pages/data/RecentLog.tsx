@@ -1,9 +1,9 @@
 import { useRef, useState } from "preact/hooks";
+import { type Int, type Json, toJson } from "quorate/json";
+import type { components } from "quorate/schema";
 
-import { get, hasQuorum } from "../../api/client";
-import { type Int, type Json, toJson } from "../../api/json";
-import type { components } from "../../api/schema";
 import { isObject } from "../../call";
+import { get, hasQuorum } from "../../client";
 import { clock } from "../../format";
 import { useLoad, useStore } from "../../state/hooks";
 import { Badge } from "../../ui/Badge";
@@ -59,11 +59,11 @@ function isShown({ service, command }: Delta): boolean {
 
 /** Adds the newest commands to `tail`. */
 async function advance(tail: Tail | undefined, signal: AbortSignal): Promise<Tail> {
-    const { revision } = await get<{ revision: Int }>("/v1/status", {}, { signal });
+    const { revision } = await get<{ revision: Int }>("/v1/status", { signal });
     if (tail && tail.next > revision) return tail;
     const limit = tail ? WINDOW : FIRST_WINDOW;
     const from = Math.max(tail?.next ?? 1, Number(revision) - limit + 1);
-    const page = await get<{ deltas: Delta[]; next: Int }>("/v1/log", { from, limit }, { signal });
+    const page = await get<{ deltas: Delta[]; next: Int }>("/v1/log", { params: { from, limit }, signal });
     const deltas = [...page.deltas.filter(isShown).reverse(), ...(tail?.deltas ?? [])].slice(0, ROWS);
     return { deltas, next: Math.max(from, Number(page.next)) };
 }

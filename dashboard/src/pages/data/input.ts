@@ -1,6 +1,7 @@
 // Converts between the editor's fields and values. A parser throws an error for the user.
 
-import { parseJson, toJson } from "../../api/json";
+import { parseJson, toJson } from "quorate/json";
+
 import { isObject } from "../../call";
 import type { Kind, Value } from "./keys";
 

@@ -1,9 +1,9 @@
 // The requests for counters and registers. Together, they are called keys.
 
-import { command, query } from "../../api/client";
-import { hasCode } from "../../api/error";
-import type { Int } from "../../api/json";
+import type { Int } from "quorate";
+
 import { callArgs } from "../../call";
+import { command, hasCode, query } from "../../client";
 import type { Range } from "../../ui/Listing";
 
 /** The full name. The short one can belong to a user's service. */

@@ -1,8 +1,8 @@
 // The questions before failed jobs are retried or cancelled.
 
 import { useState } from "preact/hooks";
+import type { Int } from "quorate";
 
-import type { Int } from "../../api/json";
 import { count, plural } from "../../format";
 import { useLoad } from "../../state/hooks";
 import { ActionDialog } from "../../ui/Action";

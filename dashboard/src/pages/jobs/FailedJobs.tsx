@@ -1,6 +1,6 @@
 import { useState } from "preact/hooks";
+import type { Int } from "quorate";
 
-import type { Int } from "../../api/json";
 import { clock } from "../../format";
 import { useLoad } from "../../state/hooks";
 import { useParam } from "../../state/route";

@@ -1,5 +1,6 @@
-import { query } from "../../api/client";
-import type { Int } from "../../api/json";
+import type { Int } from "quorate";
+
+import { query } from "../../client";
 import { useLoad } from "../../state/hooks";
 import { Dialog } from "../../ui/Dialog";
 import { ErrorNote } from "../../ui/Note";

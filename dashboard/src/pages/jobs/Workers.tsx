@@ -1,5 +1,6 @@
-import { query } from "../../api/client";
-import type { components } from "../../api/schema";
+import type { components } from "quorate/schema";
+
+import { query } from "../../client";
 import { count, duration } from "../../format";
 import { useLoad } from "../../state/hooks";
 import { Card } from "../../ui/Card";

@@ -1,12 +1,12 @@
 // The requests for jobs. A failed job is a dead letter: it has used up its attempts.
 
-import { batch, query } from "../../api/client";
-import { ApiError } from "../../api/error";
-import type { Int } from "../../api/json";
-import type { components } from "../../api/schema";
+import type { Int } from "quorate";
+import type { components } from "quorate/schema";
+
+import { command, hasCode, query } from "../../client";
 import { PAGE_ROWS, type Range } from "../../ui/Listing";
 
-/** The API's limit for a list. A session also stores the replies to a batch of this size. */
+/** The API's limit for a list. The client also has at most this many commands in flight. */
 const CHUNK = 1_000;
 /** A page of matches searches at most this many chunks, which bounds the traffic of a poll. */
 const CHUNKS_PER_PAGE = 5;
@@ -80,14 +80,15 @@ export async function changeAll(
 ) {
     let { changed, skipped } = from;
     for (let start = changed + skipped; start < ids.length; start += CHUNK) {
-        const replies = await batch<object>(
-            ids.slice(start, start + CHUNK).map((id) => ({ jobs: { [verb]: { id } } })),
+        // The client sends these commands as a batch.
+        const results = await Promise.allSettled(
+            ids.slice(start, start + CHUNK).map((id) => command("jobs", verb, { id })),
         );
-        const problems = replies.flatMap((reply) => ("refused" in reply ? [reply.refused] : []));
-        const failure = problems.find((problem) => !NO_LONGER_FAILED.includes(problem.refusal ?? ""));
-        if (failure) throw new ApiError(409, failure);
-        changed += replies.length - problems.length;
-        skipped += problems.length;
+        for (const result of results) {
+            if (result.status === "fulfilled") changed++;
+            else if (NO_LONGER_FAILED.some((refusal) => hasCode(result.reason, refusal))) skipped++;
+            else throw result.reason;
+        }
         report({ changed, skipped });
     }
 }

@@ -1,10 +1,9 @@
 // The requests for locks.
 
-import { batch, query } from "../../api/client";
-import { ApiError } from "../../api/error";
-import type { Int } from "../../api/json";
-import type { components } from "../../api/schema";
+import type { components } from "quorate/schema";
+
 import { callArgs } from "../../call";
+import { command, hasCode, query } from "../../client";
 import type { Range } from "../../ui/Listing";
 
 /** The full name. The short one can belong to a user's service. */
@@ -45,7 +44,7 @@ export function showLock(name: string, signal?: AbortSignal) {
  * Ends the grants of a lock as the user saw it. The command is fenced with the token of one of
  * them, so the cluster refuses it if the lock has passed on.
  */
-export function forceRelease({ name, held, holders }: Lock, token: Int) {
+export function forceRelease({ name, held, holders }: Lock, token: number) {
     const run = async () => {
         const changed = new Error(
             "Nothing was released: the lock's holders have changed. Close this, and look again.",
@@ -54,11 +53,10 @@ export function forceRelease({ name, held, holders }: Lock, token: Int) {
         const now = await showLock(name);
         const isShown = (holder: Claim) => holders.some((shown) => shown.token === holder.token);
         if (now.held > held || !now.holders.every(isShown)) throw changed;
-        const [reply] = await batch<object>([
-            { [LOCKS]: { force_release: { name } }, "Quorate-Fence": token },
-        ]);
-        if (reply && "refused" in reply) {
-            throw reply.refused.refusal === "fenced" ? changed : new ApiError(409, reply.refused);
+        try {
+            await command(LOCKS, "force_release", { name }, token);
+        } catch (error) {
+            throw hasCode(error, "fenced") ? changed : error;
         }
     };
     return { args: [...callArgs(LOCKS, "force_release", { name }), "--fence", String(token)], run };

@@ -1,7 +1,7 @@
 import type { TargetedEvent } from "preact";
 import { useId } from "preact/hooks";
+import { toJson } from "quorate/json";
 
-import { toJson } from "../../api/json";
 import { Prose } from "../../ui/Prose";
 import type { Field } from "./description";
 

@@ -1,7 +1,7 @@
 import { useEffect, useRef } from "preact/hooks";
+import { QuorateError } from "quorate";
+import { toJson } from "quorate/json";
 
-import { ApiError } from "../../api/error";
-import { toJson } from "../../api/json";
 import type { Loaded } from "../../state/hooks";
 import { Badge } from "../../ui/Badge";
 import { Card } from "../../ui/Card";
@@ -12,7 +12,7 @@ import { TextBlock } from "../../ui/UserText";
 /** The response to the last request, or its error. */
 export function Reply({ of: reply }: { of: Loaded<object> }) {
     const { data, error } = reply;
-    const problem = error instanceof ApiError ? error.problem : undefined;
+    const problem = error instanceof QuorateError ? error.problem : undefined;
     const aside = (
         <div class="row" role="status">
             <Stale of={reply} />

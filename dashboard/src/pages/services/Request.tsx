@@ -1,8 +1,8 @@
 import { useState } from "preact/hooks";
+import { type Fields, toJson } from "quorate/json";
 
-import { command, hasQuorum, query } from "../../api/client";
-import { toJson } from "../../api/json";
-import { asTexts, callArgs, type Fields, queryArgs } from "../../call";
+import { asTexts, callArgs, queryArgs } from "../../call";
+import { command, hasQuorum, query } from "../../client";
 import { type Loaded, useStore } from "../../state/hooks";
 import { ActionDialog } from "../../ui/Action";
 import { Card } from "../../ui/Card";

@@ -1,7 +1,8 @@
 // Reads the services, with their commands, queries and fields, from the OpenAPI document.
 
-import { get } from "../../api/client";
-import type { Json } from "../../api/json";
+import type { Json } from "quorate";
+
+import { get } from "../../client";
 
 /** The control for a field. What no other control can hold is entered as JSON. */
 export type Control = "text" | "integer" | "number" | "boolean" | "choice" | "json";
@@ -82,7 +83,7 @@ const CONTROLS: Record<string, Control> = {
 };
 
 export async function readServices(signal: AbortSignal): Promise<Service[]> {
-    const { tags = [], paths, components } = await get<Document>("/v1/openapi.json", {}, { signal });
+    const { tags = [], paths, components } = await get<Document>("/v1/openapi.json", { signal });
     const schemas = components?.schemas ?? {};
     const all = Object.entries(paths).flatMap(([path, { post, get }]) => [
         ...operation(path, "command", post, schemas),

@@ -1,7 +1,8 @@
 // Turns what the user has typed into the fields of a request, or throws an error for the user.
 
-import { type Json, parseJson } from "../../api/json";
-import { type Fields, isObject } from "../../call";
+import { type Fields, type Json, parseJson } from "quorate/json";
+
+import { isObject } from "../../call";
 import type { Field } from "./description";
 
 /** The text of each control, by the name of its field. */

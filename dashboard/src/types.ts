@@ -1,6 +1,6 @@
-// The types of the API. `npm run types` generates `schema.d.ts` from its OpenAPI description.
+// Short names for the types of the API.
 
-import type { components } from "./schema";
+import type { components } from "quorate/schema";
 
 type Schemas = components["schemas"];
 
