@@ -93,7 +93,8 @@ def test_a_slow_attempt_gets_more_time_and_overload_keeps_its_server():
         (judge(*problem(401, "unauthenticated")), RefusedError, OutcomeUnknownError),
         (judge(*problem(410, "session_expired")), OutcomeUnknownError, OutcomeUnknownError),
         (foreign("a", "b", maybe_applied=False), RefusedError, OutcomeUnknownError),
-        (judge(404, "<html>"), NotAppliedError, OutcomeUnknownError),
+        (judge(404, "<html>"), RefusedError, OutcomeUnknownError),
+        (Failure(Kind.STRANGER, "not trusted"), NotAppliedError, OutcomeUnknownError),
     ],
 )
 def test_only_a_services_refusal_proves_that_no_attempt_was_applied(failure, first, after_a_lost_reply):

@@ -42,6 +42,15 @@ def test_workers_share_the_keys_and_keep_their_order(client, name, pool):
     until(lambda: not client.query("jobs", "ring", {"queue": name})["workers"])
 
 
+def test_closing_the_client_ends_its_workers(client, name, pool):
+    queue = client.queue(name)
+    number = queue.submit("x")
+    run = pool.submit(queue.worker(lambda job: None, lease=60).run)
+    until(lambda: queue.job(number)["state"] == "done")
+    client.close()
+    assert run.exception() is None
+
+
 def test_ctrl_c_returns_the_job_with_its_progress(client, name):
     def handler(job):
         job.progress("begun")

@@ -59,12 +59,13 @@ def test_a_watch_continues_at_the_position_of_another(client, name):
     assert next(counter.watch(after=watch.position)) == next(watch)
 
 
-def test_close_ends_a_loop_in_another_thread(client, name, pool):
+@pytest.mark.parametrize("closed", ["watch", "client"])
+def test_close_ends_a_loop_in_another_thread(client, name, pool, closed):
     watch, values = client.counter(name).watch(), []
     loop = pool.submit(lambda: [values.append(change.value) for change in watch])
     client.counter(name).add()
     until(lambda: values)
-    watch.close()
+    (watch if closed == "watch" else client).close()
     loop.result()
     assert values == [1]
 

@@ -34,6 +34,8 @@ def login(secured, files):
 def test_the_clusters_ca_is_valid_at_any_address(secured, files, name):
     ca, token = (file.read_text() for file in files)
     assert not find_access(secured.servers, token, ca).tls.check_hostname
+    access = find_access(["a:1", "http://b:2"], f"{token}\u200b", ca)
+    assert (access.servers, access.token) == (["https://a:1", "https://b:2"], token.strip())
     with quorate.Client(secured.servers, token=token, ca=ca, timeout=30) as client:
         assert client.counter(name).add(2) == 2
         assert token.strip() not in repr(client) + repr(vars(client)) + repr(client._caller.bridges.cluster)
@@ -74,12 +76,12 @@ def test_a_token_with_few_permissions_fails_only_its_forbidden_commands(login, f
 
 def test_an_error_says_what_is_wrong_with_tls(secured, files, quorate_cluster):
     cases = [
-        (secured.servers[0], None, "certificate is not trusted"),
-        (secured.servers[0].replace("https", "http"), None, "tls_required"),
-        (quorate_cluster.servers[0].replace("http", "https"), files[0], "does not use TLS"),
+        (secured.servers[0], None, quorate.NotAppliedError, "certificate is not trusted"),
+        (secured.servers[0].replace("https", "http"), None, quorate.RefusedError, "tls_required"),
+        (quorate_cluster.servers[0].replace("http", "https"), files[0], quorate.NotAppliedError, "does not use TLS"),
     ]
-    for url, ca, text in cases:
-        with quorate.Client(url, ca=ca, timeout=30) as client, pytest.raises(quorate.NotAppliedError, match=text):
+    for url, ca, kind, text in cases:
+        with quorate.Client(url, ca=ca, timeout=30) as client, pytest.raises(kind, match=text):
             client.counter("any").add(1)
     anonymous = quorate.Client(secured.servers, ca=files[0], timeout=30)
     with anonymous, pytest.raises(quorate.RefusedError, match="unauthenticated"):
@@ -93,6 +95,8 @@ def test_an_error_says_what_is_wrong_with_tls(secured, files, quorate_cluster):
         ({"servers": "10.0.0.1:8001", "token": "secret"}, "others could read"),
         ({"token": "secret\nHost: x"}, "characters"),
         ({"ca": "/no/such/file"}, "cannot read"),
+        ({"ca": "q1." + "secret" * 8}, "redacted"),
+        ({"servers": "q1." + "secret" * 8}, "redacted"),
         ({"ca": "-----BEGIN nothing"}, "PEM"),
         ({"timeout": 0}, "timeout"),
         ({"timeout": float("nan")}, "timeout"),

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from ._core.errors import redacted
 from ._core.servers import is_tls, keeps_secret, parse
 
 if sys.version_info >= (3, 11):
@@ -42,8 +43,11 @@ def find_access(servers: str | Iterable[str] | None, token: str | None, ca: Auth
             ca = _variable("QUORATE_CA")
         if token is None and (path := _variable("QUORATE_TOKEN_FILE")):
             token = _read(path, "the token")
-    urls = [parse(text) for text in texts]
     tls = None if ca is None else _trust(ca)
+    urls = [parse(text) for text in texts]
+    if tls:
+        # A CA means TLS at every address.
+        urls = [parse("https://" + text.rpartition("://")[2]) for text in texts or _DEFAULT_SERVERS]
     if tls is None and not any(text.startswith("http://") for text in texts) and (login := _login()):
         saved = [text if "://" in text else f"https://{text}" for text in texts]
         # A cluster's own CA vouches only for its servers, but a proxy's CA also for strangers.
@@ -78,9 +82,10 @@ def _variable(name: str) -> str | None:
 def _checked(token: str) -> str:
     if not isinstance(token, str):
         raise TypeError("token must be the token's text; read its file, or name that in QUORATE_TOKEN_FILE")
-    if not re.fullmatch("[!-~]+", token.strip()):
-        raise ValueError("the token is empty, or has spaces or characters that no token has")
-    return token.strip()
+    token = _tidy(token)
+    if not re.fullmatch("[!-~]+", token):
+        raise ValueError("the token is empty, or has spaces or characters that no token has; check its file")
+    return token
 
 
 def _trust(ca: Authority) -> ssl.SSLContext:
@@ -120,23 +125,26 @@ def _login() -> Access | None:
 
 def _read(path: str | os.PathLike[str], what: str) -> str:
     """Reads a text in UTF-8, or in UTF-16 as PowerShell writes it."""
+    failed = f"cannot read {what} from {redacted(path)}"
     try:
         with open(os.path.expanduser(path), "rb") as file:
             data = file.read(_FILE_BYTES + 1)
     except OSError as error:
-        raise ValueError(f"cannot read {what} from {path}: {error.strerror}") from None
+        raise ValueError(f"{failed}: {error.strerror}") from None
     if len(data) > _FILE_BYTES:
-        raise ValueError(f"cannot read {what} from {path}: the file is larger than 1 MiB")
+        raise ValueError(f"{failed}: the file is larger than 1 MiB")
     encoding = "utf-8"
     if data.startswith(codecs.BOM_UTF16_LE) or data[1:2] == b"\0":
         encoding = "utf-16-le"
     elif data.startswith((codecs.BOM_UTF16_BE, b"\0")):
         encoding = "utf-16-be"
-    text = _tidy(data.decode(encoding, "replace").removeprefix("\ufeff"))
+    text = _tidy(data.decode(encoding, "replace"))
     if not text:
-        raise ValueError(f"cannot read {what} from {path}: the file is empty")
+        raise ValueError(f"{failed}: the file is empty")
     return text
 
 
 def _tidy(text: str) -> str:
-    return "\n".join(line.strip() for line in text.splitlines() if line.strip())
+    """Trims each line, also of a byte order mark and the invisible characters that web pages add."""
+    lines = (line.strip(" \t\xa0\ufeff\u200b\u200e\u200f\u2060") for line in text.splitlines())
+    return "\n".join(filter(None, lines))

@@ -5,6 +5,7 @@ import secrets
 import socket
 
 from .._bridge import AsyncBridge, AsyncHandler
+from .._core.errors import NotAppliedError
 from .._core.job import Job
 from .._core.request import check_name, present
 from .._core.timer import millis
@@ -27,7 +28,7 @@ class AsyncWorker:
         self._is_stopped = False
 
     async def run(self) -> None:
-        """Works until `stop`, also through an outage. An interruption returns the job to its queue."""
+        """Works until `stop` or the client's end, also through an outage. An interruption returns the job."""
         if self._running:
             raise RuntimeError("this worker is already running; create one for each job that runs at a time")
         bridge = self._caller.bridges.here()
@@ -36,6 +37,9 @@ class AsyncWorker:
         try:
             while not self._is_stopped and (job := await bridge.run(member.next)):
                 await bridge.run(member.finish, job, *await self._attempt(bridge, job))
+        except NotAppliedError:
+            if not bridge.engine.is_closing:
+                raise
         finally:
             self._running = None
             await bridge.tidy(member.leave)

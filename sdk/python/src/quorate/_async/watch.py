@@ -5,6 +5,7 @@ from typing import Generic, TypeVar, cast
 
 from typing_extensions import Self
 
+from .._core.errors import NotAppliedError
 from .._core.events import Cursor, Event
 from .._engine.feed import Feed
 from .caller import AsyncCaller
@@ -52,7 +53,7 @@ class AsyncWatch(Generic[E]):
             except IndexError:
                 item = None
             if item is None:
-                await self._bridge.run(self._feed.fill)
+                await self._fill()
             elif isinstance(item, Event):
                 self._position = item.position
                 return cast(E, item)
@@ -61,8 +62,16 @@ class AsyncWatch(Generic[E]):
         raise StopAsyncIteration
 
     async def close(self) -> None:
-        """Ends the watch, and a loop over it. Dropping the last reference also ends it."""
+        """Ends the watch, and a loop over it. So does closing the client, or dropping the watch."""
         await self._bridge.tidy(self._feed.close)
+
+    async def _fill(self) -> None:
+        try:
+            await self._bridge.run(self._feed.fill)
+        except NotAppliedError:
+            if not self._bridge.engine.is_closing:
+                raise
+            self._feed.is_closed = True
 
     async def _begin(self) -> None:
         if self._position is None:

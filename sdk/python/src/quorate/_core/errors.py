@@ -1,5 +1,6 @@
 """The three ways in which a call can fail."""
 
+import re
 from typing import Any
 
 
@@ -38,6 +39,11 @@ class NotAppliedError(Error):
 
 class OutcomeUnknownError(Error):
     """The command may have been applied. Read the state before you call again."""
+
+
+def redacted(text: object) -> str:
+    """For quoting an argument, which may be a token in the wrong place."""
+    return re.sub(r"q1\.[\w.-]{16,}", "q1.[redacted]", str(text))
 
 
 def closed(*, maybe_applied: bool = False) -> Error:

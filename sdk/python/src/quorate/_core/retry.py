@@ -168,7 +168,7 @@ class Retries:
         """The error of a request that has given up, or whose time is over."""
         if self._ending is None:
             return self.late(maybe_applied)
-        if self._ending.kind is Kind.STRANGER:
+        if self._ending.code is None:
             return self._summary("no address is usable", maybe_applied)
         return self._ending.error(maybe_applied)
 

@@ -6,6 +6,8 @@ from collections.abc import Iterable
 from typing import Any
 from urllib.parse import urlsplit
 
+from .errors import redacted
+
 # A cluster has a dozen servers at most.
 _LEARNED_MAX = 64
 _ADDRESS = re.compile(r"(https?://)?([a-z0-9_.-]+|\[[0-9a-f:.]+\])(?::([0-9]{1,5}))?/?")
@@ -24,7 +26,7 @@ def parse(text: str) -> str:
         port = int(match[3] or (443 if scheme == "https://" else 80))
         if 0 < port < 65536 and _is_host(match[2]):
             return f"{scheme}{match[2]}:{port}"
-    raise ValueError(f"{text!r} is not a server's address; expected http://HOST:PORT or https://HOST:PORT")
+    raise ValueError(f"{redacted(text)!r} is not a server's address; expected http://HOST:PORT or https://HOST:PORT")
 
 
 def _is_host(host: str) -> bool:

@@ -24,13 +24,13 @@ def millis(name: str, seconds: float) -> int:
         raise TypeError(f"{name} must be a number of seconds, not {type(seconds).__name__}")
     if not 0 <= seconds < math.inf:
         raise ValueError(f"{name} must be a finite number of seconds from 0, not {seconds}")
-    return round(seconds * 1000)
+    return max(round(seconds * 1000), 1) if seconds else 0
 
 
 def positive(name: str, seconds: float) -> float:
     """Checks an argument that is a time limit."""
     if millis(name, seconds) == 0:
-        raise ValueError(f"{name} must be at least 0.001 seconds, not {seconds}")
+        raise ValueError(f"{name} must be more than 0 seconds, not {seconds}")
     return seconds
 
 

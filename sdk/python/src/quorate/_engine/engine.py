@@ -47,6 +47,10 @@ class Engine:
             command.done = True
         return command.result()
 
+    @property
+    def is_closing(self) -> bool:
+        return self._closing is not None
+
     def close(self) -> None:
         """Begins to close. `closed` is set at the end."""
         self._closing = self._closing or asyncio.create_task(self._close())

@@ -6,6 +6,7 @@ import secrets
 import socket
 
 from .._bridge import Bridge, Handler
+from .._core.errors import NotAppliedError
 from .._core.job import Job
 from .._core.request import check_name, present
 from .._core.timer import millis
@@ -28,7 +29,7 @@ class Worker:
         self._is_stopped = False
 
     def run(self) -> None:
-        """Works until `stop`, also through an outage. An interruption returns the job to its queue."""
+        """Works until `stop` or the client's end, also through an outage. An interruption returns the job."""
         if self._running:
             raise RuntimeError("this worker is already running; create one for each job that runs at a time")
         bridge = self._caller.bridges.here()
@@ -37,6 +38,9 @@ class Worker:
         try:
             while not self._is_stopped and (job := bridge.run(member.next)):
                 bridge.run(member.finish, job, *self._attempt(bridge, job))
+        except NotAppliedError:
+            if not bridge.engine.is_closing:
+                raise
         finally:
             self._running = None
             bridge.tidy(member.leave)

@@ -6,6 +6,7 @@ from typing import Generic, TypeVar, cast
 
 from typing_extensions import Self
 
+from .._core.errors import NotAppliedError
 from .._core.events import Cursor, Event
 from .._engine.feed import Feed
 from .caller import Caller
@@ -53,7 +54,7 @@ class Watch(Generic[E]):
             except IndexError:
                 item = None
             if item is None:
-                self._bridge.run(self._feed.fill)
+                self._fill()
             elif isinstance(item, Event):
                 self._position = item.position
                 return cast(E, item)
@@ -62,8 +63,16 @@ class Watch(Generic[E]):
         raise StopIteration
 
     def close(self) -> None:
-        """Ends the watch, and a loop over it. Dropping the last reference also ends it."""
+        """Ends the watch, and a loop over it. So does closing the client, or dropping the watch."""
         self._bridge.tidy(self._feed.close)
+
+    def _fill(self) -> None:
+        try:
+            self._bridge.run(self._feed.fill)
+        except NotAppliedError:
+            if not self._bridge.engine.is_closing:
+                raise
+            self._feed.is_closed = True
 
     def _begin(self) -> None:
         if self._position is None:
