@@ -9,11 +9,10 @@ use quorate_storage::log::LogOptions;
 use quorate_storage::medium::Medium;
 use quorate_storage::raft_types::NodeInfo;
 use quorate_tls::JoinToken;
-use tokio::net::TcpListener;
 
 use crate::clock::Clock;
-use crate::transport::Dial;
 use crate::transport::tls::Handshakes;
+use crate::transport::{Dial, Listen};
 
 /// Default number of log entries that are kept after a flush, for followers that lag and for people
 /// who read the log.
@@ -44,8 +43,8 @@ impl Timing {
     }
 }
 
-/// The options of [`Node::start`](super::Node::start). `L` listens for peers.
-pub struct NodeOptions<L = TcpListener> {
+/// The options of [`Node::start`](super::Node::start).
+pub struct NodeOptions {
     /// The data directory.
     pub dir: PathBuf,
     /// The server's name, and the addresses where clients and peers reach it.
@@ -61,7 +60,7 @@ pub struct NodeOptions<L = TcpListener> {
     /// The services that the cluster runs.
     pub registry: Registry,
     /// Accepts connections from peers.
-    pub peer_listener: L,
+    pub peer_listener: Box<dyn Listen>,
     /// Opens connections to peers.
     pub dial: Arc<dyn Dial>,
     /// Where TLS handshakes with peers run.
@@ -81,7 +80,7 @@ pub struct NodeOptions<L = TcpListener> {
     pub log_keep: u64,
 }
 
-impl<L> NodeOptions<L> {
+impl NodeOptions {
     /// Returns openraft's configuration for a cluster with the id `cluster`.
     pub(super) fn raft_config(&self, cluster: &str) -> Result<Arc<openraft::Config>, openraft::ConfigError> {
         let timing = &self.timing;

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use quorate_storage::identity::IdentityError;
 use quorate_storage::node_disk::DiskError;
 use quorate_storage::presence::Presence;
@@ -55,7 +56,14 @@ use crate::transport::tls::{Handshakes, PeerAcceptor, TlsDial};
 
 impl Node {
     /// Opens the data directory, or joins a cluster if the directory is empty, and starts the node.
-    pub async fn start<L: Listen>(mut options: NodeOptions<L>) -> Result<Self, StartError> {
+    ///
+    /// The future is boxed so that this crate compiles Raft. With an `async fn`, each caller would.
+    #[inline(never)]
+    pub fn start(options: NodeOptions) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::open_and_spawn(options))
+    }
+
+    async fn open_and_spawn(mut options: NodeOptions) -> Result<Self, StartError> {
         let disk = open::open(&mut options).await?;
         if disk.identity.name != options.info.name {
             return Err(StartError::WrongName {

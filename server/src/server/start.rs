@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use quorate_api::paths;
 use quorate_cluster::node::{Node, NodeOptions, subject_of};
 use quorate_cluster::open_files::Budget;
@@ -37,6 +38,16 @@ impl Bound {
     /// # Errors
     /// [`ServerError::Disk`], [`ServerError::Start`] or [`ServerError::Detector`], with what to do.
     pub async fn start(self) -> Result<Handle, ServerError> {
+        self.start_boxed().await
+    }
+
+    /// The future is boxed so that this crate compiles the server, instead of each program that embeds it.
+    #[inline(never)]
+    fn start_boxed(self) -> BoxFuture<'static, Result<Handle, ServerError>> {
+        Box::pin(self.start_node_and_ports())
+    }
+
+    async fn start_node_and_ports(self) -> Result<Handle, ServerError> {
         let insecure_address = self.insecure_address()?;
         if let Some(address) = &insecure_address {
             tracing::warn!(
@@ -123,12 +134,7 @@ impl Bound {
 }
 
 impl Builder {
-    fn node_options(
-        &self,
-        info: NodeInfo,
-        peer_listener: Listener,
-        handshakes: Handshakes,
-    ) -> NodeOptions<Listener> {
+    fn node_options(&self, info: NodeInfo, peer_listener: Listener, handshakes: Handshakes) -> NodeOptions {
         NodeOptions {
             dir: self.data.clone(),
             info,
@@ -136,7 +142,7 @@ impl Builder {
             token: self.token.clone(),
             rejoin: self.rejoin,
             registry: self.registry.clone(),
-            peer_listener,
+            peer_listener: Box::new(peer_listener),
             dial: Arc::clone(&self.host.dial),
             handshakes,
             clock: Arc::clone(&self.host.clock),

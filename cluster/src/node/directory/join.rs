@@ -120,7 +120,7 @@ enum Proof {
 impl Proof {
     /// Returns the proofs to try. A server with keys and a token tries both: either may be of an earlier
     /// authority, and the keys are refused if their replica was removed.
-    async fn all<L>(options: &NodeOptions<L>) -> Result<Vec<Self>, KeyError> {
+    async fn all(options: &NodeOptions) -> Result<Vec<Self>, KeyError> {
         let NodeOptions { dir, info, clock, medium, token, .. } = options;
         let mut proofs = Vec::from_iter(keys::open(dir, info, clock, medium).await?.map(Self::Keys));
         if let Some(token) = token {
@@ -129,7 +129,7 @@ impl Proof {
         Ok(if proofs.is_empty() { vec![Self::Nothing] } else { proofs })
     }
 
-    fn dial<L>(&self, options: &NodeOptions<L>) -> Result<Arc<dyn Dial>, KeyError> {
+    fn dial(&self, options: &NodeOptions) -> Result<Arc<dyn Dial>, KeyError> {
         let (dial, handshakes) = (Arc::clone(&options.dial), options.handshakes.clone());
         Ok(match self {
             Self::Nothing => dial,
@@ -169,14 +169,14 @@ impl Proof {
 }
 
 /// Joins the cluster and creates the data directory. The identity is written last.
-pub(crate) async fn join<L>(options: &NodeOptions<L>) -> Result<(), JoinError> {
+pub(crate) async fn join(options: &NodeOptions) -> Result<(), JoinError> {
     let admitted = admission(options).await?;
     create(options, admitted).await
 }
 
 /// Asks the peers one after the other until the cluster assigns a node id to this server. A
 /// majority has then committed the assignment.
-pub(crate) async fn admission<L>(options: &NodeOptions<L>) -> Result<Admission, JoinError> {
+pub(crate) async fn admission(options: &NodeOptions) -> Result<Admission, JoinError> {
     let name = options.info.name.clone();
     if options.join.is_empty() {
         return Err(JoinError::NoPeers { dir: options.dir.display().to_string(), name });
@@ -227,8 +227,8 @@ pub(crate) async fn admission<L>(options: &NodeOptions<L>) -> Result<Admission, 
     }
 }
 
-async fn ask<L>(
-    options: &NodeOptions<L>,
+async fn ask(
+    options: &NodeOptions,
     dial: &Arc<dyn Dial>,
     proof: &Proof,
     peer: &str,
@@ -241,7 +241,7 @@ async fn ask<L>(
 }
 
 /// Creates the data directory with the identity that the cluster assigned.
-pub(crate) async fn create<L>(options: &NodeOptions<L>, admission: Admission) -> Result<(), JoinError> {
+pub(crate) async fn create(options: &NodeOptions, admission: Admission) -> Result<(), JoinError> {
     let Admission { reply, secrets } = admission;
     if let Some(secrets) = secrets {
         // The keys come first. If the server stops now, it can join again without another token.

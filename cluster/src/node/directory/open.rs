@@ -61,7 +61,7 @@ pub enum StartError {
 
 /// Opens the data directory. With an empty directory, the server joins the cluster first. With
 /// `rejoin`, a replica that lost acknowledged entries also joins again, as a new one.
-pub(crate) async fn open<L>(options: &mut NodeOptions<L>) -> Result<NodeDisk, StartError> {
+pub(crate) async fn open(options: &mut NodeOptions) -> Result<NodeDisk, StartError> {
     let io = |path: &Path| {
         let path = path.join(fence::FILE);
         move |error| DiskError::Io { path, error }
@@ -94,7 +94,7 @@ pub(crate) async fn open<L>(options: &mut NodeOptions<L>) -> Result<NodeDisk, St
 
 /// Joins as a new replica. The old replica is moved aside only after the cluster has accepted the
 /// new one: while too many servers are down, the old one may have the only copy of its entries.
-async fn rejoin<L>(options: &mut NodeOptions<L>, fence: &Fence) -> Result<(), StartError> {
+async fn rejoin(options: &mut NodeOptions, fence: &Fence) -> Result<(), StartError> {
     assert!(!fence.only_copy, "the only copy of committed entries would be moved aside");
     also_join(options, &fence.peers);
     let dir = options.dir.display().to_string();
@@ -115,14 +115,14 @@ async fn rejoin<L>(options: &mut NodeOptions<L>, fence: &Fence) -> Result<(), St
 }
 
 /// Adds `peers` to the addresses through which the server joins.
-fn also_join<L>(options: &mut NodeOptions<L>, peers: &[String]) {
+fn also_join(options: &mut NodeOptions, peers: &[String]) {
     let new: Vec<_> = peers.iter().filter(|peer| !options.join.contains(peer)).cloned().collect();
     options.join.extend(new);
 }
 
 /// Opens the directory on another thread, because that reads all tables, and `/healthz` must answer
 /// meanwhile.
-async fn open_disk<L>(options: &NodeOptions<L>) -> Result<NodeDisk, StartError> {
+async fn open_disk(options: &NodeOptions) -> Result<NodeDisk, StartError> {
     let (dir, registry, log) = (options.dir.clone(), options.registry.clone(), options.log.clone());
     let medium = options.medium.clone();
     let opening = options.medium.blocking.run(move || node_disk::open_on(&medium, &dir, registry, &log));

@@ -44,7 +44,7 @@ pub(crate) struct Predecessor {
 
 impl Predecessor {
     /// Returns `None` unless this server is the survivor of a recent recovery.
-    pub(crate) fn find<L>(options: &NodeOptions<L>) -> Option<Self> {
+    pub(crate) fn find(options: &NodeOptions) -> Option<Self> {
         let NodeOptions { dir, dial, handshakes, clock, medium, .. } = options;
         let old = OldCluster::read_on(&*medium.fs, dir).inspect_err(|error| warn(dir, error)).ok()??;
         let (dial, handshakes, clock) = (dial.clone(), handshakes.clone(), clock.clone());

@@ -75,7 +75,7 @@ impl Single {
             token: None,
             rejoin: false,
             registry: Registry::new(),
-            peer_listener,
+            peer_listener: Box::new(peer_listener),
             dial: Arc::new(TcpDial),
             handshakes: Handshakes::default(),
             clock: Arc::new(SystemClock),

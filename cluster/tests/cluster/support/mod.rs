@@ -38,7 +38,7 @@ use tracing_subscriber::EnvFilter;
 
 use self::clock::ManualClock;
 use self::disk::Disk;
-use self::net::{Listener, Net};
+use self::net::Net;
 use self::tally::Tally;
 use self::watch::Watch;
 
@@ -338,7 +338,7 @@ impl Cluster {
         }
     }
 
-    fn node_options(&self, name: &str) -> NodeOptions<Listener> {
+    fn node_options(&self, name: &str) -> NodeOptions {
         let server = &self.servers[name];
         NodeOptions {
             dir: server.disk.dir(),
@@ -347,7 +347,7 @@ impl Cluster {
             token: server.token.clone(),
             rejoin: false,
             registry: Registry::new().with(Tally),
-            peer_listener: self.net.listen(name, &server.address),
+            peer_listener: Box::new(self.net.listen(name, &server.address)),
             dial: self.net.dial_from(name),
             handshakes: Handshakes::default(),
             clock: Arc::clone(&server.clock) as _,
