@@ -6,6 +6,7 @@
 //! | 1 | none | This is the version of a cluster that has no row for its versions. |
 //! | 2 | 0.2.0 | Versions, refusals without texts in the state, records of backups, and repeated joins. |
 //! | 3 | 0.3.0 | Limits on the state and on each principal, the revocation of join tokens and sessions, the addresses of detectors, waits for copies, the progress of jobs across attempts, takeovers in the chat, the uptime, fences, packed events, and the services for locks, keys, limits and the keyspace of Redis. |
+//! | 4 | 0.4.0 | The setting `remove-after`, a reserve for locks and sessions in a full state, and turns among leases that have ended. |
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -19,13 +20,16 @@ use serde::{Deserialize, Serialize};
 use crate::delta::{Command, RESERVED_PREFIX};
 
 /// The highest cluster version that this build supports.
-pub const CLUSTER_VERSION: u32 = VERSION_3;
+pub const CLUSTER_VERSION: u32 = VERSION_4;
 /// The cluster version of the first release. Lower ones keep the texts of refusals in the state, and
 /// their servers stop at commands that they do not know.
 pub const FIRST_RELEASE: u32 = 2;
 /// The cluster version after the first release. Until it is finalized, servers of release 0.2.0 may
 /// be members, or may return. So rows, events, messages and files must stay as they know them.
 pub const VERSION_3: u32 = 3;
+/// The cluster version of release 0.4.0. Until it is finalized, servers of 0.2.0 and 0.3.0 may be
+/// members, or may return.
+pub const VERSION_4: u32 = 4;
 
 const FINALIZED: Table<(), Versions> = Table::new("versions");
 
