@@ -1,4 +1,4 @@
-//! Runs the simulator's program: the seeds of `seeds.txt` pass, and a seed replays.
+//! Runs the simulator's program: the listed seeds pass, and a seed replays.
 
 use std::process::Command;
 
@@ -10,25 +10,79 @@ fn simulate(arguments: &[&str]) -> String {
     output
 }
 
-#[test]
-fn the_listed_seeds_pass() {
-    let lines = include_str!("../seeds.txt").lines().filter_map(|line| line.split('#').next());
-    let seeds: Vec<&str> = lines.map(str::trim).filter(|seeds| !seeds.is_empty()).collect();
-    let output = simulate(&["--seeds", &seeds.join(",")]);
-    assert!(output.ends_with(" seeds, 0 failed\n"), "{output}");
+/// Makes one test of each seed, so that a longer list brings no test nearer to its time limit.
+macro_rules! seeds {
+    ($($name:ident)*) => {$(
+        #[test]
+        fn $name() {
+            let output = simulate(&["--seed", stringify!($name).trim_start_matches("seed_")]);
+            assert!(output.ends_with("1 seeds, 0 failed\n"), "{output}");
+        }
+    )*};
+}
+
+// Add each seed that finds a bug, with its story. A change of the code can give a seed another run, so each
+// bug also needs a direct test. The seeds 1 to 4 run below.
+seeds! {
+    seed_5 seed_6 seed_7 seed_8 seed_9 seed_10 seed_11 seed_12 seed_13 seed_14
+    // A disk was lost between the check of a membership change and its log entry.
+    seed_505
+    // Two servers whose tables hung passed leadership to each other.
+    seed_1111
+    // A primary whose sync hung stayed, because its quorum needed a snapshot or a cut link.
+    seed_2049
+    seed_2137
+    // The heartbeats of a primary with slow links prevented every election.
+    seed_287
+    // A primary waited five minutes for a server that lost power while it installed a snapshot.
+    seed_382
+    // A learner was promoted just after it came back with an older copy of its disk.
+    seed_8977
+    // A slow primary committed, but later than the liveness check waited for one write.
+    seed_8782
+    seed_9194
+    // A voter was removed just after another one came back with an older copy of its disk.
+    seed_6709
+    // A replaced primary told a wiped server for good that its old replica was alive.
+    seed_6695
+    // A fenced server came back with an older copy of its disk, and was never fenced again.
+    seed_6377
+    // A primary that was elected again still shunned a server that had caught up under another one.
+    seed_9234
+    // Own and forwarded commands never shared an entry, so the queue of a slow primary kept growing.
+    seed_52
+    // After a failed write, a server said that somebody had deleted a file of its log.
+    seed_5350
+    // Candidates with slow disks gave up each election just as they asked for the votes.
+    seed_6506
+}
+
+fn replays(seed: &str) {
+    let [first, again] = [(); 2].map(|()| simulate(&["--seed", seed, "--trace"]));
+    assert!(first.contains("leader elected"), "the product's logs are missing:\n{first}");
+    let differs = first.lines().zip(again.lines()).find(|(first, again)| first != again);
+    assert_eq!(differs, None, "seed {seed} gave two different runs");
+    assert!(first.ends_with(&simulate(&["--seed", seed])), "--trace changed the run of seed {seed}");
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace() {
-    let mut digests = Vec::new();
-    for seed in ["1", "2"] {
-        let [first, again] = [(); 2].map(|()| simulate(&["--seed", seed, "--trace"]));
-        assert!(first.contains("leader elected"), "the product's logs are missing:\n{first}");
-        let differs = first.lines().zip(again.lines()).find(|(first, again)| first != again);
-        assert_eq!(differs, None, "seed {seed} gave two different runs");
-        let untraced = simulate(&["--seed", seed]);
-        assert!(first.ends_with(&untraced), "--trace changed the run of seed {seed}");
-        digests.extend(untraced.split_once("digest").map(|(_, digest)| digest.to_owned()));
-    }
-    assert_ne!(digests[0], digests[1], "different seeds gave the same run");
+fn seed_1_always_gives_the_same_trace() {
+    replays("1");
+}
+
+#[test]
+fn seed_2_always_gives_the_same_trace() {
+    replays("2");
+}
+
+#[test]
+fn different_seeds_give_different_runs() {
+    let [one, other] = ["1", "2"].map(|seed| simulate(&["--seed", seed]));
+    assert_ne!(one.split_once("digest").unwrap().1, other.split_once("digest").unwrap().1);
+}
+
+#[test]
+fn a_search_runs_each_seed_of_its_range() {
+    let output = simulate(&["--seeds", "3..4"]);
+    assert!(output.ends_with("2 seeds, 0 failed\n"), "{output}");
 }
