@@ -5,12 +5,20 @@
 
 use std::ops::{Bound, ControlFlow, Range};
 
-use quorate_service::{Millis, Readable, Table, Tables, Timed as _};
+use quorate_service::{Context, Millis, Readable, Table, Tables, Timed as _};
 
 /// The work of one sweep, in bytes that it reads.
 pub(super) const SWEEP_BUDGET: usize = 4 << 20;
 /// Removing a row takes as long as reading this many bytes.
 pub(super) const ROW_COST: usize = 8 << 10;
+
+/// Before this cluster version, the first lease that has ended takes all the work of a tick.
+const TURNS_SINCE: u32 = 4;
+
+/// Whether the leases that have ended share the work of a tick.
+pub(super) fn takes_turns(context: &Context<'_>) -> bool {
+    context.cluster_version() >= TURNS_SINCE
+}
 
 type Entry = (u64, String);
 
@@ -56,6 +64,27 @@ impl Index {
             tables.put(&self.cursor, &(), last);
         }
         entries.next().is_none()
+    }
+
+    /// Like [`Self::sweep`], for one of several numbers whose sweeps alternate. `cursors` keeps the position
+    /// of each until its next turn.
+    pub(super) fn sweep_in_turns(
+        &self,
+        tables: &mut Tables<'_>,
+        cursors: &Table<u64, String>,
+        number: u64,
+        budget: &mut usize,
+        remove: impl FnMut(&mut Tables<'_>, &Entry) -> usize,
+    ) -> bool {
+        if let Some(name) = tables.get(cursors, &number) {
+            tables.remove(cursors, &number);
+            tables.put(&self.cursor, &(), &(number, name));
+        }
+        let is_done = self.sweep(tables, number..number + 1, budget, remove);
+        if !is_done && let Some((_, name)) = tables.get(&self.cursor, &()).filter(|(of, _)| *of == number) {
+            tables.put(cursors, &number, &name);
+        }
+        is_done
     }
 
     fn scan(&self, tables: &impl Readable, numbers: Range<u64>, most: usize) -> Vec<Entry> {

@@ -2,6 +2,8 @@
 //!
 //! A tick names no lease. It finds those whose deadlines have passed at its place in the log, so a
 //! renewal before it always counts.
+//!
+//! The leases and locks that are due take turns, so that one with many claims delays no other.
 
 use std::ops::Bound;
 
@@ -11,10 +13,15 @@ use serde::de::DeserializeOwned;
 use super::claims::Change;
 use super::events::{Cause, Event, lease_topic};
 use super::leases;
-use super::stored::{self, LEASE_CHECKS, LEASE_CLAIMS, LEASES, Lease, SWEPT, UNSERVED, WAIT_DEADLINES};
+use super::stored::{
+    self, LEASE_CHECKS, LEASE_CLAIMS, LEASES, Lease, SWEPT, SWEPT_CLAIMS, UNSERVED, WAIT_DEADLINES,
+};
+use crate::index::takes_turns;
 
 /// The steps of one tick for each of its three kinds of work, so that none starves another.
 const STEPS_PER_TICK: usize = 256;
+/// The shortest turn. It is enough to end a claim, to grant the next one, and to remove the lease.
+const MIN_TURN: usize = 4;
 
 pub(super) fn next_deadline(view: &View<'_>) -> Option<Millis> {
     if !stored::keys(view, &UNSERVED, 1).is_empty() {
@@ -30,27 +37,35 @@ pub(super) fn tick(tables: &mut Tables<'_>, context: &mut Context<'_>) {
         tables.put(&SWEPT, &(), &earliest);
     }
 
-    let mut change = Change { tables, context, steps: STEPS_PER_TICK };
-    for ((_, id), ()) in checks {
-        match leases::live(&*change.tables, id) {
-            Some(lease) => leases::schedule_check(change.tables, id, lease, lease.deadline),
-            None => sweep(&mut change, id),
-        }
-    }
+    let mut change = Change { tables, context, steps: 0 };
+    in_turns(&mut change, checks, |change, ((_, id), ())| match leases::live(&*change.tables, id) {
+        Some(lease) => leases::schedule_check(change.tables, id, lease, lease.deadline),
+        None => sweep(change, id),
+    });
 
-    change.steps = STEPS_PER_TICK;
-    for ((_, id), name) in waiters {
+    in_turns(&mut change, waiters, |change, ((_, id), name)| {
         // It still waits, or is gone: a waiter whose deadline has passed is never granted.
         if change.step() {
             change.end(&name, id, Cause::Expired);
         }
-    }
+    });
 
-    change.steps = STEPS_PER_TICK;
-    for name in stored::keys(&*change.tables, &UNSERVED, STEPS_PER_TICK) {
+    let unserved = stored::keys(&*change.tables, &UNSERVED, STEPS_PER_TICK);
+    in_turns(&mut change, unserved, |change, name| {
         change.tables.remove(&UNSERVED, &name);
         let lock = change.lock(&name);
         change.serve(&name, lock);
+    });
+}
+
+/// Divides the steps of one tick among the `items`. The last ones may get none.
+fn in_turns<T>(change: &mut Change<'_, '_, '_>, items: Vec<T>, work: impl Fn(&mut Change<'_, '_, '_>, T)) {
+    let mut left = STEPS_PER_TICK;
+    for (sharers, item) in (1..=items.len()).rev().zip(items) {
+        let turn = if takes_turns(change.context) { (left / sharers).max(MIN_TURN).min(left) } else { left };
+        change.steps = turn;
+        work(change, item);
+        left -= turn - change.steps;
     }
 }
 
@@ -95,23 +110,33 @@ pub(super) fn end_all(tables: &mut Tables<'_>, context: &mut Context<'_>) {
 }
 
 /// Removes the claims of a lease that has ended, and then the lease. If the steps run out, it stays
-/// due for the next tick.
+/// due, after the leases that are due already.
 fn sweep(change: &mut Change<'_, '_, '_>, id: u64) {
     let Some(lease) = change.tables.get(&LEASES, &id) else {
         return change.tables.check(false, "every check of a lease has its lease");
     };
     let cause = if lease.deadline == Lease::REVOKED { Cause::Revoked } else { Cause::Expired };
-    let [from, to] = [id, id + 1].map(|lease| (lease, (String::new(), 0)));
+    let swept = change.tables.get(&SWEPT_CLAIMS, &id);
+    let was_begun = swept.is_some();
+    let (from, to) = ((id, swept.unwrap_or_default()), (id + 1, Default::default()));
     let bounds = (Bound::Included(&from), Bound::Excluded(&to));
-    for ((_, (name, _)), claim) in stored::rows(&*change.tables, &LEASE_CLAIMS, bounds, change.steps) {
+    let mut last = None;
+    for ((_, (name, request)), claim) in stored::rows(&*change.tables, &LEASE_CLAIMS, bounds, change.steps) {
         if !change.step() {
-            return;
+            break;
         }
         change.end(&name, claim, cause);
+        last = Some((name, request));
     }
     // Each claim took a step. So if one is left, the scan has found all claims.
     if change.step() {
+        if was_begun {
+            change.tables.remove(&SWEPT_CLAIMS, &id);
+        }
         leases::remove(change.tables, id, lease);
         change.context.emit_packed(lease_topic(id), &Event::LeaseEnded { lease: id, cause });
+    } else if let Some(last) = last.filter(|_| takes_turns(change.context)) {
+        change.tables.put(&SWEPT_CLAIMS, &id, &last);
+        leases::schedule_check(change.tables, id, lease, change.context.uptime());
     }
 }

@@ -34,6 +34,9 @@ pub(super) const WAIT_DEADLINES: Table<(Millis, u64), String> = Table::new("wait
 /// No lease check and no waiter's deadline is before this uptime. Scans begin here, because they would
 /// otherwise pass every removed row that is not flushed yet.
 pub(super) const SWEPT: Table<(), Millis> = Table::new("swept");
+/// The last removed key of [`LEASE_CLAIMS`] for each lease whose sweep is unfinished. Its next turn begins
+/// there, for the same reason.
+pub(super) const SWEPT_CLAIMS: Table<u64, (String, u64)> = Table::new("claims_cursor");
 /// Locks with more waiters to grant or to remove than one command or tick could handle.
 pub(super) const UNSERVED: Table<String, ()> = Table::new("unserved");
 /// The last token, without the base of the ids.

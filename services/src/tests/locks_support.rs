@@ -1,12 +1,14 @@
 //! A cluster for the tests of locks. Its time only advances when a test says so.
 
 use quorate_machine::delta::{Author, Command as Delta, DeltaResult, SYSTEM_SERVICE};
+use quorate_machine::versions::{CLUSTER_VERSION, Versions};
 use quorate_machine::{Registry, SystemCommand};
 use quorate_service::{Millis, Service, codec};
 use quorate_testing::Replicas;
 use serde_json::Value;
 
 use crate::counter::{self, Counter};
+use crate::keys::Keys;
 use crate::locks::{Acquire, Command, Locks, Reply};
 
 pub(super) struct Cluster {
@@ -24,7 +26,13 @@ pub(super) fn claim(name: &str, lease: u64) -> Acquire {
 
 impl Cluster {
     pub(super) fn new() -> Self {
-        Self { replicas: Replicas::new(Registry::new().with(Locks).with(Counter)), time: 0, principal: 0 }
+        Self::at_version(CLUSTER_VERSION)
+    }
+
+    pub(super) fn at_version(cluster: u32) -> Self {
+        let registry = Registry::new().with(Locks).with(Counter).with(Keys);
+        let versions = Versions { cluster, ..registry.versions().clone() };
+        Self { replicas: Replicas::with_versions(registry, &versions), time: 0, principal: 0 }
     }
 
     pub(super) fn apply(&mut self, delta: Delta) -> DeltaResult {

@@ -7,6 +7,7 @@ mod jobs_model;
 mod keys;
 mod keys_model;
 mod keyspace;
+mod lease_turns;
 mod locks_bugs;
 mod locks_model;
 mod locks_support;
