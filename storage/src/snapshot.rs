@@ -72,7 +72,17 @@ pub fn size(store: &dyn Store) -> io::Result<u64> {
 }
 
 fn write_rows(fs: &dyn FileSystem, path: &Path, store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
-    let mut out = BufWriter::with_capacity(1 << 20, fs.open(path, Open::REPLACE)?);
+    let mut file = fs.open(path, Open::REPLACE)?;
+    write_to(&mut file, store, meta)?;
+    file.sync_all()
+}
+
+/// Writes the contents of a snapshot file to `out`.
+///
+/// # Errors
+/// As [`write()`].
+pub fn write_to(out: impl Write, store: &dyn Store, meta: &FlushMeta) -> io::Result<()> {
+    let mut out = BufWriter::with_capacity(1 << 20, out);
     out.write_all(MAGIC)?;
     write_frame(&mut out, &codec::encode(meta))?;
     let mut frame = Vec::with_capacity(FRAME_BYTES * 2);
@@ -94,8 +104,7 @@ fn write_rows(fs: &dyn FileSystem, path: &Path, store: &dyn Store, meta: &FlushM
         write_frame(&mut out, &frame)?;
     }
     write_frame(&mut out, &[])?;
-    let file = out.into_inner().map_err(io::IntoInnerError::into_error)?;
-    file.sync_all()
+    out.flush()
 }
 
 /// Reads the position of a snapshot.

@@ -151,16 +151,22 @@ impl Rows for OverlaidRows {
         }
         let [mut live, mut frozen] =
             self.cache.added().map(|keys| keys.range::<[u8], _>((from, to)).map(|key| &**key).peekable());
-        let mut store = self.store.range(from, to);
+        let mut store = self.store.scan(from, to);
         let mut stored = store.next().transpose()?;
         loop {
             let keys = [live.peek().copied(), frozen.peek().copied(), stored.as_ref().map(|(key, _)| &**key)];
             let Some(key) = keys.into_iter().flatten().min() else { return Ok(()) };
             live.next_if(|added| *added == key);
             frozen.next_if(|added| *added == key);
-            let in_store = stored.as_ref().filter(|(other, _)| other == key).map(|(_, value)| &**value);
-            let value = self.cache.get(key).map_or(in_store, Row::value);
-            if value.is_some_and(|value| each(key, value).is_break()) {
+            let in_store =
+                stored.as_ref().filter(|(other, _)| other == key).map(|(_, value)| value.as_deref());
+            let value = match (self.cache.get(key), in_store) {
+                (Some(row), _) => row.value().map(Cow::Borrowed),
+                // Only now, because a scan may pass any number of removed rows with large values.
+                (None, Some(None)) => self.store.get(key)?.map(Cow::Owned),
+                (None, short) => short.flatten().map(Cow::Borrowed),
+            };
+            if value.is_some_and(|value| each(key, &value).is_break()) {
                 return Ok(());
             }
             if in_store.is_some() {

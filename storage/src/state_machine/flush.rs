@@ -53,11 +53,28 @@ impl State {
     /// # Errors
     /// As [`Self::flush`].
     pub async fn close(&self) -> io::Result<()> {
-        let flushed = self.flush().await;
-        if let Ok(store) = self.store() {
-            self.blocking().run(move || store.close()).await?;
+        self.flush().await?;
+        let store = self.store()?;
+        self.blocking().run(move || store.settle()).await?
+    }
+
+    /// Returns some space of removed rows to the disk, if that is worth it and the tables are idle.
+    /// Call it regularly. Returns whether there was work.
+    ///
+    /// # Errors
+    /// As [`Self::flush`].
+    pub async fn compact(&self) -> io::Result<bool> {
+        if !self.replica()?.rows().store().wants_compaction() {
+            return Ok(false);
         }
-        flushed.map(drop)
+        let state = self.clone();
+        to_the_end(async move {
+            let Ok(_gate) = state.shared.gate.try_lock() else { return Ok(false) };
+            let (store, fs) = (state.store()?, Arc::clone(state.fs()));
+            // If the free space is unknown, the compaction waits.
+            state.run(move || store.compact(fs.free_bytes(store.dir()).unwrap_or(0))).await.map(|()| true)
+        })
+        .await
     }
 
     /// Like [`Self::flush`], for callers that hold the `gate`.

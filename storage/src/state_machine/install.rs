@@ -36,28 +36,38 @@ impl State {
     /// I/O errors; `StorageFull` if the file would take the disk below its reserve.
     pub async fn snapshot_file(&self) -> io::Result<(PathBuf, FlushMeta)> {
         let state = self.clone();
-        to_the_end(async move { state.write_snapshot_file().await }).await
-    }
-
-    async fn write_snapshot_file(&self) -> io::Result<(PathBuf, FlushMeta)> {
-        // Held until the end: an install would close and remove the tables that are being read.
-        let _gate = self.shared.gate.lock().await;
-        let meta = self.flush_gated().await?;
-        let dir = self.snapshots_dir();
-        let index = meta.applied.as_ref().map_or(0, |id| id.index);
-        let path = dir.join(format!("{index:020}-{:020}.snapshot", meta.revision));
-        let store = self.store()?;
-        let state = self.clone();
-        self.run(move || {
+        self.read_flushed(move |store, meta| {
+            let dir = state.snapshots_dir();
+            let index = meta.applied.as_ref().map_or(0, |id| id.index);
+            let path = dir.join(format!("{index:020}-{:020}.snapshot", meta.revision));
             let fs = &**state.fs();
             fs.create_dir_all(&dir)?;
             if fs.exists(&path)? {
                 return Ok((path, meta));
             }
             remove_all_but(fs, &dir, &path)?;
-            state.check_room(snapshot::size(&*store)?)?;
-            snapshot::write_on(fs, &path, &*store, &meta)?;
+            state.check_room(snapshot::size(store)?)?;
+            snapshot::write_on(fs, &path, store, &meta)?;
             Ok((path, meta))
+        })
+        .await
+    }
+
+    /// Flushes, and runs `read` on the tables of that flush. It may block, but flushes wait for it.
+    ///
+    /// # Errors
+    /// Those of [`Self::flush`] and of `read`.
+    pub async fn read_flushed<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&dyn Store, FlushMeta) -> io::Result<R> + Send + 'static,
+    ) -> io::Result<R> {
+        let state = self.clone();
+        to_the_end(async move {
+            // Held until the end: an install would close and remove the tables that are being read.
+            let _gate = state.shared.gate.lock().await;
+            let meta = state.flush_gated().await?;
+            let store = state.store()?;
+            state.run(move || read(&*store, meta)).await
         })
         .await
     }
@@ -152,11 +162,8 @@ impl State {
         };
         let store = self.shared.medium.open_store(&built.dir)?;
         let filled = verified.load(&*store).and_then(|meta| store.flush(&mut std::iter::empty(), &meta));
-        match filled {
-            Ok(()) => {
-                store.close();
-                Ok(built)
-            }
+        match filled.and_then(|()| store.settle()) {
+            Ok(()) => Ok(built),
             Err(e) => {
                 store.abandon();
                 Err(e)
@@ -274,7 +281,9 @@ impl State {
         self.shared.room.notify_waiters();
         let fs = Arc::clone(self.fs());
         self.run(move || {
-            old.rows().store().handle().close();
+            if let Err(error) = old.rows().store().settle() {
+                tracing::warn!(%error, "old tables not closed; they use disk space until the next start");
+            }
             drop(old);
             // Remove only this directory: another snapshot may have been built meanwhile.
             fs.remove_dir_all(&old_dir)

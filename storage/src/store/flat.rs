@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate_service::codec;
 use serde::{Deserialize, Serialize};
 
-use super::{Change, FlushMeta, Row, Store};
+use super::{Change, FlushMeta, LazyRow, Store};
 use crate::files;
 use crate::fs::FileSystem;
 
@@ -32,6 +32,8 @@ struct Contents {
     /// Changes nothing here, but the directory's format version follows it.
     separates_values: bool,
     rows: BTreeMap<Bytes, Bytes>,
+    #[serde(skip)]
+    has_failed: bool,
 }
 
 impl FlatStore {
@@ -80,7 +82,7 @@ impl Store for FlatStore {
         Ok(self.contents().rows.get(key).map(|value| value.to_vec()))
     }
 
-    fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Box<dyn Iterator<Item = io::Result<Row>>> {
+    fn scan(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Box<dyn Iterator<Item = io::Result<LazyRow>>> {
         let (store, mut from) = (self.clone(), from.map(Bytes::copy_from_slice));
         let within = (Bound::Unbounded, to.map(Bytes::copy_from_slice));
         // Looks up each row separately, because most scans end after a few rows.
@@ -89,7 +91,7 @@ impl Store for FlatStore {
             let mut rest = contents.rows.range::<Bytes, _>((from.as_ref(), Bound::Unbounded));
             let (key, value) = rest.next().filter(|(key, _)| within.contains(*key))?;
             from = Bound::Excluded(key.clone());
-            Some(Ok((key.to_vec(), value.to_vec())))
+            Some(Ok((key.to_vec(), Some(value.to_vec()))))
         }))
     }
 
@@ -113,9 +115,13 @@ impl Store for FlatStore {
     }
 
     fn sync(&self) -> io::Result<()> {
+        if self.contents().has_failed {
+            return Err(io::Error::other("an earlier write has failed"));
+        }
         let record = codec::encode(&*self.contents());
         let file = [&crc32fast::hash(&record).to_le_bytes()[..], &record].concat();
         files::write_atomically(&*self.fs, &self.dir.join(FILE), &file)
+            .inspect_err(|_| self.contents().has_failed = true)
     }
 
     fn separates_values(&self) -> bool {
@@ -134,8 +140,6 @@ impl Store for FlatStore {
     fn missing(&self) -> io::Result<Option<PathBuf>> {
         Ok((!Self::exists(&*self.fs, &self.dir)?).then(|| self.dir.join(FILE)))
     }
-
-    fn close(self: Box<Self>) {}
 
     fn abandon(self: Box<Self>) {}
 }

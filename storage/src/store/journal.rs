@@ -5,12 +5,16 @@
 //! then restores an older flush whose pages may have been overwritten, and searches for them
 //! forever. So each flush records the end of the journal, and a store opens only if its journal is
 //! intact up to there.
+//!
+//! sled also takes a failed read for the end of a log. It then writes a snapshot without the rest,
+//! and deletes the log. So this module reads each log before sled does.
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 
+use super::frames::{self, Pages};
 use crate::files;
 use crate::fs::Os;
 
@@ -47,12 +51,25 @@ impl Position {
 /// # Errors
 /// I/O errors.
 pub(super) fn record(dir: &Path) -> io::Result<()> {
-    let journal = Journal::find(dir)?;
-    let Some((&log, file)) = journal.logs.last_key_value() else {
-        return Err(io::Error::other("the table store has no journal"));
-    };
+    let (log, file) = newest_log(dir)?;
     let position = Position { log, bytes: file.metadata()?.len() };
+    if position.bytes == 0 {
+        // sled syncs a new log and its name only with the first frame. A power cut must not remove
+        // a log that the position names.
+        File::open(&file)?.sync_all()?;
+        files::sync_parent(&Os, &file)?;
+    }
     files::write_atomically(&Os, &dir.join(FILE), &position.encode())
+}
+
+/// Reads the newest log into the page cache, because the next flush may make sled merge it into a
+/// snapshot. If the disk cannot read it, that is an error here, and no silent loss there.
+pub(super) fn prefetch(dir: &Path) -> io::Result<()> {
+    std::fs::read(newest_log(dir)?.1).map(drop)
+}
+
+fn newest_log(dir: &Path) -> io::Result<(u64, PathBuf)> {
+    Journal::find(dir)?.logs.pop_last().ok_or_else(|| io::Error::other("the table store has no journal"))
 }
 
 /// Whether `dir` holds a store.
@@ -93,6 +110,15 @@ pub(super) fn make_ready(dir: &Path) -> io::Result<()> {
     // sled takes the same lock. Without it, another process could be writing to the journal.
     let store = File::open(dir)?;
     store.try_lock()?;
+    intact(dir)?.merge(dir)
+}
+
+/// The pages of the store in `dir`. Can fail while sled merges a log.
+pub(super) fn pages(dir: &Path) -> io::Result<Pages> {
+    intact(dir)?.pages()
+}
+
+fn intact(dir: &Path) -> io::Result<Journal> {
     let record = match std::fs::read(dir.join(FILE)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Err(damaged(format!("{FILE} is missing"))),
         record => record?,
@@ -100,12 +126,14 @@ pub(super) fn make_ready(dir: &Path) -> io::Result<()> {
     let position = Position::decode(&record).ok_or_else(|| damaged(format!("{FILE} is damaged")))?;
     let journal = Journal::find(dir)?;
     journal.check(position)?;
-    journal.begin_log(dir)
+    Ok(journal)
 }
 
 /// The files of a journal.
 struct Journal {
     snapshot: Option<(u64, PathBuf)>,
+    /// Earlier snapshots, which a crash has left.
+    stale: Vec<PathBuf>,
     /// The logs after the snapshot, by number.
     logs: BTreeMap<u64, PathBuf>,
 }
@@ -134,19 +162,30 @@ impl Journal {
         let snapshot = snapshots.pop_last();
         // Logs up to the snapshot are leftovers of a crash, which sled removes.
         let first = snapshot.as_ref().map_or(0, |(number, _)| number + 1);
-        Ok(Self { snapshot, logs: logs.split_off(&first) })
+        Ok(Self { snapshot, stale: snapshots.into_values().collect(), logs: logs.split_off(&first) })
     }
 
-    /// Creates an empty log if none follows the snapshot, because a power cut removed it before its
-    /// first use. Otherwise sled would write the snapshot again under the same name, and then
-    /// remove it as the old one.
-    fn begin_log(&self, dir: &Path) -> io::Result<()> {
-        let Some((number, _)) = self.snapshot.as_ref().filter(|_| self.logs.is_empty()) else {
-            return Ok(());
-        };
+    fn pages(&self) -> io::Result<Pages> {
+        Pages::read(self.snapshot.iter().map(|(_, file)| file).chain(self.logs.values()).map(std::fs::read))
+    }
+
+    /// Leaves sled one snapshot and an empty log. Without that log, sled would write the snapshot
+    /// again under the same name, and then remove it as the old one.
+    fn merge(mut self, dir: &Path) -> io::Result<()> {
+        let mut number = self.snapshot.as_ref().map_or(0, |(number, _)| *number);
+        if let Some((&last, _)) = self.logs.last_key_value() {
+            let merged = self.pages()?.snapshot()?;
+            files::write_atomically(&Os, &dir.join(DIR).join(format!("snapshot_{last:016x}")), &merged)?;
+            self.stale.extend(self.snapshot.map(|(_, file)| file));
+            number = last;
+        } else {
+            // The process that renamed the snapshot may not have synced its name.
+            files::sync_dir(&Os, &dir.join(DIR))?;
+        }
         let log = dir.join(DIR).join(format!("log_{:016x}", number + 1));
         File::create(&log)?.sync_all()?;
-        files::sync_parent(&Os, &log)
+        files::sync_parent(&Os, &log)?;
+        self.stale.iter().try_for_each(std::fs::remove_file)
     }
 
     fn check(&self, position: Position) -> io::Result<()> {
@@ -180,31 +219,11 @@ impl Journal {
 }
 
 /// The length of the intact frames at the beginning of a file, and the length of the file.
-///
-/// A frame consists of its length (6 bytes), the CRC-32 of the length (2 bytes), the content, and
-/// the CRC-32 of all of these, xor 0xAF (4 bytes).
 fn whole_frames(path: &Path) -> io::Result<(u64, u64)> {
-    let mut bytes = Vec::new();
-    File::open(path)?.read_to_end(&mut bytes)?;
+    let bytes = std::fs::read(path)?;
     let mut rest = &bytes[..];
-    while let Some(frame) = frame_length(rest) {
-        rest = &rest[frame..];
-    }
+    while frames::take(&mut rest).is_some() {}
     Ok(((bytes.len() - rest.len()) as u64, bytes.len() as u64))
-}
-
-fn frame_length(bytes: &[u8]) -> Option<usize> {
-    let header = bytes.first_chunk::<8>()?;
-    let length_crc = crc32fast::hash(&header[..6]) as u16;
-    if header[6..] != length_crc.to_le_bytes() {
-        return None;
-    }
-    let mut length = [0; 8];
-    length[..6].copy_from_slice(&header[..6]);
-    let content_end = usize::try_from(u64::from_le_bytes(length)).ok()?.checked_add(8)?;
-    let crc = bytes.get(content_end..content_end.checked_add(4)?)?;
-    let whole = crc == (crc32fast::hash(&bytes[..content_end]) ^ 0xAF).to_le_bytes();
-    whole.then_some(content_end + 4)
 }
 
 fn damaged(text: String) -> io::Error {

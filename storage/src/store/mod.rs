@@ -1,10 +1,14 @@
 //! The store: the rows on disk, as the last flush wrote them. Only this folder uses sled.
 
+mod compaction;
 mod flat;
+mod frames;
 mod journal;
+mod slabs;
 mod sled_store;
 mod space;
 mod values;
+mod writer;
 mod writes;
 
 #[cfg(test)]
@@ -19,12 +23,15 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::flat::FlatStore;
 pub use self::sled_store::{SledStore, catches_panics};
+pub use self::values::is_large;
 use crate::log::LogMark;
 use crate::raft_types::{LogId, StoredMembership};
 
-/// sled's tree, with up to 1,024 rows in a page. sled opens a store only with the number that it was
-/// created with.
-type Db = sled::Db<1024>;
+/// Maximum number of rows in a page. sled opens a store only with the number that it was created
+/// with.
+const PAGE_ROWS: usize = 1024;
+
+type Db = sled::Db<PAGE_ROWS>;
 
 /// The key of the [`FlushMeta`]. It sorts before all other keys, which start with a letter.
 const META_ROW: &[u8] = &[0];
@@ -50,10 +57,16 @@ pub struct FlushMeta {
 /// A key and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
+/// A key, and its value unless that takes a read of its own.
+pub type LazyRow = (Vec<u8>, Option<Vec<u8>>);
+
 /// A key, and its new value or `None` for a removal.
 pub type Change<'a> = (Vec<u8>, Option<&'a [u8]>);
 
 /// An ordered key-value store. After a crash, it contains the rows as of the last flush.
+///
+/// After a write has failed or panicked, all handles refuse further writes, and nothing more reaches
+/// the disk, not even when the store is closed or dropped.
 pub trait Store: Send {
     /// A new handle to the same store, for another thread.
     fn handle(&self) -> Box<dyn Store>;
@@ -73,14 +86,26 @@ pub trait Store: Send {
     /// If it cannot be read.
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
 
-    /// The rows within the bounds, in key order. The iterator ends after an error.
-    fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Box<dyn Iterator<Item = io::Result<Row>>>;
+    /// The rows within the bounds, in key order, without their large values. The iterator ends after
+    /// an error.
+    fn scan(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Box<dyn Iterator<Item = io::Result<LazyRow>>>;
+
+    /// Like [`Self::scan`], with all values.
+    fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Box<dyn Iterator<Item = io::Result<Row>> + '_> {
+        let load = move |(key, value): LazyRow| match value {
+            Some(value) => Ok(Some((key, value))),
+            // A flush may have removed the row meanwhile.
+            None => self.get(&key).map(|value| Some((key, value?))),
+        };
+        Box::new(self.scan(from, to).filter_map(move |row| row.and_then(load).transpose()))
+    }
 
     /// Writes `changes`, which are in the order of their keys, and `meta` as one atomic batch, and
     /// syncs it. Reads may see a part of the changes meanwhile.
     ///
     /// # Errors
-    /// If the batch cannot be written or synced. The node must then stop, and not retry.
+    /// If the batch cannot be written or synced. The node must then stop. The disk has none of the
+    /// batch, or all of it if the error came after its last write.
     fn flush(&self, changes: &mut dyn Iterator<Item = Change<'_>>, meta: &FlushMeta) -> io::Result<()>;
 
     /// Writes rows without syncing them, to fill a new store.
@@ -105,6 +130,19 @@ pub trait Store: Send {
     /// I/O errors.
     fn separate_values(&self) -> io::Result<()>;
 
+    /// Whether [`Self::compact`] may have work. Never waits.
+    fn wants_compaction(&self) -> bool {
+        false
+    }
+
+    /// Returns some space of removed rows to the disk, which has `_free` bytes left. No row changes.
+    ///
+    /// # Errors
+    /// As [`Self::flush`].
+    fn compact(&self, _free: u64) -> io::Result<()> {
+        Ok(())
+    }
+
     /// The files and directories that exist as long as the store does.
     ///
     /// # Errors
@@ -117,8 +155,14 @@ pub trait Store: Send {
     /// I/O errors.
     fn missing(&self) -> io::Result<Option<PathBuf>>;
 
-    /// Closes the store.
-    fn close(self: Box<Self>);
+    /// Does the writes that dropping the last handle would do, so that the caller sees their errors.
+    ///
+    /// # Errors
+    /// If this or an earlier write has failed. No flush is lost, but this process cannot open the
+    /// store again.
+    fn settle(&self) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Closes a store after a failed write, and frees its disk space.
     fn abandon(self: Box<Self>);

@@ -3,18 +3,21 @@
 //! The rows and the [`FlushMeta`] are in one tree, because sled's atomic batches are per tree. It
 //! is sled's default tree: sled reads the names of other trees while it opens, and deadlocks if
 //! such a page is damaged. Large values are in a file beside the tree (`values.rs`).
+//!
+//! The handles here only read. All changes go through the one [`Writer`].
 
 use std::cell::Cell;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use quorate_service::codec;
-use sled::Tree;
+use sled::{InlineArray, Tree};
 
-use super::values::{self, Pointer, ValueFile, ValueWriter};
-use super::{Change, Db, FlushMeta, META_ROW, Row, Store, journal, writes};
+use super::values::{self, Pointer, ValueFile};
+use super::writer::Writer;
+use super::{Change, Db, FlushMeta, LazyRow, META_ROW, Store, journal};
 use crate::files;
 use crate::task::panic_text;
 
@@ -25,44 +28,39 @@ const CACHE_BYTES: usize = 64 << 20;
 /// Rows in a sled tree. sled's handles are `Send` but not `Sync`, so each thread needs its own.
 #[derive(Clone)]
 pub struct SledStore {
-    dir: PathBuf,
-    pub(super) db: Db,
-    large: Arc<Large>,
+    pub(super) tree: Tree,
+    shared: Arc<Shared>,
 }
 
-/// The large values of a store, shared by its handles.
-struct Large {
+struct Shared {
     dir: PathBuf,
-    /// A handle for the rare second lookup of a row. One for each scan would cost more.
-    tree: Mutex<Tree>,
-    /// Empty while the store keeps them in its pages.
-    file: OnceLock<ValueFile>,
-    /// Created by the first write, because that takes a scan. Reads never take this lock.
-    writer: Mutex<Option<ValueWriter>>,
+    /// Empty while the store keeps large values in its pages.
+    values: Arc<OnceLock<ValueFile>>,
+    /// The writer, or the error that consumed it. Reads never take this lock.
+    writer: Mutex<io::Result<Writer>>,
+    /// Lets the writer wait for the reads that are running.
+    reads: RwLock<()>,
 }
 
-impl Large {
-    fn writer(&self) -> io::Result<MutexGuard<'_, Option<ValueWriter>>> {
-        self.writer.lock().map_err(|_| io::Error::other("an earlier write has failed"))
+impl Shared {
+    fn read<R>(&self, call: impl FnOnce() -> io::Result<R>) -> io::Result<R> {
+        let _running = self.reads.read();
+        catching(&self.dir, "read", call)
     }
+}
 
-    /// The value of the row `key`, for which sled has returned `stored`. `None` if a flush has
-    /// removed the row since.
-    fn resolve(&self, key: &[u8], stored: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let Some(pointer) = Pointer::decode(stored) else { return Ok(Some(stored.to_vec())) };
-        let file = self.file.get().ok_or_else(|| damaged(format!("the file {} is missing", values::FILE)));
-        // An iterator reads a whole page at once, so a flush may have released the space since.
-        file.and_then(|file| file.read(pointer)).map(Some).or_else(|error| {
-            let tree = self.tree.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            match try_to(&self.dir, &tree, "read", || tree.get(key))? {
-                Some(now) if *now == *stored => {
-                    Err(failed_to(&self.dir, "read", error.kind(), &error.to_string()))
-                }
-                Some(now) => self.resolve(key, &now),
-                None => Ok(None),
-            }
-        })
+impl Drop for Shared {
+    fn drop(&mut self) {
+        if let Ok(writer) = take(self.writer.get_mut().unwrap_or_else(PoisonError::into_inner))
+            && let Err(error) = catching(&self.dir, "close", || writer.close())
+        {
+            tracing::warn!(%error, "tables not closed; they keep their last flush");
+        }
     }
+}
+
+fn take(slot: &mut io::Result<Writer>) -> io::Result<Writer> {
+    std::mem::replace(slot, Err(io::Error::other("the tables are closed")))
 }
 
 impl SledStore {
@@ -86,19 +84,11 @@ impl SledStore {
         journal::make_ready(dir)?;
         // sled panics on some kinds of damage instead of returning an error.
         let db: Db = catching(dir, "open", || config.open())?;
-        let tree = Mutex::new(Tree::clone(&db));
-        let large = Large { dir: dir.to_owned(), tree, file: OnceLock::new(), writer: Mutex::default() };
-        let base = Self { dir: dir.to_owned(), db, large: Arc::new(large) };
-        base.try_to("open", |_| {
-            if let Some(file) = ValueFile::open(dir)? {
-                base.large.file.get_or_init(|| file);
-            }
-            // sled does not sync the settings file of a new store. A power cut could leave the file
-            // empty, and the store would not open again.
-            files::sync_tree(dir)?;
-            journal::record(dir)
-        })?;
-        Ok(base)
+        let (tree, values) = (Tree::clone(&db), Arc::default());
+        let writer = catching(dir, "open", || Writer::open(dir, db, Arc::clone(&values)))?;
+        let shared =
+            Shared { dir: dir.to_owned(), values, writer: Mutex::new(Ok(writer)), reads: RwLock::default() };
+        Ok(Self { tree, shared: Arc::new(shared) })
     }
 
     /// Whether `dir` contains a store.
@@ -109,19 +99,15 @@ impl SledStore {
         journal::exists(dir)
     }
 
-    fn try_to<R>(&self, what: &str, call: impl FnOnce(&Db) -> io::Result<R>) -> io::Result<R> {
-        try_to(&self.dir, &self.db, what, || call(&self.db))
+    fn stored(&self, key: &[u8]) -> io::Result<Option<InlineArray>> {
+        self.shared.read(|| self.tree.get(key))
     }
 
-    /// Writes `changes` without syncing them.
-    fn write(&self, changes: &mut dyn Iterator<Item = Change<'_>>) -> io::Result<()> {
-        self.try_to("write", |db| {
-            let mut writer = self.large.writer()?;
-            if let Some(file) = self.large.file.get().filter(|_| writer.is_none()) {
-                *writer = Some(writes::begin(db, &self.dir, file)?);
-            }
-            writes::write(db, writer.as_mut(), changes)
-        })
+    /// Lends the writer to `work`. If that fails, all later calls return the same error.
+    fn write(&self, what: &str, work: impl FnOnce(Writer) -> io::Result<Writer>) -> io::Result<()> {
+        let mut slot = self.shared.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        *slot = take(&mut slot).and_then(|writer| catching(self.dir(), what, || work(writer)));
+        slot.as_ref().map(|_| ()).map_err(|error| io::Error::new(error.kind(), error.to_string()))
     }
 }
 
@@ -131,29 +117,38 @@ impl Store for SledStore {
     }
 
     fn dir(&self) -> &Path {
-        &self.dir
+        &self.shared.dir
     }
 
     fn meta(&self) -> io::Result<Option<FlushMeta>> {
-        let row = self.try_to("read", |db| db.get(META_ROW))?;
+        let row = self.stored(META_ROW)?;
         row.map(|row| codec::decode(&row).map_err(|e| damaged(format!("the flush position is damaged: {e}"))))
             .transpose()
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let stored = self.try_to("read", |db| db.get(key))?;
-        stored.map_or(Ok(None), |stored| self.large.resolve(key, &stored))
+        loop {
+            let Some(stored) = self.stored(key)? else { return Ok(None) };
+            let Some(pointer) = Pointer::decode(&stored) else { return Ok(Some(stored.to_vec())) };
+            let missing = || damaged(format!("the file {} is missing", values::FILE));
+            match self.shared.values.get().ok_or_else(missing).and_then(|file| file.read(pointer)) {
+                Ok(value) => return Ok(Some(value)),
+                // A flush or a compaction has released the space meanwhile.
+                Err(_) if self.stored(key)?.as_ref() != Some(&stored) => {}
+                Err(error) => return Err(failed_to(self.dir(), "read", error.kind(), &error.to_string())),
+            }
+        }
     }
 
-    fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Box<dyn Iterator<Item = io::Result<Row>>> {
+    fn scan(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Box<dyn Iterator<Item = io::Result<LazyRow>>> {
         let from = match from {
             Bound::Unbounded => Bound::Excluded(META_ROW),
             bounded => bounded,
         };
         // With an upper bound, sled would scan to the end of the tree to find that no more rows
         // match. So the iterator checks the bound itself.
-        let large = Arc::clone(&self.large);
-        let mut rows = Some(self.db.range::<&[u8], _>((from, Bound::Unbounded)));
+        let shared = Arc::clone(&self.shared);
+        let mut rows = Some(self.tree.range::<&[u8], _>((from, Bound::Unbounded)));
         let to = to.map(<[u8]>::to_vec);
         let is_after = move |key: &[u8]| match &to {
             Bound::Included(last) => key > &last[..],
@@ -161,95 +156,74 @@ impl Store for SledStore {
             Bound::Unbounded => false,
         };
         Box::new(std::iter::from_fn(move || {
-            while let Some(open) = &mut rows {
-                let row = match catching(&large.dir, "read", || open.next().transpose()) {
-                    Ok(Some((key, stored))) if !is_after(&key) => {
-                        large.resolve(&key, &stored).map(|value| Some((key.to_vec(), value?)))
-                    }
-                    Ok(_) => break,
-                    Err(error) => {
-                        // The iterator contains a handle: see `try_to`.
-                        std::mem::forget(rows.take());
-                        Err(error)
-                    }
-                };
-                if let Some(row) = row.transpose() {
-                    return Some(row.inspect_err(|_| rows = None));
+            let open = rows.as_mut()?;
+            match shared.read(|| open.next().transpose()) {
+                Ok(Some((key, stored))) if !is_after(&key) => {
+                    Some(Ok((key.to_vec(), Pointer::decode(&stored).is_none().then(|| stored.to_vec()))))
+                }
+                end => {
+                    rows = None;
+                    end.err().map(Err)
                 }
             }
-            rows = None;
-            None
         }))
     }
 
     fn flush(&self, changes: &mut dyn Iterator<Item = Change<'_>>, meta: &FlushMeta) -> io::Result<()> {
-        // The changes and the position are one atomic batch: no page reaches the disk before the
-        // sync, and sled writes everything that one sync covers at once.
-        self.write(changes)?;
-        self.try_to("write", |db| db.insert(META_ROW, codec::encode(meta)))?;
-        self.sync()
+        self.write("write", |writer| writer.write(changes)?.commit(meta))
     }
 
     fn fill(&self, rows: &[(&[u8], &[u8])]) -> io::Result<()> {
-        self.write(&mut rows.iter().map(|(key, value)| (key.to_vec(), Some(*value))))
+        let mut changes = rows.iter().map(|(key, value)| (key.to_vec(), Some(*value)));
+        self.write("write", |writer| writer.write(&mut changes))
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.try_to("sync", |db| {
-            let mut values = self.large.writer()?;
-            values.as_mut().map_or(Ok(()), ValueWriter::sync)?;
-            // sled reuses the space of replaced pages only after the handle that flushed is dropped
-            // and two more flushes have run. Without them, the files would grow with each flush.
-            db.clone().flush()?;
-            db.flush()?;
-            db.flush()?;
-            journal::record(&self.dir)?;
-            values.as_mut().map_or(Ok(()), ValueWriter::release)
-        })
+        self.write("sync", Writer::sync)
     }
 
     fn separates_values(&self) -> bool {
-        self.large.file.get().is_some()
+        self.shared.values.get().is_some()
     }
 
     fn separate_values(&self) -> io::Result<()> {
-        if !self.separates_values() {
-            let file = self.try_to("write", |_| ValueFile::create(&self.dir))?;
-            self.large.file.get_or_init(|| file);
-        }
-        Ok(())
+        self.write("write", Writer::separate_values)
+    }
+
+    fn wants_compaction(&self) -> bool {
+        self.shared.writer.try_lock().is_ok_and(|slot| slot.as_ref().is_ok_and(Writer::wants_compaction))
+    }
+
+    fn compact(&self, free: u64) -> io::Result<()> {
+        self.write("compact", |writer| writer.compact(free, &self.shared.reads))
     }
 
     fn files(&self) -> io::Result<Vec<PathBuf>> {
-        let mut files = ["durability_cookie", "metadata", "slabs"].map(|name| self.dir.join(name)).to_vec();
-        for slab in std::fs::read_dir(self.dir.join("slabs"))? {
+        let mut files = ["durability_cookie", "metadata", "slabs"].map(|name| self.dir().join(name)).to_vec();
+        for slab in std::fs::read_dir(self.dir().join("slabs"))? {
             files.push(slab?.path());
         }
         Ok(files)
     }
 
     fn missing(&self) -> io::Result<Option<PathBuf>> {
-        let values = self.large.file.get().map_or(Ok(None), ValueFile::missing)?;
-        Ok(journal::missing(&self.dir)?.or(values))
+        let values = self.shared.values.get().map_or(Ok(None), ValueFile::missing)?;
+        Ok(journal::missing(self.dir())?.or(values))
     }
 
-    /// Lets sled merge its pages. An error loses no data.
-    fn close(self: Box<Self>) {
-        if let Err(error) = self.try_to("close", |db| db.flush().map(|_| ())) {
-            tracing::warn!(%error, dir = %self.dir.display(), "tables not compacted on close");
-        }
+    fn settle(&self) -> io::Result<()> {
+        self.write("close", Writer::settle)
     }
 
     fn abandon(self: Box<Self>) {
+        // The error may not have come from this store, so the writer may still exist.
+        drop(take(&mut self.shared.writer.lock().unwrap_or_else(PoisonError::into_inner)));
         // Truncate the files, because deleted files use disk space for as long as sled has them
         // open.
-        if let Err(e) = files::empty_tree(&self.dir) {
-            tracing::warn!(dir = %self.dir.display(), error = %e, "disk space not freed until the next \
+        if let Err(e) = files::empty_tree(self.dir()) {
+            tracing::warn!(dir = %self.dir().display(), error = %e, "disk space not freed until the next \
                 start");
         }
-        // See `try_to`. The error may not have come from sled, so the database may not be leaked
-        // yet.
-        std::mem::forget(self);
     }
 }
 
@@ -261,12 +235,6 @@ thread_local! {
 /// Whether a panic on this thread becomes an error. The program's panic hook can then stay silent.
 pub fn catches_panics() -> bool {
     CATCHING.try_with(Cell::get).unwrap_or(false)
-}
-
-/// Calls sled. After an error, the database must not be dropped: it would flush again, and abort
-/// the process or wait forever for the failed flush. So its memory and open files are leaked.
-fn try_to<R>(dir: &Path, tree: &Tree, what: &str, call: impl FnOnce() -> io::Result<R>) -> io::Result<R> {
-    catching(dir, what, call).inspect_err(|_| std::mem::forget(tree.clone()))
 }
 
 /// Runs a sled call on the store in `dir`, and converts a panic into an error.
@@ -304,8 +272,8 @@ mod tests {
     use std::ops::Bound::Unbounded;
     use std::process::Command;
 
-    use super::writes::SLICE;
     use super::*;
+    use crate::store::writes::SLICE;
 
     fn keys(base: &SledStore) -> Vec<Vec<u8>> {
         base.range(Unbounded, Unbounded).map(|row| row.unwrap().0.to_vec()).collect()

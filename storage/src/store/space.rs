@@ -13,6 +13,8 @@ pub(super) struct Space {
     /// The same ranges as length and start, to find the smallest one that fits.
     by_length: BTreeSet<(u64, u64)>,
     end: u64,
+    /// The total length of the free ranges.
+    gaps: u64,
 }
 
 impl Space {
@@ -35,12 +37,37 @@ impl Space {
         self.end
     }
 
+    /// The total length of the used ranges.
+    pub(super) fn used(&self) -> u64 {
+        self.end - self.gaps
+    }
+
     /// Reserves `length` bytes, and returns their start.
     pub(super) fn take(&mut self, length: u64) -> u64 {
         let Some(&(free, start)) = self.by_length.range((length, 0)..).next() else {
             self.end += length;
             return self.end - length;
         };
+        self.take_from(start, free, length)
+    }
+
+    /// Reserves `length` bytes that start before `limit`: in the smallest range that starts before
+    /// `goal`, or else in the first one that fits.
+    pub(super) fn take_before(&mut self, length: u64, goal: u64, limit: u64) -> Option<u64> {
+        let first_of = |length| self.by_length.range((length, 0)..).next().copied();
+        let mut best = first_of(length)?;
+        let mut last = best;
+        while best.1 >= goal.min(limit)
+            && let Some(next) = first_of(last.0 + 1)
+        {
+            best = std::cmp::min_by_key(best, next, |(_, start)| *start);
+            last = next;
+        }
+        let (free, start) = best;
+        (start < limit).then(|| self.take_from(start, free, length))
+    }
+
+    fn take_from(&mut self, start: u64, free: u64, length: u64) -> u64 {
         self.remove(start);
         self.insert(start + length..start + free);
         start
@@ -68,6 +95,7 @@ impl Space {
 
     fn insert(&mut self, range: Range<u64>) {
         if !range.is_empty() {
+            self.gaps += range.end - range.start;
             self.free.insert(range.start, range.end);
             self.by_length.insert((range.end - range.start, range.start));
         }
@@ -76,6 +104,7 @@ impl Space {
     /// Forgets the free range that begins at `start`, if there is one. Returns its end.
     fn remove(&mut self, start: u64) -> Option<u64> {
         let end = self.free.remove(&start)?;
+        self.gaps -= end - start;
         self.by_length.remove(&(end - start, start));
         Some(end)
     }
@@ -94,7 +123,11 @@ mod tests {
         for step in 0..3_000 {
             if used.len() < rng.random_range(1..100) {
                 let length = rng.random_range(1..50);
-                let start = space.take(length);
+                let limit = rng.random_range(0..2_000);
+                let fits = space.free.range(..limit).any(|(start, end)| end - start >= length);
+                let early = space.take_before(length, 500, limit);
+                assert_eq!(early.map(|start| start < limit), fits.then_some(true), "step {step}");
+                let start = early.unwrap_or_else(|| space.take(length));
                 used.push(start..start + length);
             } else {
                 space.release(used.swap_remove(rng.random_range(0..used.len())));

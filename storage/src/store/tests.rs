@@ -5,11 +5,13 @@ use std::ops::Bound::Unbounded;
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
+use quorate_service::tables::Rows as _;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 
 use super::values::{FILE, MAX_SHORT, Pointer};
 use super::*;
+use crate::rows::OverlaidRows;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -40,7 +42,7 @@ fn put(store: &SledStore, rows: &Rows) {
     store.flush(&mut changes, &FlushMeta::default()).unwrap();
 }
 
-fn remove(store: &SledStore, numbers: std::ops::Range<u64>) {
+fn remove(store: &SledStore, numbers: impl Iterator<Item = u64>) {
     store.flush(&mut numbers.map(|number| (key(number), None)), &FlushMeta::default()).unwrap();
 }
 
@@ -51,7 +53,7 @@ fn all(store: &SledStore) -> Rows {
 /// The bytes of the pages that sled writes for a change of one short row. It compresses them under
 /// their locks, and keeps them in memory.
 fn cost_of_a_small_change(store: &SledStore, value: u8) -> u64 {
-    let written = || store.db.stats().cache.heap.write_batch_sum.heap_bytes_written;
+    let written = || store.tree.storage_stats().cache.heap.write_batch_sum.heap_bytes_written;
     let before = written();
     put(store, &Rows::from([(b"k0".to_vec(), vec![value])]));
     written() - before
@@ -167,7 +169,7 @@ fn a_moving_window_of_keys_leaves_no_pages_behind() {
         put(&store, &window(from));
         remove(&store, from.saturating_sub(WINDOW)..from);
     }
-    let stats = store.db.stats().cache;
+    let stats = store.tree.storage_stats().cache;
     let pages = stats.heap.allocator.objects_allocated - stats.tree_leaves_merged;
     assert!(pages < 12, "{pages} pages for {WINDOW} rows");
     drop(store);
@@ -185,4 +187,126 @@ fn a_damaged_or_deleted_file_of_values_is_detected() {
     assert_eq!(store.missing().unwrap(), None);
     std::fs::remove_file(&file).unwrap();
     assert_eq!(store.missing().unwrap(), Some(file));
+}
+
+/// The rows that another process would find in `dir`.
+fn on_disk(dir: &Path) -> Rows {
+    let copy = tempfile::tempdir().unwrap();
+    assert!(Command::new("cp").arg("-rT").args([dir, copy.path()]).status().unwrap().success());
+    all(&SledStore::open(copy.path()).unwrap())
+}
+
+#[test]
+fn nothing_commits_the_part_of_a_flush_before_its_panic() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, old) = (separated(dir.path()), rows_of(50, 1_000, 1));
+    put(&store, &old);
+    let mut changes = (0..50).inspect(|number| assert!(*number < 40)).map(|number| (key(number), None));
+    assert!(store.handle().flush(&mut changes, &FlushMeta::default()).is_err());
+    assert!(store.flush(&mut std::iter::empty(), &FlushMeta::default()).is_err());
+    assert!(store.sync().is_err() && store.compact(u64::MAX).is_err() && store.settle().is_err());
+    drop(store);
+    assert!(on_disk(dir.path()) == old);
+}
+
+#[test]
+fn a_drop_commits_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    separated(dir.path()).fill(&[(b"key", b"value")]).unwrap();
+    assert!(on_disk(dir.path()).is_empty());
+}
+
+#[test]
+fn a_scan_does_not_read_the_values_of_removed_or_replaced_rows() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = separated(dir.path());
+    put(&store, &rows_of(10, 1_000, 1));
+    let (mut rows, mut found) = (OverlaidRows::new(store.handle(), 0), Vec::new());
+    (0..9).for_each(|number| rows.remove(&key(number)).unwrap());
+    rows.put(&key(9), b"new").unwrap();
+    // Any read of a value now fails.
+    std::fs::write(dir.path().join(FILE), []).unwrap();
+    let scanned = rows.scan(Unbounded, Unbounded, &mut |_, value| {
+        found.push(value.to_vec());
+        std::ops::ControlFlow::Continue(())
+    });
+    scanned.unwrap();
+    assert_eq!(found, [b"new"]);
+}
+
+/// Writes 16 MiB of values, and removes nine in ten. The last value fits into none of the gaps.
+fn with_gaps(dir: &Path) -> (SledStore, Rows) {
+    let (store, mut rows) = (separated(dir), Rows::new());
+    rows.extend((0..500).map(|number| (key(number), number.to_le_bytes().repeat(4 << 10))));
+    rows.insert(key(500), vec![7; 400 << 10]);
+    put(&store, &rows);
+    remove(&store, (0..500).filter(|number| number % 10 != 0));
+    (store, rows.into_iter().step_by(10).collect())
+}
+
+#[test]
+fn compaction_shrinks_the_file_between_flushes_and_beside_reads() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, mut rows) = with_gaps(dir.path());
+    let (reader, last) = (store.clone(), rows[&key(500)].clone());
+    let reading = std::thread::spawn(move || {
+        while reader.get(&key(0)).unwrap().is_some() {
+            assert!(reader.get(&key(500)).unwrap().unwrap() == last);
+        }
+    });
+    // Each flush changes rows that the pass has planned to move.
+    for number in (100..400).step_by(20) {
+        store.compact(3 << 20).unwrap();
+        put(&store, &Rows::from([(key(number), vec![1; 300])]));
+        rows.insert(key(number), vec![1; 300]);
+        remove(&store, number + 10..number + 11);
+        rows.remove(&key(number + 10));
+        assert!(all(&store) == rows);
+    }
+    assert!(dir.path().join(FILE).metadata().unwrap().len() < 3 << 20);
+    remove(&store, 0..1);
+    reading.join().unwrap();
+}
+
+#[test]
+fn compaction_waits_for_room_and_continues_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, rows) = with_gaps(dir.path());
+    let file = || std::fs::read(dir.path().join(FILE)).unwrap();
+    let before = file();
+    [0, 1 << 20].into_iter().for_each(|free| store.compact(free).unwrap());
+    assert!(file() == before);
+    drop(store);
+    let store = SledStore::open(dir.path()).unwrap();
+    while store.wants_compaction() {
+        store.compact(u64::MAX).unwrap();
+    }
+    assert!(file().len() < 3 << 20 && all(&store) == rows);
+}
+
+#[test]
+fn gaps_that_the_next_flush_fills_cause_no_compaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, rows) =
+        (separated(dir.path()), (0..8).map(|number| (key(number), vec![1; 1 << 20])).collect());
+    put(&store, &rows);
+    put(&store, &rows);
+    store.compact(u64::MAX).unwrap();
+    assert_eq!(dir.path().join(FILE).metadata().unwrap().len(), 16 << 20);
+}
+
+#[test]
+fn compaction_shrinks_the_files_of_pages() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, mut rows) = (SledStore::open(dir.path()).unwrap(), rows_of(5_000, 1_000, 1));
+    put(&store, &rows);
+    remove(&store, (0..4_000).filter(|number| number % 50 != 0));
+    store.compact(8 << 20).unwrap();
+    let bytes: u64 = store.files().unwrap().iter().map(|file| file.metadata().unwrap().len()).sum();
+    assert!(bytes < 2 << 20, "{bytes}");
+    assert!(on_disk(dir.path()) == all(&store));
+    // sled uses the slots again that were cut off.
+    rows.values_mut().for_each(|value| value[0] = 0);
+    put(&store, &rows);
+    assert!(on_disk(dir.path()) == rows);
 }

@@ -61,13 +61,18 @@ impl Pointer {
         [&MAGIC[..], &offset.to_le_bytes(), &length.to_le_bytes(), &checksum.to_le_bytes()].concat()
     }
 
-    fn range(self) -> Range<u64> {
-        self.offset..self.offset + u64::from(self.length).next_multiple_of(UNIT)
+    /// The bytes that the value takes in the file.
+    pub(super) fn size(self) -> u64 {
+        u64::from(self.length).next_multiple_of(UNIT)
+    }
+
+    pub(super) fn range(self) -> Range<u64> {
+        self.offset..self.offset + self.size()
     }
 }
 
-/// Whether `value` belongs into the file. That includes a short one that looks like a pointer.
-pub(super) fn is_large(value: &[u8]) -> bool {
+/// Whether `value` belongs into the file of values. That includes a short one that looks like a pointer.
+pub fn is_large(value: &[u8]) -> bool {
     value.len() > MAX_SHORT || Pointer::decode(value).is_some()
 }
 
@@ -94,6 +99,10 @@ impl ValueFile {
         file.sync_all()?;
         files::sync_dir(&Os, dir)?;
         Ok(Self { path, file })
+    }
+
+    pub(super) fn length(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len())
     }
 
     /// Reads a value.
@@ -155,6 +164,9 @@ pub(super) struct ValueWriter {
     /// The values that the rows no longer point to, but the last flush may.
     replaced: Vec<Pointer>,
     has_unsynced: bool,
+    /// The bytes of new values since the last sync.
+    written: u64,
+    last_written: u64,
 }
 
 impl ValueWriter {
@@ -162,7 +174,24 @@ impl ValueWriter {
     pub(super) fn new(values: &ValueFile, Survey { keys, used }: Survey) -> io::Result<Self> {
         let overlap = || io::Error::new(io::ErrorKind::InvalidData, format!("values overlap in {FILE}"));
         let space = Space::around(used).ok_or_else(overlap)?;
-        Ok(Self { file: values.file.try_clone()?, space, keys, replaced: Vec::new(), has_unsynced: false })
+        Ok(Self {
+            file: values.file.try_clone()?,
+            space,
+            keys,
+            replaced: Vec::new(),
+            has_unsynced: false,
+            written: 0,
+            last_written: 0,
+        })
+    }
+
+    pub(super) fn space(&self) -> &Space {
+        &self.space
+    }
+
+    /// The bytes of new values that the last sync covered.
+    pub(super) fn last_written(&self) -> u64 {
+        self.last_written
     }
 
     /// Whether the row `key` may have a pointer.
@@ -175,8 +204,23 @@ impl ValueWriter {
         let length = u32::try_from(value.len()).map_err(|_| io::Error::other("a value is too large"))?;
         let offset = self.space.take(u64::from(length).next_multiple_of(UNIT));
         self.has_unsynced = true;
+        self.written += u64::from(length);
         self.file.write_all_at(value, offset)?;
         Ok(Pointer { offset, length, checksum: crc32fast::hash(value) })
+    }
+
+    /// Copies a value to a gap before it, if possible before `goal`, without syncing it. `None` if
+    /// no such gap is large enough.
+    pub(super) fn copy_down(
+        &mut self,
+        file: &ValueFile,
+        from: Pointer,
+        goal: u64,
+    ) -> io::Result<Option<Pointer>> {
+        let Some(offset) = self.space.take_before(from.size(), goal, from.offset) else { return Ok(None) };
+        self.has_unsynced = true;
+        self.file.write_all_at(&file.read(from)?, offset)?;
+        Ok(Some(Pointer { offset, ..from }))
     }
 
     /// Records that the pointer of the row `key` has changed from `old` to `new`.
@@ -191,6 +235,7 @@ impl ValueWriter {
 
     /// Syncs the values. Call it before the rows are synced.
     pub(super) fn sync(&mut self) -> io::Result<()> {
+        self.last_written = std::mem::take(&mut self.written);
         if std::mem::take(&mut self.has_unsynced) { self.file.sync_data() } else { Ok(()) }
     }
 

@@ -1,0 +1,60 @@
+//! Shortens sled's files of pages (*slabs*) after deletes.
+//!
+//! Each slab has slots of one size, which is its name. sled moves pages to the first slots, but
+//! never shortens a slab that has become empty, or that had free slots when it was opened.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::compaction::MIN_WASTE;
+use super::journal;
+
+/// The number of slabs. The journal names each by its rank in size, from 1.
+const SLABS: usize = 78;
+
+pub(super) struct Slab {
+    path: PathBuf,
+    slot_bytes: u64,
+    length: u64,
+    /// The size of the used slots.
+    used: u64,
+    /// The end of the last used slot.
+    end: u64,
+}
+
+/// The slabs of the store in `dir`, if they waste much of a disk with `free` bytes. The journal's
+/// position must be that of sled's last flush.
+pub(super) fn wasteful(dir: &Path, free: u64) -> io::Result<Option<Vec<Slab>>> {
+    let unknown = || io::Error::new(io::ErrorKind::InvalidData, "slabs/ does not match the journal");
+    let mut slabs = Vec::new();
+    for entry in std::fs::read_dir(dir.join("slabs"))? {
+        let entry = entry?;
+        let slot_bytes = entry.file_name().to_string_lossy().parse().map_err(|_| unknown())?;
+        slabs.push(Slab { path: entry.path(), slot_bytes, length: entry.metadata()?.len(), used: 0, end: 0 });
+    }
+    let length: u64 = slabs.iter().map(|slab| slab.length).sum();
+    if length <= MIN_WASTE || slabs.len() != SLABS {
+        return Ok(None);
+    }
+    slabs.sort_unstable_by_key(|slab| slab.slot_bytes);
+    for location in journal::pages(dir)?.locations() {
+        let (rank, slot) = ((location >> 56) as usize, location & (u64::MAX >> 8));
+        let slab = rank.checked_sub(1).and_then(|index| slabs.get_mut(index)).ok_or_else(unknown)?;
+        slab.used += slab.slot_bytes;
+        slab.end = slab.end.max((slot + 1) * slab.slot_bytes);
+    }
+    let used: u64 = slabs.iter().map(|slab| slab.used).sum();
+    // Flushes need free slots for the new versions of pages. A disk with room keeps them.
+    Ok((length > used + MIN_WASTE + (2 * used).min(free / 16)).then_some(slabs))
+}
+
+impl Slab {
+    /// Cuts off the free slots at the end. No read of them may be running.
+    pub(super) fn trim(&self) -> io::Result<()> {
+        if self.end < self.length {
+            File::options().write(true).open(&self.path)?.set_len(self.end)?;
+        }
+        Ok(())
+    }
+}

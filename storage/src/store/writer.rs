@@ -1,0 +1,183 @@
+//! The one writer of a store. It makes a flush durable as a whole, or not at all.
+//!
+//! sled cannot roll back. Its next flush commits whatever a failed one has left in memory, and it
+//! flushes by itself when its last handle is dropped. Ownership rules out both:
+//! - Only the [`Writer`] flushes sled. Each operation consumes it, and returns it only on success.
+//! - A writer that is dropped, by an error or a panic, leaks its handle. So sled never shuts down,
+//!   and keeps its memory, files and lock until the process ends. Only [`Writer::close`] releases
+//!   the handle.
+
+use std::io;
+use std::mem::ManuallyDrop;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock, RwLock};
+
+use quorate_service::codec;
+
+use super::compaction::{Compaction, MIN_WASTE};
+use super::slabs::{self, Slab};
+use super::values::{ValueFile, ValueWriter};
+use super::{Change, Db, FlushMeta, META_ROW, journal, writes};
+use crate::files;
+
+/// sled frees replaced pages only after the handle that flushed is dropped, and this many more
+/// flushes have run.
+const FLUSHES_TO_FREE: usize = 2;
+/// Maximum number of times that [`Writer::settle`] lets sled move pages.
+const SETTLE_ROUNDS: usize = 32;
+
+/// The right to change a store. It exists only while no write has failed.
+pub(super) struct Writer {
+    dir: PathBuf,
+    db: ManuallyDrop<Db>,
+    /// Shared with the readers. Empty while the store keeps large values in its pages.
+    file: Arc<OnceLock<ValueFile>>,
+    /// Created by the first write, because that takes a scan.
+    values: Option<ValueWriter>,
+    compaction: Compaction,
+    /// The length of the file of values when the store was opened.
+    first_length: u64,
+    has_unsynced: bool,
+    /// No flush has run since the last look for waste in the slabs.
+    slabs_checked: bool,
+}
+
+impl Writer {
+    /// Takes over the database that sled has just opened in `dir`, and opens its `file` of values.
+    pub(super) fn open(dir: &Path, db: Db, file: Arc<OnceLock<ValueFile>>) -> io::Result<Self> {
+        let db = ManuallyDrop::new(db);
+        let first_length =
+            ValueFile::open(dir)?.map_or(Ok(0), |found| file.get_or_init(|| found).length())?;
+        // sled does not sync the settings file of a new store. A power cut could leave the file
+        // empty, and the store would not open again.
+        files::sync_tree(dir)?;
+        journal::record(dir)?;
+        let (dir, compaction) = (dir.to_owned(), Compaction::default());
+        Ok(Self {
+            dir,
+            db,
+            file,
+            values: None,
+            compaction,
+            first_length,
+            has_unsynced: false,
+            slabs_checked: false,
+        })
+    }
+
+    /// Creates the file of values, unless it exists.
+    pub(super) fn separate_values(self) -> io::Result<Self> {
+        if self.file.get().is_none() {
+            let file = ValueFile::create(&self.dir)?;
+            self.file.get_or_init(|| file);
+        }
+        Ok(self)
+    }
+
+    fn begin(mut self) -> io::Result<Self> {
+        self.has_unsynced = true;
+        if let Some(file) = self.file.get().filter(|_| self.values.is_none()) {
+            self.values = Some(writes::begin(&self.db, &self.dir, file)?);
+        }
+        Ok(self)
+    }
+
+    /// Writes `changes`. No page reaches the disk before [`Self::sync`].
+    pub(super) fn write(mut self, changes: &mut dyn Iterator<Item = Change<'_>>) -> io::Result<Self> {
+        self = self.begin()?;
+        writes::write(&self.db, self.values.as_mut(), changes)?;
+        Ok(self)
+    }
+
+    /// Makes all earlier writes durable, in one atomic batch with their position `meta`.
+    pub(super) fn commit(self, meta: &FlushMeta) -> io::Result<Self> {
+        self.db.insert(META_ROW, codec::encode(meta))?;
+        self.sync()
+    }
+
+    /// Makes all earlier writes durable, in one atomic batch.
+    pub(super) fn sync(mut self) -> io::Result<Self> {
+        self.values.as_mut().map_or(Ok(()), ValueWriter::sync)?;
+        journal::prefetch(&self.dir)?;
+        (self, _) = self.flush_pages()?;
+        journal::record(&self.dir)?;
+        self.values.as_mut().map_or(Ok(()), ValueWriter::release)?;
+        (self.has_unsynced, self.slabs_checked) = (false, false);
+        Ok(self)
+    }
+
+    /// Flushes sled until it has freed the replaced pages. Otherwise its files would grow with each
+    /// flush. Also returns the number of pages that it wrote.
+    fn flush_pages(mut self) -> io::Result<(Self, u64)> {
+        let mut pages = self.db.flush()?.objects_flushed;
+        *self.db = Db::clone(&self.db);
+        for _ in 0..FLUSHES_TO_FREE {
+            pages += self.db.flush()?.objects_flushed;
+        }
+        Ok((self, pages))
+    }
+
+    /// Whether [`Self::compact`] may have work. Does not use the disk.
+    pub(super) fn wants_compaction(&self) -> bool {
+        !self.has_unsynced && (!self.slabs_checked || self.values_are_due())
+    }
+
+    fn values_are_due(&self) -> bool {
+        self.values.as_ref().map_or(self.first_length > MIN_WASTE, |values| self.compaction.is_due(values))
+    }
+
+    /// Takes one step of a compaction, on a disk with `free` bytes. Each read of a page holds `reads`.
+    pub(super) fn compact(self, free: u64, reads: &RwLock<()>) -> io::Result<Self> {
+        match Compaction::room(free).filter(|_| self.wants_compaction()) {
+            Some(room) => self.move_values(room)?.trim_slabs(free, reads),
+            None => Ok(self),
+        }
+    }
+
+    fn trim_slabs(mut self, free: u64, reads: &RwLock<()>) -> io::Result<Self> {
+        // An error has changed nothing, and the next flush leads to another attempt.
+        let wasteful = |dir: &Path, free| slabs::wasteful(dir, free).ok().flatten();
+        if !self.slabs_checked && wasteful(&self.dir, free).is_some() {
+            self = self.settle()?.sync()?;
+            // Waits for the reads that have looked up a page before it moved.
+            drop(reads.write());
+            wasteful(&self.dir, 0).iter().flatten().try_for_each(Slab::trim)?;
+        }
+        self.slabs_checked = true;
+        Ok(self)
+    }
+
+    fn move_values(mut self, room: u64) -> io::Result<Self> {
+        if !self.values_are_due() {
+            return Ok(self);
+        }
+        let Some((file, values)) = self.file.get().zip(self.values.as_mut()) else {
+            return self.begin()?.sync();
+        };
+        if self.compaction.step(&self.db, file, values, room)? { self.sync() } else { Ok(self) }
+    }
+
+    /// Lets sled defragment its files until a flush has nothing to write. Its last flush runs on a
+    /// thread of its own, which aborts the process if a write fails.
+    pub(super) fn settle(mut self) -> io::Result<Self> {
+        if self.has_unsynced {
+            return Err(io::Error::other("a flush is incomplete"));
+        }
+        let mut before = None;
+        for _ in 0..SETTLE_ROUNDS {
+            let pages;
+            (self, pages) = self.flush_pages()?;
+            // A round that writes nothing can still free pages, and so give the next one work.
+            if before.replace(pages) == Some(0) && pages == 0 {
+                break;
+            }
+        }
+        Ok(self)
+    }
+
+    /// Lets sled shut down when the readers have dropped their handles.
+    pub(super) fn close(self) -> io::Result<()> {
+        drop(ManuallyDrop::into_inner(self.settle()?.db));
+        Ok(())
+    }
+}
