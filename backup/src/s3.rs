@@ -9,9 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
-use object_store::client::{HttpError, HttpErrorKind};
+use object_store::client::{DnsFuture, DnsResolver, HttpError, HttpErrorKind};
 use object_store::path::Path as Key;
 use object_store::{ClientOptions, ListResult, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig};
+use quorate_resolver::Resolver;
 
 use crate::error::BackupError;
 use crate::format::Block;
@@ -25,6 +26,17 @@ const BLOCK_LIMIT: Duration = Duration::from_mins(5);
 const REQUEST_LIMIT: Duration = Duration::from_secs(30);
 /// A longer message, such as the error page of a proxy, is cut.
 const MAX_MESSAGE_CHARS: usize = 2_000;
+
+/// The resolver of this process. The default one starts a slow look-up anew with each retry.
+#[derive(Debug)]
+struct SharedResolver;
+
+impl DnsResolver for SharedResolver {
+    fn resolve(&self, host: &str) -> DnsFuture {
+        let host = host.to_owned();
+        Box::pin(async move { Ok(Resolver::system().resolve(&host).await?) })
+    }
+}
 
 /// A bucket. An error of the kind `Interrupted` means that the request may have had its effect.
 pub(crate) struct Bucket {
@@ -41,7 +53,9 @@ impl Bucket {
         let _ = Arc::unwrap_or_clone(quorate_tls::provider()).install_default();
         let builder = |limit| {
             let (max_retries, retry_timeout) = RETRIES;
-            let builder = credentials.builder(ClientOptions::new().with_timeout(limit))?;
+            let options =
+                ClientOptions::new().with_timeout(limit).with_dns_resolver(Arc::new(SharedResolver));
+            let builder = credentials.builder(options)?;
             let builder =
                 builder.with_retry(RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() });
             // Not all services have the request that deletes many objects.

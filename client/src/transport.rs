@@ -15,6 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_api::headers;
 use quorate_api::problem::code;
+use quorate_resolver::Resolver;
+use quorate_resolver::http::Pools;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, Url};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
@@ -48,7 +50,7 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 /// The connections to all servers. All requests of a client share them.
 #[derive(Debug)]
 pub(crate) struct Transport {
-    http: reqwest::Client,
+    http: Pools,
     http2: Http2,
     /// If it is set, `http` only builds the requests.
     simulated: Option<Simulated>,
@@ -79,7 +81,10 @@ impl Transport {
         access: Access,
         simulated: Option<Execute>,
     ) -> Result<Arc<Self>, reqwest::Error> {
-        let http = access.secure(http_client(attempt_timeout), access::HTTP1).build()?;
+        let trust = access.clone();
+        let http = Pools::new(Resolver::system(), move || {
+            trust.secure(http_client(attempt_timeout), access::HTTP1)
+        })?;
         Ok(Arc::new_cyclic(|me| Self {
             http,
             http2: Http2::default(),
@@ -286,12 +291,15 @@ impl Transport {
         if let (Some(client), Attempt::Broken { .. }) = (&http2, &attempt) {
             self.http2.broken(server, client);
         }
+        if attempt.is_from_stranger() {
+            http.disconnect(server);
+        }
         attempt
     }
 
-    async fn exchange(&self, http: &reqwest::Client, request: &Request<'_>, server: &Url) -> Attempt {
+    async fn exchange(&self, http: &Pools, request: &Request<'_>, server: &Url) -> Attempt {
         let builder = request.fill(http.request(request.method.clone(), request.url(server)));
-        match self.send(builder, server).await {
+        match self.send(http, builder, server).await {
             Ok(response) if request.copies.is_some() && !response.headers().contains_key(headers::COPIES) => {
                 unconfirmed(read_answer(response).await)
             }
@@ -304,6 +312,7 @@ impl Transport {
     /// the response, unless that comes from another cluster.
     async fn send(
         &self,
+        http: &Pools,
         builder: reqwest::RequestBuilder,
         server: &Url,
     ) -> Result<reqwest::Response, Attempt> {
@@ -314,12 +323,10 @@ impl Transport {
         if let Some(id) = id {
             builder = builder.header(headers::CLUSTER, id);
         }
+        let request = builder.build().map_err(|error| Attempt::broken(&error))?;
         let response = match &self.simulated {
-            None => builder.send().await,
-            Some(Simulated(execute)) => {
-                let request = builder.build().map_err(|error| Attempt::broken(&error))?;
-                execute(request).await
-            }
+            None => http.execute(request).await,
+            Some(Simulated(execute)) => execute(request).await,
         };
         let response = response.map_err(|error| Attempt::broken(&error))?;
         match self.pin.check(response.status(), response.headers()) {
@@ -346,7 +353,7 @@ impl Transport {
             builder = builder.header(CONTENT_TYPE, "application/json").body(body);
         }
         let exchange = async {
-            let response = self.send(builder, server).await?;
+            let response = self.send(&self.http, builder, server).await?;
             let status = response.status();
             if !status.is_success() && has_type(&response, headers::PROBLEM_JSON) {
                 return Err(read_answer(response).await);
@@ -363,13 +370,15 @@ impl Transport {
         server: &Url,
         last_event_id: Option<String>,
     ) -> Result<reqwest::Response, Attempt> {
-        let mut builder = self.http.get(request.url(server)).header("accept", "text/event-stream");
+        let mut builder =
+            self.http.request(Method::GET, request.url(server)).header("accept", "text/event-stream");
         if let Some(id) = last_event_id {
             builder = builder.header("last-event-id", id);
         }
         let until = Instant::now() + self.attempt_timeout;
-        let response =
-            timeout_at(until, self.send(builder, server)).await.map_err(|_| Attempt::timed_out())??;
+        let response = timeout_at(until, self.send(&self.http, builder, server))
+            .await
+            .map_err(|_| Attempt::timed_out())??;
         if !response.status().is_success() {
             return Err(timeout_at(until, read_answer(response))
                 .await
@@ -390,11 +399,7 @@ pub(crate) fn connect_timeout(attempt_timeout: Duration) -> Duration {
 
 /// The settings for HTTP/1.1 and HTTP/2.
 fn http_client(attempt_timeout: Duration) -> reqwest::ClientBuilder {
-    reqwest::Client::builder()
-        // Only our own flags, variables and configuration file may change where the client
-        // connects.
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none())
+    quorate_resolver::http::builder()
         .tcp_nodelay(true)
         .connect_timeout(connect_timeout(attempt_timeout))
         .pool_max_idle_per_host(CONNECTIONS_MAX)

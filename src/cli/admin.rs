@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_api::problem::code;
 use quorate_client::{DEFAULT_TIMEOUT, Error};
+use quorate_resolver::Resolver;
 use quorate_tls::{KeyError, Keyring};
 
 use super::connect::{CONNECTION, ConnectFlags, Connection, runtime};
@@ -112,8 +113,9 @@ fn node_servers(dir: &Path) -> Result<Vec<String>, CliError> {
     })
 }
 
-/// Adds an administrator's certificate, if the cluster is secured.
+/// Adds an administrator's certificate, if the cluster is secured, and uses the node's last good addresses.
 fn with_keys(dir: &Path, mut connection: Connection) -> Result<Connection, CliError> {
+    Resolver::system().load(dir);
     let failed = |error| match error {
         KeyError::Io { error, .. } => unreadable(dir, &error),
         other => CliError::failed(other),

@@ -3,11 +3,12 @@
 use std::ffi::OsString;
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_client::internals::{mixed_clusters, parse_server};
 use quorate_client::{Client, ClientBuilder, DEFAULT_SERVERS, DEFAULT_TIMEOUT};
+use quorate_resolver::Resolver;
 use quorate_tls::rustls::ClientConfig;
 
 use super::output::{CliError, Output};
@@ -22,6 +23,10 @@ pub(crate) const CONNECTION: &str = "Connection";
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum time to ask the servers of a list for their cluster.
 const SURVEY_TIMEOUT: Duration = Duration::from_millis(500);
+/// A look-up that takes this long has probably waited for a dead name server.
+const SLOW_LOOKUP: Duration = Duration::from_secs(1);
+/// Then the default time limit grows by this much, because a request may need the name of another server.
+const LOOKUP_ALLOWANCE: Duration = Duration::from_secs(10);
 
 /// The flags that say which cluster to use, and how to prove who the user is.
 #[derive(Debug, Clone, Default, Args)]
@@ -156,6 +161,17 @@ impl Target {
         self.access.ca.is_none() && self.access.token.is_none()
     }
 
+    /// Waits until one of the servers has an address. Returns the time to allow for further look-ups.
+    pub(crate) fn wait_for_names(&self) -> Duration {
+        let urls: Vec<_> = self.servers.iter().filter_map(|server| parse_server(server).ok()).collect();
+        let hosts: Vec<&str> = urls.iter().filter_map(|url| url.host_str()).collect();
+        let (resolver, began) = (Resolver::system(), Instant::now());
+        resolver.wait_for_any(&hosts);
+        let is_slow = began.elapsed() >= SLOW_LOOKUP || hosts.iter().any(|host| resolver.is_pending(host));
+        let has_address = hosts.iter().any(|host| resolver.cached(host).is_ok());
+        if is_slow && has_address { LOOKUP_ALLOWANCE } else { Duration::ZERO }
+    }
+
     /// Warns if the servers belong to different clusters. The client notices that by itself, but only
     /// after a short command has ended.
     pub(crate) fn warn_if_mixed(&self) {
@@ -211,6 +227,8 @@ pub(crate) struct ConnectFlags {
 pub(crate) struct Connection {
     pub(crate) target: Target,
     pub(crate) timeout: Duration,
+    /// A limit that the user has set includes look-ups of names. The default does not.
+    is_default_timeout: bool,
     /// The id of the cluster to use. `None`: the first one that answers.
     cluster: Option<String>,
     /// The client certificate that replaces a CA and a token.
@@ -281,10 +299,12 @@ impl ConnectFlags {
         config: &Config,
         timeout: Duration,
     ) -> Result<Connection, ConfigError> {
+        let chosen = config.pick("timeout", self.timeout, config::timeout)?;
         Ok(Connection {
             target,
             tls: None,
-            timeout: config.pick("timeout", self.timeout, config::timeout)?.unwrap_or(timeout),
+            timeout: chosen.unwrap_or(timeout),
+            is_default_timeout: chosen.is_none(),
             cluster: self.cluster_id,
             json: self.json,
         })
@@ -294,8 +314,9 @@ impl ConnectFlags {
 impl Connection {
     /// Configures the command's client, after [`Target::warn_if_mixed`].
     pub(crate) fn builder(&self) -> ClientBuilder {
+        let allowance = if self.is_default_timeout { self.target.wait_for_names() } else { Duration::ZERO };
         self.target.warn_if_mixed();
-        let mut builder = self.target.builder().timeout(self.timeout);
+        let mut builder = self.target.builder().timeout(self.timeout + allowance);
         if let Some(tls) = &self.tls {
             builder = builder.tls_config(Arc::clone(tls));
         }

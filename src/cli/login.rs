@@ -10,6 +10,7 @@ use quorate_api::status::Role;
 use quorate_client::internals::parse_server;
 use quorate_client::{Client, Error};
 use quorate_ports::client::chain;
+use quorate_resolver::Resolver;
 use quorate_tls::Introduction;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
@@ -50,6 +51,7 @@ pub(crate) fn run(arguments: LoginArgs, config: &Config) -> Result<Exit, CliErro
     let mut url = parse_server(&arguments.url).map_err(CliError::usage)?;
     // This cannot fail for a URL that `parse_server` accepts.
     let _ = url.set_scheme("https");
+    Resolver::system().wait_for_any(url.domain().as_slice());
     let url = url.as_str().trim_end_matches('/').to_owned();
     let Access { ca, token } = arguments.access.resolve(config)?;
     let runtime = runtime()?;
@@ -77,9 +79,7 @@ pub(crate) fn run(arguments: LoginArgs, config: &Config) -> Result<Exit, CliErro
 async fn introduce(url: &str, yes: bool) -> Result<String, CliError> {
     let introduction = Introduction::new();
     let config = introduction.config().map_err(CliError::failed)?;
-    let client = reqwest::Client::builder()
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none())
+    let client = quorate_resolver::http::builder()
         .timeout(CONTACT)
         .tls_backend_preconfigured(quorate_tls::rustls::ClientConfig::clone(&config))
         .build()

@@ -11,6 +11,7 @@ use quorate_api::paths;
 use quorate_ports::client::{Client, Keys, chain};
 use quorate_ports::identity::Kind;
 use quorate_ports::probe::why;
+use quorate_resolver::Resolver;
 use quorate_tls::{Keyring, client_config, is_cluster_authority};
 use reqwest::Url;
 use reqwest::header::CONTENT_TYPE;
@@ -119,6 +120,7 @@ pub(super) fn run(flags: RmFlags, file: Option<&Path>) -> Result<Exit, CliError>
         allowed: flags.allow.resolve(config)?,
         identity: flags.identity.resolve(config, listen)?,
     };
+    arguments.identity.iter().for_each(|dir| Resolver::system().load(dir));
     role_log(&flags.log.level(config)?)?;
     quorate_agent::detectors::run(quorate_agent::manager::run(arguments)).map_err(CliError::failed)?;
     Ok(Exit::Done)
@@ -162,6 +164,7 @@ fn explain(
     asked: impl Future<Output = Result<Vec<u8>, String>>,
     json: bool,
 ) -> Result<Exit, CliError> {
+    Resolver::system().wait_for_any(rm.domain().as_slice());
     let body = runtime()?.block_on(asked).map_err(|error| {
         CliError::failed(format!(
             "cannot query the replication manager at {}: {error}. If none runs there, start one with \

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_resolver::{Resolver, host_of};
 use quorate_tls::rustls::pki_types::ServerName;
 use quorate_tls::rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use quorate_tls::{JoinToken, joining_config, subject_of};
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
@@ -33,6 +33,8 @@ pub(crate) async fn until_mismatch(token: Option<JoinToken>, peers: &[String]) -
 
 /// Returns the id of the token's cluster, if one of `peers` belongs to it and answers.
 pub(crate) async fn cluster_of(token: &JoinToken, peers: &[String]) -> Option<String> {
+    // A slow name server must not use up the time limit.
+    join_all(peers.iter().map(|peer| Resolver::system().resolve(host_of(peer)))).await;
     ask_all(&connector(token)?, peers).await.into_iter().find_map(Result::ok)
 }
 
@@ -49,7 +51,7 @@ async fn ask_all(connector: &TlsConnector, peers: &[String]) -> Vec<Result<Strin
 
 /// Returns the peer's cluster id, or why the handshake failed; `None` if the peer does not answer.
 async fn shake_hands(connector: &TlsConnector, peer: &str) -> Option<Result<String, String>> {
-    let stream = TcpStream::connect(peer).await.ok()?;
+    let stream = Resolver::system().connect(peer).await.ok()?;
     // The certificates of a cluster are valid at any address.
     match connector.connect(ServerName::from(IpAddr::from(Ipv4Addr::UNSPECIFIED)), stream).await {
         Ok(stream) => Some(Ok(subject_of(stream.get_ref().1.peer_certificates()?)?.cluster)),

@@ -23,8 +23,9 @@ struct Layer {
 const PURE: &[&str] = &["tokio", "sled", "openraft", "rand"];
 
 /// The crates from the bottom up.
-const LAYERS: [Layer; 21] = [
+const LAYERS: [Layer; 22] = [
     Layer { name: "text", below: &[], without: PURE },
+    Layer { name: "resolver", below: &["text"], without: &["sled", "openraft"] },
     Layer { name: "service", below: &[], without: PURE },
     Layer { name: "machine", below: &["service"], without: PURE },
     Layer { name: "testing", below: &["machine"], without: &[] },
@@ -33,15 +34,15 @@ const LAYERS: [Layer; 21] = [
     Layer { name: "services", below: &["service", "redis"], without: PURE },
     Layer { name: "storage", below: &["machine", "text"], without: &[] },
     Layer { name: "tls", below: &["text"], without: &["tokio", "sled", "openraft", "aws-lc-rs"] },
-    Layer { name: "cluster", below: &["storage", "tls"], without: &["aws-lc-rs"] },
+    Layer { name: "cluster", below: &["storage", "tls", "resolver"], without: &["aws-lc-rs"] },
     Layer { name: "control", below: &[], without: PURE },
     Layer { name: "api", below: &[], without: &["tokio", "sled", "openraft", "rand", "axum", "clap"] },
     Layer {
         name: "client",
-        below: &["api", "service", "services", "tls"],
+        below: &["api", "service", "services", "tls", "resolver"],
         without: &["openraft", "sled", "axum", "clap"],
     },
-    Layer { name: "backup", below: &["api", "tls"], without: &["openraft", "sled", "aws-lc-rs"] },
+    Layer { name: "backup", below: &["api", "tls", "resolver"], without: &["openraft", "sled", "aws-lc-rs"] },
     Layer { name: "ports", below: &["cluster", "control", "api"], without: &["clap"] },
     Layer { name: "agent", below: &["client", "ports"], without: &["clap"] },
     // Only the feature `scripts` adds Lua.

@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use bytes::{Bytes, BytesMut};
 use quorate_api::batch::Outcome;
 use quorate_api::problem::{Problem, code};
+use quorate_resolver::Resolver;
 use reqwest::header::CONTENT_TYPE;
 use serde_json::Value;
 
@@ -58,6 +59,14 @@ impl Attempt {
             Self::Verdict(_, Verdict::Final(received)) => means_wrong_address(&received.problem.code),
             Self::Reply(_) | Self::Verdict(_, Verdict::SessionLost(_)) => false,
             _ => true,
+        }
+    }
+
+    /// Whether the connection leads to another host than the expected one.
+    pub(super) fn is_from_stranger(&self) -> bool {
+        match self {
+            Self::Verdict(_, Verdict::Final(received)) => received.problem.code == code::WRONG_HOST,
+            _ => matches!(self, Self::WrongCluster { .. }),
         }
     }
 
@@ -138,7 +147,10 @@ fn how_ended(error: &reqwest::Error) -> AttemptEnd {
 /// The text of the innermost cause. The other layers of the error only repeat the address.
 fn describe(error: &reqwest::Error) -> String {
     if error.is_timeout() && error.is_connect() {
-        return "no connection in time".to_owned();
+        return match error.url().and_then(|url| url.domain()) {
+            Some(name) if Resolver::system().is_pending(name) => "no name server answered in time".to_owned(),
+            _ => "no connection in time".to_owned(),
+        };
     }
     let Some(cause) = causes(error).last() else { return error.to_string() };
     match cause.downcast_ref::<std::io::Error>().map(std::io::Error::kind) {

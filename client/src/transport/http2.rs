@@ -15,7 +15,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_api::paths;
-use reqwest::Url;
+use quorate_resolver::Resolver;
+use quorate_resolver::http::Pools;
+use reqwest::{Method, Url};
 use tokio::time::Instant;
 
 use super::{Transport, http_client};
@@ -43,12 +45,12 @@ pub(super) struct Http2(Mutex<HashMap<Url, Version>>);
 enum Version {
     /// HTTP/1.1 is used until this time.
     Http1(Instant),
-    Http2(Arc<reqwest::Client>),
+    Http2(Arc<Pools>),
 }
 
 impl Http2 {
     /// Returns the client for this server if it speaks HTTP/2, as far as is known.
-    pub(super) fn client(&self, transport: &Transport, server: &Url) -> Option<Arc<reqwest::Client>> {
+    pub(super) fn client(&self, transport: &Transport, server: &Url) -> Option<Arc<Pools>> {
         let mut servers = self.lock();
         match servers.get(server) {
             Some(Version::Http2(client)) => return Some(Arc::clone(client)),
@@ -64,7 +66,7 @@ impl Http2 {
         let (me, server, limit) = (transport.me.clone(), server.clone(), transport.attempt_timeout);
         let access = transport.access.clone();
         tokio::spawn(async move {
-            let client = connect(&server, limit, &access).await;
+            let client = connect(&server, limit, access).await;
             if let Some((client, transport)) = client.zip(me.upgrade()) {
                 transport.http2.lock().insert(server, Version::Http2(Arc::new(client)));
             }
@@ -73,7 +75,7 @@ impl Http2 {
     }
 
     /// Records that an attempt with this client got no answer.
-    pub(super) fn broken(&self, server: &Url, client: &Arc<reqwest::Client>) {
+    pub(super) fn broken(&self, server: &Url, client: &Arc<Pools>) {
         if let Some(version) = self.lock().get_mut(server)
             && matches!(version, Version::Http2(current) if Arc::ptr_eq(current, client))
         {
@@ -90,15 +92,17 @@ impl Http2 {
 
 /// Returns a client that is connected to `server` over HTTP/2, or `None` if the server does not
 /// speak it.
-async fn connect(server: &Url, limit: Duration, access: &Access) -> Option<reqwest::Client> {
-    let client = access
-        .secure(http_client(limit), HTTP2)
-        .http2_prior_knowledge()
-        .http2_initial_stream_window_size(ANSWER_WINDOW)
-        .http2_initial_connection_window_size(ALL_ANSWERS_WINDOW)
-        .build()
-        .ok()?;
-    let answer = client.get(server.join(paths::HEALTH).ok()?).timeout(limit).send().await.ok()?;
+async fn connect(server: &Url, limit: Duration, access: Access) -> Option<Pools> {
+    let configure = move || {
+        access
+            .secure(http_client(limit), HTTP2)
+            .http2_prior_knowledge()
+            .http2_initial_stream_window_size(ANSWER_WINDOW)
+            .http2_initial_connection_window_size(ALL_ANSWERS_WINDOW)
+    };
+    let client = Pools::new(Resolver::system(), configure).ok()?;
+    let request = client.request(Method::GET, server.join(paths::HEALTH).ok()?).timeout(limit);
+    let answer = client.execute(request.build().ok()?).await.ok()?;
     answer.bytes().await.ok()?;
     Some(client)
 }

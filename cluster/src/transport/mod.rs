@@ -11,7 +11,6 @@
 pub(crate) mod connection;
 pub mod frame;
 pub mod lane;
-mod lookup;
 pub mod peer;
 pub(crate) mod pipeline;
 pub mod server;
@@ -26,9 +25,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate_resolver::{Resolver, host_of};
 use quorate_storage::raft_types::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
 /// Time limit for a connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -53,6 +53,11 @@ pub trait Dial: Send + Sync + 'static {
     /// connection to the name would reach only the first server that accepts it.
     fn resolve<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, Vec<String>> {
         Box::pin(async move { vec![peer.to_owned()] })
+    }
+
+    /// The resolver of host names. A simulated network has none.
+    fn resolver(&self) -> Option<&'static Resolver> {
+        None
     }
 }
 
@@ -85,9 +90,13 @@ impl Listen for TcpListener {
 pub struct TcpDial;
 
 impl Dial for TcpDial {
+    fn resolver(&self) -> Option<&'static Resolver> {
+        Some(Resolver::system())
+    }
+
     fn resolve<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, Vec<String>> {
         Box::pin(async move {
-            match tokio::time::timeout(CONNECT_TIMEOUT, lookup::addresses(peer)).await {
+            match tokio::time::timeout(CONNECT_TIMEOUT, Resolver::system().socket_addresses(peer)).await {
                 Ok(Ok(found)) if found.len() > 1 => found.iter().map(SocketAddr::to_string).collect(),
                 // If the lookup failed, the connection attempt reports why.
                 _ => vec![peer.to_owned()],
@@ -97,9 +106,11 @@ impl Dial for TcpDial {
 
     fn dial<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
-            let connect = async { TcpStream::connect(&*lookup::addresses(peer).await?).await };
-            let connect = tokio::time::timeout(CONNECT_TIMEOUT, connect);
-            let stream = connect.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+            let resolver = Resolver::system();
+            // If the name has no address yet, that is the cause.
+            let late = |_| resolver.cached(host_of(peer)).err().unwrap_or(io::ErrorKind::TimedOut.into());
+            let stream =
+                tokio::time::timeout(CONNECT_TIMEOUT, resolver.connect(peer)).await.map_err(late)??;
             stream.set_nodelay(true)?;
             Ok(Box::new(stream) as Box<dyn Stream>)
         })

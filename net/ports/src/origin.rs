@@ -249,7 +249,11 @@ impl Allowed {
         let headers = request.headers();
         let sent_to = match self.check_host(request) {
             Ok(sent_to) => sent_to,
-            Err(problem) => return Verdict::refused(problem),
+            Err(problem) => {
+                // The client may have a stale address. For a new connection, it looks the name up again.
+                let close = (request.version() < Version::HTTP_2).then_some([(header::CONNECTION, "close")]);
+                return Verdict::Answered((close, problem).into_response());
+            }
         };
         // One pass over the names costs less than the look-ups below.
         if !headers.keys().any(|name| CHECKED.contains(name)) {

@@ -8,9 +8,9 @@ use std::{fmt, io};
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use quorate_api::{headers, paths};
+use quorate_resolver::Resolver;
 use reqwest::Url;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::client::Client;
@@ -94,8 +94,8 @@ async fn may_be_ours(answer: &mut reqwest::Response) -> bool {
 
 /// Whether the program at `url` answers a request with HTTP.
 async fn speaks_http(url: &Url) -> io::Result<bool> {
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let mut stream = TcpStream::connect((host, url.port_or_known_default().unwrap_or_default())).await?;
+    let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
+    let mut stream = Resolver::system().connect(&format!("{host}:{port}")).await?;
     let request = format!("GET {} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n", paths::HEALTH);
     stream.write_all(request.as_bytes()).await?;
     let mut begin = [0; 5];

@@ -7,6 +7,7 @@
 //! | `founding` | creates a new cluster, empty or from a snapshot |
 //! | `bound` | binds the addresses, and rejects insecure ones |
 //! | `start` | starts the node and the ports |
+//! | `hosts_cache` | keeps the addresses of the members' names |
 //! | `handle` | reports on the running server, and shuts it down |
 
 mod bound;
@@ -15,6 +16,7 @@ mod error;
 mod founding;
 mod handle;
 mod host;
+mod hosts_cache;
 mod start;
 
 #[cfg(test)]

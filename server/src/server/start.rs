@@ -21,6 +21,7 @@ use super::bound::Bound;
 use super::builder::Builder;
 use super::error::ServerError;
 use super::handle::{Handle, Running};
+use super::hosts_cache::HostsCache;
 use crate::backups::Backups;
 use crate::hooks::Hooked;
 use crate::http::view::ViewSource;
@@ -73,6 +74,7 @@ impl Bound {
         let http_options = options.http_options(&info, &keys, insecure, text, redis, threads.clone())?;
         let handshakes = if options.is_secured()? { threads.handshakes().cloned() } else { None };
         let handshakes = handshakes.map(Handshakes::on).unwrap_or_default();
+        let resolver = options.host.dial.resolver().inspect(|resolver| resolver.load(&options.data));
         let (url, peer, own) = (info.url.clone(), info.peer.clone(), info.clone());
         let starting = Node::start(options.node_options(info, peer_listener, handshakes));
         let node = tokio::select! {
@@ -100,6 +102,17 @@ impl Bound {
         task::spawn_restarting("transcript", move || transcript.follow(followed.clone()));
         let (confirming, stopped) = (pipeline.clone(), stop.subscribe());
         task::spawn_restarting("confirmation", move || confirm(confirming.clone(), stopped.clone()));
+        if let Some(resolver) = resolver {
+            let cache = HostsCache {
+                resolver,
+                node: node.clone(),
+                configured: options.join.iter().chain(&options.detector).cloned().collect(),
+                medium: options.host.medium.clone(),
+                dir: options.data.clone(),
+            };
+            let stopped = stop.subscribe();
+            task::spawn_restarting("hosts cache", move || cache.clone().run(stopped.clone()));
+        }
         if let Some((listener, address)) = text_listener {
             tracing::info!(target: LOG_TARGET, listen = address, "text port started");
             let serving = TextPort::new(pipeline.clone(), options.text_caller, transcript)

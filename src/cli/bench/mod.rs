@@ -216,6 +216,7 @@ pub(crate) fn run(arguments: BenchArgs, config: &Config) -> Result<Exit, CliErro
         return Err(CliError::usage("--secs must be more than 0, except with --clean"));
     }
     let target = arguments.target.clone().resolve(config)?;
+    target.wait_for_names();
     target.warn_if_mixed();
     let shared = Arc::new(Shared::new(target, arguments.connections)?);
     runtime()?.block_on(async {

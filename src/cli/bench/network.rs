@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_client::ClientBuilder;
+use quorate_resolver::Resolver;
 use quorate_tls::rustls::ClientConfig;
 use quorate_tls::rustls::pki_types::ServerName;
 use quorate_tls::{cause, client_config};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
@@ -65,7 +65,7 @@ impl Network {
 
     pub(super) async fn connect(&self, address: &str, version: Version) -> io::Result<Box<dyn Stream>> {
         let late = |what: &str| Error::new(ErrorKind::TimedOut, format!("the {what} timed out"));
-        let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+        let stream = timeout(CONNECT_TIMEOUT, Resolver::system().connect(address)).await;
         let stream = stream.map_err(|_| late("connection"))??;
         stream.set_nodelay(true)?;
         let Some(config) = &self.tls else { return Ok(Box::new(stream)) };

@@ -11,6 +11,7 @@ use quorate_api::headers;
 use quorate_api::problem::{Outcome, Problem, code};
 use quorate_client::{CacheStats, Client, Error, Exchange, Orders, OrdersQuery, Stock};
 use quorate_ports::client::{self as http, Keys, chain};
+use quorate_resolver::Resolver;
 use reqwest::{RequestBuilder, StatusCode, Url};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
@@ -79,8 +80,10 @@ impl Market {
         timeout: Duration,
     ) -> Result<Self, CliError> {
         let Some(front) = front else { return Ok(Self::Cluster(client.clone(), cache.exchange(client))) };
+        let url = addresses::url_of("--front", front)?;
+        Resolver::system().wait_for_any(url.domain().as_slice());
         Ok(Self::Front(FrontEnd {
-            url: addresses::url_of("--front", front)?,
+            url,
             http: http::Client::new(Keys::default()).map_err(CliError::failed)?,
             cluster: client.cluster_id().map_or_else(OnceLock::new, |id| id.to_owned().into()),
             timeout,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_machine::{Registry, Succession};
+use quorate_resolver::Resolver;
 use quorate_server::Server;
 use quorate_storage::identity;
 use quorate_storage::offline::{Exchange, Inspection, OldCluster};
@@ -162,8 +163,10 @@ async fn check_destroyed(
         )));
     }
     for (_, info) in others {
+        // Outside the time limit, so that a slow name server does not hide a running server.
+        let addresses = Resolver::system().socket_addresses(&info.peer).await.unwrap_or_default();
         // A server that hangs or is still starting accepts connections, but answers no request.
-        if let Ok(Ok(_)) = timeout(CONNECT_LIMIT, TcpStream::connect(&info.peer)).await {
+        if let Ok(Ok(_)) = timeout(CONNECT_LIMIT, TcpStream::connect(&*addresses)).await {
             return Err(CliError::failed(format!(
                 "{info} still answers, so nothing was changed. Stop it. If it still has its data, include it \
                  in `quorate recover plan`"

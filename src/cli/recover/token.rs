@@ -7,6 +7,7 @@ use quorate_api::problem::code;
 use quorate_api::tokens::{Hash, TokenChange};
 use quorate_client::Client;
 use quorate_machine::access::Grant;
+use quorate_resolver::{Resolver, host_of};
 use quorate_tls::Secret;
 
 use crate::cli::authority::open_keys;
@@ -43,6 +44,8 @@ pub(super) fn run(Flags { data, servers }: Flags, file: Option<&Path>) -> Result
     };
     let keyring = open_keys(&data)?;
     let tls = keyring.administrator_config().map_err(CliError::failed)?;
+    Resolver::system().load(&data);
+    Resolver::system().wait_for_any(&Vec::from_iter(servers.iter().map(|server| host_of(server))));
     let client = Client::builder().servers(servers).tls_config(tls).build()?;
 
     let secret = Secret::new().map_err(CliError::failed)?;

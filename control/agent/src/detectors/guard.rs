@@ -121,8 +121,7 @@ impl Guard {
             return Ok(client.clone());
         }
         let config = client_config(&authority).map_err(|error| error.to_string())?;
-        let builder =
-            reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).timeout(ASK);
+        let builder = quorate_resolver::http::builder().timeout(ASK);
         let builder = builder.tls_backend_preconfigured(quorate_tls::rustls::ClientConfig::clone(&config));
         let client = builder.build().map_err(|error| error.to_string())?;
         *known = Some((authority, client.clone()));

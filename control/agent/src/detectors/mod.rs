@@ -93,8 +93,9 @@ async fn beat(
 ) -> Result<(HeaderMap, Bytes), BeatError> {
     let mut url = url.join(path)?;
     url.set_query(Some(&serde_urlencoded::to_string(beat)?));
-    let answer =
-        client.send(identity::signed(client.get(url), from).timeout(limit)).await?.error_for_status()?;
+    let answer = client.send(identity::signed(client.get(&url), from).timeout(limit)).await?;
+    // A process that refuses heartbeats is probably not the expected one.
+    let answer = answer.error_for_status().inspect_err(|_| client.disconnect(&url))?;
     Ok((answer.headers().clone(), answer.bytes().await?))
 }
 

@@ -11,8 +11,8 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// A runtime that waits at most a second for blocking work when it is dropped.
 ///
-/// Tokio's own runtime waits for all of it. That includes lookups of host
-/// names, which cannot be cancelled, and which take many seconds if the name server is silent.
+/// Tokio's own runtime waits for all of it. That includes reads of a disk that hangs, which cannot be
+/// cancelled.
 pub struct Runtime(Option<tokio::runtime::Runtime>);
 
 impl Runtime {

@@ -40,6 +40,7 @@ use quorate_ports::sse::{Events, UNBUFFERED};
 use quorate_ports::transcript::Transcript;
 use quorate_ports::views;
 use quorate_ports::{ClusterHeader, ErrorResponse, Port};
+use quorate_resolver::Resolver;
 use quorate_storage::identity::valid_name;
 use quorate_storage::task;
 use quorate_tls::Keyring;
@@ -115,6 +116,7 @@ struct Gfd {
 /// # Errors
 /// [`DetectorError`].
 pub async fn run(args: GfdArgs) -> Result<(), DetectorError> {
+    args.identity.iter().for_each(|dir| Resolver::system().load(dir));
     run_on(&Os, args).await
 }
 
@@ -444,7 +446,10 @@ impl Watching {
                     self.strange.ended();
                 }
                 // Another detector of the same name answers at this address.
-                Err(conflict) => drop(self.gfd.refuse(url.as_str(), conflict)),
+                Err(conflict) => {
+                    self.gfd.client.disconnect(&url);
+                    self.gfd.refuse(url.as_str(), conflict);
+                }
             },
             Heard::Server(_, Some(says)) if says.name == self.name => {
                 if let Some(direct) = &mut self.direct {
@@ -460,8 +465,9 @@ impl Watching {
         }
     }
 
-    /// Logs that another process answers at the address of `part`. The answer is ignored.
+    /// Logs that another process answers at the address of `part`, and drops the connection.
     fn is_strange(&mut self, part: &str, other: &str, at: Url, flag: &str) {
+        self.gfd.client.disconnect(&at);
         if self.strange.found(other, Instant::now()) {
             tracing::error!(
                 process = other, address = %at, server = self.name, hint = format!("check {flag}"),
@@ -473,6 +479,11 @@ impl Watching {
     /// Updates the view, and returns whether the detector is presumed dead.
     fn look(&mut self) -> bool {
         let now = Instant::now();
+        // Silence means nothing before the first heartbeat can be sent.
+        let urls = self.lfd.iter().chain([&self.server]);
+        if urls.filter(|url| self.gfd.client.is_resolving(url)).count() > 0 {
+            self.health = Accrual::new(self.gfd.args.heartbeat, self.gfd.args.timeout, now);
+        }
         let health = self.health.look(now);
         if health == Health::Alive {
             return false;

@@ -31,6 +31,7 @@ use quorate_ports::identity::{Kind, ServerIdentity};
 use quorate_ports::origin::Allowed;
 use quorate_ports::socket::Listener;
 use quorate_ports::transcript::Transcript;
+use quorate_resolver::Resolver;
 use quorate_storage::medium::Medium;
 use reqwest::Url;
 use tokio::sync::{mpsc, watch};
@@ -117,6 +118,7 @@ struct Answered {
 /// # Errors
 /// [`DetectorError`].
 pub async fn run(args: LfdArgs) -> Result<(), DetectorError> {
+    Resolver::system().load(&args.data);
     run_on(&Os, args).await
 }
 
