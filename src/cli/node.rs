@@ -12,7 +12,9 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use quorate_agent::node::{NodeError, Stage};
+use quorate_agent::process::signals::Signals;
 use quorate_machine::Registry;
+use quorate_resolver::Resolver;
 use quorate_storage::{fence, identity, node_disk};
 use quorate_text::shell;
 use tokio::sync::watch;
@@ -23,6 +25,7 @@ use super::connect::runtime;
 use super::output::{CliError, Exit, Output};
 use crate::config::Config;
 use crate::node::owner::switch_to_owner;
+use crate::node::roaming;
 use crate::node::store::{Settings, Store};
 use crate::node::systemd::Systemd;
 
@@ -82,6 +85,7 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
     let token = join::read_token(flags.token_file(&config)?.as_deref());
     switch_to_owner(&data).map_err(CliError::failed)?;
     crate::server::keep_private();
+    Resolver::system().load(&data);
 
     let (store, has_joined) = (Store::of(&data), has_joined(&data)?);
     // A server that has joined needs a token only to rejoin, so the file may be long gone.
@@ -100,9 +104,16 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
     let ports = settings.addresses.ports;
     // The server of a node that was killed still has its ports.
     let needed = if has_joined { &[ports.lfd, ports.gfd, ports.rm][..] } else { &ports.all() };
-    settings.addresses.check_free(needed).map_err(CliError::failed)?;
+    if !has_joined || roaming::lost(&settings).is_none() {
+        settings.addresses.check_free(needed).map_err(CliError::failed)?;
+    }
     if has_joined {
-        store.save(&settings).map_err(unusable(&data))?;
+        match store.save(&settings) {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull && !flags.no_start => {
+                tracing::warn!(%error, "cannot store the node's flags, repeat them at the next start");
+            }
+            saved => saved.map_err(unusable(&data))?,
+        }
         token.map(|token| store.save_token(&token.to_token())).transpose().map_err(unusable(&data))?;
     } else {
         let joining =
@@ -115,7 +126,7 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
         Output::note(&format!("the node {} is set up. {}", settings.name, how_to_start(&data)));
         return Ok(());
     }
-    supervise(parts(&settings)?.node, &data)
+    supervise(settings, &data, |settings| Ok(parts(settings)?.node))
 }
 
 /// Returns whether the directory has a replica, which may be fenced.
@@ -159,8 +170,43 @@ fn how_to_start(data: &Path) -> String {
     }
 }
 
-/// Runs the node until a signal stops it, or its server cannot run.
-fn supervise(node: quorate_agent::node::NodeArgs, data: &Path) -> Result<(), CliError> {
+/// Runs the node until a signal stops it, or its server cannot run. Restarts it at each new address.
+fn supervise(
+    mut settings: Settings,
+    data: &Path,
+    arguments: impl Fn(&Settings) -> Result<quorate_agent::node::NodeArgs, CliError>,
+) -> Result<(), CliError> {
+    // They outlive the runtimes, so no signal is lost during a move.
+    let signals = runtime()?.block_on(async { Signals::listen() });
+    let mut signals =
+        signals.map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))?;
+    loop {
+        // The end of the runtime closes all ports and connections of the old address.
+        let has_moved = runtime()?.block_on(async {
+            tokio::select! {
+                biased;
+                () = signals.stop() => return Ok(false),
+                followed = roaming::follow(&mut settings, data) => followed.map_err(unusable(data))?,
+            }
+            let node = arguments(&settings)?;
+            tokio::select! {
+                biased;
+                ended = run_parts(node) => match ended {
+                    // A part could not listen on the old address.
+                    Err(NodeError::ServerFailed(_) | NodeError::Detector(_))
+                        if roaming::lost(&settings).is_some() => Ok(true),
+                    ended => ended.map(|()| false).map_err(|error| explain(error, data)),
+                },
+                () = roaming::until_changed(&settings, data) => Ok(true),
+            }
+        })?;
+        if !has_moved {
+            return Ok(());
+        }
+    }
+}
+
+async fn run_parts(node: quorate_agent::node::NodeArgs) -> Result<(), NodeError> {
     let (stage, stages) = watch::channel(Stage::Starting);
     let notifying = async {
         match Systemd::find() {
@@ -168,13 +214,14 @@ fn supervise(node: quorate_agent::node::NodeArgs, data: &Path) -> Result<(), Cli
             None => std::future::pending().await,
         }
     };
-    let ended = runtime()?.block_on(async {
-        tokio::select! {
-            ended = quorate_agent::node::run(node, stage) => ended,
-            never = notifying => match never {},
-        }
-    });
-    ended.map_err(|error| match error {
+    tokio::select! {
+        ended = quorate_agent::node::run(node, stage) => ended,
+        never = notifying => match never {},
+    }
+}
+
+fn explain(error: NodeError, data: &Path) -> CliError {
+    match error {
         NodeError::DirectoryLost => CliError::new(
             Exit::DirectoryLost,
             format!(
@@ -185,5 +232,5 @@ fn supervise(node: quorate_agent::node::NodeArgs, data: &Path) -> Result<(), Cli
             ),
         ),
         error => CliError::failed(error),
-    })
+    }
 }

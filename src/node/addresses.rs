@@ -2,9 +2,10 @@
 
 use std::fmt;
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::str::FromStr;
 
+use quorate_resolver::{Resolver, host_of};
 use serde::{Deserialize, Serialize};
 
 /// Maximum length of a DNS name.
@@ -91,14 +92,11 @@ impl fmt::Display for Host {
 }
 
 impl Host {
-    /// Returns the address of this machine on the route to one of `peers`. It sends no packet.
+    /// Returns the address of this machine on the route to one of `peers`.
     pub(crate) fn towards(peers: &[String]) -> Option<Self> {
-        let mut peers = peers.iter().filter_map(|peer| peer.to_socket_addrs().ok()).flatten();
-        peers.find_map(|peer| {
-            let socket = UdpSocket::bind((unspecified(peer.is_ipv4()), 0)).ok()?;
-            socket.connect(peer).ok()?;
-            Some(Self::Ip(socket.local_addr().ok()?.ip()))
-        })
+        peers.iter().for_each(|peer| Resolver::system().refresh(host_of(peer)));
+        let mut ips = peers.iter().filter_map(|peer| resolve(host_of(peer)).ok()).flatten();
+        ips.find_map(|ip| source_towards((ip, Ports::USUAL.peers).into())).map(Self::Ip)
     }
 
     /// Returns the address on which a node with this host listens. For a name, that is every address
@@ -109,9 +107,8 @@ impl Host {
             Self::Name(name) if name == "localhost" => return Ok(Ipv4Addr::LOCALHOST.into()),
             Self::Name(name) => name,
         };
-        let resolved = (name.as_str(), 0).to_socket_addrs();
-        let resolved = resolved.map_err(|error| format!("cannot resolve {name}: {error}. Check --host"))?;
-        let own: Vec<IpAddr> = resolved.map(|address| address.ip()).filter(|ip| is_own(*ip)).collect();
+        let mut own = resolve(name).map_err(|error| format!("{error}. Check --host"))?;
+        own.retain(|ip| is_own(*ip));
         if own.is_empty() {
             return Err(not_own(name));
         }
@@ -121,6 +118,18 @@ impl Host {
 
 fn unspecified(is_ipv4: bool) -> IpAddr {
     if is_ipv4 { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
+}
+
+fn resolve(host: &str) -> io::Result<Vec<IpAddr>> {
+    Resolver::system().wait_for_any(&[host]);
+    Resolver::system().cached(host)
+}
+
+/// Returns the address of this machine on the route to `peer`. It sends no packet.
+pub(super) fn source_towards(peer: SocketAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind((unspecified(peer.is_ipv4()), 0)).ok()?;
+    socket.connect(peer).ok()?;
+    Some(socket.local_addr().ok()?.ip())
 }
 
 fn is_own(ip: IpAddr) -> bool {
@@ -179,9 +188,19 @@ pub(crate) struct Addresses {
     pub(crate) host: Host,
     pub(crate) bind: IpAddr,
     pub(crate) ports: Ports,
+    /// Whether the node has found `host` itself, without `--host`. `None` in files of release 0.3.0.
+    pub(crate) found: Option<bool>,
 }
 
 impl Addresses {
+    /// Replaces a host that the node has found itself.
+    pub(super) fn move_to(&mut self, ip: IpAddr) {
+        if self.host == Host::Ip(self.bind) {
+            self.bind = ip;
+        }
+        self.host = Host::Ip(ip);
+    }
+
     pub(crate) fn listen(&self, port: u16) -> SocketAddr {
         SocketAddr::new(self.bind, port)
     }
@@ -304,6 +323,7 @@ mod tests {
             host: host.parse().unwrap(),
             bind: unspecified(true),
             ports: Ports::above(port),
+            found: None,
         };
         assert_eq!(at("10.0.0.2", 8001).distinct("vm"), "vm-10.0.0.2");
         assert_eq!(at("fd00::2", 8011).distinct("vm"), "vm-fd00-2-8011");

@@ -4,6 +4,7 @@
 pub(crate) mod addresses;
 pub(crate) mod handshake;
 pub(crate) mod owner;
+pub(crate) mod roaming;
 pub(crate) mod store;
 pub(crate) mod systemd;
 

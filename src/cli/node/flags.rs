@@ -109,7 +109,11 @@ impl MachineFlags {
             let text = format!("the port {twice} is used twice: a node needs five different ports");
             return Err(CliError::usage(text));
         }
-        Ok(Addresses { host, bind, ports })
+        let found = match self.host {
+            Some(_) => Some(false),
+            None => stored.map_or(Some(true), |stored| stored.found),
+        };
+        Ok(Addresses { host, bind, ports, found })
     }
 }
 
