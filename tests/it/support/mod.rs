@@ -6,6 +6,7 @@
 pub(crate) mod adder;
 pub(crate) mod bench;
 pub(crate) mod cli;
+pub(crate) mod dns;
 pub(crate) mod front;
 pub(crate) mod http;
 pub(crate) mod load;

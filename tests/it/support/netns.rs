@@ -5,7 +5,7 @@ use std::process::Command;
 
 /// The last part of the address is the machine's number. The test itself has number 254.
 const NET: &str = "10.77.0";
-const OWN: u8 = 254;
+pub(crate) const OWN: u8 = 254;
 
 /// Set if the test already runs in its own namespaces. It names a file that the test creates when
 /// it has passed.
@@ -66,6 +66,16 @@ impl Net {
     /// The address of machine `n`.
     pub(crate) fn host(&self, n: u8) -> String {
         format!("{NET}.{n}")
+    }
+
+    /// Replaces the address of machine `n` by that of the number `to`, and announces it.
+    pub(crate) fn readdress(&self, n: u8, to: u8) {
+        ip(&format!("-n {} -4 addr flush dev eth0", self.name(n))).expect("the old address");
+        ip(&format!("-n {} addr add {}/24 dev eth0", self.name(n), self.host(to))).expect("an address");
+        ip("neigh flush all").expect("the ARP cache");
+        for name in &self.names {
+            ip(&format!("-n {name} neigh flush all")).expect("the ARP cache");
+        }
     }
 
     /// Connects machine `n` to the network, or disconnects it.
