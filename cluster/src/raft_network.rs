@@ -21,6 +21,7 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, type_config::alias::SnapshotOf};
 use quorate_storage::raft_types::{NodeId, NodeInfo, TypeConfig, Vote};
+use quorate_storage::standby::{self, Standby};
 use quorate_storage::state_machine::SnapshotHandle;
 use tokio::time::Instant;
 
@@ -55,6 +56,8 @@ pub(crate) struct PeerNetwork {
     votes_due: Arc<Mutex<Option<Instant>>>,
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
+    /// Covers the tasks of lanes.
+    pub(crate) standby: Standby,
 }
 
 impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
@@ -71,7 +74,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
 }
 
 impl PeerNetwork {
-    pub(crate) fn new(dial: Arc<dyn Dial>, cluster: ClusterId, node: NodeId) -> Self {
+    pub(crate) fn new(dial: Arc<dyn Dial>, cluster: ClusterId, node: NodeId, standby: Standby) -> Self {
         let (addresses, acknowledged, confirmations, control, quorum_lost, silent, votes_due) =
             Default::default();
         Self {
@@ -85,6 +88,7 @@ impl PeerNetwork {
             votes_due,
             cluster,
             node,
+            standby,
         }
     }
 
@@ -108,7 +112,7 @@ impl PeerNetwork {
         if let Some(lane) = control.get(&target).filter(|lane| lane.peer() == info.peer) {
             return Arc::clone(lane);
         }
-        let lane = Arc::new(Lane::to(self.endpoint(target, info)));
+        let lane = Arc::new(self.standby.enter(|| Lane::to(self.endpoint(target, info))));
         control.insert(target, Arc::clone(&lane));
         lane
     }
@@ -328,6 +332,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        standby::leave().await;
         self.check_target().map_err(streaming)?;
         let mut cancel = pin!(cancel);
         let answer = tokio::select! {

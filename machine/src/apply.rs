@@ -51,11 +51,29 @@ impl Machine {
     /// # Errors
     /// [`ApplyError`]. The entry may then be half applied, so the state must not be used any more.
     pub fn apply(&mut self, rows: &mut dyn Rows, entry: &[u8]) -> Result<Vec<Outcome>, ApplyError> {
-        let outcomes = self.apply_entry(rows, entry);
+        self.apply_in_steps(rows, entry, &|| ())
+    }
+
+    /// Like [`Self::apply`], and calls `step` before each delta, so that a long entry shows progress.
+    ///
+    /// # Errors
+    /// As [`Self::apply`].
+    pub fn apply_in_steps(
+        &mut self,
+        rows: &mut dyn Rows,
+        entry: &[u8],
+        step: &dyn Fn(),
+    ) -> Result<Vec<Outcome>, ApplyError> {
+        let outcomes = self.apply_entry(rows, entry, step);
         self.note_failure(outcomes)
     }
 
-    fn apply_entry(&mut self, rows: &mut dyn Rows, entry: &[u8]) -> Result<Vec<Outcome>, ApplyError> {
+    fn apply_entry(
+        &mut self,
+        rows: &mut dyn Rows,
+        entry: &[u8],
+        step: &dyn Fn(),
+    ) -> Result<Vec<Outcome>, ApplyError> {
         self.check_build()?;
         self.at_checkpoint = false;
         self.budget = Budget::default();
@@ -67,6 +85,7 @@ impl Machine {
         let mut outcomes = Vec::with_capacity(deltas.left().min(MAX_DELTAS_PER_ENTRY));
         let mut last: Option<Resolved<'_>> = None;
         for delta in deltas {
+            step();
             let delta = delta.map_err(ApplyError::Entry)?;
             // A system command can change the versions.
             let same =

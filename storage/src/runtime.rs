@@ -1,12 +1,16 @@
-//! The async runtime for openraft: tokio, with random numbers that simulations can seed.
+//! The async runtime for openraft: tokio, with tasks that the [`standby`] thread covers, and random
+//! numbers that simulations can seed.
 
 use std::cell::RefCell;
 use std::future::Future;
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
+use openraft::{AsyncRuntime, Instant as _, OptionalSend, TokioRuntime};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
+use tokio::sync::oneshot::error::RecvError;
+
+use crate::standby;
 
 thread_local! {
     static SEEDED: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
@@ -25,9 +29,9 @@ pub struct Runtime(TokioRuntime);
 type Tokio = TokioRuntime;
 
 impl AsyncRuntime for Runtime {
-    type JoinError = <Tokio as AsyncRuntime>::JoinError;
-    type JoinHandle<T: OptionalSend + 'static> = <Tokio as AsyncRuntime>::JoinHandle<T>;
-    type Sleep = <Tokio as AsyncRuntime>::Sleep;
+    type JoinError = RecvError;
+    type JoinHandle<T: OptionalSend + 'static> = standby::JoinHandle<T>;
+    type Sleep = standby::Sleep;
     type Instant = <Tokio as AsyncRuntime>::Instant;
     type TimeoutError = <Tokio as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <Tokio as AsyncRuntime>::Timeout<R, T>;
@@ -49,15 +53,15 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        Tokio::spawn(future)
+        standby::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        Tokio::sleep(duration)
+        standby::sleep(duration)
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        Tokio::sleep_until(deadline)
+        standby::sleep(deadline - Self::Instant::now())
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
@@ -74,8 +78,9 @@ impl AsyncRuntime for Runtime {
         Tokio::timeout_at(deadline, future)
     }
 
-    fn is_panic(error: &Self::JoinError) -> bool {
-        Tokio::is_panic(error)
+    /// Nothing aborts these tasks.
+    fn is_panic(_: &Self::JoinError) -> bool {
+        true
     }
 
     fn new(threads: usize) -> Self {

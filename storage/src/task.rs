@@ -53,11 +53,14 @@ pub fn spawn_vital(
     task: impl Future<Output = ()> + Send + 'static,
     fail: impl FnOnce(String) + Send + 'static,
 ) -> JoinHandle<()> {
-    tokio::spawn(async move {
-        if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
-            fail(format!("its task \"{name}\" panicked: {}", panic_text(&*panic)));
-        }
-    })
+    tokio::spawn(vital(name, task, fail))
+}
+
+/// The task of [`spawn_vital`], for callers that spawn it in another way.
+pub async fn vital(name: &'static str, task: impl Future<Output = ()>, fail: impl FnOnce(String)) {
+    if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
+        fail(format!("its task \"{name}\" panicked: {}", panic_text(&*panic)));
+    }
 }
 
 /// Spawns the task that `make` creates. After a panic, creates and runs it again. Ends when the

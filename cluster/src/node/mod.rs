@@ -46,6 +46,7 @@ use quorate_machine::{Checkpoint, SystemCommand};
 use quorate_service::{Millis, codec};
 use quorate_storage::fence::Fence;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
+use quorate_storage::standby::Standby;
 use quorate_storage::state_machine::State;
 use quorate_tls::Keyring;
 use tokio::sync::watch;
@@ -345,6 +346,16 @@ impl Node {
     /// The state, for queries and watches. Call [`Node::read_point`] before a query.
     pub fn state(&self) -> &State {
         &self.parts.state
+    }
+
+    /// The thread that runs Raft while the node's own is blocked.
+    pub fn standby(&self) -> &Standby {
+        &self.parts.core.standby
+    }
+
+    /// Returns whether one command, query or hook has blocked this server for several seconds.
+    pub fn is_stuck(&self) -> bool {
+        self.parts.lifecycle.is_stuck()
     }
 
     /// Follows the checkpoints that this server keeps, oldest first.

@@ -41,6 +41,12 @@ impl Timing {
     pub fn recent(&self) -> Duration {
         (self.election.1 * 3).max(Duration::from_secs(1))
     }
+
+    /// The interval at which the standby thread expects a sign of the main thread. A primary and a
+    /// follower may each lose two of them, and a heartbeat must still renew the lease.
+    pub(super) fn pulse(&self) -> Duration {
+        (self.election.1 / 12).clamp(Duration::from_millis(5), Duration::from_millis(100))
+    }
 }
 
 /// The options of [`Node::start`](super::Node::start).
@@ -105,6 +111,9 @@ impl NodeOptions {
             max_payload_entries: 512,
             replication_lag_threshold: 100_000,
             api_batch_linger_ms: 0,
+            // The Raft core stops while this queue is full. It holds the commits of several seconds, which
+            // arrive while a query blocks a follower.
+            state_machine_channel_size: Some(1 << 16),
             ..Default::default()
         };
         config.validate().map(Arc::new)

@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use quorate_machine::delta::Command;
 use quorate_storage::raft_types::NodeId;
+use quorate_storage::standby;
 use tokio::time::Instant;
 
 use super::Node;
@@ -34,6 +35,10 @@ impl PeerHandler {
 
     async fn answer(&self, from: NodeId, request: Request) -> Result<Reply> {
         let parts = &*self.node.parts;
+        // The check of a sender that is no member reads the state.
+        if !(is_urgent(&request) && (is_open_to_removed(&request) || parts.core.may_be_member(from))) {
+            standby::leave().await;
+        }
         if !is_open_to_removed(&request) {
             parts.joins.check_not_removed(from)?;
         }
@@ -198,6 +203,20 @@ impl PeerHandler {
             Err(e) => Err(NodeError::unknown(Code::NoPrimary, e.to_string())),
         }
     }
+}
+
+/// Whether `request` is answered even while the main thread is blocked. Its handler must keep the rules
+/// of [`standby`].
+fn is_urgent(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Heartbeat(_)
+            | Request::Vote(_)
+            | Request::PreVote(_)
+            | Request::TransferLeader(_)
+            | Request::Hello(_)
+            | Request::Clock
+    )
 }
 
 /// Whether `request` reaches its handler although the sender was removed from a secured cluster.

@@ -8,12 +8,15 @@ use futures_util::future::BoxFuture;
 use quorate_storage::identity::IdentityError;
 use quorate_storage::node_disk::DiskError;
 use quorate_storage::presence::Presence;
+use quorate_storage::standby::Standby;
 use quorate_storage::state_machine::StateMachine;
+use quorate_storage::task::Blocking;
 
 use super::consensus::fencing::{self, Fencing};
 use super::consensus::follower::Follower;
 use super::consensus::hung_disk::HungDisk;
 use super::consensus::leadership::{self, Leadership};
+use super::consensus::watchdog;
 use super::directory::file_watch::{self, FileWatch};
 use super::directory::join::parse_cluster_id;
 use super::directory::open::{self, StartError};
@@ -86,7 +89,13 @@ impl Node {
             dial = Arc::new(TlsDial::new(dial, keyring.clone(), options.handshakes.clone()));
             keys::publish_authority(keyring.clone(), blocking).await;
         }
-        let network = PeerNetwork::new(dial, cluster, id);
+        let standby = match blocking {
+            Blocking::Inline => Standby::default(),
+            Blocking::Pool => Standby::start(options.timing.pulse())
+                .await
+                .map_err(|e| StartError::Raft(format!("cannot start its standby thread: {e}")))?,
+        };
+        let network = PeerNetwork::new(dial, cluster, id, standby.clone());
         let config = options.raft_config(&disk.identity.cluster_id);
         let config = config.map_err(|e| StartError::Raft(e.to_string()))?;
         let state = disk.state;
@@ -98,9 +107,8 @@ impl Node {
         if is_secured && keyring.is_none() {
             return Err(StartError::NoSecrets(options.dir.display().to_string()));
         }
-        let raft = Raft::new(id, config, network.clone(), disk.log, StateMachine::new(state.clone()))
-            .await
-            .map_err(|e| StartError::Raft(e.to_string()))?;
+        let raft = Raft::new(id, config, network.clone(), disk.log, StateMachine::new(state.clone()));
+        let raft = standby.scope(raft).await.map_err(|e| StartError::Raft(e.to_string()))?;
         // Wait until the Raft core runs. Until then its metrics have no members, and a removed
         // server would consider itself new and join.
         raft.with_raft_state(|_| ()).await.map_err(|e| StartError::Raft(e.to_string()))?;
@@ -250,7 +258,7 @@ impl Node {
         let distrusted = parts.ca_rotation.distrusted();
         let acceptor = parts.keyring.clone().map(|keyring| PeerAcceptor { keyring, handshakes, distrusted });
         lifecycle
-            .run("serving peers", server::serve(listener, acceptor, local, handler, lifecycle.stopping()));
+            .cover("serving peers", server::serve(listener, acceptor, local, handler, lifecycle.stopping()));
         for inbox in commands {
             lifecycle.run("proposing", proposer::run(proposer.clone(), inbox));
         }
@@ -288,13 +296,15 @@ impl Node {
         lifecycle.run("watching disk syncs", hung_disk.clone().watch_syncs());
         lifecycle.run("watching flushes", hung_disk.clone().watch_flushes());
         lifecycle.run("watching for a stuck primary", hung_disk.watch_writes());
+        let watchdog = watchdog::watch(core.clone(), lifecycle.clone(), state.clone(), leadership.clone());
+        lifecycle.cover("watching for a stuck server", watchdog);
         lifecycle.run("measuring round trips", round_trips::watch(core.clone(), lanes.clone()));
         lifecycle.run("watching peers", reachability::watch(core.clone(), lanes.clone()));
         lifecycle.run("fetching events", events::peers::follow(journal.clone(), lanes.clone()));
         lifecycle.run("recording elections", events::primary::watch(parts.elections.clone()));
         lifecycle.run("saving events", event_file::keep(parts.event_file.clone()));
         lifecycle.run("watching for lost entries", fencing::watch(fencing.clone()));
-        lifecycle.run("watching commits", admission::watch_commits(admission.clone()));
+        lifecycle.cover("watching commits", admission::watch_commits(admission.clone()));
         lifecycle.run("comparing checkpoints", checkpoints::watch(checkpoints.clone()));
         let reconcile =
             refusal_texts::reconcile(core.clone(), lanes.clone(), proposer.clone(), state.clone());
@@ -303,7 +313,7 @@ impl Node {
         lifecycle.run("finding members", member_search::run(search.clone()));
         lifecycle.run("watching the directory", file_watch::watch_presence(file_watch.clone()));
         lifecycle.run("following the mode", mode::follow(mode.clone()));
-        lifecycle.run("avoiding leadership", leadership::avoid_leading(leadership.clone()));
+        lifecycle.cover("avoiding leadership", leadership::avoid_leading(leadership.clone()));
         lifecycle.run("reporting this server", announcer.run());
         if let Some(keyring) = &parts.keyring {
             let renewing = keys::watch(keyring.clone(), core.clone(), state.blocking());

@@ -2,7 +2,6 @@
 //! so an entry passes no other task between the log and the socket.
 
 use std::panic::AssertUnwindSafe;
-use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -11,8 +10,9 @@ use openraft::errors::Unreachable;
 use openraft::network::RPCTypes;
 use openraft::raft::AppendEntriesRequest;
 use quorate_storage::raft_types::TypeConfig;
+use quorate_storage::standby::{Sleep, sleep};
 use quorate_storage::task::panic_text;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::Instant;
 
 use super::{Appended, Link};
 use crate::transport::lane::CallError;
@@ -30,14 +30,14 @@ pub(super) struct Replication<'a, S> {
     /// A request without entries, which waits for `pause`.
     held: Option<Request>,
     /// It is postponed for each commit. A new timer this short would cost a system call.
-    pause: Pin<Box<Sleep>>,
+    pause: Sleep,
 }
 
 impl<'a, S: Stream<Item = Request> + Send + Unpin + 'a> Replication<'a, S> {
     pub(super) fn new(link: &'a mut Link, requests: S) -> Box<Self> {
         // openraft drops a stream at its first conflict, and must not get the other replies.
         link.pipeline().abandon();
-        Box::new(Self { link, requests: requests.fuse(), held: None, pause: Box::pin(sleep(COMMIT_PAUSE)) })
+        Box::new(Self { link, requests: requests.fuse(), held: None, pause: sleep(COMMIT_PAUSE) })
     }
 
     /// Returns the replies, up to the first error. Requests are sent only while they are polled.
@@ -89,7 +89,7 @@ impl<'a, S: Stream<Item = Request> + Send + Unpin + 'a> Replication<'a, S> {
     fn choose(&mut self, next: Option<Request>) -> Option<Request> {
         match (self.held.take(), next) {
             (None, Some(next)) if next.entries.is_empty() => {
-                self.pause.as_mut().reset(Instant::now() + COMMIT_PAUSE);
+                self.pause.reset(Instant::now() + COMMIT_PAUSE);
                 self.held = Some(next);
                 None
             }
@@ -144,7 +144,11 @@ mod tests {
     }
 
     fn link() -> Link {
-        PeerNetwork::new(Arc::new(Panics), [7; 16], 1).link(2, &NodeInfo::default(), false)
+        PeerNetwork::new(Arc::new(Panics), [7; 16], 1, Default::default()).link(
+            2,
+            &NodeInfo::default(),
+            false,
+        )
     }
 
     #[tokio::test]

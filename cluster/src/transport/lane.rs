@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quorate_service::codec;
+use quorate_storage::standby;
 use quorate_storage::task::panic_text;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
@@ -27,6 +28,11 @@ const MAX_WAITING: usize = 4096;
 /// If a call ends without a reply and the connection has been silent for this long, the lane closes
 /// the connection.
 const SILENT: Duration = Duration::from_millis(1500);
+/// A connection that has been silent for this long gets a ping, within twice this time. A peer that is
+/// only busy answers it, and so keeps the connection and its calls.
+const QUIET: Duration = Duration::from_millis(500);
+/// The id of these pings. No call has it.
+const QUIET_PING: u64 = u64::MAX;
 /// After a failed connection attempt, requests fail immediately for this long, so that they do not
 /// all try to connect.
 const REDIAL_PAUSE: Duration = Duration::from_millis(50);
@@ -87,7 +93,7 @@ impl Lane {
     pub(crate) fn to(endpoint: Endpoint) -> Self {
         let (outbox, inbox) = mpsc::channel(MAX_WAITING);
         let shared = Arc::new(Shared { endpoint, silent_since: Mutex::default(), reset: Notify::new() });
-        tokio::spawn(Worker { shared: Arc::clone(&shared), inbox, waiting: BTreeMap::new() }.run());
+        standby::spawn(Worker { shared: Arc::clone(&shared), inbox, waiting: BTreeMap::new() }.run());
         Self { shared, next_id: AtomicU64::new(1), outbox }
     }
 
@@ -213,6 +219,7 @@ impl Worker {
         // This discards a reset that was meant for the previous connection.
         let _ = shared.reset.notified().now_or_never();
         let mut reset = pin!(shared.reset.notified());
+        let mut quiet = standby::sleep(QUIET);
         self.queue(first, &mut connection);
         loop {
             tokio::select! {
@@ -229,6 +236,10 @@ impl Worker {
                     Ok(None) => {}
                     Err(cause) => return cause,
                 },
+                () = &mut quiet, if !self.waiting.is_empty() => {
+                    quiet.reset(Instant::now() + QUIET);
+                    self.ping_if_quiet(&mut connection);
+                }
             }
         }
     }
@@ -242,6 +253,14 @@ impl Worker {
         assert!(earlier.is_none(), "two requests have the same id, so one would get the other's reply");
         self.shared.silent_since().get_or_insert_with(Instant::now);
         connection.writer.push(&frame);
+    }
+
+    fn ping_if_quiet(&self, connection: &mut Connection) {
+        if self.shared.silent_since().is_some_and(|since| (QUIET..SILENT).contains(&since.elapsed())) {
+            let route = self.shared.endpoint.route;
+            let ping = Request::Hello(Hello::of(route.cluster));
+            connection.writer.push_message(Kind::Request, QUIET_PING, route, &ping);
+        }
     }
 
     fn deliver(&mut self, frame: Frame) {

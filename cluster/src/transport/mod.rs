@@ -15,6 +15,7 @@ pub mod peer;
 pub(crate) mod pipeline;
 pub mod server;
 mod slots;
+pub mod socket;
 pub mod tls;
 
 #[cfg(test)]
@@ -29,6 +30,8 @@ use quorate_resolver::{Resolver, host_of};
 use quorate_storage::raft_types::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
+
+use self::socket::Socket;
 
 /// Time limit for a connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -77,10 +80,10 @@ impl Listen for Box<dyn Listen> {
 impl Listen for TcpListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, SocketAddr)>> {
         Box::pin(async move {
-            let (stream, from) = TcpListener::accept(self).await?;
+            let (stream, from) = socket::accept(self).await?;
             // Without TCP_NODELAY the connection still works, only slower.
             let _ = stream.set_nodelay(true);
-            Ok((Box::new(stream) as Box<dyn Stream>, from))
+            Ok((Box::new(Socket::new(stream)) as Box<dyn Stream>, from))
         })
     }
 }
@@ -112,7 +115,7 @@ impl Dial for TcpDial {
             let stream =
                 tokio::time::timeout(CONNECT_TIMEOUT, resolver.connect(peer)).await.map_err(late)??;
             stream.set_nodelay(true)?;
-            Ok(Box::new(stream) as Box<dyn Stream>)
+            Ok(Box::new(Socket::new(stream)) as Box<dyn Stream>)
         })
     }
 }

@@ -14,10 +14,10 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt as _};
 use quorate_service::codec;
 use quorate_storage::raft_types::NodeId;
+use quorate_storage::standby::{self, JoinHandle};
 use quorate_storage::task::panic_text;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use self::appends::Appends;
@@ -62,7 +62,7 @@ pub trait Handler: Send + Sync + 'static {
     fn knows(&self, from: NodeId) -> bool;
 
     /// Handles one request. Many calls run concurrently, and each runs to its end even if the
-    /// connection closes.
+    /// connection closes. Their tasks are covered if that of [`serve`] is: see [`standby`].
     fn handle(&self, from: NodeId, request: Request) -> BoxFuture<'_, Result<Reply, NodeError>>;
 
     /// Checks that an append of node `from` may be passed to [`Self::append`].
@@ -144,7 +144,7 @@ pub(super) async fn serve_at_most<H: Handler>(
         let (handler, mut stop) = (Arc::clone(&handler), stop.clone());
         let (acceptor, refusals) = (acceptor.clone(), Arc::clone(&refusals));
         let (slot, ended) = slots.admit(number);
-        tokio::spawn(async move {
+        standby::spawn(async move {
             let _permit = permit;
             let served = tokio::select! {
                 biased;
@@ -251,7 +251,7 @@ async fn answer_requests<H: Handler>(
                 continue;
             }
             Some(reply) = tasks.next(), if writer.frames.has_room() => {
-                writer.frames.push(&reply?);
+                writer.frames.push(&reply.map_err(io::Error::other)?);
                 continue;
             }
             written = writer.flush(), if !writer.frames.is_empty() => {
@@ -278,7 +278,7 @@ async fn answer_requests<H: Handler>(
         match (kind, checked) {
             (Kind::Reply, Ok(_)) => {}
             (Kind::Ordered, Ok(Request::StreamAppend(append))) => appends.push(sender, append, address),
-            (_, request) => tasks.push(tokio::spawn(answer(Arc::clone(handler), sender, request, address))),
+            (_, request) => tasks.push(standby::spawn(answer(Arc::clone(handler), sender, request, address))),
         }
     }
 }

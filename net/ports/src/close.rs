@@ -70,7 +70,9 @@ pub fn hang_up(stream: TcpStream, message: &[u8]) {
 /// As [`hang_up`], for a connection that may use TLS.
 pub fn hang_up_stream(stream: Stream, message: Vec<u8>) {
     let mut stream = match stream {
-        Stream::Plain(socket) => return socket.into_tcp().map_or((), |stream| hang_up(stream, &message)),
+        Stream::Plain(socket) => {
+            return socket.stream.into_tcp().map_or((), |stream| hang_up(stream, &message));
+        }
         other => other,
     };
     let Ok(permit) = LINGERING.try_acquire() else { return };

@@ -8,7 +8,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use futures_util::future::BoxFuture;
-use quorate_cluster::transport::{Listen, Stream};
+use quorate_cluster::transport::{Listen, Stream, socket};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 
@@ -88,7 +88,7 @@ impl Accept for TcpListener {
     type Connection = TcpStream;
 
     async fn connection(&self) -> io::Result<TcpStream> {
-        Ok(self.accept().await?.0)
+        Ok(socket::accept(self).await?.0)
     }
 }
 

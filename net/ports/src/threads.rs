@@ -3,7 +3,8 @@
 //! They begin *at home*, in the runtime that runs Raft and apply: waking another thread costs more
 //! than a request. While the `Demand` is high, each connection moves *away* at its next poll, to
 //! a work-stealing pool. It returns in the same way. So a connection can change threads in the
-//! middle of a request. Its socket follows it (`stream::Socket`).
+//! middle of a request. Its socket follows it (`transport::socket`). A connection that the
+//! [`standby`] thread covers stays at home, because queries can block the pool.
 //!
 //! TLS handshakes have threads of their own. So strangers cannot delay heartbeats or requests with
 //! them.
@@ -19,7 +20,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use quorate_storage::standby;
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -30,15 +33,6 @@ use self::pool::Pool;
 pub const MAX: usize = 256;
 /// With this many handshakes in progress on their first thread, further ones go to a pool.
 const MANY_HANDSHAKES: usize = 16;
-
-tokio::task_local! {
-    static AWAY: ();
-}
-
-/// Whether the current task is a connection that has left its home.
-pub(crate) fn is_away() -> bool {
-    AWAY.try_with(|()| ()).is_ok()
-}
 
 /// The threads for connections and handshakes. By default, everything runs at home. Own threads
 /// end when the last clone is dropped.
@@ -75,14 +69,14 @@ impl Threads {
         Self(Arc::new(Shared { clients, handshakes, ..Shared::default() }))
     }
 
-    /// Serves a connection in a new task. The current runtime is its home.
+    /// Serves a connection in a new task. It has the caller's home, and is covered if the caller is.
     pub fn spawn(&self, connection: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         if matches!(self.0.clients, Pool::None) {
-            return tokio::spawn(connection).abort_handle();
+            return standby::spawn_abortable(connection);
         }
         let (future, shared) = (Box::pin(connection), Arc::clone(&self.0));
         let connection = Connection { future, meter: shared.demand.meter(), moves: None, shared };
-        tokio::spawn(connection.serve()).abort_handle()
+        standby::spawn_abortable(connection.serve().map(drop))
     }
 
     /// The runtime for handshakes, if there is one. This starts its thread.
@@ -129,7 +123,7 @@ impl Connection {
         let shared = Arc::clone(&self.shared);
         loop {
             let leaving = self.stay(false).await?;
-            self = run_on(shared.clients.handle()?, AWAY.scope((), leaving.stay(true))).await??;
+            self = run_on(shared.clients.handle()?, leaving.stay(true)).await??;
         }
     }
 
@@ -148,6 +142,7 @@ impl Connection {
     fn belongs_away(&mut self) -> bool {
         let Shared { clients, demand, moves_next, .. } = &*self.shared;
         demand.is_high()
+            && !standby::is_covered()
             && *self.moves.get_or_insert_with(|| {
                 let has_turn = demand.size == Size::Large || moves_next.fetch_not(Ordering::Relaxed);
                 has_turn && clients.handle().is_some()

@@ -12,6 +12,7 @@ use std::time::Duration;
 use quorate_api::problem::code;
 use quorate_cluster::clock::{Clock as _, SystemClock};
 use quorate_cluster::repeated::Repeated;
+use quorate_cluster::transport::socket::Socket;
 use quorate_storage::task::Blocking;
 use quorate_tls::{HttpCertificate, Keyring, Subject, subject_of};
 use tokio::net::TcpStream;
@@ -21,8 +22,8 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::close::{hang_up, last_answer};
 use crate::problem::ErrorResponse;
-use crate::stalls::Stall;
-use crate::stream::{Socket, Stream};
+use crate::stalls::{Stall, StallDetector};
+use crate::stream::Stream;
 use crate::threads::Threads;
 
 /// The time limit for a handshake, from the connection's beginning.
@@ -144,7 +145,7 @@ impl Tls {
         self.begin(abort);
         let handshake = async move {
             tokio::select! {
-                secured = acceptor.accept(Socket::new(stream, stall)) => secured,
+                secured = acceptor.accept(StallDetector { stream: Socket::new(stream), stall }) => secured,
                 _ = ended => Err(io::Error::other("too many handshakes in progress")),
             }
         };

@@ -1,10 +1,15 @@
 //! Serves the connections of the HTTP API, and closes them when the server shuts down.
 //! `ports::slots` limits their number.
+//!
+//! The [`standby`] thread covers the listener, and each connection for as long as it carries only
+//! probes. So a detector gets its answers while the main thread is blocked.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
@@ -15,6 +20,7 @@ use quorate_api::problem::code;
 use quorate_ports::slots::{Acceptor, ConnectionSlot, Kind, Limits};
 use quorate_ports::socket::Listener;
 use quorate_ports::{Caller, ErrorResponse, Full, Port, RETRY_MS, closing};
+use quorate_storage::standby;
 use tokio::sync::{SemaphorePermit, watch};
 
 use super::{App, dispatch, renewals};
@@ -23,6 +29,12 @@ use crate::pipeline::Afterwards;
 /// The maximum. It is lower if the system allows few open files
 /// (docs/book/src/reference/configuration.md).
 pub(super) const LIMITS: Limits = Limits { port: "http", slots: 14_304, spare: 32, silence: 60, stall: 20 };
+/// A new connection loses its cover after this time without a probe. Each covered task makes a takeover
+/// slower.
+const FIRST_PROBE: Duration = Duration::from_secs(1);
+/// How often a probe checks whether the server is still stuck.
+const STUCK_POLL: Duration = Duration::from_millis(200);
+
 /// Whether a request is served even if all slots are taken: those of detectors and managers, and
 /// those that show the server's state.
 pub(super) fn urgent(_: &Method, uri: &Uri) -> bool {
@@ -55,8 +67,13 @@ pub(super) async fn serve(
             threads.spawn(async move {
                 // Only needed for requests without a valid token.
                 let address = app.pipeline.is_secured().then(|| stream.peer_addr()).flatten();
-                let connection = Connection { app, router, address, slot: Arc::clone(&slot) };
-                port.serve_all(stream, slot, |request, full| connection.handle(request, full)).await;
+                let connection =
+                    Connection { app, router, address, slot: Arc::clone(&slot), has_probed: false.into() };
+                tokio::select! {
+                    biased;
+                    () = port.serve_all(stream, slot, |request, full| connection.handle(request, full)) => {}
+                    never = connection.leave_unless_probed() => match never {},
+                }
             })
         });
     }
@@ -72,6 +89,7 @@ struct Connection {
     /// The client's address, if it needs a token.
     address: Option<SocketAddr>,
     slot: Arc<ConnectionSlot>,
+    has_probed: AtomicBool,
 }
 
 impl Connection {
@@ -80,6 +98,12 @@ impl Connection {
     async fn handle(&self, mut request: Request<Body>, full: Option<Full>) -> Response {
         let app = &*self.app;
         let caller = caller(app, &mut request);
+        // The check of a token reads the state.
+        if request.uri().path() == paths::HEALTH && caller.token().is_none() {
+            self.admit_probe().await;
+        } else {
+            standby::leave().await;
+        }
         let (may_stay, _spare) = match self.admit(&caller, full) {
             Ok(may_stay) => (may_stay, None),
             // Boxed, so that it takes no memory in requests for which there is room.
@@ -96,6 +120,24 @@ impl Connection {
         let is_unwelcome = response.status() == StatusCode::UNAUTHORIZED
             && app.pipeline.auth_failures().refuse(self.address).await == Afterwards::Close;
         if is_unwelcome || !may_stay || app.node.draining() { closing(response) } else { response }
+    }
+
+    /// Waits while the server is stuck, so that its detector finds it dead.
+    async fn admit_probe(&self) {
+        self.has_probed.store(true, Ordering::Relaxed);
+        while self.app.node.is_stuck() {
+            standby::sleep(STUCK_POLL).await;
+        }
+    }
+
+    async fn leave_unless_probed(&self) -> Infallible {
+        if standby::is_covered() {
+            standby::sleep(FIRST_PROBE).await;
+            if !self.has_probed.load(Ordering::Relaxed) {
+                standby::leave().await;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Counts the connection against the caller. Returns whether it may stay open after the response.

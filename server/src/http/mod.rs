@@ -58,6 +58,7 @@ use quorate_ports::tls::{self, Tls};
 use quorate_ports::transcript::Transcript;
 use quorate_ports::{ClusterHeader, ErrorResponse, Port};
 use quorate_storage::identity::valid_name;
+use quorate_storage::standby;
 use quorate_storage::state_machine::EventSink;
 use quorate_tls::{HttpCertificate, Keyring};
 use tokio::sync::{OnceCell, Semaphore, watch as watch_channel};
@@ -208,8 +209,10 @@ pub(crate) async fn serve(
         errors: AtomicU64::new(0),
         started: Instant::now(),
     });
+    let serving = connections::serve(listener, Arc::clone(&app), router(Arc::clone(&app)), port, stop);
+    let serving = app.node.standby().enter(|| standby::spawn(serving));
     tokio::select! {
-        served = connections::serve(listener, Arc::clone(&app), router(Arc::clone(&app)), port, stop) => served,
+        served = serving => served.map_err(|_| io::Error::other("its task has panicked"))?,
         never = tls::follow(app.options.certificate.clone()) => match never {},
         never = app.pipeline.follow_revocations(|| slots.tokens(), |ended| slots.end_held_by(ended)) => {
             match never {}

@@ -1,4 +1,5 @@
-//! Implements openraft's state machine and snapshot builder on [`State`].
+//! Implements openraft's state machine and snapshot builder on [`State`]. Their tasks lock the state,
+//! so they leave the [`standby`] thread first.
 
 use std::io;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use super::{Built, State};
 use crate::fs::Open;
 use crate::raft_types::{LogId, Outcomes, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::standby;
 use crate::store::FlushMeta;
 use crate::task::panic_to_error;
 
@@ -51,6 +53,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
 
     /// Flushes if necessary, and returns a handle to the flush as the snapshot.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        standby::leave().await;
         Ok(self.snapshot_of(self.state.next_snapshot().await?))
     }
 }
@@ -67,6 +70,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
+        standby::leave().await;
         // openraft does not notice if the task that runs this panics: commands would wait forever.
         panic_to_error("apply", async {
             while let Some((entry, responder)) = entries.try_next().await? {
@@ -91,6 +95,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, _: &SnapshotMeta, snapshot: SnapshotHandle) -> io::Result<()> {
+        standby::leave().await;
         match snapshot {
             SnapshotHandle::Received(built) => self.state.install(built).await.map(|_| ()),
             // At start, openraft installs its current snapshot if that is ahead of the state. It

@@ -47,7 +47,7 @@ impl State {
             if sink.is_some_and(|sink| sink.wants_events()) {
                 replica.collect_events();
             }
-            let outcomes = replica.apply(log_id, payload)?;
+            let outcomes = replica.apply(log_id, payload, &|| self.step())?;
             let events = replica.take_events();
             let at_checkpoint = replica.at_checkpoint();
             replica.freeze_checkpoint()?;

@@ -22,7 +22,7 @@ mod tests;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, TryLockError};
 use std::time::Duration;
 
 use quorate_machine::{Checkpoint, Reader, Registry};
@@ -42,6 +42,7 @@ use crate::log::DeltaLog;
 use crate::medium::Medium;
 use crate::raft_types::{LogId, StoredMembership};
 use crate::rows::{Classify, Counts};
+use crate::standby;
 use crate::store::{FlushMeta, Store};
 use crate::task::Blocking;
 
@@ -77,6 +78,15 @@ pub struct Standing {
     pub hash: u128,
     /// The size of the rows that are not flushed yet.
     pub dirty_bytes: usize,
+}
+
+/// Whether the work on a replica's state advances.
+#[derive(Debug, Clone, Copy)]
+pub struct Activity {
+    /// Grows with each delta, and each time the state is locked.
+    pub steps: u64,
+    /// Whether the state is locked now.
+    pub is_locked: bool,
 }
 
 /// Receives the events of each entry right after it was applied. See [`State::publish_to`].
@@ -150,6 +160,8 @@ struct Shared {
     log: DeltaLog,
     registry: Registry,
     replica: Mutex<Replica>,
+    /// See [`Activity::steps`].
+    steps: AtomicU64,
     /// Held while an entry is applied and while the state is replaced.
     applying: tokio::sync::Mutex<()>,
     /// While the state is being replaced, entries are skipped and applied later. Apply must not
@@ -201,6 +213,7 @@ impl State {
                 log,
                 registry,
                 replica: Mutex::new(replica),
+                steps: AtomicU64::new(0),
                 applying: tokio::sync::Mutex::default(),
                 skipping: Mutex::default(),
                 offered: AtomicBool::new(false),
@@ -290,10 +303,22 @@ impl State {
         if let Some(evidence) = self.shared.log.overwritten() {
             return Err(damaged(evidence));
         }
+        debug_assert!(!standby::is_covered(), "a covered task waits for the state");
         let replica = self.shared.replica.lock();
+        self.step();
         let replica = replica.map_err(|_| io::Error::other("the state is unusable: an apply panicked"))?;
         replica.usable()?;
         Ok(replica)
+    }
+
+    fn step(&self) {
+        self.shared.steps.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Looks at the work on the state, without waiting for it.
+    pub fn activity(&self) -> Activity {
+        let is_locked = matches!(self.shared.replica.try_lock(), Err(TryLockError::WouldBlock));
+        Activity { steps: self.shared.steps.load(Ordering::Relaxed), is_locked }
     }
 
     /// Whether both handles share one replica.

@@ -43,8 +43,13 @@ impl Replica {
     }
 
     /// Applies one committed log entry. Returns an outcome per delta, in order; none for blank and
-    /// membership entries.
-    pub(super) fn apply(&mut self, log_id: LogId, payload: &Payload) -> io::Result<Vec<Outcome>> {
+    /// membership entries. Calls `step` before each delta.
+    pub(super) fn apply(
+        &mut self,
+        log_id: LogId,
+        payload: &Payload,
+        step: &dyn Fn(),
+    ) -> io::Result<Vec<Outcome>> {
         assert!(self.applied.as_ref() < Some(&log_id), "{log_id} is applied after {:?}", self.applied);
         let outcomes = match payload {
             Payload::Blank => Vec::new(),
@@ -54,7 +59,8 @@ impl Replica {
             }
             Payload::Normal(deltas) => {
                 let (revision, time) = (self.machine.revision(), self.machine.time());
-                let outcomes = self.machine.apply(&mut self.rows, &deltas.0).map_err(damaged)?;
+                let outcomes =
+                    self.machine.apply_in_steps(&mut self.rows, &deltas.0, step).map_err(damaged)?;
                 assert_eq!(
                     self.machine.revision(),
                     revision + outcomes.len() as u64,

@@ -16,8 +16,8 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::SnapshotOf;
 use quorate_storage::raft_types::{Entry, LogId, Payload, SnapshotMeta, TypeConfig, Vote, term_of};
+use quorate_storage::standby::timeout;
 use quorate_storage::state_machine::{INCOMING, SnapshotHandle, State};
-use tokio::time::timeout;
 
 use super::fencing::Fencing;
 use super::snapshot_receiver;
@@ -136,7 +136,7 @@ impl Follower {
         let (vote, raft) = (request.vote, &self.core.raft);
         let mut answer =
             pin!(async { raft.append_entries(request).await.map_err(|e| self.lifecycle.fatal(e)) });
-        if let Ok(answer) = timeout(self.core.timing.heartbeat / 5, &mut answer).await {
+        if let Some(answer) = timeout(self.core.timing.heartbeat / 5, &mut answer).await {
             return answer;
         }
         // The core handles this query after the heartbeat. If it refused the heartbeat, its answer

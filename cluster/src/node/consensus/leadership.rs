@@ -13,7 +13,8 @@ use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::VoteRequest;
 use quorate_storage::raft_types::{NodeId, Vote, log_id};
-use tokio::time::{Instant, timeout};
+use quorate_storage::standby::{self, sleep, timeout};
+use tokio::time::Instant;
 
 use super::fencing::Fencing;
 use crate::error::{Code, NodeError};
@@ -95,7 +96,7 @@ impl Leadership {
         sometimes::TRANSFER.reach();
         // This runs in the background, because it must finish even if the caller stops waiting.
         // Otherwise the primary would stay in the transfer and do nothing more.
-        tokio::spawn(end_transfer(core.raft.clone(), core.id, target, term));
+        core.standby.enter(|| standby::spawn(end_transfer(core.raft.clone(), core.id, target, term)));
         let deadline = Instant::now() + TRANSFER_TIMEOUT;
         while core.leader() != Some(target) {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -152,11 +153,16 @@ impl Leadership {
                 let last_resort = last_resort.filter(|_| self.admission.disk_works());
                 return last_resort.ok_or_else(|| self.no_target(name, named, &unfit));
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            sleep(RETRY_PAUSE).await;
             // Their status may have been outdated, so ask them again.
             unfit.clear();
             last_resort = None;
         }
+    }
+
+    /// Whether another server could take over now. One that is blocked cannot report its status.
+    pub(crate) async fn has_target(&self) -> bool {
+        self.target("", &BTreeSet::new()).await.is_ok()
     }
 
     /// Whether the disk of a member works. Returns `None` if it does not say.
@@ -234,13 +240,13 @@ impl Leadership {
             return;
         }
         match timeout(limit, self.transfer("")).await {
-            Ok(Ok(())) => {
+            Some(Ok(())) => {
                 let leader = self.core.leader();
                 let to = leader.map_or_else(|| "unknown".to_owned(), |id| self.core.name_of(id));
                 tracing::info!(to, "leadership transferred");
             }
-            Ok(Err(e)) => tracing::warn!(error = %e, "leadership transfer failed"),
-            Err(_) => tracing::warn!(error = "timed out", "leadership transfer failed"),
+            Some(Err(e)) => tracing::warn!(error = %e, "leadership transfer failed"),
+            None => tracing::warn!(error = "timed out", "leadership transfer failed"),
         }
     }
 
@@ -350,7 +356,7 @@ pub(crate) async fn leave_full_disk(leadership: Arc<Leadership>) {
 }
 
 /// Keeps a witness, and a server whose state differs, from leading as long as another server can
-/// lead. A server whose disk does not work also lets the others stand for election first.
+/// lead. A server that is stuck, or whose disk does not work, lets the others stand for election first.
 pub(crate) async fn avoid_leading(leadership: Arc<Leadership>) {
     let Leadership { core, lifecycle, admission, .. } = &*leadership;
     let mut leaderless: Option<Instant> = None;
@@ -358,7 +364,7 @@ pub(crate) async fn avoid_leading(leadership: Arc<Leadership>) {
     let mut logged = false;
     loop {
         let may_lead = !core.info.witness && lifecycle.differs().is_none();
-        if may_lead && admission.disk_works() {
+        if may_lead && admission.disk_works() && !lifecycle.is_stuck() {
             if std::mem::take(&mut restricted) {
                 core.raft.runtime_config().elect(lifecycle.check_fence().is_ok());
             }
@@ -384,7 +390,7 @@ pub(crate) async fn avoid_leading(leadership: Arc<Leadership>) {
                 tracing::warn!(%error, "no other server can lead yet, keeping leadership");
             }
             // Pause, because each attempt delays the writes.
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            sleep(RETRY_INTERVAL).await;
         }
         core.leader_may_change(POLL).await;
     }

@@ -7,9 +7,11 @@
 //! | `fencing` | stops servers that lost entries which they had acknowledged | the fence file |
 //! | `leadership` | transfers leadership | – |
 //! | `hung_disk` | moves leadership away from a primary that cannot write | – |
+//! | `watchdog` | notices a command, query or hook that does not return | – |
 
 pub(super) mod fencing;
 pub(super) mod follower;
 pub(super) mod hung_disk;
 pub(super) mod leadership;
 pub(super) mod snapshot_receiver;
+pub(super) mod watchdog;

@@ -11,6 +11,7 @@ use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant as _, RaftMetrics};
 use quorate_storage::identity::Identity;
 use quorate_storage::raft_types::{NodeId, NodeInfo, TypeConfig};
+use quorate_storage::standby::{self, Standby};
 use quorate_storage::state_machine::StateMachine;
 use quorate_text::shell;
 use tokio::sync::watch;
@@ -42,6 +43,7 @@ pub(crate) struct Core {
     pub(crate) info: NodeInfo,
     pub(crate) timing: Timing,
     pub(crate) raft: Raft,
+    pub(crate) standby: Standby,
     /// A receiver that is kept, because each request reads the metrics and creating a receiver is
     /// slower than reading.
     pub(crate) metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
@@ -81,6 +83,7 @@ impl Core {
             timing,
             metrics: raft.metrics(),
             raft,
+            standby: network.standby.clone(),
             started,
             heard: Mutex::default(),
             removed: watch::Sender::new(None),
@@ -241,7 +244,7 @@ impl Core {
                 }
             }
         };
-        let _ = stages::during(Stage::Primary, tokio::time::timeout(limit, changes)).await;
+        let _ = stages::during(Stage::Primary, standby::timeout(limit, changes)).await;
     }
 
     /// Returns as soon as a node other than `id` is known to be the leader.
@@ -282,7 +285,7 @@ impl Core {
     pub(crate) async fn pace(&self, period: Duration) {
         let now = Instant::now();
         let passed = (now - self.started).as_nanos() % period.as_nanos();
-        tokio::time::sleep_until(now + period - Duration::from_nanos(passed as u64)).await;
+        standby::sleep_until(now + period - Duration::from_nanos(passed as u64)).await;
     }
 
     /// Records whether this server was removed from the cluster.

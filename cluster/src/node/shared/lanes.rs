@@ -63,7 +63,7 @@ impl Lanes {
     /// Creates a separate lane to an address, for node `id`. With id 0, any node may answer.
     pub(crate) fn dial_anew(&self, id: NodeId, peer: String) -> Lane {
         let route = Route { cluster: self.network.cluster, from: self.network.node, to: id };
-        Lane::new(Arc::clone(&self.network.dial), peer, route)
+        self.network.standby.enter(|| Lane::new(Arc::clone(&self.network.dial), peer, route))
     }
 
     /// Creates a separate link to a member, for a snapshot.

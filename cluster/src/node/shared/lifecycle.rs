@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quorate_storage::task;
+use quorate_storage::{standby, task};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -29,6 +29,8 @@ pub(crate) struct Lifecycle {
     /// Whether this server is fenced: it lost entries that it had acknowledged, so it no longer
     /// votes or serves.
     fenced: AtomicBool,
+    /// Whether a command, a query or a hook does not return.
+    stuck: AtomicBool,
     /// The checkpoint at which this server's state hash differed from the majority's; 0 if there is
     /// none.
     differs_at: AtomicU64,
@@ -43,6 +45,7 @@ impl Lifecycle {
             draining: AtomicBool::new(false),
             recovered: AtomicBool::new(false),
             fenced: AtomicBool::new(false),
+            stuck: AtomicBool::new(false),
             differs_at: AtomicU64::new(0),
         }
     }
@@ -58,7 +61,17 @@ impl Lifecycle {
             }
         };
         let lifecycle = Arc::clone(self);
-        task::spawn_vital(name, until_stop, move |cause| lifecycle.fail(cause));
+        standby::spawn(task::vital(name, until_stop, move |cause| lifecycle.fail(cause)));
+    }
+
+    /// Like [`Self::run`], for a task that continues while the main thread is blocked. It must keep the
+    /// rules of [`standby`].
+    pub(crate) fn cover(
+        self: &Arc<Self>,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.core.standby.enter(|| self.run(name, task));
     }
 
     /// Ends all tasks.
@@ -126,6 +139,15 @@ impl Lifecycle {
     /// Records that this server has caught up with the cluster.
     pub(crate) fn recover(&self) {
         self.recovered.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.stuck.load(Ordering::Relaxed)
+    }
+
+    /// Records whether this server is stuck. Returns the previous value.
+    pub(crate) fn note_stuck(&self, is_stuck: bool) -> bool {
+        self.stuck.swap(is_stuck, Ordering::Relaxed)
     }
 
     /// Fences this server: from now on it neither votes nor serves.

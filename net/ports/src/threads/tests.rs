@@ -85,7 +85,7 @@ async fn a_socket_that_is_away_needs_nothing_from_its_home() {
         let byte = server.read_u8().await?;
         server.write_u8(byte).await
     };
-    threads.0.clients.handle().unwrap().spawn(AWAY.scope((), echo));
+    threads.0.clients.handle().unwrap().spawn(echo);
     // From here on, the thread at home is blocked.
     let mut client = client.into_std().unwrap();
     client.set_nonblocking(false).unwrap();
