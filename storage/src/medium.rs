@@ -28,7 +28,7 @@ impl Default for Medium {
 impl Medium {
     /// Keeps the files on `fs`.
     pub fn new(fs: Arc<dyn FileSystem>) -> Self {
-        let blocking = if fs.is_simulated() { Blocking::Inline } else { Blocking::Pool };
+        let blocking = Blocking::of(&*fs);
         Self { fs, blocking }
     }
 

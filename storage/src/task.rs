@@ -13,6 +13,8 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use tokio::task::JoinHandle;
 
+use crate::fs::FileSystem;
+
 /// The pause between a panic and the next attempt.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -28,6 +30,11 @@ pub enum Blocking {
 }
 
 impl Blocking {
+    /// Where the operations of `fs` run.
+    pub(crate) fn of(fs: &dyn FileSystem) -> Self {
+        if fs.is_simulated() { Self::Inline } else { Self::Pool }
+    }
+
     /// Runs `work`.
     ///
     /// # Errors

@@ -6,7 +6,6 @@
 //! would continue with a state that differs from the primary's.
 
 use std::io;
-use std::ops::ControlFlow;
 use std::sync::PoisonError;
 
 use super::{DeltaLog, State, describe};
@@ -46,7 +45,7 @@ impl DeltaLog {
         let Some(theirs) = theirs.take_while(|id| id.index <= committed.index).last() else { return Ok(()) };
         let ours = match theirs.index == committed.index {
             true => Some(committed),
-            false => entry_id(&state, theirs.index),
+            false => state.log.log_id(theirs.index),
         };
         match ours.filter(|ours| *ours != theirs) {
             None => Ok(()),
@@ -78,7 +77,7 @@ impl DeltaLog {
         let marked = log.committed.max(log.purged);
         // An installed snapshot can be ahead of the log. The log may then contain entries that were
         // never committed.
-        let applied = applied.filter(|id| Some(*id) > marked && entry_id(state, id.index) == Some(*id));
+        let applied = applied.filter(|id| Some(*id) > marked && state.log.log_id(id.index) == Some(*id));
         marked.max(applied)
     }
 
@@ -97,13 +96,4 @@ impl DeltaLog {
         self.inner.progress.fail(&io::Error::other(evidence.clone()));
         evidence
     }
-}
-
-pub(super) fn entry_id(state: &State, index: u64) -> Option<LogId> {
-    let mut found = None;
-    let read = state.log.read(index, index + 1, |entry| {
-        found = Some(entry.log_id);
-        ControlFlow::Break(())
-    });
-    read.ok().and(found)
 }

@@ -24,7 +24,7 @@ mod tests;
 
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, ControlFlow, RangeBounds};
+use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -35,12 +35,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use self::commit_times::CommitTimes;
-use self::extent::{Extent, payload_size};
+use self::extent::Extent;
 use self::group_commit::{SyncCallback, SyncProgress, failed};
 pub(crate) use self::mark::FILE as MARK_FILE;
 use self::mark::MarkFile;
 pub(crate) use self::renewal::{DAMAGED as DAMAGED_DIR, begin_after};
-use self::segments::{SegmentLog, Writer};
+use self::segments::{Page, SegmentLog, Writer};
 pub(crate) use self::segments::{intact_batches, segment_number};
 pub use self::tail::{LostTail, TornTail};
 use crate::observer::Observer;
@@ -210,7 +210,7 @@ impl DeltaLog {
     /// Whether the entry `id` is in the log, but not on disk yet.
     pub fn awaits_sync(&self, id: LogId) -> bool {
         let state = self.inner.lock();
-        self.synced().last < Some(id) && committed::entry_id(&state, id.index) == Some(id)
+        self.synced().last < Some(id) && state.log.log_id(id.index) == Some(id)
     }
 
     /// The first and last index that can be read, or `None` if the log is empty.
@@ -254,17 +254,24 @@ impl DeltaLog {
     }
 
     fn read_bounded(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
-        let mut entries = Vec::new();
-        let mut bytes = 0;
-        self.inner.lock().log.read(from, to, |entry| {
-            bytes += payload_size(&entry.payload);
-            if bytes > max_bytes && !entries.is_empty() {
-                return ControlFlow::Break(());
+        loop {
+            let Page { on_disk, cached } = self.inner.lock().log.page(from, to, max_bytes);
+            let Some(on_disk) = on_disk else { return Ok(cached) };
+            match on_disk.read() {
+                Ok(entries) => return Ok(entries.into_iter().chain(cached).collect()),
+                Err(error) if on_disk.is_in(&self.inner.lock().log) => return Err(error),
+                // A purge or a truncation has overtaken the read.
+                Err(_) => {}
             }
-            entries.push(entry);
-            ControlFlow::Continue(())
-        })?;
-        Ok(entries)
+        }
+    }
+
+    /// Like [`Self::read_bounded`], but another thread waits for the disk.
+    async fn fetch(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
+        let Page { on_disk, cached } = self.inner.lock().log.page(from, to, max_bytes);
+        let Some(on_disk) = on_disk else { return Ok(cached) };
+        let log = self.clone();
+        on_disk.blocking().run(move || log.read_bounded(from, to, max_bytes)).await?
     }
 
     /// Runs `write` on the log. It returns the new end of the log, or `None` if nothing was
@@ -323,7 +330,7 @@ impl RaftLogReader<TypeConfig> for DeltaLog {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (from, to) = half_open(&range);
-        self.read_bounded(from, to, usize::MAX)
+        self.fetch(from, to, usize::MAX).await
     }
 
     /// Reads the entries to apply, page by page. openraft's default reads them all at once, which
@@ -361,7 +368,7 @@ impl RaftLogReader<TypeConfig> for DeltaLog {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start, end)
+        self.fetch(start, end, MAX_READ_BYTES).await
     }
 }
 

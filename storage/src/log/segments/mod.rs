@@ -13,22 +13,22 @@
 mod batch;
 mod disk;
 mod index;
+mod page;
 mod recovery;
 mod writer;
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use openraft::AsyncRuntime as _;
 use rand::RngExt as _;
 
-use self::batch::{HEADER, Header, padded, push_entry, read_entry};
+use self::batch::{HEADER, Header, padded, push_entry};
 pub(crate) use self::disk::segment_number;
-use self::index::{Index, Location};
+use self::index::Index;
+pub(super) use self::page::Page;
 use self::recovery::Recovered;
 pub(crate) use self::recovery::intact_batches;
 pub(super) use self::writer::Writer;
@@ -186,7 +186,6 @@ impl Found {
             max_size,
             files,
             begun: segment,
-            reader: RefCell::new(None),
         };
         Ok((log, writer, torn))
     }
@@ -216,8 +215,6 @@ pub(super) struct SegmentLog {
     files: VecDeque<(u64, u64)>,
     /// The number of the newest file that exists for certain.
     begun: u64,
-    /// The file from which the last entry was read.
-    reader: RefCell<Option<(u64, Box<dyn File>)>>,
 }
 
 impl SegmentLog {
@@ -254,50 +251,12 @@ impl SegmentLog {
         batch
     }
 
-    fn read_from_disk(&self, location: &Location) -> io::Result<Entry> {
-        sometimes::READ_FROM_DISK.reach();
-        let mut reader = self.reader.borrow_mut();
-        let file = match &mut *reader {
-            Some((segment, file)) if *segment == location.segment => file,
-            other => {
-                let file = self.fs.open(&self.dir.join(disk::name(location.segment)), Open::READ)?;
-                &mut other.insert((location.segment, file)).1
-            }
-        };
-        let mut record = vec![0; location.span.length as usize];
-        file.read_exact_at(&mut record, u64::from(location.span.offset))?;
-        read_entry(&record)
-    }
-
     pub(super) fn extent(&self) -> Extent {
         self.extent.clone()
     }
 
-    /// Passes the entries `from..to` to `each` in order, until it breaks.
-    pub(super) fn read(
-        &self,
-        from: u64,
-        to: u64,
-        mut each: impl FnMut(Entry) -> ControlFlow<()>,
-    ) -> io::Result<()> {
-        let range = self.index.range();
-        for index in from.max(range.start)..to.min(range.end) {
-            let Some((log_id, (location, payload))) = self.index.log_id(index).zip(self.index.get(index))
-            else {
-                break;
-            };
-            let entry = match payload {
-                Some(payload) => Entry { log_id, payload: payload.clone() },
-                None => self.read_from_disk(&location)?,
-            };
-            if entry.log_id != log_id {
-                return Err(damaged(format!("entry {} is on disk in place of {log_id}", entry.log_id)));
-            }
-            if each(entry).is_break() {
-                break;
-            }
-        }
-        Ok(())
+    pub(super) fn log_id(&self, index: u64) -> Option<LogId> {
+        self.index.log_id(index)
     }
 
     pub(super) fn append(&mut self, entries: impl IntoIterator<Item = Entry>) -> io::Result<u64> {

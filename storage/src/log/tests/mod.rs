@@ -128,6 +128,28 @@ async fn entries_evicted_from_the_cache_are_read_from_disk() {
 }
 
 #[tokio::test]
+async fn a_read_that_waits_for_the_disk_blocks_nothing_and_survives_a_purge() {
+    let dir = tempfile::tempdir().unwrap();
+    let small = LogOptions { chunk_bytes: 4 << 10, cache_bytes: 1 << 10 };
+    let (mut log, _) = DeltaLog::open(dir.path(), &small).unwrap();
+    let all: Vec<Entry> = (0..50).map(|index| entry_of(1, index, 200)).collect();
+    for some in all.chunks(10) {
+        append(&mut log, some.to_vec()).await;
+    }
+    // Opening a named pipe waits until it has a writer.
+    let (pipe, file) = (dir.path().join("pipe"), files(&dir).remove(0));
+    rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
+    std::fs::remove_file(&file).unwrap();
+    std::fs::hard_link(&pipe, &file).unwrap();
+    let mut reader = log.clone();
+    let mut reading = Box::pin(reader.limited_get_log_entries(0, 50));
+    assert!(tokio::time::timeout(Duration::from_millis(100), &mut reading).await.is_err());
+    log.purge(log_id(1, 29)).await.unwrap();
+    let _writer = OpenOptions::new().read(true).write(true).open(&pipe).unwrap();
+    assert_eq!(reading.await.unwrap(), all[30..]);
+}
+
+#[tokio::test]
 async fn a_sync_that_is_dropped_ends_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(&dir);

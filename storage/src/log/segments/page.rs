@@ -1,0 +1,85 @@
+//! Entries that were selected under the log's lock, and are read without it. Each heartbeat needs that
+//! lock.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::batch::read_entry;
+use super::index::Location;
+use super::{SegmentLog, disk};
+use crate::fs::{FileSystem, Open};
+use crate::log::extent::payload_size;
+use crate::log::tail::damaged;
+use crate::raft_types::{Entry, LogId};
+use crate::sometimes;
+use crate::task::Blocking;
+
+/// Consecutive entries. The cache has the newest ones, so those on disk come first.
+pub(in crate::log) struct Page {
+    pub(in crate::log) on_disk: Option<OnDisk>,
+    pub(in crate::log) cached: Vec<Entry>,
+}
+
+/// At least one entry that is not in the cache.
+pub(in crate::log) struct OnDisk {
+    fs: Arc<dyn FileSystem>,
+    dir: PathBuf,
+    entries: Vec<(LogId, Location)>,
+}
+
+impl SegmentLog {
+    /// Selects the entries `from..to`, up to about `max_bytes`, but at least one if any exists.
+    pub(in crate::log) fn page(&self, from: u64, to: u64, max_bytes: usize) -> Page {
+        let (mut entries, mut cached, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let range = self.index.range();
+        let first = from.max(range.start);
+        let found =
+            (first..to.min(range.end)).map_while(|index| self.log_id(index).zip(self.index.get(index)));
+        for (log_id, (location, payload)) in found {
+            bytes += payload.map_or(location.span.length as usize, payload_size);
+            match payload {
+                _ if bytes > max_bytes && log_id.index > first => break,
+                Some(payload) => cached.push(Entry { log_id, payload: payload.clone() }),
+                None => entries.push((log_id, location)),
+            }
+        }
+        let on_disk = (!entries.is_empty()).then(|| OnDisk {
+            fs: Arc::clone(&self.fs),
+            dir: self.dir.clone(),
+            entries,
+        });
+        Page { on_disk, cached }
+    }
+}
+
+impl OnDisk {
+    pub(in crate::log) fn blocking(&self) -> Blocking {
+        Blocking::of(&*self.fs)
+    }
+
+    /// Whether `log` still has the entries. Otherwise it may have deleted or reused their files.
+    pub(in crate::log) fn is_in(&self, log: &SegmentLog) -> bool {
+        self.entries
+            .iter()
+            .all(|(id, location)| log.index.get(id.index).is_some_and(|(now, _)| now == *location))
+    }
+
+    pub(in crate::log) fn read(&self) -> io::Result<Vec<Entry>> {
+        sometimes::READ_FROM_DISK.reach();
+        let mut entries = Vec::with_capacity(self.entries.len());
+        for run in self.entries.chunk_by(|(_, a), (_, b)| a.segment == b.segment) {
+            let file = self.fs.open(&self.dir.join(disk::name(run[0].1.segment)), Open::READ)?;
+            for (log_id, Location { span, .. }) in run {
+                let mut record = vec![0; span.length as usize];
+                file.read_exact_at(&mut record, u64::from(span.offset))?;
+                let entry = read_entry(&record)?;
+                if entry.log_id != *log_id {
+                    return Err(damaged(format!("entry {} is on disk in place of {log_id}", entry.log_id)));
+                }
+                entries.push(entry);
+            }
+        }
+        Ok(entries)
+    }
+}
