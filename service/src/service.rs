@@ -44,7 +44,8 @@ pub trait Service: Send + Sync + 'static {
     type Answer: Serialize + Send;
 
     /// Applies one command. It should take far less than 50 µs, even with a large state. Up to
-    /// 4,096 commands run without a pause, on the thread that also sends heartbeats.
+    /// 4,096 commands run without a pause, and all other requests wait for them. After 5 s in one
+    /// command, the server counts as stuck.
     ///
     /// # Errors
     /// A [`Refusal`], if the command is not allowed, such as a purchase without enough stock. It is

@@ -1,7 +1,7 @@
 //! Registers: texts by name. An absent register is null, which differs from the empty text.
 //!
 //! - A register holds at most 256 KiB. An append copies the text, and one log entry may hold 4,096
-//!   appends, which must not delay the node's heartbeats.
+//!   appends, for which all other requests wait.
 //! - Replies and events are stored and sent many times, so they include a text only up to 1 KiB.
 //!   For a longer text they have null and its `length`. `get` and `list` always return whole texts.
 //!   The reply to an append omits the previous text, because the new text begins with it.

@@ -99,7 +99,7 @@ impl Bodies {
     }
 }
 
-/// [`input::in_utf8`]. A long conversion on the node's own thread would delay its heartbeats.
+/// [`input::in_utf8`]. A long conversion on the node's own thread would delay other requests.
 async fn in_utf8(body: Bytes, blocking: Blocking) -> Result<Bytes, ErrorResponse> {
     if input::is_plain(&body) {
         return Ok(body);

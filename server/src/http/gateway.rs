@@ -240,7 +240,7 @@ fn of_session(session: CommandHeaders, outcomes: &[Outcome]) -> Option<ErrorResp
 }
 
 /// Runs `work` on a blocking thread if it is `large`: long work on the node's own thread would
-/// delay its heartbeats.
+/// delay other requests.
 pub(super) async fn aside<R: Send + 'static>(
     app: &App,
     large: bool,
