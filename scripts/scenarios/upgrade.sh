@@ -8,9 +8,9 @@
 # RELEASE is a commit or the path of a program, with an earlier cluster version. The script upgrades
 # it to this build, or to QUORATE_BIN.
 #
-# Without RELEASE, it does that for 0.2.0 (e4a6112). Then it upgrades the newest release in RELEASES.md
-# to a test build with higher versions (tests/programs/). If QUORATE_BIN is set, it only upgrades that
-# program to the test build.
+# Without RELEASE, it does that for 0.2.0 (e4a6112) and for the newest release in RELEASES.md. Then it
+# upgrades this build to a test build with higher versions (tests/programs/). If QUORATE_BIN is set, it
+# only upgrades that program to the test build.
 #
 # Builds each commit once, in target/releases/. Exit codes: 0 passed, 1 failed.
 set -euo pipefail
@@ -45,17 +45,23 @@ cluster_version() { "$1" --version | sed -n 's/^cluster version //p'; }
 # `next` is the cluster version after the upgrade, and `novelty` a command that needs it.
 if [[ -n $release ]]; then
     upgrade_from "$release"
-    new=$BIN next=$(cluster_version "$BIN") novelty=v1/locks/create_lease
+    new=$BIN next=$(cluster_version "$BIN")
+    novelty() { quorate cluster set remove-after 12h --servers "http://$HOST:8001"; }
     (($(cluster_version "$old") < next)) || die "$release has the cluster version of this build; run this script without RELEASE"
 else
     old=$BIN
     if [[ -z ${QUORATE_BIN:-} ]]; then
         "$ROOT/scripts/scenarios/upgrade.sh" "$(first_release)"
         upgrade_from "$(newest_release "$ROOT")"
+        if (($(cluster_version "$old") < $(cluster_version "$BIN"))); then
+            "$ROOT/scripts/scenarios/upgrade.sh" "$old"
+            old=$BIN
+        fi
     fi
     new=$(next_version)
     # The test build supports one version more than it prints.
-    next=$(($(cluster_version "$new") + 1)) novelty=v1/novelty/touch
+    next=$(($(cluster_version "$new") + 1))
+    novelty() { request 1 v1/novelty/touch --fail-with-body -d '{}'; }
 fi
 # Servers purge their logs at each checkpoint, so a new replica needs a snapshot.
 export QUORATE_LOG_KEEP=0
@@ -114,8 +120,8 @@ switch 1 "$new"
 crash 1 "$new"
 crash 2 "$old"
 soon cannot_finalize
-soon led_by 1 prints 'upgrade finalize' request 1 "$novelty" -d '{}'
-ok "the new service waits for the end of the upgrade"
+soon led_by 1 prints 'upgrade finalize' novelty
+ok "the new command waits for the end of the upgrade"
 if [[ -z $release ]]; then
     soon led_by 1 prints 'a reworded text' quorate client cas 7 8 --counter other --session remembers
     ok "the new wording is in use"
@@ -138,7 +144,7 @@ for n in 1 2 3; do switch "$n" "$new"; done
 step "5. Finalize"
 soon quorate cluster upgrade finalize
 soon prints "the cluster version is $next" quorate cluster upgrade status
-soon request 1 "$novelty" --fail -d '{}'
+soon novelty
 load_continues
 check_load
 # Tests set QUORATE_BIN. They share the machine, so their times mean nothing.
