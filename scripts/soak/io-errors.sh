@@ -1,0 +1,14 @@
+#!/usr/bin/env bash
+# Tests that no failed file operation loses data: io-errors.sh
+#
+# Fails each file operation of a flush, a snapshot, an install, a conversion, a compaction, a start
+# and a stop in turn (storage/tests/it/io_errors/). Records the run in target/soak/io-errors.log.
+set -euo pipefail
+
+cd "$(dirname "$0")/../.."
+record=target/soak/io-errors.log
+mkdir -p target/soak
+
+QUORATE_IO_ERRORS=all cargo test -p quorate-storage --test it -- io_errors::in_ --show-output | tee "$record"
+awk '/ injected errors in / { errors += $2; cases += $6 }
+    END { print errors " injected errors in " cases " cases, nothing lost" }' "$record"
