@@ -242,10 +242,15 @@ fn catching<R>(dir: &Path, what: &str, call: impl FnOnce() -> io::Result<R>) -> 
     let before = CATCHING.replace(true);
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(call));
     CATCHING.set(before);
-    match result {
-        Ok(result) => result.map_err(|e| failed_to(dir, what, e.kind(), &e.to_string())),
-        Err(panic) => Err(failed_to(dir, what, io::ErrorKind::InvalidData, panic_text(&*panic))),
-    }
+    let result = result.unwrap_or_else(|panic| Err(error_of_panic(panic_text(&*panic))));
+    result.map_err(|e| failed_to(dir, what, e.kind(), &e.to_string()))
+}
+
+/// A panic of sled means damage, unless sled has unwrapped an error of the operating system. A
+/// server that takes intact tables for damaged would set them aside.
+fn error_of_panic(text: &str) -> io::Error {
+    let code = text.split_once("Os { code: ").and_then(|(_, rest)| rest.split_once(',')?.0.parse().ok());
+    code.map_or_else(|| damaged(text.to_owned()), io::Error::from_raw_os_error)
 }
 
 /// Rewrites an error of sled: names the store, and removes the source location before the cause.

@@ -224,3 +224,12 @@ fn a_new_log_of_the_journal_is_durable_before_the_position_names_it() {
     assert!(synced.any(|it| it.path == operations[created].path), "{operations:#?}");
     assert!(synced.any(|it| it.path.ends_with("/metadata")), "{operations:#?}");
 }
+
+/// sled panics if it can neither read a page nor find out the length of its file.
+#[test]
+fn a_disk_that_cannot_be_read_does_not_count_as_damaged() {
+    let rig = Rig::new(Scenario::Start);
+    let operations = rig.case(NO_FAULT, false).unwrap();
+    let after = operations.iter().position(|it| it.name == "read" && it.path.contains("/slabs/")).unwrap();
+    rig.case(Fault { after, errno: libc::EIO, lasts: true }, false).unwrap();
+}
