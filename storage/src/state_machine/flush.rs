@@ -89,6 +89,8 @@ impl State {
                     Some(held) => (true, held, store),
                     None if replica.applied() == last.applied.as_ref() => return Ok(last),
                     None if replica.rows().is_frozen() => {
+                        // The first error decides the exit code, even if only a backup has seen it.
+                        store.check_writable()?;
                         let text = "an earlier flush failed; restart the server to replay the log";
                         return Err(io::Error::other(text));
                     }

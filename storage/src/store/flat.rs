@@ -33,7 +33,7 @@ struct Contents {
     separates_values: bool,
     rows: BTreeMap<Bytes, Bytes>,
     #[serde(skip)]
-    has_failed: bool,
+    failure: Option<(io::ErrorKind, String)>,
 }
 
 impl FlatStore {
@@ -115,13 +115,15 @@ impl Store for FlatStore {
     }
 
     fn sync(&self) -> io::Result<()> {
-        if self.contents().has_failed {
-            return Err(io::Error::other("an earlier write has failed"));
-        }
+        self.check_writable()?;
         let record = codec::encode(&*self.contents());
         let file = [&crc32fast::hash(&record).to_le_bytes()[..], &record].concat();
         files::write_atomically(&*self.fs, &self.dir.join(FILE), &file)
-            .inspect_err(|_| self.contents().has_failed = true)
+            .inspect_err(|e| self.contents().failure = Some((e.kind(), e.to_string())))
+    }
+
+    fn check_writable(&self) -> io::Result<()> {
+        self.contents().failure.clone().map_or(Ok(()), |(kind, text)| Err(io::Error::new(kind, text)))
     }
 
     fn separates_values(&self) -> bool {

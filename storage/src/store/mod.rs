@@ -120,6 +120,12 @@ pub trait Store: Send {
     /// If the sync fails.
     fn sync(&self) -> io::Result<()>;
 
+    /// Checks that no write has failed. Waits for a running one.
+    ///
+    /// # Errors
+    /// The error of the write that has failed.
+    fn check_writable(&self) -> io::Result<()>;
+
     /// Whether large values are kept apart from other rows.
     fn separates_values(&self) -> bool;
 

@@ -182,6 +182,10 @@ impl Store for SledStore {
         self.write("sync", Writer::sync)
     }
 
+    fn check_writable(&self) -> io::Result<()> {
+        self.write("write", Ok)
+    }
+
     fn separates_values(&self) -> bool {
         self.shared.values.get().is_some()
     }

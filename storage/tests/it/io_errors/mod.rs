@@ -114,14 +114,19 @@ impl Rig {
         if output.status.success() { Ok(()) } else { Err(format!("{}: {said}", output.status)) }
     }
 
-    fn case(&self, fault: Fault, stops: bool) -> Result<Vec<Operation>, String> {
+    fn run(&self, fault: Fault, stops: bool) -> Result<(Outcome, Vec<Operation>), String> {
         let [original, dir, report] = ["original", "server", "server.json"].map(|name| self.path(name));
         // They do not exist before the first case.
         let _ = (std::fs::remove_dir_all(&dir), std::fs::remove_file(&report));
         assert!(Command::new("cp").arg("-a").args([original, dir]).status().unwrap().success());
         let end = self.spawn("server", Task::Run { fault, stops }).unwrap_err();
         let report = std::fs::read(report).map_err(|_| end)?;
-        let (outcome, operations): (Outcome, Vec<Operation>) = serde_json::from_slice(&report).unwrap();
+        Ok(serde_json::from_slice(&report).unwrap())
+    }
+
+    /// Runs the scenario, and checks what it has left.
+    fn case(&self, fault: Fault, stops: bool) -> Result<Vec<Operation>, String> {
+        let (outcome, operations) = self.run(fault, stops)?;
         let failed = operations.get(fault.after);
         assert!(failed.is_some() || outcome.error.is_none(), "an error without a fault: {outcome:?}");
         let checked = self.spawn("server", Task::Check(outcome.clone()));
@@ -232,4 +237,13 @@ fn a_disk_that_cannot_be_read_does_not_count_as_damaged() {
     let operations = rig.case(NO_FAULT, false).unwrap();
     let after = operations.iter().position(|it| it.name == "read" && it.path.contains("/slabs/")).unwrap();
     rig.case(Fault { after, errno: libc::EIO, lasts: true }, false).unwrap();
+}
+
+#[test]
+fn a_later_flush_reports_the_error_of_the_one_that_failed() {
+    let rig = Rig::new(Scenario::Snapshot);
+    let operations = rig.case(NO_FAULT, false).unwrap();
+    let after = operations.iter().position(|it| it.name == "write" && it.path.ends_with("/values")).unwrap();
+    let (outcome, _) = rig.run(Fault { after, errno: libc::ENOSPC, lasts: false }, false).unwrap();
+    assert!(outcome.error.unwrap().contains("(os error 28)"));
 }
