@@ -9,4 +9,5 @@ mod names;
 mod nodes;
 mod partitions;
 mod secured;
+mod tables;
 mod volumes;
