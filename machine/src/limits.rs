@@ -7,9 +7,10 @@ use quorate_service::tables::draft::{self, Changes, Draft};
 use quorate_service::tables::{Damage, Rows, Tables};
 use quorate_service::{Context, Refusal};
 
+use crate::fence::LOCKS_SERVICE;
 use crate::sessions::{self, MAX_SESSIONS, Sender};
 use crate::state_size::{self, Count};
-use crate::versions::VERSION_3;
+use crate::versions::{VERSION_3, VERSION_4};
 use crate::{ApplyError, ErasedService, Machine, access, reader, system};
 
 /// Maximum number of sessions that end after one entry, because their tokens have ended.
@@ -30,7 +31,7 @@ pub(super) struct Call<'a> {
 
 impl Machine {
     /// Runs `work` on the tables of a service. A command that would take the state beyond its limit
-    /// is refused, and leaves neither rows nor events.
+    /// is refused, and leaves neither rows nor events. Locks and leases have a reserve beyond the limit.
     pub(super) fn call<R>(
         &mut self,
         rows: &mut dyn Rows,
@@ -50,15 +51,30 @@ impl Machine {
         let (mut draft, mark) = (Draft { rows, changes: Changes::new() }, self.emitted.mark());
         let result = run(&mut draft, &mut self.emitted)?;
         let changes = draft.changes;
-        let (growth, bytes) = count.after(rows, &changes)?;
-        let is_beyond = growth > 0 && count.bytes.saturating_add_signed(growth) > limit;
-        if is_beyond && call.command.is_some_and(|body| !service.runs_when_full(body)) {
+        let growth = count.after(rows, &changes)?;
+        let is_beyond = count.bytes.saturating_add_signed(growth.total) > limit;
+        let mut reserve_used = None;
+        if growth.of_locks != 0 && self.versions.cluster >= VERSION_4 {
+            let used = reader::view(rows, &self.scratch, system::NAMESPACE, state_size::reserve_used)?;
+            // Locks from before the state was full free more than the reserve has given.
+            reserve_used = Some(if is_beyond { used.saturating_add_signed(growth.of_locks) } else { 0 });
+        }
+        let fits_reserve = reserve_used
+            .is_some_and(|used| service.name() == LOCKS_SERVICE && used <= state_size::reserve(limit));
+        if is_beyond
+            && growth.total > 0
+            && !fits_reserve
+            && call.command.is_some_and(|body| !service.runs_when_full(body))
+        {
             self.emitted.rewind(mark);
             return Ok(Err(state_size::refusal(count.bytes, limit).into()));
         }
         draft::commit(rows, &changes)?;
-        if std::mem::replace(&mut count.bytes, bytes) != bytes {
+        if std::mem::replace(&mut count.bytes, growth.count) != growth.count {
             self.store_state_size(rows)?;
+        }
+        if let Some(used) = reserve_used {
+            self.change(rows, system::NAMESPACE, |tables| state_size::set_reserve_used(tables, used))?;
         }
         Ok(Ok(result))
     }

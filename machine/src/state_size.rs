@@ -15,10 +15,14 @@ use quorate_service::tables::{Damage, Rows, Table, View, end_of};
 use quorate_service::{Refusal, Tables};
 use serde::{Deserialize, Serialize};
 
+use crate::fence::LOCKS_SERVICE;
 use crate::{access, events, sessions, system};
 
 /// In the namespace of the system.
 const COUNT: Table<(), Count> = Table::new("state_size");
+/// By how many bytes the rows of locks and leases have grown beyond the limit. Absent if by none, and
+/// before cluster version 4.
+const RESERVE_USED: Table<(), u64> = Table::new("state_reserve");
 
 /// One step of the first count reads about this many bytes.
 const STEP_BYTES: u64 = 4 << 20;
@@ -49,7 +53,10 @@ impl Count {
     pub(super) fn write(count: Option<&Self>, tables: &mut Tables<'_>) {
         match count {
             Some(count) => tables.put(&COUNT, &(), count),
-            None => tables.remove(&COUNT, &()),
+            None => {
+                tables.remove(&COUNT, &());
+                set_reserve_used(tables, 0);
+            }
         }
     }
 
@@ -76,20 +83,50 @@ impl Count {
         Ok(())
     }
 
-    /// What `changes` would do: by how many bytes the state would grow, and the new count.
-    pub(super) fn after(&self, rows: &dyn Rows, changes: &Changes) -> Result<(i64, u64), Damage> {
-        let (mut growth, mut counted) = (0, 0);
+    /// What `changes` would do.
+    pub(super) fn after(&self, rows: &dyn Rows, changes: &Changes) -> Result<Growth, Damage> {
+        let (mut total, mut of_locks, mut counted) = (0, 0, 0);
         for (key, value) in changes.iter().filter(|(key, _)| uncounted_prefix(key).is_none()) {
             let old = rows.get(key).map_err(|error| Damage::row(key, error))?;
             let more = size(key, value.as_deref()).cast_signed() - size(key, old.as_deref()).cast_signed();
-            growth += more;
+            total += more;
+            if matches!(key.strip_prefix(LOCKS_SERVICE.as_bytes()), Some([0, ..])) {
+                of_locks += more;
+            }
             if self.next.as_ref().is_none_or(|next| key < next) {
                 counted += more;
             }
         }
         let negative =
             Damage::Count { service: system::NAMESPACE, count: "the size of the state", value: self.bytes };
-        Ok((growth, self.bytes.checked_add_signed(counted).ok_or(negative)?))
+        Ok(Growth { total, of_locks, count: self.bytes.checked_add_signed(counted).ok_or(negative)? })
+    }
+}
+
+/// By how many bytes a command would grow the state.
+pub(super) struct Growth {
+    pub(super) total: i64,
+    /// The part in the rows of locks and leases.
+    pub(super) of_locks: i64,
+    /// The new [`Count::bytes`].
+    pub(super) count: u64,
+}
+
+/// By how many bytes locks and leases may grow while the state is beyond `limit`. They have their own
+/// count, because other data can be beyond the limit by any amount, such as after it was lowered.
+pub(super) fn reserve(limit: u64) -> u64 {
+    (limit / 16).clamp(1 << 20, 64 << 20)
+}
+
+pub(super) fn reserve_used(view: &View<'_>) -> u64 {
+    view.get(&RESERVE_USED, &()).unwrap_or(0)
+}
+
+pub(super) fn set_reserve_used(tables: &mut Tables<'_>, bytes: u64) {
+    if bytes > 0 {
+        tables.put(&RESERVE_USED, &(), &bytes);
+    } else if tables.get(&RESERVE_USED, &()).is_some() {
+        tables.remove(&RESERVE_USED, &());
     }
 }
 

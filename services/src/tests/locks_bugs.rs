@@ -1,10 +1,11 @@
 //! Faults that users of other lock services have reported, work that exceeds one command, and the
 //! stored bytes. The client's tests cover a holder that is cut off.
 
-use quorate_machine::delta::{Command as Delta, DeltaResult, SESSION_SERVICE};
-use quorate_machine::{GAP, SessionCommand, SessionReply, passes_overload};
+use quorate_machine::delta::{Command as Delta, DeltaResult, SESSION_SERVICE, SYSTEM_SERVICE};
+use quorate_machine::versions::{VERSION_3, Versions};
+use quorate_machine::{GAP, SessionCommand, SessionReply, SystemCommand, passes_overload};
 use quorate_service::{Service, codec};
-use quorate_testing::Kit;
+use quorate_testing::{Kit, Replicas};
 
 use super::locks_support::{Cluster, claim};
 use crate::locks::{Acquire, Command, Locks, Reply, SHARED};
@@ -268,4 +269,43 @@ fn commands_replies_and_rows_keep_their_bytes() {
         kit.call(session, &command).unwrap();
     }
     kit.pins(concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/locks.pins"));
+}
+
+#[test]
+fn a_full_state_leaves_locks_a_bounded_reserve_from_version_4() {
+    let system = |command: SystemCommand| Delta::sessionless(SYSTEM_SERVICE, codec::encode(&command));
+    let mut cluster = Cluster::new();
+    let registry = cluster.replicas.registry().clone();
+    let newest = registry.versions().clone();
+    cluster.replicas = Replicas::with_versions(registry, &Versions { cluster: VERSION_3, ..newest.clone() });
+    let add = |n: usize| {
+        let add = crate::counter::Command::Add { name: format!("{n:0200}"), amount: 1 };
+        Delta::sessionless("counter", codec::encode(&add))
+    };
+    // The other data exceeds the limit by more than the reserve.
+    for part in [0..3_000, 3_000..6_000] {
+        cluster.replicas.apply(0, &Vec::from_iter(part.map(add)));
+    }
+    cluster.apply(system(SystemCommand::Set { name: "max-state-size".to_owned(), value: "1KiB".to_owned() }));
+    assert_eq!(cluster.acquire(Acquire::new("x")).unwrap_err(), "state_full");
+    cluster.apply(system(SystemCommand::Finalize(newest)));
+    let open = codec::encode(&SessionCommand::Open { name: None, ttl_ms: None });
+    assert!(matches!(cluster.apply(Delta::sessionless(SESSION_SERVICE, open)), DeltaResult::Reply(_)));
+    let large =
+        |n| Command::Acquire(Acquire { value: "v".repeat(1_000), ..Acquire::new(format!("lock{n}")) });
+    let claims =
+        Vec::from_iter((0..1_100).map(|n| Delta::sessionless(Locks::NAME, codec::encode(&large(n)))));
+    // Leases that end give their part back.
+    for _ in 0..2 {
+        let outcomes = cluster.replicas.apply(cluster.time, &claims);
+        let granted =
+            outcomes.iter().filter(|outcome| matches!(outcome.result, DeltaResult::Reply(_))).count();
+        assert!((600..1_048).contains(&granted), "{granted} locks");
+        cluster.replicas.reopen();
+        assert_eq!(cluster.send(&large(2_000)).unwrap_err(), "state_full");
+        cluster.time += 10_000;
+        cluster.tick();
+        cluster.settle();
+        assert!(matches!(cluster.apply(add(6_000)), DeltaResult::Refused(_)));
+    }
 }
