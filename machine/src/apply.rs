@@ -434,6 +434,16 @@ pub fn passes_overload(registry: &Registry, service: &str, body: &[u8]) -> bool 
     }
 }
 
+/// Whether a cluster that is short of disk space must still accept the command: it frees space, keeps
+/// or releases what a client holds, or administers the cluster. A delete may need a new session.
+pub fn passes_low_disk(registry: &Registry, service: &str, body: &[u8]) -> bool {
+    match service {
+        SESSION_SERVICE | ACCESS_SERVICE => true,
+        SYSTEM_SERVICE => !matches!(codec::decode(body), Ok(SystemCommand::Finalize(_))),
+        name => registry.get(name).is_some_and(|service| service.passes_low_disk(body)),
+    }
+}
+
 fn intact(tables: Tables<'_>) -> Result<(), Damage> {
     tables.damage().map_or(Ok(()), Err)
 }

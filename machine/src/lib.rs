@@ -63,7 +63,7 @@ use quorate_service::events::Emitted;
 use quorate_service::tables::{Damage, Rows, Scratch};
 pub use quorate_service::{Position, Waits};
 
-pub use self::apply::{passes_overload, supports};
+pub use self::apply::{passes_low_disk, passes_overload, supports};
 use self::budget::Budget;
 pub use self::checkpoints::{Checkpoint, Interval};
 pub use self::events::{Compacted, MAX_EVENTS};

@@ -177,6 +177,13 @@ pub trait Service: Send + Sync + 'static {
         false
     }
 
+    /// Whether a command only deletes data, or sets when it expires. A cluster that is short of disk
+    /// space accepts only such commands, and those of [`Self::runs_when_full`] and
+    /// [`Self::passes_overload`].
+    fn frees_space(&self, _command: &Self::Command) -> bool {
+        false
+    }
+
     /// Whether an overloaded server still accepts a command. Return true only for small commands
     /// that keep or release what a client already holds, such as the renewal of a lease.
     fn passes_overload(&self, _command: &Self::Command) -> bool {

@@ -266,6 +266,10 @@ impl Service for Counter {
         refusal_text(key)
     }
 
+    fn frees_space(&self, command: &Command) -> bool {
+        matches!(command, Command::Delete { .. })
+    }
+
     fn command_names<'a>(&self, command: &'a Command) -> Names<'a> {
         Names::Prefix(command.name())
     }

@@ -241,6 +241,10 @@ impl Service for Redis {
         matches!(command, Command::Enable {})
     }
 
+    fn frees_space(&self, command: &Command) -> bool {
+        matches!(command, Command::Delete { .. })
+    }
+
     fn command_names<'a>(&self, command: &'a Command) -> Names<'a> {
         match command {
             Command::Enable {} => Names::All,

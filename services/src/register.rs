@@ -341,6 +341,10 @@ impl Service for Register {
         refusal_text(key)
     }
 
+    fn frees_space(&self, command: &Command) -> bool {
+        matches!(command, Command::Delete { .. })
+    }
+
     fn command_names<'a>(&self, command: &'a Command) -> Names<'a> {
         Names::Prefix(command.name())
     }

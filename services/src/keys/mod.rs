@@ -181,6 +181,19 @@ impl Service for Keys {
         sweep::ended_leases(tables, context);
     }
 
+    fn frees_space(&self, command: &Command) -> bool {
+        match command {
+            Command::Transaction(transaction) => transaction.operations().all(|operation| {
+                matches!(
+                    operation,
+                    Operation::Get(_) | Operation::Delete(_) | Operation::Expire(_) | Operation::Persist(_)
+                )
+            }),
+            Command::Get(_) | Command::Delete(_) | Command::Expire(_) | Command::Persist(_) => true,
+            Command::Set(_) | Command::Add(_) | Command::Minus(_) | Command::Append(_) => false,
+        }
+    }
+
     fn runs_when_full(&self, command: &Command) -> bool {
         // It leads to a delete.
         matches!(command, Command::Expire(_))

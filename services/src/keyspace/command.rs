@@ -1,10 +1,12 @@
 //! The commands and their replies. All types are stored by position.
 
+use std::collections::BTreeSet;
+
 use quorate_redis::{Action, Bytes, Call, Database, Expiry, Reply, Write, readable};
 use quorate_service::codec::RECORD_VERSION;
 use serde::{Deserialize, Serialize};
 
-use super::condition::{Condition, Digest};
+use super::condition::{Condition, Digest, digest};
 use super::flush::Flush;
 
 /// A command of the service.
@@ -55,6 +57,42 @@ impl Command {
     /// Whether the command only sets a deadline. That grows the state a little, and leads to a delete.
     pub(super) fn only_expires(&self) -> bool {
         matches!(self, Self::Call(Call { action: Action::Write(Write::Expire { .. }), .. }))
+    }
+
+    /// Whether the command only reads keys, removes them, or changes their deadlines.
+    pub(super) fn adds_no_data(&self) -> bool {
+        match self {
+            Self::Call(call) => adds_no_data(call),
+            Self::Multi { calls, .. } | Self::Pipeline { calls } => calls.iter().all(adds_no_data),
+            Self::Flush(_) => true,
+            Self::Script { conditions, effects, .. } => {
+                let read: BTreeSet<_> =
+                    conditions.iter().map(|seen| (seen.database, &seen.key, seen.digest)).collect();
+                effects.iter().all(|effect| match effect {
+                    // A script that renews a lock puts the value that it has read.
+                    Effect::Put { database, key, value, .. } => {
+                        read.contains(&(*database, key, Some(digest(value))))
+                    }
+                    Effect::Remove { .. } | Effect::Flush(_) => true,
+                })
+            }
+        }
+    }
+}
+
+fn adds_no_data(call: &Call) -> bool {
+    let Action::Write(write) = &call.action else { return true };
+    match write {
+        Write::Delete { .. }
+        | Write::DeleteIf { .. }
+        | Write::GetDelete { .. }
+        | Write::Flush { .. }
+        | Write::Expire { .. }
+        | Write::GetExpire { .. }
+        | Write::Persist { .. } => true,
+        // The renewal of a lock.
+        Write::Set { value, only_if: quorate_redis::Condition::Equal(old), .. } => **old == *value,
+        _ => false,
     }
 }
 

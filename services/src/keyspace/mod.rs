@@ -80,6 +80,10 @@ impl Service for Store {
         refusal_text(key)
     }
 
+    fn frees_space(&self, command: &Command) -> bool {
+        command.adds_no_data()
+    }
+
     fn runs_when_full(&self, command: &Command) -> bool {
         command.only_expires()
     }
