@@ -155,10 +155,7 @@ impl DeltaLog {
         let mut durable = self.inner.progress.durable.subscribe();
         let (upto, mark) = {
             let mut state = self.inner.lock();
-            // Counts as a write, so that a sync runs even if the last write had no callback.
-            state.written += 1;
-            state.waiters.push(IOFlushed::noop());
-            self.inner.start_sync(&mut state);
+            self.inner.request_sync(&mut state);
             (state.written, state.mark())
         };
         let reached = durable.wait_for(|durable| !matches!(durable, Ok(n) if *n < upto)).await;
@@ -245,6 +242,21 @@ impl DeltaLog {
         self.inner.lock().log.disk_bytes()
     }
 
+    /// The last entry to purge so that [`Self::disk_bytes`] is at most `bytes`; `None` if it is already.
+    pub fn purge_point(&self, bytes: u64) -> Option<u64> {
+        self.inner.lock().log.purge_point(bytes)
+    }
+
+    /// Limits the size of each file to about `bytes`. Below [`LogOptions::chunk_bytes`], the log gives
+    /// back what it has preallocated beyond that, and keeps no purged files for later use.
+    pub fn limit_files(&self, bytes: u64) {
+        let mut state = self.inner.lock();
+        if let Some(end) = state.log.limit_files(bytes) {
+            state.end = end;
+            self.inner.request_sync(&mut state);
+        }
+    }
+
     /// Reads the entries `from..to`, up to about 4 MiB. Returns at least one entry if any exists.
     ///
     /// # Errors
@@ -306,6 +318,13 @@ impl Inner {
             self.progress.fail(&io::Error::other("a thread panicked while it was writing to the log"));
             poisoned.into_inner()
         })
+    }
+
+    /// Has a sync run even if the last write had no callback. This counts as a write.
+    fn request_sync(self: &Arc<Self>, state: &mut State) {
+        state.written += 1;
+        state.waiters.push(IOFlushed::noop());
+        self.start_sync(state);
     }
 
     /// Starts a sync if callbacks are waiting and no sync is running.

@@ -118,6 +118,15 @@ impl SegmentFile {
         }
     }
 
+    /// Cuts the file to `size`, if it is longer. No batch of this file may end after that.
+    pub(super) fn shorten(&self, size: u64) -> io::Result<()> {
+        if self.file.size()? <= size {
+            return Ok(());
+        }
+        self.file.set_len(size)?;
+        self.file.sync_all()
+    }
+
     fn fill(&mut self, mut length: u64, size: u64, pause: impl Fn()) -> io::Result<()> {
         let mut buffer = Buffer::default();
         let zeros = buffer.fill(&[0; 64 << 10]);

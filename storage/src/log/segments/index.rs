@@ -56,6 +56,13 @@ impl Index {
         self.locations.front().map(|location| location.segment)
     }
 
+    /// The index of the last entry that is in the file `segment` or an earlier one.
+    pub(super) fn last_upto(&self, segment: u64) -> Option<u64> {
+        // Files are numbered from 1.
+        let count = self.locations.partition_point(|location| (1..=segment).contains(&location.segment));
+        Some(self.first + count.checked_sub(1)? as u64)
+    }
+
     /// Where the entry is on disk, and its payload if it is in memory.
     pub(super) fn get(&self, index: u64) -> Option<(Location, Option<&Payload>)> {
         let at = usize::try_from(index.checked_sub(self.first)?).ok()?;

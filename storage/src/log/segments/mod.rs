@@ -184,6 +184,7 @@ impl Found {
             digest: crc32fast::Hasher::new(),
             at,
             max_size,
+            size_limit: max_size,
             files,
             begun: segment,
         };
@@ -211,6 +212,8 @@ pub(super) struct SegmentLog {
     /// The position of the next batch.
     at: Position,
     max_size: u64,
+    /// The maximum size of a file for now. It is below `max_size` while the disk has little room.
+    size_limit: u64,
     /// The number and the used bytes of each file that is needed, oldest first.
     files: VecDeque<(u64, u64)>,
     /// The number of the newest file that exists for certain.
@@ -235,7 +238,7 @@ impl SegmentLog {
             batch.resize(HEADER, 0);
         }
         let length = padded(batch.len() as u64);
-        self.at.fit(length, self.max_size);
+        self.at.fit(length, self.size_limit);
         let header = Header {
             log: self.log,
             segment: self.at.segment,
@@ -315,13 +318,34 @@ impl SegmentLog {
             Some((number, used)) if *number == at.segment => *used = self.at.offset,
             _ => self.files.push_back((at.segment, self.at.offset)),
         }
-        self.jobs.send(Job { bytes, at, keep, callback })
+        self.jobs.send(Job { bytes, at, keep, size_limit: self.size_limit, callback })
     }
 
     /// The names of the log's files, oldest first.
     pub(super) fn files(&self) -> Vec<String> {
         let numbers = self.files.iter().map(|(number, _)| *number);
         numbers.filter(|number| *number <= self.begun).map(disk::name).collect()
+    }
+
+    /// Limits the size of the files. If they must shrink, this counts as a write.
+    pub(super) fn limit_files(&mut self, bytes: u64) -> Option<u64> {
+        // A power of two, so that the limit changes rarely.
+        let limit = self.max_size.min(1 << bytes.max(FIRST_FILE).ilog2());
+        if limit >= std::mem::replace(&mut self.size_limit, limit) {
+            return None;
+        }
+        self.at.size = self.at.size.min(limit);
+        Some(self.step())
+    }
+
+    /// The last entry to purge so that the remaining files have at most `bytes`.
+    pub(super) fn purge_point(&self, bytes: u64) -> Option<u64> {
+        let mut sum = 0;
+        let (segment, _) = self.files.iter().rev().find(|(_, used)| {
+            sum += used;
+            sum > bytes
+        })?;
+        self.index.last_upto(*segment)
     }
 
     pub(super) fn disk_bytes(&self) -> u64 {

@@ -16,6 +16,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::AbortHandle;
 
 use super::Lock;
+use super::batch::padded;
 use super::disk::{self, Buffer, SegmentFile};
 use crate::fs::{FileSystem, Part};
 use crate::log::group_commit::SyncCallback;
@@ -33,6 +34,8 @@ pub(super) struct Job {
     pub(super) at: Position,
     /// The number of the first file that is needed once the batch is on disk.
     pub(super) keep: u64,
+    /// The maximum size of a file from now on, in bytes.
+    pub(super) size_limit: u64,
     pub(super) callback: SyncCallback,
 }
 
@@ -112,6 +115,8 @@ impl Writer {
             oldest,
             spare: VecDeque::new(),
             max_size,
+            size_limit: max_size,
+            used: at.offset,
             buffer: Buffer::default(),
         };
         let (running, jobs) = if work.fs.is_simulated() {
@@ -173,6 +178,10 @@ struct Work {
     /// The numbers of older files, oldest first.
     spare: VecDeque<u64>,
     max_size: u64,
+    /// That of the last job. Below `max_size`, the disk has no room for spare files.
+    size_limit: u64,
+    /// The end of the last batch in `file`.
+    used: u64,
     buffer: Buffer,
 }
 
@@ -197,8 +206,8 @@ impl Work {
 
     /// Writes a batch, and reports the result. Breaks after an error: the kernel may have dropped what
     /// it could not write, so nothing is retried.
-    fn perform(&mut self, Job { bytes, at, keep, callback }: Job) -> ControlFlow<()> {
-        let written = self.write(&bytes, at);
+    fn perform(&mut self, Job { bytes, at, keep, size_limit, callback }: Job) -> ControlFlow<()> {
+        let written = self.limit_files(size_limit).and_then(|()| self.write(&bytes, at));
         let failed = written.is_err();
         callback.send(written);
         if failed {
@@ -215,6 +224,19 @@ impl Work {
         ControlFlow::Continue(())
     }
 
+    /// Gives back the space that is preallocated beyond a lower limit.
+    fn limit_files(&mut self, limit: u64) -> io::Result<()> {
+        if limit >= std::mem::replace(&mut self.size_limit, limit) {
+            return Ok(());
+        }
+        self.leisure = None;
+        self.next = self.next.take().and_then(NextFile::wait).map(NextFile::Prepared);
+        if let Some(NextFile::Prepared(Ok(next))) = &self.next {
+            next.shorten(limit)?;
+        }
+        self.file.shorten(limit.max(self.used))
+    }
+
     fn write(&mut self, bytes: &[u8], at: Position) -> io::Result<()> {
         if bytes.is_empty() {
             return Ok(());
@@ -223,6 +245,7 @@ impl Work {
             self.file = self.next_file(at)?;
             self.segment = at.segment;
         }
+        self.used = at.offset + padded(bytes.len() as u64);
         self.file.write(bytes, at.offset, &mut self.buffer)
     }
 
@@ -240,7 +263,7 @@ impl Work {
     }
 
     fn prepare_next(&mut self, at: Position) {
-        let Position { segment, size, .. } = at.next_file(self.max_size);
+        let Position { segment, size, .. } = at.next_file(self.size_limit);
         let (fs, dir, old) = (Arc::clone(&self.fs), self.dir.clone(), self.spare.pop_front());
         if fs.is_simulated() {
             self.next = Some(NextFile::Prepared(disk::prepare(&fs, &dir, segment, size, old, || ())));
@@ -260,7 +283,8 @@ impl Work {
     fn release(&mut self, keep: u64) {
         self.spare.extend(self.oldest..keep);
         self.oldest = self.oldest.max(keep);
-        while self.spare.len() > SPARE_FILES
+        let wanted = if self.size_limit < self.max_size { 0 } else { SPARE_FILES };
+        while self.spare.len() > wanted
             && let Some(number) = self.spare.pop_front()
         {
             if let Err(error) = self.fs.remove_file(&self.dir.join(disk::name(number))) {

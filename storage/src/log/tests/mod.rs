@@ -178,3 +178,33 @@ async fn entries_that_replace_a_higher_term_can_be_read() {
         assert_eq!(log.read(10, 30).map_err(|e| e.to_string()), Ok(replacing), "{replaced}, opened again");
     }
 }
+
+#[tokio::test]
+async fn a_lower_limit_gives_space_back_and_loses_no_entry() {
+    const MIB: u64 = 1 << 20;
+    // The current file has 8 MiB, of which less, or more, than the new limit is used.
+    for count in [29, 44] {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || DeltaLog::open(dir.path(), &LogOptions::default()).unwrap().0;
+        let mut log = open();
+        for index in 0..count {
+            append(&mut log, vec![entry_of(1, index, 250 << 10)]).await;
+        }
+        log.limit_files(MIB);
+        log.sync().await.unwrap();
+        drop(log);
+        let mut log = open();
+        assert_eq!(ids(&log), expected(1, 0..count));
+        log.limit_files(MIB);
+        append(&mut log, entries(1, count..count + 5)).await;
+        let upto = log.purge_point(MIB).unwrap();
+        log.purge(log_id(1, upto)).await.unwrap();
+        log.sync().await.unwrap();
+        assert_eq!(log.purge_point(MIB), None);
+        drop(log);
+        let files = std::fs::read_dir(dir.path().join(DIR)).unwrap();
+        let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+        assert!(bytes <= 2 * MIB && upto < count, "{bytes} bytes after a purge up to {upto}");
+        assert_eq!(ids(&open()), expected(1, upto + 1..count + 5));
+    }
+}
