@@ -4,7 +4,7 @@ mod addresses;
 mod replication;
 mod snapshots;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,6 +23,7 @@ use openraft::{OptionalSend, type_config::alias::SnapshotOf};
 use quorate_storage::raft_types::{NodeId, NodeInfo, TypeConfig, Vote};
 use quorate_storage::standby::{self, Standby};
 use quorate_storage::state_machine::SnapshotHandle;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::addresses::{Addresses, DialMember};
@@ -54,6 +55,8 @@ pub(crate) struct PeerNetwork {
     pub(crate) silent: Arc<AtomicBool>,
     /// Until when the replies to this server's last request for votes may arrive.
     votes_due: Arc<Mutex<Option<Instant>>>,
+    /// Each new value ends the current replication streams to these members.
+    pub(crate) laggards: watch::Sender<BTreeSet<NodeId>>,
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
     /// Covers the tasks of lanes.
@@ -86,6 +89,7 @@ impl PeerNetwork {
             quorum_lost,
             silent,
             votes_due,
+            laggards: watch::Sender::default(),
             cluster,
             node,
             standby,

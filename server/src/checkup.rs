@@ -65,7 +65,7 @@ async fn measure(node: &Node) -> Checkup {
     Checkup {
         name: node.name().to_owned(),
         links: links.collect(),
-        disk_reserve: node.state().reserve(),
+        disk_reserve: node.room().reserve,
         heartbeat_ms: node.timing().heartbeat.as_millis() as u64,
         election_timeout_ms: node.timing().election.0.as_millis() as u64,
         certificate_secs: node

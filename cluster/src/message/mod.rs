@@ -140,6 +140,8 @@ pub enum Request {
     /// Asks for the cluster's events that the receiver has learned of after the cursor. It waits a moment
     /// if there are none. An older build rejects this as malformed.
     Events(Option<Cursor>),
+    /// Asks for the room on the receiver's disk. An older build rejects this as malformed.
+    Room,
 }
 
 /// The reply to a [`Request`].
@@ -221,6 +223,19 @@ pub enum Reply {
     },
     /// The reply to `Events`.
     Events(EventPage),
+    /// The reply to `Room`.
+    Room(Room),
+}
+
+/// The room on a server's disk.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Room {
+    /// The free space, in bytes.
+    pub free: u64,
+    /// The part of it that must stay free.
+    pub reserve: u64,
+    /// Equal for servers that share a file system on one machine; `None` if unknown.
+    pub volume: Option<String>,
 }
 
 /// The hashes of a server at its last checkpoint.

@@ -128,6 +128,7 @@ fn requests() -> Vec<Request> {
         )]),
         Request::Script(Command::sessionless("counter", vec![1, 2])),
         Request::Events(Some(cursor())),
+        Request::Room,
     ]
 }
 
@@ -211,6 +212,7 @@ fn replies() -> Vec<Reply> {
         Reply::CanReplace(false),
         Reply::ReadIndexAt { log_id: Some(log_id(2, 7)), uptime: 9 },
         Reply::Events(EventPage { events: vec![event()], cursor: cursor() }),
+        Reply::Room(Room { free: 2, reserve: 1, volume: Some("a".to_owned()) }),
     ]
 }
 

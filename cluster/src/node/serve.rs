@@ -154,6 +154,7 @@ impl PeerHandler {
                 Ok(Reply::DataHash(super::maintenance::refusal_texts::own_hash(&parts.state)))
             }
             Request::Events(cursor) => Ok(Reply::Events(parts.journal.page_for_peer(cursor).await)),
+            Request::Room => Ok(Reply::Room(self.node.room())),
             Request::Build => Ok(Reply::Build(self.node.build())),
             Request::Superseded { by } => parts.fencing.superseded(from, by).await.map(|()| Reply::Fenced),
             Request::Clock => Ok(Reply::Clock(parts.clock.wall())),

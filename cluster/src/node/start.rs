@@ -16,6 +16,7 @@ use super::consensus::fencing::{self, Fencing};
 use super::consensus::follower::Follower;
 use super::consensus::hung_disk::HungDisk;
 use super::consensus::leadership::{self, Leadership};
+use super::consensus::low_disk::LowDisk;
 use super::consensus::watchdog;
 use super::directory::file_watch::{self, FileWatch};
 use super::directory::join::parse_cluster_id;
@@ -26,9 +27,10 @@ use super::events::file::{self as event_file, EventFile};
 use super::events::journal::Journal;
 use super::events::primary::Elections;
 use super::maintenance::checkpoints::{self, Checkpoints};
+use super::maintenance::log_limit::LogLimit;
 use super::maintenance::periodic::{self, Periodic};
-use super::maintenance::refusal_texts;
 use super::maintenance::ticks::Ticker;
+use super::maintenance::{refusal_texts, snapshot_files};
 use super::membership::announce::Announcer;
 use super::membership::changes::Changes;
 use super::membership::joins::Joins;
@@ -125,7 +127,7 @@ impl Node {
             lifecycle.run("stopping the old cluster", predecessor.stop_servers(core.clone(), cluster));
         }
         let clock = Arc::new(LeaderClock::new(core.clone(), lanes.clone(), options.clock));
-        let space = DiskSpace::new(state.fs().clone(), options.dir.clone(), options.disk_reserve);
+        let space = DiskSpace::new(state.clone(), options.disk_reserve);
         let admission = Arc::new(Admission::new(core.clone(), lifecycle.clone(), state.clone(), space));
         let (proposer, commands) = Proposer::new(
             core.clone(),
@@ -284,7 +286,7 @@ impl Node {
         lifecycle.run("counting uptime", ticker.clone().count_uptime());
         lifecycle.run("ticking", ticker.log_ticks());
         lifecycle.run("comparing wall clocks", leader_clock::watch(clock.clone()));
-        lifecycle.run("watching free disk space", leadership::leave_full_disk(leadership.clone()));
+        self.manage_space();
         let hung_disk = HungDisk {
             core: core.clone(),
             state: state.clone(),
@@ -319,5 +321,30 @@ impl Node {
             let renewing = keys::watch(keyring.clone(), core.clone(), state.blocking());
             lifecycle.run("renewing the certificate", renewing);
         }
+    }
+
+    /// Starts the tasks that watch the disk space, and give it back.
+    fn manage_space(&self) {
+        let Parts { core, lanes, lifecycle, state, admission, leadership, .. } = &*self.parts;
+        let low_disk = LowDisk {
+            core: core.clone(),
+            lanes: lanes.clone(),
+            admission: admission.clone(),
+            leadership: leadership.clone(),
+        };
+        lifecycle.run("watching free disk space", low_disk.clone().watch_own());
+        lifecycle.run("watching the voters' disk space", low_disk.watch_voters());
+        let log_limit = LogLimit {
+            core: core.clone(),
+            lifecycle: lifecycle.clone(),
+            state: state.clone(),
+            lanes: lanes.clone(),
+            admission: admission.clone(),
+        };
+        lifecycle.run("limiting the log", log_limit.run());
+        lifecycle.run(
+            "deleting snapshot files",
+            snapshot_files::run(core.clone(), admission.clone(), state.clone()),
+        );
     }
 }

@@ -5,8 +5,9 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, Fuse, Stream, StreamExt as _};
-use openraft::errors::Unreachable;
+use openraft::errors::{NetworkError, Unreachable};
 use openraft::network::RPCTypes;
 use openraft::raft::AppendEntriesRequest;
 use quorate_storage::raft_types::TypeConfig;
@@ -31,13 +32,19 @@ pub(super) struct Replication<'a, S> {
     held: Option<Request>,
     /// It is postponed for each commit. A new timer this short would cost a system call.
     pause: Sleep,
+    /// Ready when this stream holds back a purge of the log.
+    lags: BoxFuture<'static, ()>,
 }
 
 impl<'a, S: Stream<Item = Request> + Send + Unpin + 'a> Replication<'a, S> {
     pub(super) fn new(link: &'a mut Link, requests: S) -> Box<Self> {
         // openraft drops a stream at its first conflict, and must not get the other replies.
         link.pipeline().abandon();
-        Box::new(Self { link, requests: requests.fuse(), held: None, pause: sleep(COMMIT_PAUSE) })
+        let (mut laggards, target) = (link.network.laggards.subscribe(), link.target);
+        let lags = Box::pin(async move {
+            while laggards.changed().await.is_ok() && !laggards.borrow().contains(&target) {}
+        });
+        Box::new(Self { link, requests: requests.fuse(), held: None, lags, pause: sleep(COMMIT_PAUSE) })
     }
 
     /// Returns the replies, up to the first error. Requests are sent only while they are polled.
@@ -70,6 +77,10 @@ impl<'a, S: Stream<Item = Request> + Send + Unpin + 'a> Replication<'a, S> {
             let wants_request = !self.requests.is_done() && pipeline.has_room();
             let request = tokio::select! {
                 biased;
+                () = &mut self.lags => {
+                    self.link.pipeline().abandon();
+                    return Ok(Some(Err(NetworkError::from_string("the peer is too far behind").into())));
+                }
                 reply = pipeline.advance() => match reply? {
                     Some(((vote, sent), reply)) => {
                         return Ok(Some(self.link.examine(vote, sent, reply.into())));
@@ -80,6 +91,11 @@ impl<'a, S: Stream<Item = Request> + Send + Unpin + 'a> Replication<'a, S> {
                 () = &mut self.pause, if self.held.is_some() => self.held.take(),
             };
             if let Some(request) = request {
+                // The log's reader skips purged entries, and a gap would stop the peer.
+                if !is_contiguous(&request) {
+                    tracing::warn!(to = self.link.target, "entries were purged during replication, retrying");
+                    return Ok(Some(Err(Unreachable::from_string("the entries have a gap").into())));
+                }
                 self.send(request).await?;
             }
         }
@@ -101,11 +117,6 @@ impl<'a, S: Stream<Item = Request> + Send + Unpin + 'a> Replication<'a, S> {
     async fn send(&mut self, request: Request) -> Result<(), CallError> {
         let vote = request.vote;
         assert!(vote.is_committed(), "entries are sent with the vote {vote}, which has not won");
-        debug_assert!(
-            is_contiguous(&request),
-            "the entries after {:?} are sent with a gap",
-            request.prev_log_id
-        );
         let stamp = self.link.network.confirmations.stamp();
         self.link.pipeline().send(request.into(), (vote, stamp)).await
     }
@@ -163,6 +174,16 @@ mod tests {
             assert_eq!(choose(Some(request(2, Vec::new()))), None);
             assert_eq!(choose(later), Some(sent));
         }
+    }
+
+    #[tokio::test]
+    async fn entries_with_a_gap_are_not_sent() {
+        let mut link = link();
+        let requests =
+            stream::iter([request(1, vec![Entry { log_id: log_id(1, 5), payload: Payload::Blank }])]);
+        // To connect would panic.
+        let reply = Replication::new(&mut link, requests).next_reply().await;
+        assert!(matches!(reply, Ok(Some(Err(RPCError::Unreachable(_))))), "{reply:?}");
     }
 
     #[tokio::test(start_paused = true)]

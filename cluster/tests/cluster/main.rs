@@ -34,6 +34,7 @@ mod reworded;
 mod secured;
 mod slow_links;
 mod snapshots;
+mod space;
 mod syncs;
 mod time;
 mod uptime;

@@ -158,7 +158,7 @@ async fn a_full_disk_stops_the_uptime_and_no_read_waits_for_a_tick() {
     let cluster = start(Options { disk_reserve: 64 << 20, ..options(1) }).await;
     let node = cluster.node("S1");
     check_stops(&cluster, async || {
-        cluster.disk("S1").sim().set_free(Some(48 << 20));
+        cluster.disk("S1").sim().set_free(Some(4 << 20));
         eventually("the disk is low", async || cluster.status("S1").disk_low).await;
         sleep(GAP).await;
         assert_eq!(node.read_point(ReadLevel::Linearizable, within(1000)).await.unwrap().uptime, None);

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 
 use quorate_api::service::FENCED;
 use quorate_cluster::stages::{self, Stage};
-use quorate_machine::ErasedService;
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_machine::versions::VERSION_3;
+use quorate_machine::{ErasedService, passes_low_disk};
 use quorate_ports::Caller;
 use quorate_service::{Refusal, Service as _, codec};
 use quorate_services::redis::{self, Redis};
@@ -63,8 +63,42 @@ impl Pipeline {
         let screening = self.screen(caller, user, &mut commands, rejects).await;
         let count = commands.len();
         let screening = screening.inspect_err(note(count))?;
-        let outcomes = self.propose_until(caller, user, Arc::new(commands), end_preparing()).await;
-        Ok(self.merge(screening, outcomes.inspect_err(note(count))?.into_iter().map(Ok).collect()))
+        // Before the commands are shared, so that no attempt has to copy them.
+        commands.iter_mut().for_each(|command| command.author = user.author());
+        let commands = Arc::new(commands);
+        let results = match self.propose_until(caller, user, Arc::clone(&commands), end_preparing()).await {
+            Err(error) if rejects == Rejects::Command && error.lacks_space() => {
+                Box::pin(self.propose_remedies(caller, user, &commands, error)).await
+            }
+            outcomes => outcomes.map(|outcomes| outcomes.into_iter().map(Ok).collect()),
+        };
+        Ok(self.merge(screening, results.inspect_err(note(count))?))
+    }
+
+    /// Whether a cluster that is short of disk space accepts the command.
+    pub(crate) fn is_remedy(&self, command: &Command) -> bool {
+        passes_low_disk(self.node.state().registry(), &command.service, &command.body)
+    }
+
+    /// Proposes the remedies among independent commands that got the error `full` together.
+    async fn propose_remedies(
+        &self,
+        caller: &Caller,
+        user: &User,
+        commands: &[Command],
+        full: RequestError,
+    ) -> Result<Results, RequestError> {
+        let (places, remedies): (Vec<_>, Vec<_>) =
+            commands.iter().cloned().enumerate().filter(|(_, command)| self.is_remedy(command)).unzip();
+        if remedies.is_empty() || remedies.len() == commands.len() {
+            return Err(full);
+        }
+        let outcomes = self.propose_until(caller, user, Arc::new(remedies), deadline()).await?;
+        let mut results = vec![Err(full); commands.len()];
+        for (place, outcome) in places.into_iter().zip(outcomes) {
+            results[place] = Ok(outcome);
+        }
+        Ok(results)
     }
 
     /// Checks the commands and calls their first hook. Removes those that must not be proposed.

@@ -119,6 +119,11 @@ impl RequestError {
         }
     }
 
+    /// Whether nothing was done because disks are short of space. Deletes may succeed on their own.
+    pub(crate) fn lacks_space(&self) -> bool {
+        matches!(self.kind(), ErrorKind::Node(Code::DiskFull)) && self.attempt() == Attempt::NotApplied
+    }
+
     fn unknown(mut self) -> Self {
         self.0.attempt = Attempt::Unknown;
         self

@@ -124,8 +124,8 @@ impl Writes {
         let results: Replies = match self.run_one(caller, &joined).await {
             Ok(Reply::Array(replies)) if replies.len() <= count => replies.into_iter().map(Ok).collect(),
             Ok(_) => vec![Err(RequestError::internal("the replies do not match the commands")); count],
-            // A missing permission or a full state may concern only some of the calls.
-            Err(error) if is_refusal(&error) => Vec::new(),
+            // A missing permission, a full state or a full disk may concern only some of the calls.
+            Err(error) if is_refusal(&error) || error.lacks_space() => Vec::new(),
             Err(error) => vec![Err(error); count],
         };
         let rest = match joined.command {
@@ -180,6 +180,9 @@ impl Writes {
             }
         };
         let mut results = self.propose_as(form, caller, writes).await;
+        if writes.len() > 1 && results.iter().any(lacks_space) {
+            Box::pin(self.repeat_remedies(form, caller, writes, &mut results)).await;
+        }
         for (write, result) in writes.iter().zip(&mut results) {
             if matches!(result, Ok(Done(_, Outcome { result: DeltaResult::SequenceReused, .. })))
                 && let Some(first) = Box::pin(self.ask_in_other_form(form, caller, write)).await
@@ -207,6 +210,26 @@ impl Writes {
         let mut results: Vec<_> = outcomes.into_iter().map(|outcome| Ok(Done(form, outcome?))).collect();
         lacking.into_iter().for_each(|place| results.insert(place, Err(self.too_new())));
         results
+    }
+
+    /// Proposes the deletes and renewals again that were rejected with other writes, for lack of disk space.
+    /// No write after them was applied, so the order holds.
+    async fn repeat_remedies(
+        &self,
+        form: Form,
+        caller: &Caller,
+        writes: &[Write],
+        results: &mut [Result<Done, RequestError>],
+    ) {
+        let (places, remedies): (Vec<_>, Vec<_>) = (0..writes.len())
+            .filter(|place| lacks_space(&results[*place]))
+            .filter_map(|place| Some((place, writes[place].encode(form)?)))
+            .filter(|(_, command)| self.pipeline.is_remedy(command))
+            .unzip();
+        let outcomes = self.pipeline.run_in_order(caller, remedies).await;
+        for (place, outcome) in places.into_iter().zip(outcomes) {
+            results[place] = outcome.map(|outcome| Done(form, outcome));
+        }
     }
 
     /// Asks the session of `write` for the reply to an attempt that was not in the form `tried`.
@@ -259,6 +282,10 @@ impl Writes {
         );
         Refusal::new("too_new", text).into()
     }
+}
+
+fn lacks_space(result: &Result<Done, RequestError>) -> bool {
+    result.as_ref().is_err_and(RequestError::lacks_space)
 }
 
 fn incomplete(cause: &str) -> Reply {

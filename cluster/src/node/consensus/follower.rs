@@ -15,7 +15,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
-use quorate_storage::raft_types::{Entry, LogId, Payload, SnapshotMeta, TypeConfig, Vote, term_of};
+use quorate_storage::raft_types::{LogId, Payload, SnapshotMeta, TypeConfig, Vote, term_of};
 use quorate_storage::standby::timeout;
 use quorate_storage::state_machine::{INCOMING, SnapshotHandle, State};
 
@@ -175,7 +175,7 @@ impl Follower {
 
     /// Checks that these entries may be passed to openraft.
     ///
-    /// A follower with little disk space rejects commands long before it has to stop. It still
+    /// A follower with little disk space rejects most commands before it has to stop. It still
     /// accepts heartbeats and the few bytes that an election writes, because reads need a primary.
     /// It also accepts entries that it already has, because a new primary sends them again.
     pub(crate) fn check_entries(&self, request: &Append) -> Result<()> {
@@ -185,9 +185,11 @@ impl Follower {
             return Ok(());
         }
         let last = self.core.metrics.borrow_watched().last_log_index;
-        let adds =
-            |entry: &Entry| matches!(entry.payload, Payload::Normal(_)) && Some(entry.log_id.index) > last;
-        if request.entries.iter().any(adds) {
+        let new = Vec::from_iter(request.entries.iter().filter_map(|entry| match &entry.payload {
+            Payload::Normal(deltas) if Some(entry.log_id.index) > last => Some(&deltas.0[..]),
+            _ => None,
+        }));
+        if !new.is_empty() && !self.admission.disk.takes_entries(&new) {
             sometimes::NO_ROOM_FOR_ENTRIES.reach();
             return Err(self.admission.disk.error());
         }

@@ -5,7 +5,7 @@
 //! when it alone has all committed entries. It then brings the other servers up to date and
 //! transfers leadership to one of them.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -182,6 +182,9 @@ impl Leadership {
         let Ok(status) = self.lanes.status(id, &info).await else {
             return Some("does not answer".to_owned());
         };
+        if status.disk_low && self.admission.disk.is_low() {
+            return Some("is short of disk space, too".to_owned());
+        }
         if let Some(checkpoint) = status.differs_at {
             return Some(format!("has a state that differs from the majority's at checkpoint {checkpoint}"));
         }
@@ -210,7 +213,6 @@ impl Leadership {
                 && !unfit.contains_key(id)
                 && if named.is_empty() { !self.is_witness(*id) } else { named.contains(id) }
                 && self.core.alive(*id)
-                && !self.admission.disk.is_low_on(*id)
                 && matched.get(id).is_some_and(|at| last.saturating_sub(*at) <= CAUGHT_UP)
         };
         self.core.voters().into_iter().filter(eligible).max_by_key(|id| matched.get(id).copied())
@@ -330,28 +332,6 @@ async fn end_transfer(raft: Raft, own: NodeId, target: NodeId, term: u64) {
     tracing::warn!(to = target, reason = "leadership was not taken over in time", "stepping down");
     if let Err(error) = stepped_down {
         tracing::debug!(%error, "Raft core has ended during the transfer");
-    }
-}
-
-/// Watches the free disk space. If this server leads while its disk is low, it transfers leadership
-/// to a server with free space.
-pub(crate) async fn leave_full_disk(leadership: Arc<Leadership>) {
-    let Leadership { core, lanes, admission, .. } = &*leadership;
-    loop {
-        core.pace(DISK_POLL).await;
-        admission.disk.look();
-        if !admission.disk.is_low() || !core.is_leader() {
-            continue;
-        }
-        let members = core.members();
-        let others = members.iter().filter(|(id, _)| **id != core.id);
-        let low = others.map(async |(id, info)| {
-            let status = lanes.status(*id, info).await;
-            (*id, status.map_or(true, |status| status.disk_low))
-        });
-        let low: HashMap<NodeId, bool> = join_all(low).await.into_iter().collect();
-        admission.disk.note_peers(low);
-        leadership.hand_over(HAND_OVER_LIMIT).await;
     }
 }
 

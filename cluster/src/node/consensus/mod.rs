@@ -6,6 +6,7 @@
 //! | `snapshot_receiver` | receives a snapshot in chunks | – |
 //! | `fencing` | stops servers that lost entries which they had acknowledged | the fence file |
 //! | `leadership` | transfers leadership | – |
+//! | `low_disk` | learns which voters are short of disk space; moves leadership to one with room | – |
 //! | `hung_disk` | moves leadership away from a primary that cannot write | – |
 //! | `watchdog` | notices a command, query or hook that does not return | – |
 
@@ -13,5 +14,6 @@ pub(super) mod fencing;
 pub(super) mod follower;
 pub(super) mod hung_disk;
 pub(super) mod leadership;
+pub(super) mod low_disk;
 pub(super) mod snapshot_receiver;
 pub(super) mod watchdog;

@@ -3,11 +3,15 @@
 //! | module | job | owns |
 //! |---|---|---|
 //! | `periodic` | flushes the tables, purges the log, logs checkpoints, catches up after a start | – |
+//! | `log_limit` | purges the log by its size, also if a follower lags | – |
+//! | `snapshot_files` | deletes unused snapshot files while the disk is low | – |
 //! | `ticks` | keeps the uptime running, and logs ticks | – |
 //! | `checkpoints` | compares the state with the other servers, and repairs it | the state that the primary sent |
 //! | `refusal_texts` | reconciles states of cluster version 1 that differ only in wording | – |
 
 pub(super) mod checkpoints;
+pub(super) mod log_limit;
 pub(super) mod periodic;
 pub(super) mod refusal_texts;
+pub(super) mod snapshot_files;
 pub(super) mod ticks;

@@ -31,10 +31,6 @@ const FLUSH_PAUSES: u32 = 40;
 /// Maximum number of log entries between flushes. It bounds the replay after a crash, and the size
 /// of the log.
 const FLUSH_ENTRIES: u64 = 20_000;
-/// Maximum size of the log, in bytes, whatever the number of its entries.
-const LOG_BYTES: u64 = 256 << 20;
-/// The same limit while the free disk space is low.
-const LOG_BYTES_LOW: u64 = 64 << 20;
 /// Time limit for one attempt to catch up. The next attempt asks the primary for its new commit
 /// index.
 const CATCH_UP: Duration = Duration::from_secs(30);
@@ -60,30 +56,6 @@ impl Periodic {
     ) -> Self {
         Self { core, lifecycle, state, clock, admission, proposer }
     }
-
-    fn max_log_bytes(&self) -> u64 {
-        if self.admission.disk.is_low() { LOG_BYTES_LOW } else { LOG_BYTES }
-    }
-
-    /// Whether so many entries wait for a flush that they alone may exceed the log's maximum size.
-    fn fills_log(&self, unflushed: u64) -> bool {
-        let log = self.state.log();
-        let entry_bytes = log.range().map_or(0, |(first, last)| log.disk_bytes() / (last + 1 - first));
-        unflushed >= FLUSH_ENTRIES || unflushed * entry_bytes > self.max_log_bytes()
-    }
-
-    /// Returns the index up to which the log should be purged if it exceeds its maximum size. The
-    /// number of entries has a limit of its own.
-    fn excess(&self, flushed: u64) -> Option<u64> {
-        let log = self.state.log();
-        let (most, bytes) = (self.max_log_bytes(), log.disk_bytes());
-        let (first, last) = log.range().filter(|_| bytes > most)?;
-        // Keep about half of the maximum, so that this is rare. Entries differ in size, so it is an
-        // estimate.
-        let kept = (last + 1 - first) * (most / 2) / bytes;
-        let upto = flushed.min(last.saturating_sub(kept));
-        (upto >= first).then_some(upto)
-    }
 }
 
 /// Flushes the tables and purges the log when necessary.
@@ -103,15 +75,13 @@ pub(crate) async fn flush(periodic: Arc<Periodic>) {
             purged <= flushed,
             "the log is purged up to entry {purged}, but flushed only up to {flushed}"
         );
-        if let Some(upto) = periodic.excess(flushed)
-            && let Err(e) = core.raft.trigger().purge_log(upto).await
-        {
-            return lifecycle.fail(&e);
-        }
         let applied = state.applied().borrow().log_id.as_ref().map_or(0, |id| id.index);
         let interval = (state.flush_time() * FLUSH_PAUSES).clamp(FLUSH_INTERVAL, MAX_FLUSH_INTERVAL);
-        let due = applied > flushed && (last.elapsed() >= interval || periodic.fills_log(applied - flushed));
+        let due = applied > flushed && (last.elapsed() >= interval || applied - flushed >= FLUSH_ENTRIES);
         if !forced && !due {
+            if let Err(e) = state.compact().await {
+                return lifecycle.fail(e);
+            }
             continue;
         }
         if forced {

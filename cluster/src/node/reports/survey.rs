@@ -1,5 +1,6 @@
-//! Asks all members about their programs and their clocks, for upgrades and for `quorate doctor`.
+//! Asks all members about their programs, disks and clocks, for upgrades and for `quorate doctor`.
 
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -8,7 +9,7 @@ use quorate_storage::raft_types::{NodeId, NodeInfo};
 use tokio::time::Instant;
 
 use crate::error::{Code, NodeError};
-use crate::message::{Build, Reply, Request};
+use crate::message::{Build, Reply, Request, Room};
 use crate::node::Node;
 use crate::node::shared::lanes::ASK;
 use crate::transport::lane::CallError;
@@ -17,6 +18,8 @@ use crate::transport::lane::CallError;
 const LIMIT: Duration = Duration::from_secs(2);
 const PINGS: usize = 5;
 const WRONG_REPLY: &str = "it sent a reply of the wrong type";
+/// Identifies the running kernel, also in a container.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// A measurement of the connection to a member.
 #[derive(Debug, Clone, Copy)]
@@ -54,6 +57,34 @@ impl Node {
             Err(CallError::Peer(NodeError { code: Code::BadRequest, .. })) => {
                 Ok(Build { release: "0.1.0".to_owned(), supports: Versions::default() })
             }
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Measures the room on this server's disk.
+    pub fn room(&self) -> Room {
+        let (disk, fs) = (&self.parts.admission.disk, self.state().fs());
+        disk.look();
+        let found = fs.read(Path::new(BOOT_ID)).ok().zip(fs.metadata(self.state().dir()).ok());
+        let volume =
+            found.map(|(boot, dir)| format!("{}:{}", String::from_utf8_lossy(&boot).trim(), dir.id.device));
+        Room { free: disk.free(), reserve: disk.reserve(), volume }
+    }
+
+    /// Asks all members, this one included, for their room. An error says why one did not answer.
+    pub async fn rooms(&self) -> Vec<(NodeInfo, Result<Room, String>)> {
+        let members = self.parts.core.members();
+        let rooms = join_all(members.iter().map(|(id, info)| self.room_of(*id, info))).await;
+        members.into_values().zip(rooms).collect()
+    }
+
+    async fn room_of(&self, id: NodeId, info: &NodeInfo) -> Result<Room, String> {
+        if id == self.node_id() {
+            return Ok(self.room());
+        }
+        match self.parts.lanes.to(id, info).call(&Request::Room, LIMIT).await {
+            Ok(Reply::Room(room)) => Ok(room),
+            Ok(_) => Err(WRONG_REPLY.to_owned()),
             Err(error) => Err(error.to_string()),
         }
     }

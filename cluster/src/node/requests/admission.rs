@@ -72,11 +72,11 @@ impl Admission {
     }
 
     /// Checks that this server, as the primary, accepts any writes now. Most must also pass
-    /// [`Self::check_load`].
+    /// [`Self::check_load`], and need room on the disks.
     pub(crate) fn check_writes(&self) -> Result<()> {
         // Replies come from this server's state, so the state must be valid.
         self.lifecycle.check_readable()?;
-        if self.disk.is_low() {
+        if self.disk.is_exhausted() {
             return Err(self.disk.error());
         }
         self.check_commits()?;

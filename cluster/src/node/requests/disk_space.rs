@@ -1,66 +1,75 @@
-//! The free disk space of this server, and what the primary knows about the other servers.
+//! Decides what a server accepts while disks are short of space.
+//!
+//! The reserve exists for the *remedies*: deletes, ticks, renewals and the like ([`passes_low_disk`]).
+//!
+//! | free space | a primary accepts | a follower accepts |
+//! |---|---|---|
+//! | below the reserve, on the primary or on too many voters | remedies | everything |
+//! | below half of the reserve | remedies | remedies and a little more; everything if the quorum needs it |
+//! | below the [`FLOOR`] | nothing | nothing |
 
-use std::collections::HashMap;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_storage::fs::FileSystem;
-use quorate_storage::raft_types::NodeId;
+use quorate_machine::delta::{Command, EntryReader};
+use quorate_machine::passes_low_disk;
+use quorate_storage::state_machine::State;
 
 use crate::error::{Code, NodeError};
 
-/// The free disk space here, and whether it is low on the other servers.
+/// Even remedies leave this many bytes free, or half of a smaller reserve. A failed write would stop
+/// the server, and with it the reads.
+pub(crate) const FLOOR: u64 = 8 << 20;
+/// Below half of the reserve, a follower gives this fraction of its free space to other commands than
+/// remedies. Entries arrive in order, so a single write would otherwise keep all later deletes away.
+const ALLOWANCE_FRACTION: u64 = 16;
+
+/// The free disk space here, and whether it is low on the other voters.
 pub(crate) struct DiskSpace {
-    fs: Arc<dyn FileSystem>,
-    dir: PathBuf,
+    state: State,
     /// Minimum free space in bytes.
     reserve: u64,
     /// Free space at the last check, in bytes.
     free: AtomicU64,
-    low: AtomicBool,
-    /// Whether the disks of other servers are low, when the primary last asked them.
-    low_peers: Mutex<HashMap<NodeId, bool>>,
+    /// While the disk is nearly full: the part of `free` that accepted entries will still take.
+    promised: AtomicU64,
+    /// The bytes of entries that have used the allowance.
+    allowance_used: AtomicU64,
+    /// Whether no quorum can commit without a server whose disk is low.
+    quorum_is_low: AtomicBool,
 }
 
 impl DiskSpace {
-    pub(crate) fn new(fs: Arc<dyn FileSystem>, dir: PathBuf, reserve: u64) -> Self {
-        let space = Self {
-            fs,
-            dir,
-            reserve,
-            free: AtomicU64::new(u64::MAX),
-            low: AtomicBool::new(false),
-            low_peers: Mutex::default(),
-        };
+    pub(crate) fn new(state: State, reserve: u64) -> Self {
+        let (promised, allowance_used, quorum_is_low) = Default::default();
+        let space =
+            Self { state, reserve, free: AtomicU64::new(u64::MAX), promised, allowance_used, quorum_is_low };
         space.look();
         space
     }
 
     /// Checks the free space, and logs when it falls below the reserve or recovers.
     pub(crate) fn look(&self) {
-        match self.fs.free_bytes(&self.dir) {
-            Ok(free) => {
-                self.free.store(free, Ordering::Relaxed);
-                let low = free < self.reserve;
-                if !low {
-                    // This is only needed to move leadership off a full disk. Later transfers must
-                    // not use old information.
-                    self.low_peers().clear();
-                }
-                if self.low.swap(low, Ordering::Relaxed) != low {
-                    match low {
-                        true => {
-                            tracing::warn!(free, reserve = self.reserve, "disk almost full, rejecting writes")
-                        }
-                        false => tracing::info!(free, "disk space recovered, accepting writes"),
-                    }
-                }
+        let (dir, reserve) = (self.state.dir(), self.reserve);
+        let free = match self.state.fs().free_bytes(dir) {
+            Ok(free) => free,
+            Err(error) => {
+                tracing::warn!(%error, dir = %dir.display(), "cannot read the free disk space");
+                return;
             }
-            Err(e) => {
-                tracing::warn!(error = %e, dir = %self.dir.display(), "cannot read the free disk space")
-            }
+        };
+        match (self.free.swap(free, Ordering::Relaxed) < reserve, free < reserve) {
+            (false, true) => tracing::warn!(free, reserve, "disk almost full, rejecting writes"),
+            (true, false) => tracing::info!(free, "disk space recovered, accepting writes"),
+            _ => {}
         }
+        if self.is_nearly_full() {
+            // If the state cannot be read, the server stops anyway.
+            self.promised.store(self.state.dirty_bytes().unwrap_or(0) as u64, Ordering::Relaxed);
+        } else {
+            self.allowance_used.store(0, Ordering::Relaxed);
+        }
+        // A snapshot must not cause a shortage, but it can end one: a follower may need it to get deletes.
+        self.state.keep_free(if free < reserve { self.floor().max(free / 2) } else { reserve });
     }
 
     /// Free space at the last check, in bytes.
@@ -68,59 +77,89 @@ impl DiskSpace {
         self.free.load(Ordering::Relaxed)
     }
 
-    /// Whether the free space is below the reserve. A primary then rejects writes.
-    pub(crate) fn is_low(&self) -> bool {
-        self.low.load(Ordering::Relaxed)
+    pub(crate) fn reserve(&self) -> u64 {
+        self.reserve
     }
 
-    /// Whether the free space is below half of the reserve. A follower then rejects entries as well.
+    fn floor(&self) -> u64 {
+        FLOOR.min(self.reserve / 2)
+    }
+
+    /// Whether the free space is below the reserve.
+    pub(crate) fn is_low(&self) -> bool {
+        self.free() < self.reserve
+    }
+
+    /// Whether the free space is below half of the reserve.
     pub(crate) fn is_nearly_full(&self) -> bool {
         self.free() < self.reserve / 2
     }
 
-    /// Whether the disk of the member `id` is low.
-    pub(crate) fn is_low_on(&self, id: NodeId) -> bool {
-        self.low_peers().get(&id).copied().unwrap_or(false)
+    /// Whether there is no room even for remedies.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.free() < self.floor()
     }
 
-    /// Records which members' disks are low.
-    pub(crate) fn note_peers(&self, low: HashMap<NodeId, bool>) {
-        *self.low_peers() = low;
+    /// Records whether no quorum can commit without a server whose disk is low.
+    pub(crate) fn note_quorum(&self, quorum_is_low: bool) {
+        if !self.quorum_is_low.swap(quorum_is_low, Ordering::Relaxed) && quorum_is_low && !self.is_low() {
+            tracing::warn!("disks of other voters almost full, rejecting writes");
+        }
     }
 
-    fn low_peers(&self) -> MutexGuard<'_, HashMap<NodeId, bool>> {
-        self.low_peers.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Whether this server, as the primary, accepts only remedies.
+    pub(crate) fn is_short(&self) -> bool {
+        self.is_low() || self.quorum_is_low.load(Ordering::Relaxed)
     }
 
-    /// The error for writes while the disk is low.
+    /// Whether all commands are remedies. This decodes them, so ask only in a shortage.
+    pub(crate) fn are_remedies<'a>(&self, commands: impl IntoIterator<Item = &'a Command>) -> bool {
+        let registry = self.state.registry();
+        commands.into_iter().all(|command| passes_low_disk(registry, &command.service, &command.body))
+    }
+
+    /// Whether a follower that [is nearly full](Self::is_nearly_full) accepts these new entries.
+    /// It waits neither for the disk nor for the state, because it may run on the standby thread.
+    pub(crate) fn takes_entries(&self, entries: &[&[u8]]) -> bool {
+        // An entry takes room in the log, and again in the tables.
+        let needed: u64 = entries.iter().map(|entry| 2 * entry.len() as u64).sum();
+        // With a low quorum the primary logs only remedies, but earlier entries come before them.
+        let takes = self.free() >= self.floor() + self.promised.load(Ordering::Relaxed) + needed
+            && (self.quorum_is_low.load(Ordering::Relaxed) || self.use_allowance(entries));
+        if takes {
+            self.promised.fetch_add(needed, Ordering::Relaxed);
+        }
+        takes
+    }
+
+    /// Charges the entries that are no remedies to the allowance. Returns false if they exceed it.
+    fn use_allowance(&self, entries: &[&[u8]]) -> bool {
+        let others = entries.iter().filter(|entry| !self.has_only_remedies(entry));
+        let more: u64 = others.map(|entry| entry.len() as u64).sum();
+        let take = |used| Some(used + more).filter(|sum| *sum <= self.free() / ALLOWANCE_FRACTION);
+        more == 0 || self.allowance_used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+    }
+
+    fn has_only_remedies(&self, entry: &[u8]) -> bool {
+        let registry = self.state.registry();
+        EntryReader::new(entry).is_ok_and(|mut deltas| {
+            deltas.all(|delta| delta.is_ok_and(|delta| passes_low_disk(registry, delta.service, delta.body)))
+        })
+    }
+
+    /// The error for what this server does not accept.
     pub(crate) fn error(&self) -> NodeError {
+        let (free, reserve) = (self.free() >> 20, self.reserve >> 20);
+        let cause = if self.is_low() {
+            format!("the disk of this server has {free} MiB free, less than its reserve of {reserve} MiB")
+        } else {
+            "too many voters have less free disk space than their reserve".to_owned()
+        };
+        let remedy = if self.is_exhausted() { "Free" } else { "Delete data or free" };
         let text = format!(
-            "the disk of this server has {} MiB free, less than its reserve of {} MiB, so it rejects writes. \
-             Free some space there, and it accepts them again. `quorate cluster status` shows which disks are \
-             full",
-            self.free() >> 20,
-            self.reserve >> 20
+            "{cause}, so writes are rejected. {remedy} some space, and they resume. `quorate cluster status` \
+             shows which disks are full"
         );
         NodeError::not_applied(Code::DiskFull, text).retry_after(1000)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_storage::fs::Os;
-
-    use super::*;
-
-    #[test]
-    fn the_state_of_other_disks_is_forgotten_when_this_disk_has_space_again() {
-        let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-        let mut disk = DiskSpace::new(Arc::new(Os), dir, u64::MAX);
-        assert!(disk.is_low());
-        disk.note_peers(HashMap::from([(2, true)]));
-        disk.look();
-        assert!(disk.is_low_on(2) && !disk.is_low_on(3));
-        disk.reserve = 0;
-        disk.look();
-        assert!(!disk.is_low() && !disk.is_low_on(2));
     }
 }

@@ -5,7 +5,7 @@
 //! commands.
 //!
 //! Renewals and releases pass overload. They use a second queue if the first one is long, or if their
-//! batch was rejected.
+//! batch was rejected. So do deletes and other remedies whose batch was rejected for lack of disk space.
 
 pub(crate) mod scripts;
 
@@ -59,7 +59,7 @@ pub(crate) struct Proposer {
     clock: Arc<LeaderClock>,
     admission: Arc<Admission>,
     queue: Arc<Queue>,
-    /// Takes only commands that pass overload.
+    /// Takes only commands that pass overload or a low disk.
     express: Arc<Queue>,
     /// The cluster has at least this version. Reading it from the state would take a lock.
     version: AtomicU32,
@@ -204,17 +204,30 @@ impl Proposer {
         deadline: Instant,
         forwarded: bool,
     ) -> Result<Vec<Outcome>> {
+        self.check_room(commands.iter())?;
         let request = Submission { commands, deadline, forwarded, passes_hold: false };
         let passes = || self.pass_overload(commands.iter());
         if !(self.queue.is_long() && passes()) {
             let pending = self.queue.submit(&request, || self.check_accepts())?;
             match timed(pending.outcomes().await) {
                 Err(e) if (e.code, e.attempt) == (Code::Overloaded, Attempt::NotApplied) && passes() => {}
+                Err(e)
+                    if (e.code, e.attempt) == (Code::DiskFull, Attempt::NotApplied)
+                        && self.admission.disk.are_remedies(commands.iter()) => {}
                 result => return result,
             }
         }
         let pending = self.express.submit(&request, || self.check_accepts())?;
         timed(pending.outcomes().await)
+    }
+
+    /// On the primary: checks that the disks have room for the commands.
+    fn check_room<'a>(&self, commands: impl IntoIterator<Item = &'a Command>) -> Result<()> {
+        let disk = &self.admission.disk;
+        if disk.is_short() && self.core.is_leader() && !disk.are_remedies(commands) {
+            return Err(disk.error());
+        }
+        Ok(())
     }
 
     /// Checks that commands may enter the queue.
@@ -290,6 +303,7 @@ impl Proposer {
         I: IntoIterator<Item = &'a Command, IntoIter: Clone> + Clone,
     {
         self.admission.check_writes()?;
+        self.check_room(commands.clone())?;
         if let Err(overloaded) = self.admission.check_load()
             && !self.pass_overload(commands.clone())
         {

@@ -66,6 +66,11 @@ impl Lanes {
         self.network.standby.enter(|| Lane::new(Arc::clone(&self.network.dial), peer, route))
     }
 
+    /// Ends the current replication streams to `members`. openraft then starts new ones, or sends snapshots.
+    pub(crate) fn end_streams(&self, members: impl IntoIterator<Item = NodeId>) {
+        self.network.laggards.send_replace(members.into_iter().collect());
+    }
+
     /// Creates a separate link to a member, for a snapshot.
     pub(crate) fn for_snapshot(&self, id: NodeId, info: &NodeInfo) -> Link {
         self.network.link(id, info, false)

@@ -54,9 +54,11 @@ async fn an_unsupported_command_fails_alone_and_the_others_are_applied() {
 }
 
 #[tokio::test]
-async fn a_primary_without_free_disk_space_rejects_writes() {
+async fn a_primary_below_its_reserve_logs_ticks_and_does_not_finalize() {
     let single = Single::start_with_reserve(u64::MAX).await;
-    let error = single.node.propose(tick(), within(30_000)).await.unwrap_err();
+    single.node.propose(tick(), within(30_000)).await.unwrap();
+    let finalize = SystemCommand::Finalize(single.node.state().registry().versions().clone());
+    let error = single.node.run_system(&finalize, within(30_000)).await.unwrap_err();
     assert_eq!((error.code, error.attempt), (Code::DiskFull, Attempt::NotApplied), "{error:?}");
     single.end().await;
 }

@@ -52,7 +52,7 @@ pub(super) async fn fail(mut strike: Strike) {
 }
 
 pub(super) async fn fill(mut strike: Strike) {
-    let free = pick(&mut strike.rng, &[0, 8 << 10, 100 << 10, 1 << 20]);
+    let free = pick(&mut strike.rng, &[0, 8 << 10, 100 << 10, 1 << 20, 20 << 20]);
     strike.tell(format_args!("the disk has {free} bytes free"));
     impair(&strike, |disk| disk.set_free(Some(free))).await;
 }

@@ -111,6 +111,7 @@ impl Proposer {
     }
 
     fn submit_one(&self, command: Command, passes_hold: bool) -> Result<Submitted> {
+        self.check_room([&command])?;
         let (commands, deadline) = (&Arc::new(vec![command]), Instant::now() + FORWARD_TIMEOUT);
         let request = Submission { commands, deadline, forwarded: true, passes_hold };
         self.queue.submit(&request, || self.check_accepts()).map(Submitted)

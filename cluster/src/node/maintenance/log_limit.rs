@@ -1,0 +1,84 @@
+//! Keeps the log within its limit, which depends on the room on the disk.
+//!
+//! The log takes at most half of the room above the reserve. So on a small disk it shrinks before it
+//! would stop writes, and below the reserve it gives back nearly all of its space.
+
+use std::sync::Arc;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::Fatal;
+use quorate_storage::raft_types::{NodeId, TypeConfig};
+use quorate_storage::state_machine::State;
+
+use crate::node::requests::admission::Admission;
+use crate::node::shared::core::{Core, POLL, RETRY_PAUSE};
+use crate::node::shared::lanes::Lanes;
+use crate::node::shared::lifecycle::Lifecycle;
+
+/// The limit on a disk with enough room, in bytes. The number of entries has a limit of its own.
+const MAX_BYTES: u64 = 256 << 20;
+/// The limit on a disk without room.
+const MIN_BYTES: u64 = 4 << 20;
+/// Up to this size, a primary keeps the entries that a live member lacks, whatever the limit. A
+/// snapshot would need more room.
+const LAG_BYTES: u64 = 32 << 20;
+/// The number of files of a log at its limit.
+const FILES: u64 = 8;
+
+/// The part that purges the log by its size.
+pub(crate) struct LogLimit {
+    pub(crate) core: Arc<Core>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) state: State,
+    pub(crate) lanes: Arc<Lanes>,
+    pub(crate) admission: Arc<Admission>,
+}
+
+impl LogLimit {
+    pub(crate) async fn run(self) {
+        loop {
+            self.core.pace(POLL).await;
+            if let Err(e) = self.enforce().await {
+                return self.lifecycle.fail(&e);
+            }
+        }
+    }
+
+    async fn enforce(&self) -> Result<(), Fatal<TypeConfig>> {
+        let (log, disk, raft) = (self.state.log(), &self.admission.disk, &self.core.raft);
+        let bytes = log.disk_bytes();
+        let room = disk.free().saturating_add(bytes).saturating_sub(disk.reserve());
+        let limit = (room / 2).clamp(MIN_BYTES, MAX_BYTES);
+        log.limit_files(limit / FILES);
+        // A purge keeps half of the limit, so that it is rare.
+        let Some(wanted) = log.purge_point(limit / 2) else { return Ok(()) };
+        let flushed = self.core.metrics.borrow_watched().snapshot.map_or(0, |id| id.index);
+        let applied = self.state.applied().borrow().log_id.map_or(0, |id| id.index);
+        if flushed < wanted.min(applied) {
+            // To openraft, a flush is a snapshot. It begins early, to be done when the purge is due.
+            raft.trigger().snapshot().await?;
+        }
+        let spared = self.matched().into_iter().filter(|(id, _)| bytes <= LAG_BYTES && self.core.alive(*id));
+        let upto = spared.map(|(_, index)| index).fold(wanted.min(flushed), u64::min);
+        let is_purged = || log.purged().map_or(0, |id| id.index) >= upto;
+        if bytes <= limit || is_purged() {
+            return Ok(());
+        }
+        raft.trigger().purge_log(upto).await?;
+        tokio::time::sleep(RETRY_PAUSE).await;
+        if !is_purged() {
+            // openraft postpones a purge while a stream needs the entries. It may have merged this
+            // purge with one by the number of entries, which can reach up to the flush.
+            let laggards = self.matched().into_iter().filter(|(_, index)| *index < flushed);
+            self.lanes.end_streams(laggards.map(|(id, _)| id));
+        }
+        Ok(())
+    }
+
+    /// On the primary: the last log index that each member is known to have.
+    fn matched(&self) -> Vec<(NodeId, u64)> {
+        let metrics = self.core.metrics.borrow_watched();
+        let members = metrics.replication.iter().flatten();
+        members.map(|(id, matched)| (*id, matched.map_or(0, |id| id.index))).collect()
+    }
+}

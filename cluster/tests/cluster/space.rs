@@ -1,0 +1,144 @@
+//! Disks with little room, and the limit of the log. A plan of the tally stands for a delete.
+
+use std::time::Duration;
+
+use quorate_cluster::error::{Attempt, Code};
+use quorate_cluster::node::Node;
+use tokio::time::sleep;
+
+use crate::support::{Cluster, Options, eventually, sessions, tally, within};
+
+const MIB: u64 = 1 << 20;
+const RESERVE: u64 = 64 * MIB;
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns the cluster, and the names of its servers with the primary first.
+async fn start(servers: usize) -> (Cluster, Vec<String>) {
+    let cluster =
+        Cluster::start_with(Options { servers, disk_reserve: RESERVE, log_keep: 50, ..Options::plain() })
+            .await;
+    cluster.finalize().await;
+    let primary = cluster.primary().await;
+    let names = [vec![primary.clone()], cluster.others(&primary)].concat();
+    (cluster, names)
+}
+
+async fn await_writes(node: &Node) {
+    eventually("a write succeeds", async || node.propose(tally::add("hits"), within(1000)).await.is_ok())
+        .await;
+}
+
+async fn put_mib(node: &Node) {
+    node.propose(tally::put("text", MIB as usize), within(5000)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn remedies_and_expiry_work_whichever_disks_are_low() {
+    // The free MiB of each server, and whether other writes continue.
+    for (free, writes) in [
+        ([20, 999, 999], true),
+        ([999, 20, 999], true),
+        ([999, 20, 20], false),
+        ([48, 20, 999], false),
+        ([20, 20, 20], false),
+        ([2, 20, 20], false),
+    ] {
+        let (cluster, names) = start(3).await;
+        for (name, mib) in names.iter().zip(free) {
+            cluster.disk(name).sim().set_free(Some(mib * MIB));
+        }
+        sleep(5 * SECOND).await;
+        for (name, _) in names.iter().zip(free).filter(|(_, mib)| *mib > 8) {
+            let node = cluster.node(name);
+            let steps = tally::held(&node, tally::STEPS);
+            // They share a batch.
+            let (write, remedy) = tokio::join!(
+                node.propose(tally::add("hits"), within(5000)),
+                node.propose(tally::plan(1, 500), within(5000))
+            );
+            remedy.unwrap();
+            let rejected = write.err().map(|error| (error.code, error.attempt));
+            assert_eq!(rejected, (!writes).then_some((Code::DiskFull, Attempt::NotApplied)), "{free:?}");
+            let session = sessions::open(&node, 5 * SECOND).await;
+            eventually("a tick does its work", async || tally::held(&node, tally::STEPS) > steps).await;
+            eventually("the session expires", async || !sessions::is_open(&node, session)).await;
+        }
+        names.iter().for_each(|name| cluster.disk(name).sim().set_free(None));
+        await_writes(&cluster.node(&names[0])).await;
+        cluster.finish().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nearly_full_follower_takes_large_writes_only_when_the_quorum_needs_it() {
+    let (cluster, names) = start(3).await;
+    let primary = cluster.node(&names[0]);
+    cluster.disk(&names[1]).sim().set_free(Some(24 * MIB));
+    sleep(2 * SECOND).await;
+    for _ in 0..3 {
+        put_mib(&primary).await;
+    }
+    sleep(2 * SECOND).await;
+    assert!(cluster.status(&names[1]).last_log < cluster.status(&names[0]).last_log);
+    cluster.kill(&names[2]).await;
+    eventually("a remedy is committed", async || {
+        primary.propose(tally::plan(0, 0), within(1000)).await.is_ok()
+    })
+    .await;
+    cluster.start(&names[2]).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_snapshot_passes_between_low_disks() {
+    let (cluster, names) = start(3).await;
+    let (primary, last) = (cluster.node(&names[0]), cluster.status(&names[2]).last_log);
+    cluster.kill(&names[2]).await;
+    for _ in 0..150 {
+        await_writes(&primary).await;
+    }
+    eventually("the log is purged", async || {
+        primary.state().log().purged().is_some_and(|id| id.index > last + 5)
+    })
+    .await;
+    names.iter().for_each(|name| cluster.disk(name).sim().set_free(Some(20 * MIB)));
+    cluster.start(&names[2]).await;
+    eventually("it catches up", async || tally::held(&cluster.node(&names[2]), "hits") == 150).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_resume_when_the_log_and_snapshot_files_hold_the_space() {
+    let (cluster, _) = start(1).await;
+    let (node, disk) = (cluster.node("S1"), cluster.disk("S1"));
+    for _ in 0..12 {
+        put_mib(&node).await;
+    }
+    let (file, _) = node.state().snapshot_file().await.unwrap();
+    disk.write(&file.with_file_name("incoming-1.tmp"), &vec![0; 8 << 20]);
+    disk.sim().set_free(Some(RESERVE - 16 * MIB));
+    eventually("the disk is low", async || cluster.status("S1").disk_low).await;
+    sleep(60 * SECOND).await;
+    await_writes(&node).await;
+    assert!(disk.list("snapshots").is_empty());
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_follower_does_not_keep_the_log_beyond_its_limit() {
+    let (cluster, names) = start(3).await;
+    let primary = cluster.node(&names[0]);
+    // The log gets half of the room.
+    cluster.disk(&names[0]).sim().set_free(Some(RESERVE + 72 * MIB));
+    cluster.net.limit(&names[0], &names[1], 1_000_000);
+    for _ in 0..60 {
+        put_mib(&primary).await;
+        sleep(SECOND / 10).await;
+        let bytes = primary.state().log().disk_bytes();
+        assert!(bytes <= 42 * MIB, "the log has {bytes} bytes");
+    }
+    await_writes(&primary).await;
+    assert!(!cluster.disk(&names[0]).list("snapshots").is_empty());
+    eventually("it catches up", async || tally::held(&cluster.node(&names[1]), "hits") == 1).await;
+    cluster.finish().await;
+}
