@@ -1,7 +1,9 @@
 //! Writes backups, on request and by the schedule.
 //!
 //! The server first writes a snapshot file to its own disk, and then copies that. So a slow
-//! destination does not hold back flushes.
+//! destination does not hold back flushes. Without room for that file, it copies straight from its tables.
+
+mod source;
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -23,6 +25,7 @@ use quorate_storage::{snapshot, task};
 use tokio::fs::{self, File};
 use tokio::sync::{Mutex, watch};
 
+use self::source::Source;
 use crate::pipeline::{Pipeline, deadline};
 use crate::status::hex;
 
@@ -240,23 +243,35 @@ impl Backups {
     async fn write(&self, destination: &Location, run: Option<u64>) -> Result<Backup, ErrorResponse> {
         let _alone = self.writing.lock().await;
         let time_ms = self.node.wall();
-        let (mut file, meta) = self.spool().await?;
-        let spooled = file.metadata().await.map_err(BackupError::Local).map_err(failed)?;
-        if limited(STEP_LIMIT, destination, existing_part(destination))
-            .await?
-            .is_some_and(|(_, device)| device == spooled.dev())
-        {
-            self.node.state().check_room(spooled.len()).map_err(|error| refused(error.to_string()))?;
-        }
+        let own = fs::metadata(self.node.state().dir()).await.map_err(BackupError::Local).map_err(failed)?;
+        let existing = limited(STEP_LIMIT, destination, existing_part(destination)).await?;
+        let shares_disk = existing.is_some_and(|(_, device)| device == own.dev());
+        let (mut source, meta) = match self.spool().await {
+            Ok((file, meta)) => {
+                if shares_disk {
+                    let bytes = file.metadata().await.map_err(BackupError::Local).map_err(failed)?.len();
+                    self.node.state().check_room(bytes).map_err(|error| refused(error.to_string()))?;
+                }
+                (Source::File(file), meta)
+            }
+            Err(problem) if problem.body().code != code::DISK_FULL => return Err(problem),
+            Err(problem) if shares_disk => {
+                let text =
+                    format!("{}. A backup to another disk or to S3 needs no room here", problem.detail());
+                return Err(ErrorResponse::new(507, code::DISK_FULL, text).retry_after(1000));
+            }
+            Err(_) => Source::tables(&self.node).await.map_err(failed)?,
+        };
 
         let mut upload = Upload::new(destination, self.manifest(&meta, time_ms, run)?);
         let copying = async {
-            while limited(BLOCK_LIMIT, destination, upload.copy_block(&mut file)).await?.map_err(failed)? {
+            while limited(BLOCK_LIMIT, destination, source.copy_block(&mut upload)).await?.map_err(failed)? {
                 self.check_holds(run).await?;
             }
             Ok(())
         };
         if let Err(problem) = copying.await {
+            drop(source);
             // The first error is the useful one.
             let _ = limited(PROBE_LIMIT, destination, upload.abandon()).await;
             return Err(problem);

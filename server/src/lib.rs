@@ -39,6 +39,7 @@ mod pipeline;
 #[doc(hidden)]
 pub mod ports;
 mod redis;
+mod room;
 #[cfg_attr(not(feature = "scripts"), path = "scripts/absent.rs")]
 mod scripts;
 mod server;

@@ -14,6 +14,7 @@ mod nodes;
 mod outages;
 mod redis;
 pub(crate) mod simulated;
+mod space;
 mod waits;
 
 use std::time::Duration;

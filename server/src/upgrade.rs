@@ -1,15 +1,19 @@
 //! Compares the members' programs with the cluster's versions, and finalizes an upgrade.
 
 use std::collections::BTreeSet;
+use std::io;
+use std::ops::Bound;
 
 use quorate_api::problem::code;
 use quorate_api::version::{ClusterVersion, ServerVersion};
-use quorate_cluster::node::ReadLevel;
+use quorate_cluster::node::{Node, ReadLevel};
 use quorate_machine::SystemCommand;
-use quorate_machine::versions::Versions;
+use quorate_machine::versions::{VERSION_3, Versions};
 use quorate_ports::ErrorResponse;
+use quorate_storage::store::{Store, is_large};
 
 use crate::pipeline::{Pipeline, deadline};
+use crate::room;
 
 /// Asks all members for their programs.
 pub(crate) async fn status(pipeline: &Pipeline) -> Result<ClusterVersion, ErrorResponse> {
@@ -39,7 +43,7 @@ pub(crate) async fn status(pipeline: &Pipeline) -> Result<ClusterVersion, ErrorR
     })
 }
 
-/// Raises the cluster's versions to those of this program, if all members run it.
+/// Raises the cluster's versions to those of this program, if all members run it and have room.
 pub(crate) async fn finalize(pipeline: &Pipeline) -> Result<ClusterVersion, ErrorResponse> {
     let node = pipeline.node();
     // Otherwise, this server might not know all members.
@@ -53,6 +57,7 @@ pub(crate) async fn finalize(pipeline: &Pipeline) -> Result<ClusterVersion, Erro
     if status.pending.is_empty() {
         return Ok(status);
     }
+    check_room(node, status.version).await?;
     let versions = node.build().supports;
     let version = versions.cluster;
     node.run_system(&SystemCommand::Finalize(versions), deadline()).await?;
@@ -60,4 +65,30 @@ pub(crate) async fn finalize(pipeline: &Pipeline) -> Result<ClusterVersion, Erro
     // So that the caller's next request shows the new version. The upgrade is final either way.
     let _ = node.read_point(ReadLevel::Linearizable, deadline()).await;
     Ok(ClusterVersion { version, pending: Vec::new(), ..status })
+}
+
+/// Checks that every member has room to convert its tables from the cluster version `from`.
+async fn check_room(node: &Node, from: u32) -> Result<(), ErrorResponse> {
+    let refused = |cause: String| {
+        ErrorResponse::new(409, code::REFUSED, format!("the upgrade cannot be finalized yet: {cause}"))
+    };
+    let mut bytes = 0;
+    if from < VERSION_3 {
+        // All members have the same rows.
+        let measured = node.state().read_flushed(|store, _| bytes_to_move(store)).await;
+        bytes = measured.map_err(|error| refused(format!("cannot measure the tables: {error}")))?;
+    }
+    let mut members = Vec::new();
+    for (info, room) in node.rooms().await {
+        let room =
+            room.map_err(|cause| refused(format!("{} does not report its disk space ({cause})", info.name)))?;
+        members.push((info.name, room));
+    }
+    room::check("finalize the upgrade", &members, bytes)
+}
+
+/// The room that large values need in their own file, with a quarter more for padding and new pages.
+fn bytes_to_move(store: &dyn Store) -> io::Result<u64> {
+    let rows = store.range(Bound::Unbounded, Bound::Unbounded);
+    rows.map(|row| row.map(|(_, value)| if is_large(&value) { value.len() as u64 * 5 / 4 } else { 0 })).sum()
 }

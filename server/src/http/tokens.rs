@@ -147,6 +147,9 @@ pub(super) async fn replace_authority(
         Step::Finish => (true, "finish"),
     };
     app.pipeline.primary().await?;
+    // Each member must store the new keys. The replacement itself deals with silent ones.
+    let rooms = app.node.rooms().await.into_iter().filter_map(|(info, room)| Some((info.name, room.ok()?)));
+    crate::room::check("replace the certificate authority", &Vec::from_iter(rooms), 0)?;
     app.pipeline.note(&caller, "replace_authority", step).await?;
     app.node.replace_authority(finish).await?;
     let authority = app.node.keyring().map(Keyring::fingerprint).unwrap_or_default();

@@ -21,7 +21,7 @@ async fn talk(address: &str, caller: &str, requests: &str) -> Vec<String> {
 }
 
 /// Like [`talk`], but returns only the first word of each line.
-async fn codes(address: &str, caller: &str, requests: &str) -> String {
+pub(super) async fn codes(address: &str, caller: &str, requests: &str) -> String {
     let lines = talk(address, caller, requests).await;
     lines.iter().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ")
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
+use crate::support::cli::quorate;
 use crate::support::http::Reply;
 use crate::support::load::Load;
 use crate::support::mount::Mount;
@@ -97,7 +98,11 @@ async fn a_single_server_refuses_writes_until_there_is_space() {
         }
         let url = cluster.url("S1");
         let session = cluster.http.post(&format!("{url}/v1/sessions"), &json!({})).await.expect("an answer");
-        check_problem(&session.json());
+        if left > RESERVE / 2 {
+            assert!(session.json()["session"].is_u64(), "a delete may need a session: {session:?}");
+        } else {
+            check_problem(&session.json());
+        }
         let snapshot = cluster.http.post(&format!("{url}/v1/cluster/snapshot"), &json!({})).await;
         assert_eq!(snapshot.expect("an answer").code(), "disk_full", "a snapshot needs space too");
         assert_eq!(cluster.status("S1").await.expect("its status")["disk_low"], true);
@@ -162,6 +167,32 @@ async fn leadership_moves_to_a_server_with_space() {
     }
     load.verify(&cluster).await;
     cluster.equal_hashes().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+async fn a_cluster_that_has_filled_its_disk_frees_itself() {
+    let mount = small_disk();
+    let cluster = cluster_on(&mount, 1).await;
+    let url = cluster.url("S1");
+    let post = async |path: &str, body: Value| {
+        let reply = cluster.http.post(&format!("{url}/v1/{path}"), &body).await.expect("an answer");
+        assert_eq!(reply.status, 200, "{reply:?}");
+    };
+    post("jobs/submit", json!({"queue": "mails", "payload": "x"})).await;
+    for n in 0..64 {
+        post("register/set", json!({"name": format!("r{n}"), "text": "x".repeat(250 << 10)})).await;
+    }
+    // First the log gives its space back, so that only deletes can help.
+    mount.fill(RESERVE / 2);
+    cluster.until_purged("S1", 48).await;
+    mount.fill(RESERVE - 8 * MIB);
+    check_problem(&until_refused(&cluster, "S1").await);
+    quorate(["client", "register", "delete", "--name", "r0", "--servers", &url]).await.expect(0);
+    quorate(["jobs", "purge", "--queue", "mails", "--servers", &url]).await.expect(0);
+    let deletes = (1..64).map(|n| json!({"register": {"delete": {"name": format!("r{n}")}}})).collect();
+    post("batch", deletes).await;
+    accepted(&cluster, "S1").await;
 }
 
 /// Instead of a small disk, this test sets a reserve that exceeds the free space. Even if no backup
@@ -312,14 +343,26 @@ async fn a_disk_that_fills_during_a_backup_loses_nothing() {
     // The server's own disk has no room for the snapshot file.
     assert_eq!(accepted(&cluster, "S1").await, before + 1);
     std::fs::remove_dir_all(cluster.server("S1").data.join("snapshots")).unwrap();
-    own.fill(RESERVE + 8 * MIB);
-    let error = client.create_backup(&to).await.expect_err("a full disk").to_string();
-    assert!(error.contains("reserve"), "{error}");
+    own.fill(RESERVE - 44 * MIB);
+    let beside = json!({"to": own.path().join("backups")});
+    let url = format!("{}/v1/cluster/backups", cluster.url("S1"));
+    cluster
+        .until("the disk is low", async || match cluster.status("S1").await? {
+            status if status["disk_low"] == true => Ok(()),
+            status => Err(status.to_string()),
+        })
+        .await;
+    check_problem(&cluster.http.post(&url, &beside).await.expect("an answer").json());
+    target.fill(2 * MIB);
+    client.create_backup(&to).await.expect_err("a full destination");
+    target.empty();
+    let unspooled = client.create_backup(&to).await.expect("a backup from the tables").data.backup;
+    assert_eq!(snapshot_files(&cluster), [] as [String; 0]);
     own.empty();
 
     assert_eq!(accepted(&cluster, "S1").await, before + 2);
     client.create_backup(&to).await.expect("a backup");
-    for backup in [&first.location, &to] {
+    for backup in [&first.location, &unspooled.location, &to] {
         let verified =
             Command::new(env!("CARGO_BIN_EXE_quorate")).args(["backup", "verify", backup]).output().unwrap();
         assert!(verified.status.success(), "{verified:?}");
