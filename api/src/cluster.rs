@@ -29,7 +29,7 @@ pub struct ClusterStatus {
     /// failure.
     pub settled: Option<bool>,
     /// Whether the last repair has finished: no membership change is in progress, and all members
-    /// that could be ready are ready.
+    /// that could be ready are ready. A dead voter that no server can replace does not count.
     pub repaired: Option<bool>,
     /// What the cluster needs to be fully redundant again: one sentence for each item.
     pub missing: Vec<String>,
@@ -50,6 +50,49 @@ pub struct ClusterStatus {
     /// The view of the global fault detector; absent if there is none, or if it does not answer.
     #[serde(deserialize_with = "or_absent")]
     pub view: Option<View>,
+}
+
+/// The cluster as the server that answers sees it, with the machines that it misses.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct DetailedStatus {
+    /// The fields that every server sends.
+    #[serde(flatten)]
+    pub status: ClusterStatus,
+    /// The servers that have neither returned nor been retired, sorted by name. Needs cluster
+    /// version 4.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub absent: Vec<AbsentServer>,
+    /// During joint consensus, the node ids of the old voters and those of the new ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub joint_voters: Vec<Vec<u64>>,
+}
+
+impl Deref for DetailedStatus {
+    type Target = ClusterStatus;
+
+    fn deref(&self) -> &ClusterStatus {
+        &self.status
+    }
+}
+
+/// A server with which the primary has had no contact for at least `stabilization`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+#[non_exhaustive]
+pub struct AbsentServer {
+    /// The name with which `quorate cluster remove` retires it.
+    pub name: String,
+    /// The URL at which clients reached it.
+    pub url: String,
+    /// When the primary lost contact with it, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// Whether it is still a member. Otherwise the manager has replaced or removed it.
+    pub member: bool,
+    /// Whether the cluster has worked without it for `remove-after`.
+    pub overdue: bool,
 }
 
 /// The Raft membership.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_api::authority::{AuthorityChange, AuthorityChanged, Step};
 use quorate_api::backup::{BackupStatus, CreateBackup, Created};
 use quorate_api::checkup::Checkup;
-use quorate_api::cluster::{ClusterStatus, Snapshot};
+use quorate_api::cluster::{ClusterStatus, DetailedStatus, Snapshot};
 use quorate_api::log::{DetailedPage, LogPage};
 use quorate_api::membership::{MemberOp, Members, MembersChange, Transfer};
 use quorate_api::nodes::Nodes;
@@ -78,8 +78,22 @@ impl Client {
     /// # }
     /// ```
     pub async fn cluster(&self) -> Result<Reply<ClusterStatus>> {
-        let reply: Reply<ClusterStatus> = self.get(paths::CLUSTER, Vec::new()).await?;
-        if reply.cluster_id.is_none() && reply.servers.is_empty() {
+        self.checked_status(|status| status).await
+    }
+
+    /// Like [`Self::cluster`], with the machines that the cluster misses.
+    pub async fn detailed_cluster(&self) -> Result<Reply<DetailedStatus>> {
+        self.checked_status(|detailed: &DetailedStatus| &detailed.status).await
+    }
+
+    /// Every JSON object parses as a status, so this checks that a cluster has answered.
+    async fn checked_status<T: DeserializeOwned>(
+        &self,
+        status: fn(&T) -> &ClusterStatus,
+    ) -> Result<Reply<T>> {
+        let reply: Reply<T> = self.get(paths::CLUSTER, Vec::new()).await?;
+        let status = status(&reply.data);
+        if status.cluster_id.is_none() && status.servers.is_empty() {
             let cause = "its JSON has neither `cluster_id` nor `servers`".to_owned();
             return Err(unreadable_reply(&reply.server, cause, false));
         }
@@ -187,6 +201,11 @@ impl Client {
     /// The status of the server at `url`, and of no other.
     pub async fn status_of(&self, url: &str) -> Result<Reply<OwnStatus>> {
         self.ask_only(url, Request::get(paths::STATUS, Vec::new())).await
+    }
+
+    /// The cluster as the server at `url` sees it. Without a primary, the servers may disagree.
+    pub async fn cluster_of(&self, url: &str) -> Result<Reply<DetailedStatus>> {
+        self.ask_only(url, Request::get(paths::CLUSTER, Vec::new())).await
     }
 
     /// Makes the server at `url` measure its disk and its connections. This takes up to 10 seconds.
