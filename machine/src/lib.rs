@@ -27,6 +27,7 @@
 //! - The same entries in the same order give the same rows, and thus the same hash, on every
 //!   replica.
 
+pub mod absences;
 pub mod access;
 mod apply;
 pub mod backups;

@@ -13,7 +13,7 @@ use super::session_row::Session;
 use super::versions::Versions;
 use super::{
     ApplyError, Checkpoint, Compacted, ErasedService, EventFilter, Machine, Predecessor, SessionInfo,
-    Settings, backups, checkpoints, detectors, events, sessions, system,
+    Settings, absences, backups, checkpoints, detectors, events, sessions, system,
 };
 
 /// A view of one replica's state at one revision.
@@ -127,6 +127,14 @@ impl<'a> Reader<'a> {
     /// [`Damage`] if a row cannot be read.
     pub fn detectors(&self) -> Result<BTreeMap<u64, detectors::Addresses>, Damage> {
         self.view(system::NAMESPACE, |view| detectors::all(view))
+    }
+
+    /// The servers that have neither returned nor been retired, by name.
+    ///
+    /// # Errors
+    /// [`Damage`] if a row cannot be read.
+    pub fn absences(&self) -> Result<BTreeMap<String, absences::Absence>, Damage> {
+        self.view(system::NAMESPACE, |view| absences::all(view))
     }
 
     /// The cluster's settings.

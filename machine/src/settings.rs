@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checkpoints::Interval;
 use crate::backups::Schedule;
-use crate::versions::{FIRST_RELEASE, VERSION_3, Versions};
+use crate::versions::{FIRST_RELEASE, VERSION_3, VERSION_4, Versions};
 use crate::{number, secrets, span};
 
 const VALUES: Table<String, String> = Table::new("settings");
@@ -37,7 +37,7 @@ struct Known {
     check: fn(&str) -> Result<(), String>,
 }
 
-const KNOWN: [Known; 9] = [
+const KNOWN: [Known; 10] = [
     Known {
         name: BACKUP_SCHEDULE,
         since: FIRST_RELEASE,
@@ -59,6 +59,12 @@ const KNOWN: [Known; 9] = [
         default: "",
         check: |value| master_names(value).map(drop),
     },
+    Known {
+        name: REMOVE_AFTER,
+        since: VERSION_4,
+        default: "24h",
+        check: |value| remove_after(value).map(drop),
+    },
     Known { name: RESTART, since: 1, default: ALWAYS, check: |value| one_of(value, &[ALWAYS, "never"]) },
     Known { name: STABILIZATION, since: 1, default: "5s", check: |value| stabilization(value).map(drop) },
     Known { name: TARGET_SIZE, since: 1, default: "3", check: |value| target_size(value).map(drop) },
@@ -73,6 +79,7 @@ const OFF: &str = "off";
 const PASSIVE: &str = "passive";
 const PRINCIPAL_SHARE: &str = "principal-share";
 const REDIS_MASTER_NAMES: &str = "redis-master-names";
+const REMOVE_AFTER: &str = "remove-after";
 const RESTART: &str = "restart";
 const STABILIZATION: &str = "stabilization";
 const TARGET_SIZE: &str = "target-size";
@@ -95,6 +102,11 @@ fn target_size(value: &str) -> Result<usize, String> {
 fn stabilization(value: &str) -> Result<Duration, String> {
     let span = span::parse(value).ok().filter(|span| STABILIZATIONS.contains(span));
     span.ok_or_else(|| "it must be a span of time from 100ms to 1h, such as 10s".to_owned())
+}
+
+fn remove_after(value: &str) -> Result<Option<Duration>, String> {
+    let span = (value != "never").then(|| span::parse(value)).transpose();
+    span.map_err(|_| "it must be never, or a span of time, such as 30m or 24h".to_owned())
 }
 
 fn state_size(value: &str) -> Result<Option<u64>, String> {
@@ -208,6 +220,11 @@ impl Settings {
         self.parsed(STABILIZATION, stabilization)
     }
 
+    /// How long a dead voter keeps its vote if no server can replace it. `None`: for ever.
+    pub fn remove_after(&self) -> Option<Duration> {
+        self.parsed(REMOVE_AFTER, remove_after)
+    }
+
     /// How often checkpoints are set.
     pub fn checkpoint_interval(&self) -> Interval {
         self.parsed(CHECKPOINT_INTERVAL, Interval::parse)
@@ -311,6 +328,7 @@ mod tests {
         let settings = Settings::default();
         assert_eq!((settings.target_size(), settings.relaunch()), (3, true));
         assert_eq!(settings.stabilization(), Duration::from_secs(5));
+        assert_eq!(settings.remove_after(), Some(Duration::from_hours(24)), "older servers do not list it");
     }
 
     #[test]
@@ -358,6 +376,8 @@ mod tests {
             (CHECKPOINT_INTERVAL, "never"),
             (CHECKPOINT_INTERVAL, "18446744073709551615"),
             (MODE, PASSIVE),
+            (REMOVE_AFTER, "never"),
+            (REMOVE_AFTER, "7d"),
         ] {
             assert_eq!(Settings::check(name, value), Ok(()), "{name} {value}");
         }

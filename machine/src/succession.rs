@@ -7,7 +7,7 @@ use quorate_service::Millis;
 use quorate_service::tables::Rows;
 
 use crate::system::Predecessor;
-use crate::{ApplyError, Machine, access, backups, detectors, events, sessions, settings, system};
+use crate::{ApplyError, Machine, absences, access, backups, detectors, events, sessions, settings, system};
 
 /// How far revisions, ids and node ids jump ahead.
 pub const GAP: u64 = 1_000_000_000;
@@ -47,6 +47,7 @@ impl Machine {
 
         let node_id = self.change(rows, system::NAMESPACE, |tables| {
             tables.put(&system::PREDECESSOR, &(), &predecessor);
+            absences::clear(tables);
             backups::clear(tables);
             detectors::clear(tables);
             if !keep_schedule {

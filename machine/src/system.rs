@@ -1,5 +1,5 @@
-//! The built-in service "system": ticks, node ids, settings, checkpoints, versions, backups and the
-//! addresses of detectors.
+//! The built-in service "system": ticks, node ids, settings, checkpoints, versions, backups, the
+//! addresses of detectors, and absent servers.
 
 use std::ops::Range;
 
@@ -8,7 +8,7 @@ use quorate_service::{Millis, Refusal};
 use serde::{Deserialize, Serialize};
 
 use super::versions::Versions;
-use super::{backups, checkpoints, detectors, settings};
+use super::{absences, backups, checkpoints, detectors, settings};
 
 /// The namespace of the system's tables.
 pub(super) const NAMESPACE: &str = crate::delta::SYSTEM_SERVICE;
@@ -57,6 +57,13 @@ pub enum SystemCommand {
     EndBackup(backups::Record),
     /// Stores the addresses of a node's detectors. Needs cluster version 3.
     SetDetectors(detectors::Update),
+    /// Records that a server is absent, or no longer is. Needs cluster version 4.
+    SetAbsence {
+        /// The name of the server.
+        name: String,
+        /// `None` if the server has returned, or was retired.
+        absence: Option<absences::Absence>,
+    },
 }
 
 /// The reply to a [`SystemCommand`].
@@ -155,6 +162,10 @@ pub(super) fn apply(tables: &mut Tables<'_>, command: SystemCommand, at: At) -> 
         SystemCommand::BeginBackup(run) => backups::begin(tables, &run).map(|()| SystemReply::Done),
         SystemCommand::EndBackup(record) => backups::end(tables, &record).map(|()| SystemReply::Done),
         SystemCommand::SetDetectors(update) => detectors::update(tables, &update).map(|()| SystemReply::Done),
+        SystemCommand::SetAbsence { name, absence } => {
+            absences::set(tables, name, absence);
+            Ok(SystemReply::Done)
+        }
         SystemCommand::Checkpoint => {
             let number = checkpoints::set(tables, at.revision, at.time, at.hash);
             Ok(SystemReply::Checkpoint(number))

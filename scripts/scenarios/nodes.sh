@@ -76,6 +76,9 @@ is_settled() {
     done
 }
 
+# misses N M: succeeds if the status on machine N shows machine M as absent.
+misses() { [[ $(status_of "$1") == *'"absent":[{"name":"'"db$2"'"'* ]]; }
+
 as_client() {
     quorate client --servers 10.0.0.1:8001,10.0.0.2:8001,10.0.0.3:8001,10.0.0.4:8001 --ca ca.pem \
         --token-file web.token --timeout 60s "$@"
@@ -158,12 +161,13 @@ for n in $(in_turn); do
     settles "db$n was started again"
 done
 
-step "5. Cut off the primary's machine until it has lost its vote"
+step "5. Cut off the primary's machine, which keeps its vote"
 n=$(wait_until 30 primary_machine)
 read -ra others <<<"${MACHINES[*]/$n/}"
 ip link set "cable$n" down
 service_continues
-wait_until 60 has_voters "${others[0]}" "${others[@]}" || die "db$n keeps its vote"
+wait_until 60 misses "${others[0]}" "$n" || die "the status does not show db$n as absent"
+has_voters "${others[0]}" "${MACHINES[@]}" || die "db$n has lost its vote"
 service_continues
 ip link set "cable$n" up
 settles "db$n was connected again"
@@ -201,6 +205,8 @@ add_machine 4
 MACHINES=(2 3 4)
 start 4 "$(on 3 "quorate node token" 2>>setup.log)"
 settles "the join command on the new db4"
+wait_until 30 misses 4 1 || die "db1 has vanished from the status"
+on 4 "quorate cluster remove db1" >>setup.log 2>&1 || die "db1 cannot be retired"
 
 step "8. Check that nothing was lost or done twice"
 touch stop

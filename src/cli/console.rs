@@ -248,7 +248,7 @@ async fn perform(console: &mut Console<'_>, mut line: Line) -> Result<Exit, CliE
             print_single(client, &single, &defaults.with(line.common)?, connection.output()).await
         }
         LineAction::Status => {
-            let reply = client.cluster().await?;
+            let reply = client.detailed_cluster().await?;
             Output::line(&status::render(&reply))?;
             Ok(Exit::Done)
         }

@@ -147,9 +147,8 @@ Examples:
   quorate rm --listen 127.0.0.1:8102 --gfd 127.0.0.1:8101
   quorate rm explain
 
-The manager restarts dead servers through their detectors. It makes learners voters, and replaces or
-removes voters that stay dead. Several managers may run. Without one, the servers still serve
-clients.
+The manager restarts dead servers through their detectors. It makes learners voters, and replaces
+voters that stay dead. Several managers may run. Without one, the servers still serve clients.
 
 GET /v1/rm shows what the manager sees and plans. GET /v1/hello shows the servers to clients.";
 const COMPLETIONS_EXAMPLE: &str = "\

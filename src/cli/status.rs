@@ -4,11 +4,13 @@ use std::net::IpAddr;
 
 use comfy_table::presets::{NOTHING, UTF8_FULL_CONDENSED};
 use comfy_table::{CellAlignment, ContentArrangement, Table};
+use quorate_api::cluster::{AbsentServer, DetailedStatus};
 use quorate_api::log::{DetailedDelta, DetailedPage};
 use quorate_api::status::{Checkpoint, Role, ServerState};
 use quorate_api::tokens::Audit;
 use quorate_api::view::{Replica, Standing, View, Viewed};
 use quorate_client::{ClusterStatus, LoggedDelta, MemberStatus};
+use quorate_text::shell;
 use reqwest::Url;
 
 use super::terminal::{self, cell, line};
@@ -24,12 +26,12 @@ const BEFORE_ADDRESSES: usize = 7;
 pub(super) const LOG_COLUMNS: [&str; 6] = ["revision", "time", "session", "principal", "service", "command"];
 
 /// Formats the output of `quorate cluster status`.
-pub(crate) fn render(status: &ClusterStatus) -> String {
+pub(crate) fn render(status: &DetailedStatus) -> String {
     layout(status, terminal::size().map(|size| size.columns.min(MAX_WIDTH)))
 }
 
 /// Formats the status for a terminal of this width, or for a pipe.
-fn layout(status: &ClusterStatus, width: Option<u16>) -> String {
+fn layout(status: &DetailedStatus, width: Option<u16>) -> String {
     let head = head(status);
     // The cluster sorts the servers by node id.
     let mut members: Vec<&MemberStatus> = status.servers.iter().collect();
@@ -75,7 +77,7 @@ pub(super) fn wrapped(text: &str, width: u16) -> String {
 }
 
 /// Returns the facts about the whole cluster.
-fn head(status: &ClusterStatus) -> Table {
+fn head(status: &DetailedStatus) -> Table {
     let mut head = plain_table();
     head.add_row(["cluster", &text(status.cluster_id.as_deref())]);
     head.add_row(["mode", status.mode.as_deref().unwrap_or(NONE)]);
@@ -83,6 +85,9 @@ fn head(status: &ClusterStatus) -> Table {
     head.add_row(["voters", &names(&status.membership.voters)]);
     head.add_row(["learners", &names(&status.membership.learners)]);
     head.add_row(["state", &state(status)]);
+    for server in &status.absent {
+        head.add_row(["absent", &absent(server, status)]);
+    }
     if status.servers.iter().filter_map(|member| member.server.url.as_deref()).any(is_exposed) {
         head.add_row(["security", "not secured: anybody who can connect can read and change all data"]);
     }
@@ -94,7 +99,19 @@ fn head(status: &ClusterStatus) -> Table {
     if let Some(seen) = &status.view {
         head.add_row(["view", &view(seen, &status.servers)]);
     }
+    if status.settled == Some(false) {
+        head.add_row(["next", "`quorate doctor` says what to do"]);
+    }
     head
+}
+
+fn absent(server: &AbsentServer, status: &ClusterStatus) -> String {
+    let (name, former) = (cell(&server.name), if server.member { "" } else { ", no longer a member" });
+    let fact = format!("{name} since {:.19} UTC{former}. Start it", utc(server.since_ms));
+    match status.primary {
+        Some(_) => format!("{fact}, or retire it: quorate cluster remove {}", shell::last(&name)),
+        None => fact,
+    }
 }
 
 /// Returns the framed table of the servers, with the first `columns` of [`COLUMNS`].
@@ -381,7 +398,7 @@ mod tests {
 
     #[test]
     fn formats_a_status() {
-        let status: ClusterStatus = serde_json::from_value(json!({
+        let status: DetailedStatus = serde_json::from_value(json!({
             "cluster_id": "c0ffee", "mode": "active", "term": 3, "primary": "S2", "settled": true,
             "membership": {"log_id": {"term": 1, "index": 7}, "voters": ["S1", "S2"], "learners": [], "joint": false},
             "servers": [
@@ -424,7 +441,7 @@ mod tests {
                     "ready": false, "revision": 123_456_789_012_u64, "lag": 1_234_567, "reason": "why ".repeat(60),
                     "checkpoint": {"number": 123_456, "revision": 40, "state_hash": "00c0ffee00c0ffee"}})
             };
-            let status: ClusterStatus = serde_json::from_value(json!({
+            let status: DetailedStatus = serde_json::from_value(json!({
                 "cluster_id": "c".repeat(32), "primary": names[0], "settled": false, "missing": names,
                 "membership": {"voters": names, "learners": [], "joint": true},
                 "servers": Vec::from_iter(names.iter().enumerate().map(server)),
@@ -449,10 +466,11 @@ mod tests {
     fn servers_with_the_same_problem_share_a_line() {
         let away =
             |name: &str| json!({"name": name, "state": "away", "ready": false, "reason": "no route to host"});
-        let status = |primary: Value| -> ClusterStatus {
+        let status = |primary: Value| -> DetailedStatus {
             let body = json!({
                 "cluster_id": "c0ffee", "primary": primary, "settled": false,
                 "missing": ["S2 (a voter) is not ready", "S3 (a voter) is not ready"],
+                "absent": [{"name": "S4"}],
                 "membership": {"log_id": "1-7", "voters": ["S1", "S2", "S3"], "learners": [], "joint": false},
                 "servers": [{"name": "S1", "state": "alive", "ready": true}, away("S2"), away("S3")],
             });
@@ -462,7 +480,9 @@ mod tests {
         assert_eq!(text.matches("no route to host").count(), 1, "{text}");
         assert!(text.ends_with("\nS2, S3: no route to host"), "{text}");
         assert_eq!(text.matches("S2 (a voter) is not ready").count(), 1, "{text}");
+        assert!(text.contains("quorate cluster remove S4"), "{text}");
         let text = layout(&status(Value::Null), None);
+        assert!(text.contains("S4") && !text.contains("cluster remove"), "that needs a primary: {text}");
         assert!(text.contains("unsettled: there is no primary\n"), "{text}");
     }
 

@@ -98,34 +98,57 @@ async fn the_manager_promotes_learners_and_keeps_a_restarted_server() {
     assert_eq!(log.lines().filter(|line| *line == "RM: 0 members").count(), 1, "only at the start:\n{log}");
 }
 
-#[tokio::test]
-async fn a_dead_voter_is_removed_and_taken_back_when_it_returns() {
-    let watched = Watched::start_managed(3, &[]).await;
-    let before = watched.until_voters(&THREE).await;
-    watched.kill_and_hold(2).await;
-    let without = watched.until_voters(&["S1", "S2"]).await;
-    assert_eq!(strings(&without["membership"]["learners"]), Vec::<String>::new());
-    assert_eq!(add(&watched, 0).await, 200);
-    watched.release(2).await;
-    let after = watched.until_voters(&THREE).await;
-    assert_eq!(node_id(&after, "S3"), node_id(&before, "S3"), "the server keeps its node id");
-    // One removal, one return and one promotion, without repetitions.
-    let changes = watched
-        .until("the manager has logged its changes", async || {
-            let log = watched.rm.log();
-            let changes = log.matches("changing membership").count();
-            if changes >= 5 { Ok(changes) } else { Err(log) }
+/// Waits until exactly these servers are absent, and the manager has nothing left to do. Returns the
+/// number of voters.
+async fn until_absent(watched: &Watched, names: &[&str]) -> usize {
+    watched
+        .until(&format!("{names:?} are absent"), async || {
+            let (cluster, manager) = (watched.cluster().await?, watched.manager().await?);
+            let absent = cluster["absent"].as_array().into_iter().flatten().map(|server| &server["name"]);
+            match absent.eq(names) && cluster["repaired"] == true && manager["repaired"] == true {
+                true => Ok(strings(&cluster["membership"]["voters"]).len()),
+                false => Err(format!("{cluster}\n{manager}")),
+            }
         })
-        .await;
-    assert!(changes <= 8, "{changes} changes");
+        .await
+}
+
+#[tokio::test]
+async fn any_three_of_five_write_and_only_overdue_voters_are_removed() {
+    let watched = Watched::start_managed(5, &[]).await;
+    watched.set("target-size", "5").await;
+    let before = watched.until_voters(&["S1", "S2", "S3", "S4", "S5"]).await;
+    watched.kill_and_hold(3).await;
+    watched.kill_and_hold(4).await;
+    assert_eq!(until_absent(&watched, &["S4", "S5"]).await, 5);
+    watched.kill_and_hold(1).await;
+    watched.kill_and_hold(2).await;
+    watched.release(3).await;
+    watched.release(4).await;
+    assert_eq!(until_absent(&watched, &["S2", "S3"]).await, 5);
+    assert_eq!(add(&watched, 0).await, 200);
+
+    watched.set("remove-after", "2s").await;
+    let without = watched.until_voters(&["S1", "S4", "S5"]).await;
+    assert_eq!((&without["settled"], &without["membership"]["learners"]), (&json!(false), &json!([])));
+    assert_eq!(until_absent(&watched, &["S2", "S3"]).await, 3);
+    watched.release(2).await;
+    let after = watched.until_voters(&["S1", "S3", "S4", "S5"]).await;
+    assert_eq!(node_id(&after, "S3"), node_id(&before, "S3"), "the server keeps its node id");
+    quorate(["cluster", "remove", "S2", "--servers", &watched.servers[0].url()]).await.expect(0);
+    assert_eq!(until_absent(&watched, &[]).await, 4);
+    // Five promotions, two removals and one return, without repetitions.
+    let changes = watched.rm.log().matches("changing membership").count();
+    assert!(changes <= 11, "{changes} changes");
 }
 
 #[tokio::test]
 async fn no_server_is_removed_below_the_minimum() {
     let watched = Watched::start_managed(3, &[]).await;
     watched.until_voters(&THREE).await;
+    watched.set("remove-after", "1s").await;
     watched.kill_and_hold(2).await;
-    watched.until_voters(&["S1", "S2"]).await;
+    assert_eq!(until_absent(&watched, &["S3"]).await, 3);
     watched.kill_and_hold(1).await;
     watched
         .until("the manager waits for a primary and reports S2 as held down", async || {
@@ -136,7 +159,7 @@ async fn no_server_is_removed_below_the_minimum() {
         })
         .await;
     watched.release(1).await;
-    watched.until_voters(&["S1", "S2"]).await;
+    assert_eq!(until_absent(&watched, &["S3"]).await, 3);
     assert_eq!(add(&watched, 1).await, 200);
 }
 
@@ -172,16 +195,6 @@ async fn a_spare_takes_the_place_of_a_dead_voter_in_one_change() {
             if grown { Ok(cluster) } else { Err(cluster.to_string()) }
         })
         .await;
-    // Until the spare has been ready for `stabilization`, the manager would only remove a dead voter.
-    watched
-        .until("the manager considers the spare steady", async || {
-            let shown = watched.manager().await?;
-            let members = shown["members"].as_array().ok_or("no members")?;
-            let spares: Vec<&Value> = members.iter().filter(|member| member["voter"] == false).collect();
-            let steady = spares.len() == 1 && spares[0]["steady_ms"].as_u64() >= Some(1_000);
-            if members.len() == 4 && steady { Ok(()) } else { Err(shown.to_string()) }
-        })
-        .await;
     let voters = strings(&before["membership"]["voters"]);
     let primary = before["primary"].as_str().expect("a primary");
     let gone = voters.iter().find(|name| *name != primary).expect("a backup");
@@ -190,6 +203,7 @@ async fn a_spare_takes_the_place_of_a_dead_voter_in_one_change() {
     let mut wanted: Vec<&str> = ["S1", "S2", "S3", "S4"].into_iter().filter(|name| name != gone).collect();
     wanted.sort_unstable();
     watched.until_voters(&wanted).await;
+    until_absent(&watched, &[gone]).await;
     let done = format!("done: replace {gone}");
     watched
         .until("the manager reports the replacement", async || {
@@ -386,6 +400,7 @@ async fn a_server_with_the_only_copy_is_held_down() {
 #[tokio::test]
 async fn without_a_view_and_in_a_dry_run_the_manager_changes_nothing() {
     let mut watched = Watched::start_managed(3, &[]).await;
+    watched.add_witness().await;
     watched.until_voters(&THREE).await;
     watched.gfd.kill9();
     watched.signal(2, "KILL");
@@ -399,7 +414,7 @@ async fn without_a_view_and_in_a_dry_run_the_manager_changes_nothing() {
         .until("the manager reports what it would do", async || {
             let shown = watched.manager().await?;
             let next = shown["next"]["change"].as_str().unwrap_or_default().to_owned();
-            if next.starts_with("remove S3") { Ok(()) } else { Err(shown.to_string()) }
+            if next.starts_with("replace S3") { Ok(()) } else { Err(shown.to_string()) }
         })
         .await;
     check_unchanged(&watched, Duration::from_secs(1)).await;
@@ -408,7 +423,7 @@ async fn without_a_view_and_in_a_dry_run_the_manager_changes_nothing() {
         .output()
         .expect("quorate can be run");
     let text = String::from_utf8_lossy(&explained.stdout);
-    assert!(text.contains("dry run") && text.contains("next: remove S3"), "{text}");
+    assert!(text.contains("dry run") && text.contains("next: replace S3"), "{text}");
     assert_eq!(explained.status.code(), Some(0));
     assert!(watched.pids(2).is_empty(), "a dry run must not launch servers");
 }

@@ -31,6 +31,7 @@ use super::maintenance::log_limit::LogLimit;
 use super::maintenance::periodic::{self, Periodic};
 use super::maintenance::ticks::Ticker;
 use super::maintenance::{refusal_texts, snapshot_files};
+use super::membership::absences::Absences;
 use super::membership::announce::Announcer;
 use super::membership::changes::Changes;
 use super::membership::joins::Joins;
@@ -178,6 +179,7 @@ impl Node {
             leadership.clone(),
             changes,
             joins.clone(),
+            Absences::new(core.clone(), state.clone(), clock.clone(), proposer.clone()),
         );
         let checkpoints = Arc::new(Checkpoints::new(
             core.clone(),
@@ -302,6 +304,7 @@ impl Node {
         lifecycle.cover("watching for a stuck server", watchdog);
         lifecycle.run("measuring round trips", round_trips::watch(core.clone(), lanes.clone()));
         lifecycle.run("watching peers", reachability::watch(core.clone(), lanes.clone()));
+        lifecycle.run("recording absent servers", parts.membership.absences.clone().watch());
         lifecycle.run("fetching events", events::peers::follow(journal.clone(), lanes.clone()));
         lifecycle.run("recording elections", events::primary::watch(parts.elections.clone()));
         lifecycle.run("saving events", event_file::keep(parts.event_file.clone()));

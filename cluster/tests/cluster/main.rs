@@ -12,6 +12,7 @@
 
 mod support;
 
+mod absences;
 mod changes;
 mod checkpoints;
 mod copies;

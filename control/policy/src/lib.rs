@@ -32,6 +32,7 @@
 //!     silent: None,
 //!     steady: Some(hour),
 //!     fenced: false,
+//!     overdue: false,
 //! };
 //! let dead = Member { view_dead: Some(hour), silent: Some(hour), steady: None, ..live(3, true) };
 //! let seen = Seen {

@@ -1,5 +1,6 @@
 //! The limits of cluster version 3: on the state, on sessions, and on the life of join tokens.
 
+use quorate_machine::absences::Absence;
 use quorate_machine::access::{AccessCommand, Authority};
 use quorate_machine::delta::{ACCESS_SERVICE, Author, Command, DeltaResult, SYSTEM_SERVICE, encode_entry};
 use quorate_machine::detectors::{Addresses, Update};
@@ -262,6 +263,22 @@ fn the_addresses_of_detectors_need_version_3_and_end_with_their_cluster() {
     }
     machine.succeed(&mut rows, Succession::default(), 0).unwrap();
     assert!(machine.reader(&rows).detectors().unwrap().is_empty());
+}
+
+#[test]
+fn absences_and_remove_after_wait_for_finalize_and_absences_end_with_their_cluster() {
+    let absence = Some(Absence { url: String::new(), since: 0, uptime: 0 });
+    let record = system(SystemCommand::SetAbsence { name: "S3".to_owned(), absence });
+    let never = system(SystemCommand::Set { name: "remove-after".to_owned(), value: "never".to_owned() });
+    let mut rows = MemRows::default();
+    let mut machine = Machine::new(registry(), &rows, 0, 0).unwrap();
+    for (first, is_old) in [(system(SystemCommand::Finalize(first_release())), true), (finalize(), false)] {
+        machine.apply(&mut rows, &encode_entry(0, &[first, record.clone(), never.clone()])).unwrap();
+        assert_eq!(machine.reader(&rows).absences().unwrap().is_empty(), is_old);
+        assert_eq!(machine.reader(&rows).settings().unwrap().remove_after().is_some(), is_old);
+    }
+    machine.succeed(&mut rows, Succession::default(), 0).unwrap();
+    assert!(machine.reader(&rows).absences().unwrap().is_empty());
 }
 
 #[test]

@@ -3,6 +3,22 @@
 export type Replies = components["schemas"]["Replies"];
 export interface components {
     schemas: {
+        /** @description A server with which the primary has had no contact for at least `stabilization`. */
+        AbsentServer: {
+            /** @description The name with which `quorate cluster remove` retires it. */
+            name: string;
+            /** @description The URL at which clients reached it. */
+            url: string;
+            /**
+             * Format: uint64
+             * @description When the primary lost contact with it, in milliseconds since 1970.
+             */
+            since_ms: number;
+            /** @description Whether it is still a member. Otherwise the manager has replaced or removed it. */
+            member: boolean;
+            /** @description Whether the cluster has worked without it for `remove-after`. */
+            overdue: boolean;
+        };
         /** @description An administrative act. */
         Act: {
             /**
@@ -298,7 +314,7 @@ export interface components {
             settled: boolean | null;
             /**
              * @description Whether the last repair has finished: no membership change is in progress, and all members
-             *     that could be ready are ready.
+             *     that could be ready are ready. A dead voter that no server can replace does not count.
              */
             repaired: boolean | null;
             /** @description What the cluster needs to be fully redundant again: one sentence for each item. */
@@ -344,6 +360,61 @@ export interface components {
         CreateBackup: {
             /** @description An absolute path on the server's machine, a `file://` URL or an `s3://` URL. */
             to: string;
+        };
+        /** @description The cluster as the server that answers sees it, with the machines that it misses. */
+        DetailedStatus: {
+            /** @description The cluster's id: 32 hexadecimal digits. */
+            cluster_id: string | null;
+            /** @description `active`: any server accepts requests. `passive`: only the primary does. */
+            mode: string | null;
+            /**
+             * Format: uint64
+             * @description The Raft term.
+             */
+            term: number | null;
+            /** @description The primary's name, if there is one. */
+            primary: string | null;
+            /**
+             * @description Whether the cluster is repaired and fully redundant, so that it can survive the next
+             *     failure.
+             */
+            settled: boolean | null;
+            /**
+             * @description Whether the last repair has finished: no membership change is in progress, and all members
+             *     that could be ready are ready. A dead voter that no server can replace does not count.
+             */
+            repaired: boolean | null;
+            /** @description What the cluster needs to be fully redundant again: one sentence for each item. */
+            missing: string[];
+            /** @description The names of the voters and the learners. */
+            membership: components["schemas"]["Membership"];
+            /** @description The status of each member. */
+            servers: components["schemas"]["MemberStatus"][];
+            /**
+             * @description The names of servers that were removed but still run; absent while the primary does not
+             *     answer.
+             */
+            strays: string[] | null;
+            /** @description The members that the answering server tries to reach while it knows no primary. */
+            seeking: components["schemas"]["Sought"][];
+            /** @description The replicated settings by name, as text. */
+            settings: {
+                [key: string]: string;
+            };
+            /**
+             * Format: uint64
+             * @description The revision of the settings' last change; 0 if there was none.
+             */
+            settings_revision: number | null;
+            /** @description The view of the global fault detector; absent if there is none, or if it does not answer. */
+            view: components["schemas"]["View"] | null;
+            /**
+             * @description The servers that have neither returned nor been retired, sorted by name. Needs cluster
+             *     version 4.
+             */
+            absent?: components["schemas"]["AbsentServer"][];
+            /** @description During joint consensus, the node ids of the old voters and those of the new ones. */
+            joint_voters?: number[][];
         };
         /** @description The URLs of a node's detectors and manager, such as `https://10.0.0.1:8201`. */
         Detectors: {

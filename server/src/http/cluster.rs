@@ -7,14 +7,15 @@ use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::Uri;
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
-use quorate_api::cluster::{ClusterStatus, MemberStatus, Membership, Snapshot};
+use quorate_api::cluster::{AbsentServer, ClusterStatus, DetailedStatus, MemberStatus, Membership, Snapshot};
 use quorate_api::headers;
 use quorate_api::log::{DetailedDelta, DetailedPage, LogQuery, LoggedDelta};
 use quorate_api::membership::{self, Members, MembersChange, Transfer};
 use quorate_api::problem::code;
 use quorate_api::settings::SettingsChange;
 use quorate_api::status::{ServerState, ServerStatus};
-use quorate_cluster::error::NodeError;
+use quorate_api::view::Health;
+use quorate_cluster::error::{Code, NodeError};
 use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest};
 use quorate_cluster::node;
 use quorate_control::detect::view::{Replica, Standing};
@@ -77,11 +78,16 @@ pub(super) async fn status(State(app): Shared) -> Answer {
 
 /// `GET /v1/cluster`
 pub(super) async fn cluster(State(app): Shared) -> Answer {
-    to_json(&cluster_status(&app).await?)
+    to_json(&detailed_status(&app).await?)
+}
+
+/// Like [`detailed_status`], without the details.
+pub(super) async fn cluster_status(app: &App) -> Result<ClusterStatus, NodeError> {
+    Ok(detailed_status(app).await?.status)
 }
 
 /// Asks the members and the global fault detector for their part of the status. This needs no majority.
-pub(super) async fn cluster_status(app: &App) -> Result<ClusterStatus, NodeError> {
+pub(super) async fn detailed_status(app: &App) -> Result<DetailedStatus, NodeError> {
     let view = async {
         match &app.options.view {
             Some(view) => Some(view.get().await),
@@ -108,11 +114,23 @@ pub(super) async fn cluster_status(app: &App) -> Result<ClusterStatus, NodeError
         heard: primary.map(|primary| primary.heard.contains(&member.node_id)),
         silent_ms: primary.and_then(|primary| *primary.silent_ms.get(&member.node_id)?),
     });
-    Ok(ClusterStatus {
+    let view = view.and_then(Result::ok);
+    let is_dead = |name: &String| {
+        view.iter()
+            .flat_map(|view| &view.members)
+            .any(|seen| seen.name == *name && seen.state == Health::Dead)
+    };
+    let only_waits = !status.awaited.is_empty() && status.awaited.iter().all(is_dead);
+    let mut detailed = DetailedStatus::default();
+    detailed.absent = absent_servers(app, &status)?;
+    if status.joint {
+        detailed.joint_voters = status.voter_sets.iter().cloned().map(Vec::from_iter).collect();
+    }
+    detailed.status = ClusterStatus {
         mode: status.settings.values.get("mode").cloned(),
         term: Some(status.term),
         settled: Some(status.repaired && missing.is_empty()),
-        repaired: Some(status.repaired),
+        repaired: Some(status.repaired || only_waits),
         missing,
         membership: Membership {
             voters: names(true),
@@ -127,8 +145,32 @@ pub(super) async fn cluster_status(app: &App) -> Result<ClusterStatus, NodeError
         primary: status.primary,
         settings: status.settings.values,
         settings_revision: Some(status.settings.revision),
-        view: view.and_then(Result::ok),
-    })
+        view,
+    };
+    Ok(detailed)
+}
+
+/// Lists the recorded absences, except those of servers that have just answered.
+fn absent_servers(app: &App, status: &node::ClusterStatus) -> Result<Vec<AbsentServer>, NodeError> {
+    let read = app
+        .node
+        .state()
+        .read(|reader| Ok((reader.absences().map_err(std::io::Error::other)?, reader.uptime())));
+    let (absences, uptime) =
+        read.flatten().map_err(|e| NodeError::not_applied(Code::Failed, e.to_string()))?;
+    let mut servers = Vec::new();
+    for (name, absence) in absences {
+        let replicas = || status.members.iter().filter(|member| member.info.name == name);
+        if replicas().all(|member| member.status.is_none()) {
+            let mut server = AbsentServer::default();
+            server.member = replicas().next().is_some();
+            server.overdue =
+                status.settings.remove_after().is_some_and(|limit| absence.has_lasted(limit, uptime));
+            (server.name, server.url, server.since_ms) = (name, absence.url, absence.since);
+            servers.push(server);
+        }
+    }
+    Ok(servers)
 }
 
 /// Lists what the cluster needs to be fully redundant again, one sentence for each item.
@@ -142,6 +184,7 @@ fn missing_redundancy(
         witness: member.info.witness,
         voter: member.voter,
         ready: member.ready(),
+        disk_low: member.status.as_ref().is_some_and(|status| status.disk_low),
     });
     let parsed = view.map(|view| match view {
         Ok(view) => read_view(view.clone()).map_err(|error| format!("it cannot be read: {error}")),

@@ -10,7 +10,7 @@ use axum::http::Uri;
 use axum::response::IntoResponse as _;
 use prometheus_client::metrics::gauge::ConstGauge;
 use quorate_api::activity::{Activity, ActivityQuery};
-use quorate_api::cluster::ClusterStatus;
+use quorate_api::cluster::DetailedStatus;
 use quorate_api::status::ServerState;
 use quorate_cluster::message::NodeStatus;
 use quorate_cluster::node::Node;
@@ -20,7 +20,7 @@ use quorate_service::Service as _;
 use quorate_services::locks::{Locks, census};
 use quorate_storage::ram::Ram;
 
-use super::cluster::cluster_status;
+use super::cluster::detailed_status;
 use super::{Answer, App, Shared, to_json};
 use crate::checkup::state_size;
 use crate::pipeline::{Pipeline, RequestError, failed};
@@ -37,7 +37,7 @@ pub(super) async fn activity(State(app): Shared, uri: Uri) -> Answer {
 
 /// `GET /metrics`
 pub(super) async fn metrics(State(app): Shared) -> Answer {
-    let (cluster, tables) = tokio::join!(cluster_status(&app), app.pipeline.metrics().tables.bytes());
+    let (cluster, tables) = tokio::join!(detailed_status(&app), app.pipeline.metrics().tables.bytes());
     let (status, mut scrape) = (app.node.status()?, Scrape::default());
     add_replica(&mut scrape, &app.node, &status);
     // A server that was removed does not know the cluster's status.
@@ -85,7 +85,7 @@ fn add_replica(scrape: &mut Scrape, node: &Node, status: &NodeStatus) {
     );
 }
 
-fn add_cluster(scrape: &mut Scrape, node: &Node, cluster: &ClusterStatus) {
+fn add_cluster(scrape: &mut Scrape, node: &Node, cluster: &DetailedStatus) {
     scrape.gauge(
         "settled",
         "1 when the cluster is repaired and fully redundant",
@@ -98,6 +98,11 @@ fn add_cluster(scrape: &mut Scrape, node: &Node, cluster: &ClusterStatus) {
     );
     scrape.gauge("voters", "Members that vote", cluster.membership.voters.len() as u64);
     scrape.gauge("learners", "Members that do not vote", cluster.membership.learners.len() as u64);
+    scrape.gauge(
+        "absent_servers",
+        "Servers that have neither returned nor been retired, including those that the manager has replaced",
+        cluster.absent.len() as u64,
+    );
     let peers = node.peers();
     let peers = || peers.iter().map(|(name, peer)| ([("peer", name.clone())], peer));
     let answers = |id| {

@@ -12,7 +12,7 @@ use quorate_api::activity::{Activity, ActivityQuery};
 use quorate_api::authority::{AuthorityChange, AuthorityChanged};
 use quorate_api::backup::{BackupStatus, CreateBackup, Created};
 use quorate_api::checkup::Report;
-use quorate_api::cluster::{ClusterStatus, Snapshot};
+use quorate_api::cluster::{DetailedStatus, Snapshot};
 use quorate_api::dev::{DevDone, DevRequest};
 use quorate_api::doctor::Findings;
 use quorate_api::events::{ClusterEvents, EventsQuery};
@@ -143,7 +143,7 @@ fn status_routes() -> Vec<Route> {
                 "Returns the state of all servers, the membership, the settings, and which servers the detectors \
                  consider alive.",
             )
-            .returns::<ClusterStatus>(),
+            .returns::<DetailedStatus>(),
         route(GET, paths::cluster::NODES, Token, Refuses::Nothing, nodes::list)
             .diagnostic()
             .about(

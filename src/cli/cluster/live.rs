@@ -5,7 +5,8 @@ use std::io;
 use std::time::Duration;
 
 use quorate_agent::process::signals;
-use quorate_client::{Client, ClientBuilder, ClusterStatus, Error, Reply};
+use quorate_api::cluster::DetailedStatus;
+use quorate_client::{Client, ClientBuilder, Error, Reply};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::sleep;
 
@@ -97,14 +98,14 @@ impl Live<'_> {
     /// Asks for the status, and then does [`Self::avoid_minority`].
     pub(super) async fn leave_minority(&mut self) {
         // If this fails, so will the caller's next request.
-        if let Ok(status) = self.client.cluster().await {
+        if let Ok(status) = self.client.detailed_cluster().await {
             self.avoid_minority(&status);
         }
     }
 
     /// Sends later requests to another server if the one that sent this status sees no ready server.
     /// It may be cut off from a majority that continues without it.
-    pub(super) fn avoid_minority(&mut self, status: &Reply<ClusterStatus>) {
+    pub(super) fn avoid_minority(&mut self, status: &Reply<DetailedStatus>) {
         let members = || status.servers.iter().map(|member| &member.server);
         if members().any(|server| server.ready == Some(true)) {
             return;

@@ -138,7 +138,7 @@ enum ClusterAction {
     /// Make a voter a learner
     #[command(after_help = "Example:\n  quorate cluster demote S2")]
     Demote(Change),
-    /// Remove a server from the cluster
+    /// Remove a server from the cluster, or retire one that is absent
     #[command(after_help = "Example:\n  quorate cluster remove S2")]
     Remove(Change),
     /// Transfer leadership to another server
@@ -184,6 +184,8 @@ Settings:
                        hold, 1% to 100%, or off [default: off]
   redis-master-names   further names under which the Redis port lists the primary as a Sentinel,
                        such as cache,locks [default: none]
+  remove-after         how long a dead voter keeps its vote if no server can replace it, or never.
+                       Three voters always stay [default: 24h]
   restart              whether managers restart dead servers: always or never [default: always]
   stabilization        how long a server must be dead or ready before a manager changes its
                        membership, 100ms to 1h [default: 5s]
@@ -350,7 +352,7 @@ async fn perform(client: &Client, action: &ClusterAction) -> Result<Printed, Err
         | ClusterAction::Ca(CaAction::Show { .. }) => Ok(Printed::new(String::new(), String::new())),
         ClusterAction::Ca(CaAction::Rotate { finish }) => authority::replace(client, *finish).await,
         ClusterAction::Status { .. } => {
-            let reply = client.cluster().await?;
+            let reply = client.detailed_cluster().await?;
             Ok(Printed::new(status::render(&reply), reply.body))
         }
         ClusterAction::Version => {
@@ -425,9 +427,9 @@ const STAYS_DEMOTED: &str = "the replication manager promotes the server again i
                              than target-size. To prevent this, lower target-size, or stop the manager";
 /// Note printed after a removal.
 const STAYS_REMOVED: &str = "the replication manager takes the server back while it runs. To prevent this, \
-                             keep the server down with `curl -X POST http://LFD/v1/stop`, where LFD is the \
-                             address of its local fault detector, or with `systemctl stop quorate`. Or stop the \
-                             manager";
+                             keep its node stopped. Keep a separate server down with `curl -X POST \
+                             http://LFD/v1/stop`, where LFD is the address of its local fault detector, or with \
+                             `systemctl stop quorate`";
 
 /// Returns a warning if a demotion or removal leaves too few voters.
 fn fragile(voters: usize) -> Option<&'static str> {

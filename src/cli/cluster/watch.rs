@@ -19,7 +19,7 @@ const ERASE_BELOW: &str = "\x1b[J";
 /// Redraws a terminal. To a pipe, it appends each status; with `--json`, as one line.
 pub(super) async fn run(mut live: Live<'_>) -> Result<(), CliError> {
     loop {
-        let result = live.client.cluster().await;
+        let result = live.client.detailed_cluster().await;
         let failure = result.as_ref().err().map(|error| terminal::line(&error.to_string()));
         let reply = live.check(result)?;
         let screen = terminal::size().filter(|_| !live.connection.json && !config::is_dumb_terminal());

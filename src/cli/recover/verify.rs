@@ -1,6 +1,7 @@
 //! `quorate recover verify`: checks a cluster after a recovery or a restore.
 
 use clap::Args;
+use quorate_api::cluster::MemberStatus;
 use quorate_api::status::Predecessor;
 use tokio::time::{Duration, Instant, sleep};
 
@@ -22,12 +23,16 @@ pub(super) struct Flags {
     connect: AdminFlags,
 }
 
+fn is_unready_voter(member: &MemberStatus) -> bool {
+    member.voter == Some(true) && member.ready != Some(true)
+}
+
 pub(super) async fn run(flags: Flags, config: &Config) -> Result<(), CliError> {
     let connection = flags.connect.resolve(config)?;
     let (client, deadline) = (connection.builder().build()?, Instant::now() + connection.timeout);
     // The server has usually just been started.
     let mut cluster = client.cluster().await?;
-    while cluster.repaired != Some(true) {
+    while cluster.repaired != Some(true) || cluster.servers.iter().any(is_unready_voter) {
         if Instant::now() >= deadline {
             return Err(CliError::failed(
                 "the cluster has no primary, or not all members are ready. `quorate doctor` shows why",

@@ -42,9 +42,12 @@ async fn check_roles(sink: Sink) {
         })
         .await;
     watched.until_voters(&THREE).await;
-    // A server that stays down is removed, and taken back when it returns.
+    // A lower target size removes a server that is down. It is taken back when it returns.
     watched.kill_and_hold(2).await;
+    watched.until_state(2, "dead").await;
+    watched.set("target-size", "2").await;
     watched.until_voters(&["S1", "S2"]).await;
+    watched.set("target-size", "3").await;
     watched.release(2).await;
     watched.until_voters(&THREE).await;
     // If an LFD and its server both die, the GFD reports the server as dead.

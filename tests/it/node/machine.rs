@@ -126,6 +126,18 @@ impl Machine {
         self.until_status(&what, |status| status["settled"] == true && voters(status) == names).await
     }
 
+    /// Waits until the cluster misses `name`, and this node's manager has nothing left to do.
+    pub(crate) async fn until_awaits(&self, name: &str) -> Value {
+        self.until_status("the server is absent", |status| named(&status["absent"], name).is_object()).await;
+        until("the manager has finished", async || {
+            let run = self.admin(&["rm", "explain", "--json"]).await;
+            let shown: Value = serde_json::from_str(&run.stdout).unwrap_or_default();
+            (shown["repaired"] == true && shown["settled"] == false).then_some(()).ok_or(format!("{run:?}"))
+        })
+        .await;
+        self.until_status("the cluster is repaired", |status| status["repaired"] == true).await
+    }
+
     /// The process of the server in this machine's directory.
     pub(crate) fn server(&self) -> Option<Pid> {
         let data = self.data.as_os_str().as_encoded_bytes();

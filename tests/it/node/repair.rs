@@ -4,7 +4,7 @@ use std::fs;
 
 use rustix::process::Signal;
 
-use super::machine::{Machine, named};
+use super::machine::{Machine, named, voters};
 use crate::support::cli::run;
 use crate::support::until;
 
@@ -96,6 +96,49 @@ async fn nodes_relaunch_without_a_primary_follow_a_move_and_take_a_wiped_first_n
             .all(|name| named(&view["members"], name)["state"] == "dead")
             .then_some(())
             .ok_or(view.to_string())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn any_two_of_three_machines_write_and_the_third_is_missed_until_it_is_retired() {
+    let mut a = Machine::first("A").await;
+    let (mut b, mut c) = (Machine::new("B"), Machine::new("C"));
+    b.spawn(b.join_command(&a, &a.token()));
+    c.spawn(c.join_command(&a, &a.token()));
+    c.until_settled(&ALL).await;
+    let writes = async |machine: &Machine| {
+        until("a write commits", async || {
+            let run = machine.admin(&["cluster", "set", "remove-after", "1s"]).await;
+            if run.code == 0 { Ok(()) } else { Err(run.stderr) }
+        })
+        .await;
+    };
+
+    c.stop(Signal::KILL).await;
+    c.kill_server();
+    let status = a.until_awaits("C").await;
+    assert!(voters(&status) == ALL && status["settled"] == false, "{status}");
+    b.stop(Signal::KILL).await;
+    b.kill_server();
+    c.start(&[]);
+    writes(&a).await;
+
+    // A staggered shutdown, after which the last machine stays off. Three voters never shrink.
+    a.until_status("B is overdue", |status| named(&status["absent"], "B")["overdue"] == true).await;
+    assert_eq!(voters(&a.until_awaits("B").await), ALL);
+    c.stop(Signal::TERM).await;
+    a.stop(Signal::TERM).await;
+    b.start(&[]);
+    c.start(&[]);
+    writes(&b).await;
+
+    b.until_awaits("A").await;
+    b.admin(&["cluster", "remove", "A"]).await.expect(0);
+    b.until_status("A is retired", |status| {
+        voters(status) == ["B", "C"]
+            && status["absent"].is_null()
+            && named(&status["view"]["members"], "A").is_null()
     })
     .await;
 }

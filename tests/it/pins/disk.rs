@@ -17,6 +17,7 @@ use std::path::Path;
 use openraft::storage::{IOFlushed, RaftLogStorage as _, RaftStateMachine as _};
 use openraft::type_config::TypeConfigExt as _;
 use quorate::services::registry;
+use quorate_machine::absences::Absence;
 use quorate_machine::access::{AccessCommand, Authority};
 use quorate_machine::backups::{Record, Run};
 use quorate_machine::delta::{
@@ -278,6 +279,20 @@ fn the_bytes_of_the_detectors_addresses_never_change() {
     let services = [(SYSTEM_SERVICE.to_owned(), ServiceVersion { version: 1, commands: 10 })].into();
     let finalize = system(SystemCommand::Finalize(Versions { cluster: 3, services }));
     check("detectors", &applied_and_restored(vec![finalize, set(1, &[]), set(2, &[]), set(3, &[1])]));
+}
+
+#[test]
+fn the_bytes_of_absences_never_change() {
+    let set = |name: &str, uptime: Option<u64>| {
+        let absence = uptime.map(|uptime| Absence { url: format!("https://{name}"), since: 7, uptime });
+        system(SystemCommand::SetAbsence { name: name.to_owned(), absence })
+    };
+    let services = [(SYSTEM_SERVICE.to_owned(), ServiceVersion { version: 1, commands: 11 })].into();
+    let finalize = system(SystemCommand::Finalize(Versions { cluster: 4, services }));
+    check(
+        "absences",
+        &applied_and_restored(vec![finalize, set("a", Some(1)), set("b", Some(2)), set("a", None)]),
+    );
 }
 
 #[test]

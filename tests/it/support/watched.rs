@@ -302,14 +302,16 @@ impl Watched {
         Err(last)
     }
 
-    /// Waits until exactly these servers are voters and the cluster is repaired. Returns its
+    /// Waits until exactly these servers are ready voters and the cluster is repaired. Returns its
     /// status.
     pub(crate) async fn until_voters(&self, names: &[&str]) -> Value {
         self.until(&format!("the voters are {names:?}"), async || {
             let cluster = self.cluster().await?;
             let mut voters = strings(&cluster["membership"]["voters"]);
             voters.sort();
-            if voters == names && cluster["repaired"] == true {
+            let mut servers = cluster["servers"].as_array().into_iter().flatten();
+            let are_ready = servers.all(|server| server["voter"] == false || server["ready"] == true);
+            if voters == names && are_ready && cluster["repaired"] == true {
                 Ok(cluster)
             } else {
                 Err(cluster.to_string())

@@ -14,6 +14,7 @@ use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, term_of};
 use quorate_storage::state_machine::State;
 use tokio::time::Instant;
 
+use super::absences::Absences;
 use super::changes::{CHANGE_TIMEOUT, Change, Changes, changed};
 use super::joins::Joins;
 use crate::error::{Attempt, Code, NodeError};
@@ -43,6 +44,7 @@ pub(crate) struct Membership {
     leadership: Arc<Leadership>,
     changes: Arc<Changes>,
     joins: Arc<Joins>,
+    pub(crate) absences: Arc<Absences>,
     /// The future voters of each change, from their check to its end.
     planned: Mutex<Vec<Weak<BTreeSet<NodeId>>>>,
 }
@@ -55,8 +57,18 @@ impl Membership {
         leadership: Arc<Leadership>,
         changes: Arc<Changes>,
         joins: Arc<Joins>,
+        absences: Absences,
     ) -> Self {
-        Self { core, lanes, state, leadership, changes, joins, planned: Mutex::default() }
+        Self {
+            core,
+            lanes,
+            state,
+            leadership,
+            changes,
+            joins,
+            absences: Arc::new(absences),
+            planned: Mutex::default(),
+        }
     }
 
     /// Carries out an operation. If this server is a follower, it forwards the request to the
@@ -262,16 +274,21 @@ impl Membership {
         self.set_voters(voters, &named, true, seen).await.map(drop)
     }
 
+    /// A request with only a name retires that server. One with a node id, as the manager sends it,
+    /// removes that replica, and the cluster still misses the server.
     async fn remove(&self, request: &MembersRequest, mut seen: LogId) -> Result<()> {
         let name = &request.name;
         let mut named = self.meant(request);
+        let retires = request.node.is_none() && named.len() <= 1;
         if named.len() > 1 {
             // A wiped server has joined again. Remove its old node id, which never comes back.
             named.pop_last();
         }
         if named.is_empty() {
-            return Err(self.core.not_found(name));
+            let was_absent = retires && self.absences.retire(name).await?;
+            return if was_absent { Ok(()) } else { Err(self.core.not_found(name)) };
         }
+        let away = request.node.and_then(|id| self.away(id));
         let members_before = self.core.members();
         let mut voters = self.core.voters();
         let before = voters.len();
@@ -288,7 +305,25 @@ impl Membership {
             removed.map_err(|e| if voted { e.after_a_part() } else { e })?;
         }
         self.dismiss_removed(members_before);
+        if retires {
+            self.absences.retire(name).await.map_err(NodeError::after_a_part)?;
+        }
+        self.remember(away).await;
         Ok(())
+    }
+
+    /// Returns the member `id` if the primary has no contact with it.
+    fn away(&self, id: NodeId) -> Option<NodeInfo> {
+        self.core.member(id).filter(|_| !self.core.alive(id))
+    }
+
+    /// Keeps a server visible that was removed while it was away. The removal stands either way.
+    async fn remember(&self, away: Option<NodeInfo>) {
+        if let Some(info) = away
+            && let Err(error) = self.absences.remember(&info).await
+        {
+            tracing::warn!(name = %info.name, %error, "removed server not recorded as absent");
+        }
     }
 
     /// Replaces a voter with a learner in one change. Promoting first would give an even number of
@@ -310,9 +345,9 @@ impl Membership {
         }
         // If the voter was unreachable but is back before the learner has caught up, there is no
         // reason for the replacement any more.
-        let was_away = !self.core.alive(old);
+        let away = self.away(old);
         self.caught_up(by, &info.name).await?;
-        if was_away && self.core.alive(old) {
+        if away.is_some() && self.core.alive(old) {
             let text = format!(
                 "{} is reachable again, so it was not replaced. Check the cluster and decide again",
                 request.name
@@ -326,6 +361,7 @@ impl Membership {
         let stays = members.get(&old).is_some_and(|info| info.witness);
         self.set_voters(voters, &BTreeSet::from([old]), stays, seen).await?;
         self.dismiss_removed(members);
+        self.remember(away).await;
         Ok(())
     }
 

@@ -1,5 +1,8 @@
 //! The status of this server and of the cluster.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -27,10 +30,14 @@ pub struct ClusterStatus {
     /// progress, and all members are ready. Witnesses that do not vote are ignored. Servers that
     /// were removed do not count.
     pub repaired: bool,
+    /// If only silent voters keep `repaired` false, and no server can replace them: their names.
+    pub awaited: Vec<String>,
     /// The log id of the membership, `term-index`.
     pub membership: String,
     /// Whether a change of the voters is half done.
     pub joint: bool,
+    /// The voters: two sets while a change is half done.
+    pub voter_sets: Vec<BTreeSet<NodeId>>,
     /// The members.
     pub members: Vec<MemberStatus>,
     /// The settings of the cluster.
@@ -67,6 +74,25 @@ fn serves(members: &[MemberStatus], leader: NodeId) -> bool {
     let reported =
         members.iter().find(|member| member.node_id == leader).and_then(|leader| leader.status.as_ref());
     reported.is_none_or(|status| status.leader == Some(leader))
+}
+
+/// Returns [`ClusterStatus::awaited`] for a membership that is not changing. `led_for` is the age of
+/// the leader's term.
+fn awaited(members: &[MemberStatus], settings: &Settings, leader: NodeId, led_for: Duration) -> Vec<String> {
+    let primary = members.iter().find(|member| member.node_id == leader).and_then(|it| it.status.as_ref());
+    let Some(primary) = primary else { return Vec::new() };
+    let is_gone = |member: &MemberStatus| {
+        let silence = primary.silent_ms.get(&member.node_id).copied().flatten();
+        member.status.is_none()
+            && !member.fenced
+            && silence.map_or(led_for, Duration::from_millis) >= settings.stabilization()
+    };
+    let stays =
+        |member: &MemberStatus| member.voter && !member.info.witness && (member.ready() || is_gone(member));
+    if members.len() > settings.target_size() || !members.iter().all(stays) {
+        return Vec::new();
+    }
+    members.iter().filter(|member| !member.ready()).map(|member| member.info.name.clone()).collect()
 }
 
 impl ClusterStatus {
@@ -194,13 +220,18 @@ impl Node {
         let primary = leader.and_then(|id| config.membership().get_node(&id));
         let all_ready =
             members.iter().filter(|member| member.voter || !member.info.witness).all(MemberStatus::ready);
+        let awaited = leader
+            .filter(|_| committed && !joint)
+            .map(|leader| awaited(&members, &settings, leader, core.led_for(metrics.current_term)));
         Ok(ClusterStatus {
             cluster_id: core.identity.cluster_id.clone(),
             term: metrics.current_term,
             primary: primary.map(|info| info.name.clone()),
             repaired: primary.is_some() && committed && !joint && all_ready,
+            awaited: awaited.unwrap_or_default(),
             membership: show_log_id(config.log_id().as_ref()),
             joint,
+            voter_sets: config.membership().get_joint_config().clone(),
             members,
             settings,
         })

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
-use quorate_api::cluster::{ClusterStatus, MemberStatus};
+use quorate_api::cluster::{DetailedStatus, MemberStatus};
 use quorate_api::paths;
 use quorate_api::status::{Role, ServerState};
 use quorate_client::internals::events;
@@ -56,6 +56,8 @@ pub(super) struct Cluster {
     joint: bool,
     pub(super) servers: Vec<Server>,
     strays: Vec<String>,
+    /// The servers that have been absent for `remove-after`.
+    overdue: Vec<String>,
     /// How the state hashes differ. The manager only reports this: it cannot know who is right.
     difference: Option<String>,
     pub(super) settings: Settings,
@@ -70,6 +72,7 @@ pub(super) struct Server {
     role: Role,
     voter: bool,
     pub(super) ready: bool,
+    disk_low: bool,
     lag: Option<u64>,
     /// Whether the primary has contact with this server.
     heard: Option<bool>,
@@ -89,6 +92,7 @@ impl Server {
             role: server.role?,
             voter: voter?,
             ready: server.ready?,
+            disk_low: server.disk_low == Some(true),
             lag,
             heard,
             state: server.state,
@@ -99,7 +103,7 @@ impl Server {
 
 impl Cluster {
     /// Returns `None` if a field is missing that decisions need.
-    fn read(status: ClusterStatus) -> Option<Self> {
+    fn read(DetailedStatus { status, absent, .. }: DetailedStatus) -> Option<Self> {
         Some(Self {
             cluster_id: status.cluster_id?,
             term: status.term?,
@@ -110,6 +114,7 @@ impl Cluster {
             joint: status.membership.joint,
             servers: status.servers.into_iter().map(Server::read).collect::<Option<_>>()?,
             strays: status.strays.unwrap_or_default(),
+            overdue: absent.into_iter().filter(|server| server.overdue).map(|server| server.name).collect(),
             difference: status.missing.into_iter().find(|missing| missing.starts_with(DIFFER)),
             settings: Settings { revision: status.settings_revision?, values: status.settings },
         })
@@ -127,6 +132,7 @@ impl Cluster {
             witness: server.role == Role::Witness,
             voter: server.voter,
             ready: server.ready,
+            disk_low: server.disk_low,
         });
         let watch = view.map_or(Watch::Away("the global fault detector does not answer"), Watch::View);
         let mut missing =
@@ -143,6 +149,13 @@ impl Cluster {
             primary: self.primary.clone(),
             ready: ready.map(|server| server.name.clone()).collect(),
         }
+    }
+
+    /// Whether a server has been absent for `remove-after`. Before cluster version 4, the cluster does
+    /// not record that, and only the silence counts that this manager has observed.
+    fn is_overdue(&self, name: &str, silent: Option<Duration>) -> bool {
+        self.overdue.iter().any(|overdue| overdue == name)
+            || silent.zip(self.settings.remove_after()).is_some_and(|(silent, limit)| silent >= limit)
     }
 
     fn leads_as_witness(&self, server: &Server) -> bool {
@@ -187,9 +200,9 @@ pub(super) async fn cluster(
 async fn ask(client: &Client, url: &str) -> Option<Cluster> {
     let answer = async {
         let answer = client.send(client.get(paths::url(url, paths::CLUSTER)).timeout(ASK)).await?;
-        answer.error_for_status()?.json::<ClusterStatus>().await
+        answer.error_for_status()?.json::<DetailedStatus>().await
     };
-    let status: reqwest::Result<ClusterStatus> = answer.await;
+    let status: reqwest::Result<DetailedStatus> = answer.await;
     let cluster = status.map_err(|error| error.to_string()).and_then(|status| {
         Cluster::read(status).ok_or_else(|| "its status lacks a field that the manager needs".to_owned())
     });
@@ -280,7 +293,8 @@ pub(super) fn seen(
         let (id, name, voter) = (server.node_id, server.name.clone(), server.voter);
         let (witness, fenced, other) =
             (server.role == Role::Witness, server.state == Some(ServerState::Fenced), other(server));
-        Member { id, name, witness, voter, view_dead, other, silent, steady, fenced }
+        let overdue = cluster.is_some_and(|cluster| cluster.is_overdue(&name, silent));
+        Member { id, name, witness, voter, view_dead, other, silent, steady, fenced, overdue }
     });
     let members = members.collect();
     let down = view.into_iter().flat_map(|view| &view.members);
@@ -363,6 +377,13 @@ pub(super) mod tests {
                         server(3, "backup", heard[1], silent[1])],
         });
         Cluster::read(serde_json::from_value(body).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn a_voter_is_overdue_by_the_clusters_record_or_after_a_day_of_silence() {
+        let cluster = Cluster { overdue: vec!["S3".to_owned()], ..cluster([None, None], [false, false]) };
+        let after = |name, hours| cluster.is_overdue(name, Some(Duration::from_hours(hours)));
+        assert_eq!([after("S3", 0), after("S1", 23), after("S1", 24)], [true, false, true]);
     }
 
     #[test]

@@ -178,6 +178,7 @@ impl World {
             silent: lasting[&id].silent,
             steady: lasting[&id].steady,
             fenced: false,
+            overdue: false,
         });
         let stray = |server: &&Server| {
             server.runs && !server.cut && server.node.is_some_and(|id| !self.members.contains_key(&id))
@@ -270,6 +271,29 @@ proptest! {
             prop_assert_eq!(voters.contains(&WITNESS), world.target == 2, "{:?}", &world.members);
             prop_assert_eq!(world.members.len(), SERVERS, "nothing is left over: {:?}", &world.members);
             prop_assert_eq!(plan(&world.seen()).change, None);
+        }
+    }
+
+    #[test]
+    fn without_spares_and_witness_every_majority_of_the_machines_has_a_primary(
+        machines in 3..SERVERS,
+        events in proptest::collection::vec(event(), 1..80)
+    ) {
+        let mut world = World::new();
+        world.target = machines;
+        world.members.retain(|_, (n, _)| (1..=machines).contains(n));
+        let mut intact: BTreeSet<usize> = (1..=machines).collect();
+        for event in events.into_iter().filter(|event| !matches!(event, Event::Target(_))) {
+            for unused in (machines + 1..SERVERS).chain([WITNESS]) {
+                world.happens(Event::Crash(unused));
+            }
+            if let Event::Wipe(n) = event {
+                intact.remove(&n);
+            }
+            world.happens(event);
+            world.elect();
+            let healthy = intact.iter().filter(|n| world.servers[**n].runs && !world.servers[**n].cut);
+            prop_assert!(world.primary.is_some() || healthy.count() < majority(machines), "{:?}", &world.members);
         }
     }
 }

@@ -9,6 +9,9 @@
 //!   majority of the target size (the floor).
 //! - Replacing a dead voter comes before removing it, and is one change: {1,2,3} becomes {1,2,4},
 //!   without {1,2,3,4} or {1,2} in between.
+//! - Without a witness, a dead voter that can return keeps its vote until another server takes it.
+//!   Only after `remove-after` does the cluster shrink, and not below three voters. So any majority
+//!   of the machines can commit, in whatever order they fail and return.
 //! - The witness votes while there are at most two data voters. It gives up the leadership as soon
 //!   as possible.
 //!
@@ -32,6 +35,9 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::NodeId;
+
+/// The fewest voters that survive a failure.
+const MIN_TOLERANT_VOTERS: usize = 3;
 
 /// The cluster's settings that the policy needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,6 +98,8 @@ pub struct Member {
     /// Whether the member has lost log entries that it had acknowledged. It never votes or serves
     /// again under this node id, but its server may rejoin under a new one.
     pub fenced: bool,
+    /// Whether the member has been absent for the setting `remove-after`.
+    pub overdue: bool,
 }
 
 /// A replica that runs under the name of a member without being that member.
@@ -271,6 +279,24 @@ impl<'a> Turn<'a> {
         self.dead_for(member).is_some_and(|time| time >= self.seen.settings.stabilization)
     }
 
+    fn has_witness(&self) -> bool {
+        self.seen.members.iter().any(|member| member.witness)
+    }
+
+    /// Whether the member's server has lost this replica, so that waiting for it is pointless.
+    fn is_lost(&self, member: &Member) -> bool {
+        // If another member answers in its place, only their addresses have changed.
+        let is_old_disk = |id| self.seen.members.iter().all(|member| member.id != id);
+        member.fenced
+            || self.newer(member).is_some()
+            || matches!(member.other, Some(Other::Node(id)) if is_old_disk(id))
+    }
+
+    /// Whether the learner is the new replica of a voter.
+    fn succeeds_a_voter(&self, learner: &Member) -> bool {
+        self.voters().any(|voter| voter.name == learner.name)
+    }
+
     fn why_dead(&self, dead: &Member) -> String {
         match (self.newer(dead), dead.other) {
             (Some(newer), _) if dead.fenced => format!("{dead} {LOST}; it has rejoined as {newer}"),
@@ -285,7 +311,8 @@ impl<'a> Turn<'a> {
     /// vote. It is the least likely to fail soon.
     fn candidate(&self, witness: bool) -> Option<&'a Member> {
         let learners = self.seen.members.iter().filter(|member| !member.voter && member.witness == witness);
-        let steady = learners.filter(|member| self.steady(member));
+        // A machine must not get a second vote.
+        let steady = learners.filter(|member| self.steady(member) && !self.succeeds_a_voter(member));
         steady.max_by_key(|member| (member.steady, std::cmp::Reverse(member.id)))
     }
 
@@ -307,12 +334,16 @@ impl<'a> Turn<'a> {
             let state = match (learner.silent, learner.steady) {
                 (Some(_), _) => "the primary has no contact with it".to_owned(),
                 (None, None) => "it has not caught up".to_owned(),
+                (None, Some(_)) if self.succeeds_a_voter(learner) => "its old replica still votes".to_owned(),
                 (None, Some(time)) => {
                     let wanted = self.seen.settings.stabilization;
                     format!("it has been ready for {}s, and needs {wanted:.0?}", time.as_secs())
                 }
             };
-            self.waits.push(format!("cannot promote {learner} yet: {state}"));
+            let wait = format!("cannot promote {learner} yet: {state}");
+            if !self.waits.contains(&wait) {
+                self.waits.push(wait);
+            }
         }
     }
 
@@ -354,8 +385,8 @@ fn majority(of: usize) -> usize {
 /// Why a member is fenced.
 const LOST: &str = "is fenced because it lost log entries that it had acknowledged";
 
-/// Replaces a dead voter by a learner or the witness. If neither is available, removes it.
-fn replace_dead(turn: &mut Turn<'_>) -> Decision {
+/// Adds the reasons why voters that seem to have failed do not count as dead yet.
+fn wait_for_suspects(turn: &mut Turn<'_>) {
     let seen = turn.seen;
     for member in turn.voters().filter(|member| !turn.dead(member)).collect::<Vec<_>>() {
         let why = match (member.view_dead, member.silent) {
@@ -397,20 +428,66 @@ fn replace_dead(turn: &mut Turn<'_>) -> Decision {
         };
         turn.waits.push(why);
     }
-    let dead: Vec<&Member> = turn.voters().filter(|member| turn.dead(member)).collect();
-    let dead = *dead.iter().find(|dead| !turn.rejoins(dead)).or(dead.first())?;
+}
+
+/// Replaces or removes a dead voter. Those that cannot return come first.
+fn replace_dead(turn: &mut Turn<'_>) -> Decision {
+    wait_for_suspects(turn);
+    let dead = turn.voters().filter(|member| turn.dead(member));
+    let (mut dropped, awaited): (Vec<_>, Vec<_>) =
+        dead.partition(|dead| turn.has_witness() || turn.is_lost(dead));
+    dropped.sort_by_key(|dead| turn.rejoins(dead));
+    let decision = dropped.first().and_then(|dead| replace_or_remove(turn, dead));
+    decision.or_else(|| awaited.into_iter().find_map(|dead| replace_or_keep(turn, dead)))
+}
+
+/// Gives the vote of a dead voter to a spare. Without one, the voter keeps it until it is overdue.
+fn replace_or_keep(turn: &mut Turn<'_>, dead: &Member) -> Decision {
+    let (voters, target, why) = (turn.data_voters(), turn.seen.settings.target_size, turn.why_dead(dead));
+    let spare = turn.candidate(false);
+    // These cases belong to `shrink` and `fill`. A learner that can get a vote of its own is no spare.
+    if voters > target || voters < target && spare.is_some() {
+        return None;
+    }
+    if let Some(new) = spare {
+        return replace(turn, dead, new);
+    }
+    let may_shrink = voters > turn.floor().max(MIN_TOLERANT_VOTERS);
+    if may_shrink && dead.overdue {
+        let why = format!("{why}; no server has replaced it within remove-after");
+        return turn
+            .allowed(&format!("remove {dead}"), Some(dead.id), None)
+            .then_some((Change::Remove { old: dead.id }, why));
+    }
+    turn.wait_for_learners(false);
+    turn.notes.push(format!(
+        "{dead} is dead, and keeps its vote until another server takes it{}. To retire it, run `quorate \
+         cluster remove {}`",
+        if may_shrink { " or remove-after has passed" } else { "" },
+        dead.name
+    ));
+    None
+}
+
+fn replace(turn: &mut Turn<'_>, dead: &Member, new: &Member) -> Decision {
+    let why = format!("{}; {new} has caught up", turn.why_dead(dead));
+    turn.allowed(&format!("replace {dead} by {new}"), Some(dead.id), Some(new.id))
+        .then_some((Change::Replace { old: dead.id, new: new.id }, why))
+}
+
+/// Replaces a dead voter by a learner or the witness. If neither is available, removes it.
+fn replace_or_remove(turn: &mut Turn<'_>, dead: &Member) -> Decision {
     let why = turn.why_dead(dead);
     // A data server does not replace a dead witness here. If there are too few data voters, `fill`
     // promotes one.
-    let spare = turn.candidate(false).filter(|_| !dead.witness);
+    let successor = turn.newer(dead).filter(|new| !new.voter && turn.steady(new));
+    let spare = successor.or(turn.candidate(false)).filter(|_| !dead.witness);
     // The witness only votes if at most two data voters are left, or if the floor requires it.
     let left = turn.data_voters().saturating_sub(1);
     let needed = left <= 2 || turn.voters().count() <= turn.floor();
     let witness = turn.candidate(true).filter(|_| !dead.witness && needed);
-    if let Some(new) = spare.or(witness)
-        && turn.allowed(&format!("replace {dead} by {new}"), Some(dead.id), Some(new.id))
-    {
-        return Some((Change::Replace { old: dead.id, new: new.id }, format!("{why}; {new} has caught up")));
+    if let Some(decision) = spare.or(witness).and_then(|new| replace(turn, dead, new)) {
+        return Some(decision);
     }
     if turn.rejoins(dead) {
         // Removing it now would not help: the quorum of the other voters would stay the same.
@@ -502,12 +579,14 @@ fn fill(turn: &mut Turn<'_>) -> Decision {
     turn.allowed("promote the witness", None, Some(new.id)).then_some((Change::Promote { new: new.id }, why))
 }
 
-/// Demotes the newest data voter, except the primary, if there are more data voters than the target
-/// size.
+/// Demotes a data voter if there are more than the target size: the one that has been away longest, or
+/// else the newest. The primary stays.
 fn shrink(turn: &mut Turn<'_>) -> Decision {
     let (data, target) = (turn.data_voters(), turn.seen.settings.target_size);
     let spare = || turn.voters().filter(|member| !member.witness && member.id != turn.primary);
-    let old = (data > target).then(spare)?.max_by_key(|member| member.id)?;
+    let old = (data > target)
+        .then(spare)?
+        .max_by_key(|member| (turn.is_lost(member), member.silent, member.view_dead, member.id))?;
     turn.allowed(&format!("demote {old}"), Some(old.id), None).then(|| {
         (Change::Demote { old: old.id }, format!("{data} data servers vote, but the target size is {target}"))
     })

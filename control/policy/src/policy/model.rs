@@ -119,6 +119,7 @@ impl World {
                 silent: (!runs).then_some(LONG),
                 steady: runs.then_some(LONG),
                 fenced: false,
+                overdue: false,
             }
         };
         let stray = |(server, &(node, runs)): (usize, &(Option<NodeId>, bool))| {
@@ -180,6 +181,7 @@ impl World {
             witness: member.witness,
             voter: member.voter,
             ready: member.steady.is_some(),
+            disk_low: false,
         });
         let parts: Vec<Part<'_>> = parts.collect();
         let data = parts.iter().filter(|part| part.voter && !part.witness).count();

@@ -16,6 +16,8 @@ pub struct Part<'a> {
     pub voter: bool,
     /// Whether the member answers, has caught up, and knows a primary.
     pub ready: bool,
+    /// Whether its disk has less free space than the reserve.
+    pub disk_low: bool,
 }
 
 /// The state of the fault detectors.
@@ -46,6 +48,9 @@ pub fn missing(target: usize, parts: &[Part<'_>], strays: &[String], watch: Watc
         };
         missing.push(format!("{} ({role}) is not ready", part.name));
     }
+    for part in parts.iter().filter(|part| part.ready && part.disk_low) {
+        missing.push(format!("{} has less free disk space than its reserve", part.name));
+    }
     let voters = parts.iter().filter(|part| part.voter).count();
     if voters < target {
         missing.push(format!("{voters} of {target} servers vote"));
@@ -61,7 +66,8 @@ pub fn missing(target: usize, parts: &[Part<'_>], strays: &[String], watch: Watc
         Watch::None => {}
         Watch::Away(why) => missing.push(format!("the view is not available: {why}")),
         Watch::View(view) => {
-            for part in parts {
+            // A machine that is off gets one sentence.
+            for part in parts.iter().filter(|part| part.ready) {
                 match view.member(part.name).filter(|member| !member.lfd_url.is_empty()) {
                     None => missing.push(format!(
                         "no local fault detector watches {}, so nothing launches it again if it exits",
@@ -86,7 +92,7 @@ mod tests {
     use crate::detect::view::Member;
 
     fn part(name: &str) -> Part<'_> {
-        Part { name, witness: false, voter: true, ready: true }
+        Part { name, witness: false, voter: true, ready: true, disk_low: false }
     }
 
     fn watched(name: &str, lfd_silent: bool) -> Member {
@@ -128,6 +134,9 @@ mod tests {
         assert_eq!(missing(3, &three, &[], Watch::Away("it hangs")), ["the view is not available: it hangs"]);
         let gone = [part("S1"), part("S2"), part("S3"), Part { ready: false, ..witness }];
         assert_eq!(missing(3, &gone, &[], Watch::None), ["W (the witness) is not ready"]);
+        assert_eq!(missing(3, &gone, &[], Watch::View(&all(true))), ["W (the witness) is not ready"]);
+        let full = [Part { disk_low: true, ..part("S1") }];
+        assert_eq!(missing(1, &full, &[], Watch::None), ["S1 has less free disk space than its reserve"]);
         // The witness votes in the place of a data server.
         let stands_in = [part("S1"), part("S2"), Part { voter: true, ..witness }];
         let back = ["S3 is running but does not vote yet; the witness votes in its place"];

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! settings [target=3] [stabilization=10] [relaunch=false]       seconds
-//! voter|learner NAME ID [witness] [primary] [fenced] [steady=S] [silent=S] [dead=S] [other=ID|foreign]
+//! voter|learner NAME ID [witness] [primary] [fenced] [overdue] [steady=S] [silent=S] [dead=S] [other=ID|foreign]
 //!                                        dead: in the view; other: the replica that runs under its name
 //! down NAME after=INCARNATION [held]
 //! stray NAME
@@ -66,6 +66,7 @@ impl Runner {
             silent,
             steady,
             fenced: words.contains(&"fenced"),
+            overdue: words.contains(&"overdue"),
         });
         Ok(())
     }
