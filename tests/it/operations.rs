@@ -7,6 +7,7 @@ use quorate_storage::log::{DeltaLog, LogOptions};
 use quorate_storage::raft_types::Vote;
 
 use crate::example::example;
+use crate::support::cli::quorate;
 use crate::support::{Cluster, Setup};
 
 pub(crate) fn run_scenario(name: &str) {
@@ -81,4 +82,24 @@ async fn a_recovery_resets_a_term_that_allows_no_election() {
     cluster.start_server("S1");
     cluster.wait_ready("S1").await;
     assert_eq!(cluster.client().build().unwrap().counter("kept").add(1).await.unwrap().value, 8);
+}
+
+#[tokio::test]
+async fn a_recovery_plan_judges_by_the_newest_membership_whichever_server_is_asked() {
+    let cluster = Cluster::start(3).await;
+    cluster.kill9("S3");
+    cluster.until_writable("S1").await;
+    quorate(["cluster", "demote", "S3", "--servers", &cluster.url("S1")]).await.expect(0);
+    // As the primary, S1 would send the new membership to S3.
+    quorate(["cluster", "transfer", "S2", "--servers", &cluster.url("S1")]).await.expect(0);
+    cluster.until_writable("S1").await;
+    cluster.kill9("S2");
+    // S3 still believes that it forms a majority with S1.
+    cluster.start_server("S3");
+    cluster.until("S3 answers", async || cluster.status("S3").await).await;
+    for asked in ["S3", "S1"] {
+        let plan =
+            quorate(["recover", "plan", "--json", "--servers", &cluster.url(asked)]).await.expect(0).json();
+        assert!(plan["survivor"]["name"] == "S1" && plan["destroyed"][0] == "S2", "{asked}: {plan}");
+    }
 }

@@ -1,10 +1,11 @@
 //! `quorate recover plan`: compares the remaining servers. It changes nothing.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::Args;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use quorate_client::Client;
 use quorate_machine::Registry;
 use quorate_storage::node_disk::DiskError;
@@ -12,7 +13,7 @@ use quorate_storage::offline::Inspection;
 use quorate_text::shell;
 use serde::Serialize;
 
-use super::survivor::Survivor;
+use super::survivor::{Survivor, membership_id};
 use crate::cli::admin::AdminFlags;
 use crate::cli::output::{CliError, Output, Printed};
 use crate::cli::status::{table, trimmed};
@@ -51,7 +52,11 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
     let asks = flags.dirs.is_empty() || flags.connect.given() == Some("--servers");
     let connection =
         if asks { flags.connect.resolve(config)? } else { flags.connect.resolve_offline(config)? };
-    let mut servers = if asks { running(&connection.builder().build()?).await? } else { Vec::new() };
+    let mut servers = if asks {
+        running(&connection.builder().build()?, &connection.target.servers).await?
+    } else {
+        Vec::new()
+    };
     for dir in &flags.dirs {
         match Inspection::of(dir, registry.clone()).await {
             Ok(found) => servers.push(Survivor::stopped(dir, &found)?),
@@ -75,25 +80,43 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
     let remains = |id| servers.iter().any(|server| server.node_id == id && server.defect.is_none());
     let lost = best.members.iter().filter(|(id, name)| !remains(*id) && *name != best.name);
     let destroyed = Vec::from_iter(lost.map(|(_, name)| name.as_str()).collect::<BTreeSet<_>>());
+    let newest = servers.iter().max_by_key(|server| server.membership).unwrap_or(best);
     let plan =
-        Plan { servers: &servers, survivor: Some(best).filter(|best| !best.has_quorum(remains)), destroyed };
+        Plan { servers: &servers, survivor: Some(best).filter(|_| !newest.has_quorum(remains)), destroyed };
     let text = format!("{}\n\n{}", plan.table(), whole(plan.advice().join("\n")));
     connection.output().reply(&Printed::local(text, &plan))?;
     Ok(())
 }
 
-async fn running(client: &Client) -> Result<Vec<Survivor>, CliError> {
-    let cluster = client.cluster().await.map_err(|error| {
+/// Asks the `given` servers, and all members that any answer names. A server that was away has an old
+/// membership, so the newest one counts for all.
+async fn running(client: &Client, given: &[String]) -> Result<Vec<Survivor>, CliError> {
+    let first = client.detailed_cluster().await.map_err(|error| {
         CliError::failed(format!(
             "{error}\nIf no server runs, name their data directories: `quorate recover plan DIR…`"
         ))
     })?;
-    let urls = cluster.servers.iter().filter_map(|member| member.server.url.as_deref());
-    let answers = join_all(urls.collect::<BTreeSet<_>>().into_iter().map(|url| client.status_of(url))).await;
-    let found: Vec<_> =
-        answers.into_iter().flatten().map(|own| Survivor::running(own.data, &cluster)).collect();
+    let mut reports = vec![first.data];
+    let (mut asked, mut answers) = (BTreeSet::new(), BTreeMap::new());
+    loop {
+        let named =
+            reports.iter().flat_map(|report| &report.servers).filter_map(|member| member.url.as_ref());
+        let urls: Vec<String> =
+            named.chain(given).filter(|url| asked.insert((*url).clone())).cloned().collect();
+        if urls.is_empty() {
+            break;
+        }
+        let asking = urls.iter().map(|url| join(client.status_of(url), client.cluster_of(url)));
+        for (own, report) in join_all(asking).await {
+            // A server can have several URLs.
+            answers.extend(own.map(|own| ((own.data.cluster_id.clone(), own.data.server.node_id), own.data)));
+            reports.extend(report.map(|report| report.data));
+        }
+    }
+    reports.sort_by_key(|report| Reverse(membership_id(report)));
+    let found: Vec<_> = answers.into_values().map(|own| Survivor::running(own, &reports[0])).collect();
     let mut alive =
-        cluster.servers.iter().map(|member| &member.server).filter(|server| server.revision.is_some());
+        reports.iter().flat_map(|report| &report.servers).filter(|server| server.revision.is_some());
     match alive.find(|server| found.iter().all(|found| Some(found.node_id) != server.node_id)) {
         Some(server) => Err(CliError::failed(format!(
             "{} runs, but this machine cannot reach it. Run the command on another machine",

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use quorate_api::cluster::ClusterStatus;
+use quorate_api::cluster::DetailedStatus;
 use quorate_api::status::{Checkpoint, OwnStatus, Role, ServerState};
 use quorate_storage::offline::Inspection;
 use quorate_storage::raft_types::{NodeId, term_of};
@@ -34,12 +34,21 @@ pub(super) struct Survivor {
     pub(super) state_hash: String,
     pub(super) time_ms: u64,
     pub(super) checkpoint: Option<Checkpoint>,
+    /// The term and the index of the entry that set `members` and `voters`.
+    #[serde(skip)]
+    pub(super) membership: Option<(u64, u64)>,
     /// The members that it knows, by node id and name.
     #[serde(skip)]
     pub(super) members: Vec<(NodeId, String)>,
     /// The voters: two sets during a membership change.
     #[serde(skip)]
     pub(super) voters: Vec<BTreeSet<NodeId>>,
+}
+
+/// The term and the index of the entry that set the membership in `status`.
+pub(super) fn membership_id(status: &DetailedStatus) -> Option<(u64, u64)> {
+    let (term, index) = status.membership.log_id.as_ref()?.split_once('-')?;
+    term.parse().ok().zip(index.parse().ok())
 }
 
 /// Elections never reach such a term. Near the highest possible one, they become impossible.
@@ -84,12 +93,13 @@ impl Survivor {
                 revision: last.revision,
                 state_hash: format!("{:032x}", last.hash),
             }),
+            membership: found.membership.log_id().map(|id| (term_of(&id), id.index)),
             members: membership.nodes().map(|(id, info)| (*id, info.name.clone())).collect(),
             voters: membership.get_joint_config().clone(),
         })
     }
 
-    pub(super) fn running(own: OwnStatus, cluster: &ClusterStatus) -> Self {
+    pub(super) fn running(own: OwnStatus, cluster: &DetailedStatus) -> Self {
         let (server, members) = (own.server, cluster.servers.iter());
         let voters = members.clone().filter(|member| member.voter == Some(true));
         Self {
@@ -107,10 +117,14 @@ impl Survivor {
             state_hash: server.state_hash.unwrap_or_default(),
             time_ms: own.time_ms,
             checkpoint: server.checkpoint,
+            membership: membership_id(cluster),
             members: members
                 .filter_map(|member| Some((member.server.node_id?, member.server.name.clone())))
                 .collect(),
-            voters: vec![voters.filter_map(|member| member.server.node_id).collect()],
+            voters: match &cluster.joint_voters[..] {
+                [] => vec![voters.filter_map(|member| member.server.node_id).collect()],
+                sets => sets.iter().cloned().map(BTreeSet::from_iter).collect(),
+            },
         }
     }
 
