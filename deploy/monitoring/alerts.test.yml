@@ -18,6 +18,8 @@ tests:
       - {series: 'quorate_elections_total{job="quorate", instance="a"}', values: 0+0.35x60}
       - {series: 'quorate_state_differs{job="quorate", instance="a"}', values: 0x60}
       - {series: 'quorate_peer_lag_entries{job="quorate", instance="a", peer="S2"}', values: 10000x60}
+      - {series: 'quorate_peer_up{job="quorate", instance="a", peer="S2"}', values: 1x60}
+      - {series: 'quorate_absent_servers{job="quorate", instance="a"}', values: 0x60}
       - {series: 'quorate_log_sync_duration_seconds_bucket{job="quorate", instance="a", le="0.1"}', values: 0+995x60}
       - {series: 'quorate_log_sync_duration_seconds_bucket{job="quorate", instance="a", le="1"}', values: 0+1000x60}
       - {series: 'quorate_log_sync_duration_seconds_bucket{job="quorate", instance="a", le="+Inf"}', values: 0+1000x60}
@@ -85,6 +87,14 @@ tests:
       - {series: 'quorate_failures_tolerated{job="quorate-one-down", instance="a"}', values: 0x20}
       - {series: 'quorate_voters{job="quorate-one-down", instance="a"}', values: 3x20}
       - {series: 'quorate_settled{job="quorate-one-down", instance="a"}', values: 0x20}
+      - {series: 'quorate_absent_servers{job="quorate-one-down", instance="a"}', values: 1x20}
+      - {series: 'quorate_peer_lag_entries{job="quorate-one-down", instance="a", peer="S2"}', values: 20000x20}
+      - {series: 'quorate_peer_up{job="quorate-one-down", instance="a", peer="S2"}', values: 0x20}
+      - {series: 'quorate_failures_tolerated{job="quorate-two-left", instance="a"}', values: 0x20}
+      - {series: 'quorate_voters{job="quorate-two-left", instance="a"}', values: 2x20}
+      - {series: 'quorate_settled{job="quorate-two-left", instance="a"}', values: 0x20}
+      - {series: 'quorate_absent_servers{job="quorate-replaced", instance="a"}', values: 1x20}
+      - {series: 'quorate_settled{job="quorate-replaced", instance="a"}', values: 1x20}
       # One server is cut off, and the others are fine.
       - {series: 'quorate_primary_known{job="quorate-cut", instance="a"}', values: 0x20}
       - {series: 'quorate_primary_known{job="quorate-cut", instance="b"}', values: 1x20}
@@ -98,6 +108,9 @@ tests:
           - {labels: '{alertname="QuorateServerNotReady", job="quorate-two-down", severity="warning"}', value: 1}
           - {labels: '{alertname="QuorateNoFailureTolerated", job="quorate-one-down", severity="warning"}', value: 1}
           - {labels: '{alertname="QuorateUnsettled", job="quorate-one-down", severity="warning"}', value: 1}
+          - {labels: '{alertname="QuorateNoFailureTolerated", job="quorate-two-left", severity="warning"}', value: 1}
+          - {labels: '{alertname="QuorateUnsettled", job="quorate-two-left", severity="warning"}', value: 1}
+          - {labels: '{alertname="QuorateServerAbsent", job="quorate-replaced", severity="warning"}', value: 1}
 
   - name: each value beyond its threshold
     interval: 1m
@@ -105,6 +118,7 @@ tests:
       - {series: 'quorate_elections_total{job="quorate", instance="a"}', values: 0+0.5x20}
       - {series: 'quorate_state_differs{job="quorate", instance="a"}', values: 1x20}
       - {series: 'quorate_peer_lag_entries{job="quorate", instance="a", peer="S2"}', values: 10001x20}
+      - {series: 'quorate_peer_up{job="quorate", instance="a", peer="S2"}', values: 1x20}
       - {series: 'quorate_log_sync_duration_seconds_bucket{job="quorate", instance="a", le="0.1"}', values: 0+980x20}
       - {series: 'quorate_log_sync_duration_seconds_bucket{job="quorate", instance="a", le="1"}', values: 0+1000x20}
       - {series: 'quorate_log_sync_duration_seconds_bucket{job="quorate", instance="a", le="+Inf"}', values: 0+1000x20}

@@ -20,8 +20,10 @@ groups:
             names them. If the disks of a majority are destroyed, use `quorate recover`.
 
       - alert: QuorateNoFailureTolerated
+        # A cluster that is meant to have two voters is settled.
         expr: |
-          max by (job) (quorate_failures_tolerated) == 0 and max by (job) (quorate_voters) > 2
+          max by (job) (quorate_failures_tolerated) == 0
+          and max by (job) (quorate_voters) > 1 and max by (job) (quorate_settled) == 0
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -39,6 +41,16 @@ groups:
           description: >-
             `quorate cluster status` says what is missing, and `quorate rm explain` what the manager
             waits for.
+
+      - alert: QuorateServerAbsent
+        # QuorateUnsettled covers a server that nothing has replaced.
+        expr: max by (job) (quorate_absent_servers * quorate_settled) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster {{ $labels.job }} has all its voters, but misses a machine.
+          description: >-
+            `quorate cluster status` names it. Start it, or retire it with `quorate cluster remove`.
 
       - alert: QuorateTargetDown
         expr: up{job=~"quorate.*"} == 0
@@ -81,12 +93,13 @@ groups:
   - name: quorate-performance
     rules:
       - alert: QuorateFollowerLags
-        expr: quorate_peer_lag_entries > 10000
+        # Other alerts cover a follower that is down.
+        expr: quorate_peer_lag_entries * quorate_peer_up > 10000
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.peer }} of {{ $labels.job }} is {{ $value }} log entries behind."
-          description: Check that it runs, and check its disk and its link with `quorate doctor`.
+          description: Check its disk and its link with `quorate doctor`.
 
       - alert: QuorateSlowDisk
         expr: histogram_quantile(0.99, rate(quorate_log_sync_duration_seconds_bucket[5m])) > 0.1

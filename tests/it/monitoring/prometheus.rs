@@ -107,7 +107,7 @@ fn dashboard_queries() -> Vec<String> {
 
 #[tokio::test]
 #[ignore = "needs Prometheus"]
-async fn every_query_returns_data_and_the_alerts_notice_a_lost_majority() {
+async fn every_query_returns_data_and_the_alerts_notice_each_lost_machine() {
     let a = Machine::first("A").await;
     let (mut b, mut c) = (Machine::new("B"), Machine::new("C"));
     let token = async |name, permission| {
@@ -155,7 +155,20 @@ async fn every_query_returns_data_and_the_alerts_notice_a_lost_majority() {
     for healthy in critical.map(|rule| text(&rule["query"])).chain([query("QuorateUnsettled")]) {
         prometheus.until_values(healthy, &[]).await;
     }
-    drop((b, c));
+    drop(c);
+    // An alert must last, so look only when the manager has done all that it will do.
+    a.until_awaits("C").await;
+    prometheus.until_values("quorate_absent_servers", &[1.0; 2]).await;
+    for alert in ["QuorateNoFailureTolerated", "QuorateUnsettled"] {
+        prometheus.until_values(query(alert), &[0.0]).await;
+    }
+    for quiet in ["QuorateNoPrimary", "QuorateServerAbsent", "QuorateNoManagerActs"] {
+        prometheus.until_values(query(quiet), &[]).await;
+    }
+    a.admin(&["cluster", "set", "target-size", "2"]).await.expect(0);
+    prometheus.until_values(query("QuorateServerAbsent"), &[1.0]).await;
+    prometheus.until_values(query("QuorateNoFailureTolerated"), &[]).await;
+    drop(b);
     prometheus.until_values(query("QuorateNoPrimary"), &[0.0]).await;
     prometheus.until_values(query("QuorateTargetDown"), &[0.0; 8]).await;
     prometheus.until_values("max(quorate_failures_tolerated)", &[-1.0]).await;
