@@ -24,6 +24,8 @@ pub(crate) struct Cluster {
     pub(crate) config: Config,
     /// The first one founds the cluster. The spares come last.
     pub(crate) machines: Vec<&'static Machine>,
+    /// The replicas whose votes the manager must not take away: see [`Self::must_commit`].
+    protected: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Cluster {
@@ -31,7 +33,7 @@ impl Cluster {
     pub(crate) fn new(config: Config) -> &'static Self {
         let rng = &mut world::rng("machines");
         let machines = (1..=config.servers + config.spares).map(|n| Machine::new(n, &config, rng)).collect();
-        Box::leak(Box::new(Self { config, machines }))
+        Box::leak(Box::new(Self { config, machines, protected: Mutex::default() }))
     }
 
     pub(crate) fn machine(&self, name: &str) -> Option<&'static Machine> {
@@ -61,6 +63,29 @@ impl Cluster {
         for machine in &self.machines {
             machine.state().observers.push(Box::new(observer.clone()));
         }
+    }
+
+    /// From now on, expects each present replica to keep its vote.
+    pub(crate) fn protect_votes(&self) {
+        *self.protected() =
+            self.machines.iter().filter_map(|machine| Some(machine.replica()?.node_id())).collect();
+    }
+
+    /// Ends that expectation, because the operator asks for other voters.
+    pub(crate) fn release_votes(&self) {
+        self.protected().clear();
+    }
+
+    fn protected(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
+        self.protected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the cluster must commit if only `machines` are healthy. A majority of all machines
+    /// suffices if they still have protected replicas, whatever the manager has done to the membership.
+    pub(crate) fn must_commit(&self, machines: &[&Machine]) -> bool {
+        let replicas = machines.iter().filter_map(|machine| machine.replica());
+        let protected = replicas.filter(|node| self.protected().contains(&node.node_id())).count();
+        2 * protected > self.machines.len() || self.is_quorum(machines)
     }
 
     /// Whether the replicas on `machines` can commit without the others, in every membership that

@@ -1,7 +1,8 @@
 //! The liveness check: a majority with working disks and links commits, whatever the others do.
 //!
 //! Healing everything would hide a cluster that is stuck until one particular machine comes back.
-//! So only a smallest majority is healed, and the faults of the others remain.
+//! So only a smallest majority is healed, and the faults of the others remain. Without spares and
+//! witness, that is any majority of the machines, not only one of the current voters.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ pub(crate) async fn check(cluster: &'static Cluster, clients: &Clients, rng: &mu
         Duration::from_millis(if rng.random_ratio(2, 5) { rng.random_range(2_000..10_000) } else { 0 });
     let mut healed = Vec::new();
     loop {
-        while !cluster.is_quorum(&healed) && !faulty.is_empty() {
+        while !cluster.must_commit(&healed) && !faulty.is_empty() {
             healed.extend(faulty.pop());
         }
         let names = names(&healed);
@@ -41,7 +42,7 @@ pub(crate) async fn check(cluster: &'static Cluster, clients: &Clients, rng: &mu
             clients.commit().await;
         };
         let membership_changes = async {
-            while faulty.is_empty() || cluster.is_quorum(&healed) {
+            while faulty.is_empty() || cluster.must_commit(&healed) {
                 sleep(LOOK).await;
             }
         };

@@ -57,6 +57,10 @@ impl Action {
 
     /// Among faults, it may well fail.
     pub(crate) async fn run(self, cluster: &Cluster) {
+        if matches!(self, Self::Demote(_) | Self::Remove(_) | Self::Replace(_) | Self::Set("target-size", _))
+        {
+            cluster.release_votes();
+        }
         match self.send(cluster).await {
             Ok(()) => trace!("{self}: done"),
             Err(error) => trace!("{self}: {error}"),

@@ -37,13 +37,21 @@ pub(super) fn client(cluster: &Cluster) -> Client {
 pub(crate) async fn form(cluster: &Cluster) -> Result<(), Broken> {
     let (plan, client) = (Plan::of(cluster), client(cluster));
     trace!("{plan:?}");
-    for (name, value) in plan.settings {
+    let remove_after = plan.remove_after.map(|value| ("remove-after", value.to_owned()));
+    for (name, value) in plan.settings.into_iter().chain(remove_after) {
         let set = client.with_timeout(SETTLE_LIMIT).set_setting(name, &value.into()).await;
         set.map_err(|error| {
             Broken::new(settled::RULE, format!("the new cluster does not set {name}: {error}"))
         })?;
     }
-    settle(cluster).await
+    settle(cluster).await?;
+    let config = &cluster.config;
+    let may_shrink = plan.remove_after.is_some() && config.servers > 3;
+    if config.spares == 0 && !config.witness && !may_shrink {
+        trace!("any majority of the machines must commit");
+        cluster.protect_votes();
+    }
+    Ok(())
 }
 
 /// Waits until the cluster is settled, and repairs it if there is no manager. All faults have ended.

@@ -26,6 +26,8 @@ pub(super) struct Plan {
     pub(super) heartbeat: Duration,
     /// The settings of the new cluster.
     pub(super) settings: [(&'static str, String); 4],
+    /// A value of `remove-after` that a fault can outlast; `None` keeps the default.
+    pub(super) remove_after: Option<&'static str>,
 }
 
 impl Plan {
@@ -49,7 +51,8 @@ impl Plan {
         ];
         // Each node watches all others, which costs far more heartbeats.
         let heartbeat = rng.random_range(if management == Management::Nodes { 200..=500 } else { 80..=300 });
-        Self { management, heartbeat: Duration::from_millis(heartbeat), settings }
+        let remove_after = (!config.quiet && rng.random_ratio(1, 3)).then_some("1s");
+        Self { management, heartbeat: Duration::from_millis(heartbeat), settings, remove_after }
     }
 
     pub(super) fn is_managed(&self) -> bool {
