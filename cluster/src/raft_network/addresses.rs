@@ -1,6 +1,6 @@
 //! Where the members are now, and how a link connects to one.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -18,10 +18,13 @@ use crate::transport::{self, Dial};
 pub(crate) struct Addresses(Arc<Mutex<HashMap<NodeId, Moved>>>);
 
 /// The address where a member was found.
+#[derive(Default)]
 struct Moved {
     /// The address that the membership listed at that time.
     listed: String,
     found: String,
+    /// All addresses that the membership has listed at such a time. A link may still have any of them.
+    former: BTreeSet<String>,
 }
 
 impl Addresses {
@@ -29,9 +32,10 @@ impl Addresses {
     /// Returns true if the address is new.
     pub(crate) fn found(&self, id: NodeId, listed: &str, peer: &str) -> bool {
         let is_new = self.of(id, listed) != peer;
-        if is_new {
-            self.known().insert(id, Moved { listed: listed.to_owned(), found: peer.to_owned() });
-        }
+        let mut known = self.known();
+        let moved = known.entry(id).or_default();
+        (moved.listed, moved.found) = (listed.to_owned(), peer.to_owned());
+        moved.former.insert(listed.to_owned());
         is_new
     }
 
@@ -39,6 +43,16 @@ impl Addresses {
     pub(crate) fn of(&self, id: NodeId, listed: &str) -> String {
         let known = self.known();
         known.get(&id).filter(|moved| moved.listed == listed).map_or(listed, |moved| &moved.found).to_owned()
+    }
+
+    /// Returns the address to use for a link that was created with `first`, perhaps several moves ago.
+    fn of_link(&self, id: NodeId, first: &str) -> String {
+        let known = self.known();
+        known
+            .get(&id)
+            .filter(|moved| moved.former.contains(first))
+            .map_or(first, |moved| &moved.found)
+            .to_owned()
     }
 
     fn known(&self) -> MutexGuard<'_, HashMap<NodeId, Moved>> {
@@ -63,7 +77,7 @@ impl Dial for DialMember {
         peer: &'a str,
         id: NodeId,
     ) -> BoxFuture<'a, io::Result<Box<dyn transport::Stream>>> {
-        let now = self.addresses.of(self.id, peer);
+        let now = self.addresses.of_link(self.id, peer);
         Box::pin(async move { self.dial.dial_node(&now, id).await })
     }
 }
@@ -71,6 +85,16 @@ impl Dial for DialMember {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_follows_every_move() {
+        let addresses = Addresses::default();
+        for (listed, now) in [("a", "b"), ("b", "c"), ("c", "a"), ("d", "d")] {
+            addresses.found(2, listed, now);
+            assert_eq!([addresses.of_link(2, "a"), addresses.of_link(2, listed)], [now; 2]);
+        }
+        assert_eq!(addresses.of_link(2, "e"), "e");
+    }
 
     #[test]
     fn a_found_address_is_used_until_the_membership_lists_a_new_one() {
