@@ -155,6 +155,13 @@ impl Transport {
         deadline: Instant,
         route: Route,
     ) -> Result<Answer, Error> {
+        if request.patience.is_some()
+            && route.is_pinned()
+            && let Some(name) = route.current().domain().filter(|_| self.simulated.is_none())
+        {
+            // A slow name server must not use up the patience with the server. The attempt reports errors.
+            let _ = Box::pin(timeout_at(deadline, Resolver::system().resolve(name))).await;
+        }
         let mut retries =
             Retries::new((&self.servers, &self.pin), request, deadline, route, self.attempt_timeout);
         let mut connection = None;
@@ -287,7 +294,7 @@ impl Transport {
         let http2 = if request.wait_until.is_none() { self.http2.client(self, server) } else { None };
         let http = http2.as_deref().unwrap_or(&self.http);
         let attempt = timeout_at(until, self.exchange(http, request, server)).await;
-        let attempt = attempt.unwrap_or_else(|_| Attempt::timed_out());
+        let attempt = attempt.unwrap_or_else(|_| Attempt::timed_out()).or_unresolved(server);
         if let (Some(client), Attempt::Broken { .. }) = (&http2, &attempt) {
             self.http2.broken(server, client);
         }

@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use quorate_api::batch::Outcome;
 use quorate_api::problem::{Problem, code};
 use quorate_resolver::Resolver;
+use reqwest::Url;
 use reqwest::header::CONTENT_TYPE;
 use serde_json::Value;
 
@@ -68,6 +69,16 @@ impl Attempt {
             Self::Verdict(_, Verdict::Final(received)) => received.problem.code == code::WRONG_HOST,
             _ => matches!(self, Self::WrongCluster { .. }),
         }
+    }
+
+    /// Names the real cause of a time-out, if `server` has no address yet.
+    pub(super) fn or_unresolved(mut self, server: &Url) -> Self {
+        if let Self::Broken { cause, how: AttemptEnd::NetworkTimeout, .. } = &mut self
+            && server.domain().is_some_and(|name| Resolver::system().is_pending(name))
+        {
+            *cause = "no name server answered in time".to_owned();
+        }
+        self
     }
 
     pub(super) fn timed_out() -> Self {
@@ -147,10 +158,7 @@ fn how_ended(error: &reqwest::Error) -> AttemptEnd {
 /// The text of the innermost cause. The other layers of the error only repeat the address.
 fn describe(error: &reqwest::Error) -> String {
     if error.is_timeout() && error.is_connect() {
-        return match error.url().and_then(|url| url.domain()) {
-            Some(name) if Resolver::system().is_pending(name) => "no name server answered in time".to_owned(),
-            _ => "no connection in time".to_owned(),
-        };
+        return "no connection in time".to_owned();
     }
     let Some(cause) = causes(error).last() else { return error.to_string() };
     match cause.downcast_ref::<std::io::Error>().map(std::io::Error::kind) {

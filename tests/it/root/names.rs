@@ -65,7 +65,10 @@ impl Site {
     }
 
     fn launch(&mut self, n: usize, words: &[&str]) {
-        let command = self.node(n, words);
+        let mut command = self.node(n, words);
+        // For a busy machine. A slow look-up still takes longer.
+        command.env("QUORATE_HEARTBEAT", "250ms").env("QUORATE_ELECTION_TIMEOUT", "500ms");
+        command.env("QUORATE_DETECTOR_TIMEOUT", "3s");
         self.machines[n].spawn(command);
     }
 
@@ -137,9 +140,14 @@ fn a_dead_first_name_server_only_delays() {
         let site = Site::start(Hosts::SlowNames).await;
         let file = |name| site.machines[0].data.join(name).display().to_string();
         let (ca, token) = (file("ca.pem"), file("admin.token"));
-        let add =
-            ["client", "add", "5", "--servers=https://n2.test:8001", "--ca", &ca, "--token-file", &token];
-        assert_eq!(quorate(add).await.expect(0).stdout, "5\n");
+        let flags = ["--servers=https://n2.test:8001", "--ca", &ca, "--token-file", &token];
+        let command = |words: &[&'static str]| quorate([words, &flags[..]].concat());
+        let (added, examined) =
+            tokio::join!(command(&["client", "add", "5"]), command(&["doctor", "--json"]));
+        assert_eq!(added.expect(0).stdout, "5\n");
+        // The doctor learns the other two names from its first answer.
+        assert!(examined.json()["findings"].is_array());
+        assert!(!examined.stdout.contains(r#""unreachable""#), "{examined:?}");
         // The nodes that joined had to look up each other.
         let client = site.machines[0].client();
         for (host, other) in [(site.net.host(2), "n3"), (site.net.host(3), "n2")] {
@@ -197,8 +205,11 @@ fn the_cluster_settles_after_hosts_swap_addresses() {
 fn a_node_that_found_its_address_follows_dhcp() {
     netns::enter("root::names::a_node_that_found_its_address_follows_dhcp", async || {
         let mut site = Site::start(Hosts::Found).await;
-        site.readdress(1, 12);
-        site.until_settled().await;
+        // The links of a primary outlast both moves.
+        for host in [22, 12] {
+            site.readdress(1, host);
+            site.until_settled().await;
+        }
 
         // The server outlives its node, with the old address.
         site.machines[2].stop(Signal::KILL).await;
