@@ -28,12 +28,13 @@ pub enum Caller {
 impl Caller {
     /// Reads the header `Authorization: Bearer TOKEN`.
     pub fn of_headers(headers: &HeaderMap) -> Self {
-        let value = headers.get(AUTHORIZATION).and_then(|value| str::from_utf8(value.as_bytes()).ok());
-        let token = value.and_then(|value| {
-            let (scheme, token) = value.split_once(' ')?;
-            scheme.eq_ignore_ascii_case("bearer").then_some(token)
-        });
-        token.map_or(Self::Anonymous, Self::of_token)
+        Self::secret(headers).map_or(Self::Anonymous, |secret| Self::Token(secret.hash()))
+    }
+
+    /// Returns the secret in that header, unless it is missing or malformed.
+    pub fn secret(headers: &HeaderMap) -> Option<Secret> {
+        let (scheme, token) = str::from_utf8(headers.get(AUTHORIZATION)?.as_bytes()).ok()?.split_once(' ')?;
+        quorate_text::trim(token).parse().ok().filter(|_| scheme.eq_ignore_ascii_case("bearer"))
     }
 
     /// Reads a token. A caller with a malformed token is anonymous.

@@ -117,6 +117,11 @@ impl Keyring {
         authority.and_then(|der| fingerprint(&der.as_slice().into())).unwrap_or_default()
     }
 
+    /// The SHA-256 fingerprint of this server's certificate, in hexadecimal as browsers show it.
+    pub fn certificate_fingerprint(&self) -> String {
+        sha256(&self.keys().secrets.issued.certificate).map(|byte| format!("{byte:02x}")).concat()
+    }
+
     /// Identifies the oldest authority that this server trusts. The value changes when that trust ends.
     pub fn oldest_authority(&self) -> [u8; 32] {
         self.keys().secrets.issued.keys.authorities.last().map(|der| sha256(der)).unwrap_or_default()

@@ -36,6 +36,7 @@
 mod authority;
 mod causes;
 mod config;
+mod diagnosis;
 mod files;
 mod http_certificate;
 mod introduction;
@@ -56,6 +57,7 @@ pub use causes::{cause, error_of};
 pub use config::{
     ALPN_HTTP1, ALPN_HTTP2, ALPN_PEER, distrusting_config, fingerprint, joining_config, provider,
 };
+pub use diagnosis::{DiagnosisToken, MAX_DIAGNOSIS_TTL};
 pub use files::{KeyFiles, write_private};
 pub use http_certificate::HttpCertificate;
 pub use introduction::Introduction;

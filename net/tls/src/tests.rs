@@ -343,3 +343,23 @@ static CERTIFICATE: std::sync::LazyLock<Vec<u8>> = std::sync::LazyLock::new(|| {
 thread_local! {
     static AUTHORITY: Authority = Authority::create(CLUSTER, UnixTime::now()).unwrap();
 }
+
+#[test]
+fn a_diagnosis_token_is_bound_to_its_expiry_and_to_the_keys_of_its_cluster() {
+    const END: u64 = 1_000 * DAY;
+    let clock = TestClock::new();
+    let ((keys, _dir), (other, _other_dir)) = (found(CLUSTER, &clock), found(OTHER, &clock));
+    let token = keys.diagnosis_token(END);
+    assert_eq!(keys.check_diagnosis_token(&token, END - 1), Some(DiagnosisToken::ValidUntil(END)));
+    for now in [0, END, u64::MAX] {
+        assert_eq!(keys.check_diagnosis_token(&token, now), Some(DiagnosisToken::Expired));
+    }
+    for place in 0..32 {
+        let mut changed = *token.as_bytes();
+        changed[place] ^= 1;
+        assert_eq!(keys.check_diagnosis_token(&changed.into(), END - 1), None);
+    }
+    assert_eq!(other.check_diagnosis_token(&token, END - 1), None);
+    keys.adopt(keys.cluster_keys().replaced(clock.now()).unwrap()).unwrap();
+    assert_eq!(keys.check_diagnosis_token(&token, END - 1), None);
+}
