@@ -76,7 +76,8 @@ pub enum ServerError {
          of acknowledged entries, so copy it first: `cp -a {dir} {dir}.kept`. Then see which revisions the \
          other servers have: `quorate cluster log`. To keep the entries of this server, put back the other \
          servers' directories that have them, delete {data}/{mark} and start it. To accept the state of the others, run `mv {dir} \
-         {dir}.old` and start this server with --join. See \"Servers that cannot go on\" in \
+         {dir}.old` and start this server with --join; for a node, `quorate node token` on another node prints \
+         that command. See \"Servers that cannot go on\" in \
          the Troubleshooting chapter of the Quorate book",
         mark = fence::FILE,
         dir = shell::path(.data)
@@ -91,7 +92,7 @@ pub enum ServerError {
     #[error(
         "this server must not run with this directory again: {cause}. The directory may contain writes that \
          the recovery lost, so keep it: `mv {dir} {dir}.old`. Then start this server with --join and an \
-         address of the new cluster",
+         address of the new cluster. For a node, `quorate node token` on the new cluster prints that command",
         dir = shell::path(.data)
     )]
     Superseded {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::backup::BackupStatus;
-use crate::cluster::ClusterStatus;
+use crate::cluster::{AbsentServer, ClusterStatus};
 use crate::dev::DevProcess;
 use crate::doctor::Finding;
 use crate::manager::ManagerStatus;
@@ -19,7 +19,8 @@ pub struct Overview {
     pub server: String,
     /// Its wall clock, in milliseconds since 1970.
     pub time_ms: u64,
-    /// Whether there is a primary that answers, can commit, and has room on its disk.
+    /// Whether there is a primary that answers and can commit, and it and a majority of the voters
+    /// have room on their disks.
     pub writable: bool,
     /// How many more voters can fail at once before the majority is lost. If it is lost already,
     /// the number is negative: that many voters must come back.
@@ -37,4 +38,37 @@ pub struct Overview {
     /// All processes, if `quorate dev` has started the cluster. Otherwise this is absent, and
     /// `POST /v1/cluster/dev` does not exist.
     pub dev: Option<Vec<DevProcess>>,
+    /// The servers that are missing, including those that the manager has replaced; absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub absent: Vec<AbsentServer>,
+    /// The version and the memory of each member; absent up to release 0.3.0.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub processes: Vec<ServerProcess>,
+}
+
+/// The process of a member.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ServerProcess {
+    /// The server's name.
+    pub name: String,
+    /// The version of its program, such as `0.3.0`; absent if it does not answer.
+    pub version: Option<String>,
+    /// Its answer to `GET /v1/cluster/memory`.
+    #[serde(flatten)]
+    pub memory: Memory,
+}
+
+/// The answer to `GET /v1/cluster/memory`. A value is absent if it is not known.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema), schemars(rename = "ServerMemory"))]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Memory {
+    /// The resident memory of the server's process, without the page cache.
+    pub memory_bytes: Option<u64>,
+    /// The memory of the machine, or the limit of the process's cgroup if that is lower.
+    pub memory_limit_bytes: Option<u64>,
 }

@@ -82,6 +82,8 @@ pub mod cluster {
     pub const TRANSFER: &str = "/v1/cluster/transfer";
     /// The cluster version, and each server's program.
     pub const VERSION: &str = "/v1/cluster/version";
+    /// The memory of the server that answers.
+    pub const MEMORY: &str = "/v1/cluster/memory";
     /// The name and the permissions of the caller's token.
     pub const WHOAMI: &str = "/v1/cluster/whoami";
 }

@@ -17,4 +17,8 @@ pub struct Whoami {
     pub allow: Vec<String>,
     /// When the token expires, in milliseconds since 1970; absent if it does not.
     pub expires_ms: Option<u64>,
+    /// Whether the token is from `quorate node dashboard`; absent if false. Such a token has no name and
+    /// no permissions, and shows only the health and the events of the cluster.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub diagnosis_only: bool,
 }

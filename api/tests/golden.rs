@@ -18,7 +18,7 @@ use quorate_api::log::DetailedPage;
 use quorate_api::manager::{Hello, ManagerStatus};
 use quorate_api::membership::{Members, MembersChange, Transfer};
 use quorate_api::nodes::{Nodes, Publish};
-use quorate_api::overview::Overview;
+use quorate_api::overview::{Memory, Overview};
 use quorate_api::problem::{Problem, code};
 use quorate_api::service::Stamped;
 use quorate_api::session::{CloseSessions, Open, Session, SessionPage, SessionsClosed};
@@ -168,6 +168,7 @@ fn check_response(exchange: &Exchange<'_>) {
         (JSON, _, ["cluster", "checkup"]) => unchanged::<checkup::Report>(body),
         (JSON, _, ["cluster", "events"]) => unchanged::<ClusterEvents>(body),
         (JSON, _, ["cluster", "overview"]) => unchanged::<Overview>(body),
+        (JSON, _, ["cluster", "memory"]) => unchanged::<Memory>(body),
         (JSON, _, ["cluster", "whoami"]) => unchanged::<Whoami>(body),
         (JSON, _, ["cluster", ..]) => {
             panic!("this test lacks the type of the response to {}", exchange.request)

@@ -65,7 +65,7 @@ refused 'no: ' quorate cluster safe-to-stop S2
 step "3. A server that is down, and a disk that is nearly full"
 kill_now S1.pid && kill_now S2.pid
 serve 1 --disk-reserve 1000000GB
-finds '[no_primary]' '[unreachable]' 'from S1 to S2' 'writes stop at'
+finds '[no_primary]' 'without S2' 'from S1 to S2' 'writes stop at'
 kill_now S1.pid
 
 step "4. An upgrade to a service that is not deterministic"

@@ -105,33 +105,38 @@ pub(super) fn of_node(dir: &Path, config: &Config) -> Result<Connection, CliErro
 }
 
 fn node_servers(dir: &Path) -> Result<Vec<String>, CliError> {
-    known_servers(dir).map_err(|error| unreadable(dir, &error))?.ok_or_else(|| {
-        CliError::usage(format!(
-            "{} is not the data directory of a node. Set --data to the directory that `quorate node` uses",
-            dir.display()
-        ))
-    })
+    known_servers(dir).map_err(|error| unreadable(dir, &error))?.ok_or_else(|| not_a_node(dir))
+}
+
+pub(super) fn not_a_node(dir: &Path) -> CliError {
+    CliError::usage(format!(
+        "{} is not the data directory of a node. Set --data to the directory that `quorate node` uses",
+        dir.display()
+    ))
 }
 
 /// Adds an administrator's certificate, if the cluster is secured, and uses the node's last good addresses.
 fn with_keys(dir: &Path, mut connection: Connection) -> Result<Connection, CliError> {
     Resolver::system().load(dir);
-    let failed = |error| match error {
+    let tls = keys(dir)?.map(|keyring| keyring.renewing_administrator_config());
+    (connection.tls, connection.node) = (tls.transpose().map_err(CliError::failed)?, Some(dir.to_owned()));
+    Ok(connection)
+}
+
+/// Reads the keys in `dir`; `None` if the cluster is not secured.
+pub(super) fn keys(dir: &Path) -> Result<Option<Keyring>, CliError> {
+    let keyring = Keyring::open(dir).map_err(|error| match error {
         KeyError::Io { error, .. } => unreadable(dir, &error),
         other => CliError::failed(other),
-    };
-    match Keyring::open(dir).map_err(failed)? {
-        Some(keyring) => connection.tls = Some(keyring.renewing_administrator_config().map_err(failed)?),
-        None if dir.join(quorate_storage::identity::FILE).exists() => {}
-        None => {
-            return Err(CliError::failed(format!(
-                "{} has no keys, because no server with this directory has joined a cluster yet. Read the log \
-                 of the node, or run the command on another one",
-                dir.display()
-            )));
-        }
+    })?;
+    if keyring.is_none() && !dir.join(quorate_storage::identity::FILE).exists() {
+        return Err(CliError::failed(format!(
+            "{} has no keys, because no server with this directory has joined a cluster yet. Read the log of \
+             the node, or run the command on another one",
+            dir.display()
+        )));
     }
-    Ok(connection)
+    Ok(keyring)
 }
 
 /// Converts the error of a request. With the keys of a node, a missing token is not the cause of a refusal.
@@ -145,7 +150,7 @@ pub(super) fn explain(connection: &Connection, error: Error) -> CliError {
     error.into()
 }
 
-fn unreadable(dir: &Path, error: &io::Error) -> CliError {
+pub(super) fn unreadable(dir: &Path, error: &io::Error) -> CliError {
     let next = match error.kind() {
         ErrorKind::PermissionDenied => {
             "Only its owner and root can use a node without a login. Run the command with sudo, or log in with \

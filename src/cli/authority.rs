@@ -34,7 +34,17 @@ pub(super) fn show(data: Option<PathBuf>, config: &Config) -> Result<(), CliErro
         status::utc(expires),
         data.display()
     ));
+    Output::note(&for_browsers(&keyring));
     Ok(())
+}
+
+/// Says how a browser can trust this server, and nothing else.
+pub(super) fn for_browsers(keyring: &Keyring) -> String {
+    format!(
+        "Do not import {AUTHORITY} into a browser. If it warns, continue only if the certificate's SHA-256 \
+         fingerprint is {}",
+        keyring.certificate_fingerprint()
+    )
 }
 
 /// Replaces the authority, or finishes that.

@@ -233,6 +233,8 @@ pub(crate) struct Connection {
     cluster: Option<String>,
     /// The client certificate that replaces a CA and a token.
     pub(super) tls: Option<Arc<ClientConfig>>,
+    /// The data directory of the node that replaces a login.
+    pub(super) node: Option<PathBuf>,
     pub(crate) json: bool,
 }
 
@@ -305,6 +307,7 @@ impl ConnectFlags {
             tls: None,
             timeout: chosen.unwrap_or(timeout),
             is_default_timeout: chosen.is_none(),
+            node: None,
             cluster: self.cluster_id,
             json: self.json,
         })

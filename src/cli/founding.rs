@@ -140,8 +140,9 @@ fn created(arguments: &InitArgs) -> String {
         .map(|login| format!(". The cluster is secured. When the server runs, log in: `{login}`"));
     format!(
         "created a cluster with the server {name} in {}; to start it, run `quorate server` with the same \
-         flags{}",
+         flags, or `quorate node --host HOST --data {}`{}",
         data.display(),
+        shell::path(data),
         login.unwrap_or_default()
     )
 }

@@ -12,6 +12,7 @@ use quorate_ports::client::{Client, Keys, chain};
 use quorate_ports::identity::Kind;
 use quorate_ports::probe::why;
 use quorate_resolver::Resolver;
+use quorate_server::doctor::commands::start_node;
 use quorate_tls::{Keyring, client_config, is_cluster_authority};
 use reqwest::Url;
 use reqwest::header::CONTENT_TYPE;
@@ -98,15 +99,15 @@ pub(super) fn run(flags: RmFlags, file: Option<&Path>) -> Result<Exit, CliError>
             None if rm.is_none() && access.ca.is_none() => LocalNode::open(&admin::local_node(config)?).ok(),
             None => None,
         };
-        if let Some(LocalNode { manager, client }) = node {
+        if let Some(LocalNode { manager, client, start }) = node {
             let rm = addresses::url_of("--rm", &rm.unwrap_or(manager))?;
-            return explain(&rm, request(&client, &rm, None), json);
+            return explain(&rm, request(&client, &rm, None), &start, json);
         }
         let rm = rm.unwrap_or_else(|| DEFAULT_RM.to_owned());
         let login = access.login(rm.starts_with("http://"))?.filter(|login| is_cluster_authority(&login.ca));
         let logged_in = login.map(|login| access.clone().with_login(&login));
         let rm = addresses::url_of("--rm", &rm)?;
-        return explain(&rm, ask_with_login(&rm, logged_in, &access), json);
+        return explain(&rm, ask_with_login(&rm, logged_in, &access), "quorate rm", json);
     }
     let config = &flags.log.load(file, "rm")?;
     let gfd: String = config.require("gfd", flags.gfd, config::parsed)?;
@@ -132,6 +133,8 @@ struct LocalNode {
     manager: String,
     /// Presents an administrator's certificate, if the cluster is secured.
     client: Client,
+    /// The command that starts the node.
+    start: String,
 }
 
 impl LocalNode {
@@ -146,7 +149,7 @@ impl LocalNode {
             None => Client::new(Keys::default()),
         };
         let manager = addresses.local(addresses.ports.rm).to_string();
-        Ok(Self { manager, client: client.map_err(|error| failed(&error))? })
+        Ok(Self { manager, start: start_node(dir), client: client.map_err(|error| failed(&error))? })
     }
 }
 
@@ -162,13 +165,14 @@ async fn ask_with_login(rm: &Url, logged_in: Option<Access>, access: &Access) ->
 fn explain(
     rm: &Url,
     asked: impl Future<Output = Result<Vec<u8>, String>>,
+    start: &str,
     json: bool,
 ) -> Result<Exit, CliError> {
     Resolver::system().wait_for_any(rm.domain().as_slice());
     let body = runtime()?.block_on(asked).map_err(|error| {
         CliError::failed(format!(
             "cannot query the replication manager at {}: {error}. If none runs there, start one with \
-             `quorate rm`, or give its address with --rm",
+             `{start}`, or give its address with --rm",
             rm.authority()
         ))
     })?;

@@ -18,6 +18,7 @@ mod completions;
 mod confirm;
 mod connect;
 mod console;
+mod dashboard;
 mod delivery;
 mod detectors;
 mod dev;
@@ -28,6 +29,7 @@ mod flag_texts;
 mod flags;
 mod founding;
 mod handover;
+mod hints;
 mod identity;
 mod jobs;
 mod join_token;
@@ -164,6 +166,9 @@ struct Cli {
     config: Option<PathBuf>,
     #[command(subcommand)]
     command: Command,
+    /// The `--data` of the command, for the hints in its errors.
+    #[arg(skip)]
+    data: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -285,11 +290,13 @@ fn run_services(arguments: impl IntoIterator<Item = OsString>, services: Service
         }
     };
     logging::log_panics();
+    // The hints of a role are about other machines.
+    let (data, file) = (cli.data.clone().filter(|_| !cli.command.is_role()), cli.config.clone());
     let ended = catch_unwind(AssertUnwindSafe(|| dispatch(cli, services)));
     let exit = match ended {
         Ok(Ok(exit)) => exit.into(),
         Ok(Err(error)) => {
-            Output::error(&error.message);
+            Output::error(&hints::message(&error, data.as_deref(), file.as_deref()));
             error.exit.into()
         }
         // The panic hook has logged the cause.
@@ -312,7 +319,7 @@ fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Cli
         .map_or_else(|| grammar.try_get_matches_from_mut(arguments), Ok)
         .map_err(|error| tips::improve_unknown(tips::with_group_tip(error, &grammar), &words))?;
     flags::warn_of_repeated_flag(&grammar, &words);
-    Cli::from_arg_matches(&matches)
+    Ok(Cli { data: hints::data_flag(&matches), ..Cli::from_arg_matches(&matches)? })
 }
 
 fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {

@@ -67,12 +67,15 @@ enum Action {
     Init(init::InitFlags),
     /// Create a join token, and print the command with which a machine joins
     Token(super::join_token::Flags),
+    /// Print a short-lived login for the dashboard's diagnosis. It needs no quorum
+    Dashboard(super::dashboard::Flags),
 }
 
 pub(super) fn run(arguments: NodeArgs, file: Option<&Path>, registry: &Registry) -> Result<Exit, CliError> {
     match arguments.action {
         Some(Action::Init(flags)) => init::run(flags, &Config::load(file, "server")?, registry)?,
         Some(Action::Token(flags)) => return super::join_token::run(flags, file),
+        Some(Action::Dashboard(flags)) => super::dashboard::run(flags, file)?,
         None => start(arguments.flags, file, registry)?,
     }
     Ok(Exit::Done)

@@ -29,8 +29,8 @@ impl Cluster {
         if self.has_dashboard(primary).await {
             lines.push(format!("\nDashboard: {}", paths::url(self.url(primary), paths::UI)));
             if self.dir.is_secured() {
-                let [ca, token] = [self.dir.ca(), self.dir.admin_token()].map(shell::path);
-                lines.push(format!("  Your browser must trust {ca}. Log in with the token in {token}"));
+                let token = shell::path(self.dir.admin_token());
+                lines.push(format!("  Accept the browser's warning, and log in with the token in {token}"));
             }
         }
         lines.push("\nNext, for example:".to_owned());

@@ -1,11 +1,13 @@
 //! Everything that the doctor can find, with causes and fixes.
 
+use std::collections::BTreeMap;
+
 use quorate_api::doctor::{Finding, Severity};
 
-/// A kind of finding: all that it says, except the evidence.
+/// A kind of finding: all that it says, except the evidence. `{names}` stands for the servers.
 #[derive(Debug)]
 pub struct Kind {
-    code: &'static str,
+    pub(super) code: &'static str,
     severity: Severity,
     title: &'static str,
     cause: &'static str,
@@ -21,50 +23,98 @@ impl Kind {
         (!finding.evidence.is_empty()).then_some(finding)
     }
 
-    /// Whether the finding is of this kind. Several kinds can share a code.
-    pub(super) fn is(&self, finding: &Finding) -> bool {
-        finding.title == self.title
+    /// As [`Self::given`], for a finding about the servers `names`.
+    pub(super) fn about(self, names: &[&str], evidence: impl IntoIterator<Item = String>) -> Option<Finding> {
+        let (mut finding, names) = (self.given(evidence)?, list(names));
+        for text in [&mut finding.title, &mut finding.fix] {
+            *text = text.replace("{names}", &names);
+        }
+        Some(finding)
+    }
+
+    /// As [`Self::about`], with an observation for each server.
+    pub(super) fn on(self, servers: &Observations<'_>) -> Option<Finding> {
+        let evidence = servers.iter().map(|(name, observed)| format!("{name}: {observed}"));
+        self.about(&Vec::from_iter(servers.keys().copied()), evidence)
     }
 }
 
-pub(super) const UNREACHABLE: Kind = Kind {
+/// What is wrong with each server, by its name.
+pub(super) type Observations<'a> = BTreeMap<&'a str, String>;
+
+/// Returns `a`, `a and b`, or `a, b and c`.
+pub(super) fn list(names: &[&str]) -> String {
+    match names {
+        [others @ .., last] if !others.is_empty() => format!("{} and {last}", others.join(", ")),
+        _ => names.concat(),
+    }
+}
+
+/// `outage` writes the fix of this kind, and of those that derive from it.
+pub(super) const SILENT: Kind = Kind {
     code: "unreachable",
     severity: Severity::Error,
-    title: "a server cannot be reached",
-    cause: "The server is down, it advertises a wrong address, or a firewall blocks its port.",
-    fix: "Start the server, or correct its --advertise and --peer-advertise. If it is gone for \
-            good: `quorate cluster remove NAME`",
+    title: "{names} does not answer",
+    cause: "The machine is off, Quorate does not run there, or the network to it is broken.",
+    fix: "",
 };
 
-/// The same, if all servers show signs of life.
-pub(super) const PARTLY_UNREACHABLE: Kind = Kind {
-    code: "unreachable",
-    severity: Severity::Error,
-    title: "a server runs, but does not answer everybody",
-    cause: "It advertises a wrong address, a firewall blocks its port, or its checkup has failed.",
-    fix: "Read the server's log. Check its --advertise and --peer-advertise, and the firewalls.",
+pub(super) const DOWN: Kind = Kind {
+    title: "the machine of {names} is up, but its server is down",
+    cause: "The server has crashed, hangs, or cannot start, for example on a full disk.",
+    ..SILENT
+};
+
+pub(super) const HELD: Kind = Kind {
+    title: "{names} is held down",
+    cause: "Somebody has told its detector to keep the server down.",
+    ..SILENT
+};
+
+pub(super) const CUT_OFF: Kind = Kind {
+    title: "some connections of {names} fail",
+    cause: "The server runs. The network or a firewall blocks a port, the server advertises a wrong \
+            address, or it is still starting.",
+    ..SILENT
 };
 
 pub(super) const NO_PRIMARY: Kind = Kind {
     code: "no_primary",
+    title: "there is no majority without {names}, so writes fail",
+    cause: "A primary needs a majority of the voters. If the network is split, the other side may have one.",
+    ..SILENT
+};
+
+/// The same, although all voters answer.
+pub(super) const NO_ELECTION: Kind = Kind {
+    code: "no_primary",
     severity: Severity::Error,
-    title: "the cluster has no primary, so it accepts no writes",
-    cause: "Fewer than a majority of the voters can reach each other.",
-    fix: "Start the servers that are down. If most are lost for good: `quorate recover plan`",
+    title: "the voters answer, but have elected no primary, so writes fail",
+    cause: "An election is in progress, or the disks or the network are too slow for the election timeout.",
+    fix: "Wait a few seconds. `quorate cluster events` shows the elections.",
+};
+
+pub(super) const FULL_DISK: Kind = Kind {
+    code: "low_resources",
+    severity: Severity::Error,
+    title: "the disk is full on {names}",
+    cause: "The free space is below the server's reserve, so it refuses new data.",
+    fix: "Free some space on {names}, but delete no file in the data directory. The server then resumes by \
+            itself.",
 };
 
 pub(super) const CLOCK_OFFSET: Kind = Kind {
     code: "clock_offset",
     severity: Severity::Warning,
-    title: "the clocks of the servers differ",
+    title: "the clock on {names} differs from the others",
     cause: "A clock is not synchronized. After a failover, sessions and leases can expire early.",
-    fix: "On each machine: `timedatectl set-ntp true`",
+    fix: "On {names}: `timedatectl set-ntp true`",
 };
 
 pub(super) const SLOW_DISK: Kind = Kind {
     code: "slow_disk",
     severity: Severity::Warning,
-    title: "a disk syncs slowly",
+    title: "the disk syncs slowly on {names}",
     cause: "The disk is slow, busy or failing. Every write waits for the disks of a majority.",
     fix: "Find other users of the disk with `pidstat -d 1`, or move the data directory to an SSD.",
 };
@@ -72,10 +122,10 @@ pub(super) const SLOW_DISK: Kind = Kind {
 pub(super) const LOW_RESOURCES: Kind = Kind {
     code: "low_resources",
     severity: Severity::Warning,
-    title: "a server has little disk space, or few inodes or file descriptors",
+    title: "disk space, inodes or file descriptors are low on {names}",
     cause: "The disk is filling up, or a limit is low. The server may soon reject writes or clients.",
-    fix: "Find what to delete with `du -h DIR` and `df -i DIR`. For descriptors, restart the \
-            server after `ulimit -n 65536`, or with LimitNOFILE=65536.",
+    fix: "Free some space on {names}. For descriptors, restart Quorate there after `ulimit -n 65536`, or \
+            with LimitNOFILE=65536.",
 };
 
 pub(super) const MIXED_VERSIONS: Kind = Kind {
@@ -114,6 +164,21 @@ pub(super) const NOT_SETTLED: Kind = Kind {
             cluster set target-size N`",
 };
 
+pub(super) const NOT_SETTLED_NODES: Kind = Kind {
+    cause: "Too few machines have joined, or a repair is in progress.",
+    fix: "`quorate node token` prints the command with which a machine joins. On the primary, `quorate rm \
+            explain` shows what the manager waits for. If you want fewer machines: `quorate cluster set \
+            target-size N`",
+    ..NOT_SETTLED
+};
+
+pub(super) const NOT_READY: Kind = Kind {
+    title: "the server is not ready on {names}",
+    cause: "It is catching up, or its replica must be replaced.",
+    fix: "Follow its progress with `quorate cluster status`. If it makes none, read the log on {names}.",
+    ..NOT_SETTLED
+};
+
 /// Two replicas have different state hashes at one revision.
 pub const HASHES_DIFFER: Kind = Kind {
     code: "hashes_differ",
@@ -139,7 +204,7 @@ pub(super) const NO_MAJORITY: Kind = Kind {
 pub(super) const LOW_MEMORY: Kind = Kind {
     code: "low_memory",
     severity: Severity::Warning,
-    title: "a server uses much of its memory",
+    title: "the server uses much of the memory on {names}",
     cause: "The memory grows with the data that was written since the start, on all servers alike. \
             Installing a snapshot can need as much again.",
     fix: "Add memory, delete data, or stop the growth with `quorate cluster set max-state-size SIZE`. \
@@ -164,6 +229,15 @@ pub(super) const NO_DETECTOR: Kind = Kind {
             server. With --adopt-only, also give --gfd to the server.",
 };
 
+/// The same among nodes, where one process has the detectors and the manager.
+pub(super) const NO_NODE: Kind = Kind {
+    title: "the server runs on {names}, but its node does not answer",
+    cause: "The node was killed or hangs, a firewall blocks the port of its LFD, or the server does not run \
+            as a node yet. Nothing relaunches that server after a crash.",
+    fix: "Start the node on {names}. If it runs, check the firewall, or restart it.",
+    ..NO_DETECTOR
+};
+
 pub(super) const NO_MANAGER: Kind = Kind {
     code: "no_manager",
     severity: Severity::Warning,
@@ -181,6 +255,9 @@ pub(super) const TWO_VOTERS: Kind = Kind {
             Then: `quorate cluster promote NAME`",
 };
 
+pub(super) const TWO_NODES: Kind =
+    Kind { fix: "Add a third machine: `quorate node token` prints its join command.", ..TWO_VOTERS };
+
 pub(super) const TIMEOUTS: Kind = Kind {
     code: "timeouts",
     severity: Severity::Warning,
@@ -189,6 +266,12 @@ pub(super) const TIMEOUTS: Kind = Kind {
             elections.",
     fix: "Restart all servers with the same `--heartbeat TIME --election-timeout TIME`. The \
             election timeout should be at least five round trips.",
+};
+
+pub(super) const TIMEOUTS_OF_NODES: Kind = Kind {
+    fix: "Restart the nodes, one at a time, with the same QUORATE_HEARTBEAT and QUORATE_ELECTION_TIMEOUT. The \
+            election timeout should be at least five round trips.",
+    ..TIMEOUTS
 };
 
 pub(super) const NO_BACKUP: Kind = Kind {
@@ -202,7 +285,7 @@ pub(super) const NO_BACKUP: Kind = Kind {
 pub(super) const BACKUP_DESTINATION: Kind = Kind {
     code: "backup_destination",
     severity: Severity::Error,
-    title: "a server cannot write the scheduled backups",
+    title: "{names} cannot write the scheduled backups",
     cause: "Its credentials or permissions are wrong, or the destination is full or unreachable.",
     fix: "Correct the destination, or, for S3, the AWS_* variables of the server. To test \
             it: `quorate backup create DEST --servers URL`",
@@ -211,7 +294,7 @@ pub(super) const BACKUP_DESTINATION: Kind = Kind {
 pub(super) const BACKUP_MISSING: Kind = Kind {
     code: "backup_missing",
     severity: Severity::Error,
-    title: "a server does not find the newest backup",
+    title: "{names} cannot find the newest backup",
     cause: "The destination is a local directory on each machine, so the backups are scattered, and \
             are lost with their machine. Or somebody has deleted the backup.",
     fix: "Use S3, or a file system that all servers share: `quorate backup schedule --every 1h --to \
@@ -221,7 +304,7 @@ pub(super) const BACKUP_MISSING: Kind = Kind {
 pub(super) const HTTP_CERTIFICATE: Kind = Kind {
     code: "http_certificate",
     severity: Severity::Error,
-    title: "the certificate of --http-cert has expired, or soon will",
+    title: "the certificate of --http-cert on {names} has expired, or soon will",
     cause: "Nobody has renewed it. Browsers and other HTTP clients refuse an expired certificate.",
     fix: "Replace the files of --http-cert and --http-key. The server reads them within 5 s.",
 };
@@ -229,7 +312,7 @@ pub(super) const HTTP_CERTIFICATE: Kind = Kind {
 pub(super) const CERTIFICATE: Kind = Kind {
     code: "certificate",
     severity: Severity::Error,
-    title: "a server's certificate expires soon",
+    title: "the certificate expires soon on {names}",
     cause: "The server should have renewed it ten days before its end, but cannot write DIR/secrets.",
     fix: "Make the data directory writable for the server. `quorate cluster ca show --data DIR` \
             shows the new date within a minute.",
@@ -245,6 +328,13 @@ pub const DAMAGED: Kind = Kind {
             `quorate recover plan DIR…` or `quorate cluster restore`",
 };
 
+/// The same for the directory of a node.
+pub const DAMAGED_NODE: Kind = Kind {
+    fix: "Check the disk. If the other machines work, start the node: it rejoins as a new replica, or prints \
+            what it needs. Otherwise: `quorate recover plan DIR…` or `quorate cluster restore`",
+    ..DAMAGED
+};
+
 /// A data directory is marked as fenced.
 pub const FENCED: Kind = Kind {
     code: "fenced",
@@ -255,6 +345,12 @@ pub const FENCED: Kind = Kind {
             case.",
 };
 
+/// The same for the directory of a node.
+pub const FENCED_NODE: Kind = Kind {
+    fix: "Start the node: it rejoins as a new replica, or prints the remedy for this case.",
+    ..FENCED
+};
+
 /// Data directories have the same node id, or different cluster ids.
 pub const MIXED_IDENTITIES: Kind = Kind {
     code: "mixed_identities",
@@ -262,4 +358,11 @@ pub const MIXED_IDENTITIES: Kind = Kind {
     title: "the directories are not different members of one cluster",
     cause: "A directory was copied, or is left from another cluster.",
     fix: "Move the wrong one away, and let its server join: `quorate server --join HOST:PORT …`",
+};
+
+/// The same for the directories of nodes.
+pub const MIXED_NODES: Kind = Kind {
+    fix: "Move the wrong one away. On another node, `quorate node token` prints the command that joins its \
+            machine again.",
+    ..MIXED_IDENTITIES
 };

@@ -1,20 +1,21 @@
 //! Judges the facts about a running cluster. Each rule returns the evidence for one finding.
 
-use quorate_api::backup::BackupStatus;
-use quorate_api::checkup::{Checkup, Link, Report};
-use quorate_api::cluster::ClusterStatus;
-use quorate_api::dev::DevProcess;
+use std::path::Path;
+
+use quorate_api::checkup::{Checkup, Report};
 use quorate_api::doctor::{Finding, Severity};
-use quorate_api::nodes::Node;
-use quorate_api::status::{ServerState, ServerStatus};
+use quorate_api::status::ServerState;
 use quorate_api::version::ClusterVersion;
-use quorate_api::view::Health;
 use quorate_control::hashes::{DIFFER, disagreement, first_difference};
 use quorate_machine::versions::FIRST_RELEASE;
 use quorate_storage::ram;
+use quorate_text::shell;
 use quorate_tls::HttpCertificate;
 
-use super::{advice, finding};
+use super::commands::{start_node, with_data};
+use super::facts::{Facts, suspects};
+use super::finding::{self, Kind, Observations};
+use super::outage::{Outage, advise_dev};
 
 /// The shortest session lasts a second.
 const MAX_CLOCK_OFFSET_MS: u64 = 500;
@@ -33,69 +34,46 @@ const BACKUP_GRACE_MS: u64 = 60_000;
 /// The share of `max-state-size` from which the doctor warns.
 const STATE_WARN_PERCENT: u64 = 80;
 
-/// What the servers have reported.
-#[derive(Debug, Default)]
-pub struct Facts {
-    /// The status of the cluster.
-    pub cluster: ClusterStatus,
-    /// The programs of the servers.
-    pub version: ClusterVersion,
-    /// The schedule, and the newest backup.
-    pub backups: BackupStatus,
-    /// The members. Those that `quorate node` runs have detectors.
-    pub nodes: Vec<Node>,
-    /// The processes, if they are known to be those of `quorate dev`.
-    pub dev: Option<Vec<DevProcess>>,
-    /// The measurements of the servers.
-    pub reports: Vec<Report>,
-    /// A sentence for each server that did not answer.
-    pub silent: Vec<String>,
-    /// Why the manager did not answer, if it was asked.
-    pub manager_error: Option<String>,
-}
-
 impl Facts {
     /// Applies all rules. Errors come first.
     pub fn findings(&self) -> Vec<Finding> {
-        // Advice that can cost data, or that may be impossible, needs more evidence.
-        let unreachable = if self.all_live() { finding::PARTLY_UNREACHABLE } else { finding::UNREACHABLE };
+        let (outage, full) = (Outage::of(self), self.full_disks());
+        // On a full disk, the test of the disk and the renewal of the certificate fail too.
+        let unless_full = |rule: fn(&Checkup) -> Option<String>| {
+            self.each(|server| rule(server).filter(|_| !full.contains_key(&*server.name)))
+        };
+        let slow = unless_full(slow_disk);
+        let free_space = |dir: &Path| format!("df -h {}", shell::path(dir));
         // In cluster version 1, servers that differ only in the texts of refusals converge by themselves.
         let is_final = self.no_majority() && self.version.version >= FIRST_RELEASE;
         let hashes_differ = if is_final { finding::NO_MAJORITY } else { finding::HASHES_DIFFER };
-        let not_finalized = match self.version.version < FIRST_RELEASE {
-            true => finding::NOT_FINALIZED_CONVERTED,
-            false => finding::NOT_FINALIZED,
-        };
-        let findings = [
-            finding::NO_PRIMARY.given(self.no_primary()),
-            unreachable.given(self.unreachable()),
-            hashes_differ.given(self.hashes_differ()),
-            finding::BACKUP_DESTINATION.given(self.each(|server| server.backup_error.clone())),
-            finding::BACKUP_MISSING.given(self.each_report(backup_missing)),
-            finding::CERTIFICATE.given(self.each(certificate)),
-            finding::HTTP_CERTIFICATE.given(self.each_report(http_certificate)),
-            finding::NOT_SETTLED.given(self.not_settled().into_iter().chain(self.idle_servers())),
-            finding::TWO_VOTERS.given(self.two_voters()),
-            finding::LOW_RESOURCES.given(self.each(low_resources).into_iter().chain(self.full_disks())),
-            finding::LOW_MEMORY.given(self.each_report(low_memory)),
-            finding::STATE_SIZE.given(self.reports.iter().find_map(state_size)),
-            finding::SLOW_DISK.given(self.each(slow_disk)),
-            finding::CLOCK_OFFSET.given(self.clock_offsets()),
-            finding::TIMEOUTS.given(self.timeouts()),
-            finding::MIXED_VERSIONS.given(self.mixed_versions()),
-            not_finalized.given(self.not_finalized()),
-            finding::NO_DETECTOR.given(self.no_detector()),
-            finding::NO_MANAGER.given(self.no_manager().into_iter().chain(self.manager_error.clone())),
-            finding::NO_BACKUP.given(self.no_backup()),
+
+        let mut findings = outage.findings();
+        findings.extend(self.with_commands(finding::FULL_DISK, &full, free_space));
+        findings.extend(hashes_differ.given(self.hashes_differ()));
+        findings.extend(self.supervision(&outage));
+        if self.can_commit() {
+            let is_explained =
+                |name: &str| outage.includes(name) || full.contains_key(name) || slow.contains_key(name);
+            findings.extend(finding::NOT_READY.on(&self.not_ready(is_explained)));
+            findings.extend(self.redundancy(&outage, !findings.is_empty()));
+        }
+        let risks = [
+            finding::BACKUP_DESTINATION.on(&unless_full(|server| server.backup_error.clone())),
+            finding::CERTIFICATE.on(&unless_full(certificate)),
+            finding::HTTP_CERTIFICATE.on(&self.each_report(http_certificate)),
+            self.with_commands(finding::LOW_RESOURCES, &unless_full(low_resources), free_space),
+            finding::SLOW_DISK.on(&slow),
+            self.clock_offsets(),
+            self.either(finding::TIMEOUTS, finding::TIMEOUTS_OF_NODES).given(self.timeouts()),
         ];
-        let mut findings: Vec<Finding> = findings.into_iter().flatten().collect();
+        findings.extend(risks.into_iter().flatten());
+        if self.can_commit() && self.is_majority(|name| !full.contains_key(name)) {
+            findings.extend(self.upkeep());
+        }
         findings.sort_by_key(|finding| finding.severity != Severity::Error);
-        for finding in &mut findings {
-            match &self.dev {
-                Some(processes) => advice::for_dev(finding, processes),
-                None if self.has_nodes() => advice::for_nodes(finding),
-                None => {}
-            }
+        if let Some(dir) = self.own_dir().filter(|_| self.has_nodes()) {
+            findings.iter_mut().for_each(|finding| finding.fix = with_data(&finding.fix, dir));
         }
         findings
     }
@@ -103,62 +81,62 @@ impl Facts {
     /// Returns only what is wrong at this moment. This needs neither measurements nor versions.
     pub(crate) fn acute_findings(&self) -> Vec<Finding> {
         let mut findings = self.findings();
-        // Without a primary, the lack of redundancy is no news.
-        let is_moot = |found: &Finding| self.cluster.primary.is_none() && finding::NOT_SETTLED.is(found);
-        findings.retain(|found| !finding::NO_BACKUP.is(found) && !is_moot(found));
+        findings.retain(|found| found.code != finding::NO_BACKUP.code);
         findings
     }
 
-    fn has_nodes(&self) -> bool {
-        self.nodes.iter().any(|node| node.detectors.is_some())
+    /// The findings whose fixes need a cluster that can write.
+    fn upkeep(&self) -> impl Iterator<Item = Finding> {
+        let not_finalized = match self.version.version < FIRST_RELEASE {
+            true => finding::NOT_FINALIZED_CONVERTED,
+            false => finding::NOT_FINALIZED,
+        };
+        let can_back_up = self.checkups().all(|server| server.backup_error.is_none());
+        let findings = [
+            finding::BACKUP_MISSING.on(&self.each_report(backup_missing)),
+            finding::LOW_MEMORY.on(&self.each_report(low_memory)),
+            finding::STATE_SIZE.given(self.reports.iter().find_map(state_size)),
+            finding::MIXED_VERSIONS.given(self.mixed_versions()),
+            not_finalized.given(self.not_finalized()),
+            finding::NO_BACKUP.given(self.no_backup().filter(|_| can_back_up)),
+        ];
+        findings.into_iter().flatten()
+    }
+
+    fn either(&self, for_servers: Kind, for_nodes: Kind) -> Kind {
+        if self.has_nodes() { for_nodes } else { for_servers }
+    }
+
+    /// Returns the finding, with a command for the data directory of each of its servers.
+    fn with_commands(
+        &self,
+        kind: Kind,
+        servers: &Observations<'_>,
+        command: impl Fn(&Path) -> String,
+    ) -> Option<Finding> {
+        let mut finding = kind.on(servers)?;
+        finding
+            .commands
+            .extend(servers.keys().map(|name| format!("{}  # on {name}", command(self.dir(name)))));
+        Some(finding)
+    }
+
+    /// Replaces the advice if `quorate dev` runs detectors and a manager.
+    fn for_dev(&self, mut finding: Finding) -> Finding {
+        if let Some(processes) = self.dev.as_ref().filter(|all| all.iter().any(|process| !process.is_server))
+        {
+            advise_dev(&mut finding, processes);
+        }
+        finding
     }
 
     /// Applies a rule to each server.
-    fn each(&self, rule: impl Fn(&Checkup) -> Option<String>) -> Vec<String> {
+    fn each(&self, rule: impl Fn(&Checkup) -> Option<String>) -> Observations<'_> {
         self.each_report(|report| rule(&report.checkup))
     }
 
-    fn each_report(&self, rule: impl Fn(&Report) -> Option<String>) -> Vec<String> {
-        let evidence = |report: &Report| Some(format!("{}: {}", report.checkup.name, rule(report)?));
-        self.reports.iter().filter_map(evidence).collect()
-    }
-
-    fn checkups(&self) -> impl Iterator<Item = &Checkup> {
-        self.reports.iter().map(|report| &report.checkup)
-    }
-
-    fn links(&self) -> impl Iterator<Item = (&Checkup, &Link)> {
-        self.checkups().flat_map(|from| from.links.iter().map(move |to| (from, to)))
-    }
-
-    fn servers(&self) -> impl Iterator<Item = &ServerStatus> {
-        self.cluster.servers.iter().map(|member| &member.server)
-    }
-
-    fn no_primary(&self) -> Option<String> {
-        let voters = &self.cluster.membership.voters;
-        let answering =
-            self.servers().filter(|server| server.revision.is_some() && voters.contains(&server.name));
-        self.cluster
-            .primary
-            .is_none()
-            .then(|| format!("{} of {} voters answer", answering.count(), voters.len()))
-    }
-
-    /// Whether each member has answered somebody.
-    fn all_live(&self) -> bool {
-        self.servers().all(|server| {
-            server.revision.is_some()
-                || self.checkups().any(|checkup| checkup.name == server.name)
-                || self.links().any(|(_, to)| to.name == server.name && to.error.is_none())
-        })
-    }
-
-    fn unreachable(&self) -> impl Iterator<Item = String> {
-        let links = self.links().filter_map(|(from, to)| {
-            Some(format!("from {} to {}: {}", from.name, to.name, to.error.as_ref()?))
-        });
-        links.chain(self.silent.clone())
+    fn each_report(&self, rule: impl Fn(&Report) -> Option<String>) -> Observations<'_> {
+        self.reports.iter().filter_map(|report| Some((&*report.checkup.name, rule(report)?))).collect()
     }
 
     fn hashes_differ(&self) -> impl Iterator<Item = String> {
@@ -188,55 +166,60 @@ impl Facts {
             || self.reports.iter().any(|report| report.no_majority_at.is_some())
     }
 
-    fn not_settled(&self) -> Vec<String> {
-        if self.cluster.settled == Some(true) || self.cluster.primary.is_none() {
-            return Vec::new();
-        }
-        let unready = self.cluster.servers.iter().filter_map(|member| {
-            Some(format!("{} is not ready: {}", member.server.name, member.reason.as_ref()?))
+    /// Finds servers that run, but cannot take part.
+    fn not_ready(&self, is_explained: impl Fn(&str) -> bool) -> Observations<'_> {
+        let members = self.cluster.servers.iter().filter(|member| member.state != Some(ServerState::Differs));
+        let unready = members.filter_map(|member| Some((&*member.name, member.reason.clone()?)));
+        let foreign = self.view().filter_map(|seen| {
+            let cluster = &seen.replica.as_ref()?.cluster_id;
+            (Some(cluster) != self.cluster.cluster_id.as_ref())
+                .then(|| (&*seen.name, format!("it belongs to another cluster: {cluster}")))
         });
-        let reasons: Vec<String> = self.cluster.missing.iter().cloned().chain(unready).collect();
-        if reasons.is_empty() { vec!["a membership change is in progress".to_owned()] } else { reasons }
+        unready.filter(|(name, _)| !is_explained(name)).chain(foreign).collect()
     }
 
-    /// Finds servers that have a detector, but cannot take part. The cluster may be settled without them.
-    fn idle_servers(&self) -> impl Iterator<Item = String> {
-        self.cluster.view.iter().flat_map(|view| &view.members).filter_map(|seen| match &seen.replica {
-            _ if seen.state == Health::Dead && !seen.lfd_silent && seen.held && self.dev.is_none() => {
-                Some(format!(
-                    "{} is held down, according to {}. To start it, send POST /v1/launch to {}",
-                    seen.name, seen.lfd, seen.lfd_url
-                ))
-            }
-            _ if seen.state == Health::Dead && !seen.lfd_silent => {
-                Some(format!("{} is down, according to {}", seen.name, seen.lfd))
-            }
-            Some(replica) if Some(&replica.cluster_id) != self.cluster.cluster_id.as_ref() => {
-                Some(format!("{} belongs to another cluster: {}", seen.name, replica.cluster_id))
-            }
-            _ => None,
-        })
+    /// Finds a lack of voters that stays when the failed machines return. Otherwise, reports a cluster that
+    /// is not settled, unless another finding explains that.
+    fn redundancy(&self, outage: &Outage<'_>, is_explained: bool) -> Option<Finding> {
+        let (voters, returning) = (&self.cluster.membership.voters, outage.without_vote());
+        if let ([first, second], 0) = (&voters[..], returning) {
+            let evidence = format!("only {first} and {second} vote");
+            return self.either(finding::TWO_VOTERS, finding::TWO_NODES).given([evidence]);
+        }
+        let target: usize =
+            self.cluster.settings.get("target-size").and_then(|size| size.parse().ok()).unwrap_or(0);
+        let evidence = if voters.len() + returning < target {
+            vec![format!("{} of {target} servers vote", voters.len())]
+        } else if is_explained || self.cluster.settled == Some(true) {
+            return None;
+        } else if self.cluster.missing.is_empty() {
+            vec!["a membership change is in progress".to_owned()]
+        } else {
+            self.cluster.missing.clone()
+        };
+        Some(self.for_dev(self.either(finding::NOT_SETTLED, finding::NOT_SETTLED_NODES).given(evidence)?))
     }
 
-    fn two_voters(&self) -> Option<String> {
-        let [first, second] = &self.cluster.membership.voters[..] else { return None };
-        Some(format!("only {first} and {second} vote"))
+    fn full_disks(&self) -> Observations<'_> {
+        let reported = self.servers().filter(|server| server.disk_low == Some(true));
+        let mut full: Observations<'_> = reported
+            .map(|server| (&*server.name, "the free space is below the reserve".to_owned()))
+            .collect();
+        full.extend(self.each(|server| {
+            let is_full = server.disk_free? < server.disk_reserve || server.inodes_free == Some(0);
+            low_resources(server).filter(|_| is_full)
+        }));
+        full
     }
 
-    /// Finds full disks of servers without measurements.
-    fn full_disks(&self) -> impl Iterator<Item = String> {
-        let unmeasured = self.servers().filter(|server| self.checkups().all(|it| it.name != server.name));
-        unmeasured
-            .filter(|server| server.disk_low == Some(true))
-            .map(|server| format!("{}: its disk has less free space than its reserve", server.name))
-    }
-
-    fn clock_offsets(&self) -> impl Iterator<Item = String> {
-        self.links().filter_map(|(from, to)| {
+    fn clock_offsets(&self) -> Option<Finding> {
+        let offsets = self.links().filter_map(|(from, to)| {
             let (ahead, uncertainty) = (u64::try_from(to.clock_offset_ms?).ok()?, to.round_trip_us? / 2_000);
-            (ahead > MAX_CLOCK_OFFSET_MS + uncertainty)
-                .then(|| format!("{} is {ahead} ms ahead of {}", to.name, from.name))
-        })
+            let evidence = format!("{} is {ahead} ms ahead of {}", to.name, from.name);
+            (ahead > MAX_CLOCK_OFFSET_MS + uncertainty).then_some(([&*from.name, &*to.name], evidence))
+        });
+        let (pairs, evidence): (Vec<_>, Vec<_>) = offsets.unzip();
+        finding::CLOCK_OFFSET.about(&suspects(&pairs), evidence)
     }
 
     fn timeouts(&self) -> impl Iterator<Item = String> {
@@ -260,7 +243,9 @@ impl Facts {
         let ClusterVersion { servers, pending, obstacles, .. } = &self.version;
         let builds =
             disagreement(servers.iter().filter_map(|server| Some((&*server.name, server.build.clone()?))));
-        builds.into_iter().chain(obstacles.iter().filter(|_| !pending.is_empty()).cloned())
+        // A server that does not answer is an obstacle too, but has its own finding.
+        let all_answer = servers.iter().all(|server| server.build.is_some());
+        builds.into_iter().chain(obstacles.iter().filter(move |_| all_answer && !pending.is_empty()).cloned())
     }
 
     fn not_finalized(&self) -> Option<String> {
@@ -269,34 +254,35 @@ impl Facts {
             .then(|| format!("all servers support {}", pending.join(", ")))
     }
 
-    fn no_detector(&self) -> Vec<String> {
-        let mut evidence = self.each(|server| {
+    /// Finds detectors and managers that are missing although their machines run.
+    fn supervision(&self, outage: &Outage<'_>) -> Vec<Finding> {
+        let mut unwatched = self.each(|server| {
             server.managers.is_none().then(|| {
                 server.detector_error.clone().unwrap_or("it knows no global fault detector".to_owned())
             })
         });
-        if let Some(view) = &self.cluster.view {
-            let unwatched = self
-                .servers()
-                .filter(|server| view.members.iter().all(|seen| seen.name != server.name || seen.lfd_silent));
-            evidence.extend(
-                unwatched.map(|server| format!("{}: no local fault detector reports on it", server.name)),
-            );
+        for server in self.servers().filter(|_| self.cluster.view.is_some()) {
+            if self.viewed(&server.name).is_none_or(|seen| seen.lfd_silent) {
+                unwatched.insert(&server.name, "no local fault detector reports on it".to_owned());
+            }
         }
-        evidence
-    }
-
-    fn no_manager(&self) -> Vec<String> {
-        if !self.has_nodes() {
-            let managers = self.checkups().filter_map(|server| server.managers).max();
-            let text = "no manager is connected to the global fault detector";
-            return Vec::from_iter((managers == Some(0)).then(|| text.to_owned()));
+        let unmanaged = "no manager is connected to the global fault detector";
+        if self.has_nodes() {
+            // Only the manager beside the primary acts, and any server can become the primary.
+            unwatched.extend(self.each(|server| (server.managers == Some(0)).then(|| unmanaged.to_owned())));
+            unwatched.extend(self.cluster.primary.as_deref().zip(self.manager_error.clone()));
+            if let (None, Some(own)) = (&self.cluster.view, &self.server) {
+                unwatched.insert(own, "its global fault detector does not answer".to_owned());
+            }
         }
-        // Only the manager beside the primary acts, and any server can become the primary.
-        self.each(|server| {
-            (server.managers == Some(0))
-                .then(|| "no manager is connected to its global fault detector".to_owned())
-        })
+        unwatched.retain(|name, _| !outage.includes(name));
+        if self.has_nodes() {
+            return Vec::from_iter(self.with_commands(finding::NO_NODE, &unwatched, start_node));
+        }
+        let managers = self.checkups().filter_map(|server| server.managers).max();
+        let no_manager = (managers == Some(0)).then(|| unmanaged.to_owned()).or(self.manager_error.clone());
+        let findings = [finding::NO_DETECTOR.on(&unwatched), finding::NO_MANAGER.given(no_manager)];
+        findings.into_iter().flatten().map(|finding| self.for_dev(finding)).collect()
     }
 
     fn no_backup(&self) -> Option<String> {

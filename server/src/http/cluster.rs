@@ -81,11 +81,6 @@ pub(super) async fn cluster(State(app): Shared) -> Answer {
     to_json(&detailed_status(&app).await?)
 }
 
-/// Like [`detailed_status`], without the details.
-pub(super) async fn cluster_status(app: &App) -> Result<ClusterStatus, NodeError> {
-    Ok(detailed_status(app).await?.status)
-}
-
 /// Asks the members and the global fault detector for their part of the status. This needs no majority.
 pub(super) async fn detailed_status(app: &App) -> Result<DetailedStatus, NodeError> {
     let view = async {

@@ -8,6 +8,7 @@ mod cluster;
 mod connections;
 mod copies;
 mod dashboard;
+mod diagnosis_token;
 mod dispatch;
 mod errors;
 mod events;

@@ -9,12 +9,13 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodFilter, MethodRouter, on};
 use quorate_api::paths;
+use quorate_api::problem::code;
 use quorate_machine::access::Level;
 use quorate_ports::{Caller, ErrorResponse, input};
 use quorate_tls::Role;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
-use super::{App, copies};
+use super::{App, copies, diagnosis_token};
 
 /// What a route needs from its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +30,16 @@ pub(crate) enum Needs {
     Checked,
     /// A permission for the cluster itself.
     Cluster(Level),
+}
+
+/// Who else may use a route. Each variant includes those above it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum AlsoAdmits {
+    Nobody,
+    /// See [`Route::diagnostic`].
+    FormerMembers,
+    /// See [`Route::for_diagnosis_tokens`].
+    DiagnosisTokens,
 }
 
 /// Which parts of a request are refused, because the handler does not use them and they are probably
@@ -78,8 +89,7 @@ pub(crate) struct Route {
     pub(crate) path: &'static str,
     pub(crate) needs: Needs,
     pub(super) about: About,
-    /// See [`Route::diagnostic`].
-    is_diagnostic: bool,
+    admits: AlsoAdmits,
     refuses: Refuses,
     handler: MethodRouter<Arc<App>, Infallible>,
 }
@@ -93,7 +103,7 @@ pub(super) fn route<T: 'static>(
     handler: impl Handler<T, Arc<App>>,
 ) -> Route {
     let (about, handler) = (About::default(), on(method, handler));
-    Route { method, path, needs, about, is_diagnostic: false, refuses, handler }
+    Route { method, path, needs, about, admits: AlsoAdmits::Nobody, refuses, handler }
 }
 
 impl Route {
@@ -141,7 +151,12 @@ impl Route {
     /// The manager removes a server that stays down, and its operator then needs the status most. The
     /// route must change nothing, and show no data of a service.
     pub(super) fn diagnostic(self) -> Self {
-        Self { is_diagnostic: true, ..self }
+        Self { admits: AlsoAdmits::FormerMembers, ..self }
+    }
+
+    /// As [`Self::diagnostic`], and also admits the token of `quorate node dashboard`.
+    pub(super) fn for_diagnosis_tokens(self) -> Self {
+        Self { admits: AlsoAdmits::DiagnosisTokens, ..self }
     }
 
     /// The handler, after all checks.
@@ -162,23 +177,30 @@ impl Route {
         match self.needs {
             Needs::Nothing | Needs::Checked => handler,
             _ if self.path == paths::METRICS && app.options.metrics_open => handler,
-            needs => {
-                handler.route_layer(from_fn_with_state((Arc::clone(app), needs, self.is_diagnostic), guard))
-            }
+            needs => handler.route_layer(from_fn_with_state((Arc::clone(app), needs, self.admits), guard)),
         }
     }
 }
 
 /// A middleware that refuses a request if its caller lacks the permission.
 async fn guard(
-    State((app, needs, is_diagnostic)): State<(Arc<App>, Needs, bool)>,
+    State((app, needs, admits)): State<(Arc<App>, Needs, AlsoAdmits)>,
     request: Request,
     next: Next,
 ) -> Response {
+    match diagnosis_token::expiry(&app, request.headers()) {
+        Ok(None) => {}
+        Ok(Some(_)) if admits == AlsoAdmits::DiagnosisTokens => return next.run(request).await,
+        Ok(Some(_)) => {
+            let text = "this token shows only the dashboard's diagnosis: nothing was done. Use another token";
+            return ErrorResponse::new(403, code::FORBIDDEN, text).into_response();
+        }
+        Err(problem) => return problem.into_response(),
+    }
     let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
     let is_administrator = matches!(&caller, Caller::Member(subject) if subject.role == Role::Administrator);
     let checked = match needs {
-        _ if is_diagnostic && is_administrator => Ok(()),
+        _ if admits >= AlsoAdmits::FormerMembers && is_administrator => Ok(()),
         Needs::Cluster(level) => app.pipeline.check_cluster(&caller, level).await,
         Needs::Nothing | Needs::Token | Needs::Write | Needs::Checked => {
             app.pipeline.identify(&caller).await.map(drop)

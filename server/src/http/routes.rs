@@ -19,7 +19,7 @@ use quorate_api::events::{ClusterEvents, EventsQuery};
 use quorate_api::log::{DetailedPage, LogQuery};
 use quorate_api::membership::{Members, MembersChange, Transfer};
 use quorate_api::nodes::{Nodes, Publish};
-use quorate_api::overview::Overview;
+use quorate_api::overview::{Memory, Overview};
 use quorate_api::paths;
 use quorate_api::session::{CloseSessions, Open, Session, SessionPage, SessionQuery, SessionsClosed};
 use quorate_api::settings::{Settings, SettingsChange};
@@ -137,7 +137,7 @@ fn status_routes() -> Vec<Route> {
             .about("getStatus", "Returns the state of this server.")
             .returns::<OwnStatus>(),
         route(GET, paths::CLUSTER, Token, Refuses::Nothing, cluster::cluster)
-            .diagnostic()
+            .for_diagnosis_tokens()
             .about(
                 "getCluster",
                 "Returns the state of all servers, the membership, the settings, and which servers the detectors \
@@ -154,7 +154,7 @@ fn status_routes() -> Vec<Route> {
             .guide("operations/detectors.md#nodes")
             .returns::<Nodes>(),
         route(GET, paths::cluster::OVERVIEW, Token, Refuses::Nothing, dashboard::overview)
-            .diagnostic()
+            .for_diagnosis_tokens()
             .about(
                 "getOverview",
                 "Returns the health of the cluster in one answer, and is cheap enough to poll every second. It \
@@ -162,6 +162,9 @@ fn status_routes() -> Vec<Route> {
                  measurements.",
             )
             .returns::<Overview>(),
+        route(GET, paths::cluster::MEMORY, Token, Refuses::Nothing, dashboard::memory)
+            .about("getMemory", "Returns how much memory this server uses, and how much it may use.")
+            .returns::<Memory>(),
         route(GET, paths::cluster::ACTIVITY, READ, Refuses::Nothing, metrics::activity)
             .diagnostic()
             .about(
@@ -172,7 +175,7 @@ fn status_routes() -> Vec<Route> {
             .params(ActivityQuery::json_schema)
             .returns::<Activity>(),
         route(GET, paths::cluster::EVENTS, Token, Refuses::Nothing, events::list)
-            .diagnostic()
+            .for_diagnosis_tokens()
             .about(
                 "listEvents",
                 "Lists what has happened to the cluster, such as elections and repairs. There are at most 1,000 \

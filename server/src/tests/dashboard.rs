@@ -183,6 +183,11 @@ async fn a_survivor_that_was_restarted_logs_callers_in_and_explains_the_outage()
     secured.post("root", MEMBERS, json!({ "op": "promote", "name": "S2" })).await;
     let (_, before) = secured.get("root", OVERVIEW).await;
     assert_eq!((&before["writable"], &before["tolerated_failures"]), (&json!(true), &json!(0)), "{before}");
+    until("the overview has the version and the memory of S2", async || {
+        let second = secured.get("root", OVERVIEW).await.1["processes"][1].take();
+        second["version"] == env!("CARGO_PKG_VERSION") && second["memory_bytes"].as_u64() > Some(0)
+    })
+    .await;
     let found = secured.post("root", DOCTOR, json!({})).await;
     assert!(codes(&found).contains(&"two_voters") && !codes(&found).contains(&"unreachable"), "{found}");
 
@@ -195,8 +200,35 @@ async fn a_survivor_that_was_restarted_logs_callers_in_and_explains_the_outage()
     assert!(status == 401 && problem["detail"].as_str().unwrap().contains("Check the token"), "{problem}");
     let (_, after) = secured.get("root", OVERVIEW).await;
     assert_eq!((&after["writable"], &after["tolerated_failures"]), (&json!(false), &json!(-1)), "{after}");
-    assert_eq!(codes(&after), ["no_primary", "unreachable", "two_voters"]);
-    assert_eq!(codes(&secured.post("root", DOCTOR, json!({})).await)[..2], ["no_primary", "unreachable"]);
+    assert_eq!(codes(&after), ["no_primary"]);
+    assert_eq!(codes(&secured.post("root", DOCTOR, json!({})).await)[0], "no_primary");
+}
+
+#[tokio::test]
+async fn a_diagnosis_token_opens_three_routes_until_it_expires() {
+    let secured = over_tls().await;
+    let node = secured.server.node();
+    let token = |expires_ms| node.keyring().unwrap().diagnosis_token(expires_ms).to_token();
+    let (valid, expired) = (token(node.wall() + 600_000), token(node.wall() - 1));
+    let mut opened = Vec::new();
+    for route in routes::all().into_iter().filter(|route| route.needs != Needs::Nothing) {
+        let method = route.method_name();
+        let call = if method == "GET" { "counter/get" } else { "counter/delete" };
+        let path = route.path.replace("{id}", "1").replace("{service}/{name}", call);
+        let body = if path == "/v1/batch" { r#"[{"counter":{"delete":{}}}]"# } else { "{}" };
+        let ask = |token: &str| {
+            let request = secured.request("", method, &path).bearer_auth(token);
+            send(if method == "POST" { request.body(body) } else { request })
+        };
+        assert_eq!(ask(&expired).await.status(), 401, "{method} {path}");
+        match ask(&valid).await.status().as_u16() {
+            200 => opened.push(route.path),
+            status => assert!(matches!(status, 401 | 403), "{method} {path}: {status}"),
+        }
+    }
+    assert_eq!(opened, ["/v1/cluster", OVERVIEW, "/v1/cluster/events"]);
+    let (_, whoami) = answer(secured.request("", "GET", WHOAMI).bearer_auth(&*valid)).await;
+    assert_eq!((&whoami["diagnosis_only"], &whoami["allow"]), (&json!(true), &json!([])));
 }
 
 #[tokio::test]

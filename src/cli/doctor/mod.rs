@@ -10,13 +10,14 @@ use quorate_api::doctor::{Finding, Findings};
 use quorate_api::problem::code;
 use quorate_client::{Client, Error};
 use quorate_machine::Registry;
-use quorate_server::doctor::{CHECKUP_LIMIT, Facts};
+use quorate_server::doctor::{Facts, Silence, checkup_limit};
 
 use super::admin::AdminFlags;
 use super::connect::runtime;
 use super::output::{CliError, Exit, Printed};
 use super::terminal::whole;
 use crate::config::Config;
+use crate::node::store::Store;
 
 const EXAMPLE: &str = "\
 Examples:
@@ -44,7 +45,12 @@ pub(crate) fn run(arguments: DoctorArgs, config: &Config, registry: &Registry) -
     };
     let runtime = runtime()?;
     let findings = match arguments.offline.is_empty() {
-        true => runtime.block_on(collect(&connection.builder().build()?))?.findings(),
+        true => {
+            let facts = runtime.block_on(collect(&connection.builder().build()?))?;
+            let data = connection.node.clone();
+            let server = data.as_ref().and_then(|dir| Some(Store::of(dir).settings().ok()??.name));
+            Facts { server, data, ..facts }.findings()
+        }
         false => runtime.block_on(offline::findings(&arguments.offline, registry))?,
     };
     let (text, exit) = match findings.is_empty() {
@@ -58,34 +64,41 @@ pub(crate) fn run(arguments: DoctorArgs, config: &Config, registry: &Registry) -
 }
 
 async fn collect(client: &Client) -> Result<Facts, Error> {
-    let (cluster, version, backups) = tokio::try_join!(client.cluster(), client.version(), client.backups())?;
+    let (cluster, version, backups) =
+        tokio::try_join!(client.detailed_cluster(), client.version(), client.backups())?;
+    let (cluster, absent) = (cluster.data.status, cluster.data.absent);
     let nodes = match client.nodes().await {
         Ok(reply) => reply.data.nodes,
         // Release 0.2.0 has no nodes.
         Err(error) if error.code() == Some(code::UNKNOWN_SERVICE) => Vec::new(),
         Err(error) => return Err(error),
     };
-    let patient = client.with_timeout(CHECKUP_LIMIT);
-    let urls: Vec<_> = cluster
-        .servers
+    let urls: Vec<_> =
+        cluster.servers.iter().filter_map(|member| Some((member, member.url.as_ref()?))).collect();
+    let checkups = urls
         .iter()
-        .filter_map(|member| Some((&member.server.name, member.server.url.as_ref()?)))
-        .collect();
-    let answers = join_all(urls.iter().map(|(_, url)| patient.checkup(url))).await;
+        .map(|(member, url)| async move { client.with_timeout(checkup_limit(member)).checkup(url).await });
+    let answers = join_all(checkups).await;
     let (mut reports, mut silent) = (Vec::new(), Vec::new());
-    for ((name, url), answer) in urls.into_iter().zip(answers) {
+    for ((member, url), answer) in urls.into_iter().zip(answers) {
         let report = match answer {
             Ok(checkup) => serde_json::from_str(&checkup.body).map_err(|error| error.to_string()),
             Err(error) if error.code() == Some(code::FORBIDDEN) => return Err(error),
+            // Without the client's own advice, which is for a cluster that is down.
+            Err(Error::NotApplied(failure) | Error::Unknown(failure)) => {
+                Err(failure.tried.last().map_or(&failure.cause, |tried| &tried.cause).clone())
+            }
             Err(error) => Err(error.to_string()),
         };
         match report {
             Ok(report) => reports.push(report),
             Err(cause) => {
-                silent.push(format!("this machine gets no measurements from {name} at {url}: {cause}"))
+                let server = member.name.clone();
+                let evidence = format!("this machine gets no measurements from {server} at {url}: {cause}");
+                silent.push(Silence { server, evidence });
             }
         }
     }
-    let (cluster, version, backups) = (cluster.data, version.data, backups.data);
-    Ok(Facts { cluster, version, backups, nodes, reports, silent, ..Facts::default() })
+    let (version, backups) = (version.data, backups.data);
+    Ok(Facts { cluster, absent, version, backups, nodes, reports, silent, ..Facts::default() })
 }

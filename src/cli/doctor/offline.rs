@@ -6,11 +6,12 @@ use std::path::PathBuf;
 use quorate_api::doctor::Finding;
 use quorate_control::hashes::{disagreement, first_difference};
 use quorate_machine::Registry;
-use quorate_server::doctor::finding;
+use quorate_server::doctor::finding::{self, Kind};
 use quorate_storage::node_disk::DiskError;
 use quorate_storage::offline::Inspection;
 
 use crate::cli::output::{CliError, Output};
+use crate::node::store::Store;
 
 pub(super) async fn findings(dirs: &[PathBuf], registry: &Registry) -> Result<Vec<Finding>, CliError> {
     let names: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
@@ -50,11 +51,13 @@ pub(super) async fn findings(dirs: &[PathBuf], registry: &Registry) -> Result<Ve
     }
     let clusters =
         disagreement(nodes.iter().map(|((cluster, _), name)| (*name, format!("cluster {cluster}"))));
+    let has_nodes = dirs.iter().any(|dir| Store::of(dir).exists());
+    let either = |for_servers: Kind, for_nodes| if has_nodes { for_nodes } else { for_servers };
     let findings = [
-        finding::DAMAGED.given(damaged),
-        finding::FENCED.given(fenced),
+        either(finding::DAMAGED, finding::DAMAGED_NODE).given(damaged),
+        either(finding::FENCED, finding::FENCED_NODE).given(fenced),
         finding::HASHES_DIFFER.given(first_difference(states).filter(|_| clusters.is_none())),
-        finding::MIXED_IDENTITIES.given(clusters.into_iter().chain(copies)),
+        either(finding::MIXED_IDENTITIES, finding::MIXED_NODES).given(clusters.into_iter().chain(copies)),
     ];
     Ok(findings.into_iter().flatten().collect())
 }

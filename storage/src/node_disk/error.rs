@@ -176,7 +176,8 @@ const REJOIN: &str = "This server does not start, because it could vote for a pr
                       then joins the cluster as a new replica and keeps the old one in";
 
 const REMEDY: &str = "If the other servers are healthy, let this server rejoin as a new replica: move the \
-                      directory away, then start the server with an empty directory and --join";
+                      directory away, then start the server with an empty directory and --join. For a node, \
+                      `quorate node token` on another node prints that command";
 
 fn identity_remedy(error: &IdentityError) -> &'static str {
     match error {

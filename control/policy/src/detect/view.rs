@@ -164,7 +164,7 @@ impl Conflict {
         Self(format!(
             "the name {name} is already used by the detector {} at {}, which watches {}. A second detector \
              uses it too: {} at {}, for {}. If the second host has a copied configuration, give its detector \
-             and server other names (`quorate lfd --name`, `quorate server --name`). If the second detector \
+             and server other names (--name). If the second detector \
              replaces the first one, stop the first",
             holder.lfd,
             holder.lfd_url,

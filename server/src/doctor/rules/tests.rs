@@ -1,17 +1,24 @@
 //! scripts/scenarios/doctor.sh causes the findings. These tests check exact limits, and the advice.
 
-use quorate_api::cluster::MemberStatus;
-use quorate_api::dev::{DevAction, DevCommand, ProcessState};
-use quorate_api::nodes::Detectors;
+use quorate_api::checkup::Link;
+use quorate_api::cluster::{AbsentServer, MemberStatus};
+use quorate_api::dev::{DevAction, DevCommand, DevProcess, ProcessState};
+use quorate_api::nodes::{Detectors, Node};
+use quorate_api::status::ServerStatus;
+use quorate_api::view::{Health, Viewed};
+use serde_json::json;
 
 use super::*;
+use crate::doctor::Silence;
+
+const NAMES: [&str; 3] = ["S1", "S2", "S3"];
 
 fn findings(change: impl FnOnce(&mut Facts)) -> Vec<Finding> {
     let mut facts = Facts::default();
     (facts.cluster.primary, facts.cluster.settled) = (Some("S1".to_owned()), Some(true));
     facts.version.version = FIRST_RELEASE;
     facts.backups.age_ms = Some(3 * 3_600_000);
-    for name in ["S1", "S2", "S3"].map(str::to_owned) {
+    for name in NAMES.map(str::to_owned) {
         facts.cluster.membership.voters.push(name.clone());
         let (revision, state_hash) = (Some(7), Some("a".to_owned()));
         let server = ServerStatus { name, revision, state_hash, ..ServerStatus::default() };
@@ -52,17 +59,127 @@ fn a_finding_appears_only_beyond_its_limit() {
     }
 }
 
+/// Returns the only finding of three nodes that are not settled, as S1 sees them.
+fn among_nodes(change: impl FnOnce(&mut Facts)) -> Finding {
+    let found = findings(|facts| {
+        let seen = |name: &str| {
+            json!({"name": name, "lfd": "L", "lfd_url": "http://l", "url": "http://s", "state": "alive",
+                "incarnation": 3, "held": false, "lfd_silent": false, "since_ms": 9,
+                "origin": {"host": "h", "boot": "b", "dir": format!("/{name}")}})
+        };
+        facts.cluster.view =
+            serde_json::from_value(json!({"revision": 7, "members": NAMES.map(seen)})).unwrap();
+        facts.nodes.push(Node::default());
+        facts.nodes[0].detectors = Some(Detectors::default());
+        let report = |name: &str| {
+            let mut report = facts.reports[0].clone();
+            let others = NAMES.into_iter().filter(|other| *other != name);
+            report.checkup.links = others.map(|to| Link { name: to.to_owned(), ..Link::default() }).collect();
+            report.checkup.name = name.to_owned();
+            report
+        };
+        facts.reports = NAMES.map(report).into();
+        (facts.server, facts.cluster.settled) = (Some("S1".to_owned()), Some(false));
+        facts.cluster.settings.insert("target-size".to_owned(), "3".to_owned());
+        change(facts);
+    });
+    let [finding] = <[_; 1]>::try_from(found).unwrap();
+    finding
+}
+
+fn seen(facts: &mut Facts, server: usize) -> &mut Viewed {
+    &mut facts.cluster.view.as_mut().unwrap().members[server]
+}
+
+fn cut_off(facts: &mut Facts, server: usize) {
+    for Checkup { name, links, .. } in facts.reports.iter_mut().map(|report| &mut report.checkup) {
+        for link in links.iter_mut().filter(|link| [&**name, &*link.name].contains(&NAMES[server])) {
+            link.error = Some("timed out".to_owned());
+        }
+    }
+}
+
+fn crash(facts: &mut Facts, server: usize) {
+    cut_off(facts, server);
+    facts.reports.retain(|report| report.checkup.name != NAMES[server]);
+    let member = &mut facts.cluster.servers[server];
+    (member.server.revision, member.reason) = (None, Some("timed out".to_owned()));
+    seen(facts, server).state = Health::Dead;
+}
+
+fn power_off(facts: &mut Facts, server: usize) {
+    crash(facts, server);
+    seen(facts, server).lfd_silent = true;
+}
+
 #[test]
-fn a_server_that_is_held_down_is_reported_with_its_remedy() {
-    let seen = |name: &str, state: &str| {
-        serde_json::json!({"name": name, "lfd": "L", "lfd_url": "http://l", "url": "http://s", "state": state,
-            "incarnation": 3, "held": true, "lfd_silent": false, "since_ms": 9,
-            "origin": {"host": "h", "boot": "b", "dir": "/d"}, "replica": null})
+fn each_fault_of_a_machine_gives_one_finding_with_its_name_and_its_command() {
+    let check = |code: &str, command: &str, fault: fn(&mut Facts)| {
+        let found = among_nodes(fault);
+        assert!(found.code == code && found.title.contains("S3") && !found.title.contains("S2"), "{found}");
+        assert!(found.commands[0].starts_with(command), "{found}");
+        found.fix.contains("`quorate cluster remove S3 --data /S1`")
     };
-    let members = [seen("S1", "alive"), seen("S2", "alive"), seen("S3", "dead")];
-    let view = serde_json::from_value(serde_json::json!({"revision": 7, "members": members})).unwrap();
-    let text = text(|facts| facts.cluster.view = Some(view));
-    assert!(text.contains("S3 is held down") && text.contains("/v1/launch to http://l"), "{text}");
+    assert!(check("unreachable", "quorate node --data /S3", |facts| power_off(facts, 2)));
+    let offers_removal = [
+        check("unreachable", "quorate node --data /S3", |facts| {
+            power_off(facts, 2);
+            (facts.cluster.primary, facts.manager_error) = (Some("S3".to_owned()), Some("silent".to_owned()));
+        }),
+        check("unreachable", "df -h /S3", |facts| crash(facts, 2)),
+        check("unreachable", "rm /S3/held", |facts| {
+            crash(facts, 2);
+            seen(facts, 2).held = true;
+        }),
+        check("unreachable", "nc -vz -w 2 ::1 9001", |facts| {
+            cut_off(facts, 2);
+            facts.cluster.servers[2].server.peer = Some("[::1]:9001".to_owned());
+        }),
+        check("no_detector", "quorate node --data /S3", |facts| {
+            (seen(facts, 2).lfd_silent, facts.reports[2].checkup.managers) = (true, None);
+        }),
+        check("low_resources", "df -h /S3", |facts| {
+            let (checkup, error) = (&mut facts.reports[2].checkup, Some("no space".to_owned()));
+            (checkup.disk_free, checkup.disk_reserve, checkup.certificate_secs) = (Some(0), 1, Some(1));
+            (checkup.disk_error, checkup.backup_error) = (error.clone(), error.clone());
+            facts.cluster.servers[2].reason = error;
+        }),
+    ];
+    assert!(!offers_removal.contains(&true), "{offers_removal:?}");
+}
+
+#[test]
+fn a_lost_majority_is_one_finding_whose_commands_need_no_majority() {
+    let outage = |second: fn(&mut Facts, usize), primary: Option<&str>| {
+        let found = among_nodes(|facts| {
+            second(facts, 1);
+            power_off(facts, 2);
+            (facts.cluster.primary, facts.backups.age_ms) = (primary.map(str::to_owned), None);
+        });
+        assert!(found.code == "no_primary" && found.title.contains("S2 and S3"), "{found}");
+        assert!(found.commands.len() == 2 && !found.fix.contains("remove") && !found.fix.contains("token"));
+        found.fix.contains("recover plan")
+    };
+    assert!(outage(power_off, None) && outage(power_off, Some("S1")));
+    assert!(!outage(crash, None), "two machines are up");
+}
+
+#[test]
+fn a_machine_that_was_replaced_is_a_warning_until_it_is_retired() {
+    let found = among_nodes(|facts| {
+        facts.absent.push(AbsentServer::default());
+        (facts.absent[0].name, facts.cluster.settled) = ("S4".to_owned(), Some(true));
+    });
+    assert!(found.severity == Severity::Warning && found.fix.contains("cluster remove S4"), "{found}");
+}
+
+#[test]
+fn a_separate_server_that_is_held_down_is_started_through_its_detector() {
+    let found = among_nodes(|facts| {
+        crash(facts, 2);
+        (seen(facts, 2).held, facts.nodes) = (true, Vec::new());
+    });
+    assert!(found.fix.contains("/v1/launch to http://l"), "{found}");
 }
 
 #[test]
@@ -78,7 +195,7 @@ fn each_node_needs_its_own_manager() {
         facts.nodes.push(Node::default());
         facts.nodes[0].detectors = Some(Detectors::default());
     });
-    assert!(text.contains("S2: no manager") && text.contains("`quorate node`"), "{text}");
+    assert!(text.contains("S2: no manager") && text.contains("quorate node"), "{text}");
     assert!(!text.contains("quorate rm --listen"), "{text}");
 }
 
@@ -89,7 +206,13 @@ fn a_dev_cluster_gets_the_commands_that_bring_its_processes_back() {
         process.actions.push(DevCommand::new(action.clone(), format!("dev {} {name}", action.as_str())));
         process
     };
-    let advice = |processes| text(|facts| (facts.cluster.primary, facts.dev) = (None, Some(processes)));
+    let advice = |processes| {
+        among_nodes(|facts| {
+            crash(facts, 1);
+            facts.dev = Some(processes);
+        })
+        .to_string()
+    };
     let running = process("RM", ProcessState::Running, DevAction::Kill);
     assert!(advice(vec![running.clone()]).contains("All processes run"));
     let down = process("S2", ProcessState::Down, DevAction::Start);
@@ -115,7 +238,7 @@ fn a_full_disk_is_reported_once() {
 fn only_a_server_that_answers_nobody_may_be_removed() {
     let silent = |revision| {
         text(|facts| {
-            facts.silent.push("no measurements from S2".to_owned());
+            facts.silent.push(Silence { server: "S2".to_owned(), evidence: "no measurements".to_owned() });
             facts.cluster.servers[1].server.revision = revision;
         })
     };

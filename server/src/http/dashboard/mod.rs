@@ -5,6 +5,7 @@ mod dev;
 mod doctor;
 mod overview;
 pub(super) mod page;
+mod processes;
 mod whoami;
 
 use std::convert::Infallible;
@@ -23,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub(super) use self::dev::dev;
 pub(super) use self::doctor::doctor;
 pub(super) use self::overview::overview;
+pub(super) use self::processes::memory;
 pub(super) use self::whoami::whoami;
 use super::App;
 use crate::dev::DevControl;
@@ -31,6 +33,8 @@ use crate::dev::DevControl;
 const ORIGINS_PERIOD: Duration = Duration::from_millis(500);
 /// Maximum number of `quorate dev` commands that run for one server at a time.
 const MAX_DEV_ACTIONS: usize = 4;
+/// How long the overview waits for an answer over HTTP. The status waits longer for a silent member.
+const POLL_LIMIT: Duration = Duration::from_millis(400);
 
 /// What the dashboard needs besides the node.
 #[derive(Debug, Clone)]

@@ -1,10 +1,9 @@
 //! Collects the health of the cluster. An open page asks every second, so this measures nothing, and
 //! writes nothing to the log or the audit.
 
-use std::time::Duration;
-
 use axum::extract::{Extension, State};
-use quorate_api::cluster::ClusterStatus;
+use axum::http::HeaderMap;
+use quorate_api::cluster::{ClusterStatus, DetailedStatus};
 use quorate_api::dev::DevProcess;
 use quorate_api::manager::ManagerStatus;
 use quorate_api::nodes::Node;
@@ -14,24 +13,29 @@ use quorate_api::status::ServerState;
 use quorate_machine::access::Level;
 use quorate_ports::Caller;
 
-use super::{ask, dev_processes};
+use super::processes::processes;
+use super::{POLL_LIMIT, ask, dev_processes};
 use crate::dev::MANAGER;
-use crate::doctor::Facts;
-use crate::http::{Answer, App, Shared, cluster, nodes, to_json};
+use crate::doctor::{Facts, Silence};
+use crate::http::{Answer, App, Shared, cluster, diagnosis_token, nodes, to_json};
 use crate::tolerance::failures_tolerated;
 
-/// The time limit for the manager's answer. The status waits longer for a silent member.
-const MANAGER_LIMIT: Duration = Duration::from_millis(400);
-
 /// `GET /v1/cluster/overview`
-pub(in crate::http) async fn overview(State(app): Shared, Extension(caller): Extension<Caller>) -> Answer {
+pub(in crate::http) async fn overview(
+    State(app): Shared,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+) -> Answer {
     let (nodes, dev) = (nodes::nodes(&app)?.nodes, dev_processes(&app).await);
     let manager = manager(&app, manager_url(&app, &nodes, dev.as_deref()));
-    let (status, manager) = tokio::join!(cluster::cluster_status(&app), manager);
-    let (status, mut overview) = (status?, Overview::default());
+    let (status, manager, processes) =
+        tokio::join!(cluster::detailed_status(&app), manager, processes(&app, &nodes));
+    let (DetailedStatus { status, absent, .. }, mut overview) = (status?, Overview::default());
     let facts = Facts {
         silent: silent(&status, app.node.name()),
+        server: Some(app.node.name().to_owned()),
         cluster: status,
+        absent,
         nodes,
         dev,
         manager_error: manager.as_ref().err().cloned(),
@@ -42,7 +46,10 @@ pub(in crate::http) async fn overview(State(app): Shared, Extension(caller): Ext
     overview.tolerated_failures = failures_tolerated(&app.node, &facts.cluster);
     overview.findings = facts.acute_findings();
     (overview.cluster, overview.dev, overview.manager) = (facts.cluster, facts.dev, manager.ok().flatten());
-    if app.pipeline.check_cluster(&caller, Level::Read).await.is_ok() {
+    (overview.absent, overview.processes) = (facts.absent, processes);
+    // The pipeline would wait for a primary that might know such a token.
+    let is_diagnosis_token = diagnosis_token::expiry(&app, &headers)?.is_some();
+    if !is_diagnosis_token && app.pipeline.check_cluster(&caller, Level::Read).await.is_ok() {
         overview.backups = Some(app.backups.status()?);
     }
     to_json(&overview)
@@ -59,18 +66,27 @@ fn manager_url<'a>(app: &App, nodes: &'a [Node], dev: Option<&'a [DevProcess]>) 
 
 async fn manager(app: &App, url: Option<&str>) -> Result<Option<ManagerStatus>, String> {
     let Some(url) = url else { return Ok(None) };
-    let status = ask(app, MANAGER_LIMIT, |client| client.get(paths::url(url, paths::manager::STATUS))).await;
+    let status = ask(app, POLL_LIMIT, |client| client.get(paths::url(url, paths::manager::STATUS))).await;
     status.map(Some).map_err(|cause| format!("the manager at {url} does not answer: {cause}"))
 }
 
-/// Returns a sentence for each member that does not answer the server `own`.
-fn silent(status: &ClusterStatus, own: &str) -> Vec<String> {
+/// Returns the members that do not answer the server `own`.
+fn silent(status: &ClusterStatus, own: &str) -> Vec<Silence> {
     let away = status.servers.iter().filter(|member| member.state == Some(ServerState::Away));
-    away.filter_map(|member| Some(format!("from {own} to {}: {}", member.name, member.reason.as_ref()?)))
-        .collect()
+    away.map(|member| Silence {
+        server: member.name.clone(),
+        evidence: format!(
+            "from {own} to {}: {}",
+            member.name,
+            member.reason.as_deref().unwrap_or("no answer")
+        ),
+    })
+    .collect()
 }
 
 fn is_writable(status: &ClusterStatus) -> bool {
     let mut primaries = status.servers.iter().filter(|member| Some(&member.name) == status.primary.as_ref());
-    primaries.any(|primary| primary.ready == Some(true) && primary.disk_low != Some(true))
+    let with_room = status.servers.iter().filter(|it| it.voter == Some(true) && it.disk_low == Some(false));
+    with_room.count() > status.membership.voters.len() / 2
+        && primaries.any(|primary| primary.ready == Some(true) && primary.disk_low != Some(true))
 }

@@ -9,7 +9,7 @@ use quorate_machine::access::Grant;
 use quorate_ports::{Caller, ErrorResponse};
 
 use crate::access::User;
-use crate::http::{Answer, Shared, to_json};
+use crate::http::{Answer, Shared, diagnosis_token, to_json};
 use crate::pipeline::ErrorKind;
 
 /// `GET /v1/cluster/whoami`
@@ -24,6 +24,10 @@ pub(in crate::http) async fn whoami(
     if whoami.secured && matches!(caller, Caller::Anonymous) && !headers.contains_key(AUTHORIZATION) {
         return to_json(&whoami);
     }
+    if let Some(expiry) = diagnosis_token::expiry(&app, &headers)? {
+        (whoami.diagnosis_only, whoami.expires_ms) = (true, Some(expiry));
+        return to_json(&whoami);
+    }
     match app.pipeline.identify(&caller).await {
         Ok(User::Unlimited) => whoami.allow = vec![Grant::everything().to_string()],
         Ok(User::Holder { principal, .. }) => {
@@ -33,7 +37,7 @@ pub(in crate::http) async fn whoami(
         // Other routes ask the caller to retry, which would hide a typing error during an outage.
         Err(error) if matches!(error.kind(), ErrorKind::Node(_)) && app.node.state().permissions() != 0 => {
             let text = "this server does not know the token, and reaches no primary that could know it. Check \
-                        the token. If it is new, use an older one until the cluster has a primary";
+                        the token, or get one for the diagnosis: run `quorate node dashboard` on a node";
             return Err(ErrorResponse::new(401, code::UNAUTHENTICATED, text));
         }
         Err(error) => return Err(error.into()),

@@ -1,0 +1,128 @@
+//! What the doctor knows about a running cluster.
+
+use std::path::{Path, PathBuf};
+
+use quorate_api::backup::BackupStatus;
+use quorate_api::checkup::{Checkup, Link, Report};
+use quorate_api::cluster::{AbsentServer, ClusterStatus};
+use quorate_api::dev::DevProcess;
+use quorate_api::nodes::Node;
+use quorate_api::status::ServerStatus;
+use quorate_api::version::ClusterVersion;
+use quorate_api::view::Viewed;
+
+use super::commands::SYSTEM_DATA;
+
+/// What the servers have reported.
+#[derive(Debug, Default)]
+pub struct Facts {
+    /// The status of the cluster.
+    pub cluster: ClusterStatus,
+    /// The servers that are missing, including those that are no longer members.
+    pub absent: Vec<AbsentServer>,
+    /// The programs of the servers.
+    pub version: ClusterVersion,
+    /// The schedule, and the newest backup.
+    pub backups: BackupStatus,
+    /// The members. Those that `quorate node` runs have detectors.
+    pub nodes: Vec<Node>,
+    /// The processes, if they are known to be those of `quorate dev`.
+    pub dev: Option<Vec<DevProcess>>,
+    /// The measurements of the servers.
+    pub reports: Vec<Report>,
+    /// The servers that did not answer.
+    pub silent: Vec<Silence>,
+    /// Why the manager did not answer, if it was asked.
+    pub manager_error: Option<String>,
+    /// The name of the server on the machine that has collected the facts, if that is known.
+    pub server: Option<String>,
+    /// That server's data directory, if `quorate doctor` has used its keys.
+    pub data: Option<PathBuf>,
+}
+
+/// A request that a server has not answered.
+#[derive(Debug)]
+pub struct Silence {
+    /// The name of that server.
+    pub server: String,
+    /// Who has asked, and how the request has failed.
+    pub evidence: String,
+}
+
+impl Facts {
+    pub(super) fn has_nodes(&self) -> bool {
+        self.nodes.iter().any(|node| node.detectors.is_some())
+    }
+
+    pub(super) fn checkups(&self) -> impl Iterator<Item = &Checkup> {
+        self.reports.iter().map(|report| &report.checkup)
+    }
+
+    pub(super) fn links(&self) -> impl Iterator<Item = (&Checkup, &Link)> {
+        self.checkups().flat_map(|from| from.links.iter().map(move |to| (from, to)))
+    }
+
+    pub(super) fn servers(&self) -> impl Iterator<Item = &ServerStatus> {
+        self.cluster.servers.iter().map(|member| &member.server)
+    }
+
+    pub(super) fn view(&self) -> impl Iterator<Item = &Viewed> {
+        self.cluster.view.iter().flat_map(|view| &view.members)
+    }
+
+    pub(super) fn viewed(&self, name: &str) -> Option<&Viewed> {
+        self.view().find(|seen| seen.name == name)
+    }
+
+    pub(super) fn is_member(&self, name: &str) -> bool {
+        self.servers().any(|server| server.name == name)
+    }
+
+    pub(super) fn votes(&self, name: &str) -> bool {
+        self.cluster.membership.voters.iter().any(|voter| voter == name)
+    }
+
+    /// Whether the server has answered anybody.
+    pub(super) fn answers(&self, name: &str) -> bool {
+        self.servers().any(|server| server.name == name && server.revision.is_some())
+            || self.checkups().any(|checkup| checkup.name == name)
+            || self.links().any(|(_, to)| to.name == name && to.error.is_none())
+    }
+
+    /// Whether the voters for which `counts` is true are a majority.
+    pub(super) fn is_majority(&self, counts: impl Fn(&str) -> bool) -> bool {
+        let voters = &self.cluster.membership.voters;
+        voters.iter().filter(|name| counts(name)).count() > voters.len() / 2
+    }
+
+    /// Whether a command that changes the cluster can succeed now. A server may still name a primary that
+    /// has just failed.
+    pub(super) fn can_commit(&self) -> bool {
+        self.cluster.primary.as_ref().is_some_and(|primary| self.answers(primary))
+            && self.is_majority(|name| self.answers(name))
+    }
+
+    /// The directory that commands need as `--data` on the machine that has collected the facts.
+    pub(super) fn own_dir(&self) -> Option<&Path> {
+        self.data.as_deref().or_else(|| Some(self.dir(self.server.as_ref()?)))
+    }
+
+    /// The data directory of a server, or the placeholder `DIR`. A detector that has started after a
+    /// machine failed does not know its directory, but the default one is the same everywhere.
+    pub(super) fn dir(&self, name: &str) -> &Path {
+        let own = self.viewed(name).map(|seen| &*seen.origin.dir).filter(|dir| !dir.is_empty());
+        let given = self.data.as_deref().filter(|_| self.server.as_deref() == Some(name));
+        let is_default = self.view().any(|seen| seen.origin.dir == SYSTEM_DATA);
+        own.map(Path::new).or(given).unwrap_or(Path::new(if is_default { SYSTEM_DATA } else { "DIR" }))
+    }
+}
+
+/// Given pairs of servers that disagree, returns those that are part of every pair, or else all.
+pub(super) fn suspects<'a>(pairs: &[[&'a str; 2]]) -> Vec<&'a str> {
+    let mut all = pairs.concat();
+    all.sort_unstable();
+    all.dedup();
+    let common: Vec<_> =
+        all.iter().copied().filter(|name| pairs.iter().all(|pair| pair.contains(name))).collect();
+    if common.is_empty() { all } else { common }
+}

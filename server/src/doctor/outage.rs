@@ -1,0 +1,248 @@
+//! Finds the machines that have failed, tells the kinds of failure apart, and says what to do.
+//!
+//! Each failed machine is one finding. If they cost the cluster its majority, all of them together are
+//! one finding.
+
+use std::collections::BTreeMap;
+
+use quorate_api::dev::{DevAction, DevProcess};
+use quorate_api::doctor::{Finding, Severity};
+use quorate_api::view::Health;
+use quorate_storage::fence::HELD;
+use quorate_text::shell;
+
+use super::commands::{is_unit, start_node};
+use super::facts::{Facts, suspects};
+use super::finding::{self, Kind, list};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fault {
+    /// Nothing answers on the machine. From outside, a partition looks the same.
+    Silent,
+    /// The local detector answers, but its server has ended or hangs.
+    Down,
+    /// An operator has told the local detector to keep the server down.
+    Held,
+    /// The server runs, but some connections to it or from it fail.
+    CutOff,
+}
+
+impl Fault {
+    fn kind(self) -> Kind {
+        match self {
+            Self::Silent => finding::SILENT,
+            Self::Down => finding::DOWN,
+            Self::Held => finding::HELD,
+            Self::CutOff => finding::CUT_OFF,
+        }
+    }
+}
+
+/// The failed machines, by name.
+pub(super) struct Outage<'a> {
+    facts: &'a Facts,
+    faults: BTreeMap<&'a str, Fault>,
+}
+
+impl<'a> Outage<'a> {
+    pub(super) fn of(facts: &'a Facts) -> Self {
+        // The manager may have replaced a server that its detector still reports.
+        let replaced = facts.view().filter(|seen| seen.state == Health::Dead && !seen.lfd_silent);
+        let names = facts.servers().map(|server| &*server.name).chain(replaced.map(|seen| &*seen.name));
+        let removed = facts.absent.iter().filter(|server| !server.member).map(|server| &*server.name);
+        // One that runs again is about to be taken back.
+        let names = names
+            .chain(removed.filter(|name| facts.viewed(name).is_none_or(|seen| seen.state != Health::Alive)));
+        let fault = |name| match facts.viewed(name).filter(|seen| !seen.lfd_silent) {
+            None => Fault::Silent,
+            Some(seen) if seen.state == Health::Alive => Fault::CutOff,
+            Some(seen) if seen.held => Fault::Held,
+            Some(_) => Fault::Down,
+        };
+        let mut faults: BTreeMap<_, _> =
+            names.filter(|name| !facts.answers(name)).map(|name| (name, fault(name))).collect();
+
+        let broken = facts.links().filter(|(_, to)| to.error.is_some() && !faults.contains_key(&*to.name));
+        let broken: Vec<_> = broken.map(|(from, to)| [&*from.name, &*to.name]).collect();
+        for name in suspects(&broken).into_iter().chain(facts.silent.iter().map(|silence| &*silence.server)) {
+            faults.entry(name).or_insert(Fault::CutOff);
+        }
+        Self { facts, faults }
+    }
+
+    pub(super) fn includes(&self, name: &str) -> bool {
+        self.faults.contains_key(name)
+    }
+
+    /// The number of failed machines that have no vote.
+    pub(super) fn without_vote(&self) -> usize {
+        self.faults.keys().filter(|name| !self.facts.votes(name)).count()
+    }
+
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        let facts = self.facts;
+        if !facts.can_commit() && !facts.is_majority(|name| !self.includes(name)) {
+            return Vec::from_iter(self.lost_majority());
+        }
+        // A broken link has two ends, but is one cause.
+        let (cut_off, failed): (Vec<&str>, Vec<&str>) =
+            self.faults.keys().copied().partition(|name| self.faults[name] == Fault::CutOff);
+        let groups = failed.chunks(1).chain([&cut_off[..]]);
+        let mut findings: Vec<_> = groups.filter_map(|names| self.failure(names)).collect();
+        if facts.cluster.primary.is_none() && !self.faults.keys().any(|name| facts.votes(name)) {
+            let reasons = facts.cluster.servers.iter();
+            let reasons = reasons.filter_map(|it| Some(format!("{}: {}", it.name, it.reason.as_ref()?)));
+            findings.extend(finding::NO_ELECTION.given([self.voters()].into_iter().chain(reasons)));
+        }
+        findings
+    }
+
+    fn lost_majority(&self) -> Option<Finding> {
+        let names = Vec::from_iter(self.faults.keys().copied().filter(|name| self.facts.votes(name)));
+        let evidence = [self.voters()].into_iter().chain(self.evidence(&names));
+        let mut finding = finding::NO_PRIMARY.about(&names, evidence)?;
+        self.advise(&mut finding, &names);
+        // A recovery can lose writes, so it is no advice while enough machines show signs of life.
+        let may_be_lost = !self.facts.is_majority(|name| self.faults.get(name) != Some(&Fault::Silent));
+        if may_be_lost && self.facts.dev.is_none() {
+            finding.fix += " Only if a majority is lost for good: `quorate recover plan`";
+        }
+        Some(finding)
+    }
+
+    /// Describes machines with the same fault, in a cluster that has a majority without them.
+    fn failure(&self, names: &[&str]) -> Option<Finding> {
+        let (name, facts) = (*names.first()?, self.facts);
+        let mut finding = self.faults[name].kind().about(names, self.evidence(names))?;
+        self.advise(&mut finding, names);
+        if !facts.is_member(name) {
+            finding.severity = Severity::Warning;
+        }
+        if self.faults[name] == Fault::Silent && facts.can_commit() && facts.dev.is_none() {
+            let replace = if facts.has_nodes() && facts.votes(name) {
+                "join a new one with `quorate node token`, and "
+            } else {
+                ""
+            };
+            let remove = format!("quorate cluster remove {}", shell::last(name));
+            finding.fix += &format!(" If the machine is gone for good, {replace}retire it with `{remove}`.");
+        }
+        Some(finding)
+    }
+
+    fn voters(&self) -> String {
+        let voters = &self.facts.cluster.membership.voters;
+        let answering = voters.iter().filter(|name| self.facts.answers(name)).count();
+        format!("{answering} of {} voters answer", voters.len())
+    }
+
+    fn evidence(&self, names: &[&str]) -> Vec<String> {
+        let (facts, mut evidence) = (self.facts, Vec::new());
+        for (from, to) in facts.links() {
+            let is_theirs =
+                names.contains(&&*to.name) || names.contains(&&*from.name) && !self.includes(&to.name);
+            let error = to.error.as_ref().filter(|_| is_theirs);
+            evidence.extend(error.map(|error| format!("from {} to {}: {error}", from.name, to.name)));
+        }
+        if evidence.is_empty() {
+            let silent = facts.silent.iter().filter(|silence| names.contains(&&*silence.server));
+            evidence.extend(silent.map(|silence| silence.evidence.clone()));
+        }
+        for seen in names.iter().filter_map(|name| facts.viewed(name)) {
+            evidence.push(match seen.lfd_silent {
+                true => format!("{}, the detector of {}, does not answer", seen.lfd, seen.name),
+                false => format!("{} is {}, according to {}", seen.name, seen.state.as_str(), seen.lfd),
+            });
+        }
+        let removed = names.iter().filter(|name| !facts.is_member(name));
+        evidence.extend(removed.map(|name| format!("{name} is no longer a member")));
+        evidence
+    }
+
+    /// Sets the fix and the commands that bring these machines back.
+    fn advise(&self, finding: &mut Finding, names: &[&str]) {
+        if let Some(processes) = &self.facts.dev {
+            return advise_dev(finding, processes);
+        }
+        let mut by_fault = BTreeMap::<Fault, Vec<&str>>::new();
+        for &name in names {
+            by_fault.entry(self.faults[name]).or_default().push(name);
+            finding.commands.extend(self.commands(name));
+        }
+        finding.fix = Vec::from_iter(by_fault.iter().map(|(fault, names)| self.fix(*fault, names))).join(" ");
+    }
+
+    fn fix(&self, fault: Fault, names: &[&str]) -> String {
+        let (facts, machines) = (self.facts, list(names));
+        let relaunches = facts.cluster.settings.get("restart").is_none_or(|policy| policy != "never");
+        match (fault, facts.has_nodes()) {
+            (Fault::Silent, true) => format!("Start the node on {machines}. If it runs, check the network."),
+            (Fault::Silent, false) => format!("Start {machines}, or check the network and --peer-advertise."),
+            (Fault::Down, true) if relaunches => format!(
+                "The node on {machines} relaunches its server, and kills one that hangs for 60 s. If the \
+                 server stays down, check the disk, the node's log and `quorate cluster events`."
+            ),
+            (Fault::Down, true) => {
+                format!("Restart the node on {machines}: the setting `restart` is `never`.")
+            }
+            (Fault::Down, false) => {
+                format!("Check the disk and the log of {machines}, and restart the server.")
+            }
+            (Fault::Held, true) => format!("Delete the file `{HELD}` on {machines}, and restart the node."),
+            (Fault::Held, false) => {
+                let urls =
+                    Vec::from_iter(names.iter().filter_map(|name| Some(&*facts.viewed(name)?.lfd_url)));
+                format!("To start {machines}, send POST /v1/launch to {}.", list(&urls))
+            }
+            (Fault::CutOff, has_nodes) => {
+                let flags = if has_nodes { "--host" } else { "--advertise and --peer-advertise" };
+                format!("Check the network and the firewall of {machines}, and the address in {flags}.")
+            }
+        }
+    }
+
+    /// Each command ends with a comment that says where to run it.
+    fn commands(&self, name: &str) -> Vec<String> {
+        let (facts, dir) = (self.facts, self.facts.dir(name));
+        let of_unit = |command: &str| is_unit(dir).then(|| command.to_owned());
+        let commands = match self.faults[name] {
+            Fault::CutOff => {
+                let member = facts.servers().find(|server| server.name == name);
+                let peer = member.and_then(|server| server.peer.as_ref()?.rsplit_once(':'));
+                return Vec::from_iter(peer.map(|(host, port)| {
+                    let [host, port] = [host.trim_matches(['[', ']']), port].map(shell::quote);
+                    format!("nc -vz -w 2 {host} {port}  # on the machines other than {name}")
+                }));
+            }
+            _ if !facts.has_nodes() => Vec::new(),
+            Fault::Silent => vec![Some(start_node(dir))],
+            Fault::Down => vec![
+                Some(format!("df -h {}", shell::path(dir))),
+                of_unit("sudo journalctl -u quorate-node -n 50"),
+                of_unit(&start_node(dir)),
+            ],
+            Fault::Held => {
+                let release = format!("rm {}", shell::path(dir.join(HELD)));
+                vec![of_unit(&format!("sudo {release}")).or(Some(release)), of_unit(&start_node(dir))]
+            }
+        };
+        commands.into_iter().flatten().map(|command| format!("{command}  # on {name}")).collect()
+    }
+}
+
+/// Gives the advice for a cluster of `quorate dev`, with the commands that bring its processes back.
+pub(super) fn advise_dev(finding: &mut Finding, processes: &[DevProcess]) {
+    // A paused detector refuses to start its server.
+    let commands = [DevAction::Resume, DevAction::Start].into_iter().flat_map(|action| {
+        let offered = processes.iter().flat_map(|process| &process.actions);
+        offered.filter(move |offer| offer.action == action).map(|offer| offer.command.clone())
+    });
+    finding.commands = commands.collect();
+    let fix = if finding.commands.is_empty() {
+        "All processes run, so the cluster should recover within seconds. If it does not, see `quorate dev \
+         status` and `quorate dev logs NAME`."
+    } else {
+        "Start or resume the processes that do not run:"
+    };
+    finding.fix = fix.to_owned();
+}
