@@ -22,6 +22,14 @@ export function duration(time: Int): string {
     return `${count(Math.floor(ms / 86_400_000))} d`;
 }
 
+/** `512 B`, `1.5 MiB`, `20 GiB`. */
+export function bytes(size: Int): string {
+    const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+    const power = Math.floor(Math.log2(Math.max(Number(size), 1)) / 10);
+    const value = Number(size) / 1_024 ** power;
+    return `${Number(value.toFixed(value < 10 ? 1 : 0))} ${units[power]}`;
+}
+
 /** The local time as `14:03:59`, with the date unless it is today. */
 export function clock(epochMs: Int): string {
     const date = new Date(Number(epochMs));

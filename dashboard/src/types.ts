@@ -15,5 +15,6 @@ export type Findings = Schemas["Findings"];
 export type ManagerStatus = Schemas["ManagerStatus"];
 export type MemberStatus = Schemas["MemberStatus"];
 export type Overview = Schemas["Overview"];
+export type ServerProcess = Schemas["ServerProcess"];
 export type Viewed = Schemas["Viewed"];
 export type Whoami = Schemas["Whoami"];

@@ -63,6 +63,12 @@ test("the page shows a failover and its repair, although its own server is kille
     await act(page, "Stop", "W", "dev kill W --stay");
     await expect(server(page, "W")).toContainText("LFDW holds it down");
     await expect(region(page, "Servers")).toContainText("You stopped W. It was not the primary.");
+
+    await test.step("the measurement goes when it no longer describes the cluster", async () => {
+        await Promise.all(["S1", "S2"].map((name) => cluster.dev("kill", name, "--stay")));
+        await expect(region(page, "Summary")).toContainText("The cluster cannot write");
+        await expect(region(page, "Servers")).not.toContainText("You stopped W");
+    });
 });
 
 test("the page leaves a paused server, and explains a lost majority", async ({ page, ownCluster }) => {
@@ -90,8 +96,7 @@ test("the page leaves a paused server, and explains a lost majority", async ({ p
     await expect(summary).toContainText("The cluster cannot write");
     await expect(summary).toContainText("It needs 2 of its 3 voters, and has 1.");
     const findings = region(page, "What is wrong, and what to do").getByRole("article");
-    for (const hasText of ["has no primary", "cannot be reached"])
-        await expect(findings.filter({ hasText })).toContainText(`dev start ${second}`);
+    await expect(findings).toHaveText([new RegExp(`dev start ${second}`)]);
     await expectAccessible(page);
 
     await act(page, "Start", second, `dev start ${second}`);

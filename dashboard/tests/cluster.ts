@@ -10,7 +10,7 @@ export const BINARY = resolve(
     process.env.QUORATE_BIN ?? join(import.meta.dirname, "../../target/debug/quorate"),
 );
 const KEYS = ".local/state/quorate/dev/keys";
-const FIRST_PORT = Number(process.env.DASHBOARD_TEST_PORT ?? 23_000);
+export const FIRST_PORT = Number(process.env.DASHBOARD_TEST_PORT ?? 23_000);
 
 export class Cluster {
     readonly dir = mkdtempSync(join(tmpdir(), "quorate-dashboard-"));

@@ -115,3 +115,13 @@ test("long, empty and binary values are shown, and an edit keeps the TTL", async
     await runInstead(page, cluster);
     await expect(values.nth(1)).toHaveText("new");
 });
+
+test("the log shows housekeeping only on request", async ({ page, cluster }) => {
+    await cluster.run("client", "add", "tidy", "1");
+    await open(page, cluster.url(), "data");
+    const log = page.getByRole("table", { name: "Recent log" });
+    await expect(log).toContainText('name="tidy"');
+    await expect(log).not.toContainText("session open");
+    await button(page, "Housekeeping").click();
+    await expect(log).toContainText("session open");
+});

@@ -7,6 +7,7 @@ import { test as base, expect, type Page } from "@playwright/test";
 import axe from "axe-core";
 
 import { Cluster } from "./cluster";
+import { Nodes } from "./nodes";
 
 export { Cluster, expect };
 
@@ -24,6 +25,8 @@ function shared(...args: string[]) {
 interface Fixtures {
     /** Starts a cluster that this test may break: `quorate dev up ARGS…`. */
     ownCluster: (...args: string[]) => Promise<Cluster>;
+    /** Three nodes that have settled. */
+    nodes: Nodes;
 }
 
 export const test = base.extend<Fixtures, { cluster: Cluster; secured: Cluster }>({
@@ -37,6 +40,19 @@ export const test = base.extend<Fixtures, { cluster: Cluster; secured: Cluster }
         });
         await page.close();
         for (const cluster of clusters) await cluster.down();
+    },
+    nodes: async ({ page }, use) => {
+        const nodes = new Nodes();
+        try {
+            nodes.start();
+            await expect
+                .poll(() => nodes.on("db3", "cluster", "status", "--json").stdout)
+                .toContain('"settled":true');
+            await use(nodes);
+            await page.close();
+        } finally {
+            nodes.remove();
+        }
     },
     page: async ({ page }, use) => {
         const faults = new Set<string>();

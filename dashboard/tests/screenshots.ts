@@ -6,10 +6,10 @@ import { expect, open, test } from "./harness";
 
 const path = (name: string) => join(import.meta.dirname, `../../docs/book/src/images/dashboard-${name}.png`);
 
-test("a failover under load, and a lost majority", async ({ page, ownCluster }) => {
+test("a failover under load", async ({ page, ownCluster }) => {
     const cluster = await ownCluster("3");
     const load = cluster.run("bench", "--clients", "8", "--secs", "66", "--warmup", "0");
-    await page.setViewportSize({ width: 1280, height: 1222 });
+    await page.setViewportSize({ width: 1280, height: 1294 });
     await open(page, cluster.url());
     // These waits fill the plots.
     await page.waitForTimeout(42_000);
@@ -24,11 +24,15 @@ test("a failover under load, and a lost majority", async ({ page, ownCluster }) 
     await expect(page.getByRole("table")).toHaveCount(2);
     await page.screenshot({ path: path("data") });
     await load;
+});
 
+test("a lost majority", async ({ page, nodes }) => {
     await page.emulateMedia({ colorScheme: "dark" });
-    await page.setViewportSize({ width: 1280, height: 760 });
-    await Promise.all(["S1", "S2"].map((name) => cluster.dev("kill", name, "--stay")));
-    await open(page, cluster.url("S3"));
+    await page.setViewportSize({ width: 1280, height: 830 });
+    nodes.powerOff("db1");
+    nodes.powerOff("db2");
+    await open(page, nodes.url("db3"), "", nodes.on("db3", "node", "dashboard").stdout.trim());
+    await expect(page.getByText("is silent")).toHaveCount(2);
     await expect(page.getByRole("region", { name: "Events" })).toContainText("has no primary");
     await page.screenshot({ path: path("outage") });
 });

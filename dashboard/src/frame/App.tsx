@@ -20,7 +20,8 @@ export function App() {
         },
         [rejected, useStore(client)],
     );
-    if (rejected || (user?.secured && user.allow.length === 0)) return <Login rejected={rejected} />;
+    if (rejected || (user?.secured && user.allow.length === 0 && !user.diagnosis_only))
+        return <Login rejected={rejected} />;
     if (user) return <Frame user={user} />;
     return (
         <main class="lone stack">

@@ -2,6 +2,7 @@ import type { ComponentType } from "preact";
 import { useEffect, useErrorBoundary } from "preact/hooks";
 
 import { hasQuorum, logOut } from "../client";
+import { clock } from "../format";
 import { ClusterPage } from "../pages/cluster/ClusterPage";
 import { DataPage } from "../pages/data/DataPage";
 import { JobsPage } from "../pages/jobs/JobsPage";
@@ -27,7 +28,8 @@ const PAGES = [
 /** The header, and the current page. */
 export function Frame({ user }: { user: Whoami }) {
     const path = usePage();
-    const page = PAGES.find((page) => page.path === path) ?? HOME;
+    const pages = user.diagnosis_only ? [HOME] : PAGES;
+    const page = pages.find((page) => page.path === path) ?? HOME;
     useEffect(followOverview, []);
     return (
         <>
@@ -37,7 +39,7 @@ export function Frame({ user }: { user: Whoami }) {
                     Quorate
                 </span>
                 <nav aria-label="Pages">
-                    {PAGES.map(({ path, title }) => (
+                    {pages.map(({ path, title }) => (
                         <a
                             key={path}
                             href={link(path)}
@@ -48,6 +50,9 @@ export function Frame({ user }: { user: Whoami }) {
                     ))}
                 </nav>
                 <div class="row end">
+                    {user.diagnosis_only && user.expires_ms && (
+                        <span class="muted via">Diagnosis only, until {clock(user.expires_ms)}</span>
+                    )}
                     <Health title={page.title} />
                     {user.secured && (
                         <button type="button" class="quiet" onClick={logOut}>

@@ -32,6 +32,10 @@ export function Login({ rejected }: { rejected?: Error }) {
                 <ErrorNote error={error ?? rejected} />
                 <button class="primary">Log in</button>
                 <p class="muted">
+                    To see what is wrong, run <code>sudo quorate node dashboard</code> on any node. It prints
+                    a token, even in an outage.
+                </p>
+                <p class="muted">
                     The first token is in the file <code>admin.token</code>. An administrator creates others
                     with <code>quorate token create</code>.
                 </p>

@@ -34,12 +34,15 @@ export function verdict({ data, error }: Loaded<Overview>): Verdict | undefined 
     const absence = missing(silent);
     if (!data.writable) {
         const [present, majority] = [voters.length - silent.length, Math.floor(voters.length / 2) + 1];
+        const full = servers.filter(({ disk_low }) => disk_low).map(({ name }) => name);
         const detail =
             present < majority
                 ? `It needs ${majority} of its ${plural(voters.length, "voter")}, and has ${present}. ${absence}`
-                : primary && !silent.includes(primary)
-                  ? `The primary ${primary} cannot commit. ${absence}`
-                  : `It has a majority, but has not elected a primary yet. ${absence}`;
+                : primary && full.length > 0
+                  ? `The disk is full on ${list(full.sort())}. ${absence}`
+                  : primary && !silent.includes(primary)
+                    ? `The primary ${primary} cannot commit. ${absence}`
+                    : `It has a majority, but has not elected a primary yet. ${absence}`;
         return { tone: "bad", word: "Cannot write", headline: "The cluster cannot write", detail };
     }
     const witness = servers.find(({ role, voter }) => role === "witness" && voter);
@@ -48,8 +51,11 @@ export function verdict({ data, error }: Loaded<Overview>): Verdict | undefined 
         const detail = `${leads} ${voters.length > 1 ? `All ${voters.length} voters answer.` : "It is the only voter."}`;
         return { tone: "ok", word: "Healthy", headline: "The cluster is healthy and can write", detail };
     }
-    // The manager removes a server that stays down. Then only the detectors know it.
-    const dead = view?.members.filter(({ state }) => state === "dead").map(({ name }) => name) ?? [];
+    // A server that the manager has replaced is no longer a member.
+    const dead = [
+        ...(view?.members.filter(({ state }) => state === "dead") ?? []),
+        ...(data.absent ?? []),
+    ].map(({ name }) => name);
     const standIn = witness ? `The witness ${witness.name} has been given a vote.` : "";
     const detail = `${leads} ${missing([...dead, ...silent])} ${standIn}`;
     if (repaired === false && view) {

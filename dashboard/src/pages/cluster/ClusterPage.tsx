@@ -9,7 +9,7 @@ import type { ClusterEvents } from "../../types";
 import { Card } from "../../ui/Card";
 import { Stale } from "../../ui/Stale";
 import { Activity } from "./Activity";
-import { Diagnosis, Doctor } from "./Diagnosis";
+import { Diagnosis, Doctor, Repair } from "./Diagnosis";
 import { Events } from "./Events";
 import { FailoverTime } from "./FailoverTime";
 import { Summary } from "./Summary";
@@ -35,20 +35,25 @@ export function ClusterPage() {
     return (
         <>
             <Summary verdict={health} loaded={loaded} />
-            <div class={`columns ${health.tone === "bad" ? "urgent" : ""}`}>
+            {!hasCode(error, "wrong_cluster") && <Diagnosis loaded={loaded} />}
+            <div class="columns">
                 <div class="stack">
                     {data && (
                         <>
                             <Card title="Servers" aside={isOld ? <Stale of={loaded} /> : invitation}>
                                 <Topology overview={data} isOld={isOld} />
-                                <FailoverTime events={events.data ?? []} />
+                                <FailoverTime
+                                    now={data.time_ms}
+                                    isWritable={data.writable && !isOld}
+                                    events={events.data ?? []}
+                                />
                             </Card>
                             <Activity overview={data} events={events.data ?? []} />
                         </>
                     )}
                 </div>
                 <div class="stack">
-                    {!hasCode(error, "wrong_cluster") && <Diagnosis loaded={loaded} />}
+                    {data && !isOld && <Repair overview={data} />}
                     <Events loaded={events} />
                     <Doctor />
                 </div>

@@ -12,7 +12,7 @@ import { ErrorNote } from "../../ui/Note";
 import { Findings, Sentences } from "./Findings";
 import { servers } from "./servers";
 
-/** What is wrong now, why the cluster is not settled, and what the manager does about it. */
+/** What is wrong now, and what to do. A healthy cluster has no such card. */
 export function Diagnosis({ loaded: { data, error } }: { loaded: Loaded<Overview> }) {
     if (error || !data) {
         return (
@@ -39,19 +39,20 @@ export function Diagnosis({ loaded: { data, error } }: { loaded: Loaded<Overview
             </Card>
         );
     }
-    const { findings, cluster, manager } = data;
+    if (data.findings.length === 0) return null;
     return (
-        <Card title={findings.length > 0 ? "What is wrong, and what to do" : "Repair"}>
-            <Findings findings={findings} />
-            {cluster.settled && findings.length === 0 && (
-                <Fine text="Settled: the cluster is ready for the next failure." />
-            )}
-            {cluster.missing.length > 0 && (
-                <div>
-                    <h3>Why it is not settled</h3>
-                    <Sentences texts={cluster.missing} />
-                </div>
-            )}
+        <Card title="What is wrong, and what to do">
+            <Findings findings={data.findings} />
+        </Card>
+    );
+}
+
+/** Whether the cluster is settled, and the manager's plan. Without a primary, no manager acts. */
+export function Repair({ overview: { cluster, manager } }: { overview: Overview }) {
+    if (!cluster.primary || !(cluster.settled || manager)) return null;
+    return (
+        <Card title="Repair">
+            {cluster.settled && <Fine text="Settled: the cluster is ready for the next failure." />}
             {manager && (
                 <div>
                     <h3>What the manager does next</h3>

@@ -1,12 +1,24 @@
 import { count, duration } from "../../format";
 import { useStore } from "../../state/hooks";
 import type { ClusterEvent } from "../../types";
-import { GIVE_UP_MS, measurement, WRITE_EVERY_MS } from "./failover";
+import { GIVE_UP_MS, type Measurement, measurement, WRITE_EVERY_MS } from "./failover";
 
-/** The result of the last kill, pause or transfer. */
-export function FailoverTime({ events }: { events: ClusterEvent[] }) {
+/** How long the card stays after the action. */
+const SHOWN_MS = 60_000;
+
+interface Props {
+    events: ClusterEvent[];
+    /** The time on the clock of the events. */
+    now: number;
+    isWritable: boolean;
+}
+
+/** The result of the last kill, pause or transfer, until it is old or no longer describes the cluster. */
+export function FailoverTime({ events, now, isWritable }: Props) {
     const measured = useStore(measurement);
-    if (!measured) return <div role="status" class="failover" />;
+    const isOutdated = ({ since, pauseMs }: Measurement) =>
+        now - since > SHOWN_MS || (pauseMs !== undefined && Number.isFinite(pauseMs) !== isWritable);
+    if (!measured || isOutdated(measured)) return <div role="status" class="failover" />;
     const { deed, name, since, pauseMs, hitsPrimary } = measured;
     const winner = events.find(({ kind, time_ms }) => kind === "elected" && time_ms >= since)?.server;
     const isBack = winner === name && deed === "killed";

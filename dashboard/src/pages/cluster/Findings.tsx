@@ -51,7 +51,7 @@ export function Sentences({ texts }: { texts: string[] }) {
 export function Sentence({ text }: { text: string }) {
     // Any other first word may be the name of a server.
     const sentence = text.replace(
-        /^(the|an?|no|it|its|there|only)\b/,
+        /^(the|an?|no|it|its|there|only|some|disk)(?= )/,
         (word) => word.charAt(0).toUpperCase() + word.slice(1),
     );
     return <Prose text={sentence} />;

@@ -7,6 +7,7 @@ import { ActionDialog, type ActionDialogProps } from "../../ui/Action";
 import { Badge } from "../../ui/Badge";
 import { Icon, type Tone } from "../../ui/Icon";
 import { actions } from "./actions";
+import { Resources } from "./Resources";
 import { type Server, servers } from "./servers";
 import { useWidth } from "./useWidth";
 
@@ -70,11 +71,8 @@ interface BoxProps {
     open: (action: ActionDialogProps) => void;
 }
 
-function Box({
-    server: { name, url, role, isPrimary, isUp, link, state, detail, reason },
-    actions,
-    open,
-}: BoxProps) {
+function Box({ server, actions, open }: BoxProps) {
+    const { name, url, role, isPrimary, isUp, link, state, detail, reason } = server;
     return (
         <div class={`server ${isPrimary ? "leads" : ""} ${isUp ? "" : "absent"} ${link ?? ""}`}>
             <header>
@@ -89,6 +87,7 @@ function Box({
             </p>
             <p class="muted">{detail}</p>
             <p class="muted address">{url?.replace(/^\w+:\/\//, "")}</p>
+            {isUp && <Resources server={server} />}
             {actions.length > 0 && (
                 <div class="row">
                     {actions.map((action) => (

@@ -1,7 +1,7 @@
 // What the members, the detectors and `quorate dev` say about each server, in one record.
 
 import { duration, plural } from "../../format";
-import type { DevProcess, MemberStatus, Overview, Viewed } from "../../types";
+import type { DevProcess, MemberStatus, Overview, ServerProcess, Viewed } from "../../types";
 import type { Tone } from "../../ui/Icon";
 
 export interface Server {
@@ -20,15 +20,19 @@ export interface Server {
     detail: string;
     /** Why it is not ready. */
     reason?: string;
+    member?: MemberStatus;
+    program?: ServerProcess;
     detector?: Viewed;
     process?: DevProcess;
 }
 
-/** Sorted by name. A server that the manager has removed stays while a detector or `dev` knows it. */
-export function servers({ cluster, dev }: Overview): Server[] {
+/** Sorted by name. A server that the manager has removed stays until it returns or is retired. */
+export function servers({ cluster, dev, absent = [], processes: programs }: Overview): Server[] {
     const viewed = cluster.view?.members ?? [];
     const processes = dev?.filter((process) => process.is_server) ?? [];
-    const names = [...new Set([...cluster.servers, ...viewed, ...processes].map(({ name }) => name))];
+    const names = [
+        ...new Set([...cluster.servers, ...absent, ...viewed, ...processes].map(({ name }) => name)),
+    ];
     const isLed = cluster.servers.some(({ name, state }) => name === cluster.primary && state === "alive");
     return names.sort(new Intl.Collator("en", { numeric: true }).compare).map((name) => {
         // While a replica is replaced, its name has two members.
@@ -36,19 +40,22 @@ export function servers({ cluster, dev }: Overview): Server[] {
         const member = replicas.find(({ state }) => state !== "away") ?? replicas[0];
         const detector = viewed.find((member) => member.name === name);
         const process = processes.find((process) => process.name === name);
+        const missing = absent.find((server) => server.name === name);
         const isUp = !!member && member.state !== "away";
         const isPrimary = isLed && name === cluster.primary;
         return {
             name,
-            url: member?.url ?? process?.url ?? detector?.url,
+            url: member?.url ?? process?.url ?? detector?.url ?? missing?.url,
             role: isPrimary ? "Primary" : role(member),
             isPrimary,
             isUp,
             canLead: member?.role === "backup" && !!member.ready,
             link: isLed && member && !isPrimary ? (member.heard === false ? "broken" : "live") : undefined,
-            state: state(member, process),
+            state: state(member, process, !!missing),
             detail: detail(member, isPrimary),
             reason: member?.reason ?? undefined,
+            member,
+            program: programs?.find((program) => program.name === name),
             detector,
             process,
         };
@@ -62,13 +69,18 @@ function role(member?: MemberStatus): string {
     return member.state === "away" ? "Voter" : "Follower";
 }
 
-function state(member?: MemberStatus, process?: DevProcess): Server["state"] {
+function state(
+    member: MemberStatus | undefined,
+    process: DevProcess | undefined,
+    isMissing: boolean,
+): Server["state"] {
     if (process?.state === "paused") return { tone: "bad", word: "Paused" };
     if (process?.state === "down") return { tone: "bad", word: "Down" };
-    if (!member) return { tone: "warn", word: "Removed" };
+    if (!member) return { tone: "warn", word: isMissing ? "Missing" : "Removed" };
     if (member.state === "away") return { tone: "bad", word: "No answer" };
     if (member.state === "differs") return { tone: "bad", word: "State differs" };
     if (member.state === "fenced") return { tone: "bad", word: "Fenced" };
+    if (member.disk_low) return { tone: "bad", word: "Disk full" };
     return member.ready ? { tone: "ok", word: "Ready" } : { tone: "warn", word: "Not ready" };
 }
 

@@ -1,4 +1,4 @@
-import { useRef, useState } from "preact/hooks";
+import { useMemo, useState } from "preact/hooks";
 import { type Int, type Json, toJson } from "quorate/json";
 import type { components } from "quorate/schema";
 
@@ -50,32 +50,58 @@ function Command({ delta: { service, command, principal } }: { delta: Delta }) {
     );
 }
 
-/** False for a hidden command, and for the ticks and checkpoints that the cluster logs by itself. */
-function isShown({ service, command }: Delta): boolean {
-    return (
-        service !== undefined && !(service === "system" && (command === "tick" || command === "checkpoint"))
-    );
+/** The commands that only keep the cluster, a lease or a worker going. All those of sessions do. */
+const HOUSEKEEPING = new Set([
+    "system tick",
+    "system checkpoint",
+    "system allocate_node_id",
+    "system set_detectors",
+    "system begin_backup",
+    "system end_backup",
+    "quorate-locks renew_lease",
+    "jobs heartbeat",
+]);
+
+function isHousekeeping({ service, command }: Delta): boolean {
+    const name = isObject(command) ? Object.keys(command)[0] : command;
+    return service === "session" || (typeof name === "string" && HOUSEKEEPING.has(`${service} ${name}`));
 }
 
 /** Adds the newest commands to `tail`. */
-async function advance(tail: Tail | undefined, signal: AbortSignal): Promise<Tail> {
+async function advance(tail: Tail | undefined, showsAll: boolean, signal: AbortSignal): Promise<Tail> {
     const { revision } = await get<{ revision: Int }>("/v1/status", { signal });
     if (tail && tail.next > revision) return tail;
     const limit = tail ? WINDOW : FIRST_WINDOW;
     const from = Math.max(tail?.next ?? 1, Number(revision) - limit + 1);
     const page = await get<{ deltas: Delta[]; next: Int }>("/v1/log", { params: { from, limit }, signal });
+    const isShown = (delta: Delta) => delta.service !== undefined && (showsAll || !isHousekeeping(delta));
     const deltas = [...page.deltas.filter(isShown).reverse(), ...(tail?.deltas ?? [])].slice(0, ROWS);
     return { deltas, next: Math.max(from, Number(page.next)) };
 }
 
 export function RecentLog() {
-    const tail = useRef<Tail>();
-    const log = useLoad(async (signal) => (tail.current = await advance(tail.current, signal)), [], POLL_MS);
+    const [showsAll, setShowsAll] = useState(false);
+    const tail = useMemo<{ current?: Tail }>(() => ({}), [showsAll]);
+    const log = useLoad(
+        async (signal) => (tail.current = await advance(tail.current, showsAll, signal)),
+        [tail],
+        POLL_MS,
+    );
     const [paused, setPaused] = useState<Tail>();
     const isCurrent = useStore(hasQuorum);
     const aside = (
         <>
             {isCurrent ? <Stale of={log} /> : <Badge tone="warn">may be old</Badge>}
+            <button
+                type="button"
+                aria-pressed={showsAll}
+                onClick={() => {
+                    setShowsAll(!showsAll);
+                    setPaused(undefined);
+                }}
+            >
+                Housekeeping
+            </button>
             <button
                 type="button"
                 aria-pressed={paused !== undefined}
@@ -87,7 +113,10 @@ export function RecentLog() {
     );
     return (
         <Card title="Recent log" aside={aside}>
-            <p class="muted">The newest commands, except ticks and checkpoints.</p>
+            <p class="muted">
+                The newest commands{!showsAll && ", except housekeeping such as ticks, sessions and renewals"}
+                .
+            </p>
             {log.error && !log.data ? (
                 <ErrorNote error={log.error} />
             ) : (
