@@ -16,6 +16,7 @@ use quorate_service::codec;
 use quorate_storage::raft_types::{NodeId, NodeInfo, log_id};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::net::TcpListener;
+use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 

@@ -127,7 +127,7 @@ impl Disk {
         let new = codec::encode(&value);
         meta.hash = meta.hash.wrapping_sub(row_hash(&row, &old)).wrapping_add(row_hash(&row, &new));
         store.flush(&mut [(row, Some(&new[..]))].into_iter(), &meta).unwrap();
-        store.close();
+        store.settle().unwrap();
     }
 
     /// The server's keys with a certificate for another node id; `None` if it has no keys.
