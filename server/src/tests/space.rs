@@ -21,6 +21,8 @@ async fn below_the_reserve_http_clients_delete_renew_and_administer() {
     let claim = secured.post("", "/v1/locks/acquire", json!({ "name": "x", "ttl_ms": 600_000 })).await;
     secured.add("", "a").await;
     let secured = secured.below_reserve(coordinating).await;
+    secured.post("", "/v1/locks/renew_lease", json!({ "lease": claim["lease"] })).await;
+    assert_eq!(secured.get("", "/v1/cluster").await.1["settled"], false);
     let authority = Authority { certificates: vec![vec![1]], sealed_key: vec![2] };
     secured.propose(AccessCommand::SetAuthority(authority)).await;
     secured.create("admin", &["*=admin"], None).await;
@@ -37,7 +39,6 @@ async fn below_the_reserve_http_clients_delete_renew_and_administer() {
         ("keys/transaction", json!({ "then": [remove], "else": [set] }), 507),
         ("batch", json!([delete, delete]), 200),
         ("batch", json!([delete, add]), 507),
-        ("locks/renew_lease", json!({ "lease": claim["lease"] }), 200),
         ("locks/force_release", json!({ "name": "x" }), 200),
         ("cluster/settings", json!({ "max-state-size": "1GiB" }), 200),
         ("cluster/authority", json!({ "replace": "begin" }), 409),

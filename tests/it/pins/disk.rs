@@ -325,6 +325,17 @@ fn the_bytes_of_locks_keys_and_limits_never_change() {
     check("coordination", &applied_with_new_tables(entries));
 }
 
+#[test]
+fn the_bytes_of_the_reserve_for_locks_never_change() {
+    let limit = SystemCommand::Set { name: "max-state-size".to_owned(), value: "10".to_owned() };
+    let services = [(SYSTEM_SERVICE, 9), ("quorate-locks", 1)];
+    let services =
+        services.map(|(name, commands)| (name.to_owned(), ServiceVersion { version: 1, commands }));
+    let finalize = system(SystemCommand::Finalize(Versions { cluster: 4, services: services.into() }));
+    let lease = parse(r#"1 locks/create_lease {"ttl_ms":600000}"#).remove(0);
+    check("reserve", &applied_and_restored(vec![finalize, system(limit), lease]));
+}
+
 /// Shows the first row of each table when it appears, because some tables are empty again later.
 fn applied_with_new_tables(entries: impl Iterator<Item = Vec<Command>>) -> String {
     let (mut replicas, mut text, mut tables) = (Replicas::new(registry()), String::new(), BTreeSet::new());
