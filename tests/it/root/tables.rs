@@ -69,7 +69,11 @@ async fn a_disk_that_fills_between_writes_and_their_flush_loses_nothing() {
             }
         }
         cluster.terminate("S1").await;
-        let has_failed = cluster.server("S1").log().contains("os error 28");
+        let has_failed = cluster
+            .server("S1")
+            .log()
+            .lines()
+            .any(|line| line.contains("/state-1") && line.contains("os error 28"));
         filler.set_len(0).and_then(|()| filler.sync_all()).unwrap();
         cluster.restart("S1").await;
         check(&cluster, texts(length)).await;
