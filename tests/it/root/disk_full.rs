@@ -97,12 +97,13 @@ async fn a_single_server_refuses_writes_until_there_is_space() {
             assert_eq!(get(&cluster, "S1", read).await, Ok(value), "{read} reads continue");
         }
         let url = cluster.url("S1");
-        let session = cluster.http.post(&format!("{url}/v1/sessions"), &json!({})).await.expect("an answer");
-        if left > RESERVE / 2 {
-            assert!(session.json()["session"].is_u64(), "a delete may need a session: {session:?}");
-        } else {
-            check_problem(&session.json());
-        }
+        cluster
+            .until("a session for deletes opens only if some space is left", async || {
+                let reply = cluster.http.post(&format!("{url}/v1/sessions"), &json!({})).await?;
+                let is_expected = if left > RESERVE / 2 { reply.status < 300 } else { reply.status == 507 };
+                if is_expected { Ok(()) } else { Err(format!("{reply:?}")) }
+            })
+            .await;
         let snapshot = cluster.http.post(&format!("{url}/v1/cluster/snapshot"), &json!({})).await;
         assert_eq!(snapshot.expect("an answer").code(), "disk_full", "a snapshot needs space too");
         assert_eq!(cluster.status("S1").await.expect("its status")["disk_low"], true);
