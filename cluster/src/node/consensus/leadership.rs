@@ -131,7 +131,8 @@ impl Leadership {
 
     /// Chooses the server that will lead: the best of `named`, or of all voters if `named` is
     /// empty. Among all voters, one whose disk does not work is the last resort, and only for a primary
-    /// whose own disk works. Otherwise two of them could pass leadership to each other for ever.
+    /// that is stuck or whose own disk works. Otherwise two of them could pass leadership to each other
+    /// for ever.
     async fn target(&self, name: &str, named: &BTreeSet<NodeId>) -> Result<NodeId> {
         // A new primary has not heard from any member yet.
         let patience = Instant::now() + self.core.timing.election.0;
@@ -150,7 +151,8 @@ impl Leadership {
                 continue;
             }
             if Instant::now() >= patience {
-                let last_resort = last_resort.filter(|_| self.admission.disk_works());
+                let last_resort =
+                    last_resort.filter(|_| self.admission.disk_works() || self.lifecycle.is_stuck());
                 return last_resort.ok_or_else(|| self.no_target(name, named, &unfit));
             }
             sleep(RETRY_PAUSE).await;
@@ -182,7 +184,7 @@ impl Leadership {
         let Ok(status) = self.lanes.status(id, &info).await else {
             return Some("does not answer".to_owned());
         };
-        if status.disk_low && self.admission.disk.is_low() {
+        if status.disk_low && self.admission.disk.is_low() && !self.lifecycle.is_stuck() {
             return Some("is short of disk space, too".to_owned());
         }
         if let Some(checkpoint) = status.differs_at {
