@@ -86,13 +86,12 @@ async fn a_recovery_resets_a_term_that_allows_no_election() {
 
 #[tokio::test]
 async fn a_recovery_plan_judges_by_the_newest_membership_whichever_server_is_asked() {
-    let cluster = Cluster::start(3).await;
-    cluster.kill9("S3");
-    cluster.until_writable("S1").await;
-    quorate(["cluster", "demote", "S3", "--servers", &cluster.url("S1")]).await.expect(0);
-    // As the primary, S1 would send the new membership to S3.
+    let cluster = Cluster::steady().await;
+    // As the primary, S1 would later send the new membership to S3.
     quorate(["cluster", "transfer", "S2", "--servers", &cluster.url("S1")]).await.expect(0);
-    cluster.until_writable("S1").await;
+    cluster.until_writable("S2").await;
+    cluster.kill9("S3");
+    quorate(["cluster", "demote", "S3", "--servers", &cluster.url("S2")]).await.expect(0);
     cluster.kill9("S2");
     // S3 still believes that it forms a majority with S1.
     cluster.start_server("S3");
