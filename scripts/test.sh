@@ -218,7 +218,7 @@ finish build_tests
 kill -0 "${running[check_sources]}" 2>/dev/null || finish check_sources
 
 # Most tests wait for servers, so more of them than cores can run at once.
-export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(($(nproc) * 2 + 2))}
+export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(($(nproc) * 2))}
 
 # run_tests ARGUMENT...: runs the tests that these arguments of libtest select.
 if command -v cargo-nextest >/dev/null; then
@@ -244,8 +244,8 @@ run_tests || note_failure tests
 # The lint of the dashboard writes to the folder that its tests clear.
 finish check_sources
 start test_clients
-# That takes the place of two tests.
-((RUST_TEST_THREADS <= 2)) || RUST_TEST_THREADS=$((RUST_TEST_THREADS - 2))
+# That takes the place of a test.
+((RUST_TEST_THREADS <= 2)) || RUST_TEST_THREADS=$((RUST_TEST_THREADS - 1))
 
 step "tests with TLS: kills, partitions, replacements and forged requests"
 QUORATE_TEST_TLS=1 run_tests kills:: partitions:: members:: removals:: forgeries:: || note_failure "tests with TLS"

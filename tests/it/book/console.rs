@@ -149,14 +149,28 @@ impl Drop for Bash {
     }
 }
 
-#[test]
-fn every_console_block_prints_the_shown_output() {
+/// Deals the pages out to several tests, so that each stays far below its time limit.
+macro_rules! shards {
+    ($($name:ident)*) => {
+        const SHARDS: &[&str] = &[$(stringify!($name)),*];
+        $(
+            #[test]
+            fn $name() {
+                every_console_block_prints_the_shown_output(stringify!($name));
+            }
+        )*
+    };
+}
+
+shards!(pages_1 pages_2 pages_3 pages_4 pages_5 pages_6 pages_7 pages_8);
+
+fn every_console_block_prints_the_shown_output(shard: &str) {
     let _ports = local_cluster::ports();
     let only = std::env::var("QUORATE_PAGE").unwrap_or_default();
     let mut wrong = Vec::new();
-    for page in pages().iter().filter(|page| page.display().to_string().contains(&only)) {
-        let steps = steps(&read(page));
-        if steps.is_empty() {
+    let pages = pages().into_iter().map(|page| (steps(&read(&page)), page));
+    for ((steps, page), owner) in pages.filter(|(steps, _)| !steps.is_empty()).zip(SHARDS.iter().cycle()) {
+        if *owner != shard || !page.display().to_string().contains(&only) {
             continue;
         }
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
