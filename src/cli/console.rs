@@ -249,7 +249,7 @@ async fn perform(console: &mut Console<'_>, mut line: Line) -> Result<Exit, CliE
         }
         LineAction::Status => {
             let reply = client.detailed_cluster().await?;
-            Output::line(&status::render(&reply))?;
+            Output::line(&status::render(&reply, None))?;
             Ok(Exit::Done)
         }
         LineAction::Sub { host: Some(host), port: Some(port) } => {

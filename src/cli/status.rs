@@ -1,6 +1,7 @@
 //! Formats the cluster's status, its members and its log as text.
 
 use std::net::IpAddr;
+use std::path::Path;
 
 use comfy_table::presets::{NOTHING, UTF8_FULL_CONDENSED};
 use comfy_table::{CellAlignment, ContentArrangement, Table};
@@ -10,6 +11,7 @@ use quorate_api::status::{Checkpoint, Role, ServerState};
 use quorate_api::tokens::Audit;
 use quorate_api::view::{Replica, Standing, View, Viewed};
 use quorate_client::{ClusterStatus, LoggedDelta, MemberStatus};
+use quorate_server::doctor::commands::with_data;
 use quorate_text::shell;
 use reqwest::Url;
 
@@ -25,14 +27,14 @@ const COLUMNS: [&str; 10] =
 const BEFORE_ADDRESSES: usize = 7;
 pub(super) const LOG_COLUMNS: [&str; 6] = ["revision", "time", "session", "principal", "service", "command"];
 
-/// Formats the output of `quorate cluster status`.
-pub(crate) fn render(status: &DetailedStatus) -> String {
-    layout(status, terminal::size().map(|size| size.columns.min(MAX_WIDTH)))
+/// Formats the output of `quorate cluster status`. `node` is the `--data` that its hints need.
+pub(crate) fn render(status: &DetailedStatus, node: Option<&Path>) -> String {
+    layout(status, node, terminal::size().map(|size| size.columns.min(MAX_WIDTH)))
 }
 
 /// Formats the status for a terminal of this width, or for a pipe.
-fn layout(status: &DetailedStatus, width: Option<u16>) -> String {
-    let head = head(status);
+fn layout(status: &DetailedStatus, node: Option<&Path>, width: Option<u16>) -> String {
+    let head = head(status, node);
     // The cluster sorts the servers by node id.
     let mut members: Vec<&MemberStatus> = status.servers.iter().collect();
     members.sort_by_key(|member| (&member.server.name, member.server.node_id));
@@ -77,7 +79,8 @@ pub(super) fn wrapped(text: &str, width: u16) -> String {
 }
 
 /// Returns the facts about the whole cluster.
-fn head(status: &DetailedStatus) -> Table {
+fn head(status: &DetailedStatus, node: Option<&Path>) -> Table {
+    let hint = |text: &str| node.map_or_else(|| text.to_owned(), |dir| with_data(text, dir));
     let mut head = plain_table();
     head.add_row(["cluster", &text(status.cluster_id.as_deref())]);
     head.add_row(["mode", status.mode.as_deref().unwrap_or(NONE)]);
@@ -86,7 +89,7 @@ fn head(status: &DetailedStatus) -> Table {
     head.add_row(["learners", &names(&status.membership.learners)]);
     head.add_row(["state", &state(status)]);
     for server in &status.absent {
-        head.add_row(["absent", &absent(server, status)]);
+        head.add_row(["absent", &hint(&absent(server, status))]);
     }
     if status.servers.iter().filter_map(|member| member.server.url.as_deref()).any(is_exposed) {
         head.add_row(["security", "not secured: anybody who can connect can read and change all data"]);
@@ -100,7 +103,7 @@ fn head(status: &DetailedStatus) -> Table {
         head.add_row(["view", &view(seen, &status.servers)]);
     }
     if status.settled == Some(false) {
-        head.add_row(["next", "`quorate doctor` says what to do"]);
+        head.add_row(["next", &hint("`quorate doctor` says what to do")]);
     }
     head
 }
@@ -109,7 +112,7 @@ fn absent(server: &AbsentServer, status: &ClusterStatus) -> String {
     let (name, former) = (cell(&server.name), if server.member { "" } else { ", no longer a member" });
     let fact = format!("{name} since {:.19} UTC{former}. Start it", utc(server.since_ms));
     match status.primary {
-        Some(_) => format!("{fact}, or retire it: quorate cluster remove {}", shell::last(&name)),
+        Some(_) => format!("{fact}, or retire it: `quorate cluster remove {}`", shell::last(&name)),
         None => fact,
     }
 }
@@ -410,7 +413,7 @@ mod tests {
             "settings": {"target-size": 3}, "view": null
         }))
         .unwrap();
-        let text = layout(&status, None);
+        let text = layout(&status, None, None);
         for part in [
             "S2 (term 3)",
             "c0ffee",
@@ -449,7 +452,7 @@ mod tests {
             }))
             .unwrap();
             for width in [80, 100] {
-                let text = layout(&status, Some(width));
+                let text = layout(&status, None, Some(width));
                 assert!(text.lines().all(|line| line.chars().count() <= width.into()), "{text}");
                 for member in &status.servers {
                     let (url, peer) = (member.server.url.as_ref(), member.server.peer.as_ref());
@@ -476,12 +479,12 @@ mod tests {
             });
             serde_json::from_value(body).unwrap()
         };
-        let text = layout(&status(json!("S1")), None);
+        let text = layout(&status(json!("S1")), Some(Path::new("d1")), None);
         assert_eq!(text.matches("no route to host").count(), 1, "{text}");
         assert!(text.ends_with("\nS2, S3: no route to host"), "{text}");
         assert_eq!(text.matches("S2 (a voter) is not ready").count(), 1, "{text}");
-        assert!(text.contains("quorate cluster remove S4"), "{text}");
-        let text = layout(&status(Value::Null), None);
+        assert!(text.contains("quorate cluster remove S4 --data d1"), "{text}");
+        let text = layout(&status(Value::Null), None, None);
         assert!(text.contains("S4") && !text.contains("cluster remove"), "that needs a primary: {text}");
         assert!(text.contains("unsettled: there is no primary\n"), "{text}");
     }

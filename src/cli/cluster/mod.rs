@@ -327,7 +327,7 @@ fn request(arguments: ClusterArgs, file: Option<&Path>) -> Result<Exit, CliError
     };
     let client = connection.builder().build()?;
     super::log_to_stderr("warn")?;
-    match runtime()?.block_on(perform(&client, &arguments.action)) {
+    match runtime()?.block_on(perform(&client, &arguments.action, connection.node.as_deref())) {
         Ok(printed) => match connection.output().reply(&printed) {
             Ok(_) => {}
             Err(error) if changes => return Err(CliError::unseen(&error)),
@@ -343,7 +343,7 @@ fn report(connection: &Connection, error: Error) -> Result<CliError, CliError> {
     Ok(admin::explain(connection, error))
 }
 
-async fn perform(client: &Client, action: &ClusterAction) -> Result<Printed, Error> {
+async fn perform(client: &Client, action: &ClusterAction, node: Option<&Path>) -> Result<Printed, Error> {
     match action {
         // `run` has handled it.
         ClusterAction::Init(_)
@@ -353,7 +353,7 @@ async fn perform(client: &Client, action: &ClusterAction) -> Result<Printed, Err
         ClusterAction::Ca(CaAction::Rotate { finish }) => authority::replace(client, *finish).await,
         ClusterAction::Status { .. } => {
             let reply = client.detailed_cluster().await?;
-            Ok(Printed::new(status::render(&reply), reply.body))
+            Ok(Printed::new(status::render(&reply, node), reply.body))
         }
         ClusterAction::Version => {
             let reply = client.version().await?;
@@ -436,11 +436,11 @@ fn fragile(voters: usize) -> Option<&'static str> {
     match voters {
         1 => Some(
             "warning: only one voter is left. If it fails, the service stops, and only its disk has the \
-             newest commands. To add a voter: `quorate cluster promote`",
+             newest commands. `quorate doctor` says how to add a voter",
         ),
         2 => Some(
-            "warning: only two voters are left. If either fails, the service stops. To add a voter: \
-             `quorate cluster promote`",
+            "warning: only two voters are left. If either fails, the service stops. `quorate doctor` says \
+             how to add a voter",
         ),
         _ => None,
     }

@@ -23,11 +23,11 @@ pub(super) async fn run(mut live: Live<'_>) -> Result<(), CliError> {
         let failure = result.as_ref().err().map(|error| terminal::line(&error.to_string()));
         let reply = live.check(result)?;
         let screen = terminal::size().filter(|_| !live.connection.json && !config::is_dumb_terminal());
-        let now = now();
+        let (now, node) = (now(), live.connection.node.as_deref());
         let text = match (&reply, screen) {
-            (Some(reply), Some(size)) => frame(&format!("{now}\n{}", status::render(reply)), size),
+            (Some(reply), Some(size)) => frame(&format!("{now}\n{}", status::render(reply, node)), size),
             (Some(reply), None) if live.connection.json => format!("{}\n", reply.body.trim_end()),
-            (Some(reply), None) => format!("{now}\n{}\n\n", status::render(reply)),
+            (Some(reply), None) => format!("{now}\n{}\n\n", status::render(reply, node)),
             // The last status must not stay on the screen as if it were still true.
             (None, Some(size)) => {
                 let text = format!("{now}\nwaiting for the cluster: {}", failure.unwrap_or_default());
