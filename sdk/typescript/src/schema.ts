@@ -991,7 +991,10 @@ export interface components {
              * @description Its wall clock, in milliseconds since 1970.
              */
             time_ms: number;
-            /** @description Whether there is a primary that answers, can commit, and has room on its disk. */
+            /**
+             * @description Whether there is a primary that answers and can commit, and it and a majority of the voters
+             *     have room on their disks.
+             */
             writable: boolean;
             /**
              * Format: int64
@@ -1018,6 +1021,10 @@ export interface components {
              *     `POST /v1/cluster/dev` does not exist.
              */
             dev: components["schemas"]["DevProcess"][] | null;
+            /** @description The servers that are missing, including those that the manager has replaced; absent if there are none. */
+            absent?: components["schemas"]["AbsentServer"][];
+            /** @description The version and the memory of each member; absent up to release 0.3.0. */
+            processes?: components["schemas"]["ServerProcess"][];
         };
         /** @description The answer to `GET /v1/status`. */
         OwnStatus: {
@@ -1232,6 +1239,36 @@ export interface components {
          * @enum {string}
          */
         Role: "primary" | "backup" | "learner" | "witness" | "removed";
+        /** @description The answer to `GET /v1/cluster/memory`. A value is absent if it is not known. */
+        ServerMemory: {
+            /**
+             * Format: uint64
+             * @description The resident memory of the server's process, without the page cache.
+             */
+            memory_bytes: number | null;
+            /**
+             * Format: uint64
+             * @description The memory of the machine, or the limit of the process's cgroup if that is lower.
+             */
+            memory_limit_bytes: number | null;
+        };
+        /** @description The process of a member. */
+        ServerProcess: {
+            /** @description The server's name. */
+            name: string;
+            /** @description The version of its program, such as `0.3.0`; absent if it does not answer. */
+            version: string | null;
+            /**
+             * Format: uint64
+             * @description The resident memory of the server's process, without the page cache.
+             */
+            memory_bytes: number | null;
+            /**
+             * Format: uint64
+             * @description The memory of the machine, or the limit of the process's cgroup if that is lower.
+             */
+            memory_limit_bytes: number | null;
+        };
         /**
          * @description The condition of a server.
          *
@@ -1543,6 +1580,11 @@ export interface components {
              * @description When the token expires, in milliseconds since 1970; absent if it does not.
              */
             expires_ms: number | null;
+            /**
+             * @description Whether the token is from `quorate node dashboard`; absent if false. Such a token has no name and
+             *     no permissions, and shows only the health and the events of the cluster.
+             */
+            diagnosis_only?: boolean;
         };
         /** @description A counter in the answer to the query `list`. */
         "counter.Row": {
