@@ -9,6 +9,8 @@
 //! - A failed look-up removes no address.
 //!
 //! An address may therefore be stale, and callers must check who answers there.
+//!
+//! This crate is internal to Quorate, and its API can change in any release.
 
 pub mod hosts;
 #[cfg(feature = "http")]
