@@ -71,7 +71,7 @@ const CODES: &[(&str, &[u16], &str)] = &[
         &[504],
         "The command was applied, but has fewer copies than the request asks for.",
     ),
-    (code::DISK_FULL, &[507], "The free space on the primary's disk is below its reserve."),
+    (code::DISK_FULL, &[507], "The primary, or too many voters, are below their disk reserve."),
 ];
 
 /// Adds the codes to the schema of `Problem`.
