@@ -336,6 +336,20 @@ fn the_bytes_of_the_reserve_for_locks_never_change() {
     check("reserve", &applied_and_restored(vec![finalize, system(limit), lease]));
 }
 
+#[test]
+fn the_bytes_of_an_unfinished_sweep_never_change() {
+    let many =
+        |count, line: &str| (0..count).flat_map(|n: u32| parse(&line.replace('N', &n.to_string()))).collect();
+    let entries = [
+        parse(r#"1 locks/create_lease {"ttl_ms":600000}"#),
+        many(200, r#"1 locks/acquire {"name":"N","lease":1}"#),
+        many(600, r#"1 keys/set {"counter":"N","value":1,"lease":1}"#),
+        parse(r#"1 locks/revoke_lease {"lease":1}"#),
+        vec![system(SystemCommand::Tick)],
+    ];
+    check("sweep", &applied_with_new_tables(entries.into_iter()));
+}
+
 /// Shows the first row of each table when it appears, because some tables are empty again later.
 fn applied_with_new_tables(entries: impl Iterator<Item = Vec<Command>>) -> String {
     let (mut replicas, mut text, mut tables) = (Replicas::new(registry()), String::new(), BTreeSet::new());
