@@ -20,11 +20,13 @@ pub(crate) struct CliError {
     pub(crate) message: String,
     /// Whether no server was found, so that other commands would fail, too.
     pub(crate) no_server: bool,
+    /// Whether no server has sent a reply, and the request has had no effect.
+    pub(crate) unanswered: bool,
 }
 
 impl CliError {
     pub(crate) fn new(exit: Exit, cause: impl Display) -> Self {
-        Self { exit, message: cause.to_string(), no_server: false }
+        Self { exit, message: cause.to_string(), no_server: false, unanswered: false }
     }
 
     pub(crate) fn failed(cause: impl Display) -> Self {
@@ -48,7 +50,8 @@ impl CliError {
 impl From<Error> for CliError {
     fn from(error: Error) -> Self {
         let exit = if error.is_unknown() { Exit::Unknown } else { Exit::Failed };
-        Self { no_server: error.finds_no_server(), ..Self::new(exit, &error) }
+        let unanswered = matches!(&error, Error::NotApplied(failure) if failure.code.is_none());
+        Self { no_server: error.finds_no_server(), unanswered, ..Self::new(exit, &error) }
     }
 }
 

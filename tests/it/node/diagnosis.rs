@@ -67,3 +67,17 @@ async fn each_stage_of_an_outage_has_one_finding_and_the_survivor_has_a_login() 
         assert!(error.contains(&start) && !error.contains("dev up"), "{error}");
     }
 }
+
+#[tokio::test]
+async fn no_hint_says_to_start_a_node_that_runs() {
+    let machine = Machine::first("a").await;
+    // After this, the server ends at each start.
+    fs::remove_file(machine.data.join("state")).unwrap();
+    machine.kill_server();
+    until("a hint without a command", async || {
+        let run = machine.admin(&["cluster", "status", "--timeout=200ms"]).await;
+        let hint = run.stderr.split_once("next:").map(|(_, hint)| hint);
+        if hint.is_some_and(|hint| !hint.contains("`quorate")) { Ok(()) } else { Err(format!("{run:?}")) }
+    })
+    .await;
+}

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
+use crate::node::machine::Machine;
 use crate::support::cli::quorate;
 use crate::support::http::Reply;
 use crate::support::load::Load;
@@ -387,4 +388,17 @@ async fn the_doctor_finds_a_disk_with_few_inodes() {
             if findings.contains("inodes are free") { Ok(()) } else { Err(findings) }
         })
         .await;
+}
+
+#[tokio::test]
+#[ignore = "needs root, loop devices and mkfs.ext4"]
+async fn without_any_server_the_hints_name_the_full_disk_of_the_node() {
+    let (disk, mut machine) = (small_disk(), Machine::new("a"));
+    machine.data = disk.path().join("data");
+    machine.init().await.expect(0);
+    disk.fill(MIB);
+    for words in [&["doctor", "--timeout=200ms"][..], &["cluster", "status", "--timeout=200ms"]] {
+        let error = machine.admin(words).await.expect(1).stderr;
+        assert!(error.contains(&format!("`df -h {}`", machine.data.display())), "{error}");
+    }
 }
