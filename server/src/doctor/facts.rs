@@ -95,9 +95,18 @@ impl Facts {
         voters.iter().filter(|name| counts(name)).count() > voters.len() / 2
     }
 
-    /// Whether a command that changes the cluster can succeed now. A server may still name a primary that
-    /// has just failed.
+    /// Why a member is not ready, if it is not.
+    pub(super) fn reason(&self, name: &str) -> Option<&str> {
+        self.cluster.servers.iter().find(|member| member.name == name)?.reason.as_deref()
+    }
+
+    /// Whether a command that changes the cluster can succeed now.
     pub(super) fn can_commit(&self) -> bool {
+        self.has_quorum() && self.cluster.primary.as_ref().is_some_and(|name| self.reason(name).is_none())
+    }
+
+    /// Whether the primary and a majority answer. A server may still name a primary that has just failed.
+    pub(super) fn has_quorum(&self) -> bool {
         self.cluster.primary.as_ref().is_some_and(|primary| self.answers(primary))
             && self.is_majority(|name| self.answers(name))
     }

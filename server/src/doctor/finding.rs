@@ -73,7 +73,7 @@ pub(super) const HELD: Kind = Kind {
 
 pub(super) const CUT_OFF: Kind = Kind {
     title: "some connections of {names} fail",
-    cause: "The server runs. The network or a firewall blocks a port, the server advertises a wrong \
+    cause: "The server runs. The network or a firewall blocks a port, DNS or the server gives a wrong \
             address, or it is still starting.",
     ..SILENT
 };
@@ -101,6 +101,12 @@ pub(super) const FULL_DISK: Kind = Kind {
     cause: "The free space is below the server's reserve, so it refuses new data.",
     fix: "Free some space on {names}, but delete no file in the data directory. The server then resumes by \
             itself.",
+};
+
+pub(super) const NO_ROOM_TO_CATCH_UP: Kind = Kind {
+    title: "the server is behind on {names}, and its disk is nearly full",
+    cause: "To catch up from a snapshot, a server needs room for twice the data, above its reserve.",
+    ..FULL_DISK
 };
 
 pub(super) const CLOCK_OFFSET: Kind = Kind {
@@ -214,7 +220,7 @@ pub(super) const LOW_MEMORY: Kind = Kind {
 pub(super) const STATE_SIZE: Kind = Kind {
     code: "state_size",
     severity: Severity::Warning,
-    title: "the data is near max-state-size",
+    title: "the data is near or beyond max-state-size",
     cause: "At the limit, the cluster refuses writes that add data. Reads and deletions still work.",
     fix: "Delete data. If the servers have enough memory: `quorate cluster set max-state-size SIZE`",
 };

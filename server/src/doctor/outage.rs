@@ -176,7 +176,9 @@ impl<'a> Outage<'a> {
         let (facts, machines) = (self.facts, list(names));
         let relaunches = facts.cluster.settings.get("restart").is_none_or(|policy| policy != "never");
         match (fault, facts.has_nodes()) {
-            (Fault::Silent, true) => format!("Start the node on {machines}. If it runs, check the network."),
+            (Fault::Silent, true) => {
+                format!("Start the node on {machines}. If it runs, check the network and DNS.")
+            }
             (Fault::Silent, false) => format!("Start {machines}, or check the network and --peer-advertise."),
             (Fault::Down, true) if relaunches => format!(
                 "The node on {machines} relaunches its server, and kills one that hangs for 60 s. If the \
@@ -196,7 +198,9 @@ impl<'a> Outage<'a> {
             }
             (Fault::CutOff, has_nodes) => {
                 let flags = if has_nodes { "--host" } else { "--advertise and --peer-advertise" };
-                format!("Check the network and the firewall of {machines}, and the address in {flags}.")
+                format!(
+                    "Check the network, the DNS record and the firewall of {machines}, and the address in {flags}."
+                )
             }
         }
     }

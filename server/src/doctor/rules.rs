@@ -43,26 +43,38 @@ impl Facts {
             self.each(|server| rule(server).filter(|_| !full.contains_key(&*server.name)))
         };
         let slow = unless_full(slow_disk);
-        let free_space = |dir: &Path| format!("df -h {}", shell::path(dir));
+        let (stuck, low): (Observations<'_>, _) = unless_full(low_resources)
+            .into_iter()
+            .partition(|(name, _)| self.may_lack_room_to_catch_up(name));
+        let lacks_inodes =
+            self.checkups().any(|server| server.inodes_free.is_some_and(|free| free < MIN_INODES));
+        let columns = if lacks_inodes { " --output=avail,iavail" } else { "" };
+        let free_space = |dir: &Path| format!("df -h{columns} {}", shell::path(dir));
         // In cluster version 1, servers that differ only in the texts of refusals converge by themselves.
         let is_final = self.no_majority() && self.version.version >= FIRST_RELEASE;
         let hashes_differ = if is_final { finding::NO_MAJORITY } else { finding::HASHES_DIFFER };
 
         let mut findings = outage.findings();
         findings.extend(self.with_commands(finding::FULL_DISK, &full, free_space));
+        findings.extend(self.with_commands(finding::NO_ROOM_TO_CATCH_UP, &stuck, free_space));
         findings.extend(hashes_differ.given(self.hashes_differ()));
         findings.extend(self.supervision(&outage));
+        if self.has_quorum() {
+            let is_faulty = |name: &str| {
+                outage.includes(name) || [&full, &slow, &stuck].iter().any(|it| it.contains_key(name))
+            };
+            // Without a healthy majority, the other servers only wait for the faulty ones.
+            let all_wait = !self.can_commit() && !self.is_majority(|name| !is_faulty(name));
+            findings.extend(finding::NOT_READY.on(&self.not_ready(|name| all_wait || is_faulty(name))));
+        }
         if self.can_commit() {
-            let is_explained =
-                |name: &str| outage.includes(name) || full.contains_key(name) || slow.contains_key(name);
-            findings.extend(finding::NOT_READY.on(&self.not_ready(is_explained)));
             findings.extend(self.redundancy(&outage, !findings.is_empty()));
         }
         let risks = [
             finding::BACKUP_DESTINATION.on(&unless_full(|server| server.backup_error.clone())),
             finding::CERTIFICATE.on(&unless_full(certificate)),
             finding::HTTP_CERTIFICATE.on(&self.each_report(http_certificate)),
-            self.with_commands(finding::LOW_RESOURCES, &unless_full(low_resources), free_space),
+            self.with_commands(finding::LOW_RESOURCES, &low, free_space),
             finding::SLOW_DISK.on(&slow),
             self.clock_offsets(),
             self.either(finding::TIMEOUTS, finding::TIMEOUTS_OF_NODES).given(self.timeouts()),
@@ -200,6 +212,17 @@ impl Facts {
         Some(self.for_dev(self.either(finding::NOT_SETTLED, finding::NOT_SETTLED_NODES).given(evidence)?))
     }
 
+    /// Whether a follower is behind, with little disk space.
+    fn may_lack_room_to_catch_up(&self, name: &str) -> bool {
+        let is_tight =
+            |it: &Checkup| it.disk_free.is_some_and(|free| free < it.disk_reserve + MIN_BYTES_ABOVE_RESERVE);
+        let newest = self.servers().filter_map(|server| server.revision).max();
+        self.has_quorum()
+            && self.reason(name).is_some()
+            && self.servers().any(|server| server.name == name && server.revision < newest)
+            && self.checkups().any(|server| server.name == name && is_tight(server))
+    }
+
     fn full_disks(&self) -> Observations<'_> {
         let reported = self.servers().filter(|server| server.disk_low == Some(true));
         let mut full: Observations<'_> = reported
@@ -275,7 +298,14 @@ impl Facts {
                 unwatched.insert(own, "its global fault detector does not answer".to_owned());
             }
         }
-        unwatched.retain(|name, _| !outage.includes(name));
+        // A node announces its detectors only after its server has caught up.
+        let is_joining = |name: &str| {
+            self.has_nodes()
+                && self.viewed(name).is_none()
+                && !self.votes(name)
+                && self.reason(name).is_some()
+        };
+        unwatched.retain(|name, _| !outage.includes(name) && !is_joining(name));
         if self.has_nodes() {
             return Vec::from_iter(self.with_commands(finding::NO_NODE, &unwatched, start_node));
         }

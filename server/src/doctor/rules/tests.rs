@@ -61,7 +61,12 @@ fn a_finding_appears_only_beyond_its_limit() {
 
 /// Returns the only finding of three nodes that are not settled, as S1 sees them.
 fn among_nodes(change: impl FnOnce(&mut Facts)) -> Finding {
-    let found = findings(|facts| {
+    let [finding] = <[_; 1]>::try_from(all_among_nodes(change)).unwrap();
+    finding
+}
+
+fn all_among_nodes(change: impl FnOnce(&mut Facts)) -> Vec<Finding> {
+    findings(|facts| {
         let seen = |name: &str| {
             json!({"name": name, "lfd": "L", "lfd_url": "http://l", "url": "http://s", "state": "alive",
                 "incarnation": 3, "held": false, "lfd_silent": false, "since_ms": 9,
@@ -82,9 +87,7 @@ fn among_nodes(change: impl FnOnce(&mut Facts)) -> Finding {
         (facts.server, facts.cluster.settled) = (Some("S1".to_owned()), Some(false));
         facts.cluster.settings.insert("target-size".to_owned(), "3".to_owned());
         change(facts);
-    });
-    let [finding] = <[_; 1]>::try_from(found).unwrap();
-    finding
+    })
 }
 
 fn seen(facts: &mut Facts, server: usize) -> &mut Viewed {
@@ -146,6 +149,43 @@ fn each_fault_of_a_machine_gives_one_finding_with_its_name_and_its_command() {
         }),
     ];
     assert!(!offers_removal.contains(&true), "{offers_removal:?}");
+}
+
+fn refuse_a_snapshot(facts: &mut Facts) {
+    let (member, checkup) = (&mut facts.cluster.servers[2], &mut facts.reports[2].checkup);
+    (member.server.revision, member.reason) = (Some(1), Some("behind".to_owned()));
+    (checkup.disk_free, checkup.disk_reserve) = (Some(300 << 20), 256 << 20);
+}
+
+#[test]
+fn a_joining_server_without_room_for_a_snapshot_is_one_finding() {
+    let found = among_nodes(|facts| {
+        refuse_a_snapshot(facts);
+        facts.cluster.membership.voters = vec!["S1".to_owned()];
+        facts.cluster.settings.clear();
+        facts.cluster.view.as_mut().unwrap().members.pop();
+    });
+    assert_eq!((&*found.code, found.severity), ("low_resources", Severity::Error));
+}
+
+#[test]
+fn a_primary_that_waits_for_faulty_voters_is_no_finding_and_no_fix_needs_a_commit() {
+    let found = all_among_nodes(|facts| {
+        refuse_a_snapshot(facts);
+        power_off(facts, 1);
+        facts.cluster.servers[0].reason = Some("cannot commit".to_owned());
+    });
+    assert_eq!(Vec::from_iter(found.iter().map(|found| &found.code)), ["unreachable", "low_resources"]);
+    assert!(!found[0].fix.contains("`quorate"), "{}", found[0]);
+}
+
+#[test]
+fn the_command_for_a_lack_of_inodes_shows_them() {
+    let found = among_nodes(|facts| {
+        let checkup = &mut facts.reports[2].checkup;
+        (checkup.disk_free, checkup.inodes_free) = (Some(1 << 40), Some(0));
+    });
+    assert_eq!(found.commands, ["df -h --output=avail,iavail /S3  # on S3"]);
 }
 
 #[test]
