@@ -45,6 +45,7 @@ impl LowDisk {
         let (core, disk) = (&self.core, &self.admission.disk);
         loop {
             core.pace(DISK_POLL).await;
+            disk.note_stall(disk.is_near_reserve() && self.primary_is_stalled().await);
             if !core.is_leader() && !disk.is_low() {
                 disk.note_quorum(false);
                 continue;
@@ -66,6 +67,15 @@ impl LowDisk {
                 self.leave(&with_room, &low).await;
             }
         }
+    }
+
+    async fn primary_is_stalled(&self) -> bool {
+        if self.core.is_leader() {
+            return self.admission.check_commits().is_err();
+        }
+        let Some(id) = self.core.leader() else { return false };
+        let Some(info) = self.core.member(id) else { return false };
+        self.lanes.status(id, &info).await.is_ok_and(|status| !status.ready)
     }
 
     async fn ask(&self, id: NodeId) -> Report {

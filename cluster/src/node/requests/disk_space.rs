@@ -36,13 +36,22 @@ pub(crate) struct DiskSpace {
     allowance_used: AtomicU64,
     /// Whether no quorum can commit without a server whose disk is low.
     quorum_is_low: AtomicBool,
+    /// Whether the primary cannot commit. Its quorum may be waiting for a snapshot.
+    is_stalled: AtomicBool,
 }
 
 impl DiskSpace {
     pub(crate) fn new(state: State, reserve: u64) -> Self {
-        let (promised, allowance_used, quorum_is_low) = Default::default();
-        let space =
-            Self { state, reserve, free: AtomicU64::new(u64::MAX), promised, allowance_used, quorum_is_low };
+        let (promised, allowance_used, quorum_is_low, is_stalled) = Default::default();
+        let space = Self {
+            state,
+            reserve,
+            free: AtomicU64::new(u64::MAX),
+            promised,
+            allowance_used,
+            quorum_is_low,
+            is_stalled,
+        };
         space.look();
         space
     }
@@ -69,7 +78,9 @@ impl DiskSpace {
             self.allowance_used.store(0, Ordering::Relaxed);
         }
         // A snapshot must not cause a shortage, but it can end one: a follower may need it to get deletes.
-        self.state.keep_free(if free < reserve { self.floor().max(free / 2) } else { reserve });
+        // It can also end an outage, which is worse than a shortage.
+        let is_remedy = free < reserve || self.is_stalled.load(Ordering::Relaxed);
+        self.state.keep_free(if is_remedy { (free / 2).clamp(self.floor(), reserve) } else { reserve });
     }
 
     /// Free space at the last check, in bytes.
@@ -105,6 +116,16 @@ impl DiskSpace {
         if !self.quorum_is_low.swap(quorum_is_low, Ordering::Relaxed) && quorum_is_low && !self.is_low() {
             tracing::warn!("disks of other voters almost full, rejecting writes");
         }
+    }
+
+    /// Whether a stall would give snapshots more room.
+    pub(crate) fn is_near_reserve(&self) -> bool {
+        !self.is_low() && self.free() / 2 < self.reserve
+    }
+
+    /// Records whether the primary cannot commit. Snapshots may then use a part of the reserve.
+    pub(crate) fn note_stall(&self, is_stalled: bool) {
+        self.is_stalled.store(is_stalled, Ordering::Relaxed);
     }
 
     /// Whether this server, as the primary, accepts only remedies.
