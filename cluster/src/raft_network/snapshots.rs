@@ -55,6 +55,9 @@ impl Link {
         static TRANSFERS: AtomicU64 = AtomicU64::new(1);
         let unreadable =
             |e: std::io::Error| Unreachable::from_string(format!("cannot provide a snapshot: {e}"));
+        // A dead voter stays a member. Without this question, each retry would write all rows for it.
+        let lane = Lane::to(self.endpoint.clone());
+        self.offer(&lane, 0).await?;
         let written = state.snapshot_file().await;
         if let Err(e) = &written
             && e.kind() == io::ErrorKind::StorageFull
@@ -68,7 +71,6 @@ impl Link {
         let opening =
             blocking.run(move || fs.open(&opened, Open::READ).and_then(|file| Ok((file.size()?, file))));
         let (size, mut file) = opening.await.flatten().map_err(unreadable)?;
-        let lane = Lane::to(self.endpoint.clone());
         self.offer(&lane, size).await?;
         tracing::info!(to = self.target, revision = meta.revision, bytes = size, "sending snapshot");
         // The node id keeps transfers from different primaries apart.

@@ -89,11 +89,12 @@ async fn a_nearly_full_follower_takes_large_writes_only_when_the_quorum_needs_it
     cluster.finish().await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_small_snapshot_passes_between_low_disks() {
+/// Like [`start`]. The last server is down, and needs a snapshot with 1 MiB and 150 hits.
+async fn start_with_a_server_behind() -> (Cluster, Vec<String>) {
     let (cluster, names) = start(3).await;
     let (primary, last) = (cluster.node(&names[0]), cluster.status(&names[2]).last_log);
     cluster.kill(&names[2]).await;
+    put_mib(&primary).await;
     for _ in 0..150 {
         await_writes(&primary).await;
     }
@@ -101,6 +102,46 @@ async fn a_small_snapshot_passes_between_low_disks() {
         primary.state().log().purged().is_some_and(|id| id.index > last + 5)
     })
     .await;
+    (cluster, names)
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_primary_writes_no_snapshot_for_a_dead_voter() {
+    let (cluster, names) = start_with_a_server_behind().await;
+    sleep(20 * SECOND).await;
+    let state = cluster.node(&names[0]).state().clone();
+    assert_eq!(state.fs().names(&state.snapshots_dir()).into_iter().flatten().count(), 0);
+    cluster.start(&names[2]).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_uses_the_reserve_only_when_the_quorum_needs_it() {
+    // The sender, and then the receiver.
+    for tight in [0, 2] {
+        let (cluster, names) = start_with_a_server_behind().await;
+        // The second round makes up for what the log has given back.
+        for _ in 0..2 {
+            cluster.disk(&names[tight]).sim().set_free(Some(RESERVE + MIB / 2));
+            sleep(10 * SECOND).await;
+        }
+        cluster.start(&names[2]).await;
+        sleep(20 * SECOND).await;
+        assert!(cluster.status(&names[2]).last_log < 150, "server {tight} has used its reserve");
+        cluster.kill(&names[1]).await;
+        eventually("a remedy is committed", async || {
+            cluster.node(&names[0]).propose(tally::plan(0, 0), within(1000)).await.is_ok()
+        })
+        .await;
+        cluster.disk(&names[tight]).sim().set_free(None);
+        cluster.start(&names[1]).await;
+        cluster.finish().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_snapshot_passes_between_low_disks() {
+    let (cluster, names) = start_with_a_server_behind().await;
     names.iter().for_each(|name| cluster.disk(name).sim().set_free(Some(20 * MIB)));
     cluster.start(&names[2]).await;
     eventually("it catches up", async || tally::held(&cluster.node(&names[2]), "hits") == 150).await;
