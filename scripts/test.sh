@@ -50,7 +50,7 @@ finish() {
 
 has_python_tools() { [[ -d $TOOLS/modules ]]; }
 has_typescript_tools() { command -v npm >/dev/null && [[ -d sdk/typescript/node_modules ]]; }
-has_dashboard_tools() { has_typescript_tools && [[ -d dashboard/node_modules ]]; }
+has_dashboard_tools() { has_typescript_tools && [[ -d server/dashboard/node_modules ]]; }
 readonly NO_PYTHON="pip could not install the packages for that. They need Python 3.10 or later."
 readonly NO_NODE="npm could not install the packages for that. They need Node 20.19 or later."
 
@@ -120,8 +120,8 @@ check_javascript() {
     if has_dashboard_tools && command -v eslint >/dev/null; then
         eslint --config tests/it/redis/eslint.config.js tests/it/redis tests/it/clients
         npm run --silent --prefix sdk/typescript lint
-        npm run --silent --prefix dashboard lint
-        npm run --silent --prefix dashboard check-built
+        npm run --silent --prefix server/dashboard lint
+        npm run --silent --prefix server/dashboard check-built
     else
         skip "JavaScript and TypeScript were not checked: $NO_NODE"
     fi
@@ -182,7 +182,7 @@ test_clients() {
 
     step "the dashboard in a browser"
     if has_dashboard_tools && command -v chromium >/dev/null; then
-        npm test --silent --prefix dashboard
+        npm test --silent --prefix server/dashboard
     else
         skip "the dashboard's tests need chromium, and the packages from npm."
     fi

@@ -31,5 +31,5 @@ install_tools() {
         tests/it/{redis/libraries,hostile}/requirements.txt
     install_into "$TOOLS/node_modules" npm_install tests/it/redis/libraries/package.json
     install_into sdk/typescript/node_modules npm_ci sdk/typescript/package-lock.json
-    install_into dashboard/node_modules npm_ci dashboard/package-lock.json
+    install_into server/dashboard/node_modules npm_ci server/dashboard/package-lock.json
 }

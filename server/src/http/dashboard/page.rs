@@ -1,4 +1,4 @@
-//! Serves the files of the dashboard. `dashboard/` in the repository builds them into `server/ui/`.
+//! Serves the files of the dashboard. `server/dashboard/` in the repository builds them into `server/ui/`.
 //!
 //! They contain no data, so they need no token.
 

@@ -28,7 +28,7 @@ export default defineConfig({
     plugins: [checkOutput],
     resolve: { tsconfigPaths: true },
     build: {
-        outDir: "../server/ui",
+        outDir: "../ui",
         emptyOutDir: true,
         modulePreload: false,
         // These browsers know `light-dark()` and `AbortSignal.any`.

@@ -7,7 +7,7 @@ import { dirname, join, resolve } from "node:path";
 import { promisify } from "node:util";
 
 export const BINARY = resolve(
-    process.env.QUORATE_BIN ?? join(import.meta.dirname, "../../target/debug/quorate"),
+    process.env.QUORATE_BIN ?? join(import.meta.dirname, "../../../target/debug/quorate"),
 );
 const KEYS = ".local/state/quorate/dev/keys";
 export const FIRST_PORT = Number(process.env.DASHBOARD_TEST_PORT ?? 23_000);

@@ -9,7 +9,7 @@ use test_each_file::test_each_path;
 
 use crate::{error, on_large_stack, run, script};
 
-test_each_path! { in "redis/lua/tests/testdata" as golden => run_golden }
+test_each_path! { in "lib/lua/tests/testdata" as golden => run_golden }
 
 fn run_golden(path: &Path) {
     on_large_stack(|| goldenscript::run(&mut Runner(Sandbox::new(Limits::default())), path).unwrap());
