@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Sets up a secured cluster on three simulated machines, with the commands of the book's chapter
-# "Security". Then it kills servers, cuts the network, replaces a disk, revokes a token, recovers the
-# administrator's access and begins to replace the authority. A client adds to a counter meanwhile.
+# "Without nodes". Then it kills servers, cuts the network, replaces a disk, revokes a token, recovers
+# the administrator's access and begins to replace the authority. A client adds to a counter meanwhile.
 #
 # Needs root, `ip` and `unshare`. The machines are network namespaces without a connection to any
 # other network. Exit codes: 0 passed, 1 failed.
@@ -15,7 +15,7 @@ BEGUN=$(now_ms)
 
 # Prints the commands of the book's section "Set up three machines", one on each line.
 book_commands() {
-    sed -n '/^## Set up three machines/,/^## /p' "$ROOT/docs/book/src/operations/security.md" |
+    sed -n '/^## Set up three machines/,/^## /p' "$ROOT/docs/book/src/operations/separate-processes.md" |
         sed ':a; /\\$/{N; s/\\\n *//; ba}' | sed -n 's/^\$ \(quorate .*\)/\1/p'
 }
 

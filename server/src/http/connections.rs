@@ -27,7 +27,7 @@ use super::{App, dispatch, renewals};
 use crate::pipeline::Afterwards;
 
 /// The maximum. It is lower if the system allows few open files
-/// (docs/book/src/reference/configuration.md).
+/// (docs/book/src/reference/limits.md).
 pub(super) const LIMITS: Limits = Limits { port: "http", slots: 14_304, spare: 32, silence: 60, stall: 20 };
 /// A new connection loses its cover after this time without a probe. Each covered task makes a takeover
 /// slower.

@@ -1,4 +1,4 @@
-//! The commands of the book's chapter "Security", on three simulated machines.
+//! The commands of the book's chapter "Without nodes", on three simulated machines.
 
 use crate::operations::run_scenario;
 
