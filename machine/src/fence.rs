@@ -9,7 +9,7 @@ use quorate_service::tables::{Damage, Rows};
 use crate::Machine;
 
 /// The service that grants locks.
-pub(super) const LOCKS_SERVICE: &str = "quorate-locks";
+pub const LOCKS_SERVICE: &str = "quorate-locks";
 
 /// The key of the refusal. The text is not part of the state.
 const FENCED: &str = "fenced.not_held";

@@ -68,6 +68,7 @@ pub use self::apply::{passes_low_disk, passes_overload, supports};
 use self::budget::Budget;
 pub use self::checkpoints::{Checkpoint, Interval};
 pub use self::events::{Compacted, MAX_EVENTS};
+pub use self::fence::LOCKS_SERVICE;
 pub use self::last_events::EventFilter;
 use self::owners::Owners;
 pub use self::reader::{QueryError, Reader};

@@ -57,6 +57,17 @@ async fn below_the_reserve_http_clients_delete_renew_and_administer() {
 }
 
 #[tokio::test]
+async fn below_the_reserve_only_a_limited_number_of_claims_pass() {
+    let plain = Secured::plain(coordinating).await.below_reserve(coordinating).await;
+    let token = plain.acquire("", "x").await;
+    let claims = vec![json!({ "locks": { "acquire": { "name": "x" } } }); 2_500];
+    for status in [200, 200, 200, 200, 507] {
+        assert_eq!(plain.ask("", "POST", "/v1/batch", json!(claims)).await.0, status);
+    }
+    plain.post("", "/v1/locks/release", json!({ "name": "x", "token": token })).await;
+}
+
+#[tokio::test]
 async fn below_the_reserve_redis_clients_delete_and_renew() {
     let address = free_address();
     let plain = Secured::plain(|builder| coordinating(builder).redis_listen(&address)).await;

@@ -191,6 +191,7 @@ async fn a_cluster_that_has_filled_its_disk_frees_itself() {
     mount.fill(RESERVE - 8 * MIB);
     check_problem(&until_refused(&cluster, "S1").await);
     quorate(["client", "register", "delete", "--name", "r0", "--servers", &url]).await.expect(0);
+    quorate(["lock", "run", "clean-up", "--servers", &url, "--", "true"]).await.expect(0);
     quorate(["jobs", "purge", "--queue", "mails", "--servers", &url]).await.expect(0);
     let deletes = (1..64).map(|n| json!({"register": {"delete": {"name": format!("r{n}")}}})).collect();
     post("batch", deletes).await;

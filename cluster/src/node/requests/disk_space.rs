@@ -1,6 +1,7 @@
 //! Decides what a server accepts while disks are short of space.
 //!
 //! The reserve exists for the *remedies*: deletes, ticks, renewals and the like ([`passes_low_disk`]).
+//! A job that cleans up may need a lock, so a primary also accepts [`MAX_CLAIMS`] new ones.
 //!
 //! | free space | a primary accepts | a follower accepts |
 //! |---|---|---|
@@ -11,7 +12,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_machine::delta::{Command, EntryReader};
-use quorate_machine::passes_low_disk;
+use quorate_machine::{LOCKS_SERVICE, passes_low_disk};
 use quorate_storage::state_machine::State;
 
 use crate::error::{Code, NodeError};
@@ -22,6 +23,8 @@ pub(crate) const FLOOR: u64 = 8 << 20;
 /// Below half of the reserve, a follower gives this fraction of its free space to other commands than
 /// remedies. Entries arrive in order, so a single write would otherwise keep all later deletes away.
 const ALLOWANCE_FRACTION: u64 = 16;
+/// The new claims and leases that a primary accepts during one shortage.
+const MAX_CLAIMS: u64 = 10_000;
 
 /// The free disk space here, and whether it is low on the other voters.
 pub(crate) struct DiskSpace {
@@ -34,6 +37,8 @@ pub(crate) struct DiskSpace {
     promised: AtomicU64,
     /// The bytes of entries that have used the allowance.
     allowance_used: AtomicU64,
+    /// How many of [`MAX_CLAIMS`] are used.
+    claims: AtomicU64,
     /// Whether no quorum can commit without a server whose disk is low.
     quorum_is_low: AtomicBool,
     /// Whether the primary cannot commit. Its quorum may be waiting for a snapshot.
@@ -42,13 +47,14 @@ pub(crate) struct DiskSpace {
 
 impl DiskSpace {
     pub(crate) fn new(state: State, reserve: u64) -> Self {
-        let (promised, allowance_used, quorum_is_low, is_stalled) = Default::default();
+        let (promised, allowance_used, claims, quorum_is_low, is_stalled) = Default::default();
         let space = Self {
             state,
             reserve,
             free: AtomicU64::new(u64::MAX),
             promised,
             allowance_used,
+            claims,
             quorum_is_low,
             is_stalled,
         };
@@ -76,6 +82,9 @@ impl DiskSpace {
             self.promised.store(self.state.dirty_bytes().unwrap_or(0) as u64, Ordering::Relaxed);
         } else {
             self.allowance_used.store(0, Ordering::Relaxed);
+        }
+        if !self.is_short() {
+            self.claims.store(0, Ordering::Relaxed);
         }
         // A snapshot must not cause a shortage, but it can end one: a follower may need it to get deletes.
         // It can also end an outage, which is worse than a shortage.
@@ -135,8 +144,20 @@ impl DiskSpace {
 
     /// Whether all commands are remedies. This decodes them, so ask only in a shortage.
     pub(crate) fn are_remedies<'a>(&self, commands: impl IntoIterator<Item = &'a Command>) -> bool {
-        let registry = self.state.registry();
-        commands.into_iter().all(|command| passes_low_disk(registry, &command.service, &command.body))
+        let takes_claims = self.claims.load(Ordering::Relaxed) < MAX_CLAIMS;
+        commands.into_iter().all(|it| takes_claims && it.service == LOCKS_SERVICE || self.always_passes(it))
+    }
+
+    /// Counts the new claims and leases among the commands that the primary has accepted.
+    pub(crate) fn count_claims<'a>(&self, commands: impl IntoIterator<Item = &'a Command>) {
+        if self.is_short() {
+            let claims = commands.into_iter().filter(|command| !self.always_passes(command)).count();
+            self.claims.fetch_add(claims as u64, Ordering::Relaxed);
+        }
+    }
+
+    fn always_passes(&self, command: &Command) -> bool {
+        passes_low_disk(self.state.registry(), &command.service, &command.body)
     }
 
     /// Whether a follower that [is nearly full](Self::is_nearly_full) accepts these new entries.
