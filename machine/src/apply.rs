@@ -440,7 +440,9 @@ pub fn passes_low_disk(registry: &Registry, service: &str, body: &[u8]) -> bool 
     match service {
         SESSION_SERVICE | ACCESS_SERVICE => true,
         SYSTEM_SERVICE => !matches!(codec::decode(body), Ok(SystemCommand::Finalize(_))),
-        name => registry.get(name).is_some_and(|service| service.passes_low_disk(body)),
+        name => registry.get(name).is_some_and(|service| {
+            service.frees_space(body) || service.runs_when_full(body) || service.passes_overload(body)
+        }),
     }
 }
 

@@ -61,11 +61,10 @@ impl Machine {
         }
         let fits_reserve = reserve_used
             .is_some_and(|used| service.name() == LOCKS_SERVICE && used <= state_size::reserve(limit));
-        if is_beyond
-            && growth.total > 0
-            && !fits_reserve
-            && call.command.is_some_and(|body| !service.runs_when_full(body))
-        {
+        let may_grow = |body: &[u8]| {
+            service.runs_when_full(body) || self.versions.cluster >= VERSION_4 && service.frees_space(body)
+        };
+        if is_beyond && growth.total > 0 && !fits_reserve && !call.command.is_none_or(may_grow) {
             self.emitted.rewind(mark);
             return Ok(Err(state_size::refusal(count.bytes, limit).into()));
         }

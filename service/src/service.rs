@@ -179,7 +179,8 @@ pub trait Service: Send + Sync + 'static {
 
     /// Whether a command only deletes data, or sets when it expires. A cluster that is short of disk
     /// space accepts only such commands, and those of [`Self::runs_when_full`] and
-    /// [`Self::passes_overload`].
+    /// [`Self::passes_overload`]. From cluster version 4, they may also grow a full state, so for a
+    /// command that can grow it, the answer may only change with the service's version.
     fn frees_space(&self, _command: &Self::Command) -> bool {
         false
     }

@@ -146,8 +146,8 @@ pub trait ErasedService: Send + Sync {
     /// [`Service::passes_overload`] of an encoded command.
     fn passes_overload(&self, body: &[u8]) -> bool;
 
-    /// Whether [`Service::frees_space`], or one of the two above, holds for an encoded command.
-    fn passes_low_disk(&self, body: &[u8]) -> bool;
+    /// [`Service::frees_space`] of an encoded command.
+    fn frees_space(&self, body: &[u8]) -> bool;
 
     /// [`Service::identity`].
     fn identity<'a>(&self, body: &'a [u8]) -> &'a [u8];
@@ -324,12 +324,8 @@ impl<S: Service> ErasedService for S {
         codec::decode(body).is_ok_and(|command| Service::passes_overload(self, &command))
     }
 
-    fn passes_low_disk(&self, body: &[u8]) -> bool {
-        codec::decode(body).is_ok_and(|command| {
-            Service::frees_space(self, &command)
-                || Service::runs_when_full(self, &command)
-                || Service::passes_overload(self, &command)
-        })
+    fn frees_space(&self, body: &[u8]) -> bool {
+        codec::decode(body).is_ok_and(|command| Service::frees_space(self, &command))
     }
 
     fn identity<'a>(&self, body: &'a [u8]) -> &'a [u8] {

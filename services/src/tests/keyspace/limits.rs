@@ -2,8 +2,10 @@
 
 use quorate_machine::SystemCommand;
 use quorate_machine::delta::{Author, Command as Delta};
+use quorate_machine::versions::{VERSION_3, VERSION_4, Versions};
 use quorate_redis::{MAX_VALUE_BYTES, Reply};
 use quorate_service::POSTPONED;
+use quorate_testing::Replicas;
 
 use super::{Cluster, applied, call, call_in, delta, multi, reply};
 use crate::keyspace::{Applied, Command, Flush, MAX_OPERATIONS};
@@ -85,4 +87,18 @@ fn a_full_state_still_takes_deletes_and_expiries() {
         applied(cluster.apply(delta(&Command::Flush(Flush::of(None))))),
         Ok(Applied::Flushed { rest: None })
     );
+}
+
+#[test]
+fn a_full_state_takes_every_kind_of_expiry_from_version_4() {
+    for (version, passes) in [(VERSION_3, false), (VERSION_4, true)] {
+        let (mut cluster, registry) = (Cluster::new(), crate::tests::registry());
+        let versions = Versions { cluster: version, ..registry.versions().clone() };
+        cluster.replicas = Replicas::with_versions(registry, &versions);
+        cluster.say("MSET a 1 b 2");
+        cluster.system(&SystemCommand::Set { name: "max-state-size".to_owned(), value: "1".to_owned() });
+        for command in [Command::Call(call("GETEX a EX 60")), multi(&[], &["EXPIRE b 60"])] {
+            assert_eq!(cluster.send(&command).is_ok(), passes, "{command:?}");
+        }
+    }
 }
