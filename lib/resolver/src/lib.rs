@@ -33,6 +33,8 @@ use tokio::time::timeout;
 const FIRST_WAIT: Duration = Duration::from_secs(30);
 /// The same for later look-ups. It is well below an election time-out.
 const LATER_WAIT: Duration = Duration::from_millis(50);
+/// [`Resolver::resolve`] reuses a result for this time, because callers retry a dead host much faster.
+const REUSE: Duration = Duration::from_secs(1);
 /// [`Resolver::refresh`] repeats a look-up after this time.
 const REFRESH: Duration = Duration::from_secs(10);
 /// With more names, the resolver forgets the one that it has not looked up for the longest time.
@@ -118,7 +120,7 @@ impl Resolver {
     pub async fn resolve(&self, host: &str) -> io::Result<Vec<IpAddr>> {
         let running = name_of(host).and_then(|name| {
             let mut entries = self.entries();
-            let entry = self.begin(&mut entries, name, Duration::ZERO);
+            let entry = self.begin(&mut entries, name, REUSE);
             Some((entry.remaining_wait()?, entry.running.as_ref()?.subscribe()))
         });
         if let Some((wait, mut running)) = running {
@@ -168,7 +170,13 @@ impl Resolver {
             Some(entry) if !entry.addresses.is_empty() => return Ok(entry.addresses.clone()),
             entry => entry.and_then(|entry| entry.error.as_deref()).unwrap_or("no name server has answered"),
         };
-        Err(io::Error::other(format!("cannot resolve {name}: {cause}")))
+        Err(io::Error::other(unresolved(&name, cause)))
+    }
+
+    /// The error of the last look-up of `host`, even if an earlier one has left an address.
+    pub fn failure(&self, host: &str) -> Option<String> {
+        let name = name_of(host)?;
+        Some(unresolved(&name, self.entries().get(&name)?.error.as_ref()?))
     }
 
     /// Whether connections to `host` still wait for its first look-up.
@@ -233,6 +241,10 @@ fn entry_of<'a>(entries: &'a mut Entries, name: &str) -> &'a mut Entry {
         }
     }
     entries.entry(name.to_owned()).or_default()
+}
+
+fn unresolved(name: &str, cause: &str) -> String {
+    format!("cannot resolve {name}: {cause}")
 }
 
 fn literal(host: &str) -> Option<IpAddr> {

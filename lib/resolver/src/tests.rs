@@ -54,8 +54,21 @@ async fn only_a_good_answer_replaces_an_address() {
         (Ok(vec![NEW]), Some(NEW)),
     ] {
         dns.answer(answer).await;
+        entry_of(&mut dns.resolver.entries(), "db1").began = None;
         assert_eq!(dns.resolver.resolve("db1").await.ok(), expected.map(|ip| vec![ip]));
     }
+}
+
+#[tokio::test]
+async fn retries_reuse_a_recent_result() {
+    let resolver = Resolver::new(|_| Err(io::Error::other("down")));
+    let retry = async || {
+        let error = resolver.resolve("db1").await.unwrap_err();
+        assert_eq!(resolver.failure("db1"), Some(error.to_string()));
+        resolver.entries()["db1"].began.unwrap()
+    };
+    let (first, second) = (retry().await, retry().await);
+    assert!(second == first || second >= first + REUSE);
 }
 
 #[tokio::test]

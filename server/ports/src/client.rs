@@ -234,7 +234,9 @@ mod tests {
         pools.disconnect(&url);
         assert_eq!(ask().await, (ip(71), 2));
         HOST.store(72, Ordering::Relaxed);
-        while resolver.resolve("db1.test").await.unwrap() != [ip(72)] {}
+        while resolver.resolve("db1.test").await.unwrap() != [ip(72)] {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
         assert_eq!([ask().await, ask().await], [(ip(71), 2), (ip(72), 1)]);
     }
 }
