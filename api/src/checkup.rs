@@ -1,5 +1,7 @@
 //! What a server measures for `quorate doctor`: `POST /v1/cluster/checkup`.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// The whole answer to `POST /v1/cluster/checkup`. A value is absent if it does not apply, or if the
@@ -26,6 +28,9 @@ pub struct Report {
     pub state_bytes: Option<u64>,
     /// The value of `max-state-size`.
     pub state_limit_bytes: Option<u64>,
+    /// Why the last DNS look-up of a member has failed, by the member's name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub dns_errors: BTreeMap<String, String>,
 }
 
 /// One server's measurements. A value is absent if it does not apply, or cannot be measured.

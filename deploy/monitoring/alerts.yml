@@ -37,7 +37,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The cluster {{ $labels.job }} has not regained its redundancy.
+          summary: The cluster {{ $labels.job }} lacks redundancy, or room for data.
           description: >-
             `quorate cluster status` says what is missing, and `quorate rm explain` what the manager
             waits for.

@@ -9,6 +9,7 @@ use quorate_api::checkup::{Checkup, Link, Report};
 use quorate_cluster::node::Node;
 use quorate_cluster::open_files::Budget;
 use quorate_ports::ErrorResponse;
+use quorate_resolver::{Resolver, host_of};
 use quorate_storage::ram::Ram;
 use quorate_tls::HttpCertificate;
 use tokio::time::Instant;
@@ -22,6 +23,10 @@ const PERIOD: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(5);
 /// A disk that has not answered by then hangs.
 const LIMIT: Duration = Duration::from_secs(10);
+/// Refusals keep the data just below `max-state-size`, so it counts as full from this share.
+const STATE_FULL_PERCENT: u64 = 99;
+/// What the status says then.
+pub(crate) const STATE_FULL: &str = "the data has reached max-state-size";
 
 /// Measures everything except the fault detectors.
 pub(crate) async fn report(
@@ -31,6 +36,8 @@ pub(crate) async fn report(
 ) -> Result<Report, ErrorResponse> {
     let (node, mut report) = (pipeline.node(), Report::default());
     let (checkup, inspected) = tokio::join!(measure(node), backups.inspect());
+    let dns_error = |to: &Link| Some((to.name.clone(), Resolver::system().failure(host_of(&to.peer))?));
+    report.dns_errors = checkup.links.iter().filter_map(dns_error).collect();
     report.checkup = checkup;
     match inspected {
         Ok(missing_in) => report.backup_missing_in = missing_in,
@@ -47,6 +54,11 @@ pub(crate) async fn report(
 /// Returns the size of the state and its limit, if `max-state-size` is set.
 pub(crate) fn state_size(pipeline: &Pipeline) -> Result<Option<(u64, u64)>, RequestError> {
     pipeline.look(|reader| Ok(reader.state_size().zip(reader.settings()?.max_state_size())))
+}
+
+/// Whether the state is known to have no room for new data.
+pub(crate) fn is_state_full(pipeline: &Pipeline) -> bool {
+    matches!(state_size(pipeline), Ok(Some((size, limit))) if size > limit / 100 * STATE_FULL_PERCENT)
 }
 
 /// Measures everything that needs only the node.

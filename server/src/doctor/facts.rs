@@ -62,6 +62,12 @@ impl Facts {
         self.checkups().flat_map(|from| from.links.iter().map(move |to| (from, to)))
     }
 
+    /// Whether a link fails because its name has no address.
+    pub(super) fn is_unresolved(&self, link: &Link) -> bool {
+        let mut causes = self.reports.iter().filter_map(|report| report.dns_errors.get(&link.name));
+        link.error.as_ref().is_some_and(|error| causes.any(|cause| error.contains(cause)))
+    }
+
     pub(super) fn servers(&self) -> impl Iterator<Item = &ServerStatus> {
         self.cluster.servers.iter().map(|member| &member.server)
     }

@@ -94,6 +94,20 @@ pub(super) const NO_ELECTION: Kind = Kind {
     fix: "Wait a few seconds. `quorate cluster events` shows the elections.",
 };
 
+pub(super) const CACHED_ADDRESS: Kind = Kind {
+    code: "dns",
+    severity: Severity::Warning,
+    title: "DNS look-ups of {names} fail, so servers use the last good addresses",
+    cause: "The name server is down, or has lost a record. New machines and new clients need it.",
+    fix: "Check the name server, /etc/resolv.conf, and the DNS records of {names}.",
+};
+
+pub(super) const NO_ADDRESS: Kind = Kind {
+    severity: Severity::Error,
+    title: "DNS look-ups of {names} fail, so some servers cannot connect",
+    ..CACHED_ADDRESS
+};
+
 pub(super) const FULL_DISK: Kind = Kind {
     code: "low_resources",
     severity: Severity::Error,
@@ -220,10 +234,13 @@ pub(super) const LOW_MEMORY: Kind = Kind {
 pub(super) const STATE_SIZE: Kind = Kind {
     code: "state_size",
     severity: Severity::Warning,
-    title: "the data is near or beyond max-state-size",
+    title: "the data is near max-state-size",
     cause: "At the limit, the cluster refuses writes that add data. Reads and deletions still work.",
     fix: "Delete data. If the servers have enough memory: `quorate cluster set max-state-size SIZE`",
 };
+
+pub(super) const STATE_FULL: Kind =
+    Kind { severity: Severity::Error, title: "the cluster refuses new data", ..STATE_SIZE };
 
 pub(super) const NO_DETECTOR: Kind = Kind {
     code: "no_detector",

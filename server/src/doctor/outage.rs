@@ -63,6 +63,7 @@ impl<'a> Outage<'a> {
             names.filter(|name| !facts.answers(name)).map(|name| (name, fault(name))).collect();
 
         let broken = facts.links().filter(|(_, to)| to.error.is_some() && !faults.contains_key(&*to.name));
+        let broken = broken.filter(|(_, to)| !facts.is_unresolved(to));
         let broken: Vec<_> = broken.map(|(from, to)| [&*from.name, &*to.name]).collect();
         for name in suspects(&broken).into_iter().chain(facts.silent.iter().map(|silence| &*silence.server)) {
             faults.entry(name).or_insert(Fault::CutOff);

@@ -16,6 +16,7 @@ use super::commands::{start_node, with_data};
 use super::facts::{Facts, suspects};
 use super::finding::{self, Kind, Observations};
 use super::outage::{Outage, advise_dev};
+use crate::checkup::STATE_FULL;
 
 /// The shortest session lasts a second.
 const MAX_CLOCK_OFFSET_MS: u64 = 500;
@@ -58,6 +59,7 @@ impl Facts {
         findings.extend(self.with_commands(finding::FULL_DISK, &full, free_space));
         findings.extend(self.with_commands(finding::NO_ROOM_TO_CATCH_UP, &stuck, free_space));
         findings.extend(hashes_differ.given(self.hashes_differ()));
+        findings.extend(self.dns(&outage));
         findings.extend(self.supervision(&outage));
         if self.has_quorum() {
             let is_faulty = |name: &str| {
@@ -68,6 +70,7 @@ impl Facts {
             findings.extend(finding::NOT_READY.on(&self.not_ready(|name| all_wait || is_faulty(name))));
         }
         if self.can_commit() {
+            findings.extend(finding::STATE_FULL.given(self.full_state()));
             findings.extend(self.redundancy(&outage, !findings.is_empty()));
         }
         let risks = [
@@ -104,10 +107,11 @@ impl Facts {
             false => finding::NOT_FINALIZED,
         };
         let can_back_up = self.checkups().all(|server| server.backup_error.is_none());
+        let nearly_full = self.reports.iter().find_map(state_size).filter(|_| self.full_state().is_none());
         let findings = [
             finding::BACKUP_MISSING.on(&self.each_report(backup_missing)),
             finding::LOW_MEMORY.on(&self.each_report(low_memory)),
-            finding::STATE_SIZE.given(self.reports.iter().find_map(state_size)),
+            finding::STATE_SIZE.given(nearly_full),
             finding::MIXED_VERSIONS.given(self.mixed_versions()),
             not_finalized.given(self.not_finalized()),
             finding::NO_BACKUP.given(self.no_backup().filter(|_| can_back_up)),
@@ -233,6 +237,23 @@ impl Facts {
             low_resources(server).filter(|_| is_full)
         }));
         full
+    }
+
+    fn full_state(&self) -> Option<String> {
+        self.cluster.missing.iter().find(|missing| *missing == STATE_FULL).cloned()
+    }
+
+    /// Finds running servers whose names do not resolve. A container loses its name when it stops.
+    fn dns(&self, outage: &Outage<'_>) -> Option<Finding> {
+        let mut failed = Observations::new();
+        for report in &self.reports {
+            for (name, error) in report.dns_errors.iter().filter(|(name, _)| !outage.includes(name)) {
+                failed.insert(name, format!("{} {error}", report.checkup.name));
+            }
+        }
+        let is_broken = self.links().any(|(_, to)| failed.contains_key(&*to.name) && self.is_unresolved(to));
+        let kind = if is_broken { finding::NO_ADDRESS } else { finding::CACHED_ADDRESS };
+        kind.on(&failed)
     }
 
     fn clock_offsets(&self) -> Option<Finding> {

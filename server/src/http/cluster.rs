@@ -33,6 +33,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Answer, App, CHANGE_TIMEOUT, Shared, to_json};
 use crate::backups::snapshot_file;
+use crate::checkup::{STATE_FULL, is_state_full};
 use crate::pipeline::deadline;
 use crate::status::{describe, hash_difference, hex, own_status, role, seeking};
 
@@ -101,6 +102,7 @@ pub(super) async fn detailed_status(app: &App) -> Result<DetailedStatus, NodeErr
     let strays = primary.map(|primary| primary.strays.clone());
     let mut missing = missing_redundancy(&status, strays.as_deref().unwrap_or_default(), view.as_ref());
     missing.extend(hash_difference(&status));
+    missing.extend(is_state_full(&app.pipeline).then(|| STATE_FULL.to_owned()));
     let servers = status.members.iter().map(|member| MemberStatus {
         server: server(member, leader),
         lag: member.status.as_ref().map(|status| head.saturating_sub(status.applied)),

@@ -174,6 +174,8 @@ async fn a_full_state_refuses_growth_on_every_port_until_data_is_deleted() {
         (507, &json!("state_full"), &json!("not_applied"))
     );
     assert_eq!(secured.get("admin", "/v1/register/get?name=a").await.0, 200);
+    let missing = &secured.get("admin", "/v1/cluster").await.1["missing"];
+    assert!(missing.as_array().unwrap().contains(&json!(crate::checkup::STATE_FULL)), "{missing}");
     let refused = lines(&text, "<C1, S1, 1, add 1, request>\n", 1).await;
     assert!(refused[0].contains("max-state-size") && refused[0].ends_with("refused>"), "{refused:?}");
     let requests = format!("AUTH {}\r\nSET c 1\r\nEXISTS a\r\nDEL a\r\nSET c 1\r\n", token("admin"));

@@ -178,6 +178,11 @@ fn crashes_and_restarts_need_no_name_server() {
         }
         (0..3).for_each(|n| site.launch(n, &[]));
         site.until_settled().await;
+        until("the doctor names DNS", async || {
+            let found = run(site.command(0, &["doctor"])).await.stdout;
+            if found.contains("[dns]") { Ok(()) } else { Err(found) }
+        })
+        .await;
     });
 }
 

@@ -151,6 +151,29 @@ fn each_fault_of_a_machine_gives_one_finding_with_its_name_and_its_command() {
     assert!(!offers_removal.contains(&true), "{offers_removal:?}");
 }
 
+#[test]
+fn a_failed_look_up_is_the_cause_only_of_what_it_breaks() {
+    for (error, code, severity) in [
+        (None, "dns", Severity::Warning),
+        (Some("s3:9001: no such name"), "dns", Severity::Error),
+        (Some("timed out"), "unreachable", Severity::Error),
+    ] {
+        let found = among_nodes(|facts| {
+            facts.reports[1].dns_errors.insert("S3".to_owned(), "no such name".to_owned());
+            facts.reports[1].checkup.links[1].error = error.map(str::to_owned);
+        });
+        assert_eq!((&*found.code, found.severity), (code, severity));
+    }
+}
+
+#[test]
+fn a_full_state_is_one_error() {
+    let found = among_nodes(|facts| {
+        (facts.reports[0].state_bytes, facts.cluster.missing) = (Some(1_330), vec![STATE_FULL.to_owned()]);
+    });
+    assert_eq!((&*found.code, found.severity), ("state_size", Severity::Error));
+}
+
 fn refuse_a_snapshot(facts: &mut Facts) {
     let (member, checkup) = (&mut facts.cluster.servers[2], &mut facts.reports[2].checkup);
     (member.server.revision, member.reason) = (Some(1), Some("behind".to_owned()));
