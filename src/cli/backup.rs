@@ -105,7 +105,7 @@ pub(crate) fn run(arguments: BackupArgs, config: &Config) -> Result<Exit, CliErr
     let mut exit = Exit::Done;
     let printed = runtime()?.block_on(async {
         match arguments.action {
-            Action::Create { to } => create(&client, &to).await,
+            Action::Create { to } => create(&client, &to, connection.node_name()).await,
             Action::Verify { source, quick } => verify(&source, quick).await,
             Action::List { from } => {
                 let (from, survey) = survey(&client, from).await?;
@@ -121,13 +121,17 @@ pub(crate) fn run(arguments: BackupArgs, config: &Config) -> Result<Exit, CliErr
     Ok(exit)
 }
 
-async fn create(client: &Client, to: &str) -> Result<Printed, CliError> {
+/// `own` is the node on this machine. The client asks it first.
+async fn create(client: &Client, to: &str, own: Option<String>) -> Result<Printed, CliError> {
     let reply = client.create_backup(&source::absolute(to)?).await?;
     let Created { backup, server, current } = reply.data;
     let mut note = format!(
         "written and verified by {server}: revision {}, {} bytes",
         backup.manifest.revision, backup.bytes
     );
+    if let Some(own) = own.filter(|own| *own != server && !backup.location.starts_with("s3://")) {
+        note += &format!("\nwarning: this path is on the machine of {server}, not on that of {own}");
+    }
     if !current {
         note +=
             "\nwarning: that server could not catch up with a majority, so the backup may lack recent writes";

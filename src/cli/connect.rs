@@ -14,6 +14,7 @@ use quorate_tls::rustls::ClientConfig;
 use super::output::{CliError, Output};
 use super::profile::Profile;
 use crate::config::{self, Config, ConfigError};
+use crate::node::store::Store;
 use quorate_agent::process::runtime::Runtime;
 
 /// The heading of these flags in the help.
@@ -315,6 +316,11 @@ impl ConnectFlags {
 }
 
 impl Connection {
+    /// The name of the node that replaces a login.
+    pub(super) fn node_name(&self) -> Option<String> {
+        Some(Store::of(self.node.as_ref()?).settings().ok()??.name)
+    }
+
     /// Configures the command's client, after [`Target::warn_if_mixed`].
     pub(crate) fn builder(&self) -> ClientBuilder {
         let allowance = if self.is_default_timeout { self.target.wait_for_names() } else { Duration::ZERO };

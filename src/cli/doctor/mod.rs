@@ -17,7 +17,6 @@ use super::connect::runtime;
 use super::output::{CliError, Exit, Printed};
 use super::terminal::whole;
 use crate::config::Config;
-use crate::node::store::Store;
 
 const EXAMPLE: &str = "\
 Examples:
@@ -47,9 +46,7 @@ pub(crate) fn run(arguments: DoctorArgs, config: &Config, registry: &Registry) -
     let findings = match arguments.offline.is_empty() {
         true => {
             let facts = runtime.block_on(collect(&connection.builder().build()?))?;
-            let data = connection.node.clone();
-            let server = data.as_ref().and_then(|dir| Some(Store::of(dir).settings().ok()??.name));
-            Facts { server, data, ..facts }.findings()
+            Facts { server: connection.node_name(), data: connection.node.clone(), ..facts }.findings()
         }
         false => runtime.block_on(offline::findings(&arguments.offline, registry))?,
     };

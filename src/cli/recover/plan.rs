@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures_util::future::{join, join_all};
@@ -83,7 +83,8 @@ pub(super) async fn run(flags: Flags, config: &Config, registry: &Registry) -> R
     let newest = servers.iter().max_by_key(|server| server.membership).unwrap_or(best);
     let plan =
         Plan { servers: &servers, survivor: Some(best).filter(|_| !newest.has_quorum(remains)), destroyed };
-    let text = format!("{}\n\n{}", plan.table(), whole(plan.advice().join("\n")));
+    let own_dir = connection.node.as_deref().filter(|_| connection.node_name().as_ref() == Some(&best.name));
+    let text = format!("{}\n\n{}", plan.table(), whole(plan.advice(own_dir).join("\n")));
     connection.output().reply(&Printed::local(text, &plan))?;
     Ok(())
 }
@@ -153,7 +154,8 @@ impl Plan<'_> {
         trimmed(&rows)
     }
 
-    fn advice(&self) -> Vec<String> {
+    /// `own_dir` is the survivor's directory, if it is the node on this machine.
+    fn advice(&self, own_dir: Option<&Path>) -> Vec<String> {
         let defects = self
             .servers
             .iter()
@@ -168,7 +170,7 @@ impl Plan<'_> {
             return lines;
         };
         let (name, destroyed) = (&best.name, self.destroyed.join(","));
-        let dir = best.dir.as_deref().map_or("DIR".to_owned(), shell::path);
+        let dir = best.dir.as_deref().map(Path::new).or(own_dir).map_or("DIR".to_owned(), shell::path);
         let mut command = format!("  quorate recover apply --data {dir} --accept-loss");
         if !destroyed.is_empty() {
             lines.push(format!(

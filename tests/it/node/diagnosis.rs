@@ -43,9 +43,16 @@ async fn each_stage_of_an_outage_has_one_finding_and_the_survivor_has_a_login() 
     until_finding(&b, "no_detector", &[&c]).await;
     c.kill_server();
     until_finding(&b, "unreachable", &[&c]).await;
+    let backups = b.data.with_file_name("backups").display().to_string();
+    for (on, is_elsewhere) in [(&b, false), (&c, true)] {
+        let note = on.admin(&["backup", "create", &backups]).await.expect(0).stderr;
+        assert_eq!(note.contains("warning: this path"), is_elsewhere, "{note}");
+    }
     a.stop(Signal::KILL).await;
     a.kill_server();
     until_finding(&b, "no_primary", &[&a, &c]).await;
+    let plan = b.admin(&["recover", "plan"]).await.expect(0).stdout;
+    assert!(plan.contains(&format!("apply --data {}", b.data.display())), "{plan}");
 
     b.admin(&["node", "dashboard", "--ttl", "2h"]).await.expect(2);
     let (token, ca) = (b.data.with_file_name("token"), b.data.join("ca.pem"));
