@@ -26,20 +26,22 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// Pause before the next attempt when this server or the receiver has no room for a snapshot. It is
 /// long because each attempt reads all rows.
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
+/// How often a rejected size is offered again before a new file is written. Deletes may have shrunk it.
+const REPEATED_OFFERS: usize = 12;
 
 impl Link {
-    /// Asks whether the peer has room for a snapshot of `bytes` bytes before the first piece is
-    /// sent.
-    async fn offer(&self, lane: &Lane, bytes: u64) -> Result<(), StreamingError<TypeConfig>> {
+    /// Asks whether the peer has room for a snapshot of `bytes` bytes, and pauses if it has not.
+    async fn offer(&self, lane: &Lane, bytes: u64) -> Result<bool, StreamingError<TypeConfig>> {
         let reply = lane.call(&Request::Offer(bytes), CHUNK_TIMEOUT).await;
         if let Err(CallError::Peer(e)) = &reply
             && e.code == Code::DiskFull
         {
             tracing::warn!(to = self.target, error = %e, "snapshot rejected");
             tokio::time::sleep(NO_ROOM_PAUSE).await;
+            return Ok(false);
         }
         match reply.map_err(|e| streaming(self.error(RPCTypes::InstallSnapshot, e)))? {
-            Reply::Offer => Ok(()),
+            Reply::Offer => Ok(true),
             _ => Err(streaming(self.unexpected())),
         }
     }
@@ -55,9 +57,12 @@ impl Link {
         static TRANSFERS: AtomicU64 = AtomicU64::new(1);
         let unreadable =
             |e: std::io::Error| Unreachable::from_string(format!("cannot provide a snapshot: {e}"));
+        let no_room = || Unreachable::from_string("the peer has no room for a snapshot");
         // A dead voter stays a member. Without this question, each retry would write all rows for it.
         let lane = Lane::to(self.endpoint.clone());
-        self.offer(&lane, 0).await?;
+        if !self.offer(&lane, 0).await? {
+            return Err(no_room().into());
+        }
         let written = state.snapshot_file().await;
         if let Err(e) = &written
             && e.kind() == io::ErrorKind::StorageFull
@@ -71,7 +76,16 @@ impl Link {
         let opening =
             blocking.run(move || fs.open(&opened, Open::READ).and_then(|file| Ok((file.size()?, file))));
         let (size, mut file) = opening.await.flatten().map_err(unreadable)?;
-        self.offer(&lane, size).await?;
+        if !self.offer(&lane, size).await? {
+            // An open file would keep its space after it is deleted.
+            drop(file);
+            for _ in 0..REPEATED_OFFERS {
+                if self.offer(&lane, size).await? {
+                    break;
+                }
+            }
+            return Err(no_room().into());
+        }
         tracing::info!(to = self.target, revision = meta.revision, bytes = size, "sending snapshot");
         // The node id keeps transfers from different primaries apart.
         let transfer =

@@ -106,12 +106,21 @@ async fn start_with_a_server_behind() -> (Cluster, Vec<String>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_primary_writes_no_snapshot_for_a_dead_voter() {
+async fn the_primary_writes_no_snapshot_for_a_dead_voter_and_one_for_a_voter_without_room() {
     let (cluster, names) = start_with_a_server_behind().await;
     sleep(20 * SECOND).await;
     let state = cluster.node(&names[0]).state().clone();
-    assert_eq!(state.fs().names(&state.snapshots_dir()).into_iter().flatten().count(), 0);
+    let files = || Vec::from_iter(state.fs().names(&state.snapshots_dir()).into_iter().flatten().flatten());
+    assert!(files().is_empty());
+    cluster.disk(&names[2]).sim().set_free(Some(RESERVE + MIB / 2));
     cluster.start(&names[2]).await;
+    sleep(10 * SECOND).await;
+    let first = files();
+    await_writes(&cluster.node(&names[0])).await;
+    sleep(30 * SECOND).await;
+    assert!(first.len() == 1 && cluster.status(&names[2]).last_log < 150);
+    assert_eq!(files(), first);
+    cluster.disk(&names[2]).sim().set_free(None);
     cluster.finish().await;
 }
 
