@@ -279,9 +279,12 @@ pub(super) fn seen(
     let other = |server: &Server| other(cluster?, server, view?);
     let primary = cluster.and_then(Cluster::leader).map(|leader| leader.node_id);
     let servers = || cluster.into_iter().flat_map(|cluster| &cluster.servers);
+    let primary_is_low = cluster.and_then(Cluster::leader).is_some_and(|leader| leader.disk_low);
     let looks = servers().map(|server| {
         let heard = server.heard == Some(true);
-        let steady = server.ready && server.lag.is_some_and(|lag| lag <= CAUGHT_UP);
+        // Writes need room on a majority, so a vote for a low disk could stop them.
+        let may_vote = server.voter || !server.disk_low || primary_is_low;
+        let steady = may_vote && server.ready && server.lag.is_some_and(|lag| lag <= CAUGHT_UP);
         let view_dead = dead(&server.name) || other(server).is_some();
         let look = Look { view_dead, silent: primary.is_some() && !heard, steady };
         (server.node_id, look)
@@ -384,6 +387,17 @@ pub(super) mod tests {
         let cluster = Cluster { overdue: vec!["S3".to_owned()], ..cluster([None, None], [false, false]) };
         let after = |name, hours| cluster.is_overdue(name, Some(Duration::from_hours(hours)));
         assert_eq!([after("S3", 0), after("S1", 23), after("S1", 24)], [true, false, true]);
+    }
+
+    #[test]
+    fn a_learner_with_a_low_disk_gets_no_vote_while_the_primary_has_room() {
+        for primary_is_low in [false, true] {
+            let mut cluster = cluster([None, None], [true, true]);
+            cluster.servers[1].disk_low = primary_is_low;
+            (cluster.servers[2].voter, cluster.servers[2].disk_low) = (false, true);
+            let seen = seen(Some(&cluster), None, None, &mut Observer::default(), Vec::new(), Instant::now());
+            assert_eq!(seen.members[2].steady.is_some(), primary_is_low);
+        }
     }
 
     #[test]

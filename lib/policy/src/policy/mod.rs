@@ -333,7 +333,7 @@ impl<'a> Turn<'a> {
             }
             let state = match (learner.silent, learner.steady) {
                 (Some(_), _) => "the primary has no contact with it".to_owned(),
-                (None, None) => "it has not caught up".to_owned(),
+                (None, None) => "it has not caught up, or its disk is full".to_owned(),
                 (None, Some(_)) if self.succeeds_a_voter(learner) => "its old replica still votes".to_owned(),
                 (None, Some(time)) => {
                     let wanted = self.seen.settings.stabilization;
