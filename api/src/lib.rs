@@ -48,6 +48,8 @@ pub mod service;
 pub mod session;
 pub mod settings;
 pub mod status;
+#[cfg(test)]
+mod tests;
 pub mod tokens;
 pub mod version;
 pub mod view;

@@ -9,6 +9,6 @@ cd "$(dirname "$0")/../.."
 record=target/soak/io-errors.log
 mkdir -p target/soak
 
-QUORATE_IO_ERRORS=all cargo test -p quorate-storage --test it -- io_errors::in_ --show-output | tee "$record"
+QUORATE_IO_ERRORS=all cargo test --workspace --test storage -- io_errors::in_ --show-output | tee "$record"
 awk '/ injected errors in / { errors += $2; cases += $6 }
     END { print errors " injected errors in " cases " cases, nothing lost" }' "$record"

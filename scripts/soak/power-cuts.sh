@@ -22,8 +22,8 @@ if [ "$(id -u)" -ne 0 ]; then
     exit 2
 fi
 
-command="QUORATE_CUTS=$batch cargo test -p quorate-storage --test it -- --ignored power_cut::root:: --nocapture"
-cargo test -p quorate-storage --test it --no-run
+command="QUORATE_CUTS=$batch cargo test --workspace --test storage -- --ignored power_cut::root:: --nocapture"
+cargo test --workspace --test storage --no-run
 touch "$progress"
 
 # cuts_done: prints the number of cuts in the batches that passed. Each left a line "power cuts: N,
@@ -35,7 +35,7 @@ cuts_done() {
 while [ "$(cuts_done)" -lt "$total" ]; do
     echo "power cuts at commit $commit: $(cuts_done) of $total"
     log=target/soak/power-cuts-batch.log
-    if ! QUORATE_CUTS=$batch cargo test -p quorate-storage --test it -- --ignored power_cut::root:: --nocapture >"$log" 2>&1; then
+    if ! QUORATE_CUTS=$batch cargo test --workspace --test storage -- --ignored power_cut::root:: --nocapture >"$log" 2>&1; then
         tail -n 40 "$log" >&2
         echo "a batch failed; see $log, and the disk image in target/tmp/power-cut-failed" >&2
         exit 1

@@ -26,6 +26,8 @@ mod library;
 mod number;
 mod sandbox;
 mod script;
+#[cfg(test)]
+mod tests;
 
 pub use budget::{Aborted, Limits};
 pub use library::Commands;

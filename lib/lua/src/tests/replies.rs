@@ -3,11 +3,11 @@
 use std::error::Error;
 use std::path::Path;
 
-use quorate_lua::{Limits, MAX_SOURCE_BYTES, Sandbox, Script};
 use quorate_redis::{Protocol, REDIS_VERSION, Reply};
 use test_each_file::test_each_path;
 
-use crate::{error, on_large_stack, run, script};
+use super::{error, on_large_stack, run, script};
+use crate::{Limits, MAX_SOURCE_BYTES, Sandbox, Script};
 
 test_each_path! { in "lib/lua/tests/testdata" as golden => run_golden }
 

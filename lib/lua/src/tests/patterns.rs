@@ -2,10 +2,10 @@
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use quorate_lua::{Limits, Sandbox};
 use quorate_redis::Reply;
 
-use crate::{empty_redis, script};
+use super::{empty_redis, script};
+use crate::{Limits, Sandbox};
 
 /// Prints the results and errors of all functions, without the places of the errors.
 const ALL_FUNCTIONS: &str = "

@@ -1,15 +1,14 @@
 //! Tests of the sandbox, with a stand-in for the commands.
 
-#![expect(clippy::unwrap_used, reason = "a failed step fails the test")]
-
 mod isolation;
 mod limits;
 mod patterns;
 mod replies;
 
 use bytes::Bytes;
-use quorate_lua::{Aborted, STACK_BYTES, Sandbox, Script};
 use quorate_redis::Reply;
+
+use crate::{Aborted, STACK_BYTES, Sandbox, Script};
 
 /// Answers a few commands as an empty Redis does.
 fn empty_redis(words: Vec<Bytes>) -> Result<Reply, Aborted> {

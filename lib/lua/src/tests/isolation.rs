@@ -1,10 +1,10 @@
 //! A script cannot reach the process, or another script. `testdata/read_only` has the cases in which
 //! Redis behaves the same.
 
-use quorate_lua::{Limits, Sandbox};
 use quorate_redis::Reply;
 
-use crate::{error, run};
+use super::{error, run};
+use crate::{Limits, Sandbox};
 
 /// A new entry needs a look at its running time, and at the state that it keeps.
 #[test]

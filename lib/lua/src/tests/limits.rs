@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nix::time::ClockId;
-use quorate_lua::{Aborted, Limits, MAX_SOURCE_BYTES, Sandbox};
 use quorate_redis::Reply;
 
-use crate::{empty_redis, error, on_large_stack, run, script};
+use super::{empty_redis, error, on_large_stack, run, script};
+use crate::{Aborted, Limits, MAX_SOURCE_BYTES, Sandbox};
 
 const SHORT: Limits =
     Limits { time: Duration::from_millis(20), memory_bytes: 64 << 20, reply_bytes: 1 << 30 };
