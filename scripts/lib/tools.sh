@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The Python and npm packages that scripts/test.sh needs. They go to target/tools and to the folders
+# The Python and npm packages of `scripts/test.sh extra`. They go to target/tools and to the folders
 # node_modules, so nothing outside the checkout changes. Sourced in the root of the checkout.
 
 TOOLS=$PWD/target/tools

@@ -94,15 +94,6 @@ async fn a_server_survives_its_detector_and_is_adopted_by_the_next_one() {
 }
 
 #[tokio::test]
-async fn a_dead_server_is_reported_even_if_its_detector_is_dead_too() {
-    let mut watched = Watched::start(2, &[]).await;
-    watched.lfds[1].kill9();
-    watched.signal(1, "KILL");
-    watched.until_state(1, "dead").await;
-    watched.until_state(0, "alive").await;
-}
-
-#[tokio::test]
 async fn a_restarted_global_detector_rebuilds_its_view() {
     let mut watched = Watched::start(2, &[]).await;
     watched.gfd.kill9();

@@ -17,6 +17,7 @@ async fn exchange(cluster: &Cluster, words: &[&str]) -> Run {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn traders_agree_with_the_log_while_servers_are_killed() {
     run_scenario("trading");
 }

@@ -11,22 +11,6 @@ const COUNTERS: [&str; 3] = ["hits", "stock", "points"];
 /// Number of adds between two kills, so that the load is always running.
 const SWING: u64 = 100;
 
-#[tokio::test]
-async fn no_add_is_lost_when_the_primary_is_killed() {
-    let cluster = Cluster::start(3).await;
-    let load = Load::start(CLIENTS, &COUNTERS, &cluster.client());
-    for _ in 0..3 {
-        load.progress(&cluster, SWING).await;
-        let primary = cluster.primary().await;
-        cluster.kill9(&primary);
-        // The other servers continue without the primary.
-        load.progress(&cluster, SWING).await;
-        cluster.restart(&primary).await;
-    }
-    load.verify(&cluster).await;
-    cluster.equal_hashes().await;
-}
-
 /// The client combines the adds of its callers into batches, but each is retried on its own.
 #[tokio::test]
 async fn no_add_of_a_shared_client_is_lost_when_the_primary_is_killed() {
@@ -44,25 +28,17 @@ async fn no_add_of_a_shared_client_is_lost_when_the_primary_is_killed() {
 }
 
 #[tokio::test]
-async fn no_add_is_lost_when_a_backup_is_killed() {
+async fn no_add_is_lost_when_servers_are_killed() {
     let cluster = Cluster::start(3).await;
     let load = Load::start(CLIENTS, &COUNTERS, &cluster.client());
-    for _ in 0..3 {
-        load.progress(&cluster, SWING).await;
-        let backup = cluster.backup().await;
-        cluster.kill9(&backup);
-        load.progress(&cluster, SWING).await;
-        cluster.restart(&backup).await;
-    }
-    load.verify(&cluster).await;
-    cluster.equal_hashes().await;
-}
-
-#[tokio::test]
-async fn no_add_is_lost_when_all_servers_are_killed() {
-    let cluster = Cluster::start(3).await;
-    let load = Load::start(CLIENTS, &COUNTERS, &cluster.client());
-    for _ in 0..3 {
+    for _ in 0..2 {
+        for is_primary in [true, false] {
+            load.progress(&cluster, SWING).await;
+            let victim = if is_primary { cluster.primary().await } else { cluster.backup().await };
+            cluster.kill9(&victim);
+            load.progress(&cluster, SWING).await;
+            cluster.restart(&victim).await;
+        }
         load.progress(&cluster, SWING).await;
         cluster.kill9_all();
         for name in cluster.names() {

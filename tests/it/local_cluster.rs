@@ -1,7 +1,4 @@
 //! `scripts/cluster.sh`, with its default ports.
-//!
-//! Tests run in alphabetical order. This module's name places its long test after `book`, which needs
-//! the same ports, and well before the end, when there is nothing left to run beside it.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _};

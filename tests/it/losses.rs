@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use crate::support::cli::quorate;
 use crate::support::http::Numbered;
-use crate::support::process::Server;
-use crate::support::{Cluster, PATIENCE, end_of_log};
+use crate::support::process::{Server, kill};
+use crate::support::{Cluster, PATIENCE, end_of_log, until};
 use serde_json::json;
 
 /// With one backup down, only the primary and the other backup store each acknowledged add. If that
@@ -154,11 +154,7 @@ async fn sigterm_ends_a_server_whose_disk_hangs_without_losing_data() {
         .spawn()
         .expect("quorate can be run");
     let (http, url) = (crate::support::http::Http::new(), server.url());
-    let deadline = Instant::now() + PATIENCE;
-    while let Err(e) = http.ok(&format!("{url}/readyz")).await {
-        assert!(Instant::now() < deadline, "{e}");
-        tokio::time::sleep(Duration::from_millis(25)).await;
-    }
+    until("the server is ready", async || http.ok(&format!("{url}/readyz")).await).await;
     let add = format!("{url}/v1/counter/add");
     let reply = http.post(&add, &json!({"name": "hits", "amount": 7})).await.expect("a reply");
     assert_eq!(reply.json()["value"], 7);
@@ -167,8 +163,7 @@ async fn sigterm_ends_a_server_whose_disk_hangs_without_losing_data() {
         let _ = http.post(&add, &json!({"name": "hits", "amount": 1})).await;
     });
     tokio::time::sleep(Duration::from_millis(300)).await;
-    let killed = Command::new("sh").args(["-c", &format!("kill -TERM {}", child.id())]).status();
-    assert!(killed.expect("sh can be run").success());
+    assert!(kill("TERM", child.id()));
     let deadline = Instant::now() + PATIENCE;
     let status = loop {
         if let Some(status) = child.try_wait().expect("the state of the process") {
@@ -187,14 +182,8 @@ async fn sigterm_ends_a_server_whose_disk_hangs_without_losing_data() {
     std::fs::remove_file(&hang).expect("the file can be deleted");
     server.start("", &[]);
     let http = crate::support::http::Http::new();
-    let deadline = Instant::now() + PATIENCE;
-    let value = loop {
-        match http.json(&format!("{url}/v1/counter/get?name=hits")).await {
-            Ok(reply) => break reply["value"].as_i64().expect("a number"),
-            Err(e) => assert!(Instant::now() < deadline, "{e}\n{}", server.tail()),
-        }
-        tokio::time::sleep(Duration::from_millis(25)).await;
-    };
+    let read = async || http.json(&format!("{url}/v1/counter/get?name=hits")).await;
+    let value = until("the counter can be read", read).await["value"].as_i64().expect("a number");
     assert!((7..=8).contains(&value), "the first add was acknowledged, the second is unknown: {value}");
     server.kill9();
 }

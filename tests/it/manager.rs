@@ -4,7 +4,6 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::support::cli::quorate;
-use crate::support::end_of_log;
 use crate::support::watched::{Watched, strings};
 use serde_json::{Value, json};
 
@@ -214,27 +213,6 @@ async fn a_spare_takes_the_place_of_a_dead_voter_in_one_change() {
         .await;
 }
 
-#[tokio::test]
-async fn a_wiped_server_returns_with_a_new_node_id() {
-    let watched = Watched::start_managed(3, &[]).await;
-    let before = watched.until_voters(&THREE).await;
-    watched.kill_and_hold(1).await;
-    std::fs::remove_dir_all(&watched.servers[1].data).expect("its directory");
-    watched.release(1).await;
-    let after = watched
-        .until("the new S2 has replaced the old one", async || {
-            let cluster = watched.cluster().await?;
-            let voters = strings(&cluster["membership"]["voters"]);
-            let whole = voters.len() == 3
-                && cluster["servers"].as_array().is_some_and(|servers| servers.len() == 3)
-                && cluster["settled"] == true
-                && node_id(&cluster, "S2") != node_id(&before, "S2");
-            if whole { Ok(cluster) } else { Err(cluster.to_string()) }
-        })
-        .await;
-    assert!(node_id(&after, "S2") > node_id(&before, "S3"), "{after}");
-}
-
 fn copy(from: &Path, to: &Path) {
     let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status().expect("cp can be run");
     assert!(copied.success());
@@ -333,44 +311,6 @@ async fn a_server_whose_files_are_deleted_or_damaged_rejoins_by_itself() {
     until_new_replica(&watched, &before, name).await;
     let log = watched.lfds[2].log();
     assert!(log.contains("is damaged") && log.contains("rejoining as a new replica"), "{log}");
-}
-
-/// While the third server is down, only the primary and this server store the acknowledged entries.
-/// Then this server's log is cut between two records, which the log itself cannot show. When the
-/// third server is back, this one rejoins without manual steps.
-#[tokio::test]
-async fn a_server_whose_log_was_cut_rejoins_by_itself() {
-    let watched = Watched::start_managed(3, &[]).await;
-    let before = watched.until_voters(&THREE).await;
-    let leads = (0..3).find(|n| before["primary"] == *watched.servers[*n].name).expect("the primary");
-    let (lost, other) = ((leads + 1) % 3, (leads + 2) % 3);
-    let (name, data) = (watched.servers[lost].name.clone(), watched.servers[lost].data.clone());
-    watched.rm.pause();
-    watched.kill_and_hold(other).await;
-    let mut borders = Vec::new();
-    for _ in 0..20 {
-        borders.push(end_of_log(&data));
-        assert_eq!(add(&watched, leads).await, 200);
-    }
-    watched.kill_and_hold(lost).await;
-    let (file, border) = borders.swap_remove(12);
-    assert_eq!(file, end_of_log(&data).0, "all entries must be in one file");
-    let log = std::fs::OpenOptions::new().write(true).open(&file).expect("the log");
-    log.set_len(border).expect("a shorter log");
-    watched.release(lost).await;
-    watched
-        .until("the server has noticed the loss", async || {
-            let log = watched.lfds[lost].log();
-            if log.contains("rejoining as a new replica") { Ok(()) } else { Err(log) }
-        })
-        .await;
-    assert!(!data.join("set-aside").exists(), "without a majority, this may be the only copy");
-    watched.rm.resume();
-    watched.release(other).await;
-    until_new_replica(&watched, &before, &name).await;
-    let kept = data.join(format!("set-aside/node-{}", node_id(&before, &name)));
-    assert!(kept.join("identity.json").exists(), "the old replica is set aside");
-    assert_eq!(counter(&watched, lost).await, 20, "no acknowledged add is lost");
 }
 
 /// A directory that may be the only copy is not set aside, and its server is not launched

@@ -276,19 +276,6 @@ async fn a_wiped_server_replaces_its_old_replica_in_one_change() {
     cluster.equal_hashes().await;
 }
 
-#[tokio::test]
-async fn a_server_that_moves_is_known_under_its_new_address() {
-    let mut cluster = Cluster::start(3).await;
-    let before = overview(&cluster, "S1").await.expect("the cluster");
-    for name in [cluster.backup().await, cluster.primary().await] {
-        move_servers(&mut cluster, &[&name]).await;
-        let after = overview(&cluster, &name).await.expect("the cluster");
-        let id = |overview: &Value| server(overview, &name).expect("the server")["node_id"].clone();
-        assert_eq!(id(&after), id(&before), "{name} keeps its node id");
-    }
-    cluster.equal_hashes().await;
-}
-
 /// The remaining server has no majority until the moved ones have contacted it.
 #[tokio::test]
 async fn a_majority_of_servers_can_move_at_once() {

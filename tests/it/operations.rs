@@ -21,11 +21,13 @@ pub(crate) fn run_scenario(name: &str) {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn the_recorded_data_of_all_releases_gives_the_same_state() {
     run_scenario("compatibility");
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn backups_under_load_are_verified_and_restored() {
     run_scenario("backup");
 }
@@ -37,11 +39,13 @@ fn scheduled_backups_to_s3_survive_a_failover() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_cluster_is_recovered_by_following_the_printed_commands() {
     run_scenario("recovery");
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn the_doctor_finds_each_fault() {
     run_scenario("doctor");
 }
@@ -53,6 +57,7 @@ fn an_expiring_http_certificate_gets_a_warning_a_finding_and_a_metric() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_rolling_upgrade_loses_nothing() {
     run_scenario("upgrade");
 }

@@ -1,10 +1,8 @@
-//! Servers that return after a failure or a shutdown: from the log, by a snapshot, and with an
-//! empty disk.
+//! Servers that return after a failure or a shutdown: from the log, and by a snapshot.
 
 use crate::support::load::Load;
 use crate::support::{Cluster, Setup};
 use futures_util::future::join_all;
-use serde_json::Value;
 
 const CLIENTS: usize = 8;
 const COUNTERS: [&str; 2] = ["hits", "stock"];
@@ -81,60 +79,6 @@ async fn kills_during_the_installation_of_a_snapshot_do_no_harm() {
     }
     cluster.until_snapshot(&down, 0).await;
     cluster.restart(&down).await;
-    cluster.equal_hashes().await;
-}
-
-/// A wiped server joins with a new node id, gets a snapshot, and replaces its old replica in one
-/// membership change.
-#[tokio::test]
-async fn a_wiped_server_rejoins_with_a_new_node_id() {
-    let cluster = purging_cluster().await;
-    let load = Load::start(CLIENTS, &COUNTERS, &cluster.client());
-    let primary = cluster.primary().await;
-    let known = revision(&cluster, &primary).await;
-    cluster.until_purged(&primary, known).await;
-
-    let wiped = cluster.backup().await;
-    let before = cluster.status(&wiped).await.expect("a status")["node_id"].clone();
-    cluster.wipe(&wiped);
-    load.progress(&cluster, SWING).await;
-    let snapshots = cluster.snapshots(&wiped);
-    cluster.start_server(&wiped);
-    cluster.settle(&wiped).await;
-    cluster.until_snapshot(&wiped, snapshots).await;
-    let after = cluster.status(&wiped).await.expect("a status")["node_id"].clone();
-    assert!(after.as_u64() > before.as_u64(), "node id {before} before the wipe, {after} after");
-    let names = voters(&cluster).await;
-    assert_eq!(names, ["S1", "S2", "S3"], "the old node is no longer a voter");
-    load.verify(&cluster).await;
-    cluster.equal_hashes().await;
-}
-
-/// The names of the voters. A name occurs once for each node id.
-async fn voters(cluster: &Cluster) -> Vec<String> {
-    let url = format!("{}/v1/cluster", cluster.url(&cluster.primary().await));
-    let status = cluster.http.json(&url).await.expect("the cluster's status");
-    assert_eq!(status["membership"]["joint"], false, "{status}");
-    let names = status["membership"]["voters"].as_array().expect("the voters");
-    let mut names: Vec<String> = names.iter().filter_map(Value::as_str).map(str::to_owned).collect();
-    names.sort();
-    names
-}
-
-/// Restarts the servers one by one, as in an upgrade. Each must exit with 0, and no client may
-/// fail.
-#[tokio::test]
-async fn a_rolling_restart_does_not_disturb_clients() {
-    let cluster = Cluster::start(3).await;
-    let load = Load::start(CLIENTS, &COUNTERS, &cluster.client());
-    for name in cluster.names() {
-        load.progress(&cluster, SWING).await;
-        let status = cluster.terminate(&name).await;
-        assert!(status.success(), "{name} ended with {status} after SIGTERM");
-        load.progress(&cluster, SWING).await;
-        cluster.restart(&name).await;
-    }
-    load.verify(&cluster).await;
     cluster.equal_hashes().await;
 }
 

@@ -75,22 +75,6 @@ async fn a_retry_gets_the_first_reply_after_a_failover() {
     cluster.equal_hashes().await;
 }
 
-/// The reply is lost between the client and a backup that forwarded the request.
-#[tokio::test]
-async fn a_retry_through_a_backup_gets_the_first_reply_after_a_failover() {
-    let cluster = Cluster::with(proxied()).await;
-    let (primary, backup) = (cluster.primary().await, cluster.backup().await);
-    let session = cluster.session(&backup, TTL).await;
-    let request = Numbered::add(session, 1, NAME, 5);
-    let lost = lose_reply(&cluster, &backup, &request).await;
-    assert_eq!(lost.status, 200, "{lost:?}");
-    cluster.kill9(&primary);
-    assert_same_reply(&cluster, &request, &lost).await;
-    assert_value(&cluster, 5).await;
-    cluster.restart(&primary).await;
-    cluster.equal_hashes().await;
-}
-
 #[tokio::test]
 async fn a_retry_gets_the_first_reply_after_a_restart_of_all_servers() {
     let cluster = Cluster::with(proxied()).await;

@@ -218,11 +218,7 @@ async fn sighup_is_ignored_and_sigquit_shuts_down() {
     gfd.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null());
     let mut gfd = gfd.spawn().expect("quorate can be run");
     let healthz = format!("http://{}/healthz", port.address());
-    let signal = |name: &str| {
-        let script = format!("kill -{name} {}", gfd.id());
-        let sent = std::process::Command::new("sh").args(["-c", &script]).status().expect("sh can be run");
-        assert!(sent.success(), "{script}");
-    };
+    let signal = |name: &str| assert!(crate::support::process::kill(name, gfd.id()));
     cluster.restart("S1").await;
     cluster.until("the GFD answers", async || cluster.http.ok(&healthz).await).await;
     signal("HUP");

@@ -22,9 +22,10 @@ async fn threads_start_under_load_and_a_shutdown_loses_no_command_on_them() {
     assert_eq!(named(&cluster, &primary, "clients"), 0);
 
     let load = Load::start(64, &["hits", "stock"], &cluster.client().servers([cluster.url(&primary)]));
-    let started = async || match named(&cluster, &primary, "clients") {
-        3.. => Ok(()),
-        count => Err(format!("{count} threads")),
+    let started = async || {
+        load.progress(&cluster, 500).await;
+        let count = named(&cluster, &primary, "clients");
+        if count >= 3 { Ok(()) } else { Err(format!("{count} threads")) }
     };
     cluster.until("the threads for clients have started", started).await;
     load.progress(&cluster, 1_000).await;

@@ -1,6 +1,6 @@
 //! Runs golden scripts on two replicas of the machine, and compares them.
 //!
-//! After an intended change, run `UPDATE_GOLDENFILES=1 cargo test -p quorate-machine`, and review
+//! After an intended change, run `UPDATE_GOLDENFILES=1 scripts/test.sh golden::`, and review
 //! the diff.
 
 mod coordination;

@@ -32,7 +32,7 @@ fn registry() -> Registry {
     first.with(locks::Locks).with(crate::keys::Keys).with(limits::Limits).with(crate::keyspace::Store)
 }
 
-// After an intended change, run `UPDATE_GOLDENFILES=1 cargo test -p quorate-services` and review
+// After an intended change, run `UPDATE_GOLDENFILES=1 scripts/test.sh quorate_services::` and review
 // the diff.
 test_each_path! { in "services/src/testdata" as scripts => run }
 

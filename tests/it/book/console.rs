@@ -155,6 +155,7 @@ macro_rules! shards {
         const SHARDS: &[&str] = &[$(stringify!($name)),*];
         $(
             #[test]
+            #[ignore = "needs curl"]
             fn $name() {
                 every_console_block_prints_the_shown_output(stringify!($name));
             }

@@ -163,6 +163,7 @@ fn all_say(talkers: &mut [&mut Talker<'_>], what: &str, times: usize) {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn the_chat_survives_the_kills_of_its_scenario() {
     crate::operations::run_scenario("chat");
 }

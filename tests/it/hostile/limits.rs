@@ -121,6 +121,7 @@ async fn bodies_that_never_end_do_not_fill_the_memory() {
 /// Connections that send nothing, or only a part of a request. They must neither block other
 /// clients nor the server's shutdown.
 #[tokio::test]
+#[ignore = "needs 7,000 open files"]
 async fn idle_connections_block_neither_clients_nor_the_shutdown() {
     wire::need_open_files(7_000);
     let mut cluster = Cluster::start(1).await;

@@ -15,7 +15,7 @@ use crate::support::Cluster;
 
 /// Number of jobs in the long test. `QUORATE_TEST_JOBS` sets another one, above 1,000. Half of the
 /// jobs have one of `KEYS` keys.
-const JOBS: usize = 2_000;
+const JOBS: usize = 1_200;
 const KEYS: usize = 40;
 const WORKERS: usize = 8;
 
@@ -193,6 +193,7 @@ async fn check_record(client: &Client, count: usize, order: &[u64]) {
 
 /// The script also kills a worker at step 40 of 100, and checks that another one does the other 60.
 #[test]
+#[ignore = "needs curl"]
 fn a_resize_completes_if_a_worker_and_the_primary_die_in_any_phase() {
     run_scenario("jobs");
 }

@@ -113,6 +113,7 @@ async fn a_loss_right_before_the_command_exits_is_reported() {
 }
 
 #[tokio::test]
+#[ignore = "needs script, from util-linux"]
 async fn the_command_reads_the_terminal_and_gives_it_back() {
     let cluster = Cluster::start(1).await;
     let (input, mut typist) = std::io::pipe().expect("a pipe");

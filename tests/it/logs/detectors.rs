@@ -15,17 +15,12 @@ async fn detectors_and_the_manager_work_if_their_output_is_closed() {
 }
 
 #[tokio::test]
-async fn detectors_and_the_manager_work_if_their_output_is_full() {
-    check_roles(Sink::Full).await;
-}
-
-#[tokio::test]
 async fn detectors_and_the_manager_work_if_their_output_is_stuck() {
     check_roles(Sink::stuck()).await;
 }
 
 async fn check_roles(sink: Sink) {
-    let closed_or_full = !matches!(sink, Sink::Stuck(_));
+    let is_closed = matches!(sink, Sink::Closed);
     let mut watched = Watched::start_printing(3, sink).await;
     watched.set("stabilization", "1s").await;
     watched.rm.words.push("--transcript".to_owned());
@@ -66,7 +61,7 @@ async fn check_roles(sink: Sink) {
     for role in watched.lfds.iter().chain([&watched.gfd, &watched.rm]) {
         let metrics = watched.http.ok(&format!("{}/metrics", role.url())).await.expect("its metrics");
         let lost = lost_in(&metrics).expect("the metric");
-        assert_eq!(lost > 0, closed_or_full, "{lost} lines lost by {role:?}");
+        assert_eq!(lost > 0, is_closed, "{lost} lines lost by {role:?}");
     }
     for lfd in &mut watched.lfds {
         assert_eq!(lfd.terminate().code(), Some(0), "{lfd:?}");

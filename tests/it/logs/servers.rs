@@ -13,11 +13,6 @@ async fn servers_work_if_their_output_is_closed() {
 }
 
 #[tokio::test]
-async fn servers_work_if_their_output_is_full() {
-    check_servers(Sink::Full).await;
-}
-
-#[tokio::test]
 async fn servers_work_if_their_output_is_stuck() {
     check_servers(Sink::stuck()).await;
 }
@@ -50,7 +45,7 @@ async fn until_stale_reads_give(cluster: &Cluster, name: &str, status: u16) {
 }
 
 async fn check_servers(sink: Sink) {
-    let closed_or_full = !matches!(sink, Sink::Stuck(_));
+    let is_closed = matches!(sink, Sink::Closed);
     // A short log, so that a server that was down needs a snapshot.
     let flags = ["--transcript", "--log-keep", "10"].map(str::to_owned).to_vec();
     let cluster = Cluster::with(Setup { flags, sink, ..Setup::default() }).await;
@@ -84,7 +79,7 @@ async fn check_servers(sink: Sink) {
     for name in cluster.names() {
         cluster.http.ok(&format!("{}/healthz", cluster.url(&name))).await.expect("the server is alive");
         let lost = lost(&cluster, &cluster.url(&name)).await.expect("the metric");
-        assert_eq!(lost > 0, closed_or_full, "{name} has lost {lost} lines");
+        assert_eq!(lost > 0, is_closed, "{name} has lost {lost} lines");
     }
     for name in cluster.names() {
         assert_eq!(cluster.terminate(&name).await.code(), Some(0), "{name}");

@@ -8,7 +8,7 @@
 //! and `disk/keyspace` those for the keys of Redis.
 //!
 //! After an intended change of the format, run
-//! `UPDATE_GOLDENFILES=1 cargo test --test it pins::disk` and review the diff.
+//! `UPDATE_GOLDENFILES=1 scripts/test.sh it::pins::disk` and review the diff.
 
 use std::collections::BTreeSet;
 use std::fs;

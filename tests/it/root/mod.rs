@@ -1,4 +1,4 @@
-//! Tests that need root, because they mount small disks or create namespaces. `scripts/test.sh`
+//! Tests that need root, because they mount small disks or create namespaces. `scripts/test.sh extra`
 //! runs them if it can.
 
 mod disk_full;

@@ -7,7 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use quorate::client::{Client, ClientBuilder, CounterReply, ReadLevel};
 use tokio::task::JoinHandle;
 
-use super::Cluster;
+use super::{Cluster, POLL};
+
+/// The clients continue at full speed for this many adds after [`Load::progress`], so that the next
+/// fault hits requests in flight. Then they slow down, which leaves the cores to other tests.
+const OVERRUN: u64 = 100;
 
 /// An acknowledged add.
 #[derive(Debug, Clone, Copy)]
@@ -22,9 +26,15 @@ pub(crate) type Acknowledged = BTreeMap<String, Vec<Added>>;
 /// Running clients. Each has one request in flight, and adds to all counters in turn.
 #[derive(Debug)]
 pub(crate) struct Load {
-    stop: Arc<AtomicBool>,
-    count: Arc<AtomicU64>,
+    pace: Arc<Pace>,
     clients: Vec<JoinHandle<Acknowledged>>,
+}
+
+#[derive(Debug, Default)]
+struct Pace {
+    stop: AtomicBool,
+    count: AtomicU64,
+    goal: AtomicU64,
 }
 
 struct Connection {
@@ -48,24 +58,25 @@ impl Load {
     }
 
     fn with(clients: usize, counters: &[&str], connect: impl Fn(usize) -> Connection) -> Self {
-        let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let pace = Arc::default();
         let clients = (0..clients)
             .map(|n| {
                 let counters = counters.iter().map(ToString::to_string).collect();
-                tokio::spawn(add(n, counters, connect(n), Arc::clone(&stop), Arc::clone(&count)))
+                tokio::spawn(add(n, counters, connect(n), Arc::clone(&pace)))
             })
             .collect();
-        Self { stop, count, clients }
+        Self { pace, clients }
     }
 
     /// Number of acknowledged adds so far.
     pub(crate) fn count(&self) -> u64 {
-        self.count.load(Ordering::Relaxed)
+        self.pace.count.load(Ordering::Relaxed)
     }
 
     /// Waits for `more` further acknowledged adds.
     pub(crate) async fn progress(&self, cluster: &Cluster, more: u64) {
         let goal = self.count() + more;
+        self.pace.goal.store(goal, Ordering::Relaxed);
         cluster
             .until(&format!("{more} more adds are acknowledged"), async || {
                 match self.clients.iter().find(|client| client.is_finished()) {
@@ -83,7 +94,7 @@ impl Load {
     /// from 0 to the final value. Returns the acknowledged adds of each counter, ordered by
     /// revision.
     pub(crate) async fn verify(self, cluster: &Cluster) -> Acknowledged {
-        self.stop.store(true, Ordering::Relaxed);
+        self.pace.stop.store(true, Ordering::Relaxed);
         let mut all = Acknowledged::new();
         for client in self.clients {
             for (name, added) in client.await.expect("a client of the load has failed, see above") {
@@ -113,17 +124,11 @@ impl Load {
 
 /// Adds until `stop` is set. Fails the test if an add is not acknowledged within the client's
 /// timeout.
-async fn add(
-    client: usize,
-    counters: Vec<String>,
-    connection: Connection,
-    stop: Arc<AtomicBool>,
-    count: Arc<AtomicU64>,
-) -> Acknowledged {
+async fn add(client: usize, counters: Vec<String>, connection: Connection, pace: Arc<Pace>) -> Acknowledged {
     let mut acknowledged = Acknowledged::new();
     // The amounts differ, so that a lost add and a repeated one cannot cancel each other out.
     for n in 1.. {
-        if stop.load(Ordering::Relaxed) {
+        if pace.stop.load(Ordering::Relaxed) {
             break;
         }
         let name = &counters[(client + n) % counters.len()];
@@ -131,7 +136,9 @@ async fn add(
         let reply = connection.client.counter(name).add(amount).await;
         let reply = reply.unwrap_or_else(|e| panic!("client {client}, add {n}: {e}"));
         acknowledged.entry(name.clone()).or_default().push(Added { amount, reply: reply.data });
-        count.fetch_add(1, Ordering::Relaxed);
+        if pace.count.fetch_add(1, Ordering::Relaxed) > pace.goal.load(Ordering::Relaxed) + OVERRUN {
+            tokio::time::sleep(POLL * 4).await;
+        }
     }
     if connection.close {
         let closed = connection.client.close().await;

@@ -22,6 +22,12 @@ pub(crate) fn port_lock(number: u16) -> File {
     File::create(dir.join(number.to_string())).expect("a port's lock file")
 }
 
+/// Sends a signal, by name, and returns whether that worked. Not every system has `kill` as a program.
+pub(crate) fn kill(signal: &str, pid: u32) -> bool {
+    let status = Command::new("sh").args(["-c", &format!("kill -{signal} {pid}")]).status();
+    status.is_ok_and(|status| status.success())
+}
+
 /// A port that only this test uses. A lock on a file keeps other tests from using it.
 #[derive(Debug)]
 pub(crate) struct Port {
@@ -177,9 +183,7 @@ impl Server {
     pub(crate) fn signal(&self, signal: &str) {
         let child = self.child.lock().expect("the child's lock");
         let pid = child.as_ref().unwrap_or_else(|| panic!("{} does not run", self.name)).id();
-        let script = format!("kill -{signal} {pid}");
-        let status = Command::new("sh").args(["-c", &script]).status().expect("sh can be run");
-        assert!(status.success(), "`{script}` failed for {}", self.name);
+        assert!(kill(signal, pid), "`kill -{signal} {pid}` failed for {}", self.name);
     }
 
     /// The exit status, if the process has ended.

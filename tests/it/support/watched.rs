@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::http::{Http, Keys, Reply};
 use super::netns::Net;
-use super::process::{Port, Server};
+use super::process::{Port, Server, kill};
 use super::sink::Sink;
 use super::{PATIENCE, POLL};
 
@@ -95,24 +95,13 @@ impl Role {
         }
     }
 
-    /// Sends SIGSTOP.
-    pub(crate) fn pause(&self) {
-        signal("STOP", self.child.as_ref().expect("it runs").id());
-    }
-
-    /// Sends SIGCONT.
-    pub(crate) fn resume(&self) {
-        signal("CONT", self.child.as_ref().expect("it runs").id());
-    }
-
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 }
 
 fn signal(name: &str, pid: u32) {
-    let status = Command::new("kill").args([format!("-{name}"), pid.to_string()]).status();
-    assert!(status.expect("kill can be run").success(), "kill -{name} {pid}");
+    assert!(kill(name, pid), "kill -{name} {pid}");
 }
 
 /// Servers S1, S2, … with their detectors LFD1, LFD2, … and a GFD. The managers are not started.
@@ -450,7 +439,7 @@ impl Drop for Watched {
         // The servers survive their LFDs. Only processes of this test have its directory in their
         // command line.
         for pid in pids_with(&self.dir.path().display().to_string()) {
-            let _ = Command::new("kill").args(["-KILL".to_owned(), pid.to_string()]).status();
+            kill("KILL", pid);
         }
     }
 }

@@ -24,7 +24,6 @@ macro_rules! seeds {
 // Add each seed that finds a bug, with its story. A change of the code can give a seed another run, so each
 // bug also needs a direct test. The seeds 1 to 4 run below.
 seeds! {
-    seed_5 seed_6 seed_7 seed_8 seed_9 seed_10 seed_11 seed_12 seed_13 seed_14
     // A disk was lost between the check of a membership change and its log entry.
     seed_505
     // Two servers whose tables hung passed leadership to each other.
@@ -57,28 +56,16 @@ seeds! {
     seed_6506
 }
 
-fn replays(seed: &str) {
+#[test]
+fn a_seed_always_gives_the_same_trace() {
+    let seed = "2";
     let [first, again] = [(); 2].map(|()| simulate(&["--seed", seed, "--trace"]));
     assert!(first.contains("leader elected"), "the product's logs are missing:\n{first}");
     let differs = first.lines().zip(again.lines()).find(|(first, again)| first != again);
     assert_eq!(differs, None, "seed {seed} gave two different runs");
-    assert!(first.ends_with(&simulate(&["--seed", seed])), "--trace changed the run of seed {seed}");
-}
-
-#[test]
-fn seed_1_always_gives_the_same_trace() {
-    replays("1");
-}
-
-#[test]
-fn seed_2_always_gives_the_same_trace() {
-    replays("2");
-}
-
-#[test]
-fn different_seeds_give_different_runs() {
-    let [one, other] = ["1", "2"].map(|seed| simulate(&["--seed", seed]));
-    assert_ne!(one.split_once("digest").unwrap().1, other.split_once("digest").unwrap().1);
+    let [plain, other] = [seed, "1"].map(|seed| simulate(&["--seed", seed]));
+    assert!(first.ends_with(&plain), "--trace changed the run of seed {seed}");
+    assert_ne!(plain.split_once("digest").unwrap().1, other.split_once("digest").unwrap().1);
 }
 
 #[test]

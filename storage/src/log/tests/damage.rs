@@ -117,7 +117,9 @@ async fn a_log_that_is_cut_at_any_length_survives_a_write_and_a_second_start() {
         drop(log);
         let (whole, needed) = (std::fs::read(&file).unwrap(), used(&file) as usize);
         // The block of a vote has nothing but zeros after its header.
-        for length in start..=if is_vote { start + 300 } else { end } {
+        let last = if is_vote { start + 300 } else { end };
+        let step = if std::env::var_os("QUORATE_TEST_ALL_DAMAGE").is_some() { 1 } else { 5 };
+        for length in (start..=last).step_by(step) {
             super::files(&dir).iter().for_each(|file| std::fs::remove_file(file).unwrap());
             std::fs::write(&file, &whole[..length]).unwrap();
             forget_mark(&dir);

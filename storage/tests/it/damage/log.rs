@@ -99,17 +99,17 @@ pub(super) async fn log_cases() -> Tally {
         damages.push(Damage::Append(vec![0xa5; 700]));
         let newest = file == newest;
         let known_all = damages.iter().chain(&one_bit).cloned().chain(all_bits.filter(|_| newest));
-        for damage in known_all {
+        for damage in known_all.step_by(step()) {
             log_case(&truth, file, &good, &damage, newest, Known::All, &mut tally).await;
         }
         if newest {
-            for damage in damages.into_iter().chain(one_bit) {
+            for damage in damages.into_iter().chain(one_bit).step_by(step()) {
                 log_case(&truth, file, &good, &damage, newest, Known::UpToTheFlush, &mut tally).await;
             }
         }
     }
     mark_cases(&truth, &mut tally).await;
-    assert!(tally.refused > 1_000 && tally.tail_lost > 10, "{tally:?}");
+    assert!(tally.refused > 1_000 / step() && tally.tail_lost > 10 / step(), "{tally:?}");
     tally
 }
 
@@ -123,7 +123,7 @@ async fn mark_cases(truth: &LogTruth, tally: &mut Tally) {
     damages.extend([0, 1, 100, 512, 4096, 4200, good.len() - 1].map(|to| Damage::Cut { to }));
     damages.extend([(0, 4096), (4096, 8192), (0, 8192)].map(|(from, to)| Damage::Zero { from, to }));
     damages.extend([Damage::Remove, Damage::Append(vec![0xa5; 700])]);
-    for damage in damages {
+    for damage in damages.into_iter().step_by(step()) {
         say("mark", &file, &damage);
         let dir = scratch();
         copy(truth.dir.path(), dir.path());

@@ -146,12 +146,12 @@ async fn worker_process() {
 /// The results of the cases.
 #[derive(Debug, Default)]
 struct Tally {
-    intact: u32,
-    refused: u32,
+    intact: usize,
+    refused: usize,
     /// The refused cases with the error [`DiskError::TailLost`].
-    tail_refused: u32,
+    tail_refused: usize,
     /// Undetected losses after an outdated mark, which look like interrupted writes.
-    tail_lost: u32,
+    tail_lost: usize,
 }
 
 /// A change to a file.
@@ -176,6 +176,11 @@ impl Damage {
         }
         std::fs::write(file, bytes).unwrap();
     }
+}
+
+/// The long lists of cases run with this step, unless `QUORATE_TEST_ALL_DAMAGE` is set.
+fn step() -> usize {
+    if std::env::var_os("QUORATE_TEST_ALL_DAMAGE").is_some() { 1 } else { 5 }
 }
 
 fn say(kind: &str, file: &Path, damage: &Damage) {

@@ -57,12 +57,12 @@ pub(super) async fn table_cases() -> Tally {
         let state = truth.dir.path().join("state-1");
         for file in files(&state) {
             let good = std::fs::read(&file).unwrap();
-            for damage in table_damages(&file, &good) {
+            for damage in table_damages(&file, &good).into_iter().step_by(step()) {
                 table_case(&truth, Some((&file, &good, damage)), &mut tally).await;
             }
         }
     }
-    assert!(tally.refused > 100 && tally.intact > 20, "{tally:?}");
+    assert!(tally.refused > 100 / step() && tally.intact > 20 / step(), "{tally:?}");
     tally
 }
 

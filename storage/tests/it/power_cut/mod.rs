@@ -35,7 +35,7 @@ const TAILS: u64 = 4;
 /// Number of power cuts before a new file system is created.
 const CUTS_PER_DISK: u64 = 8;
 
-/// Tests that need root. `scripts/test.sh` runs them if possible.
+/// Tests that need root. `scripts/test.sh extra` runs them.
 mod root {
     use super::*;
 

@@ -1,0 +1,95 @@
+# shellcheck shell=bash
+# Runs the checks of scripts/test.sh side by side, and counts their results. A check is a command that
+# passes with exit code 0. It waits in a lane, which runs WIDTH[lane] checks at once, or else one.
+
+declare -A WIDTH=() queued=() started=() busy=() names=() commands=() limits=() pids=() deadlines=()
+passed=0 skipped=0 total=0 failures=() notes=()
+scratch=$(mktemp -d)
+# A check that ends writes its id and its exit code to this pipe.
+mkfifo "$scratch/ended"
+exec 3<>"$scratch/ended"
+
+# queue LANE NAME COMMAND…: the check fails after LIMIT seconds, or else after half an hour.
+queue() {
+    local id=$1.${queued[$1]:=0}
+    names[$id]=$2 limits[$id]=${LIMIT:-1800}
+    printf -v "commands[$id]" '%q ' "${@:3}"
+    queued[$1]=$((${queued[$1]} + 1)) total=$((total + 1))
+}
+
+fail() { echo "FAILED: $1" && failures+=("$1"); }
+# skip COUNT REASON
+skip() { skipped=$((skipped + $1)) && notes+=("$2"); }
+
+# Each check gets a process group, so that what it leaves running can be ended.
+start_check() {
+    set -m
+    (
+        set +e
+        TIMEFORMAT='%1R %1U %1S'
+        { time { (set -e && eval "${commands[$1]}") >"$scratch/$1" 2>&1 3>&-; }; } 2>"$scratch/$1.time"
+        echo "$1 $?" >&3
+    ) </dev/null &
+    set +m
+    pids[$1]=$! deadlines[$1]=$((SECONDS + ${limits[$1]}))
+    disown -a
+}
+
+# finish_check ID EXIT_CODE
+finish_check() {
+    local lane=${1%.*} real user system
+    [[ -n ${pids[$1]:-} ]] || return 0
+    kill -- "-${pids[$1]}" 2>/dev/null || true
+    unset "pids[$1]"
+    busy[$lane]=$((${busy[$lane]} - 1))
+    if [[ $2 == 0 ]]; then
+        read -r real user system <"$scratch/$1.time"
+        printf '%7s %7s %7s  %s\n' "$real" "$user" "$system" "${names[$1]}" >>"$scratch/times"
+        passed=$((passed + 1))
+        printf 'ok %4d/%d %6s s  %s\n' $((passed + ${#failures[@]})) "$total" "$real" "${names[$1]}"
+    else
+        fail "${names[$1]} ($2)"
+        cat "$scratch/$1"
+    fi
+}
+
+# Runs the checks until all lanes are empty, also after a failure.
+run_checks() {
+    local lane id status
+    while true; do
+        for lane in "${!queued[@]}"; do
+            while ((${started[$lane]:=0} < ${queued[$lane]} && ${busy[$lane]:=0} < ${WIDTH[$lane]:-1})); do
+                start_check "$lane.${started[$lane]}"
+                started[$lane]=$((${started[$lane]} + 1)) busy[$lane]=$((${busy[$lane]} + 1))
+            done
+        done
+        ((${#pids[@]})) || return 0
+        if read -r -t 60 -u 3 id status; then
+            finish_check "$id" "$status"
+            continue
+        fi
+        for id in "${!pids[@]}"; do
+            echo "waiting for ${names[$id]}"
+            ((SECONDS < ${deadlines[$id]})) || finish_check "$id" "timed out"
+        done
+    done
+}
+
+report() {
+    local status=$? id
+    trap '' HUP INT TERM
+    for id in "${!pids[@]}"; do finish_check "$id" interrupted; done
+    ((status == 0)) || fail "the run has ended early ($status)"
+    if ((passed > 30)); then
+        printf '\n%7s %7s %7s  %s\n' real user system "the 30 slowest, in seconds"
+        sort -rn "$scratch/times" | tee "${CARGO_TARGET_DIR:-target}/test-times" | sed -n 1,30p
+    fi
+    rm -rf "$scratch"
+    printf '\nFinished after %d s.\n' "$SECONDS"
+    ((skipped == 0)) || printf 'SKIPPED: %s\n' "${notes[@]}"
+    ((${#failures[@]} == 0)) || printf 'FAILED: %s\n' "${failures[@]}"
+    echo "$passed passed, ${#failures[@]} failed, $skipped skipped"
+    exit $((${#failures[@]} > 0))
+}
+trap report EXIT
+trap 'exit 130' HUP INT TERM
