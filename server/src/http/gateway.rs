@@ -1,5 +1,5 @@
-//! Handles commands, single ones and batches: converts them from JSON to the encoding in the log,
-//! and their replies back to JSON.
+//! Handles single commands: converts them from JSON to the encoding in the log, and their replies
+//! back to JSON.
 
 use std::mem::take;
 use std::pin::pin;
@@ -11,24 +11,17 @@ use axum::extract::{Extension, Path, Request, State};
 use axum::http::{HeaderMap, HeaderValue, Uri};
 use quorate_api::problem::code;
 use quorate_api::service::FENCED_QUERY;
-use quorate_api::{batch, headers, paths};
-use quorate_cluster::node::Node;
+use quorate_api::{headers, paths};
 use quorate_cluster::stages;
-use quorate_machine::delta::{Command, DeltaResult, MAX_DELTAS_PER_ENTRY, Outcome};
+use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_machine::number::whole;
-use quorate_machine::registry::EncodedCommands;
 use quorate_machine::{BadRequest, ErasedService};
 use quorate_ports::{Caller, ErrorResponse};
 
 use super::body::Bodies;
 use super::copies::{self, Awaited};
-use super::{Answer, App, Shared, items, json, json_for, release_head};
-use crate::access::User;
-use crate::metrics::SeriesId;
+use super::{Answer, App, Shared, json_for, release_head};
 use crate::pipeline::{MAX_SEQUENCE, Rejects, RequestError, find_service, only, push_reply};
-
-/// A batch with a larger body, in bytes, is converted on a blocking thread.
-pub(super) const LARGE: usize = 16 << 10;
 
 /// [`FENCED_QUERY`] as OpenAPI clients send it, which know no parameters without a value.
 const FENCED_FLAG: &str = "fenced=true";
@@ -43,7 +36,7 @@ pub(super) struct CommandHeaders {
 }
 
 impl CommandHeaders {
-    fn read(headers: &HeaderMap) -> Result<Self, ErrorResponse> {
+    pub(super) fn read(headers: &HeaderMap) -> Result<Self, ErrorResponse> {
         let [mut session, mut sequence, mut acked, mut fence] = [None; 4];
         // One pass is cheaper than hashing four names.
         for (name, value) in headers {
@@ -79,12 +72,7 @@ impl CommandHeaders {
     }
 }
 
-/// Reads a header that contains a whole number.
-pub(super) fn number(headers: &HeaderMap, name: &str) -> Result<Option<u64>, ErrorResponse> {
-    headers.get(name).map(|value| parse_number(name, value)).transpose()
-}
-
-fn parse_number(name: &str, value: &HeaderValue) -> Result<u64, ErrorResponse> {
+pub(super) fn parse_number(name: &str, value: &HeaderValue) -> Result<u64, ErrorResponse> {
     value.to_str().ok().and_then(whole).ok_or_else(|| {
         ErrorResponse::bad_request(format!("the header {name} is not a whole number from 0 to {}", u64::MAX))
     })
@@ -196,49 +184,6 @@ pub(super) fn transcribe(app: &App, session: CommandHeaders, reply: &[u8]) {
     app.options.transcript.processed(own, reply, || format!("<{client}, {own}, {number}, request>"));
 }
 
-/// Runs a batch. `Quorate-Sequence` is the number of its first command. Sets the `series` for the metrics.
-pub(super) async fn batch(
-    app: &App,
-    caller: &Caller,
-    user: &User,
-    request: Request,
-    series: &mut SeriesId,
-) -> Answer {
-    let session = CommandHeaders::read(request.headers())?;
-    let copies = copies::read(request.headers())?;
-    let body = app.bodies.read(request.into_body()).await?;
-    let large = body.len() > LARGE;
-    let node = app.node.clone();
-    let (commands, services) = aside(app, large, move || parse_batch(&node, session, &body)).await?;
-    *series = app.pipeline.metrics().requests.series_of_batch(services.iter().copied());
-    let mut awaited = Awaited::begin(app, copies).await?;
-    let results = app.pipeline.run(caller, user, commands, Rejects::Batch).await?;
-    let outcomes = results.into_iter().collect::<Result<Vec<_>, _>>()?;
-    awaited.note(&outcomes);
-    if let Some(problem) = of_session(session, &outcomes) {
-        return Err(problem);
-    }
-    let node = app.node.clone();
-    let replies = aside(app, large, move || replies_json(&node, &services, &outcomes)).await;
-    let replies = replies.map_err(ErrorResponse::unknown)?;
-    awaited.respond(|| json(replies)).await
-}
-
-/// If the session refused every command of a batch for the same reason, returns that error as the
-/// answer to the whole batch. Otherwise each command gets its own answer.
-fn of_session(session: CommandHeaders, outcomes: &[Outcome]) -> Option<ErrorResponse> {
-    let first = &outcomes.first().filter(|_| session.session > 0)?.result;
-    let by_session = matches!(
-        first,
-        DeltaResult::SessionExpired
-            | DeltaResult::SequenceReused
-            | DeltaResult::SequenceAcked
-            | DeltaResult::SessionFull
-    );
-    let all = by_session && outcomes.iter().all(|outcome| outcome.result == *first);
-    all.then(|| RequestError::of_result(first)).flatten().map(ErrorResponse::from)
-}
-
 /// Runs `work` on a blocking thread if it is `large`: long work on the node's own thread would
 /// delay other requests.
 pub(super) async fn aside<R: Send + 'static>(
@@ -251,107 +196,6 @@ pub(super) async fn aside<R: Send + 'static>(
     }
     let done = app.node.state().blocking().run(work).await;
     done.unwrap_or_else(|e| Err(ErrorResponse::new(500, code::FAILED, e.to_string())))
-}
-
-fn replies_json(
-    node: &Node,
-    services: &[&'static str],
-    outcomes: &[Outcome],
-) -> Result<Vec<u8>, ErrorResponse> {
-    let mut out = Vec::with_capacity(outcomes.len() * 64);
-    out.push(b'[');
-    let mut last: Option<(&str, &Arc<dyn ErasedService>)> = None;
-    for (outcome, &name) in outcomes.iter().zip(services) {
-        if out.len() > 1 {
-            out.push(b',');
-        }
-        let service = match last {
-            // Most batches use one service, whose name is then the same `&'static str`.
-            Some((same, service)) if std::ptr::eq(same, name) => service,
-            _ => find_service(node, name)?,
-        };
-        last = Some((name, service));
-        match RequestError::of_result(&outcome.result).map(ErrorResponse::from) {
-            None => push_outcome(&**service, outcome, &mut out)?,
-            Some(problem) => {
-                // Writing to a Vec cannot fail.
-                let _ = serde_json::to_writer(&mut out, &batch::Outcome::Refused { refused: problem.body() });
-            }
-        }
-    }
-    out.push(b']');
-    Ok(out)
-}
-
-/// Parses a batch into its commands and the names of their services. In a session, the command at
-/// index n gets the header's sequence plus n.
-fn parse_batch(
-    node: &Node,
-    session: CommandHeaders,
-    body: &Bytes,
-) -> Result<(Vec<Command>, Vec<&'static str>), ErrorResponse> {
-    let text = text_of(body)?;
-    if let Some((commands, service)) = parse_uniform(node, text) {
-        let services = vec![service; commands.ends.len()];
-        return Ok((numbered(session, commands, &services)?, services));
-    }
-    let items = items::parse(text)?;
-    let mut services = Vec::with_capacity(items.len());
-    let mut encoded = EncodedCommands::default();
-    for (n, items::Item { service: name, command, .. }) in items.iter().enumerate() {
-        let service = find_service(node, name).map_err(|e| e.in_item(n))?;
-        service
-            .command_from_tagged_json(command.get(), &mut encoded.bytes)
-            .map_err(|e| bad(&format!("item {n}: {name}"), e))?;
-        services.push(service.name());
-        encoded.ends.push(encoded.bytes.len());
-    }
-    let mut commands = numbered(session, encoded, &services)?;
-    for (command, item) in commands.iter_mut().zip(&items) {
-        command.fence = item.fence(session.fence)?;
-    }
-    Ok((commands, services))
-}
-
-pub(super) fn text_of(batch: &[u8]) -> Result<&str, ErrorResponse> {
-    std::str::from_utf8(batch).map_err(|_| ErrorResponse::bad_request("the batch is not UTF-8"))
-}
-
-/// Parses a batch in one pass, if all its commands are valid and for the same service. Returns them
-/// with the name of the service.
-pub(super) fn parse_uniform(node: &Node, text: &str) -> Option<(EncodedCommands, &'static str)> {
-    node.state()
-        .registry()
-        .iter()
-        .find_map(|service| Some((service.batch_from_json(text, MAX_DELTAS_PER_ENTRY)?, service.name())))
-}
-
-/// Gives each command of a batch its sequence.
-fn numbered(
-    session: CommandHeaders,
-    EncodedCommands { bytes, ends }: EncodedCommands,
-    services: &[&'static str],
-) -> Result<Vec<Command>, ErrorResponse> {
-    let encoded = Bytes::from(bytes);
-    let mut commands = Vec::with_capacity(services.len());
-    let mut start = 0;
-    for (n, (service, end)) in services.iter().zip(ends).enumerate() {
-        let mut session = session;
-        if session.session > 0 {
-            session.sequence = session
-                .sequence
-                .checked_add(n as u64)
-                .filter(|sequence| *sequence <= MAX_SEQUENCE)
-                .ok_or_else(|| {
-                    ErrorResponse::bad_request(
-                        "the batch would exceed the last sequence of its session; open a new session",
-                    )
-                })?;
-        }
-        commands.push(command_of(session, service, encoded.slice(start..end)));
-        start = end;
-    }
-    Ok(commands)
 }
 
 pub(super) fn command_of(session: CommandHeaders, service: &'static str, body: Bytes) -> Command {

@@ -3,6 +3,7 @@
 //! Every wait has a time limit, and connections, bodies and watches are bounded in number and size.
 //! The node bounds the number of commands that wait to be proposed.
 
+mod batch;
 mod body;
 mod cluster;
 mod connections;
@@ -13,7 +14,6 @@ mod dispatch;
 mod errors;
 mod events;
 mod gateway;
-mod independent;
 mod items;
 mod local;
 mod metrics;

@@ -35,8 +35,8 @@ use super::openapi::schemas::{Batch, BatchReply, Object};
 pub(crate) use super::route::Needs;
 use super::route::{Refuses, Reply, Route, route};
 use super::{
-    Answer, Shared, cluster, dashboard, events, gateway, independent, json, metrics, nodes, openapi,
-    operations, query, session_admin, sessions, tokens, watch,
+    Answer, Shared, batch, cluster, dashboard, events, gateway, json, metrics, nodes, openapi, operations,
+    query, session_admin, sessions, tokens, watch,
 };
 
 const GET: MethodFilter = MethodFilter::GET;
@@ -68,7 +68,7 @@ fn service_routes() -> Vec<Route> {
             .about("runQuery", "Runs a query of any service. Its fields are the URL's parameters.")
             .params(openapi::schemas::any_parameters)
             .returns::<Object>(),
-        route(POST, paths::BATCH, Checked, Refuses::Params, independent::batch)
+        route(POST, paths::BATCH, Checked, Refuses::Params, batch::post)
             .about(
                 "runBatch",
                 "Runs up to 4,096 commands as one log entry. The body is a list such as \
