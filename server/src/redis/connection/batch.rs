@@ -20,26 +20,37 @@ const MAX_BYTES: usize = 1 << 20;
 /// Maximum number of writes and scripts that can return values. Their replies arrive all at once.
 const MAX_WITH_VALUES: usize = 64;
 
-/// What the jobs of a batch are.
-#[derive(Clone, Copy)]
-pub(super) enum Kind {
-    Reads,
-    Writes,
-    Scripts,
+/// A request that can be part of a batch.
+pub(super) enum Job {
+    Read(Call),
+    /// A write outside a client's session.
+    Call(Call),
+    /// Any other write, with the outline if it is an `EXEC`.
+    Write(Write, Option<Outline>),
+    Script(Eval),
 }
 
-/// Invariant: all jobs are of one [`Kind`]. So each request sees the effects of those before it, and of
-/// no later one.
+/// Jobs of one kind. So each request sees the effects of those before it, and of no later one.
+pub(super) enum Jobs {
+    Reads(Vec<Call>),
+    Writes(WriteJobs),
+    Scripts(Vec<Eval>),
+}
+
 #[derive(Default)]
-pub(super) struct Batch {
-    pub(super) reads: Vec<Call>,
+pub(super) struct WriteJobs {
     /// The writes up to the last one that is an `EXEC` or has a client's session.
     pub(super) writes: Vec<Write>,
     /// The writes that follow those.
     pub(super) calls: Vec<Call>,
     /// The outline of each `EXEC`, with its place among the writes.
     pub(super) outlines: VecDeque<(usize, Outline)>,
-    pub(super) scripts: Vec<Eval>,
+}
+
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) jobs: Option<Jobs>,
+    len: usize,
     /// The replies that are known already, each with the number of jobs before it.
     known: VecDeque<(usize, Reply)>,
     answered: usize,
@@ -50,7 +61,7 @@ pub(super) struct Batch {
 impl Batch {
     /// The number of jobs.
     pub(super) fn len(&self) -> usize {
-        self.reads.len() + self.writes.len() + self.calls.len() + self.scripts.len()
+        self.len
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -59,50 +70,39 @@ impl Batch {
             || self.with_values >= MAX_WITH_VALUES
     }
 
-    /// Whether all jobs are of this kind.
-    pub(super) fn takes(&self, kind: Kind) -> bool {
-        self.len()
-            == match kind {
-                Kind::Reads => self.reads.len(),
-                Kind::Writes => self.writes.len() + self.calls.len(),
-                Kind::Scripts => self.scripts.len(),
+    /// Adds a job whose request has this many bytes. Returns it if the batch has jobs of another kind.
+    pub(super) fn offer(&mut self, job: Job, bytes: usize) -> Option<Job> {
+        let jobs = self.jobs.get_or_insert_with(|| match job {
+            Job::Read(_) => Jobs::Reads(Vec::new()),
+            Job::Call(_) | Job::Write(..) => Jobs::Writes(WriteJobs::default()),
+            Job::Script(_) => Jobs::Scripts(Vec::new()),
+        });
+        match (jobs, job) {
+            // Reads are answered one by one, so their values do not count.
+            (Jobs::Reads(reads), Job::Read(call)) => reads.push(call),
+            (Jobs::Writes(jobs), Job::Call(call)) => {
+                self.with_values += usize::from(returns_values(&call));
+                jobs.calls.push(call);
             }
-    }
-
-    /// Adds a read, or a write outside a client's session. Its request has this many bytes.
-    pub(super) fn push_call(&mut self, call: Call, bytes: usize) {
-        if call.writes() {
-            self.count(Kind::Writes, bytes, returns_values(&call));
-            self.calls.push(call);
-        } else {
-            // Reads are answered one by one.
-            self.count(Kind::Reads, bytes, false);
-            self.reads.push(call);
+            (Jobs::Writes(jobs), Job::Write(write, outline)) => {
+                self.with_values += usize::from(match &write.command {
+                    Command::Call(call) => returns_values(call),
+                    Command::Multi { calls, .. } => calls.iter().any(returns_values),
+                    _ => true,
+                });
+                jobs.writes.extend(jobs.calls.drain(..).map(Write::from));
+                jobs.outlines.extend(outline.map(|outline| (jobs.writes.len(), outline)));
+                jobs.writes.push(write);
+            }
+            (Jobs::Scripts(scripts), Job::Script(eval)) => {
+                self.with_values += 1;
+                scripts.push(eval);
+            }
+            (_, job) => return Some(job),
         }
-    }
-
-    /// Adds any other write, with the outline if it is an `EXEC`.
-    pub(super) fn push_write(&mut self, write: Write, outline: Option<Outline>, bytes: usize) {
-        let returns_values = match &write.command {
-            Command::Call(call) => returns_values(call),
-            Command::Multi { calls, .. } => calls.iter().any(returns_values),
-            _ => true,
-        };
-        self.count(Kind::Writes, bytes, returns_values);
-        self.writes.extend(self.calls.drain(..).map(Write::from));
-        self.outlines.extend(outline.map(|outline| (self.writes.len(), outline)));
-        self.writes.push(write);
-    }
-
-    pub(super) fn push_script(&mut self, eval: Eval, bytes: usize) {
-        self.count(Kind::Scripts, bytes, true);
-        self.scripts.push(eval);
-    }
-
-    fn count(&mut self, kind: Kind, bytes: usize, returns_values: bool) {
-        debug_assert!(self.takes(kind), "a batch has one kind of job");
+        self.len += 1;
         self.bytes += bytes;
-        self.with_values += usize::from(returns_values);
+        None
     }
 
     /// Keeps a reply until the jobs before it are answered.

@@ -8,20 +8,19 @@ use quorate_services::keyspace;
 use tokio::task::coop::consume_budget;
 
 use super::Connection;
-use super::batch::{Batch, Kind};
+use super::batch::{Batch, Job, Jobs, WriteJobs};
 use crate::pipeline::RequestError;
 use crate::redis::command::Command;
 use crate::redis::errors::lacks_primary;
 use crate::redis::writes::Write;
 use crate::scripts::Item;
 
-/// The kind of batch for an ordinary call, which most requests are. `None` if it needs
-/// [`Connection::submit`].
-pub(super) fn ordinary(call: &Call, command: &Command<'_>) -> Option<Kind> {
+/// Whether the call is a plain read or write, as most are. Any other needs [`Connection::submit`].
+pub(super) fn ordinary(call: &Call, command: &Command<'_>) -> bool {
     match call.action {
-        Action::Read(Read::Time) | Action::Write(Flush { .. }) => None,
-        Action::Read(_) => Some(Kind::Reads),
-        Action::Write(_) => command.stamp.is_none().then_some(Kind::Writes),
+        Action::Read(Read::Time) | Action::Write(Flush { .. }) => false,
+        Action::Read(_) => true,
+        Action::Write(_) => command.stamp.is_none(),
     }
 }
 
@@ -43,26 +42,26 @@ impl Connection<'_> {
                 self.answer(flushed.unwrap_or_else(Reply::from));
             }
             Item::Call(call) => {
-                self.prepare_batch(Kind::Writes).await?;
                 let write = Write { stamp, command: keyspace::Command::Call(call) };
-                self.batch.push_write(write, None, command.size());
+                self.add_job(Job::Write(write, None), command.size()).await?;
             }
             Item::Eval(eval) if command.stamp.is_some() => {
                 self.finish_batch().await?;
                 let result = Box::pin(port.scripts.eval(&self.caller, stamp, self.database, eval)).await;
                 self.answer(result.unwrap_or_else(Reply::from));
             }
-            Item::Eval(eval) => {
-                self.prepare_batch(Kind::Scripts).await?;
-                self.batch.push_script(eval, command.size());
-            }
+            Item::Eval(eval) => self.add_job(Job::Script(eval), command.size()).await?,
         }
         Ok(())
     }
 
-    /// Finishes the batch unless it takes a job of this kind.
-    pub(super) async fn prepare_batch(&mut self, kind: Kind) -> io::Result<()> {
-        if self.batch.takes(kind) { Ok(()) } else { self.finish_batch().await }
+    /// Adds a job to the batch. A batch of another kind is finished first.
+    pub(super) async fn add_job(&mut self, mut job: Job, bytes: usize) -> io::Result<()> {
+        while let Some(returned) = self.batch.offer(job, bytes) {
+            job = returned;
+            self.finish_batch().await?;
+        }
+        Ok(())
     }
 
     /// Like [`Self::run_batch`], within a round. Boxed, so that the future of each request stays small.
@@ -72,42 +71,38 @@ impl Connection<'_> {
 
     /// Carries out the batch, and collects its replies.
     pub(super) async fn run_batch(&mut self) -> io::Result<()> {
-        let (port, jobs) = (self.port, self.batch.len());
-        if jobs == 0 {
-            return Ok(());
-        }
-        let mut batch = take(&mut self.batch);
-        if let Some(error) = self.outage.clone() {
-            self.refuse_all(&mut batch, jobs, error);
-        } else if batch.takes(Kind::Writes) {
-            let results =
-                port.writes.run(&self.caller, take(&mut batch.writes), take(&mut batch.calls)).await;
-            for (place, result) in results.into_iter().enumerate() {
-                let result = self.note_outage(result);
-                let reply = match batch.outlines.pop_front_if(|(of, _)| *of == place) {
-                    Some((_, outline)) => outline.fill(result),
-                    None => result.unwrap_or_else(Reply::from),
-                };
-                self.answer_job(&mut batch, &reply);
+        let Some(jobs) = self.batch.jobs.take() else { return Ok(()) };
+        let (port, mut batch) = (self.port, take(&mut self.batch));
+        match jobs {
+            _ if let Some(error) = self.outage.clone() => self.refuse_all(batch, error),
+            Jobs::Reads(calls) => self.finish_reads(batch, calls).await?,
+            Jobs::Writes(WriteJobs { writes, calls, mut outlines }) => {
+                let results = port.writes.run(&self.caller, writes, calls).await;
+                for (place, result) in results.into_iter().enumerate() {
+                    let result = self.note_outage(result);
+                    let reply = match outlines.pop_front_if(|(of, _)| *of == place) {
+                        Some((_, outline)) => outline.fill(result),
+                        None => result.unwrap_or_else(Reply::from),
+                    };
+                    self.answer_job(&mut batch, &reply);
+                }
             }
-        } else if batch.takes(Kind::Scripts) {
-            let scripts = take(&mut batch.scripts);
-            for result in Box::pin(port.scripts.eval_each(&self.caller, self.database, scripts)).await {
-                let reply = self.note_outage(result).unwrap_or_else(Reply::from);
-                self.answer_job(&mut batch, &reply);
+            Jobs::Scripts(scripts) => {
+                for result in Box::pin(port.scripts.eval_each(&self.caller, self.database, scripts)).await {
+                    let reply = self.note_outage(result).unwrap_or_else(Reply::from);
+                    self.answer_job(&mut batch, &reply);
+                }
             }
-        } else {
-            self.finish_reads(batch).await?;
         }
         Ok(())
     }
 
-    async fn finish_reads(&mut self, mut batch: Batch) -> io::Result<()> {
-        let (port, caller, calls) = (self.port, self.caller.clone(), take(&mut batch.reads));
+    async fn finish_reads(&mut self, mut batch: Batch, calls: Vec<Call>) -> io::Result<()> {
+        let (port, caller) = (self.port, self.caller.clone());
         let state = match self.note_outage(port.reads.begin(&caller).await) {
             Ok(state) => state,
             Err(error) => {
-                self.refuse_all(&mut batch, calls.len(), error);
+                self.refuse_all(batch, error);
                 return Ok(());
             }
         };
@@ -131,9 +126,9 @@ impl Connection<'_> {
         result
     }
 
-    fn refuse_all(&mut self, batch: &mut Batch, jobs: usize, error: RequestError) {
+    fn refuse_all(&mut self, mut batch: Batch, error: RequestError) {
         let error = Reply::from(error);
-        (0..jobs).for_each(|_| self.answer_job(batch, &error));
+        (0..batch.len()).for_each(|_| self.answer_job(&mut batch, &error));
     }
 
     fn answer_job(&mut self, batch: &mut Batch, reply: &Reply) {

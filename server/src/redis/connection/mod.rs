@@ -31,7 +31,7 @@ use quorate_ports::slots::{ConnectionSlot, InFlight, Kind};
 use quorate_ports::stream::Stream;
 use quorate_redis::{Database, Protocol, Reply};
 
-use self::batch::Batch;
+use self::batch::{Batch, Job};
 use self::keys::ordinary;
 use self::wire::{SMALL, Wire};
 use super::clients::Client;
@@ -232,9 +232,9 @@ impl<'a> Connection<'a> {
             }
             (_, Some(_), Some(user)) => self.enqueue(&command, &user),
             (_, None, Some(_)) => match command.meaning(self.database) {
-                Meaning::Keys(Item::Call(call)) if let Some(kind) = ordinary(&call, &command) => {
-                    self.prepare_batch(kind).await?;
-                    self.batch.push_call(call, command.size());
+                Meaning::Keys(Item::Call(call)) if ordinary(&call, &command) => {
+                    let job = if call.writes() { Job::Call(call) } else { Job::Read(call) };
+                    self.add_job(job, command.size()).await?;
                 }
                 meaning => self.carry_out(&command, meaning).await?,
             },

@@ -10,7 +10,7 @@ use quorate_redis::{Call, Database, Reply};
 use quorate_services::keyspace::{self, Condition};
 
 use super::Connection;
-use super::batch::Kind;
+use super::batch::Job;
 use crate::access::User;
 use crate::pipeline::RequestError;
 use crate::redis::command::{Command, Meaning};
@@ -143,9 +143,7 @@ impl Connection<'_> {
         let plan = match Plan::of(command.stamp.unwrap_or(stamp), transaction.into_conditions(), items) {
             // Later requests do not depend on the outcome, so they can share its entry.
             Plan::Write(write) if database == self.database && deferred.is_empty() => {
-                self.prepare_batch(Kind::Writes).await?;
-                self.batch.push_write(write, Some(outline), bytes);
-                return Ok(());
+                return self.add_job(Job::Write(write, Some(outline)), bytes).await;
             }
             plan => plan,
         };
