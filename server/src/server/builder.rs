@@ -12,6 +12,7 @@ use quorate_ports::Caller;
 use quorate_ports::origin::Allowed;
 use quorate_ports::threads::{self, Threads};
 use quorate_ports::transcript::Transcript;
+use quorate_services::{keys, keyspace, redis};
 use quorate_storage::fs::FileSystem;
 use quorate_storage::identity;
 use quorate_storage::raft_types::NodeInfo;
@@ -191,9 +192,20 @@ impl Builder {
         self
     }
 
-    /// Also serves the Redis port, at this `HOST:PORT`. All servers of the cluster need the service
-    /// `quorate_services::redis::Redis`, even those without the port. Expiry, transactions and scripts
-    /// also need `quorate_services::keys::Keys` and `quorate_services::keyspace::Store`.
+    /// Also serves the Redis port, at this `HOST:PORT`, and adds those of its services that are missing:
+    /// [`redis::Redis`], [`keys::Keys`] and [`keyspace::Store`]. Call it on all servers of the cluster,
+    /// after you have added the other services.
+    pub fn redis(mut self, address: impl ToString) -> Self {
+        for service in Registry::new().with(redis::Redis).with(keys::Keys).with(keyspace::Store).iter() {
+            if self.registry.get(service.name()).is_none() {
+                self.registry = self.registry.with_shared(Arc::clone(service));
+            }
+        }
+        self.redis_listen(address)
+    }
+
+    /// Like [`Self::redis`], but adds no service. All servers of the cluster need [`redis::Redis`], even
+    /// those without the port. Expiry, transactions and scripts also need the other two services.
     pub fn redis_listen(mut self, address: impl ToString) -> Self {
         self.redis_listen = Some(address.to_string());
         self

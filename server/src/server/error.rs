@@ -68,7 +68,7 @@ pub enum ServerError {
         waited_for: &'static str,
     },
     /// The server has a Redis port, but lacks the service that carries out its commands.
-    #[error("the Redis port needs the service `redis`: add quorate_services::redis::Redis to all servers")]
+    #[error("the Redis port needs the service `redis`: call Builder::redis on all servers")]
     NoRedisService,
     /// The URL of the global fault detector is invalid, or there can be no HTTP client for it.
     #[error("cannot use the global fault detector at {url}: {cause}")]

@@ -28,7 +28,7 @@ pub(super) async fn codes(address: &str, caller: &str, requests: &str) -> String
 
 async fn secured() -> (Secured, String) {
     let address = free_address();
-    (Secured::start(|builder| coordinating(builder).redis_listen(&address)).await, address)
+    (Secured::start(|builder| coordinating(builder).redis(&address)).await, address)
 }
 
 #[tokio::test]
@@ -210,6 +210,13 @@ async fn a_program_with_only_the_service_redis_keeps_its_commands() {
     let replies = talk(&address, "", "INCR n; GET n; EXPIRE n 9").await;
     assert_eq!(replies[..3], [":1", "$1", "1"]);
     assert!(replies[3].starts_with("-ERR this command needs the services keyspace::Store"), "{replies:?}");
+}
+
+#[tokio::test]
+async fn one_call_turns_on_the_port_with_its_services() {
+    let address = free_address();
+    let _server = Secured::plain(|builder| builder.services(crate::Registry::new()).redis(&address)).await;
+    assert_eq!(codes(&address, "", "INCR n; EXPIRE n 900; SET t a; GET t").await, ":1 :1 +OK $1 a");
 }
 
 /// Refuses the key `locked`, and records all other calls with their replies.
