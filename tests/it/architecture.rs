@@ -1,4 +1,5 @@
-//! The architecture: which crate may depend on which, and no cycles between sibling modules.
+//! The architecture: which folder and which crate may depend on which, and no cycles between
+//! sibling modules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -21,6 +22,9 @@ struct Layer {
 
 /// Forbidden in crates that must be deterministic and free of IO.
 const PURE: &[&str] = &["tokio", "sled", "openraft", "rand"];
+
+/// The top-level folders from the bottom up. The root crate counts as `src`.
+const FOLDERS: &str = "lib api service tls machine services testing client backup storage cluster server control src examples tests";
 
 /// The crates from the bottom up.
 const LAYERS: [Layer; 22] = [
@@ -100,6 +104,25 @@ fn a_crate_depends_only_on_crates_below_it() {
             used.map(|used| short(&used["name"])).filter(|name| ours.contains(name)).collect();
         let above: Vec<_> = used.difference(&allowed(layer)).copied().collect();
         assert!(above.is_empty(), "{} must not depend on {above:?}", layer.name);
+    }
+}
+
+#[test]
+fn no_arrow_between_folders_points_up() {
+    let folder_of = |path: &Value| {
+        let path = Path::new(path.as_str()?).strip_prefix(env!("CARGO_MANIFEST_DIR")).expect("in this tree");
+        let top = path.iter().next().filter(|top| *top != "Cargo.toml").unwrap_or("src".as_ref());
+        let found = FOLDERS.split(' ').enumerate().find(|(_, folder)| top == *folder);
+        Some(found.unwrap_or_else(|| panic!("{top:?} is missing in FOLDERS")))
+    };
+    for package in packages() {
+        let (height, folder) = folder_of(&package["manifest_path"]).expect("a path");
+        for dependency in package["dependencies"].as_array().expect("a list") {
+            let Some((used_height, used)) = folder_of(&dependency["path"]) else { continue };
+            // Tests may use any folder, but lib/ knows nothing of the rest.
+            let is_free = dependency["kind"] == "dev" && folder != "lib";
+            assert!(used_height <= height || is_free, "{} in {folder}/ uses {used}/", package["name"]);
+        }
     }
 }
 
