@@ -19,6 +19,17 @@ use self::events::{Cursor, EventPage};
 use self::raft::{Append, AppendReply, HeartbeatReply, Transfer, TransferReply, VoteReply, VoteRequest};
 use crate::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 
+/// The place of a request in a session. The default stands for a request without a session.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Stamp {
+    /// The id of the session.
+    pub session: u64,
+    /// The number of the request, from 1.
+    pub sequence: u64,
+    /// The client has received all replies up to this sequence.
+    pub acked: u64,
+}
+
 /// A request from one node to another.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Request {
@@ -136,7 +147,14 @@ pub enum Request {
     ProposeFenced(Vec<(Author, Option<u64>, Command)>),
     /// A request for the primary's [`ScriptRunner`](crate::node::ScriptRunner). Answered like `Propose`.
     /// It is sent only from cluster version 3.
-    Script(Command),
+    Script {
+        /// The script's effects are logged under this stamp.
+        stamp: Stamp,
+        /// Keeps the layout of release 0.3.0. No build reads it.
+        unused: String,
+        /// Only the runner understands it.
+        body: Bytes,
+    },
     /// Asks for the cluster's events that the receiver has learned of after the cursor. It waits a moment
     /// if there are none. An older build rejects this as malformed.
     Events(Option<Cursor>),

@@ -1,7 +1,7 @@
 //! Servers of two versions talk to each other during an upgrade, so the bytes of a message must
 //! never change.
 //!
-//! To add a variant, run `UPDATE_GOLDENFILES=1 cargo test -p quorate-cluster messages` and review
+//! To add a variant, run `UPDATE_GOLDENFILES=1 scripts/test.sh quorate_cluster::message` and review
 //! the new line in the golden file.
 
 use proptest::collection::vec;
@@ -126,7 +126,7 @@ fn requests() -> Vec<Request> {
             Some(9),
             Command::sessionless("counter", vec![1, 2]),
         )]),
-        Request::Script(Command::sessionless("counter", vec![1, 2])),
+        Request::Script { stamp: Stamp::default(), unused: "counter".to_owned(), body: vec![1, 2].into() },
         Request::Events(Some(cursor())),
         Request::Room,
     ]

@@ -40,7 +40,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
 use quorate_machine::delta::{Command, Delta, DeltaResult, Outcome, SYSTEM_SERVICE};
 use quorate_machine::{Checkpoint, SystemCommand};
 use quorate_service::{Millis, codec};
@@ -77,10 +78,12 @@ use self::requests::copies::Copies;
 pub use self::requests::copies::{CopyWait, TooFewCopies};
 use self::requests::leader_clock::LeaderClock;
 use self::requests::mode::{Mode, settings};
-pub use self::requests::proposer::scripts::{SCRIPT_SERVICE, ScriptRunner, Submitted, Turn};
+pub use self::requests::proposer::turn::{Submitted, Turn};
 use self::requests::proposer::{self, Proposer};
 use self::requests::reader::Reader;
 pub use self::requests::reader::{ReadLevel, ReadPoint};
+pub use self::requests::scripts::ScriptRunner;
+use self::requests::scripts::Scripts;
 use self::security::ca_rotation::CaRotation;
 pub use self::security::keys::{subject_of, write_authority};
 pub use self::shared::core::CAUGHT_UP;
@@ -91,7 +94,7 @@ pub use self::shared::missing_members::MissingMember;
 use crate::clock::Clock;
 use crate::error::{Code, NodeError};
 use crate::failure::{Failure, FailureKind};
-use crate::message::{MembersReply, MembersRequest};
+use crate::message::{MembersReply, MembersRequest, Stamp};
 
 /// Time limit for the check, after a failure, whether the node's files are missing.
 const PRESENCE_LIMIT: Duration = Duration::from_secs(2);
@@ -114,6 +117,7 @@ struct Parts {
     clock: Arc<LeaderClock>,
     admission: Arc<Admission>,
     proposer: Arc<Proposer>,
+    scripts: Scripts,
     copies: Arc<Copies>,
     reader: Arc<Reader>,
     search: Arc<MemberSearch>,
@@ -217,10 +221,14 @@ impl Node {
         self.parts.proposer.propose_all(commands.into(), deadline.into())
     }
 
-    /// From now on, `runner` answers the commands of [`SCRIPT_SERVICE`] while this server leads. Only
-    /// the first call has an effect.
+    /// Has the primary's [`ScriptRunner`] answer a request, with the errors of [`Self::propose`].
+    pub fn run_script(&self, stamp: Stamp, body: Bytes, deadline: Instant) -> BoxFuture<'_, Result<Outcome>> {
+        Box::pin(self.parts.scripts.run(stamp, body, deadline))
+    }
+
+    /// From now on, `runner` runs the scripts while this server leads. Only the first call has an effect.
     pub fn set_script_runner(&self, runner: Weak<dyn ScriptRunner>) {
-        self.parts.proposer.set_script_runner(runner);
+        self.parts.scripts.runner.get_or_init(|| runner);
     }
 
     /// Queues a command for this server's log, without waiting. It is never forwarded.
@@ -228,7 +236,7 @@ impl Node {
     /// # Errors
     /// When this server accepts no commands now. Nothing was applied.
     pub fn submit(&self, command: Command) -> Result<Submitted> {
-        self.parts.proposer.submit(command)
+        self.parts.proposer.submit(command, false)
     }
 
     /// Waits for a turn at the proposer. Callers get their turns in order.

@@ -83,9 +83,9 @@ impl PeerHandler {
                     commands.into_iter().map(|(author, fence, command)| Command { author, fence, ..command });
                 self.propose(from, commands.collect()).await
             }
-            Request::Script(request) => {
+            Request::Script { stamp, body, .. } => {
                 self.check_serves(from)?;
-                parts.proposer.run_script(request).await.map(|outcome| Reply::Propose(vec![outcome]))
+                parts.scripts.run_here(stamp, body).await.map(|outcome| Reply::Propose(vec![outcome]))
             }
             Request::ReadIndex { lease } => {
                 self.check_serves(from)?;
@@ -235,7 +235,7 @@ fn is_open_to_removed(request: &Request) -> bool {
         Request::Propose(_)
         | Request::ProposeFor(_)
         | Request::ProposeFenced(_)
-        | Request::Script(_)
+        | Request::Script { .. }
         | Request::ReadIndex { .. }
         | Request::Members(_) => true,
         _ => false,

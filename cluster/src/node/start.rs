@@ -48,6 +48,7 @@ use super::requests::leader_clock::{self, LeaderClock};
 use super::requests::mode::{self, Mode};
 use super::requests::proposer::{self, Proposer};
 use super::requests::reader::{self, Reader};
+use super::requests::scripts::Scripts;
 use super::security::ca_rotation::CaRotation;
 use super::security::keys;
 use super::serve::PeerHandler;
@@ -138,6 +139,7 @@ impl Node {
             clock.clone(),
             admission.clone(),
         );
+        let scripts = Scripts::new(core.clone(), lifecycle.clone(), proposer.clone());
         let (copies, waits) = Copies::new(core.clone(), lifecycle.clone(), state.clone(), lanes.clone());
         let (reader, reads) =
             Reader::new(core.clone(), lifecycle.clone(), state.clone(), lanes.clone(), clock.clone());
@@ -209,6 +211,7 @@ impl Node {
                 clock,
                 admission,
                 proposer,
+                scripts,
                 copies,
                 reader,
                 search,

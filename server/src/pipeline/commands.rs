@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_api::service::FENCED;
 use quorate_cluster::stages::{self, Stage};
@@ -10,8 +10,7 @@ use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_machine::versions::VERSION_3;
 use quorate_machine::{ErasedService, passes_low_disk};
 use quorate_ports::Caller;
-use quorate_service::{Refusal, Service as _, codec};
-use quorate_services::redis::{self, Redis};
+use quorate_service::{Refusal, View};
 use tokio::time::Instant;
 
 use super::lookups::{PermissionCheck, catch_up};
@@ -33,6 +32,16 @@ pub(crate) enum Rejects {
     Batch,
     /// Only that command.
     Command,
+}
+
+/// A command that must precede all others of a service that older builds lack.
+pub(crate) struct Activation {
+    pub(crate) service: &'static str,
+    pub(crate) command: Vec<u8>,
+    /// Looks in the service's tables whether the command was applied.
+    pub(crate) is_applied: fn(&View<'_>) -> bool,
+    /// Whether this server has seen that already.
+    pub(crate) is_done: AtomicBool,
 }
 
 /// What [`Pipeline::merge`] needs to know about the checks. Without hooks and rejections it is empty.
@@ -170,10 +179,11 @@ impl Pipeline {
         for (act, subject) in self.acts_among(commands) {
             Box::pin(self.note(caller, &act, &subject)).await?;
         }
-        if !self.redis_enabled.load(Ordering::Relaxed)
-            && commands.iter().any(|command| command.service == Redis::NAME)
+        if let Some(activation) = &self.activation
+            && !activation.is_done.load(Ordering::Relaxed)
+            && commands.iter().any(|command| command.service == activation.service)
         {
-            Box::pin(self.enable_redis()).await?;
+            Box::pin(self.activate(activation)).await?;
         }
         Ok(())
     }
@@ -193,13 +203,14 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Enables the service `redis` before its first command. If the cluster has not finalized the
+    /// Enables a service before its first command. If the cluster has not finalized the
     /// service, this asks all members, because one that runs an older build would stop at that command.
-    async fn enable_redis(&self) -> Result<(), RequestError> {
-        if !self.look(|reader| reader.view(Redis::NAME, redis::is_enabled))? {
-            let enable = Command::sessionless(Redis::NAME, codec::encode(&redis::Command::Enable {}));
-            if !self.look(|reader| Ok(reader.versions().has_command(Redis::NAME, &enable.body)))? {
-                self.node.check_all_have(Redis::NAME).await?;
+    async fn activate(&self, activation: &Activation) -> Result<(), RequestError> {
+        let service = activation.service;
+        if !self.look(|reader| reader.view(service, activation.is_applied))? {
+            let enable = Command::sessionless(service, activation.command.clone());
+            if !self.look(|reader| Ok(reader.versions().has_command(service, &enable.body)))? {
+                self.node.check_all_have(service).await?;
             }
             // If this fails, the client's command was not proposed, so it was certainly not applied.
             let enabled = self.node.propose(enable, deadline()).await;
@@ -208,7 +219,7 @@ impl Pipeline {
                 return Err(error.not_applied());
             }
         }
-        self.redis_enabled.store(true, Ordering::Relaxed);
+        activation.is_done.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -258,17 +269,28 @@ impl Pipeline {
             let Some(revision) = stale.map(|outcome| outcome.revision).filter(|_| left > 0) else {
                 return Ok(outcomes);
             };
-            let mut applied = self.node.state().applied();
-            let reached = applied.wait_for(|applied| applied.revision >= revision);
-            // If this server does not get there in time, the next proposal is refused as well.
-            let _ = tokio::time::timeout_at(deadline, reached).await;
-            let now = self.identify(caller).await?;
-            // The permissions of a principal never change, so they need no other check.
-            if now.author().principal != user.author().principal {
-                return Err(RequestError::unauthenticated());
-            }
-            user = now;
+            user = self.identify_again(caller, &user, revision, deadline).await?;
         }
+    }
+
+    /// Checks that `caller` is still `user` at `revision`, where the permissions had changed.
+    pub(super) async fn identify_again(
+        &self,
+        caller: &Caller,
+        user: &User,
+        revision: u64,
+        deadline: Instant,
+    ) -> Result<User, RequestError> {
+        let mut applied = self.node.state().applied();
+        let reached = applied.wait_for(|applied| applied.revision >= revision);
+        // If this server does not get there in time, the next proposal is refused as well.
+        let _ = tokio::time::timeout_at(deadline, reached).await;
+        let now = self.identify(caller).await?;
+        // The permissions of a principal never change, so they need no other check.
+        if now.author().principal != user.author().principal {
+            return Err(RequestError::unauthenticated());
+        }
+        Ok(now)
     }
 }
 

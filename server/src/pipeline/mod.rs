@@ -34,7 +34,6 @@ mod refusals;
 mod sessions;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use quorate_cluster::error::Code;
@@ -45,7 +44,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::auth_failures::Afterwards;
 use self::auth_failures::AuthFailures;
-pub(crate) use self::commands::{Rejects, Results, no_outcome, only, push_reply};
+pub(crate) use self::commands::{Activation, Rejects, Results, no_outcome, only, push_reply};
 pub(crate) use self::copies::PendingCopies;
 pub(crate) use self::error::{ErrorKind, RequestError};
 use self::failover::Failover;
@@ -95,8 +94,7 @@ pub(crate) fn failed(node: &Node, error: impl ToString) -> RequestError {
 pub(crate) struct Pipeline {
     node: Node,
     hooked: Hooked,
-    /// Whether commands of the service `redis` are known to be enabled.
-    redis_enabled: Arc<AtomicBool>,
+    activation: Option<Arc<Activation>>,
     known: Known,
     auth_failures: Arc<AuthFailures>,
     failover: Arc<Failover>,
@@ -108,16 +106,11 @@ impl Pipeline {
     pub(crate) fn new(node: Node, hooked: Hooked) -> Self {
         let (known, auth_failures, failover) = (Known::default(), Arc::default(), Arc::default());
         let (metrics, refusals) = (Arc::new(Metrics::new(&node)), Arc::default());
-        Self {
-            node,
-            hooked,
-            redis_enabled: Arc::default(),
-            known,
-            auth_failures,
-            failover,
-            metrics,
-            refusals,
-        }
+        Self { node, hooked, activation: None, known, auth_failures, failover, metrics, refusals }
+    }
+
+    pub(crate) fn with_activation(self, activation: Activation) -> Self {
+        Self { activation: Some(Arc::new(activation)), ..self }
     }
 
     pub(crate) fn metrics(&self) -> &Metrics {

@@ -2,6 +2,7 @@
 //! error that says so.
 
 use bytes::Bytes;
+pub(crate) use quorate_cluster::message::Stamp;
 use quorate_ports::Caller;
 use quorate_redis::{Call, Database, Reply};
 use quorate_services::keyspace::Condition;
@@ -9,13 +10,6 @@ use quorate_services::keyspace::Condition;
 use crate::pipeline::{Pipeline, RequestError};
 
 type Result = std::result::Result<Reply, RequestError>;
-
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Stamp {
-    pub(crate) session: u64,
-    pub(crate) sequence: u64,
-    pub(crate) acked: u64,
-}
 
 #[derive(Debug, Clone)]
 pub(crate) struct Eval;

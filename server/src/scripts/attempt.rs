@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_cluster::message::Stamp;
 use quorate_lua::{Aborted, Limits, Sandbox};
 use quorate_machine::delta::Command;
 use quorate_redis::{MAX_REPLY_BYTES, Reply};
@@ -13,7 +14,7 @@ use tokio::time::Instant;
 use super::keys::Keys;
 use super::overlay::{Claim, Overlay, Pending, Trace, exceeded};
 use super::replica::Replica;
-use super::request::{Stamp, Work};
+use super::request::Work;
 use super::steps::{self, Sources};
 use crate::access::User;
 

@@ -31,9 +31,10 @@ mod worker;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_cluster::node::{SCRIPT_SERVICE, ScriptRunner};
+pub(crate) use quorate_cluster::message::Stamp;
+use quorate_cluster::node::ScriptRunner;
 use quorate_lua::Script;
-use quorate_machine::delta::{Command, DeltaResult};
+use quorate_machine::delta::DeltaResult;
 use quorate_machine::secrets;
 use quorate_machine::versions::VERSION_3;
 use quorate_ports::Caller;
@@ -45,7 +46,7 @@ use quorate_services::redis::Redis;
 
 use self::primary::Primary;
 use self::request::{Action, Request, Step, Work};
-pub(crate) use self::request::{Eval, Item, Stamp};
+pub(crate) use self::request::{Eval, Item};
 use crate::pipeline::{ErrorKind, Pipeline, RequestError, deadline};
 
 /// Maximum number of pipelined scripts that share a transaction.
@@ -297,17 +298,12 @@ impl Client<'_> {
 
     /// Has the primary carry out `action` once, even if another server takes over meanwhile.
     async fn ask(&self, stamp: Stamp, action: Action) -> Result {
-        let Stamp { session, sequence, acked } = stamp;
-        let encode = |may_skip_log| {
-            Bytes::from(codec::encode(&Request {
-                token: self.caller.token(),
-                may_skip_log,
-                action: action.clone(),
-            }))
+        let token = self.caller.token();
+        let encode = move |in_doubt: bool| {
+            let may_skip_log = stamp.session == 0 && !in_doubt;
+            Bytes::from(codec::encode(&Request { token, may_skip_log, action: action.clone() }))
         };
-        let command =
-            Command { session, sequence, acked, ..Command::sessionless(SCRIPT_SERVICE, encode(false)) };
-        let outcome = self.pipeline.run_script(self.caller, command, encode(session == 0)).await?;
+        let outcome = self.pipeline.run_script(self.caller, stamp, encode).await?;
         if let DeltaResult::Reply(reply) = &outcome.result
             && let Ok(Applied::Reply(reply)) = codec::decode(reply)
         {

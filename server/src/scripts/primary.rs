@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quorate_cluster::error::{Code, NodeError};
+use quorate_cluster::message::Stamp;
 use quorate_cluster::node::{ReadLevel, ScriptRunner};
 use quorate_lua::{Limits, Script};
-use quorate_machine::delta::{Command, DeltaResult, Outcome};
+use quorate_machine::delta::{DeltaResult, Outcome};
 use quorate_ports::Caller;
 use quorate_redis::Reply;
 use quorate_service::{POSTPONED, Service as _, View, codec};
@@ -18,7 +19,7 @@ use super::attempt::{Job, QUICK, Verdict};
 use super::cache::Cache;
 use super::keys::Keys;
 use super::lane::Lane;
-use super::request::{Action, Request, Stamp, Step, Work};
+use super::request::{Action, Request, Step, Work};
 use crate::pipeline::{Pipeline, deadline};
 
 /// A longer source runs in the slow lane, because no limit can interrupt Lua's parser.
@@ -35,8 +36,8 @@ pub(super) struct Primary {
 }
 
 impl ScriptRunner for Primary {
-    fn run(&self, request: Command) -> BoxFuture<'_, Result<Outcome>> {
-        Box::pin(self.answer(request))
+    fn run(&self, stamp: Stamp, body: Bytes) -> BoxFuture<'_, Result<Outcome>> {
+        Box::pin(self.answer(stamp, body))
     }
 }
 
@@ -53,14 +54,13 @@ impl Primary {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn answer(&self, command: Command) -> Result<Outcome> {
+    async fn answer(&self, stamp: Stamp, body: Bytes) -> Result<Outcome> {
         let arrived = Instant::now();
-        let Request { token, may_skip_log, action } = decode(&command.body)?;
+        let Request { token, may_skip_log, action } = decode(&body)?;
         let Ok(user) = self.pipeline.identify(&token.map_or(Caller::Anonymous, Caller::Token)).await else {
             return Ok(self.permissions_changed());
         };
         let principal = user.author().principal;
-        let stamp = Stamp { session: command.session, sequence: command.sequence, acked: command.acked };
         match action {
             Action::Run(encoded) => {
                 let (work, digest) = (decode(&encoded)?, keyspace::digest(&encoded));

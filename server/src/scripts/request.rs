@@ -5,14 +5,6 @@ use quorate_redis::{Call, Database, Reply, integer};
 use quorate_services::keyspace::Condition;
 use serde::{Deserialize, Serialize};
 
-/// The session and the sequence that a client gave for a request. The default stands for none.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Stamp {
-    pub(crate) session: u64,
-    pub(crate) sequence: u64,
-    pub(crate) acked: u64,
-}
-
 /// `EVAL`, `EVALSHA` or one of their read-only forms.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Eval {
@@ -53,8 +45,8 @@ pub(crate) enum Item {
 pub(super) struct Request {
     /// The hash of the client's token.
     pub(super) token: Option<[u8; 32]>,
-    /// Whether no session of a client counts the request, and it was never sent before. Otherwise even
-    /// a script without writes needs the log: it may have seen the writes of its own earlier attempt.
+    /// Whether no session of a client counts the request, and no earlier attempt is in doubt. Otherwise
+    /// even a script without writes needs the log: it may have seen the writes of that attempt.
     pub(super) may_skip_log: bool,
     pub(super) action: Action,
 }

@@ -96,7 +96,8 @@ impl Bound {
         tracing::info!(target: LOG_TARGET, name = node.name(), listen = address, "server started");
         tracing::info!(target: LOG_TARGET, url = paths::url(&url, paths::UI), "dashboard available");
         let stop = watch::Sender::new(false);
-        let pipeline = Pipeline::new(node.clone(), Hooked(options.hooks));
+        let pipeline =
+            Pipeline::new(node.clone(), Hooked(options.hooks)).with_activation(redis::activation());
         pipeline.metrics().requests.log_from(options.slow_request);
         let (followed, transcript) = (node.clone(), options.transcript);
         task::spawn_restarting("transcript", move || transcript.follow(followed.clone()));

@@ -7,6 +7,7 @@
 //! | `leader_clock` | the time and the uptime that a primary logs | the clocks |
 //! | `group` | lets requests that arrive together share a timer and an answer | |
 //! | `proposer`, `queue` | combine commands into entries, or forward them to the primary; give scripts their turn | the queues of commands |
+//! | `scripts` | takes requests for scripts to the primary | the runner |
 //! | `copies` | waits until more voters than a majority have a command | the waiting requests |
 //! | `reader` | decides when the state may be read | the queue of ReadIndex rounds |
 
@@ -19,3 +20,4 @@ pub(super) mod mode;
 pub(super) mod proposer;
 mod queue;
 pub(super) mod reader;
+pub(super) mod scripts;

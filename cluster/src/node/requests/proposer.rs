@@ -7,7 +7,7 @@
 //! Renewals and releases pass overload. They use a second queue if the first one is long, or if their
 //! batch was rejected. So do deletes and other remedies whose batch was rejected for lack of disk space.
 
-pub(crate) mod scripts;
+pub(crate) mod turn;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -27,9 +27,9 @@ use quorate_machine::versions;
 use quorate_service::codec;
 use quorate_storage::raft_types::{Deltas, NodeId, term_of};
 use quorate_storage::state_machine::State;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
-use self::scripts::{SCRIPT_SERVICE, Scripts};
 use super::admission::Admission;
 use super::leader_clock::{LeaderClock, Stamp};
 pub(crate) use super::queue::Inbox;
@@ -48,7 +48,7 @@ const IN_FLIGHT: usize = 4;
 /// Time limit for the primary's reply to forwarded commands.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Result<T> = std::result::Result<T, NodeError>;
+pub(super) type Result<T> = std::result::Result<T, NodeError>;
 
 /// The part that has commands applied. On a follower it forwards them to the primary.
 pub(crate) struct Proposer {
@@ -63,7 +63,7 @@ pub(crate) struct Proposer {
     express: Arc<Queue>,
     /// The cluster has at least this version. Reading it from the state would take a lock.
     version: AtomicU32,
-    scripts: Scripts,
+    turn: Arc<Mutex<()>>,
 }
 
 impl Proposer {
@@ -76,9 +76,9 @@ impl Proposer {
         admission: Arc<Admission>,
     ) -> (Arc<Self>, [Inbox; 2]) {
         let ((queue, first), (express, second)) = (Queue::new(), Queue::new());
-        let (version, scripts) = (AtomicU32::new(1), Scripts::default());
+        let (version, turn) = (AtomicU32::new(1), Arc::default());
         let proposer =
-            Self { core, lifecycle, state, lanes, clock, admission, queue, express, version, scripts };
+            Self { core, lifecycle, state, lanes, clock, admission, queue, express, version, turn };
         (Arc::new(proposer), [first, second])
     }
 
@@ -100,6 +100,14 @@ impl Proposer {
         if needed > self.version.load(Ordering::Relaxed) {
             self.check_version(needed)?;
         }
+        self.retry(deadline, || self.attempt(&commands, deadline, false)).await
+    }
+
+    /// Repeats `attempt` until it reaches a primary that is ready.
+    pub(super) async fn retry<T, F>(&self, deadline: Instant, attempt: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
         loop {
             if self.lifecycle.draining() {
                 let error = NodeError::not_applied(
@@ -108,14 +116,7 @@ impl Proposer {
                 );
                 return Err(error.with_primary(self.core.leader_url()).retry_after(50));
             }
-            let result = match &commands[..] {
-                // Boxed, so that it does not make the future of other commands larger.
-                [request] if request.service == SCRIPT_SERVICE => {
-                    Box::pin(stages::during(Stage::Script, self.attempt_script(request.clone(), deadline)))
-                        .await
-                }
-                _ => self.attempt(&commands, deadline, false).await,
-            };
+            let result = attempt().await;
             // Retry only errors after which certainly nothing was applied.
             let retry = matches!(&result, Err(e) if e.attempt == Attempt::NotApplied && match e.code {
                 Code::NotPrimary | Code::NoPrimary => true,
@@ -309,6 +310,7 @@ impl Proposer {
         {
             return Err(overloaded);
         }
+        self.admission.disk.count_claims(commands.clone());
         self.append(commands).await
     }
 
@@ -373,7 +375,7 @@ impl Proposer {
     }
 
     /// Sends a request that has outcomes to the primary, node `id`.
-    async fn ask_primary(&self, id: NodeId, request: &Request) -> Result<Vec<Outcome>> {
+    pub(super) async fn ask_primary(&self, id: NodeId, request: &Request) -> Result<Vec<Outcome>> {
         let Some(info) = self.core.member(id) else {
             return Err(self.core.no_primary());
         };

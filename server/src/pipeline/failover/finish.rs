@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::error::{Attempt, Code};
+use quorate_cluster::message::Stamp;
 use quorate_cluster::stages::{self, Stage};
 use quorate_machine::delta::{Command, DeltaResult, Outcome, SESSION_SERVICE};
 use quorate_machine::{SessionCommand, SessionReply};
@@ -20,17 +21,41 @@ use crate::pipeline::{ErrorKind, RequestError, deadline};
 /// The pause between two attempts.
 pub(super) const PAUSE: Duration = Duration::from_millis(10);
 
+pub(super) type Outcomes = Result<Vec<Outcome>, RequestError>;
+
 /// The cluster, as one principal sees it through this server.
 pub(super) trait Log {
     /// Proposes the commands as part of one entry. Returns an outcome for each.
-    async fn propose(
-        &self,
-        commands: Arc<Vec<Command>>,
-        deadline: Instant,
-    ) -> Result<Vec<Outcome>, RequestError>;
+    async fn propose(&self, commands: Arc<Vec<Command>>, deadline: Instant) -> Outcomes;
 
     /// Whether this server shuts down, so that further attempts would fail.
     fn is_stopping(&self) -> bool;
+}
+
+/// What a session applies at most once: a command, or a script, whose effects become one.
+pub(super) trait Job<L>: Clone {
+    /// Whether an attempt may be repeated although its outcome is unknown.
+    fn counts_once(&self) -> bool;
+
+    fn set_stamp(&mut self, stamp: Stamp);
+
+    /// Makes one attempt. `in_doubt` says whether an earlier one may have been applied.
+    fn send(log: &L, jobs: Arc<Vec<Self>>, in_doubt: bool, until: Instant) -> impl Future<Output = Outcomes>;
+}
+
+impl<L: Log> Job<L> for Command {
+    fn counts_once(&self) -> bool {
+        // A session that is opened twice does no harm: the first one expires.
+        self.session != 0 || self.service == SESSION_SERVICE
+    }
+
+    fn set_stamp(&mut self, stamp: Stamp) {
+        (self.session, self.sequence, self.acked) = (stamp.session, stamp.sequence, stamp.acked);
+    }
+
+    fn send(log: &L, jobs: Arc<Vec<Self>>, _: bool, until: Instant) -> impl Future<Output = Outcomes> {
+        log.propose(jobs, until)
+    }
 }
 
 /// Whether a change of the primary can cause the error, so that a later attempt may succeed.
@@ -43,18 +68,18 @@ pub(super) fn is_of_failover(error: &RequestError) -> bool {
 
 /// Has `commands` applied in order, and returns a result for each. Those without a session get one
 /// from `pool`. Each outcome that arrives extends the time limit `until` for the rest.
-pub(super) async fn finish(
-    log: &impl Log,
+pub(super) async fn finish<L: Log>(
+    log: &L,
     pool: Option<&Pool>,
-    mut commands: Vec<Command>,
+    mut commands: Vec<impl Job<L>>,
     until: Instant,
 ) -> Vec<Result<Outcome, RequestError>> {
     let total = commands.len();
     let mut run = Run { log, deadline: until, doubt: None, results: Vec::with_capacity(total) };
     // An internal session can defer a command while the client's own session takes the next one. So
     // the two kinds are not proposed together.
-    while let Some(is_bare) = commands.first().map(|command| command.session == 0) {
-        let alike = commands.iter().take(ROUND).take_while(|command| (command.session == 0) == is_bare);
+    while let Some(is_bare) = commands.first().map(|command| !command.counts_once()) {
+        let alike = commands.iter().take(ROUND).take_while(|command| command.counts_once() != is_bare);
         let later = commands.split_off(alike.count());
         let part = std::mem::replace(&mut commands, later);
         if let Err(error) = run.finish_part(pool.filter(|_| is_bare), part).await {
@@ -93,7 +118,11 @@ enum Next {
 impl<L: Log> Run<'_, L> {
     /// Adds the outcomes of at most [`ROUND`] commands to the results. An error applies to all that have
     /// none yet.
-    async fn finish_part(&mut self, pool: Option<&Pool>, commands: Vec<Command>) -> Result<(), RequestError> {
+    async fn finish_part(
+        &mut self,
+        pool: Option<&Pool>,
+        commands: Vec<impl Job<L>>,
+    ) -> Result<(), RequestError> {
         let (mut commands, mut reservation, mut next) = (Arc::new(commands), None, Next::Renumber);
         loop {
             if next == Next::Renumber {
@@ -160,7 +189,7 @@ impl<L: Log> Run<'_, L> {
     async fn number<'p>(
         &self,
         pool: &'p Pool,
-        commands: &mut [Command],
+        commands: &mut [impl Job<L>],
     ) -> Result<Option<Reservation<'p>>, RequestError> {
         let reservation = match pool.try_reserve(commands.len()) {
             // Boxed, because it is rare, and would make the future of every write larger.
@@ -169,13 +198,8 @@ impl<L: Log> Run<'_, L> {
                 .map_err(|_| too_late())??,
             reservation => reservation,
         };
-        match &reservation {
-            Some(reservation) => reservation.stamp(commands),
-            None => {
-                for command in commands {
-                    (command.session, command.sequence, command.acked) = (0, 0, 0);
-                }
-            }
+        for (command, n) in commands.iter_mut().zip(0..) {
+            command.set_stamp(reservation.as_ref().map(|reserved| reserved.stamp(n)).unwrap_or_default());
         }
         Ok(reservation)
     }
@@ -196,19 +220,18 @@ impl<L: Log> Run<'_, L> {
     }
 
     /// Proposes the commands until an attempt has outcomes.
-    async fn propose(&mut self, commands: &Arc<Vec<Command>>) -> Result<Vec<Outcome>, RequestError> {
+    async fn propose<J: Job<L>>(&mut self, commands: &Arc<Vec<J>>) -> Outcomes {
         loop {
-            let error = match self.log.propose(Arc::clone(commands), self.deadline).await {
+            let in_doubt = self.doubt.is_some();
+            let error = match J::send(self.log, Arc::clone(commands), in_doubt, self.deadline).await {
                 Ok(outcomes) => return Ok(outcomes),
                 Err(error) => error,
             };
             if error.attempt() == Attempt::Unknown {
                 self.doubt = Some(error.clone());
             }
-            // A session that is opened twice does no harm: the first one expires.
-            let counts_once = |command: &Command| command.session != 0 || command.service == SESSION_SERVICE;
             let goes_on = match self.doubt {
-                Some(_) => matches!(error.kind(), ErrorKind::Node(_)) && commands.iter().all(counts_once),
+                Some(_) => matches!(error.kind(), ErrorKind::Node(_)) && commands.iter().all(J::counts_once),
                 None => is_of_failover(&error),
             };
             if !goes_on || !self.pause().await {

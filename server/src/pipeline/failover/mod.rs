@@ -15,13 +15,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_cluster::message::Stamp;
 use quorate_cluster::node::{ReadLevel, ReadPoint};
 use quorate_cluster::stages::{self, Stage};
-use quorate_machine::delta::{Command, Outcome, SESSION_SERVICE};
+use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_ports::Caller;
 use tokio::time::{Instant, sleep};
 
-use self::finish::{Log, PAUSE, finish, is_of_failover};
+use self::finish::{Job, Log, Outcomes, PAUSE, finish, is_of_failover};
 use self::pool::{Owner, Pools};
 use super::{NO_PRIMARY_PATIENCE, Pipeline, REQUEST_TIMEOUT, Rejects, RequestError, deadline, only};
 use crate::access::User;
@@ -52,8 +53,10 @@ impl Pipeline {
             let screening = self.screen(caller, &user, &mut commands, Rejects::Command).await?;
             let pool =
                 self.failover.pools.of(Owner { principal: user.author().principal, runs_scripts: false });
+            // Before the attempts share the commands, so that none has to copy them.
+            commands.iter_mut().for_each(|command| command.author = user.author());
             let sender = Sender { pipeline: self, caller, user };
-            let results = finish(&sender, Some(&pool), sender.sign(commands), deadline).await;
+            let results = finish(&sender, Some(&pool), commands, deadline).await;
             Ok::<_, RequestError>(self.merge(screening, results))
         };
         let results = results.await.inspect_err(|error| self.refusals.note(error, count));
@@ -61,13 +64,13 @@ impl Pipeline {
     }
 
     /// Like [`Self::run_in_order`], for a request to run scripts. The primary checks the permissions and
-    /// calls the hooks. The first attempt has `first_body` in place of the command's body: only then is it
-    /// certain that no earlier attempt has written anything.
+    /// calls the hooks. `encode` creates the body of each attempt, and learns whether an earlier attempt
+    /// may have written something.
     pub(crate) async fn run_script(
         &self,
         caller: &Caller,
-        command: Command,
-        first_body: Bytes,
+        stamp: Stamp,
+        encode: impl Fn(bool) -> Bytes + Clone,
     ) -> Result<Outcome, RequestError> {
         let deadline = deadline();
         let user = self.identify(caller).await?;
@@ -76,9 +79,7 @@ impl Pipeline {
         // A reader may run scripts, but must not use up sessions.
         let pool = user.may_write(self.node.state().registry()).then(|| self.failover.pools.of(owner));
         let sender = Sender { pipeline: self, caller, user };
-        let commands = sender.sign(vec![command]);
-        let sender = ScriptSender { sender, first_body: Mutex::new(Some(first_body)) };
-        let result = only(finish(&sender, pool.as_deref(), commands, deadline).await);
+        let result = only(finish(&sender, pool.as_deref(), vec![Script { stamp, encode }], deadline).await);
         self.refusals.note_result(&result);
         result
     }
@@ -143,22 +144,8 @@ struct Sender<'a> {
     user: User,
 }
 
-impl Sender<'_> {
-    /// Sets the author before the attempts share the commands, so that none has to copy them.
-    fn sign(&self, mut commands: Vec<Command>) -> Vec<Command> {
-        for command in &mut commands {
-            command.author = self.user.author();
-        }
-        commands
-    }
-}
-
 impl Log for Sender<'_> {
-    async fn propose(
-        &self,
-        commands: Arc<Vec<Command>>,
-        deadline: Instant,
-    ) -> Result<Vec<Outcome>, RequestError> {
+    async fn propose(&self, commands: Arc<Vec<Command>>, deadline: Instant) -> Outcomes {
         self.pipeline.propose_until(self.caller, &self.user, commands, deadline).await
     }
 
@@ -167,28 +154,28 @@ impl Log for Sender<'_> {
     }
 }
 
-/// Proposes one request to run scripts, the first time with another body.
-struct ScriptSender<'a> {
-    sender: Sender<'a>,
-    first_body: Mutex<Option<Bytes>>,
+/// A request of [`Pipeline::run_script`].
+#[derive(Clone)]
+struct Script<E> {
+    stamp: Stamp,
+    encode: E,
 }
 
-impl Log for ScriptSender<'_> {
-    async fn propose(
-        &self,
-        mut commands: Arc<Vec<Command>>,
-        deadline: Instant,
-    ) -> Result<Vec<Outcome>, RequestError> {
-        if let [command] = &commands[..]
-            && command.service != SESSION_SERVICE
-            && let Some(body) = self.first_body.lock().unwrap_or_else(PoisonError::into_inner).take()
-        {
-            commands = Arc::new(vec![Command { body, ..command.clone() }]);
-        }
-        self.sender.propose(commands, deadline).await
+impl<'a, E: Fn(bool) -> Bytes + Clone> Job<Sender<'a>> for Script<E> {
+    fn counts_once(&self) -> bool {
+        self.stamp.session != 0
     }
 
-    fn is_stopping(&self) -> bool {
-        self.sender.is_stopping()
+    fn set_stamp(&mut self, stamp: Stamp) {
+        self.stamp = stamp;
+    }
+
+    async fn send(sender: &Sender<'a>, jobs: Arc<Vec<Self>>, in_doubt: bool, until: Instant) -> Outcomes {
+        let [Self { stamp, encode }] = &jobs[..] else { unreachable!("a script is sent alone") };
+        let outcome = sender.pipeline.node.run_script(*stamp, encode(in_doubt), until).await?;
+        if outcome.result == DeltaResult::PermissionsChanged {
+            sender.pipeline.identify_again(sender.caller, &sender.user, outcome.revision, until).await?;
+        }
+        Ok(vec![outcome])
     }
 }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_machine::delta::Command;
+use quorate_cluster::message::Stamp;
 use quorate_machine::{DEFAULT_TTL, MAX_REPLIES};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
@@ -176,10 +176,9 @@ pub(super) struct Seen {
 }
 
 impl Reservation<'_> {
-    pub(super) fn stamp(&self, commands: &mut [Command]) {
-        for (command, sequence) in commands.iter_mut().zip(self.first..) {
-            (command.session, command.sequence, command.acked) = (self.session, sequence, self.acked);
-        }
+    /// The stamp of the reservation's command number `n`, from 0.
+    pub(super) fn stamp(&self, n: u64) -> Stamp {
+        Stamp { session: self.session, sequence: self.first + n, acked: self.acked }
     }
 }
 

@@ -246,10 +246,8 @@ async fn a_full_pool_opens_no_session_and_waits_for_the_end_of_a_round() {
         assert!(pool.try_reserve(1).is_none(), "a later write has overtaken the waiting one");
     };
     let (reserved, ()) = tokio::join!(pool.reserve(1, async { Err("it opens a session") }), release);
-    let mut commands = small(0, 0..1);
-    reserved.unwrap().unwrap().stamp(&mut commands);
-    let Command { session, sequence, acked, .. } = commands[0];
-    assert_eq!((session, sequence, acked), (3, ROUND as u64 + 1, ROUND as u64));
+    let stamp = reserved.unwrap().unwrap().stamp(0);
+    assert_eq!((stamp.session, stamp.sequence, stamp.acked), (3, ROUND as u64 + 1, ROUND as u64));
 }
 
 #[tokio::test(start_paused = true)]

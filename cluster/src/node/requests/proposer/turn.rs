@@ -1,0 +1,83 @@
+//! Lets the primary submit commands of its own in order, and hold back others meanwhile.
+
+use std::sync::Arc;
+
+use quorate_machine::SystemCommand;
+use quorate_machine::delta::{Command, Outcome, SYSTEM_SERVICE};
+use quorate_service::codec;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::{Instant, timeout_at};
+
+use super::{FORWARD_TIMEOUT, Proposer, Result, no_outcome};
+use crate::error::NodeError;
+use crate::node::requests::queue::{Pending, Submission, timed_out};
+
+/// A command that is in the primary's queue. Commands enter the log in the order of their submission.
+pub struct Submitted(Pending);
+
+impl Submitted {
+    /// Waits for the outcome until `deadline`, but at most until 10 s after the submission.
+    ///
+    /// # Errors
+    /// Those of [`Node::propose`](crate::node::Node::propose), after one attempt on this server.
+    pub async fn outcome(self, deadline: Instant) -> Result<Outcome> {
+        let outcomes = timeout_at(deadline, self.0.outcomes()).await.map_err(|_| timed_out())?;
+        outcomes?.0.pop().ok_or_else(no_outcome)
+    }
+}
+
+/// The right to hold back commands on the primary, so that some keys do not change while scripts run.
+/// Only one turn exists at a time. When it is dropped, the commands continue in their order.
+pub struct Turn {
+    proposer: Arc<Proposer>,
+    _only: OwnedMutexGuard<()>,
+}
+
+impl Turn {
+    /// Holds back each request with a command that `blocks` accepts, and waits until all earlier commands
+    /// are applied.
+    ///
+    /// # Errors
+    /// If this server cannot commit. None of the caller's commands was applied.
+    pub async fn hold(
+        &self,
+        blocks: impl Fn(&Command) -> bool + Send + 'static,
+        deadline: Instant,
+    ) -> Result<()> {
+        self.proposer.queue.hold(Box::new(blocks));
+        let tick = Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick));
+        let applied = self.submit(tick)?.outcome(deadline).await;
+        applied.map(drop).map_err(|error| {
+            let text = "the primary could not commit, so the script did not run; retry later";
+            NodeError::not_applied(error.code, text).retry_after(100)
+        })
+    }
+
+    /// Like [`Node::submit`](crate::node::Node::submit), ahead of the commands that are held back.
+    ///
+    /// # Errors
+    /// If this server accepts no commands now. Nothing was applied.
+    pub fn submit(&self, command: Command) -> Result<Submitted> {
+        self.proposer.submit(command, true)
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.proposer.queue.release();
+    }
+}
+
+impl Proposer {
+    pub(crate) fn submit(&self, command: Command, passes_hold: bool) -> Result<Submitted> {
+        self.check_room([&command])?;
+        let (commands, deadline) = (&Arc::new(vec![command]), Instant::now() + FORWARD_TIMEOUT);
+        let request = Submission { commands, deadline, forwarded: true, passes_hold };
+        self.queue.submit(&request, || self.check_accepts()).map(Submitted)
+    }
+
+    pub(crate) async fn turn(self: Arc<Self>) -> Turn {
+        let only = Arc::clone(&self.turn).lock_owned().await;
+        Turn { proposer: self, _only: only }
+    }
+}
