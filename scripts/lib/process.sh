@@ -47,7 +47,7 @@ build() {
     [[ $1 != quick ]] || flags+=(--no-default-features --features scripts)
     if command -v cargo >/dev/null; then
         [[ -x $binary ]] || say "Building $binary; the first time, this takes some minutes." >&2
-        cargo build "${flags[@]}" --manifest-path "$ROOT/Cargo.toml" --bin quorate >&2 ||
+        cargo build "${flags[@]}" --config "$ROOT/.cargo/config.toml" --manifest-path "$ROOT/Cargo.toml" --bin quorate >&2 ||
             die "cargo failed to build quorate; see its message above"
     elif [[ -x $binary ]]; then
         warn "cargo is not in the PATH: using the existing $binary"
