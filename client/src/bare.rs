@@ -22,7 +22,8 @@ pub(crate) fn from_body<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<
     serde_json::from_slice(body).or_else(|error| {
         let value = serde_json::from_slice(body)
             .map(|wrapped: Wrapped<'_>| wrapped.value.map_or("null", RawValue::get));
-        value.and_then(serde_json::from_str).map_err(|_| error)
+        // `from_str` would compile the decoder a second time.
+        value.and_then(|value| serde_json::from_slice(value.as_bytes())).map_err(|_| error)
     })
 }
 

@@ -25,6 +25,7 @@
 #[doc(hidden)]
 pub mod access;
 mod backups;
+mod built_in;
 mod checkup;
 #[doc(hidden)]
 pub mod dev;
@@ -55,12 +56,15 @@ pub use axum;
 pub use quorate_api::status::{OwnStatus, Role};
 pub use quorate_backup::Credentials;
 pub use quorate_cluster::failure::{Failure, FailureKind};
-pub use quorate_cluster::node::{LOG_KEEP, Timing};
-pub use quorate_machine::{Registry, Succession};
+pub use quorate_cluster::node::{LOG_KEEP, StartError, Timing};
+pub use quorate_machine::{ErasedService, Registry, Succession};
 #[doc(hidden)]
 pub use quorate_ports::{outlet, transcript, views};
-pub use quorate_tls::HttpCertificate;
+pub use quorate_storage::node_disk::DiskError;
+pub use quorate_tls::{HttpCertificate, JoinToken, KeyError, Secret, TokenError};
 
+#[doc(hidden)]
+pub use self::built_in::built_in_services;
 pub use self::hooks::{Call, Hooks};
 pub use self::http::LocalCall;
 pub use self::metrics::SLOW_REQUEST;

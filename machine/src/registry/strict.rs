@@ -24,22 +24,30 @@ use crate::number;
 /// If the text is not valid JSON, does not match the type, has unknown or repeated fields, has a
 /// list instead of an object, or continues after the value.
 pub fn from_json<'de, T: Deserialize<'de>>(text: &'de [u8]) -> Result<T, serde_json::Error> {
-    read(|| serde_json::Deserializer::from_slice(text))
+    read(serde_json::Deserializer::from_slice(text), text)
 }
 
 /// Like [`from_json`], but faster, because no string needs a check of its UTF-8.
 pub(super) fn from_text<'de, T: Deserialize<'de>>(text: &'de str) -> Result<T, serde_json::Error> {
-    read(|| serde_json::Deserializer::from_str(text))
+    read(serde_json::Deserializer::from_str(text), text.as_bytes())
 }
 
 fn read<'de, T: Deserialize<'de>, R: serde_json::de::Read<'de>>(
-    open: impl Fn() -> serde_json::Deserializer<R>,
+    mut json: serde_json::Deserializer<R>,
+    text: &[u8],
 ) -> Result<T, serde_json::Error> {
-    let mut json = open();
-    let again = || serde_path_to_error::deserialize(Strict(&mut open()));
-    let value = T::deserialize(Strict(&mut json)).map_err(|error| naming_field::<T, _>(error, again))?;
+    let value = T::deserialize(Strict(&mut json)).map_err(|error| naming_json_field(error, text))?;
     json.end()?;
     Ok(value)
+}
+
+/// The error for an unknown field lies between its name and its value. So the text before it, read
+/// as any JSON, ends in that field. Reading it as the request's type would compile each decoder twice.
+fn naming_json_field(error: serde_json::Error, text: &[u8]) -> serde_json::Error {
+    let lines = text.split_inclusive(|byte| *byte == b'\n').take(error.line().saturating_sub(1));
+    let before = text.get(..lines.map(<[u8]>::len).sum::<usize>() + error.column()).unwrap_or_default();
+    let mut json = serde_json::Deserializer::from_slice(before);
+    naming_field::<serde_json::Value, _>(error, || serde_path_to_error::deserialize(&mut json))
 }
 
 /// How the error for an unknown field begins, if the field has no name yet.
@@ -416,7 +424,11 @@ mod tests {
 
     #[test]
     fn an_error_names_an_unknown_field() {
-        for text in [r#"{"mark":{"x":1,"hue":3}}"#, r#"{"move":{"to":{"hue":[{}],"x":1},"tags":[]}}"#] {
+        for text in [
+            r#"{"mark":{"x":1,"hue":3}}"#,
+            r#"{"move":{"to":{"hue":[{}],"x":1},"tags":[]}}"#,
+            "{\"move\": {\r\n \"tags\": [\"é:\"],\n \"h\\u0075e\" :\n {\"x\": 1}}}",
+        ] {
             let error = read(text).unwrap_err();
             assert!(error.starts_with("unknown field `hue` in the request; nothing was done"), "{error}");
         }
