@@ -60,7 +60,7 @@ pub fn spawn_vital(
     task: impl Future<Output = ()> + Send + 'static,
     fail: impl FnOnce(String) + Send + 'static,
 ) -> JoinHandle<()> {
-    tokio::spawn(vital(name, task, fail))
+    tokio::spawn(vital(name, task, fail).boxed())
 }
 
 /// The task of [`spawn_vital`], for callers that spawn it in another way.
@@ -79,12 +79,13 @@ pub fn spawn_restarting<F>(
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    tokio::spawn(async move {
+    let restarting = async move {
         while let Err(panic) = caught(&mut make).await {
             tracing::error!(task = %name, cause = panic_text(&*panic), "task panicked, restarting it");
             tokio::time::sleep(PAUSE).await;
         }
-    })
+    };
+    tokio::spawn(restarting.boxed())
 }
 
 /// Runs the task, and catches panics in `make` and in the task.

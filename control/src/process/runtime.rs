@@ -4,6 +4,7 @@ use std::io;
 use std::ops::Deref;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::runtime::Builder;
 
 /// How long the program waits for blocking work whose result nobody needs any more.
@@ -24,6 +25,13 @@ impl Runtime {
     /// Creates a runtime with one thread of its own.
     pub fn in_background() -> io::Result<Self> {
         Builder::new_multi_thread().worker_threads(1).enable_all().build().map(Some).map(Self)
+    }
+
+    /// Runs `future` to its end. Its type is erased, so that tokio's schedulers are compiled only once.
+    pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        let mut output = None;
+        (**self).block_on(future.map(|done| output = Some(done)).boxed_local());
+        output.expect("the future has ended")
     }
 }
 

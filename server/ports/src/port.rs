@@ -1,6 +1,6 @@
 //! Serves one HTTP connection, by the rules that all ports share.
 
-use std::future::Future;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +8,8 @@ use axum::body::Body;
 use axum::http::header::{CONNECTION, HeaderValue};
 use axum::http::{Method, Request, Uri};
 use axum::response::{IntoResponse, Response};
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -109,14 +111,22 @@ impl Port {
     ) where
         F: Future<Output = Response> + Send,
     {
-        let answer = &answer;
-        let unless_full = |request, full: Option<Full>| async move {
-            match full {
-                Some(full) => full.into_response(),
-                None => answer(request).await,
-            }
+        self.serve_boxed(connection.into(), slot, &|request| answer(request).boxed()).await;
+    }
+
+    /// Not generic, so that hyper is compiled once for all callers.
+    #[inline(never)]
+    fn serve_boxed<'a, 'r: 'a>(
+        &'a self,
+        connection: Connection,
+        slot: ConnectionSlot,
+        answer: &'a (dyn Fn(Request<Body>) -> BoxFuture<'r, Response> + Sync),
+    ) -> BoxFuture<'a, ()> {
+        let unless_full = move |request, full: Option<Full>| match full {
+            Some(full) => ready(full.into_response()).boxed(),
+            None => answer(request),
         };
-        self.serve_all(connection.into(), Arc::new(slot), unless_full).await;
+        self.serve_all(connection, Arc::new(slot), unless_full).boxed()
     }
 
     /// Like [`Self::serve`], but `answer` also gets the requests for which there is no room.

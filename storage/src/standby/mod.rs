@@ -25,6 +25,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use tokio::runtime::{Builder, Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
@@ -123,12 +124,17 @@ pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) 
 
 /// Like [`spawn`], for a task without a result. An abort takes effect when the home runs.
 pub fn spawn_abortable(task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+    spawn_boxed(Box::pin(task))
+}
+
+/// Not generic, so that tokio's code for a task is compiled only once.
+fn spawn_boxed(task: BoxFuture<'static, ()>) -> AbortHandle {
     let shared = SCOPE.try_with(|scope| match scope {
         Scope::Task(task, _) => Some(Arc::clone(&task.shared)),
         Scope::Entered(standby) => standby.0.clone(),
     });
     match shared {
-        Ok(Some(shared)) => Task::spawn(shared, Box::pin(task)),
+        Ok(Some(shared)) => Task::spawn(shared, task),
         _ => tokio::spawn(task).abort_handle(),
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_storage::{standby, task};
 use tokio::sync::watch;
@@ -52,7 +53,11 @@ impl Lifecycle {
 
     /// Runs an essential task until the node stops. If the task panics, the node fails.
     pub(crate) fn run(self: &Arc<Self>, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let (task, mut stop) = (Box::pin(task), self.stopping());
+        self.run_boxed(name, Box::pin(task));
+    }
+
+    fn run_boxed(self: &Arc<Self>, name: &'static str, task: BoxFuture<'static, ()>) {
+        let mut stop = self.stopping();
         let until_stop = async move {
             tokio::select! {
                 biased;
