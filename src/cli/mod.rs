@@ -70,7 +70,7 @@ use std::io::IsTerminal as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
@@ -87,12 +87,16 @@ use quorate_agent::process::children;
 /// The exit code after a panic, the same as that of the Rust runtime.
 const PANICKED: u8 = 101;
 
+/// The commit that `--version` prints, if `build.rs` has left it to the binary.
+#[doc(hidden)]
+pub static COMMIT: OnceLock<String> = OnceLock::new();
+
 /// What `--version` prints after the name.
 static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
     format!(
-        "{}\ncommit {}\ndisk format {}\npeer protocol {}\ncluster version {}",
+        "{}\ncommit {:.12}\ndisk format {}\npeer protocol {}\ncluster version {}",
         env!("CARGO_PKG_VERSION"),
-        env!("QUORATE_COMMIT"),
+        COMMIT.get().map_or(env!("QUORATE_COMMIT"), String::as_str),
         quorate_storage::NEWEST_FORMAT_VERSION,
         quorate_cluster::PROTOCOL_VERSION,
         quorate_machine::versions::CLUSTER_VERSION
@@ -257,7 +261,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 /// Runs the command line. `quorate server` runs the services of `registry`.
 pub fn run_with(arguments: impl IntoIterator<Item = OsString>, registry: Registry) -> ExitCode {
-    run_services(arguments, Services { registry, hooks: None })
+    run_services(Vec::from_iter(arguments), Services { registry, hooks: None })
 }
 
 /// Runs the command line. `quorate server` calls `hooks` before and after each command.
@@ -266,11 +270,10 @@ pub fn run_with_hooks(
     registry: Registry,
     hooks: Arc<dyn Hooks>,
 ) -> ExitCode {
-    run_services(arguments, Services { registry, hooks: Some(hooks) })
+    run_services(Vec::from_iter(arguments), Services { registry, hooks: Some(hooks) })
 }
 
-fn run_services(arguments: impl IntoIterator<Item = OsString>, services: Services) -> ExitCode {
-    let arguments = Vec::from_iter(arguments);
+fn run_services(arguments: Vec<OsString>, services: Services) -> ExitCode {
     if arguments == [lock::watchdog::NAME] {
         return lock::watchdog::run();
     }
