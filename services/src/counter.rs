@@ -26,8 +26,8 @@ const SHOWS_EXISTENCE_SINCE: u32 = 3;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counter;
 
-/// A command of the service `counter`. Stored by position: append new variants, and never change
-/// the fields of an existing one.
+/// A command of the service `counter`. Its variants and fields are final: the log stores them by
+/// position, and programs match them exhaustively.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]

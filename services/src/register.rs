@@ -38,8 +38,8 @@ pub const MAX_REPEATED_BYTES: usize = 1 << 10;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Register;
 
-/// A command of the service `register`. Stored by position: append new variants, and never change
-/// the fields of an existing one.
+/// A command of the service `register`. Its variants and fields are final: the log stores them by
+/// position, and programs match them exhaustively.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]

@@ -16,8 +16,8 @@ pub enum Side {
     Sell,
 }
 
-/// A command of the service `exchange`. Stored by position: append new variants, and never change
-/// the fields of an existing one.
+/// A command of the service `exchange`. Its variants and fields are final: the log stores them by
+/// position, and programs match them exhaustively.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Listing, Phase, State};
 
-/// A command of the service `jobs`. Stored by position: append new variants, and never change the
-/// fields of an existing one.
+/// A command of the service `jobs`. Its variants and fields are final: the log stores them by
+/// position, and programs match them exhaustively.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
