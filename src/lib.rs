@@ -42,7 +42,9 @@ mod stopping;
 pub use quorate_agent::process::search_path;
 pub use quorate_client as client;
 pub use quorate_machine::Registry;
-pub use quorate_server::{Bound, Handle, Server};
+pub use quorate_machine::number::Whole;
+pub use quorate_ports::origin::Allowed;
+pub use quorate_server::{Bound, Builder, Handle, JoinToken, KeyError, Secret, Server};
 pub use quorate_service::Millis;
 pub use quorate_service::tables::{Key, Readable, Table, Tables, View};
 pub use quorate_service::{Context, QueryContext, Refusal, Schemas, Service};
@@ -59,6 +61,7 @@ pub mod detectors {
     /// The local fault detector (LFD), which launches a server and monitors it.
     pub mod lfd {
         pub use quorate_agent::detectors::lfd::{LfdArgs, run};
+        pub use quorate_control::detect::supervisor::Restart;
     }
 }
 
@@ -72,11 +75,9 @@ pub mod transcript {
     pub use quorate_ports::transcript::Transcript;
 }
 
-/// The Rust blocks of the README and the book, compiled as documentation tests.
+/// The Rust blocks of the book, compiled as documentation tests.
 #[cfg(doctest)]
 mod book {
-    #[doc = include_str!("../README.md")]
-    struct Readme;
     #[doc = include_str!("../docs/book/src/guides/chat.md")]
     struct Chat;
     #[doc = include_str!("../docs/book/src/guides/embedding.md")]

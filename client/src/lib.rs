@@ -97,6 +97,8 @@ pub use quorate_api::cluster::{ClusterStatus, MemberStatus, Membership};
 pub use quorate_api::copies::Copies;
 pub use quorate_api::log::{LogPage, LoggedDelta};
 pub use quorate_api::watch::{Event, Position};
+#[cfg(feature = "tls")]
+pub use quorate_tls::rustls;
 
 pub use background::Background;
 pub use builder::{BuildError, ClientBuilder, DEFAULT_SERVERS, DEFAULT_SESSION_TTL, DEFAULT_TIMEOUT};

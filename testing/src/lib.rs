@@ -43,6 +43,10 @@ mod kit;
 mod replicas;
 mod script;
 
+pub use quorate_machine::delta::{Author, Command, DeltaResult, Outcome};
+pub use quorate_machine::versions::Versions;
+pub use quorate_machine::{ApplyError, BadRequest, QueryError, Reader, Registry};
+
 pub use self::kit::{Kit, Session};
 pub use self::replicas::Replicas;
 pub use self::script::Script;
