@@ -258,6 +258,10 @@ export interface components {
              * @description The value of `max-state-size`.
              */
             state_limit_bytes: number | null;
+            /** @description Why the last DNS look-up of a member has failed, by the member's name. */
+            dns_errors?: {
+                [key: string]: string;
+            };
         };
         /** @description The body of `POST /v1/cluster/sessions`, such as `{"close":{"sessions":[17]}}`. */
         CloseSessions: {
