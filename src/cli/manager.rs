@@ -245,7 +245,7 @@ fn lines(status: &ManagerStatus) -> Vec<String> {
     lines.extend(status.notes.iter().map(|note| format!("note: {note}")));
     lines.extend(status.last.iter().map(|last| format!("last: {last}")));
     if status.settled {
-        lines.push("settled: nothing to do, and nothing is missing".to_owned());
+        lines.push("settled: nothing to do".to_owned());
     }
     lines
 }

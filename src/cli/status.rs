@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::path::Path;
 
+use chrono::{DateTime, Datelike as _, Utc};
 use comfy_table::presets::{NOTHING, UTF8_FULL_CONDENSED};
 use comfy_table::{CellAlignment, ContentArrangement, Table};
 use quorate_api::cluster::{AbsentServer, DetailedStatus};
@@ -196,8 +197,9 @@ fn primary(status: &ClusterStatus) -> String {
 
 /// Returns whether the cluster is settled, and what is missing. [`reasons`] explains why servers
 /// are not ready.
-fn state(status: &ClusterStatus) -> String {
+fn state(status: &DetailedStatus) -> String {
     match status.settled {
+        Some(true) if !status.absent.is_empty() => "settled: every member is ready".to_owned(),
         Some(true) => "settled: every member is ready, and nothing is missing".to_owned(),
         Some(false) => {
             let mut why: Vec<String> = Vec::new();
@@ -355,21 +357,12 @@ fn yes_or_no(value: Option<bool>) -> String {
     }
 }
 
-/// Formats milliseconds since 1970 as a date and a time in UTC, with Howard Hinnant's algorithm
-/// `civil_from_days`.
+/// Formats milliseconds since 1970 as a date and a time in UTC.
 pub(super) fn utc(time_ms: u64) -> String {
-    let (days, ms) = (time_ms / 86_400_000, time_ms % 86_400_000);
-    let shifted = days + 719_468; // days since 0000-03-01
-    let era = shifted / 146_097;
-    let day_of_era = shifted % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    let (hour, minute, second) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1_000 % 60);
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{:03}", ms % 1_000)
+    let time = i64::try_from(time_ms).ok().and_then(DateTime::from_timestamp_millis);
+    let time = time.unwrap_or(DateTime::<Utc>::MAX_UTC);
+    // `%Y` would put a plus sign before a year after 9999.
+    format!("{}-{}", time.year(), time.format("%m-%d %H:%M:%S%.3f"))
 }
 
 #[cfg(test)]
@@ -428,6 +421,9 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} is missing in\n{text}");
         }
+        let mut replaced = status.clone();
+        replaced.absent.push(AbsentServer::default());
+        assert_ne!(state(&replaced), state(&status));
         let members = render_members(&status);
         assert!(members.starts_with("S1  voter  a:9001"), "{members}");
         assert!(members.lines().nth(1).unwrap().ends_with("primary"), "{members}");
