@@ -2,17 +2,15 @@
 //! pages are complete.
 //!
 //! After an intended change of `--help`, the API or the metrics, run
-//! `UPDATE_GOLDENFILES=1 cargo test --test it book`.
+//! `UPDATE_GOLDENFILES=1 scripts/test.sh it::book`.
 
+mod cli;
 mod console;
 mod http;
 mod links;
 mod metrics;
 
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-
-use crate::pins;
 
 const SOURCES: &str = "docs/book/src";
 
@@ -51,18 +49,7 @@ fn check_page(name: &str, expected: &str) {
     }
     assert!(
         read(&path) == expected,
-        "{} is out of date. Run: UPDATE_GOLDENFILES=1 cargo test --test it book",
+        "{} is out of date. Run: UPDATE_GOLDENFILES=1 scripts/test.sh it::book",
         path.display()
     );
-}
-
-#[tokio::test]
-async fn the_command_line_reference_is_current() {
-    let mut page =
-        "# Command line\n\nThe `--help` text of every command. A test keeps this page current.\n".to_owned();
-    for command in pins::help(Vec::new()).await.split("=== ").skip(1) {
-        let (name, text) = command.split_once('\n').expect("a heading");
-        let _ = write!(page, "\n## {}\n\n```text\n{}\n```\n", name.trim(), text.trim_end());
-    }
-    check_page("cli.md", &page);
 }

@@ -1,7 +1,7 @@
-//! Golden files of everything that others rely on: the responses of the HTTP APIs, the help of
-//! every command, the exit codes, and the bytes on disk.
+//! Golden files of everything that others rely on: the responses of the HTTP APIs, the exit codes,
+//! and the bytes on disk.
 //!
-//! After an intended change, run `UPDATE_GOLDENFILES=1 cargo test --test it pins` and review the
+//! After an intended change, run `UPDATE_GOLDENFILES=1 scripts/test.sh it::pins` and review the
 //! diff.
 //!
 //! A script in `golden/` has these commands:
@@ -18,7 +18,7 @@
 //! front                                        starts the exchange's front end, FRONT
 //! kill NAME, pause NAME                        sends a server SIGKILL or SIGSTOP
 //! block PATH                                   creates an empty file in the directory of S1
-//! help COMMAND …, quorate COMMAND …            runs the command line
+//! quorate COMMAND …                            runs the command line
 //! ```
 //!
 //! In a HEADER, + stands for a space. A secured server gets the administrator's token, unless the
@@ -28,7 +28,7 @@
 //! `$outer.field` is replaced by the value of that field in the latest response that has it, `$tmp`
 //! by an empty directory, and `[3*ITEM]` by a list of three ITEMs.
 //!
-//! `api/tests/golden.rs` reads the requests and responses in these scripts, too.
+//! `api/src/tests.rs` reads the requests and responses in these scripts, too.
 
 pub(crate) mod directory;
 mod disk;
@@ -89,8 +89,6 @@ impl goldenscript::Runner for Runner {
         let line = self.recall(&command.name)?;
         let (word, rest) = line.split_once(' ').unwrap_or((&line, ""));
         let output = match word {
-            // Includes the help of all subcommands.
-            "help" => self.runtime.block_on(help(rest.split_whitespace().map(str::to_owned).collect())),
             "quorate" => self.runtime.block_on(self.command_line(rest)),
             "servers" => {
                 let (servers, flags) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -272,20 +270,6 @@ fn repeated(body: &str) -> Result<String, Box<dyn Error>> {
     let list = body.strip_prefix('[').and_then(|list| list.strip_suffix(']')?.split_once('*'));
     let Some((count, item)) = list else { return Ok(body.to_owned()) };
     Ok(format!("[{}]", vec![item; count.parse()?].join(",")))
-}
-
-/// Returns the help of a command and of all its subcommands.
-pub(crate) async fn help(path: Vec<String>) -> String {
-    let run = quorate(path.iter().map(String::as_str).chain(["--help"])).await.expect(0);
-    let mut text = format!("=== quorate {}\n{}", path.join(" "), run.stdout);
-    let commands = run.stdout.split("\nCommands:\n").nth(1).unwrap_or_default().lines();
-    let names = commands.take_while(|line| !line.is_empty());
-    let names =
-        names.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).filter(|name| !name.is_empty());
-    for name in names.filter(|name| *name != "help") {
-        text += &Box::pin(help([path.as_slice(), &[name.to_owned()]].concat())).await;
-    }
-    text
 }
 
 /// Replaces everything that differs from run to run: addresses, hashes, times and random numbers.
