@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Checks that programs written for a release still compile against the stable crates.
+# Checks that programs written for a release still compile against the stable crates. It has more
+# rules than `scripts/promises.sh api`, but its tool takes too long to build for CI.
 #
-# Usage: scripts/semver.sh [COMMIT]        by default, both e4a6112 and the newest release in RELEASES.md
+# Usage: scripts/semver.sh [COMMIT]        by default, each release in scripts/lib/releases.sh
 #
 # Runs `cargo semver-checks --release-type minor` on each stable crate. That tool does not follow
 # re-exports from another crate, so it reports an item that only moved there as missing. The script
@@ -20,7 +21,7 @@ readonly OLD_PATHS=tests/it/package/old_paths.rs
 fail() { echo "semver.sh: $*" >&2 && exit 1; }
 
 [[ $# -le 1 && ${1:-} != -* ]] || { echo "usage: scripts/semver.sh [COMMIT]" >&2 && exit 2; }
-(($#)) || set -- "$(first_release)" "$(newest_release .)"
+(($#)) || set -- "${RELEASES[@]}"
 commits=()
 for release; do
     commits+=("$(git rev-parse --quiet --verify "$release^{commit}")") ||

@@ -1,8 +1,30 @@
 # shellcheck shell=bash
-# The releases against which semver.sh and scenarios/upgrade.sh check a build.
+# The releases against which scripts check this tree. The function needs process.sh.
 
-# The commit of 0.2.0 for which docs/book/src/operations/compatibility.md makes its promises.
-first_release() { echo e4a611218b52f214cd4b4b6de8c20369588afa9f; }
+# Newest first: 0.3.0 and 0.2.0.
+# shellcheck disable=SC2034 # for the scripts that source this file
+readonly RELEASES=(bee31b4b729c1040cc0c534d611e7a5b724be4a9 e4a611218b52f214cd4b4b6de8c20369588afa9f)
 
-# newest_release ROOT: prints the first full commit hash in RELEASES.md.
-newest_release() { grep -m 1 -oE '[0-9a-f]{40}' "$1/RELEASES.md"; }
+# release_program COMMIT: prints the path of its program, which it builds once, without optimisation.
+release_program() (
+    set -e
+    cd "$ROOT"
+    commit=$(git rev-parse --quiet --verify "$1^{commit}") ||
+        die "$1 is not a commit of this clone; in a shallow clone, run: git fetch --unshallow"
+    dir=$(realpath -m "$TARGET/releases/${commit:0:12}")
+    if [[ ! -x $dir/target/debug/quorate ]]; then
+        say "Building the release $1; this takes a few minutes." >&2
+        mkdir -p "$dir"
+        git archive "$commit" | tar -x -C "$dir"
+        # The release shares the compiled dependencies of today's tests. For that it needs today's
+        # profiles, and an example, which turns on the features of the dev-dependencies.
+        git show "$commit:Cargo.toml" | awk '/^\[/ { on = !/^\[profile/ } on' >"$dir/Cargo.toml"
+        awk '/^\[/ { on = /^\[profile/ } on' Cargo.toml >>"$dir/Cargo.toml"
+        say '//! Does nothing.' 'fn main() {}' >"$dir/examples/empty.rs"
+        # The wrapper's path is part of the crates' hashes, so cargo does not take them for today's.
+        install <(say '#!/bin/sh' 'exec "$@" -C opt-level=0') "$dir/wrapper"
+        RUSTC_WORKSPACE_WRAPPER=$dir/wrapper CARGO_BUILD_BUILD_DIR=$TARGET CARGO_INCREMENTAL=0 nice -n 19 cargo build --locked \
+            --manifest-path "$dir/Cargo.toml" --target-dir "$dir/target" --workspace --bin quorate --example empty
+    fi
+    say "$dir/target/debug/quorate"
+)

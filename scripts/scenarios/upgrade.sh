@@ -5,12 +5,9 @@
 #
 # Usage: scripts/scenarios/upgrade.sh [RELEASE]
 #
-# RELEASE is a commit or the path of a program, with an earlier cluster version. The script upgrades
-# it to this build, or to QUORATE_BIN.
-#
-# Without RELEASE, it does that for 0.2.0 (e4a6112) and for the newest release in RELEASES.md. Then it
-# upgrades this build to a test build with higher versions (tests/programs/). If QUORATE_BIN is set, it
-# only upgrades that program to the test build.
+# RELEASE is a commit or the path of a program. The script upgrades it to this build, or to QUORATE_BIN.
+# If both have the same cluster version, it upgrades to a test build with higher versions
+# (tests/programs/). Without RELEASE, it upgrades this build to the test build.
 #
 # Builds each commit once, in target/releases/. Exit codes: 0 passed, 1 failed.
 set -euo pipefail
@@ -26,38 +23,15 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib/by_hand.sh"
 # shellcheck source=scripts/lib/releases.sh
 source "$ROOT/scripts/lib/releases.sh"
 
-# upgrade_from RELEASE: sets `old` to the program of a commit or a path.
-upgrade_from() {
-    local commit
-    old=$1
-    [[ ! -f $old ]] || return 0
-    commit=$(git -C "$ROOT" rev-parse --quiet --verify "$1^{commit}") || die "$1 is neither a program nor a commit of this clone"
-    old=$TARGET/releases/$commit
-    [[ ! -x $old ]] || return 0
-    say "Building the release $commit; this takes a few minutes."
-    git clone --quiet --no-checkout "$ROOT" release
-    git -C release checkout --quiet "$commit"
-    cargo build --locked --quiet --manifest-path release/Cargo.toml --target-dir "$TARGET/releases/build" --bin quorate
-    mv "$TARGET/releases/build/debug/quorate" "$old"
-}
+old=${release:-$BIN}
+[[ -f $old ]] || old=$(release_program "$release")
 cluster_version() { "$1" --version | sed -n 's/^cluster version //p'; }
 
 # `next` is the cluster version after the upgrade, and `novelty` a command that needs it.
-if [[ -n $release ]]; then
-    upgrade_from "$release"
+if (($(cluster_version "$old") < $(cluster_version "$BIN"))); then
     new=$BIN next=$(cluster_version "$BIN")
     novelty() { quorate cluster set remove-after 12h --servers "http://$HOST:8001"; }
-    (($(cluster_version "$old") < next)) || die "$release has the cluster version of this build; run this script without RELEASE"
 else
-    old=$BIN
-    if [[ -z ${QUORATE_BIN:-} ]]; then
-        "$ROOT/scripts/scenarios/upgrade.sh" "$(first_release)"
-        upgrade_from "$(newest_release "$ROOT")"
-        if (($(cluster_version "$old") < $(cluster_version "$BIN"))); then
-            "$ROOT/scripts/scenarios/upgrade.sh" "$old"
-            old=$BIN
-        fi
-    fi
     new=$(next_version)
     # The test build supports one version more than it prints.
     next=$(($(cluster_version "$new") + 1))
@@ -122,7 +96,7 @@ crash 2 "$old"
 soon cannot_finalize
 soon led_by 1 prints 'upgrade finalize' novelty
 ok "the new command waits for the end of the upgrade"
-if [[ -z $release ]]; then
+if [[ $new != "$BIN" ]]; then
     soon led_by 1 prints 'a reworded text' quorate client cas 7 8 --counter other --session remembers
     ok "the new wording is in use"
 fi
