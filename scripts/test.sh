@@ -19,7 +19,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=scripts/lib/extra.sh
 source scripts/lib/extra.sh
 
-# Tests on real processes mostly wait, so more of them than cores can run at once.
+# Tests on real processes, sockets or disks mostly wait, so more of them than cores can run at once.
 cores=$(nproc)
 WIDTH=([processes]=$((cores * 2)) [units]=$cores [others]=$cores)
 # The examples are programs that some tests start.
@@ -45,12 +45,14 @@ case $* in
         sync --file-system "${CARGO_TARGET_DIR:-target}"
         tests processes it::
         repeat_with QUORATE_TEST_TLS=1 processes it::kills:: cluster::{partitions,members,removals,forgeries}::
+        tests processes quorate_{server,client,storage}:: storage::
         queue units doctests cargo test --workspace --locked --doc
         tests units .
         skip "$(grep -cv '^storage::.*_process$' "$scratch/ignored")" "the tests of \`scripts/test.sh extra\`"
         ;;
     extra)
         prepare_extra
+        queue units "more seeds" "${CARGO_TARGET_DIR:-target}/debug/quorate-sim" --seeds 5..14
         queue_linters
         repeat_with QUORATE_TEST_ALL_DAMAGE=1 units storage::damage::{table,log}_files quorate_storage::log::tests::damage::
         run_checks

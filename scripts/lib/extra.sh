@@ -96,7 +96,7 @@ queue_builds() {
     # has no time.
     [[ -n ${CI:-} ]] || check cargo '' clippy --package quorate-server
     check cargo '' env RUSTDOCFLAGS=-Dwarnings nice -n 19 cargo doc --workspace --no-deps --locked
-    check cargo 'git-history cargo-semver-checks python3' scripts/promises.sh api
+    check cargo python3 scripts/promises.sh api
     check upgrade 'git-history curl' scripts/promises.sh upgrade
 }
 
@@ -134,7 +134,7 @@ queue_ignored_tests() {
     ignored others zsh it::command_line::completions::zsh
     ignored others fish it::command_line::completions::fish
     ignored others script it::locks::processes::the_command_reads_the_terminal
-    ignored others 7000-open-files it::hostile::limits::idle_connections_block
+    ignored others 7000-open-files it::{hostile::limits,web::places}::idle_connections it::hostile::peers::foreign
     # Other tests start these as their child processes.
     take ignored storage::{damage::worker,power_cut::writer,rules::directory::holder}_process
     [[ ! -s $scratch/ignored ]] || fail "scripts/lib/extra.sh does not name these ignored tests: $(<"$scratch/ignored")"

@@ -118,7 +118,9 @@ fn foreign_frame(bytes: usize) -> Vec<u8> {
 /// Foreign connections occupy the peer ports. The servers must not grow, and a restarted server
 /// must still reach its cluster.
 #[tokio::test]
+#[ignore = "needs 3,000 open files"]
 async fn foreign_connections_do_not_keep_a_peer_from_rejoining() {
+    wire::need_open_files(3_000);
     let cluster = Cluster::start(3).await;
     let backup = cluster.backup().await;
     let primary = cluster.primary().await;

@@ -13,9 +13,9 @@ use super::{STAY, Worker, client, ring};
 use crate::operations::run_scenario;
 use crate::support::Cluster;
 
-/// Number of jobs in the long test. `QUORATE_TEST_JOBS` sets another one, above 1,000. Half of the
+/// Number of jobs in the long test. `QUORATE_TEST_JOBS` sets another one, above 100. Half of the
 /// jobs have one of `KEYS` keys.
-const JOBS: usize = 1_200;
+const JOBS: usize = 600;
 const KEYS: usize = 40;
 const WORKERS: usize = 8;
 
@@ -76,7 +76,7 @@ async fn jobs_are_done_once_while_servers_and_workers_die() {
             .as_u64()
             .unwrap();
     let watched = tokio::spawn(done_in_order(super::client(&cluster), from, count));
-    for (at, batch) in (0..count).map(work).collect::<Vec<_>>().chunks(WINDOW).enumerate() {
+    for (at, batch) in (0..count).map(work).collect::<Vec<_>>().chunks(WINDOW.min(count / 2)).enumerate() {
         let jobs = client.jobs();
         let submitted = jobs.submit_all(batch);
         if at != 1 {

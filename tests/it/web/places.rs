@@ -21,7 +21,9 @@ async fn open_idle(address: &str, count: usize) -> Vec<Connection> {
 }
 
 #[tokio::test]
+#[ignore = "needs 3,000 open files"]
 async fn idle_connections_lock_no_client_out() {
+    wire::need_open_files(3_000);
     let mut roles = Roles::start(&[]).await;
     let mut open = Vec::new();
     for (_, address) in roles.http_ports() {

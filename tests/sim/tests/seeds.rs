@@ -22,7 +22,7 @@ macro_rules! seeds {
 }
 
 // Add each seed that finds a bug, with its story. A change of the code can give a seed another run, so each
-// bug also needs a direct test. The seeds 1 to 4 run below.
+// bug also needs a direct test. The seeds 1 to 4 run below, and 5 to 14 in `scripts/test.sh extra`.
 seeds! {
     // A disk was lost between the check of a membership change and its log entry.
     seed_505
