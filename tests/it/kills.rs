@@ -41,10 +41,7 @@ async fn no_add_is_lost_when_servers_are_killed() {
         }
         load.progress(&cluster, SWING).await;
         cluster.kill9_all();
-        for name in cluster.names() {
-            cluster.start_server(&name);
-        }
-        cluster.wait_all_ready().await;
+        cluster.restart_all().await;
     }
     load.progress(&cluster, SWING).await;
     load.verify(&cluster).await;

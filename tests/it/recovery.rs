@@ -97,10 +97,7 @@ async fn the_state_survives_a_shutdown_of_all_servers() {
         let status = cluster.ended(&name).await;
         assert!(status.success(), "{name} ended with {status} after SIGTERM");
     }
-    for name in cluster.names() {
-        cluster.start_server(&name);
-    }
-    cluster.wait_all_ready().await;
+    cluster.restart_all().await;
     let after = cluster.equal_hashes().await;
     assert!(after >= before, "revision {before} before, {after} after");
     let load = Load::start(CLIENTS, &["more"], &cluster.client());

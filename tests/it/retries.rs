@@ -94,10 +94,7 @@ async fn a_retry_gets_the_first_reply_after_a_restart_of_all_servers() {
     // flushes.
     cluster.kill9_all();
     for restart in ["after kill -9", "after SIGTERM"] {
-        for name in cluster.names() {
-            cluster.start_server(&name);
-        }
-        cluster.wait_all_ready().await;
+        cluster.restart_all().await;
         for (request, lost) in [(&add, &added), (&compare, &refused)] {
             assert_same_reply(&cluster, request, lost).await;
         }

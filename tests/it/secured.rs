@@ -37,10 +37,7 @@ async fn three_secured_servers_replace_a_lost_one_and_refuse_strangers() {
     drop(stranger);
 
     cluster.kill9_all();
-    for name in cluster.names() {
-        cluster.start_server(&name);
-    }
-    cluster.wait_all_ready().await;
+    cluster.restart_all().await;
     assert_eq!(hits.add(1).await.unwrap().value, 7);
     cluster.equal_hashes().await;
 

@@ -9,9 +9,16 @@ mod two_clusters;
 
 use quorate::client::Client;
 
+use crate::support::Cluster;
+
 /// Reads a counter from the cluster of these servers.
 async fn counter(servers: &[String], name: &str) -> i64 {
     let client =
         Client::builder().servers(servers).timeout(crate::support::PATIENCE).build().expect("a client");
     client.counter(name).get(quorate::client::ReadLevel::Linearizable).await.expect("the counter").value
+}
+
+async fn id_of(cluster: &Cluster) -> String {
+    let status = cluster.http.json(&format!("{}/v1/cluster", cluster.url("S1"))).await.expect("a status");
+    status["cluster_id"].as_str().expect("an id").to_owned()
 }

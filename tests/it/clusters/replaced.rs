@@ -4,7 +4,7 @@
 use quorate::client::{Error, NewJob, Position, ReadLevel};
 use serde_json::{Value, json};
 
-use super::counter;
+use super::{counter, id_of};
 use crate::support::Cluster;
 use crate::support::http::Numbered;
 use crate::support::running::Running;
@@ -15,11 +15,6 @@ async fn replace(cluster: &Cluster) {
     cluster.server("S1").init();
     cluster.start_server("S1");
     cluster.wait_ready("S1").await;
-}
-
-async fn id_of(cluster: &Cluster) -> String {
-    let status = cluster.http.json(&format!("{}/v1/cluster", cluster.url("S1"))).await.expect("a status");
-    status["cluster_id"].as_str().expect("an id").to_owned()
 }
 
 /// Clients of the old cluster report the replacement, and change nothing in the new one.

@@ -2,15 +2,10 @@
 
 use serde_json::Value;
 
-use super::counter;
+use super::{counter, id_of};
 use crate::support::cli::quorate;
 use crate::support::running::Running;
 use crate::support::{BRIEF_TIMEOUT, Cluster, bench};
-
-async fn id_of(cluster: &Cluster) -> String {
-    let status = cluster.http.json(&format!("{}/v1/cluster", cluster.url("S1"))).await.expect("a status");
-    status["cluster_id"].as_str().expect("an id").to_owned()
-}
 
 #[tokio::test]
 async fn a_client_with_servers_of_two_clusters_uses_only_the_first_cluster() {

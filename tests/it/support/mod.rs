@@ -293,6 +293,14 @@ impl Cluster {
         self.wait_ready(name).await;
     }
 
+    /// Starts all processes and waits until the servers are ready.
+    pub(crate) async fn restart_all(&self) {
+        for name in self.names() {
+            self.start_server(&name);
+        }
+        self.wait_all_ready().await;
+    }
+
     /// Sends SIGSTOP.
     pub(crate) fn pause(&self, name: &str) {
         self.server(name).signal("STOP");
