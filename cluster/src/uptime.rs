@@ -1,4 +1,5 @@
-//! The uptime that a primary logs: a clock that stops while the cluster cannot serve (ADR 0053).
+//! The uptime that a primary logs: a clock that stops while the cluster cannot serve
+//! (design/state-machine.md).
 //!
 //! Each term continues from the last logged uptime. The clock then runs on evidence that the primary
 //! can commit, for a *grace* time after the last such evidence.

@@ -6,7 +6,7 @@
 //! twice.
 //!
 //! The plain calls of a pipeline are joined into one command, so that they share a sequence, a stored
-//! reply and all the work for a delta (ADR 0065).
+//! reply and all the work for a delta (design/redis.md).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,4 +1,4 @@
-//! The Lua scripts of Redis clients (ADR 0056).
+//! The Lua scripts of Redis clients (design/redis.md).
 //!
 //! Lua never runs in `apply`. The client's server sends the script to the primary, which runs it on a
 //! worker thread. What the script has read and written becomes one transaction, and if a condition of

@@ -72,7 +72,7 @@ fn used_length(bytes: &[u8]) -> usize {
 /// Whether the book promises anything after damage to the file `path` of a server's directory.
 ///
 /// A server cannot rejoin by itself without its identity, its fence or its keys. And it cannot
-/// distinguish a lost end of the log from a torn write while the mark is old (ADR 0022).
+/// distinguish a lost end of the log from a torn write while the mark is old (design/storage.md).
 fn is_target(device: &Device, path: &Path) -> bool {
     match path.iter().next().and_then(|part| part.to_str()) {
         Some(log::DIR | log::MARK_FILE) => !device.mark_may_be_old,

@@ -1,4 +1,4 @@
-//! The events of the cluster: elections, failures, repairs and changes (ADR 0061).
+//! The events of the cluster: elections, failures, repairs and changes (design/observability.md).
 //!
 //! Events do not go through the log, because they matter most when it cannot commit. Each server
 //! keeps a bounded list, and fetches the lists of the others. Servers that notice the same thing give

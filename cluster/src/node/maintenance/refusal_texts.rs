@@ -1,4 +1,4 @@
-//! Lets servers converge whose states differ only in the texts of refusals (ADR 0045).
+//! Lets servers converge whose states differ only in the texts of refusals (design/recovery.md).
 //!
 //! In cluster version 1, sessions store these texts. A build that words them differently replays
 //! the same log to another state, which depends on where the server had flushed. So every server may

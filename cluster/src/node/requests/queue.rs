@@ -25,7 +25,7 @@ const MAX_ENTRY_BYTES: usize = 1 << 20;
 /// An entry with at least this many commands does not wait for the entry in flight. A smaller entry
 /// waits, because each entry costs every server several hundred microseconds, whatever its size.
 /// Twice as many clients split into two halves: one half gets its answers while the other half's
-/// entry is being written, so neither half waits (ADR 0011).
+/// entry is being written, so neither half waits (design/consensus.md).
 const LARGE: usize = 128;
 /// An entry of [`CROWD`] commands is also large from this many bytes on. Long commands, such as the
 /// pipelines of Redis clients, are as much work as many short ones.

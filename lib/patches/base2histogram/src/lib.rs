@@ -2,7 +2,7 @@
 //!
 //! openraft always fills its histograms, but only its feature `runtime-stats` reads them. Quorate
 //! does not use that feature. The real crate builds 25 MiB of lookup tables for the first histogram,
-//! which is half of an idle server's memory (ADR 0041).
+//! which is half of an idle server's memory (design/consensus.md).
 //!
 //! With `runtime-stats`, openraft does not compile against this crate. So it cannot show wrong figures.
 

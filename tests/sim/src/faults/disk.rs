@@ -112,7 +112,7 @@ pub(super) async fn wipe(mut strike: Strike) {
 
 /// Replaces a server's disk with an older copy. The server itself cannot notice that.
 ///
-/// The product promises nothing if a new primary needs the lost votes or entries (ADR 0021). So no
+/// The product promises nothing if a new primary needs the lost votes or entries (design/recovery.md). So no
 /// vote or membership may have changed since the copy, and all other servers must have the entries.
 pub(super) async fn revert(mut strike: Strike) {
     let cluster = strike.cluster;
