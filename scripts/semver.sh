@@ -5,8 +5,7 @@
 # Usage: scripts/semver.sh [COMMIT]        by default, each release in scripts/lib/releases.sh
 #
 # Runs `cargo semver-checks --release-type minor` on each stable crate. That tool does not follow
-# re-exports from another crate, so it reports an item that only moved there as missing. The script
-# accepts such a finding only if tests/it/package/old_paths.rs compiles against the item's old path.
+# re-exports from another crate, so only `scripts/promises.sh api` checks the crate `quorate`.
 #
 # Builds in target/semver (or CARGO_TARGET_DIR/semver); the first run takes several minutes. Needs
 # cargo, git and cargo-semver-checks. Exit codes: 0 compatible, 1 not compatible or failed, 2 usage.
@@ -15,8 +14,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=scripts/lib/releases.sh
 source scripts/lib/releases.sh
 
-readonly STABLE=(quorate quorate-api quorate-client quorate-server quorate-service quorate-services quorate-testing)
-readonly OLD_PATHS=tests/it/package/old_paths.rs
+readonly STABLE=(quorate-api quorate-client quorate-server quorate-service quorate-services quorate-testing)
 
 fail() { echo "semver.sh: $*" >&2 && exit 1; }
 
@@ -44,32 +42,6 @@ describe() (
     mv "$CARGO_TARGET_DIR/doc" "$2"
 )
 
-# unexplained REPORT: prints the tool's findings, except for the moved items.
-unexplained() {
-    local line moved='^  (mod|struct|enum|function) ([A-Za-z0-9_:]+), previously in file'
-    sed -n '/^Failed in:/,/^$/{/^  /p}' "$1" | while IFS= read -r line; do
-        [[ $line =~ $moved ]] && grep -qw "${BASH_REMATCH[2]}" "$OLD_PATHS" || echo "$line"
-    done
-}
-
-# compare COMMIT CRATE: prints the result, and adds the crate to `broken` if it is not compatible.
-compare() {
-    local crate=$2 json=${2//-/_}.json report=$work/$2-${1:0:7}.txt status=0 findings
-    cargo semver-checks --release-type minor --color never \
-        --baseline-rustdoc "$work/$1/$json" --current-rustdoc "$work/current/$json" >"$report" || status=$?
-    # 100 means that it has findings.
-    ((status == 0 || status == 100)) || fail "cargo semver-checks could not check $crate; see its message above"
-    findings=$(unexplained "$report")
-    if ((status == 0)); then
-        echo "$crate: compatible with ${1:0:7}"
-    elif [[ -z $findings ]] && grep -q '^Failed in:' "$report"; then
-        echo "$crate: compatible with ${1:0:7}; $OLD_PATHS covers all findings in $report"
-    else
-        printf '%s: NOT COMPATIBLE with %s; %s has the details\n%s\n' "$crate" "${1:0:7}" "$report" "$findings"
-        broken+=("$crate of ${1:0:7}")
-    fi
-}
-
 trees=$(mktemp -d)
 trap 'rm -rf "$trees"' EXIT
 describe . "$work/current"
@@ -79,6 +51,9 @@ for commit in "${commits[@]}"; do
         git archive --prefix="$commit/" "$commit" | tar -x -C "$trees"
         describe "$trees/$commit" "$work/$commit"
     fi
-    for crate in "${STABLE[@]}"; do compare "$commit" "$crate"; done
+    for crate in "${STABLE[@]//-/_}"; do
+        cargo semver-checks --release-type minor --baseline-rustdoc "$work/$commit/$crate.json" \
+            --current-rustdoc "$work/current/$crate.json" || broken+=("$crate of ${commit:0:7}")
+    done
 done
 ((${#broken[@]} == 0)) || fail "programs that use ${broken[*]} may no longer compile; keep the old items, and deprecate them"

@@ -28,15 +28,7 @@
 //! ```
 
 pub mod cli;
-pub mod config;
-mod dev;
-mod exit;
-mod logging;
-mod nearest;
-mod node;
-pub mod server;
 pub mod services;
-mod stopping;
 
 #[doc(hidden)]
 pub use quorate_agent::process::search_path;
@@ -44,6 +36,7 @@ pub use quorate_client as client;
 pub use quorate_machine::Registry;
 pub use quorate_machine::number::Whole;
 pub use quorate_ports::origin::Allowed;
+pub use quorate_program::{config, server};
 pub use quorate_server::{Bound, Builder, Handle, JoinToken, KeyError, Secret, Server};
 pub use quorate_service::Millis;
 pub use quorate_service::tables::{Key, Readable, Table, Tables, View};

@@ -33,7 +33,12 @@ fn main() -> ExitCode {
     raise_open_files_limit();
     #[cfg(reflog)]
     if let Some(commit) = COMMIT {
-        quorate::cli::COMMIT.get_or_init(|| String::from_utf8_lossy(&commit).into_owned());
+        let services = quorate::server::Services { registry: quorate::services::registry(), hooks: None };
+        return quorate_program::cli::run(
+            std::env::args_os().collect(),
+            services,
+            &String::from_utf8_lossy(&commit),
+        );
     }
     quorate::cli::run(std::env::args_os())
 }

@@ -5,6 +5,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::LocalBoxFuture;
 use tokio::runtime::Builder;
 
 /// How long the program waits for blocking work whose result nobody needs any more.
@@ -27,11 +28,16 @@ impl Runtime {
         Builder::new_multi_thread().worker_threads(1).enable_all().build().map(Some).map(Self)
     }
 
-    /// Runs `future` to its end. Its type is erased, so that tokio's schedulers are compiled only once.
+    /// Runs `future` to its end.
     pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         let mut output = None;
-        (**self).block_on(future.map(|done| output = Some(done)).boxed_local());
+        self.block_on_boxed(future.map(|done| output = Some(done)).boxed_local());
         output.expect("the future has ended")
+    }
+
+    /// Not generic, so that tokio's schedulers are compiled only once.
+    fn block_on_boxed(&self, future: LocalBoxFuture<'_, ()>) {
+        (**self).block_on(future);
     }
 }
 

@@ -87,7 +87,7 @@ fn internal_crates_say_so_in_their_readme_and_documentation() {
     for package in published() {
         let name = text(&package["name"]);
         let manifest = Path::new(text(&package["manifest_path"]));
-        for page in ["README.md", "src/lib.rs"] {
+        for page in ["README.md", text(&package["targets"][0]["src_path"])] {
             let says = read(&manifest.with_file_name(page)).contains("This crate is internal to Quorate");
             assert_eq!(says, !STABLE.contains(&name), "whether {page} of {name} calls the crate internal");
         }

@@ -2,7 +2,7 @@
 //! `scripts/scenarios/install.sh` also installs from the crates, which takes too long for a test.
 
 mod crates;
-mod old_paths;
+mod send;
 
 use std::process::Command;
 

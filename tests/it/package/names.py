@@ -13,7 +13,7 @@ ROUTERS = {
     "an LFD": "control/**/lfd/*.rs",
     "the manager": "control/**/manager/*.rs",
     "detectors and the manager": "control/**/web.rs",
-    "the front end": "src/cli/exchange/*.rs",
+    "the front end": "src/program/cli/exchange/*.rs",
 }
 Names = Iterator[tuple[str, str]]
 
@@ -94,7 +94,7 @@ def typescript(sources: Path) -> Names:
 
 def names(tree: Path, program: Path, released: set[tuple[str, str]]) -> Names:
     yield from flags(program)
-    yield from found("configuration keys", r"const KEYS: .* = &\[([^]]*)", read(tree, "src/config.rs"))
+    yield from found("configuration keys", r"const KEYS: .* = &\[([^]]*)", read(tree, "src/program/config.rs"))
     yield from routes(tree)
     # A test keeps this page equal to what the processes return.
     yield from found("metrics", r"^\| `(\w+)` \|", read(tree, f"{REFERENCE}/metrics.md"))

@@ -54,7 +54,7 @@ class Api:
             return str(node or "")
         if "path" in node:
             origin, arguments = self.origin(crate, node["id"]), self.show(crate, node["args"])
-            self.needed.add((crate, origin))
+            self.needed.add(("quorate" if crate == "quorate_program" else crate, origin))
             return str(origin or node["path"]).split("::")[-1] + (arguments and f"<{arguments}>")
         forms = {
             "borrowed_ref": "&{}",

@@ -182,7 +182,7 @@ fn is_refused(error: &ServerError) -> bool {
     matches!(error, ServerError::Start(StartError::Join(JoinError::Refused { .. })))
 }
 
-/// As in `src/exit.rs`.
+/// As in `src/program/exit.rs`.
 fn code_of(kind: FailureKind) -> i32 {
     match kind {
         FailureKind::Other => 1,

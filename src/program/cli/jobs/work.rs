@@ -16,8 +16,8 @@ use super::scratch::Scratch;
 use super::show::{counted, word};
 use crate::cli::output::{CliError, Exit, Output};
 use crate::config;
-use crate::services::jobs::{MAX_LEASE_MS, MIN_LEASE_MS, SLOTS};
 use quorate_agent::process::signals::{Received, Signals};
+use quorate_services::jobs::{MAX_LEASE_MS, MIN_LEASE_MS, SLOTS};
 
 #[derive(Debug, Args)]
 #[command(after_help = super::WORK_EXAMPLE)]

@@ -26,7 +26,7 @@ use super::output::{CliError, Exit, Printed};
 use super::terminal::cell;
 use super::{addresses, status};
 use crate::config::{self, Config};
-use crate::services::exchange::{NewStock, Order, Side, StockRow};
+use quorate_services::exchange::{NewStock, Order, Side, StockRow};
 
 const EXAMPLE: &str = "\
 Examples:

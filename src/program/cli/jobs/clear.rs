@@ -7,7 +7,7 @@ use super::show::{counted, word};
 use super::{QUEUES_HINT, StateName, refused};
 use crate::cli::confirm::confirm;
 use crate::cli::output::{CliError, Exit, Output, Printed};
-use crate::services::jobs::{Command, Counts, Jobs, State};
+use quorate_services::jobs::{Command, Counts, Jobs, State};
 
 /// Number of jobs after which the command reports its progress.
 const REMARK_EVERY: u64 = 10_000;

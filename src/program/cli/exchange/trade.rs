@@ -22,7 +22,7 @@ use super::{Caching, compare};
 use crate::cli::connect::Connection;
 use crate::cli::output::{CliError, Exit, Output};
 use crate::config;
-use crate::services::exchange::Side;
+use quorate_services::exchange::Side;
 
 /// Maximum quantity of an order.
 const MOST: u64 = 5;

@@ -33,9 +33,9 @@ use tokio::time::{Instant, sleep};
 
 use super::Caching;
 use crate::cli::output::{CliError, Exit, Output};
-use crate::services::exchange::{Side, StockRow, Wanted};
 use quorate_agent::detectors::{terminated, web};
 use quorate_agent::host::Os;
+use quorate_services::exchange::{Side, StockRow, Wanted};
 
 /// Error detail for an unknown path or method.
 const ADDRESSES: &str = "unknown path or method; this front end has GET /stocks, GET /stocks/{name}, \

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::cli::status;
 use crate::cli::terminal::cell;
-use crate::services::jobs::{JobRow, QueueRow, State};
+use quorate_services::jobs::{JobRow, QueueRow, State};
 
 /// Returns the name of a state, as in the API.
 pub(super) fn word(state: State) -> String {

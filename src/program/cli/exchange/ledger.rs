@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::services::exchange::{Order, Side};
+use quorate_services::exchange::{Order, Side};
 
 /// The orders of a trader, as far as it knows their outcome.
 #[derive(Debug, Default)]

@@ -22,7 +22,7 @@ use super::connect::{ConnectFlags, background_runtime, runtime};
 use super::delivery::DeliveryFlags;
 use super::output::{CliError, Exit, Output, Printed};
 use crate::config::{self, Config};
-use crate::services::jobs::{DEFAULT_QUEUE, JobRow, State};
+use quorate_services::jobs::{DEFAULT_QUEUE, JobRow, State};
 
 const EXAMPLE: &str = "\
 Examples:

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ledger::Ledger;
 use crate::cli::output::CliError;
-use crate::services::exchange::{Order, Side};
+use quorate_services::exchange::{Order, Side};
 
 /// Maximum length of a line, in bytes.
 const MAX_LINE: usize = 16 << 10;

@@ -20,8 +20,8 @@ use tokio::time::{sleep, timeout};
 
 use super::progress::ProgressFile;
 use super::scratch::Scratch;
-use crate::services::jobs::MAX_RESULT_BYTES;
 use quorate_agent::process::children::{self, Own};
+use quorate_services::jobs::MAX_RESULT_BYTES;
 
 /// Maximum time to wait for a killed command to exit.
 const DYING: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };

@@ -152,7 +152,7 @@ fn variable(name: &str) -> Option<PathBuf> {
 /// Returns `target/cluster` if `start` is in a checkout of Quorate, or else a directory of the user.
 fn default_dir(start: &Path) -> Option<PathBuf> {
     let is_checkout =
-        |dir: &&Path| ["scripts/cluster.sh", "src/dev/mod.rs"].iter().all(|file| dir.join(file).exists());
+        |dir: &&Path| ["scripts/cluster.sh", "src/main.rs"].iter().all(|file| dir.join(file).exists());
     match start.ancestors().find(is_checkout) {
         Some(root) => {
             Some(variable("CARGO_TARGET_DIR").unwrap_or_else(|| root.join("target")).join("cluster"))

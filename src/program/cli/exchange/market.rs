@@ -20,7 +20,7 @@ use super::Caching;
 use super::front::{Catalog, NewOrder};
 use crate::cli::addresses;
 use crate::cli::output::CliError;
-use crate::services::exchange::{Order, Side, StockRow};
+use quorate_services::exchange::{Order, Side, StockRow};
 
 /// Number of orders in a page of the cluster's log.
 const PAGE: u32 = 1_000;

@@ -15,7 +15,7 @@ use super::{done, refused, result};
 use crate::cli::lines::{self, Typed, announce_stdin};
 use crate::cli::output::{CliError, Exit, Output, Printed};
 use crate::config;
-use crate::services::jobs::{MAX_BACKOFF_MS, MAX_PAYLOAD_BYTES};
+use quorate_services::jobs::{MAX_BACKOFF_MS, MAX_PAYLOAD_BYTES};
 
 const EXAMPLE: &str = "\
 Examples:

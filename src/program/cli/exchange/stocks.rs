@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::{cents, sheet};
 use crate::cli::output::{CliError, Output};
-use crate::services::exchange::NewStock;
+use quorate_services::exchange::NewStock;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

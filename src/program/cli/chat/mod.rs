@@ -30,8 +30,8 @@ use super::lines::{Lines, Typed};
 use super::output::{CliError, Exit, Output};
 use super::terminal::cell;
 use crate::config::{self, Config};
-use crate::services::chat::{DEFAULT_DEVICE, MAX_TEXT_BYTES};
 use quorate_agent::process::signals::Signals;
+use quorate_services::chat::{DEFAULT_DEVICE, MAX_TEXT_BYTES};
 
 /// Default time after which the cluster logs a killed client out.
 const SESSION_TTL: Duration = Duration::from_secs(10);

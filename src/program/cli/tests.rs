@@ -214,7 +214,7 @@ async fn run(line: &str, url: &str) -> Result<Exit, CliError> {
     let line = format!("quorate {line} --servers {url}");
     let cli = parse(line.split_whitespace()).unwrap();
     tokio::task::spawn_blocking(move || {
-        dispatch(cli, crate::server::Services { registry: crate::services::registry(), hooks: None })
+        dispatch(cli, crate::server::Services { registry: quorate_server::built_in_services(), hooks: None })
     })
     .await
     .unwrap()

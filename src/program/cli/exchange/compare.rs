@@ -13,7 +13,7 @@ use super::market::{Fault, Market};
 use crate::cli::connect::Connection;
 use crate::cli::output::{CliError, Exit, Output, Printed};
 use crate::cli::terminal::cell;
-use crate::services::exchange::Order;
+use quorate_services::exchange::Order;
 
 #[derive(Debug, Args)]
 pub(super) struct CompareArgs {

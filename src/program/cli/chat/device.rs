@@ -18,7 +18,7 @@ use super::cursor::Cursor;
 use crate::cli::delivery::DeliveryFlags;
 use crate::cli::output::CliError;
 use crate::config;
-use crate::services::chat::{self, check_name};
+use quorate_services::chat::{self, check_name};
 
 /// How long to wait for the lock on the cursor file. A killed process holds it until it has exited.
 const EXITING: Duration = Duration::from_millis(500);

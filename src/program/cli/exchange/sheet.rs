@@ -7,7 +7,7 @@ use quorate_text::trim;
 
 use super::cents;
 use super::numbers::Notation;
-use crate::services::exchange::NewStock;
+use quorate_services::exchange::NewStock;
 
 /// If two separators fit equally well, the later one is used: numbers may contain commas.
 const SEPARATORS: [u8; 3] = *b",;\t";

@@ -14,7 +14,7 @@ use super::cursor::Cursor;
 use super::input::Above;
 use crate::cli::output::Output;
 use crate::cli::terminal::line;
-use crate::services::chat::Message;
+use quorate_services::chat::Message;
 
 /// Maximum number of elements in the queue.
 const WAITING: usize = 64;

@@ -10,7 +10,7 @@ use super::show::counted;
 use crate::cli::output::{CliError, Exit, Output, Printed};
 use crate::cli::status;
 use crate::cli::terminal::cell;
-use crate::services::jobs::Phase;
+use quorate_services::jobs::Phase;
 
 /// Width of the drawn ring, in characters.
 const WIDTH: u32 = 64;

@@ -1,7 +1,7 @@
 //! The command line.
 //!
 //! A command prints its result on stdout (with `--json`, the body of the HTTP response), and
-//! everything else on stderr. `src/exit.rs` lists the exit codes.
+//! everything else on stderr. `src/program/exit.rs` lists the exit codes.
 
 mod addresses;
 mod admin;
@@ -70,33 +70,32 @@ use std::io::IsTerminal as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{LazyLock, OnceLock};
 
 use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 use output::{CliError, Exit, Output};
-use quorate_machine::{Registry, secrets};
+use quorate_machine::secrets;
 use quorate_ports::outlet;
 use server_args::ServerFlags;
 
 use crate::config::{self, Config};
 use crate::logging;
-use crate::server::{Hooks, Services};
+use crate::server::Services;
 use quorate_agent::process::children;
 
 /// The exit code after a panic, the same as that of the Rust runtime.
 const PANICKED: u8 = 101;
 
-/// The commit that `--version` prints, if `build.rs` has left it to the binary.
-#[doc(hidden)]
-pub static COMMIT: OnceLock<String> = OnceLock::new();
+/// The caller knows it, so a commit does not recompile this crate.
+static COMMIT: OnceLock<String> = OnceLock::new();
 
 /// What `--version` prints after the name.
 static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
     format!(
         "{}\ncommit {:.12}\ndisk format {}\npeer protocol {}\ncluster version {}",
         env!("CARGO_PKG_VERSION"),
-        COMMIT.get().map_or(env!("QUORATE_COMMIT"), String::as_str),
+        COMMIT.get().map_or("unknown", String::as_str),
         quorate_storage::NEWEST_FORMAT_VERSION,
         quorate_cluster::PROTOCOL_VERSION,
         quorate_machine::versions::CLUSTER_VERSION
@@ -253,27 +252,9 @@ impl Command {
     }
 }
 
-/// Runs the command line, with the services that ship with Quorate. Returns the exit code of the
-/// process.
-pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    run_with(arguments, crate::services::registry())
-}
-
-/// Runs the command line. `quorate server` runs the services of `registry`.
-pub fn run_with(arguments: impl IntoIterator<Item = OsString>, registry: Registry) -> ExitCode {
-    run_services(Vec::from_iter(arguments), Services { registry, hooks: None })
-}
-
-/// Runs the command line. `quorate server` calls `hooks` before and after each command.
-pub fn run_with_hooks(
-    arguments: impl IntoIterator<Item = OsString>,
-    registry: Registry,
-    hooks: Arc<dyn Hooks>,
-) -> ExitCode {
-    run_services(Vec::from_iter(arguments), Services { registry, hooks: Some(hooks) })
-}
-
-fn run_services(arguments: Vec<OsString>, services: Services) -> ExitCode {
+/// Runs the command line, and returns the exit code of the process. `--version` prints `commit`.
+pub fn run(arguments: Vec<OsString>, services: Services, commit: &str) -> ExitCode {
+    COMMIT.get_or_init(|| commit.to_owned());
     if arguments == [lock::watchdog::NAME] {
         return lock::watchdog::run();
     }

@@ -1,0 +1,32 @@
+//! The command line, for programs that add their own services to it.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use quorate_machine::Registry;
+#[doc(hidden)]
+pub use quorate_program::cli::server_args;
+use quorate_program::server::{Hooks, Services};
+
+const COMMIT: &str = env!("QUORATE_COMMIT");
+
+/// Runs the command line, with the services that ship with Quorate. Returns the exit code of the
+/// process.
+pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
+    run_with(arguments, crate::services::registry())
+}
+
+/// Runs the command line. `quorate server` runs the services of `registry`.
+pub fn run_with(arguments: impl IntoIterator<Item = OsString>, registry: Registry) -> ExitCode {
+    quorate_program::cli::run(Vec::from_iter(arguments), Services { registry, hooks: None }, COMMIT)
+}
+
+/// Runs the command line. `quorate server` calls `hooks` before and after each command.
+pub fn run_with_hooks(
+    arguments: impl IntoIterator<Item = OsString>,
+    registry: Registry,
+    hooks: Arc<dyn Hooks>,
+) -> ExitCode {
+    quorate_program::cli::run(Vec::from_iter(arguments), Services { registry, hooks: Some(hooks) }, COMMIT)
+}
