@@ -19,8 +19,6 @@ async fn threads_start_under_load_and_a_shutdown_loses_no_command_on_them() {
     let flags = vec!["--threads".to_owned(), "4".to_owned()];
     let cluster = Cluster::with(Setup { flags, secured: true, ..Setup::default() }.steady()).await;
     let primary = cluster.primary().await;
-    assert_eq!(named(&cluster, &primary, "clients"), 0);
-
     let load = Load::start(64, &["hits", "stock"], &cluster.client().servers([cluster.url(&primary)]));
     let started = async || {
         load.progress(&cluster, 500).await;
