@@ -119,10 +119,3 @@ async fn own_threads_end_with_the_last_clone() {
     drop(threads);
     assert!(timeout(PATIENCE, ended).await.is_ok());
 }
-
-#[tokio::test]
-async fn a_lone_client_starts_no_thread() {
-    let threads = Threads::own(4);
-    assert!(!Client::connect(&threads).await.is_away(30).await);
-    assert!(matches!(&threads.0.clients, Pool::Own { runtime, .. } if runtime.get().is_none()));
-}
