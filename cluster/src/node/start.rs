@@ -129,7 +129,7 @@ impl Node {
             lifecycle.run("stopping the old cluster", predecessor.stop_servers(core.clone(), cluster));
         }
         let clock = Arc::new(LeaderClock::new(core.clone(), lanes.clone(), options.clock));
-        let space = DiskSpace::new(state.clone(), options.disk_reserve);
+        let space = DiskSpace::new(core.info.name.clone(), state.clone(), options.disk_reserve);
         let admission = Arc::new(Admission::new(core.clone(), lifecycle.clone(), state.clone(), space));
         let (proposer, commands) = Proposer::new(
             core.clone(),

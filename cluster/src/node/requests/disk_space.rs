@@ -28,6 +28,8 @@ const MAX_CLAIMS: u64 = 10_000;
 
 /// The free disk space here, and whether it is low on the other voters.
 pub(crate) struct DiskSpace {
+    /// This server's name. Its errors also reach the clients of its followers.
+    name: String,
     state: State,
     /// Minimum free space in bytes.
     reserve: u64,
@@ -46,9 +48,10 @@ pub(crate) struct DiskSpace {
 }
 
 impl DiskSpace {
-    pub(crate) fn new(state: State, reserve: u64) -> Self {
+    pub(crate) fn new(name: String, state: State, reserve: u64) -> Self {
         let (promised, allowance_used, claims, quorum_is_low, is_stalled) = Default::default();
         let space = Self {
+            name,
             state,
             reserve,
             free: AtomicU64::new(u64::MAX),
@@ -191,9 +194,9 @@ impl DiskSpace {
 
     /// The error for what this server does not accept.
     pub(crate) fn error(&self) -> NodeError {
-        let (free, reserve) = (self.free() >> 20, self.reserve >> 20);
+        let (name, free, reserve) = (&self.name, self.free() >> 20, self.reserve >> 20);
         let cause = if self.is_low() {
-            format!("the disk of this server has {free} MiB free, less than its reserve of {reserve} MiB")
+            format!("the disk of {name} has {free} MiB free, less than its reserve of {reserve} MiB")
         } else {
             "too many voters have less free disk space than their reserve".to_owned()
         };
