@@ -180,7 +180,8 @@ fn encode_item(
         Some(n) => error.in_item(n),
         None => error,
     })?;
-    service.command_from_tagged_json(item.command.get(), out).map_err(|error| match place {
+    let encoded = service.command_from_tagged_json(item.command.get(), out);
+    encoded.map_err(|error| item.misplaced_field().unwrap_or(error)).map_err(|error| match place {
         Some(n) => gateway::bad(&format!("item {n}: {}", item.service), error),
         None => gateway::bad(service.name(), error),
     })?;

@@ -1,15 +1,20 @@
 //! Splits the body of a batch into its items, without parsing their commands.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 
 use quorate_api::batch::FENCE_KEY;
 use quorate_api::problem::code;
 use quorate_machine::delta::MAX_DELTAS_PER_ENTRY;
+use quorate_machine::registry::BadRequest;
 use quorate_ports::ErrorResponse;
 use serde::de::{Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
+
+/// The keys of a longer command, in bytes, would take too much memory.
+const MAX_EXPLAINED: usize = 64 << 10;
 
 /// An item of a batch: `{"SERVICE":{…}}`, perhaps with a fence.
 pub(super) struct Item<'a> {
@@ -19,6 +24,14 @@ pub(super) struct Item<'a> {
 }
 
 impl Item<'_> {
+    /// Explains a field that stands beside the command's name. serde would call that invalid JSON.
+    pub(super) fn misplaced_field(&self) -> Option<BadRequest> {
+        let text = Some(self.command.get()).filter(|text| text.len() <= MAX_EXPLAINED)?;
+        let keys: BTreeMap<&str, IgnoredAny> = serde_json::from_str(text).ok()?;
+        let (one, other) = keys.keys().next().zip(keys.keys().nth(1))?;
+        Some(BadRequest::Fields(format!("expected one command, but found `{one:.64}` and `{other:.64}`")))
+    }
+
     /// Returns the fence of the command: its own, or that of the request's header.
     ///
     /// # Errors
@@ -104,7 +117,9 @@ impl<'de> Visitor<'de> for ItemVisitor {
             } else if named.is_none() {
                 named = Some((key, map.next_value::<&RawValue>()?));
             } else {
-                return Err(A::Error::invalid_length(2, &self));
+                let text =
+                    format!("an item has one service, and may have {FENCE_KEY}, but not `{key:.64}` too");
+                return Err(A::Error::custom(text));
             }
         }
         let (service, command) = named.ok_or_else(|| A::Error::invalid_length(0, &self))?;
@@ -119,6 +134,14 @@ struct Key<'a>(#[serde(borrow)] Cow<'a, str>);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_names_a_misplaced_field() {
+        let items = parse(r#"[{"a":{"add":{},"hue":1}},{"a":{"add":{}}}]"#).unwrap();
+        assert!(items[0].misplaced_field().unwrap().to_string().contains("hue"));
+        assert_eq!(items[1].misplaced_field(), None);
+        assert!(format!("{:?}", parse(r#"[{"a":{},"hue":7}]"#).err()).contains("hue"));
+    }
 
     #[test]
     fn an_item_has_one_service_and_at_most_one_fence() {
