@@ -518,6 +518,14 @@ fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
     unknown.iter().map(warning).collect()
 }
 
+/// Returns the variable by which a node passes this flag to its server. A node sets its own addresses.
+pub(crate) fn variable_for_node(flag: &str) -> Option<String> {
+    const SET_BY_NODE: [&str; 5] = ["advertise", "gfd", "listen", "peer-advertise", "peer-listen"];
+    let key = flag.strip_prefix("--").filter(|key| !SET_BY_NODE.contains(key))?;
+    let is_known = OF_SECTION.iter().any(|(section, keys)| *section == "server" && keys.contains(&key));
+    is_known.then(|| format!("QUORATE_{}", variable(key)))
+}
+
 /// If `key` is valid only in other tables than `section`, returns the settings of `section`.
 fn other_section(section: &str, key: &str) -> Option<&'static [&'static str]> {
     let own = OF_SECTION.iter().find(|(name, _)| *name == section)?.1;

@@ -101,7 +101,7 @@ pub(crate) fn check(args: &InitArgs, written: bool) -> Result<(), ConfigError> {
             let host = parsed.host_str().unwrap_or_default();
             usable("--advertise", url, host, parsed.port_or_known_default().unwrap_or(0))?;
         }
-        None => check_advertised("--listen", clients, "--advertise http://HOST:PORT", written)?,
+        None => check_advertised("--listen", clients, "--advertise URL", written)?,
     }
     match &args.peer_advertise {
         Some(address) => host_and_port("--peer-advertise", address),

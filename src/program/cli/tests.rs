@@ -117,10 +117,11 @@ fn rejects_invalid_commands() {
 }
 
 #[test]
-fn a_command_without_its_group_gets_a_tip() {
+fn a_misplaced_command_or_flag_gets_a_tip() {
     let error = |line: &str| parse(line.split_whitespace()).unwrap_err().to_string();
     assert!(error("quorate add 5").contains("tip: try 'quorate client add'"), "{}", error("quorate add 5"));
     assert!(error("quorate client status").contains("tip: try 'quorate cluster status'"));
+    assert!(error("quorate node --disk-reserve 1GiB").contains("QUORATE_DISK_RESERVE"));
     assert!(!error("quorate nothing").contains("tip"));
 }
 

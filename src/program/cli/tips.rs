@@ -26,6 +26,12 @@ pub(super) fn improve_unknown(mut error: clap::Error, words: &[String]) -> clap:
     }
     error.remove(ContextKind::Suggested);
     let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidArg) else { return error };
+    let is_node = words.get(1).is_some_and(|word| word == "node");
+    if let Some(variable) = crate::config::variable_for_node(unknown).filter(|_| is_node) {
+        let tip = format!("a node takes its server's settings from variables: set {variable} at each start");
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        return error;
+    }
     // The commands on counters and registers come after `client`, or first in a line of the console.
     let start = words.iter().position(|word| word == "client").map_or(0..1, |at| at..words.len());
     let commands = ["register", "loop", "add", "minus", "get", "set", "cas", "delete"];
