@@ -39,10 +39,12 @@ check() {
 
 # ignored LANE 'NEED…' PATTERN…
 ignored() {
-    local needs
+    local needs wrapper=()
     read -ra needs <<<"$2"
+    # Otherwise a test that creates a namespace copies the others' mounts, and keeps their disks alive.
+    [[ $2 != root* ]] || wrapper=(unshare --mount)
     take ignored "${@:3}"
-    if has "${needs[@]}"; then queue_taken "$1"; else skip "${#taken[@]}" "${*:3} (needs $missing)"; fi
+    if has "${needs[@]}"; then queue_taken "$1" "${wrapper[@]}"; else skip "${#taken[@]}" "${*:3} (needs $missing)"; fi
 }
 
 # The root directory has stubs, so that this machine's own units and programs do not matter.

@@ -35,12 +35,13 @@ take() {
     done
 }
 
-# queue_taken LANE [VARIABLE=VALUE]: tests send signals that nohup or `&` would make them ignore.
+# queue_taken LANE [VARIABLE=VALUE | WRAPPER…]
+# Tests send signals that nohup or `&` would make them ignore.
 queue_taken() {
     local name target
     for name in "${taken[@]}"; do
         target=${name%%::*}
-        LIMIT=600 queue "$1" "${2:+$2 }$name" env --default-signal -C "${folders[$target]}" "${@:2}" \
+        LIMIT=600 queue "$1" "$name${2:+ (${*:2})}" env --default-signal -C "${folders[$target]}" "${@:2}" \
             "${programs[$target]}" --exact "${name#*::}" --include-ignored --nocapture
     done
 }
