@@ -4,7 +4,8 @@ import { join } from "node:path";
 
 import { expect, open, test } from "./harness";
 
-const path = (name: string) => join(import.meta.dirname, `../../../docs/book/src/images/dashboard-${name}.png`);
+const path = (name: string) =>
+    join(import.meta.dirname, `../../../docs/book/src/images/dashboard-${name}.png`);
 
 test("a failover under load", async ({ page, ownCluster }) => {
     const cluster = await ownCluster("3");
