@@ -93,7 +93,7 @@ impl State {
             return Ok(());
         }
         let text = format!(
-            "no room for a snapshot: it needs about {} MiB and must leave {} MiB free, but the disk of \
+            "no room for a snapshot: it needs about {} MiB besides {} MiB of the reserve, but the disk of \
              {} has {} MiB free. Free some space there",
             bytes.div_ceil(MIB),
             reserve.div_ceil(MIB),
