@@ -1,0 +1,103 @@
+//! Faults of networks and disks. Each needs its `use_…` before [`Cluster::launch`].
+
+use std::fs::File;
+use std::process::Command;
+use std::time::Duration;
+
+use super::Cluster;
+use crate::disk::Disk;
+use crate::dns::Dns;
+use crate::net::{Net, system};
+
+impl Cluster {
+    /// Gives each server a machine of the [`Net`], which it creates if there is none.
+    pub fn use_namespaces(&mut self) {
+        let net = self.net.take().unwrap_or_else(|| Net::new(self.servers.len() as u8));
+        for (n, server) in (1..).zip(self.servers.values_mut()) {
+            server.wrapper = net.wrapper(n);
+            server.move_to(net.host(n));
+        }
+        self.net = Some(net);
+    }
+
+    /// As [`Cluster::use_namespaces`], but S1 has the host name `s1.test`. All machines use the
+    /// default ports, so an outdated address can lead to the wrong node.
+    pub fn use_host_names(&mut self) -> Dns {
+        self.use_namespaces();
+        let dns = Dns::start(self.net());
+        for (name, server) in &mut self.servers {
+            let ports = [&mut server.listen, &mut server.peer].into_iter().chain(&mut server.control);
+            ports.zip([8001, 9001, 8201, 8101, 8102]).for_each(|(port, default)| port.number = default);
+            dns.set(name, &server.listen.host);
+            server.move_to(format!("{}.test", name.to_lowercase()));
+        }
+        dns
+    }
+
+    /// Gives each server a disk of its own.
+    pub fn use_disks(&mut self, bytes: u64) {
+        for (name, server) in &mut self.servers {
+            server.data = server.disk.insert(Disk::new(bytes)).path().join(name);
+        }
+    }
+
+    /// Prepares [`Cluster::delay_syncs`]. Needs a C compiler, but not root. A frozen file system
+    /// would be more realistic, but would outlast a killed test.
+    pub fn use_slow_syncs(&mut self) {
+        let dir = self.dir().display().to_string();
+        let (source, library) =
+            (crate::root().join("tests/harness/src/cluster/slow_sync.c"), format!("{dir}/slow_sync.so"));
+        system(Command::new("cc").args(["-shared", "-fPIC", "-o", &library]).arg(source))
+            .expect("a C compiler");
+        for (name, server) in &mut self.servers {
+            server.env.push(("LD_PRELOAD".to_owned(), library.clone()));
+            server.env.push(("SYNC_DELAY".to_owned(), format!("{dir}/{name}.delay")));
+        }
+    }
+
+    /// Also applies to the syncs that are waiting.
+    pub fn delay_syncs(&self, name: &str, delay: Duration) {
+        let file = File::create(self.dir().join(format!("{name}.delay")));
+        file.and_then(|file| file.set_len(delay.as_millis() as u64)).expect("a file");
+    }
+
+    pub fn net(&self) -> &Net {
+        self.net.as_ref().expect("a cluster in namespaces")
+    }
+
+    pub fn disk(&self, name: &str) -> &Disk {
+        self.server(name).disk.as_ref().expect("a cluster with disks")
+    }
+
+    /// The number of the server's machine in the [`Net`].
+    pub fn machine(&self, name: &str) -> u8 {
+        self.servers.keys().position(|other| other == name).expect("a server") as u8 + 1
+    }
+
+    /// Plugs the machine's cable in, or pulls it. On loopback, it has none.
+    pub fn plug(&self, name: &str, is_in: bool) {
+        if let Some(net) = &self.net {
+            net.link(self.machine(name), is_in);
+        }
+    }
+
+    /// Drops everything that `from` sends to `to`, or stops dropping it.
+    pub fn mute(&self, from: &str, to: &str, mute: bool) {
+        self.net().mute(self.machine(from), self.machine(to), mute);
+    }
+
+    /// The machines stop together, leave their connections half open, and lose what is not synced.
+    pub fn power_off(&self, names: &[&str]) {
+        names.iter().for_each(|name| self.pause(name));
+        for name in names {
+            self.plug(name, false);
+            self.kill9(name);
+            self.server(name).disk.iter().for_each(Disk::lose_unsynced);
+        }
+    }
+
+    pub fn power_on(&self, name: &str) {
+        self.plug(name, true);
+        self.start_server(name);
+    }
+}

@@ -1,0 +1,122 @@
+//! Launches a cluster of `quorate node`s, with the commands of the book's chapter "Deploying".
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use quorate_api::cluster::DetailedStatus;
+
+use super::Cluster;
+use crate::cli::{self, Run};
+use crate::{Server, ensure, until};
+
+const PORT_FLAGS: [&str; 5] = ["--port", "--peer-port", "--lfd-port", "--gfd-port", "--rm-port"];
+
+impl Cluster {
+    pub(super) async fn launch_nodes(&mut self) {
+        let names = self.names();
+        let first = &names[0];
+        self.server(first).init_node().await.expect(0);
+        self.use_keys_of(first);
+        self.restart(first).await;
+        if names.len() > 3 {
+            self.server(first).soon(&format!("cluster set target-size {}", names.len())).await;
+        }
+        for name in &names[1..] {
+            self.join(name, first).await;
+        }
+        for name in &names {
+            self.settle(name).await;
+        }
+    }
+
+    /// Starts a new or wiped node, with a fresh token from the node `through`.
+    pub async fn join(&self, name: &str, through: &str) {
+        let printed = self.server(through).soon("node token").await.stdout;
+        let after =
+            |word| printed.split(' ').skip_while(|other| *other != word).nth(1).expect("a join command");
+        let (server, token) = (self.server(name), self.dir().join(format!("{name}.join")));
+        std::fs::write(&token, after("echo")).expect("a file");
+        let mut command = server.join_command(after("--join"), &token);
+        command.args(["--host", &server.listen.host]).args(&self.setup.flags);
+        server.start(command);
+    }
+
+    pub(super) fn node_command(&self, name: &str) -> Command {
+        self.server(name).node(&Vec::from_iter(self.setup.flags.iter().map(String::as_str)))
+    }
+
+    /// See [`Server::admin`].
+    pub async fn admin(&self, name: &str, line: &str) -> Run {
+        self.server(name).admin(line).await
+    }
+}
+
+impl Server {
+    /// `quorate node WORDS… --data DIR`
+    pub fn node(&self, words: &[&str]) -> Command {
+        let mut command = self.command(&["node"]);
+        command.args(words).args(&self.flags).arg("--data").arg(&self.data);
+        if let Some(port) = &self.redis {
+            let ip = if port.host.ends_with(".test") { "0.0.0.0" } else { &port.host };
+            command.env("QUORATE_REDIS_LISTEN", format!("{ip}:{}", port.number));
+        }
+        command
+    }
+
+    pub fn port_flags(&self) -> Vec<String> {
+        let ports = [&self.listen, &self.peer].into_iter().chain(&self.control);
+        PORT_FLAGS.iter().zip(ports).map(|(flag, port)| format!("{flag}={}", port.number)).collect()
+    }
+
+    /// As [`Server::node`], with the flags that a node needs once to get this server's ports.
+    pub fn node_with_ports(&self, words: &[&str]) -> Command {
+        let mut command = self.node(words);
+        command.args(self.port_flags());
+        command
+    }
+
+    pub async fn init_node(&self) -> Run {
+        cli::run(self.node_with_ports(&["init", "--name", &self.name, "--host", &self.listen.host])).await
+    }
+
+    /// The file with the token of [`Server::init_node`].
+    pub fn join_token(&self) -> PathBuf {
+        self.data.join("node/join.token")
+    }
+
+    pub fn join_command(&self, peers: &str, token: &Path) -> Command {
+        self.node_with_ports(&[
+            "--name",
+            &self.name,
+            "--join",
+            peers,
+            "--token-file",
+            &token.to_string_lossy(),
+        ])
+    }
+
+    /// Runs an administrator's command on the node, without a login. `line` is split at spaces.
+    pub async fn admin(&self, line: &str) -> Run {
+        let mut command = self.command(&Vec::from_iter(line.split_whitespace()));
+        command.env("QUORATE_DATA", &self.data).env("XDG_CONFIG_HOME", self.data.with_extension("config"));
+        cli::run(command).await
+    }
+
+    /// Repeats [`Server::admin`] until it succeeds.
+    pub async fn soon(&self, line: &str) -> Run {
+        until(&format!("`{line}` succeeds on {}", self.name), async || self.admin(line).await.ok()).await
+    }
+
+    /// What `quorate cluster status` shows on this node.
+    pub async fn status(&self) -> Result<DetailedStatus, String> {
+        let run = self.admin("cluster status --json").await;
+        serde_json::from_str(&run.stdout).map_err(|_| run.text())
+    }
+
+    pub async fn until_status(&self, what: &str, wanted: impl Fn(&DetailedStatus) -> bool) -> DetailedStatus {
+        until(what, async || {
+            self.status().await.and_then(|status| ensure(wanted(&status), &status).map(|()| status))
+        })
+        .await
+    }
+}

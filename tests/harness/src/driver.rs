@@ -1,0 +1,203 @@
+//! Starts the programs in `tests/it/clients/drivers/`, and talks to them.
+//!
+//! A driver gets its [`Settings`] as JSON in its last argument, and creates one client. Then it reads
+//! a [`Request`] from each line of stdin, and prints one line for it: `{"ok": VALUE}`, or
+//! `{"error": {"kind": KIND, "code": CODE, "message": TEXT}}`. `KIND` is `refused`, `not_applied` or
+//! `unknown`. `CODE` is the service's refusal, or else the problem's code. Any other error ends the
+//! driver. A driver never retries by itself.
+
+use std::ffi::OsStr;
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use serde::Serialize;
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::time::timeout;
+
+use crate::{PATIENCE, cli, example, root};
+
+pub const CLIENTS: &str = "rust,python,python-asyncio,typescript";
+
+/// A client's timeout. The test waits less, so a call that hangs cannot pass as an expected error.
+const ENDLESS_MS: u64 = 2 * PATIENCE.as_millis() as u64;
+/// The timeout of a call that must time out.
+pub const BRIEF_MS: u64 = 2_000;
+
+pub const ADD: Request = Request::Add { timeout_ms: ENDLESS_MS };
+pub const GET: Request = Request::Get { timeout_ms: ENDLESS_MS };
+
+/// The arguments of a client.
+#[derive(Debug, Clone, Serialize)]
+pub struct Settings {
+    pub servers: Vec<String>,
+    /// The name of the counter and of the lock. [`Driver::start`] appends that of the client.
+    pub name: String,
+    pub timeout_ms: u64,
+    pub session_ttl_ms: u64,
+    pub ca: Option<PathBuf>,
+    pub token: Option<String>,
+}
+
+impl Settings {
+    /// Settings with a single address.
+    pub fn at(url: String) -> Self {
+        Self {
+            servers: vec![url],
+            name: String::new(),
+            timeout_ms: ENDLESS_MS,
+            session_ttl_ms: 60_000,
+            ca: None,
+            token: None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, Serialize)]
+#[serde(tag = "op", rename_all = "snake_case")]
+pub enum Request {
+    /// Adds 1 to the counter, and returns the new value.
+    Add { timeout_ms: u64 },
+    /// Returns the value of the counter.
+    Get { timeout_ms: u64 },
+    /// Adds 1 `count` times. Returns all replies as `values`, and the time for them as `seconds`.
+    Adds { count: i64, in_flight: usize },
+    /// Starts a watch of the counter after a revision.
+    Watch { after: u64 },
+    /// Returns the value in the next event of the watch.
+    Next,
+    /// Waits for the lock, and returns its fencing token.
+    Lock { ttl_ms: u64 },
+    /// Like `Add`, through the lock's client.
+    FencedAdd,
+    /// Returns whether the client considers its lock lost.
+    IsLost,
+    /// Waits until the client reports the loss of its lock.
+    UntilLost,
+    /// Releases the lock.
+    Release,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Outcome {
+    Ok(Value),
+    Refused(String),
+    NotApplied,
+    Unknown,
+}
+
+pub fn ok(value: impl Into<Value>) -> Outcome {
+    Outcome::Ok(value.into())
+}
+
+pub fn refused(code: &str) -> Outcome {
+    Outcome::Refused(code.to_owned())
+}
+
+fn command(client: &str) -> Command {
+    let (interpreter, file) = match client {
+        "rust" => return tool(example("driver")),
+        "python" => ("python3", "driver.py"),
+        "python-asyncio" => ("python3", "driver_asyncio.py"),
+        "typescript" => ("node", "driver.js"),
+        _ => panic!("QUORATE_TEST_CLIENTS has {client:?}; the clients are {CLIENTS}"),
+    };
+    let mut command = tool(interpreter);
+    command.arg(root().join("tests/it/clients/drivers").join(file));
+    command
+}
+
+/// A program that finds the checkout's Python packages, but not the tester's saved login.
+fn tool(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::from(cli::command(program));
+    let paths = std::env::join_paths(["sdk/python/src", "target/tools/modules"].map(|dir| root().join(dir)));
+    command.env("PYTHONPATH", paths.expect("paths without a colon"));
+    command.env("XDG_CONFIG_HOME", root().join("target/no-config"));
+    command
+}
+
+/// Returns what a client's driver needs, if this machine lacks it.
+pub async fn missing(client: &str) -> Option<&'static str> {
+    let (program, words, need) = match client {
+        "python" | "python-asyncio" => ("python3", ["-c", "import anyio, httpx"], "Python and httpx"),
+        "typescript" => ("node", ["--check", "sdk/typescript/dist/node/index.js"], "Node and npm"),
+        _ => return None,
+    };
+    let output = tool(program).args(words).current_dir(root()).output().await;
+    (!output.is_ok_and(|output| output.status.success())).then_some(need)
+}
+
+/// A process with one client. It is killed when dropped.
+pub struct Driver {
+    /// The name of its counter and of its lock.
+    pub name: String,
+    /// The last line that it printed.
+    pub said: String,
+    /// The replies to all its [`Request::Adds`].
+    pub acknowledged: Vec<i64>,
+    stdin: ChildStdin,
+    stdout: Lines<BufReader<ChildStdout>>,
+    _child: Child,
+}
+
+impl Driver {
+    pub fn start(client: &str, settings: &Settings) -> Self {
+        let settings = Settings { name: format!("{}{client}", settings.name), ..settings.clone() };
+        let mut command = command(client);
+        command.arg(serde_json::to_string(&settings).expect("JSON"));
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn();
+        let mut child = child.unwrap_or_else(|error| panic!("cannot start the driver of {client}: {error}"));
+        Self {
+            name: settings.name,
+            said: String::new(),
+            acknowledged: Vec::new(),
+            stdin: child.stdin.take().expect("a pipe"),
+            stdout: BufReader::new(child.stdout.take().expect("a pipe")).lines(),
+            _child: child,
+        }
+    }
+
+    pub async fn send(&mut self, request: Request) {
+        let line = serde_json::to_string(&request).expect("JSON") + "\n";
+        let written = self.stdin.write_all(line.as_bytes()).await;
+        written.unwrap_or_else(|error| panic!("the driver of {} has exited: {error}", self.name));
+    }
+
+    pub async fn outcome(&mut self) -> Outcome {
+        self.said = match timeout(PATIENCE, self.stdout.next_line()).await {
+            Ok(Ok(Some(line))) => line,
+            Ok(_) => panic!("the driver of {} has exited; see its stderr", self.name),
+            Err(_) => panic!("{} has not answered within {PATIENCE:?}", self.name),
+        };
+        let reply: Value = serde_json::from_str(&self.said).unwrap_or_default();
+        match (reply.get("ok"), reply["error"]["kind"].as_str()) {
+            (Some(value), _) => ok(value.clone()),
+            (_, Some("refused")) => refused(reply["error"]["code"].as_str().unwrap_or_default()),
+            (_, Some("not_applied")) => Outcome::NotApplied,
+            (_, Some("unknown")) => Outcome::Unknown,
+            _ => panic!("the driver of {} printed {:?}", self.name, self.said),
+        }
+    }
+
+    pub async fn call(&mut self, request: Request) -> Outcome {
+        self.send(request).await;
+        self.outcome().await
+    }
+
+    /// Returns the result of a request that must succeed.
+    pub async fn value(&mut self, request: Request) -> Value {
+        match self.call(request).await {
+            Outcome::Ok(value) => value,
+            _ => panic!("{request:?} of {} failed: {}", self.name, self.said),
+        }
+    }
+
+    /// Makes adds that must all succeed, and keeps their replies.
+    pub async fn adds(&mut self, count: i64, in_flight: usize) {
+        let values = self.value(Request::Adds { count, in_flight }).await["values"].take();
+        let values: Vec<i64> = serde_json::from_value(values).expect("numbers");
+        assert_eq!(values.len() as i64, count, "the replies of {}", self.name);
+        self.acknowledged.extend(values);
+    }
+}
