@@ -21,14 +21,31 @@ fail() { echo "FAILED: $1" && failures+=("$1"); }
 # skip COUNT REASON
 skip() { skipped=$((skipped + $1)) && notes+=("$2"); }
 
-# Each check gets a process group, so that what it leaves running can be ended.
+# marked ID: prints the processes of a check. Daemons leave its process group, but keep its variable.
+marked() { grep -lszxF "_CHECK_$$=$1" /proc/[0-9]*/environ | cut -d/ -f3 || true; }
+
+# left_nothing ID: fails if processes of a check still run after ten seconds, and names them.
+left_nothing() {
+    local left pid
+    for _ in {1..100}; do
+        left=$(marked "$1")
+        [[ -n $left ]] || return 0
+        sleep 0.1
+    done
+    for pid in $left; do echo "left running: $pid $(tr '\0' ' ' <"/proc/$pid/cmdline")"; done
+    return 1
+}
+
+# Each check gets a process group and a variable, so that what it leaves running can be ended.
 start_check() {
     set -m
     (
         set +e
         TIMEFORMAT='%1R %1U %1S'
-        { time { (set -e && eval "${commands[$1]}") >"$scratch/$1" 2>&1 3>&-; }; } 2>"$scratch/$1.time"
-        echo "$1 $?" >&3
+        { time { (set -e && export "_CHECK_$$=$1" && eval "${commands[$1]}") >"$scratch/$1" 2>&1 3>&-; }; } 2>"$scratch/$1.time"
+        status=$?
+        ((status)) || left_nothing "$1" >>"$scratch/$1" || status="left a process"
+        echo "$1 $status" >&3
     ) </dev/null &
     set +m
     pids[$1]=$! deadlines[$1]=$((SECONDS + ${limits[$1]}))
@@ -50,6 +67,7 @@ finish_check() {
     else
         fail "${names[$1]} ($2)"
         cat "$scratch/$1"
+        marked "$1" | xargs -r bash -c 'kill -KILL "$@"' kill 2>/dev/null || true
     fi
 }
 
