@@ -1,0 +1,207 @@
+//! Status, doctor and metrics each name what is broken, and are clean afterwards.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_api::cluster::DetailedStatus;
+use quorate_api::doctor::{Finding, Findings};
+use quorate_api::paths::{METRICS, STATUS};
+use quorate_api::status::OwnStatus;
+use quorate_harness::within;
+
+use super::{ANSWER_LIMIT, SETTLE_LIMIT, get};
+use crate::schedule::{Kind, Severity};
+use crate::site::Site;
+use crate::timeline::{OPEN, Trouble};
+
+const NAMING_LIMIT: Duration = Duration::from_secs(20);
+
+/// What must show about a machine.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Symptom {
+    Unreachable,
+    FullDisk,
+    HungDisk,
+    /// With the number of slow syncs before the fault.
+    SlowDisk(Option<f64>),
+    BadLink,
+    Dns,
+}
+
+/// What an operator sees on the machine `observer`.
+#[derive(Default)]
+pub(super) struct Sight {
+    pub(super) observer: String,
+    pub(super) status: DetailedStatus,
+    pub(super) findings: Vec<Finding>,
+    /// The scrapes of the servers that answer.
+    pub(super) metrics: BTreeMap<String, String>,
+}
+
+impl Sight {
+    async fn of(site: &Site, observer: &str) -> Result<Self, String> {
+        let run = site.admin(observer, "doctor --json").await;
+        // An error is JSON too.
+        let found = serde_json::from_str(&run.stdout)
+            .ok()
+            .filter(|it: &Findings| it.findings.is_empty() == (run.code == 0));
+        let findings = found.ok_or(format!("the doctor fails on {observer}: {}", run.text()))?.findings;
+        let scrapes = join_all(site.cluster.names().into_iter().map(async |name| {
+            let url = site.cluster.url(&name) + METRICS;
+            Some((name, tokio::time::timeout(ANSWER_LIMIT, site.http().ok(&url)).await.ok()?.ok()?))
+        }));
+        let (status, scrapes) = tokio::join!(site.cluster.server(observer).status(), scrapes);
+        let metrics = scrapes.into_iter().flatten().collect();
+        Ok(Self { observer: observer.to_owned(), status: status?, findings, metrics })
+    }
+
+    fn metric(&self, machine: &str, series: &str) -> Option<f64> {
+        self.metrics.get(machine)?.split_once(&format!("\nquorate_{series} "))?.1.lines().next()?.parse().ok()
+    }
+
+    fn slow_syncs(&self, machine: &str) -> Option<f64> {
+        let syncs = |series| self.metric(machine, &format!("log_sync_duration_seconds_{series}"));
+        Some(syncs("count")? - syncs("bucket{le=\"0.05\"}")?)
+    }
+
+    /// Returns whether status, doctor and metrics show the symptom. The status only covers members that
+    /// cannot work.
+    pub(super) fn shows(&self, symptom: Symptom, machine: &str) -> [bool; 3] {
+        let member = self.status.servers.iter().find(|member| member.name == machine);
+        let is_unsettled = self.status.settled == Some(false);
+        let found =
+            |code: &str| self.findings.iter().any(|it| it.code == code && it.to_string().contains(machine));
+        let link =
+            |from: &str, series: &str| self.metric(from, &format!("peer_{series}{{peer=\"{machine}\"}}"));
+        let any_link = |series, is_bad: fn(f64) -> bool| {
+            self.metrics.keys().filter_map(|from| link(from, series)).any(is_bad)
+        };
+        let is_unready = is_unsettled && member.is_some_and(|it| it.ready == Some(false));
+        let (is_lost, is_down) =
+            (found("unreachable") || found("no_primary"), any_link("up", |up| up == 0.0));
+        let own = |series| self.metric(machine, series);
+        // A full or hung disk may keep the server from running.
+        match if self.metrics.contains_key(machine) { symptom } else { Symptom::Unreachable } {
+            Symptom::Unreachable => [is_unready, is_lost, is_down],
+            Symptom::FullDisk => [
+                is_unready || is_unsettled && member.is_some_and(|it| it.disk_low == Some(true)),
+                found("low_resources"),
+                own("disk_low") == Some(1.0),
+            ],
+            Symptom::HungDisk => [is_unready, found("slow_disk"), own("ready") == Some(0.0)],
+            Symptom::SlowDisk(before) => [true, found("slow_disk"), self.slow_syncs(machine) != before],
+            Symptom::BadLink => [
+                true,
+                is_lost || found("timeouts"),
+                is_down || any_link("round_trip_seconds", |time| time > 0.03),
+            ],
+            Symptom::Dns => [true, found("dns"), own("unresolved_members") > Some(0.0)],
+        }
+    }
+
+    /// Returns whether status, doctor and metrics show a healthy cluster.
+    pub(super) fn is_clean(&self, machine: &str) -> [bool; 3] {
+        let tolerated = (self.status.servers.len() / 2) as f64;
+        let health = [("ready", 1.0), ("settled", 1.0), ("failures_tolerated", tolerated)];
+        let alarms = ["disk_low", "state_differs", "absent_servers", "unresolved_members"];
+        [
+            self.status.settled == Some(true) && self.status.absent.is_empty(),
+            self.findings.is_empty(),
+            health.iter().all(|(series, value)| self.metric(machine, series) == Some(*value))
+                && alarms.iter().all(|series| self.metric(machine, series) <= Some(0.0)),
+        ]
+    }
+
+    fn require(&self, verdicts: [bool; 3], what: &str) -> Result<(), String> {
+        let wrong =
+            ["status", "doctor", "metrics"].into_iter().zip(verdicts).filter(|(_, is_right)| !is_right);
+        let wrong = Vec::from_iter(wrong.map(|(tool, _)| tool)).join(" and ");
+        if wrong.is_empty() {
+            return Ok(());
+        }
+        let findings =
+            self.findings.iter().map(|it| format!("\n{}: {} {:?}", it.code, it.title, it.evidence));
+        let (observer, missing, findings) =
+            (&self.observer, &self.status.missing, String::from_iter(findings));
+        Err(format!("{wrong} should show {what}. {observer} misses {missing:?}{findings}"))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Diagnosis {
+    last_clean: RefCell<Sight>,
+}
+
+impl Diagnosis {
+    pub(super) async fn names_faults(&self, site: &Site) -> Result<(), String> {
+        within(NAMING_LIMIT, async || {
+            let symptoms = self.symptoms(site);
+            let Some(observer) = observer(site, &symptoms).await else { return Ok(()) };
+            let sight = Sight::of(site, &observer).await?;
+            symptoms.iter().try_for_each(|(symptom, machine)| {
+                sight.require(sight.shows(*symptom, machine), &format!("{symptom:?} for {machine}"))
+            })
+        })
+        .await
+    }
+
+    /// The machines take turns as the observer.
+    pub(super) async fn is_clean(&self, site: &Site) -> Result<(), String> {
+        let names = site.cluster.names();
+        let observer =
+            names.iter().find(|name| **name > self.last_clean.borrow().observer).unwrap_or(&names[0]);
+        within(SETTLE_LIMIT, async || {
+            let sight = Sight::of(site, observer).await?;
+            names
+                .iter()
+                .try_for_each(|name| sight.require(sight.is_clean(name), &format!("no fault on {name}")))?;
+            self.last_clean.replace(sight);
+            Ok(())
+        })
+        .await
+    }
+
+    /// One cause gives one finding, so a machine that has failed shows no milder symptom.
+    fn symptoms(&self, site: &Site) -> Vec<(Symptom, String)> {
+        let (names, now, record) = (site.cluster.names(), site.timeline.now(), site.timeline.record());
+        let open = Vec::from_iter(record.spans.iter().filter(|span| span.end == OPEN));
+        let failed = |name: &String| {
+            let has =
+                |trouble| record.failures_at(now).any(|it| it.machine == *name && it.trouble == trouble);
+            let has_moved =
+                record.failures_at(now).any(|it| it.machine == *name && it.cause == Kind::DnsLate);
+            let is_away = has(Trouble::Down) || has(Trouble::CutOff) || has_moved;
+            is_away.then_some(Symptom::Unreachable).or(has(Trouble::DiskFull).then_some(Symptom::FullDisk))
+        };
+        let mut symptoms =
+            Vec::from_iter(names.iter().filter_map(|name| Some((failed(name)?, name.clone()))));
+        // A disk is slow only if it gets writes, and a link or a name needs a working peer.
+        let has_majority = symptoms.len() * 2 < names.len();
+        for name in names.iter().filter(|name| has_majority && failed(name).is_none()) {
+            for span in open.iter().filter(|span| span.machines.is_empty() || span.machines.contains(name)) {
+                let symptom = match (span.kind, span.severity) {
+                    (Kind::SlowDisk, Severity::Harsh) => Symptom::HungDisk,
+                    (Kind::SlowDisk, _) => Symptom::SlowDisk(self.last_clean.borrow().slow_syncs(name)),
+                    (Kind::SlowLink | Kind::Partition, _) if open.len() == 1 => Symptom::BadLink,
+                    (Kind::DnsSlow | Kind::DnsDown, _) => Symptom::Dns,
+                    _ => continue,
+                };
+                symptoms.push((symptom, name.clone()));
+            }
+        }
+        symptoms
+    }
+}
+
+/// Returns a healthy machine, or else one whose server still answers; `None` without symptoms.
+async fn observer(site: &Site, symptoms: &[(Symptom, String)]) -> Option<String> {
+    for name in site.healthy().into_iter().chain(site.cluster.names()).filter(|_| !symptoms.is_empty()) {
+        let is_away = symptoms.contains(&(Symptom::Unreachable, name.clone()));
+        if site.healthy().contains(&name) || !is_away && get::<OwnStatus>(site, &name, STATUS).await.is_ok() {
+            return Some(name);
+        }
+    }
+    None
+}

@@ -1,0 +1,44 @@
+//! A node relaunches its server and replaces a damaged replica, so only its log shows those events.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::site::Site;
+use crate::timeline::Trouble;
+
+/// The number of lines that were read, by machine.
+#[derive(Default)]
+pub(super) struct Logs(BTreeMap<String, usize>);
+
+impl Logs {
+    /// Returns the new lines that break a rule. They were written after `since`.
+    pub(super) fn read(&mut self, site: &Site, since: Duration) -> Vec<(&'static str, String)> {
+        let (failures, mut found) = (site.timeline.record().failures.clone(), Vec::new());
+        for name in site.cluster.names() {
+            let own = failures.iter().filter(|failure| failure.machine == name && failure.end >= since);
+            let troubles = Vec::from_iter(own.map(|failure| failure.trouble));
+            let read = self.0.entry(name.clone()).or_default();
+            for line in site.cluster.server(&name).log().lines().skip(*read) {
+                found.extend(broken_rule(line, &troubles).map(|rule| (rule, format!("{name}: {line}"))));
+                *read += 1;
+            }
+        }
+        found
+    }
+}
+
+pub(super) fn broken_rule(line: &str, troubles: &[Trouble]) -> Option<&'static str> {
+    let was_stopped = !troubles.is_empty() && (line.contains("SIGKILL") || line.contains("exit status: 0"));
+    let may_end = was_stopped || troubles.contains(&Trouble::DiskFull);
+    let rules = [
+        ("is damaged", "damaged files"),
+        ("server fenced", "lost replica"),
+        ("this replica is lost", "lost replica"),
+        ("state hash differs", "hashes differ"),
+        ("panicked", "panic"),
+        ("server hangs", "server hangs"),
+        ("did not stop in time", "server hangs"),
+    ];
+    let mut rules = rules.into_iter().chain((!may_end).then_some(("server exited", "server ended")));
+    rules.find(|(text, _)| line.contains(text)).map(|(_, rule)| rule)
+}

@@ -1,0 +1,62 @@
+//! Each check rejects what it is meant to find.
+
+use quorate_api::status::ServerStatus;
+
+use super::diagnosis::{Sight, Symptom};
+use super::*;
+use crate::schedule::Kind;
+use crate::timeline::{Failure, Record, Trouble};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// These machines are down from second 10 to second 100.
+fn outage(machines: &[&str]) -> Record {
+    let (trouble, cause, begin, end) = (Trouble::Down, Kind::Kill, 10 * SECOND, 100 * SECOND);
+    let failures =
+        machines.iter().map(|name| Failure { machine: name.to_string(), trouble, cause, begin, end });
+    Record { failures: failures.collect(), ..Record::default() }
+}
+
+#[test]
+fn a_healthy_majority_must_commit_and_keep_its_primary() {
+    let is_stuck = |down, at: u32| liveness::is_stuck(&outage(down), 3, at * SECOND);
+    assert_eq!([24, 26].map(|at| is_stuck(&["S1"], at)), [false, true]);
+    assert_eq!([99, 114, 116].map(|at| is_stuck(&["S1", "S2"], at)), [false, false, true]);
+    let may_elect = |at: u32| liveness::explains_election(&outage(&["S1"]), &(at * SECOND..at * SECOND));
+    assert_eq!([9, 11, 104, 106].map(may_elect), [false, true, true, false]);
+}
+
+#[test]
+fn replicas_must_agree_and_keep_their_votes() {
+    let (mut replicas, names) = (Replicas::default(), ["S1", "S2"].map(String::from));
+    for (name, term, is_valid) in [("S1", Some(1), true), ("S2", Some(2), true), ("S1", Some(2), false)] {
+        let mut server = ServerStatus { name: name.to_owned(), term, revision: term, ..Default::default() };
+        (server.role, server.state_hash) = (Some(Role::Primary), Some(name.to_owned()));
+        assert_eq!(replicas.check_primary(&server, SECOND..SECOND).is_ok(), is_valid);
+        assert_eq!(replicas.check_hashes(&server).is_ok(), is_valid);
+    }
+    assert_eq!(replicas.elections.len(), 1);
+    assert!(replicas::check_voters(&outage(&["S1"]), &names, &names[1..], 20 * SECOND).is_err());
+}
+
+#[test]
+fn a_full_disk_explains_an_exit_but_no_damage() {
+    assert_eq!(logs::broken_rule("server exited", &[Trouble::DiskFull]), None);
+    assert_eq!(logs::broken_rule("server exited", &[Trouble::CutOff]), Some("server ended"));
+    assert_eq!(logs::broken_rule("state is damaged", &[Trouble::DiskFull]), Some("damaged files"));
+}
+
+#[test]
+fn a_peak_is_no_growth() {
+    assert!(growth::has_grown(&[10, 16, 17, 18], 5) && !growth::has_grown(&[10, 99, 15, 99], 5));
+}
+
+#[test]
+fn silence_shows_neither_a_fault_nor_health() {
+    let sight = Sight { metrics: [("S1".to_owned(), String::new())].into(), ..Sight::default() };
+    assert_eq!(sight.shows(Symptom::Unreachable, "S1"), [false; 3]);
+    for symptom in [Symptom::FullDisk, Symptom::SlowDisk(None), Symptom::BadLink, Symptom::Dns] {
+        assert_eq!(sight.shows(symptom, "S1")[1..], [false; 2]);
+    }
+    assert_eq!(sight.is_clean("S1"), [false, true, false]);
+}
