@@ -25,11 +25,18 @@ install_into() {
 pip_install() { python3 -m pip install --quiet --target "$TOOLS/modules" --no-compile "${@/#/--requirement=}"; }
 npm_install() { install -D -m 644 -t "$TOOLS" "$1" && npm install --ignore-scripts --no-audit --prefix "$TOOLS"; }
 npm_ci() { npm ci --no-audit --prefix "$(dirname "$1")"; }
+npm_build() { npm run --prefix sdk/typescript build -- --noCheck; }
 
-install_tools() {
+# What the drivers of the Python and TypeScript clients need.
+install_clients() {
     install_into "$TOOLS/modules" pip_install scripts/requirements.txt sdk/python/requirements-dev.txt \
         tests/it/{redis/libraries,hostile}/requirements.txt
-    install_into "$TOOLS/node_modules" npm_install tests/it/redis/libraries/package.json
     install_into sdk/typescript/node_modules npm_ci sdk/typescript/package-lock.json
+    install_into sdk/typescript/dist npm_build sdk/typescript/src/{,*/}*.ts
+}
+
+install_tools() {
+    install_clients
+    install_into "$TOOLS/node_modules" npm_install tests/it/redis/libraries/package.json
     install_into server/dashboard/node_modules npm_ci server/dashboard/package-lock.json
 }

@@ -12,9 +12,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::http::{Http, Numbered};
-use crate::support::{Cluster, seed};
-use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
+use futures_util::future::try_join_all;
+use quorate_harness::http::{Http, Numbered};
+use quorate_harness::linearizable::{Action, Step, is_linearizable};
+use quorate_harness::{Cluster, seed};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
@@ -32,60 +33,12 @@ const ATTEMPT: Duration = Duration::from_millis(300);
 const IMPATIENT: i64 = 12;
 /// Other writes are retried for this long. After that, their outcome is unknown.
 const GIVE_UP: Duration = Duration::from_secs(8);
-/// Time limit for the checker, which normally needs much less than a second.
-const CHECK: Duration = Duration::from_secs(60);
 
-/// An operation on a counter, and its reply.
-#[derive(Debug, Clone, Copy)]
-enum Done {
-    /// The reply's `previous` and `value`; `None` if the outcome is unknown.
-    Add {
-        amount: i64,
-        reply: Option<(i64, i64)>,
-    },
-    /// The reply's `previous`; `None` if the outcome is unknown.
-    Set {
-        value: i64,
-        reply: Option<i64>,
-    },
-    Get {
-        value: i64,
-    },
-}
-
-/// The model: independent counters that begin at 0.
-#[derive(Debug, Clone, Copy)]
-struct Counters;
-
-impl Model for Counters {
-    type State = i64;
-    type Op = (usize, Done);
-    type Metadata = ();
-
-    fn partition_operations(history: &[Operation<Self>]) -> Vec<Vec<Operation<Self>>> {
-        let of = |key| history.iter().filter(|operation| operation.op.0 == key).cloned().collect();
-        (0..KEYS).map(of).collect()
-    }
-
-    fn init() -> i64 {
-        0
-    }
-
-    fn step(state: &i64, (_, done): &(usize, Done)) -> (bool, i64) {
-        match *done {
-            Done::Add { amount, reply } => {
-                let after = state + amount;
-                (reply.is_none_or(|reply| reply == (*state, after)), after)
-            }
-            Done::Set { value, reply } => (reply.is_none_or(|previous| previous == *state), value),
-            Done::Get { value } => (value == *state, *state),
-        }
-    }
-}
+/// The operations on each counter.
+type Histories = [Vec<Step<i64>>; KEYS];
 
 /// A client.
 struct Worker {
-    number: u32,
     random: StdRng,
     http: Http,
     urls: Vec<String>,
@@ -99,45 +52,38 @@ struct Worker {
 }
 
 impl Worker {
-    async fn run(mut self, stop: Arc<AtomicBool>, count: Arc<AtomicU64>) -> Vec<Operation<Counters>> {
-        let mut history = Vec::new();
+    async fn run(mut self, stop: Arc<AtomicBool>, count: Arc<AtomicU64>) -> Histories {
+        let mut histories = Histories::default();
         while !stop.load(Ordering::Relaxed) {
             let (key, value) = (self.random.random_range(0..KEYS), self.random.random_range(1..1_000_000));
-            let call_time = self.now();
-            let done = match self.random.random_range(0..10) {
-                0..4 => self.get(key).await,
-                4..8 => Some(self.add(key, value).await),
-                _ => Some(self.set(key, value).await),
+            let called = self.now();
+            let (action, found) = match self.random.random_range(0..10) {
+                0..4 => (Action::Read, self.get(key).await),
+                4..8 => (Action::Update(i64::wrapping_add, value), self.add(key, value).await),
+                _ => (Action::Write(value), self.set(key, value).await),
             };
             // A read without a reply does not constrain the order.
-            let Some(done) = done else { continue };
-            let unknown = matches!(done, Done::Add { reply: None, .. } | Done::Set { reply: None, .. });
-            let return_time = if unknown { i64::MAX } else { self.now() };
-            history.push(Operation {
-                client_id: Some(self.number),
-                call_time,
-                return_time,
-                op: (key, done),
-                metadata: None,
-            });
-            count.fetch_add(1, Ordering::Relaxed);
+            if !matches!((action, found), (Action::Read, None)) {
+                histories[key].push(Step { called, returned: found.map(|_| self.now()), found, action });
+                count.fetch_add(1, Ordering::Relaxed);
+            }
         }
-        history
+        histories
     }
 
-    fn now(&self) -> i64 {
-        self.start.elapsed().as_nanos() as i64
+    fn now(&self) -> u64 {
+        self.start.elapsed().as_nanos() as u64
     }
 
-    async fn add(&mut self, key: usize, amount: i64) -> Done {
-        let body = json!({"name": name(key), "amount": amount});
-        let reply = self.write("counter/add", body).await;
-        Done::Add { amount, reply: reply.map(|reply| (number(&reply, "previous"), number(&reply, "value"))) }
+    async fn add(&mut self, key: usize, amount: i64) -> Option<i64> {
+        let reply = self.write("counter/add", json!({"name": name(key), "amount": amount})).await?;
+        assert_eq!(number(&reply, "value"), number(&reply, "previous") + amount);
+        Some(number(&reply, "previous"))
     }
 
-    async fn set(&mut self, key: usize, value: i64) -> Done {
-        let reply = self.write("counter/set", json!({"name": name(key), "value": value})).await;
-        Done::Set { value, reply: reply.map(|reply| number(&reply, "previous")) }
+    async fn set(&mut self, key: usize, value: i64) -> Option<i64> {
+        let reply = self.write("counter/set", json!({"name": name(key), "value": value})).await?;
+        Some(number(&reply, "previous"))
     }
 
     /// Sends a write to one server after the other. Returns `None` if the outcome is unknown.
@@ -170,12 +116,12 @@ impl Worker {
         }
     }
 
-    async fn get(&mut self, key: usize) -> Option<Done> {
+    async fn get(&mut self, key: usize) -> Option<i64> {
         let server = &self.urls[self.random.random_range(0..self.urls.len())];
         let level = self.levels[self.random.random_range(0..self.levels.len())];
         let url = format!("{server}/v1/counter/get?name={}&read={level}", name(key));
         match timeout(ATTEMPT, self.http.get(&url)).await {
-            Ok(Ok(reply)) if reply.status == 200 => Some(Done::Get { value: number(&reply.json(), "value") }),
+            Ok(Ok(reply)) if reply.status == 200 => Some(number(&reply.json(), "value")),
             Ok(Ok(reply)) => {
                 assert!(reply.is_passing(), "{url} got {reply:?}");
                 None
@@ -197,7 +143,7 @@ fn number(reply: &Value, field: &str) -> i64 {
 struct Recording {
     stop: Arc<AtomicBool>,
     count: Arc<AtomicU64>,
-    workers: Vec<JoinHandle<Vec<Operation<Counters>>>>,
+    workers: Vec<JoinHandle<Histories>>,
 }
 
 impl Recording {
@@ -210,7 +156,6 @@ impl Recording {
             let session = cluster.http.session(&cluster.url(&cluster.primary().await), 120_000).await;
             let (http, urls) = (Http::new(), cluster.urls());
             let worker = Worker {
-                number,
                 random: StdRng::seed_from_u64(seed.wrapping_add(u64::from(number))),
                 http,
                 urls,
@@ -239,17 +184,11 @@ impl Recording {
 
     async fn check(self) {
         self.stop.store(true, Ordering::Relaxed);
-        let mut history = Vec::new();
-        for worker in self.workers {
-            history.extend(worker.await.expect("a client has failed, see above"));
+        let all = try_join_all(self.workers).await.expect("a client has failed, see above");
+        for key in 0..KEYS {
+            let history = Vec::from_iter(all.iter().flat_map(|histories| &histories[key]).copied());
+            assert!(is_linearizable(&history), "no order explains {history:?}");
         }
-        let unknown = history.iter().filter(|operation| operation.return_time == i64::MAX).count();
-        assert_eq!(
-            check_operations_timeout(&history, CHECK),
-            CheckResult::Ok,
-            "no order explains these {} operations, {unknown} of them with an unknown outcome",
-            history.len()
-        );
     }
 }
 
@@ -294,55 +233,4 @@ async fn histories_are_linearizable_while_the_primary_is_paused() {
     recording.progress(&cluster).await;
     recording.check().await;
     cluster.equal_hashes().await;
-}
-
-// ---- Tests of the checker ----
-
-fn operation(call_time: i64, return_time: i64, done: Done) -> Operation<Counters> {
-    Operation { client_id: None, call_time, return_time, op: (0, done), metadata: None }
-}
-
-fn verdict(history: &[Operation<Counters>]) -> CheckResult {
-    check_operations_timeout(history, CHECK)
-}
-
-const ADD_5: Done = Done::Add { amount: 5, reply: Some((0, 5)) };
-const ADD_5_UNKNOWN: Done = Done::Add { amount: 5, reply: None };
-
-#[test]
-fn the_checker_accepts_linearizable_histories() {
-    // Two concurrent adds, and a read between them.
-    let second = Done::Add { amount: 2, reply: Some((5, 7)) };
-    let history = [operation(0, 9, second), operation(1, 8, ADD_5), operation(2, 7, Done::Get { value: 5 })];
-    assert_eq!(verdict(&history), CheckResult::Ok);
-    // A write with an unknown outcome may take effect later, or never.
-    for value in [0, 5] {
-        let history = [operation(0, i64::MAX, ADD_5_UNKNOWN), operation(100, 101, Done::Get { value })];
-        assert_eq!(verdict(&history), CheckResult::Ok, "read {value}");
-    }
-}
-
-#[test]
-fn the_checker_rejects_other_histories() {
-    let get = |value| Done::Get { value };
-    let wrong: [(&str, Vec<Operation<Counters>>); 5] = [
-        ("an acknowledged add is lost", vec![operation(0, 1, ADD_5), operation(2, 3, get(0))]),
-        ("an add is done twice", vec![operation(0, 1, ADD_5), operation(2, 3, get(10))]),
-        ("two adds get the same reply", vec![operation(0, 9, ADD_5), operation(0, 9, ADD_5)]),
-        (
-            "a read goes back in time",
-            vec![operation(0, 9, ADD_5), operation(1, 2, get(5)), operation(3, 4, get(0))],
-        ),
-        (
-            "an add of unknown outcome is done twice",
-            vec![operation(0, i64::MAX, ADD_5_UNKNOWN), operation(2, 3, get(10))],
-        ),
-    ];
-    for (what, history) in wrong {
-        assert_eq!(verdict(&history), CheckResult::Illegal, "{what}");
-    }
-    // The checker treats each counter separately.
-    let mut other = operation(2, 3, get(5));
-    other.op.0 = 1;
-    assert_eq!(verdict(&[operation(0, 1, ADD_5), other]), CheckResult::Illegal);
 }

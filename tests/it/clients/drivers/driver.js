@@ -1,4 +1,4 @@
-// The TypeScript client, as a driver for the fault cases. `../driver.rs` describes the protocol.
+// The TypeScript client, as a driver for the fault cases. `quorate_harness::driver` has the protocol.
 const { once } = require("node:events");
 const { createInterface } = require("node:readline");
 

@@ -1,4 +1,4 @@
-//! The Rust client, as a driver for the fault cases. `../driver.rs` describes the protocol.
+//! The Rust client, as a driver for the fault cases. `quorate_harness::driver` has the protocol.
 
 use std::error::Error;
 use std::io::Write as _;

@@ -1,4 +1,4 @@
-"""Python's `AsyncClient`, as a driver for the fault cases. `../driver.rs` describes the protocol."""
+"""Python's `AsyncClient`, as a driver for the fault cases. `quorate_harness::driver` has the protocol."""
 
 import asyncio
 import json

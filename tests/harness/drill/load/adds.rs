@@ -1,0 +1,114 @@
+//! Counters: no add is lost or applied twice, "not applied" is true, and a watch sees each add once.
+
+use futures_util::future::try_join_all;
+use quorate_client::{Client, CounterReply, CounterValue, Error, Position, ReadLevel, Reply};
+use quorate_harness::checkers::Tally;
+use quorate_harness::driver::{Driver, Outcome, Request, Settings};
+use quorate_harness::load::Ledger;
+
+use super::Verdict;
+use super::actor::{Actor, pause};
+
+/// The probe's counter, which lives as long as the drill.
+const COUNTER: &str = "probe/count";
+
+#[derive(Default)]
+pub(super) struct Probe {
+    tally: Tally,
+    replies: Vec<CounterReply>,
+}
+
+impl Probe {
+    /// Checks that `value` has the acknowledged adds up to a revision, and no later one.
+    pub(super) fn check_at(&self, revision: u64, value: i64) -> Verdict {
+        let contradicts = |add: &&CounterReply| (add.revision <= revision) != (add.value <= value);
+        match self.replies.iter().find(contradicts) {
+            Some(add) => Err(format!("{COUNTER} is {value} at revision {revision}, despite {add:?}")),
+            None => Ok(()),
+        }
+    }
+}
+
+pub(super) async fn read_probe(client: &Client) -> Result<Reply<CounterValue>, Error> {
+    client.counter(COUNTER).get(ReadLevel::Linearizable).await
+}
+
+pub(super) async fn probe(actor: &Actor) -> Verdict {
+    pause(50).await;
+    let outcome = actor.send(actor.client.counter(COUNTER).add(1)).await?;
+    let mut probe = actor.shared.probe();
+    match outcome {
+        Ok(reply) => {
+            probe.replies.push(reply.data);
+            probe.tally.check(1, reply.value)?;
+        }
+        Err(error) => probe.tally.unknown += i64::from(error.is_unknown()),
+    }
+    Ok(())
+}
+
+/// Bursts of adds, which the client combines into batches.
+pub(super) async fn concurrent(actor: &Actor) -> Verdict {
+    let (counter, mut ledger) = (actor.client.counter(actor.key()), Ledger::default());
+    while actor.goes_on() && ledger.acknowledged.len() < 200 {
+        let amounts = [(); 8].map(|()| rand::random_range(1..1_000_000));
+        let outcomes = try_join_all(amounts.map(|amount| actor.send(counter.add(amount)))).await?;
+        amounts.into_iter().zip(outcomes).for_each(|(amount, outcome)| ledger.record(amount, &outcome));
+        pause(500).await;
+    }
+    ledger.check(actor.insist(|| counter.get(ReadLevel::Linearizable)).await?.value)?;
+    actor.insist(|| counter.delete()).await.map(drop)
+}
+
+/// Adds and reads by the client after which the load is named.
+pub(super) async fn driven(actor: &Actor) -> Verdict {
+    let (ca, token) = (Some(actor.access.ca.clone()), Some(actor.access.token.clone()));
+    let settings = Settings { name: actor.key(), ca, token, ..Settings::at(actor.access.urls[0].clone()) };
+    let mut driver = Driver::start(actor.name, &Settings { servers: actor.access.urls.clone(), ..settings });
+    let (mut tally, timeout_ms) = (Tally::default(), 10_000);
+    while actor.goes_on() {
+        let (begin, added) = (actor.now(), i64::from(rand::random_bool(0.8)));
+        let request = if added == 1 { Request::Add { timeout_ms } } else { Request::Get { timeout_ms } };
+        let outcome = driver.call(request).await;
+        actor.sample(begin, (!matches!(outcome, Outcome::Ok(_))).then_some(&driver.said));
+        match outcome {
+            Outcome::Ok(value) => tally.check(added, value.as_i64().expect("a number"))?,
+            Outcome::Unknown => tally.unknown += added,
+            Outcome::NotApplied => {}
+            Outcome::Refused(_) => return Err(driver.said),
+        }
+        pause(250).await;
+    }
+    Ok(())
+}
+
+/// Any server refuses an add to a counter that the token may only read.
+pub(super) async fn forbidden(actor: &Actor) -> Verdict {
+    pause(250).await;
+    let begin = actor.now();
+    match actor.at_any_server().counter(COUNTER).add(1).await {
+        Ok(reply) => return Err(format!("an add without permission returned {:?}", reply.data)),
+        Err(error) => actor.sample(begin, (error.code() != Some("forbidden")).then_some(error)),
+    }
+    Ok(())
+}
+
+/// Follows the probe's counter. The cluster keeps the events of minutes at this pace, so the watch
+/// must never be compacted.
+pub(super) async fn watch(actor: &Actor) -> Verdict {
+    let CounterValue { mut value, revision } = actor.insist(|| read_probe(&actor.client)).await?.data;
+    let mut watch = actor.client.watch("counter", &[COUNTER], Some(Position::after(revision)));
+    let mut stop = actor.shared.stop.subscribe();
+    while actor.goes_on() {
+        let outcome = tokio::select! {
+            outcome = actor.send(watch.next()) => outcome?,
+            _ = stop.changed() => break,
+        };
+        match outcome {
+            Ok(event) if event.data["value"] == value + 1 => value += 1,
+            Ok(event) => return Err(format!("after the value {value}, the watch returned {event:?}")),
+            Err(_) => pause(200).await,
+        }
+    }
+    Ok(())
+}

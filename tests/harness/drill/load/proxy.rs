@@ -1,0 +1,79 @@
+//! A load balancer that ends TLS. Its clients trust only its certificate, so they cannot bypass it
+//! when they learn the members' addresses.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use quorate_tls::rustls::ServerConfig;
+use quorate_tls::rustls::pki_types::PrivateKeyDer;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::actor::{Actor, pause};
+use super::adds::read_probe;
+
+/// The file with the proxy's self-signed certificate.
+pub(super) const CA: &str = "proxy.pem";
+
+pub(super) type Tls = tokio_rustls::client::TlsStream<TcpStream>;
+
+/// Writes [`CA`], opens the port, and returns the proxy's task.
+pub(super) async fn bind(actor: Actor) -> impl Future<Output = ()> {
+    let own = rcgen::generate_simple_self_signed([actor.shared.proxy.host.clone()]).expect("a certificate");
+    let encoded = BASE64_STANDARD.encode(own.cert.der());
+    let pem = format!("-----BEGIN CERTIFICATE-----\n{encoded}\n-----END CERTIFICATE-----\n");
+    std::fs::write(actor.shared.dir.join(CA), pem).expect("a file");
+    let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+    let builder = ServerConfig::builder_with_provider(quorate_tls::provider());
+    let builder = builder.with_safe_default_protocol_versions().expect("TLS 1.3");
+    let config = builder.with_no_client_auth().with_single_cert(vec![own.cert.into()], key);
+    let listener = TcpListener::bind(actor.shared.proxy.address()).await.expect("a free port");
+    serve(actor, listener, Arc::new(config.expect("a key that fits")).into())
+}
+
+/// Uses one server while it answers reads, as the book advises for passive mode. Then it closes all
+/// connections, and tries another one.
+async fn serve(mut actor: Actor, listener: TcpListener, acceptor: TlsAcceptor) {
+    loop {
+        pause(100).await;
+        actor.next_round();
+        let (server, mut connections) = (actor.any_server(), JoinSet::new());
+        let client = actor.client.node(&server.name).with_timeout(Duration::from_secs(1));
+        let check_health = async {
+            while read_probe(&client).await.is_ok() {
+                pause(500).await;
+            }
+        };
+        let accept = async {
+            while let Ok((socket, _)) = listener.accept().await {
+                while connections.try_join_next().is_some() {}
+                let (acceptor, address, ca) = (acceptor.clone(), server.http.clone(), actor.access.ca_pem());
+                connections.spawn(async move {
+                    socket.set_nodelay(true)?;
+                    let (mut front, mut back) =
+                        tokio::try_join!(acceptor.accept(socket), connect(&address, &ca))?;
+                    tokio::io::copy_bidirectional(&mut front, &mut back).await
+                });
+            }
+        };
+        tokio::select! {
+            () = check_health => {}
+            () = accept => {}
+        }
+    }
+}
+
+/// Connects to a port of a server. The cluster's certificates are accepted under any name.
+pub(super) async fn connect(address: &str, ca_pem: &str) -> io::Result<Tls> {
+    let mut config = quorate_tls::client_config(ca_pem).expect("a CA");
+    Arc::make_mut(&mut config).alpn_protocols.clear();
+    let handshake = async {
+        let socket = TcpStream::connect(address).await?;
+        socket.set_nodelay(true)?;
+        TlsConnector::from(config).connect(socket.peer_addr()?.ip().into(), socket).await
+    };
+    tokio::time::timeout(Duration::from_secs(2), handshake).await?
+}
