@@ -1,0 +1,126 @@
+//! The program behind `scripts/scenarios/`. Each subcommand has a script of the same name.
+
+mod backup;
+mod backup_s3;
+mod certificate;
+mod chat;
+mod common;
+mod compatibility;
+mod compose;
+mod doctor;
+mod jobs;
+mod locks;
+mod modes;
+mod nodes;
+mod operator;
+mod recovery;
+mod secured;
+mod trading;
+mod upgrade;
+
+use std::num::NonZero;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{CommandFactory as _, FromArgMatches as _, Parser};
+use quorate_harness::{net, program, story};
+
+const EPILOGUE: &str = "QUORATE_BIN names the binary to test. A failure keeps its logs.\n\
+                        Exit codes: 0 passed, 1 failed, 2 wrong arguments.";
+
+/// Starts a cluster, causes faults, and prints what it checks.
+#[derive(Debug, Parser)]
+enum Scenario {
+    /// Kills servers in active mode, where any server serves clients, until one works alone.
+    Active,
+    /// Kills the primary in passive mode, where only it serves clients, and then both backups.
+    Passive,
+    /// Kills servers and a client of the chat. All clients show each message once, in one order.
+    Chat,
+    /// Kills a worker and the primary in each phase of a resize of the ring. Every job gets done.
+    Jobs,
+    /// Kills each server while it leads. The exchange loses and repeats no order.
+    Trading,
+    /// Kills, pauses and cuts off primaries and the holders of a lock. No update is lost. Needs root.
+    ///
+    /// Eight holders run for five minutes. Then 65 s without a majority must end no session or lease.
+    /// With QUORATE_TEST_QUICK=1, three holders get three faults, and the outage is short.
+    Locks,
+    /// Causes faults, and checks that `quorate doctor` finds each. Needs a C compiler.
+    Doctor,
+    /// Lets the --http-cert of a server expire. Needs openssl and a C compiler.
+    Certificate,
+    /// Takes backups while it kills the primary, and restores each. Needs a C compiler.
+    ///
+    /// QUORATE_ROUNDS is the number of backups, 50 by default.
+    Backup,
+    /// Schedules backups to S3, and kills the primary in the middle of one. Needs moto.
+    BackupS3,
+    /// Loses two of three servers, recovers the cluster, and switches the old servers on again.
+    Recovery,
+    /// Upgrades a cluster under load, with kills, snapshots both ways and a downgrade.
+    ///
+    /// It upgrades RELEASE to this build. If both have the same cluster version, it upgrades to a test
+    /// build with higher versions.
+    Upgrade {
+        /// A program; by default, this build. The script also takes a commit, and builds it once.
+        #[arg(value_parser = existing)]
+        release: Option<PathBuf>,
+    },
+    /// Reads the recorded directory, log, snapshot and backup of each release. Needs curl.
+    Compatibility,
+    /// Follows the chapter "Deploying", and wipes and replaces machines. Needs root.
+    ///
+    /// Without QUORATE_TEST_QUICK=1, it also lets a server hang.
+    Nodes,
+    /// Follows the chapter "Without nodes", and replaces tokens and the CA. Needs root and curl.
+    Secured,
+    /// Runs deploy/compose.yaml without a container engine. Needs root, docker-compose and curl.
+    Compose {
+        /// The program that the image would contain.
+        #[arg(value_parser = existing)]
+        binary: PathBuf,
+    },
+}
+
+fn main() -> ExitCode {
+    let arguments = Scenario::command().mut_subcommands(|scenario| scenario.after_help(EPILOGUE));
+    match Scenario::from_arg_matches(&arguments.get_matches()).unwrap_or_else(|error| error.exit()) {
+        Scenario::Active => story::run(modes::active()),
+        Scenario::Passive => story::run(modes::passive()),
+        Scenario::Chat => story::run(chat::run()),
+        Scenario::Jobs => story::run(jobs::run()),
+        Scenario::Trading => story::run(trading::run()),
+        Scenario::Locks => isolated(locks::run()),
+        Scenario::Doctor => story::run(doctor::run()),
+        Scenario::Certificate => story::run(certificate::run()),
+        Scenario::Backup => story::run(backup::run(rounds())),
+        Scenario::BackupS3 => story::run(backup_s3::run()),
+        Scenario::Recovery => story::run(recovery::run()),
+        Scenario::Upgrade { release } => story::run(upgrade::run(release.unwrap_or_else(program))),
+        Scenario::Compatibility => story::run(compatibility::run()),
+        Scenario::Nodes => isolated(nodes::run()),
+        Scenario::Secured => isolated(secured::run()),
+        Scenario::Compose { binary } => isolated(compose::run(&binary)),
+    }
+}
+
+/// Runs a scenario in its own network, mount and pid namespaces.
+#[allow(clippy::print_stderr, reason = "the user reads why the scenario cannot run")]
+fn isolated(scenario: impl Future<Output = ()>) -> ExitCode {
+    if let Err(cause) = net::available() {
+        eprintln!("error: cannot simulate machines: {cause}. Run this with sudo and iproute2");
+        return ExitCode::FAILURE;
+    }
+    net::isolate();
+    story::run(scenario)
+}
+
+fn existing(path: &str) -> std::io::Result<PathBuf> {
+    std::fs::canonicalize(path)
+}
+
+fn rounds() -> usize {
+    let rounds = std::env::var("QUORATE_ROUNDS").map_or(Ok(50), |text| text.parse().map(NonZero::get));
+    rounds.unwrap_or_else(|_| story::usage("QUORATE_ROUNDS must be a number above 0"))
+}
