@@ -9,13 +9,20 @@
 # Exit codes: 0 passed, 1 failed.
 set -euo pipefail
 
-# shellcheck source=scripts/lib/scenario.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../lib/scenario.sh"
+# shellcheck source=scripts/lib/process.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib/process.sh"
 # shellcheck source=scripts/lib/packages.sh
 source "$ROOT/scripts/lib/packages.sh"
 
-build_quorate
-QUORATE_BIN=$(realpath "$BIN") BEGUN=$(now_ms)
+step() { say '' "$*"; }
+ok() { say "  ok  $*"; }
+
+case $* in
+    -h | --help) exec sed -n '2,/^set -/s/^# \?//p' "$0" ;;
+    ?*) usage "this scenario takes no arguments" ;;
+esac
+BUILD_PROFILE=quick build_quorate
+QUORATE_BIN=$(realpath "$BIN")
 export QUORATE_BIN
 # Only the installed packages may be found.
 unset PYTHONPATH NODE_PATH
@@ -67,4 +74,4 @@ say '{"private": true, "type": "module"}' >package.json
 npm install --no-audit --no-fund --loglevel error "$dir"/files/*.tgz >/dev/null
 node "$clone/sdk/typescript/tests/guide.mjs" "$guides/typescript.md"
 ok "Node $(node --version) runs the guide's examples"
-print_duration
+step "Done in $SECONDS s."

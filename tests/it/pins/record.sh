@@ -5,42 +5,62 @@
 #
 # The cluster is secured, so the recording contains keys and a token. They protect nothing.
 #
-# Needs redis-cli. Run this once for each release. Never change an existing recording.
+# Needs curl, jq and redis-cli. Run this once for each release. Never change an existing recording.
 set -euo pipefail
 
-# shellcheck source=scripts/lib/by_hand.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../../scripts/lib/by_hand.sh"
+# shellcheck source=scripts/lib/process.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../../scripts/lib/process.sh"
+
+(($# == 0)) || die "this script takes no arguments"
+BUILD_PROFILE=quick build_quorate
+BIN=$(realpath "$BIN") HOST=127.0.0.77 dir=$(mktemp -d)
+trap 'jobs -p | xargs -r kill -KILL; rm -rf "$dir"' EXIT
+cd "$dir"
+
+quorate() { QUORATE_SERVERS=$HOST:8001 QUORATE_CA=d1/ca.pem QUORATE_TOKEN_FILE=d1/admin.token "$BIN" "$@"; }
+request() { curl -sS --noproxy '*' --cacert d1/ca.pem --oauth2-bearer "$(<d1/admin.token)" "${@:2}" "https://$HOST:8001/$1"; }
+# prints TEXT COMMAND…
+prints() { [[ $("${@:2}" 2>&1) == *"$1"* ]]; }
+refused() { prints "$@" || die "'${*:2}' should fail with '$1'"; }
+soon() {
+    for _ in {1..600}; do if "$@" &>/dev/null; then return; else sleep 0.1; fi; done
+    die "still failing after a minute: $*"
+}
+state() { jq -r '.servers[0] // .backup.manifest // . | {revision, state_hash} | tojson[1:-1]'; }
 
 recording=$ROOT/tests/it/pins/releases/v$(quorate -V | cut -d ' ' -f 2).tar.gz
 [[ ! -e $recording ]] || die "$recording exists already"
-QUORATE_REDIS_LISTEN=$HOST:6379 new_cluster 1 --tls
+identity=(--name S1 --data d1 --listen "$HOST:8001" --peer-listen "$HOST:9001")
+"$BIN" cluster init "${identity[@]}" --tls
+"$BIN" server "${identity[@]}" --redis-listen "$HOST:6379" &
+soon request readyz --fail
 # The longest TTL of a session or a lease. TTLs count only the time in which the cluster runs.
 DAY=86400000
-session=$(request 1 v1/sessions -d '{"name":"ada","ttl_ms":'$DAY'}' | json_field session)
+session=$(request v1/sessions -d '{"name":"ada","ttl_ms":'$DAY'}' | jq -e .session)
 
 # post PATH JSON [CURL OPTION…]: sends a command in the session, and prints its reply.
 post() {
     echo >>sent
-    request 1 "v1/$1" -d "$2" -H "Quorate-Session: $session" -H "Quorate-Sequence: $(wc -l <sent)" --fail-with-body "${@:3}" && echo
+    request "v1/$1" -d "$2" -H "Quorate-Session: $session" -H "Quorate-Sequence: $(wc -l <sent)" --fail-with-body "${@:3}" && echo
 }
 # redis COMMAND…: sends each argument as a command, on one connection.
 redis() {
     local replies
-    replies=$(say "$@" | REDISCLI_AUTH=$(<admin.token) redis-cli -h "$HOST" --tls --cacert ca.pem --no-raw)
+    replies=$(say "$@" | REDISCLI_AUTH=$(<d1/admin.token) redis-cli -h "$HOST" --tls --cacert d1/ca.pem --no-raw)
     [[ $replies != *'(error)'* ]] || die "a Redis command failed: $replies"
 }
 # expect PATH TEXT: checks that the answer to a query contains TEXT, and records that for later builds.
 expect() {
-    prints "$2" request 1 "v1/$1" --max-time 1
+    prints "$2" request "v1/$1" --max-time 1 || die "$1 does not give $2"
     say "$1 $2" >>expected/answers
 }
-is_expired() { prints '"exists":false' request 1 "v1/keys/get?counter=$1"; }
+is_expired() { prints '"exists":false' request "v1/keys/get?counter=$1"; }
 
 # coordinate NAME: writes the data that cluster version 3 has added, under names that begin with NAME.
 coordinate() {
     local lease token large
-    lease=$(post locks/create_lease '{"ttl_ms":'$DAY'}' | json_field lease)
-    token=$(post locks/acquire '{"name":"'"$1"'","lease":'"$lease"',"value":"ada"}' | json_field token)
+    lease=$(post locks/create_lease '{"ttl_ms":'$DAY'}' | jq -e .lease)
+    token=$(post locks/acquire '{"name":"'"$1"'","lease":'"$lease"',"value":"ada"}' | jq -e .token)
     post locks/acquire '{"name":"'"$1"'","ttl_ms":'$DAY',"wait_ms":'$DAY',"value":"bob"}'
     post counter/add '{"name":"'"$1"'/fenced","amount":1}' -H "Quorate-Fence: $token"
     post keys/set '{"register":"'"$1"'/leased","value":"here","lease":'"$lease"'}'
@@ -74,7 +94,7 @@ post chat/login '{"name":"ada","device":"phone","create":true}'
 quorate cluster set max-state-size 1GiB
 quorate cluster set principal-share 50%
 coordinate stored
-quorate backup create backups --json | grep -o '"revision":[0-9]*,"state_hash":"[0-9a-f]*"' >expected/snapshot
+quorate backup create backups --json | state >expected/snapshot
 soon grep -qa "$(seq -s , 1000)" d1/state/values
 
 quorate token create reader --allow '*=read' >/dev/null
@@ -87,7 +107,8 @@ refused '"refusal"' post exchange/order '{"stock":"A","side":"buy","quantity":99
 post jobs/submit '{"queue":"mails","payload":"to bob"}'
 refused logged_in post chat/login '{"name":"bob","device":"phone","create":true}'
 coordinate logged
-state_of 1 >expected/log
-kill_all
-prints "$(<expected/log)" quorate recover plan d1 --json || die "the server logged a tick just before its end; run this again"
+request v1/status | state >expected/log
+kill -KILL $!
+wait
+quorate recover plan d1 --json | state | cmp - expected/log || die "the server logged a tick just before its end; run this again"
 tar czf "$recording" d1 backups expected

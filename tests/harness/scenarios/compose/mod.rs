@@ -1,0 +1,82 @@
+//! Runs the services of `deploy/compose.yaml` through restarts and lost volumes.
+
+mod engine;
+
+use std::path::Path;
+
+use quorate_api::cluster::ClusterStatus;
+use quorate_harness::{ensure, ok, step, until};
+
+use self::engine::Engine;
+use crate::operator::{patiently, sh};
+
+const NODES: [&str; 3] = ["node1", "node2", "node3"];
+
+pub(crate) async fn run(binary: &Path) {
+    step!("Start three nodes");
+    let engine = Engine::new(binary).await;
+    up(&engine, &NODES).await;
+    // As Compose does, this does not wait for the nodes.
+    engine.complete("front-init").await;
+    for node in NODES {
+        settled(&engine, node).await;
+        engine.health(node).await.expect(0);
+    }
+    engine.exec("node1", "quorate token create app --allow '*=write' >~/app.token").await.expect(0);
+    assert_eq!(client(&engine, "node2", "add 5").await, 5);
+    ok!("three healthy voters");
+
+    step!("Start the front end, also after it has lost its volume");
+    for number in 0..2 {
+        engine.complete("front-init").await;
+        engine.start("front").await;
+        until("the front end is healthy", async || engine.health("front").await.ok()).await;
+        engine.soon("node2", "curl -fsS http://front:8300/leader").await;
+        let order = r#"curl -sS -d '{"stock":"FishCo","side":"sell","quantity":1}' http://front:8300/orders"#;
+        assert_eq!(engine.exec("node2", order).await.json()["number"], number);
+        ok!("it has taken order {number}");
+        engine.stop("front").await;
+        engine.new_volume("front").await;
+    }
+
+    step!("Stop and start all nodes");
+    for node in NODES {
+        engine.stop(node).await;
+    }
+    up(&engine, &NODES).await;
+    settled(&engine, "node1").await;
+    assert_eq!(client(&engine, "node3", "get").await, 5);
+    ok!("the counter is still 5");
+
+    step!("Lose the volume of node1");
+    engine.stop("node1").await;
+    engine.new_volume("node1").await;
+    engine.complete("init").await;
+    assert_eq!(sh("ls /run/volumes/node1").await.text(), "", "init has created a second cluster");
+    // The command of docs/book/src/operations/containers.md.
+    engine.soon("node2", "quorate token create --server > /var/lib/quorate-join/token").await;
+    up(&engine, &["node1"]).await;
+    settled(&engine, "node1").await;
+    assert_eq!(client(&engine, "node1", "get").await, 5);
+    ok!("node1 has joined the same cluster with a new token");
+}
+
+async fn up(engine: &Engine, nodes: &[&str]) {
+    engine.complete("init").await;
+    for node in nodes {
+        engine.start(node).await;
+    }
+}
+
+async fn settled(engine: &Engine, node: &str) {
+    let probe = async || {
+        let status: ClusterStatus = engine.exec(node, "quorate cluster status --json").await.ok()?.parse();
+        ensure(status.membership.voters.len() == 3 && status.settled == Some(true), status)
+    };
+    patiently(&format!("{node} sees three voters"), probe).await;
+}
+
+async fn client(engine: &Engine, node: &str, words: &str) -> i64 {
+    let flags = "--servers https://127.0.0.1:8001 --ca /var/lib/quorate/ca.pem --token-file ~/app.token";
+    engine.exec(node, &format!("quorate client {flags} --timeout 60s {words}")).await.expect(0).parse()
+}
