@@ -59,14 +59,20 @@ impl Disk {
     /// Fills the disk until `left` bytes are free, as another program's log would.
     pub fn fill(&self, left: u64) {
         self.empty();
-        self.top_up(left);
+        self.leave(left);
     }
 
-    /// Takes the free space above `left`, and gives none back.
-    pub fn top_up(&self, left: u64) {
+    /// Takes space or gives it back, until `left` bytes are free.
+    pub fn leave(&self, left: u64) {
         let filler = self.filler();
-        let grow =
-            |by| fallocate(&filler, FallocateFlags::empty(), filler.metadata().expect("a file").len(), by);
+        let length = || filler.metadata().expect("a file").len();
+        if let lack @ 65_536.. = left.saturating_sub(self.free()) {
+            filler
+                .set_len(length().saturating_sub(lack))
+                .and_then(|()| filler.sync_all())
+                .expect("a shorter file");
+        }
+        let grow = |by| fallocate(&filler, FallocateFlags::empty(), length(), by);
         while self.free() > left && grow((self.free().saturating_sub(left) / 2).max(BLOCK)).is_ok() {}
     }
 

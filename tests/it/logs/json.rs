@@ -2,13 +2,10 @@
 
 use std::fs;
 
+use quorate_harness::cli::{quorate, with_environment};
+use quorate_harness::{Cluster, Port, Process, Setup, Signal};
 use serde_json::Value;
 
-use crate::node::machine::Machine;
-use crate::support::cli::{quorate, with_environment};
-use crate::support::process::Port;
-use crate::support::running::Running;
-use crate::support::until;
 use crate::support::watched::Watched;
 
 /// Parses a log, and checks the keys that every line has.
@@ -30,13 +27,14 @@ fn from_a_server(object: &Value) -> bool {
 
 #[tokio::test]
 async fn a_node_and_its_server_log_json() {
-    let machine = Machine::new("A");
-    machine.init().await.expect(0);
-    let node = Running::spawn("the node", machine.command(&["--log-format", "json"]));
-    machine.until_voters(&["A"]).await;
-    let log = objects(node.interrupt().await.expect(0).stderr.lines());
+    let cluster = Cluster::new(Setup::nodes(1)).await;
+    let machine = cluster.server("S1");
+    machine.init_node().await.expect(0);
+    let node = Process::spawn("the node", machine.node(&["--log-format", "json"]));
+    machine.until_status("there is a primary", |status| status.primary.is_some()).await;
+    let log = objects(node.stop(Signal::INT).await.expect(0).stderr.lines());
     let launch = log.iter().find(|object| object["message"] == "launching server").expect("a launch");
-    assert!(launch["server"] == "A" && launch["pid"].is_u64() && launch["level"] == "INFO", "{launch}");
+    assert!(launch["server"] == "S1" && launch["pid"].is_u64() && launch["level"] == "INFO", "{launch}");
     assert!(log.iter().any(from_a_server), "{log:?}");
 }
 
@@ -44,7 +42,7 @@ async fn a_node_and_its_server_log_json() {
 async fn a_server_takes_the_format_of_its_detector() {
     let mut watched = Watched::start(1, &["--log-format", "json"]).await;
     watched.until_ready(0).await;
-    assert!(watched.lfds[0].terminate().success());
+    watched.lfds[0].stop(Signal::TERM).await.expect(0);
     let log = watched.lfds[0].log();
     // The file also has the stdout of both.
     let log = objects(log.lines().filter(|line| !line.starts_with("LFD1: ") && *line != "S1 is ready"));
@@ -57,12 +55,9 @@ async fn the_file_selects_the_format_even_for_warnings_about_itself() {
     let (file, port) = (dir.path().join("quorate.toml"), Port::reserve());
     fs::write(&file, "[gfd]\nlog-keep = 1\nlog-format = 'json'\n").expect("a file");
     let gfd =
-        Running::start("GFD", &["gfd", "--listen", &port.address(), "--config", &file.to_string_lossy()]);
-    until("the GFD has started", async || {
-        gfd.stderr().contains("started").then_some(()).ok_or_else(|| gfd.stderr())
-    })
-    .await;
-    let log = objects(gfd.interrupt().await.expect(0).stderr.lines());
+        Process::quorate("GFD", &["gfd", "--listen", &port.address(), "--config", &file.to_string_lossy()]);
+    gfd.until_says("started").await;
+    let log = objects(gfd.stop(Signal::INT).await.expect(0).stderr.lines());
     assert_eq!(log[0]["level"], "WARN");
     assert!(log[0]["message"].as_str().is_some_and(|text| text.starts_with("`gfd.log-keep` in")), "{log:?}");
 }

@@ -5,17 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Write as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
+use quorate_harness::http::{Http, Keys};
+use quorate_harness::{Cluster, Port, Process, Server, Setup, cli, until};
 use regex::Regex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::node::machine::Machine;
-use crate::support::http::{Http, Keys};
-use crate::support::process::Port;
-use crate::support::running::Running;
-use crate::support::until;
+use crate::node::{ALL, caller, until_awaits};
 
 const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/monitoring");
 
@@ -28,8 +26,13 @@ fn find_all(pattern: &str, text: &str) -> BTreeSet<String> {
     Regex::new(pattern).expect("a pattern").captures_iter(text).map(|found| found[1].to_owned()).collect()
 }
 
+/// All ports of a node but the one for peers.
+fn scraped(node: &Server) -> Vec<String> {
+    node.control.iter().chain([&node.listen]).map(Port::address).collect()
+}
+
 struct Prometheus {
-    process: Running,
+    process: Process,
     port: Port,
     http: Http,
     // Dropped last, because the process writes into it.
@@ -53,11 +56,11 @@ impl Prometheus {
             }],
         });
         fs::write(dir.path().join("prometheus.yml"), config.to_string()).expect("a file");
-        let mut command = Command::new("prometheus");
+        let mut command = cli::command("prometheus");
         // Debian's build has other defaults for the paths.
         command.current_dir(&dir).args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);
         command.arg(format!("--web.listen-address={}", port.address()));
-        Self { process: Running::spawn("Prometheus", command), port, http: Http::new(), _dir: dir }
+        Self { process: Process::spawn("Prometheus", command), port, http: Http::new(), _dir: dir }
     }
 
     async fn get(&self, path: &str) -> Result<Value, String> {
@@ -108,24 +111,24 @@ fn dashboard_queries() -> Vec<String> {
 #[tokio::test]
 #[ignore = "needs Prometheus"]
 async fn every_query_returns_data_and_the_alerts_notice_each_lost_machine() {
-    let a = Machine::first("A").await;
-    let (mut b, mut c) = (Machine::new("B"), Machine::new("C"));
+    let mut cluster = Cluster::with(Setup::nodes(1)).await;
+    ALL[1..].iter().for_each(|name| cluster.add(name));
+    let a = cluster.server("S1");
     let token = async |name, permission| {
-        a.admin(&["token", "create", name, "--allow", permission]).await.expect(0).stdout.trim().to_owned()
+        a.admin(&format!("token create {name} --allow {permission}")).await.expect(0).stdout.trim().to_owned()
     };
-    // All ports but the one for peers.
-    let targets = [&a, &b, &c].map(|machine| [0, 2, 3, 4].map(|at| machine.ports[at].address())).concat();
+    let targets = ALL.map(|name| scraped(cluster.server(name))).concat();
     let ca = a.data.join("ca.pem");
     let prometheus = Prometheus::start(&targets, &ca, &token("prometheus", "cluster=read").await);
     let ca = fs::read_to_string(ca).expect("the CA's certificate");
     let client = Http::with_keys(&Keys { ca, token: token("client", "counter=write").await });
     // Each checkpoint causes a flush.
-    a.admin(&["cluster", "set", "checkpoint-interval", "500ms"]).await.expect(0);
+    a.admin("cluster set checkpoint-interval 500ms").await.expect(0);
     let backups = a.data.with_file_name("backups").display().to_string();
-    a.admin(&["backup", "create", &backups]).await.expect(0);
-    b.spawn(b.join_command(&a, &a.token()));
-    c.spawn(c.join_command(&a, &a.token()));
-    a.until_settled(&["A", "B", "C"]).await;
+    a.admin(&format!("backup create {backups}")).await.expect(0);
+    cluster.join("S2", "S1").await;
+    cluster.join("S3", "S1").await;
+    cluster.settled().await;
     prometheus.until_values("sum(up)", &[12.0]).await;
     prometheus.until_values("sum(quorate_rm_acting)", &[1.0]).await;
     prometheus.until_values(r#"sum(quorate_gfd_server_state{state="alive"})"#, &[9.0]).await;
@@ -137,7 +140,7 @@ async fn every_query_returns_data_and_the_alerts_notice_each_lost_machine() {
         rules.values().map(|rule| comparison.replace_all(text(&rule["query"]), " $1 bool ").into());
     // An `or` would hide a misspelled name.
     let names = find_all(r"\b(quorate_\w+)", &(read("alerts.yml") + &read("grafana.json")));
-    let counter = format!("https://{}/v1/counter", a.ports[0].address());
+    let counter = format!("{}/v1/counter", a.url());
     for query in dashboard_queries().into_iter().chain(unfiltered).chain(names) {
         until(&format!("{query} returns data"), async || {
             if !prometheus.values(&query).await?.is_empty() {
@@ -155,9 +158,9 @@ async fn every_query_returns_data_and_the_alerts_notice_each_lost_machine() {
     for healthy in critical.map(|rule| text(&rule["query"])).chain([query("QuorateUnsettled")]) {
         prometheus.until_values(healthy, &[]).await;
     }
-    drop(c);
+    cluster.kill9("S3");
     // An alert must last, so look only when the manager has done all that it will do.
-    a.until_awaits("C").await;
+    until_awaits(a, "S3").await;
     prometheus.until_values("quorate_absent_servers", &[1.0; 2]).await;
     for alert in ["QuorateNoFailureTolerated", "QuorateUnsettled"] {
         prometheus.until_values(query(alert), &[0.0]).await;
@@ -165,10 +168,10 @@ async fn every_query_returns_data_and_the_alerts_notice_each_lost_machine() {
     for quiet in ["QuorateNoPrimary", "QuorateServerAbsent", "QuorateNoManagerActs"] {
         prometheus.until_values(query(quiet), &[]).await;
     }
-    a.admin(&["cluster", "set", "target-size", "2"]).await.expect(0);
+    a.admin("cluster set target-size 2").await.expect(0);
     prometheus.until_values(query("QuorateServerAbsent"), &[1.0]).await;
     prometheus.until_values(query("QuorateNoFailureTolerated"), &[]).await;
-    drop(b);
+    cluster.kill9("S2");
     prometheus.until_values(query("QuorateNoPrimary"), &[0.0]).await;
     prometheus.until_values(query("QuorateTargetDown"), &[0.0; 8]).await;
     prometheus.until_values("max(quorate_failures_tolerated)", &[-1.0]).await;
@@ -177,14 +180,15 @@ async fn every_query_returns_data_and_the_alerts_notice_each_lost_machine() {
 #[tokio::test]
 #[ignore = "needs Prometheus"]
 async fn promtool_accepts_the_metrics_of_a_node() {
-    let node = Machine::first("A").await;
-    let client = node.client();
-    for port in [0, 2, 3, 4].map(|at| &node.ports[at]) {
-        let answer = client.send(client.get(format!("https://{}/metrics", port.address()))).await;
+    let cluster = Cluster::with(Setup::nodes(1)).await;
+    let node = cluster.server("S1");
+    let client = caller(node);
+    for address in scraped(node) {
+        let answer = client.send(client.get(format!("https://{address}/metrics"))).await;
         let metrics = answer.expect("an answer").error_for_status().expect("200").text().await.expect("text");
         // Its unit is not a base unit, but released names stay.
         let metrics = metrics.replace("quorate_clock_ahead_ms", "quorate_clock_ahead");
-        let mut command = Command::new("promtool");
+        let mut command = cli::command("promtool");
         command.args(["check", "metrics"]).stdin(Stdio::piped()).stderr(Stdio::piped());
         let mut promtool = command.spawn().expect("promtool can be run");
         promtool.stdin.take().expect("a pipe").write_all(metrics.as_bytes()).expect("promtool reads");
@@ -197,7 +201,7 @@ async fn promtool_accepts_the_metrics_of_a_node() {
 #[ignore = "needs Prometheus"]
 fn the_unit_tests_of_the_alerts_pass() {
     let output =
-        Command::new("promtool").args(["test", "rules", "alerts.test.yml"]).current_dir(DIR).output();
+        cli::command("promtool").args(["test", "rules", "alerts.test.yml"]).current_dir(DIR).output();
     let output = output.expect("promtool can be run");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
 }

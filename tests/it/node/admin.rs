@@ -6,29 +6,14 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rustix::process::{Signal, geteuid};
+use quorate_harness::cli::run;
+use quorate_harness::{Cluster, Port, Setup, Signal, until};
+use rustix::process::geteuid;
 
-use super::machine::Machine;
-use crate::support::cli::{Run, quorate_command, run};
-use crate::support::process::Port;
-use crate::support::until;
+use super::fails;
 
 const NOBODY: u32 = 65_534;
 const HOUR_MS: u64 = 3_600_000;
-
-/// Runs a command without flags for the connection. Only the environment names the node.
-async fn on(machine: &Machine, line: &str) -> Run {
-    let mut command = quorate_command();
-    command.args(line.split(' ')).env("QUORATE_DATA", &machine.data);
-    // The place of a login.
-    command.env("XDG_CONFIG_HOME", machine.data.with_file_name("config"));
-    run(command).await
-}
-
-#[track_caller]
-fn fails(run: Run, code: i32, text: &str) {
-    assert!(run.code == code && run.stderr.contains(text), "not {code} with {text:?}: {run:?}");
-}
 
 fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock").as_millis() as u64
@@ -37,74 +22,79 @@ fn now_ms() -> u64 {
 #[tokio::test]
 async fn the_keys_of_a_node_replace_a_login_but_no_explicit_setting() {
     let before = now_ms();
-    let node = Machine::first("a").await;
-    let (data, url) = (node.data.display(), format!("https://{}", node.ports[0].address()));
-    assert_eq!(on(&node, "cluster status --json").await.expect(0).json()["primary"], "a");
-    assert!(on(&node, "cluster safe-to-stop a").await.expect(1).stdout.starts_with("no: only 0 of 1"));
+    let cluster = Cluster::with(Setup::nodes(1)).await;
+    let node = cluster.server("S1");
+    let (data, url) = (node.data.display(), node.url());
+    assert_eq!(node.admin("cluster status --json").await.expect(0).json()["primary"], "S1");
+    assert!(node.admin("cluster safe-to-stop S1").await.expect(1).stdout.starts_with("no: only 0 of 1"));
 
     // The token of `node init` is like any other.
-    let first = on(&node, "token list --json").await.expect(0).json()["join_tokens"][0].take();
+    let first = node.admin("token list --json").await.expect(0).json()["join_tokens"][0].take();
     assert_eq!(first["uses"], 3);
     assert!((before..=now_ms()).contains(&(first["expires_ms"].as_u64().unwrap() - HOUR_MS)), "{first}");
-    on(&node, &format!("token revoke {}", first["name"].as_str().unwrap())).await.expect(0);
-    let printed = on(&node, "node token --uses 2").await.expect(0).stdout;
-    assert!(printed.ends_with(&format!(" node --join {} --token-file -\n", node.peer())), "{printed}");
-    let left = on(&node, "token list --json").await.expect(0).json()["join_tokens"].take();
+    node.admin(&format!("token revoke {}", first["name"].as_str().unwrap())).await.expect(0);
+    let printed = node.admin("node token --uses 2").await.expect(0).stdout;
+    assert!(
+        printed.ends_with(&format!(" node --join {} --token-file -\n", node.peer.address())),
+        "{printed}"
+    );
+    let left = node.admin("token list --json").await.expect(0).json()["join_tokens"].take();
     assert!(left.as_array().unwrap().len() == 1 && left[0]["uses"] == 2, "{left}");
 
     // The same address without the keys has no rights, and a token has only its own.
     let token = node.data.with_file_name("reader.token");
-    fs::write(&token, on(&node, "token create reader --allow *=read").await.expect(0).stdout).unwrap();
+    fs::write(&token, node.admin("token create reader --allow *=read").await.expect(0).stdout).unwrap();
     let (ca, token) = (format!("--ca {data}/ca.pem"), format!("--token-file {}", token.display()));
-    fails(on(&node, &format!("cluster status --servers {url} {ca}")).await, 1, "token");
-    fails(on(&node, &format!("token list --servers {url} {ca} {token}")).await, 1, "lacks the permission");
+    fails(node.admin(&format!("cluster status --servers {url} {ca}")).await, 1, "token");
+    fails(node.admin(&format!("token list --servers {url} {ca} {token}")).await, 1, "lacks the permission");
     let closed = Port::reserve().address();
-    fails(on(&node, &format!("cluster status --servers {closed} --timeout 100ms")).await, 1, &closed);
-    on(&node, &format!("login {url} {ca} {token}")).await.expect(0);
-    fails(on(&node, "token list").await, 1, "lacks the permission");
-    on(&node, &format!("token list --data {data}")).await.expect(0);
-    on(&node, &format!("token list --data {data} --servers {url}")).await.expect(0);
+    fails(node.admin(&format!("cluster status --servers {closed} --timeout 100ms")).await, 1, &closed);
+    node.admin(&format!("login {url} {ca} {token}")).await.expect(0);
+    fails(node.admin("token list").await, 1, "lacks the permission");
+    node.admin(&format!("token list --data {data}")).await.expect(0);
+    node.admin(&format!("token list --data {data} --servers {url}")).await.expect(0);
 
     // The node's GFD and manager refuse a command from anybody but an administrator. They still list
     // the servers.
     let writer = node.data.with_file_name("writer.token");
     let create = format!("token create writer --allow counter=write --data {data}");
-    fs::write(&writer, on(&node, &create).await.expect(0).stdout).unwrap();
-    for (port, sum) in node.ports[3..].iter().zip(["1\n", "2\n"]) {
+    fs::write(&writer, node.admin(&create).await.expect(0).stdout).unwrap();
+    for (port, sum) in node.control[1..].iter().zip(["1\n", "2\n"]) {
         let add = format!("client add 1 --servers {} {ca} --timeout 30s", port.address());
-        fails(on(&node, &add).await, 1, "token");
-        let add = format!("{add} --token-file {} --to a --copies all", writer.display());
-        assert_eq!(on(&node, &add).await.expect(0).stdout, sum);
+        fails(node.admin(&add).await, 1, "token");
+        let add = format!("{add} --token-file {} --to S1 --copies all", writer.display());
+        assert_eq!(node.admin(&add).await.expect(0).stdout, sum);
     }
 
-    fails(on(&node, &format!("doctor --data {data} {token}")).await, 2, "leave out one");
-    fails(on(&node, &format!("doctor --data {data}/log")).await, 2, "not the data directory of a node");
+    fails(node.admin(&format!("doctor --data {data} {token}")).await, 2, "leave out one");
+    fails(node.admin(&format!("doctor --data {data}/log")).await, 2, "not the data directory of a node");
 }
 
 #[tokio::test]
 async fn a_machine_whose_server_was_removed_still_shows_the_status() {
-    let first = Machine::first("a").await;
-    first.admin(&["cluster", "set", "target-size", "1"]).await.expect(0);
-    let mut second = Machine::new("b");
-    second.spawn(second.join_command(&first, &first.token()));
-    until("b knows the address of a", async || {
+    let mut cluster = Cluster::with(Setup::nodes(1)).await;
+    cluster.add("S2");
+    let (first, second) = (cluster.server("S1"), cluster.server("S2"));
+    first.soon("cluster set target-size 1").await;
+    cluster.join("S2", "S1").await;
+    until("S2 knows the address of S1", async || {
         let members = fs::read_to_string(second.data.join("node/members.json")).unwrap_or_default();
-        members.contains(&first.peer()).then_some(()).ok_or(members)
+        members.contains(&first.peer.address()).then_some(()).ok_or(members)
     })
     .await;
     second.stop(Signal::TERM).await;
-    until("b is removed", async || {
+    until("S2 is removed", async || {
         // The manager may be faster.
-        first.admin(&["cluster", "remove", "b"]).await;
-        let status = on(&second, "cluster status --json").await;
+        first.admin("cluster remove S2").await;
+        let status = second.admin("cluster status --json").await;
         let is_alone = status.code == 0 && status.json()["servers"].as_array().unwrap().len() == 1;
         is_alone.then_some(()).ok_or(format!("{status:?}"))
     })
     .await;
-    let findings = on(&second, "doctor --json").await.expect(1).stdout;
+    let findings = second.admin("doctor --json").await.expect(1).stdout;
     assert!(findings.contains("no_backup"), "{findings}");
     for change in ["node token", "cluster set mode active", "token revoke admin"] {
-        fails(on(&second, change).await, 1, "Run the command on another node");
+        fails(second.admin(change).await, 1, "Run the command on another node");
     }
 }
 

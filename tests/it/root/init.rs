@@ -2,17 +2,16 @@
 //! own children ended.
 
 use std::fs;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
-use rustix::process::{Pid, Signal, kill_process};
+use quorate_harness::process::kill;
+use quorate_harness::{Cluster, Port, Process, Signal, cli, ensure, program, until};
 use serde_json::json;
 
 use crate::jobs::jobs;
-use crate::support::Cluster;
-use crate::support::process::Port;
 
 /// `quorate` with pid 1 in its own pid namespace.
-struct Init(Child);
+struct Init(Process);
 
 /// Returns the children of `parent` with their states.
 fn children(parent: u32) -> Vec<(u32, char)> {
@@ -29,45 +28,26 @@ fn children(parent: u32) -> Vec<(u32, char)> {
 
 impl Init {
     fn start(words: &[&str]) -> Self {
-        let mut command = Command::new("unshare");
-        command.args(["--pid", "--fork", "--kill-child", env!("CARGO_BIN_EXE_quorate")]).args(words);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        Self(command.spawn().expect("unshare can be run"))
+        let mut command = cli::command("unshare");
+        command.args(["--pid", "--fork", "--kill-child"]).arg(program()).args(words);
+        Self(Process::spawn("init", command))
     }
 
     /// The process id outside of the namespace.
-    async fn pid(&self, cluster: &Cluster) -> u32 {
-        let first = async || children(self.0.id()).first().map(|(pid, _)| *pid).ok_or("none yet".to_owned());
-        cluster.until("the process runs", first).await
+    async fn pid(&self) -> u32 {
+        let first = async || children(self.0.pid()).first().map(|(pid, _)| *pid).ok_or("none yet".to_owned());
+        until("the process runs", first).await
     }
 
-    async fn reaps_all(&self, cluster: &Cluster) {
-        let pid = self.pid(cluster).await;
-        cluster
-            .until("there are no zombies", async || {
-                let zombies = children(pid).into_iter().filter(|(_, state)| *state == 'Z').count();
-                if zombies == 0 { Ok(()) } else { Err(format!("{zombies} zombies")) }
-            })
-            .await;
+    async fn reaps_all(&self) {
+        let pid = self.pid().await;
+        let reaped = async || ensure(children(pid).iter().all(|(_, state)| *state != 'Z'), children(pid));
+        until("there are no zombies", reaped).await;
     }
 
-    async fn terminate(&mut self, cluster: &Cluster, signal: Signal) {
-        let pid = i32::try_from(self.pid(cluster).await).ok().and_then(Pid::from_raw).expect("a process id");
-        kill_process(pid, signal).expect("the process can be signalled");
-        cluster
-            .until("the process has ended", async || {
-                let status = self.0.try_wait().expect("the state of the process");
-                status.map(|status| assert!(status.success(), "{status}")).ok_or("it runs".to_owned())
-            })
-            .await;
-    }
-}
-
-impl Drop for Init {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+    async fn terminate(&self, signal: Signal) {
+        assert!(kill(signal, self.pid().await));
+        self.0.finish().await.expect(0);
     }
 }
 
@@ -86,25 +66,21 @@ async fn a_worker_with_pid_1_reaps_the_orphans_of_its_commands() {
     let script = "sleep 5 & setsid sleep 0.2 & read n; [ $((n % 5)) != 0 ] || exit 7; echo $n";
     let words =
         ["jobs", "work", "--queue", "q", "--name", "W1", "--servers", &servers, "--", "sh", "-c", script];
-    let mut worker = Init::start(&words);
+    let worker = Init::start(&words);
     let state = async |id: &str| jobs(&cluster, &["status", id, "--json"]).await.expect(0).json();
     for (n, id) in ids.iter().enumerate() {
-        let ended = cluster
-            .until(&format!("job {id} has ended"), async || {
-                let job = state(id).await;
-                match job["state"].as_str() {
-                    Some("done" | "dead") => Ok(job),
-                    _ => Err(job.to_string()),
-                }
-            })
-            .await;
+        let ended = until(&format!("job {id} has ended"), async || {
+            let job = state(id).await;
+            ensure(job["state"] == "done" || job["state"] == "dead", &job).map(|()| job)
+        })
+        .await;
         let wanted = if n % 5 == 0 { "dead" } else { "done" };
         assert_eq!(ended["state"], json!(wanted), "{ended}");
     }
     let dead = jobs(&cluster, &["result", &ids[0]]).await.expect(1);
     assert!(dead.stderr.contains("exit status: 7"), "the exit code is missing: {dead:?}");
-    worker.reaps_all(&cluster).await;
-    worker.terminate(&cluster, Signal::TERM).await;
+    worker.reaps_all().await;
+    worker.terminate(Signal::TERM).await;
 }
 
 #[tokio::test]
@@ -118,22 +94,18 @@ async fn a_detector_with_pid_1_reaps_orphans_and_notices_the_end_of_its_server()
         vec!["lfd", "--name", "LFD1", "--listen", &port, "--gfd", "127.0.0.1:1", "--restart", "always"];
     words.extend(["--", "server"]);
     words.extend(identity.iter().map(String::as_str));
-    let mut detector = Init::start(&words);
+    let detector = Init::start(&words);
     let shown = async || cluster.http.json(&format!("http://{port}/v1/lfd")).await;
     let launched = async |after: u64| {
-        cluster
-            .until("the server is launched", async || {
-                let shown = shown().await?;
-                let incarnation = shown["server"]["incarnation"].as_u64().unwrap_or(0);
-                match shown["server"]["state"] == "alive" && incarnation > after {
-                    true => Ok(incarnation),
-                    false => Err(shown.to_string()),
-                }
-            })
-            .await
+        until("the server is launched", async || {
+            let shown = shown().await?;
+            let incarnation = shown["server"]["incarnation"].as_u64().unwrap_or(0);
+            ensure(shown["server"]["state"] == "alive" && incarnation > after, shown).map(|()| incarnation)
+        })
+        .await
     };
     let first = launched(0).await;
-    let pid = detector.pid(&cluster).await;
+    let pid = detector.pid().await;
     // Create an orphan in the namespace, and kill the server.
     let target = pid.to_string();
     let orphan = ["--target", &target, "--pid", "sh", "-c", "(sleep 0.1 & sleep 0.1 &)"];
@@ -142,11 +114,10 @@ async fn a_detector_with_pid_1_reaps_orphans_and_notices_the_end_of_its_server()
     for (child, _) in children(pid) {
         let name = fs::read_to_string(format!("/proc/{child}/comm")).unwrap_or_default();
         if name.trim() == "quorate" {
-            let child = i32::try_from(child).ok().and_then(Pid::from_raw).expect("a process id");
-            kill_process(child, Signal::KILL).expect("a signal to the server");
+            assert!(kill(Signal::KILL, child));
         }
     }
     launched(first).await;
-    detector.reaps_all(&cluster).await;
-    detector.terminate(&cluster, Signal::QUIT).await;
+    detector.reaps_all().await;
+    detector.terminate(Signal::QUIT).await;
 }

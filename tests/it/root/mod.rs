@@ -3,11 +3,7 @@
 
 mod disk_full;
 mod init;
-mod locks;
-mod log_disk;
 mod names;
-mod nodes;
 mod partitions;
-mod secured;
 mod tables;
 mod volumes;

@@ -1,158 +1,99 @@
 //! Three secured nodes, while their name server is slow, down or behind, and their addresses change.
 
 use std::fs;
-use std::process::Command;
 use std::time::Duration;
 
+use quorate_api::cluster::DetailedStatus;
+use quorate_api::view::{Health, View};
+use quorate_harness::cli::run;
+use quorate_harness::dns::{Answers, Dns};
+use quorate_harness::{Cluster, Port, Setup, Signal, ensure, net, until};
 use quorate_resolver::hosts;
-use rustix::process::Signal;
-use serde_json::Value;
+use serde::de::DeserializeOwned;
 
-use crate::node::machine::{Machine, named};
-use crate::support::cli::{Run, quorate, run};
-use crate::support::dns::Dns;
-use crate::support::netns::{self, Net};
-use crate::support::until;
+use crate::node::{ALL, caller};
 
-const NAMES: [&str; 3] = ["n1", "n2", "n3"];
-
-struct Site {
-    machines: [Machine; 3],
-    /// The number in the address of each machine.
-    hosts: [u8; 3],
-    dns: Dns,
-    net: Net,
-}
-
-#[derive(Clone, Copy, PartialEq)]
-enum Hosts {
-    Names,
-    SlowNames,
-    /// The nodes that join find their own addresses.
-    Found,
-}
-
-impl Site {
-    async fn start(hosts: Hosts) -> Self {
-        let net = Net::new(3);
-        let dns = Dns::start(&net, hosts == Hosts::SlowNames).await;
-        let mut site = Self { machines: NAMES.map(Machine::new), hosts: [1, 2, 3], dns, net };
-        site.update_dns();
-        // `--bind` saves a look-up.
-        run(site.node(0, &["init", "--host=n1.test", "--bind=0.0.0.0"])).await.expect(0);
-        site.launch(0, &[]);
-        let token = format!("--token-file={}", site.machines[0].token().display());
-        for n in [1, 2] {
-            let host = format!("--host={}.test", NAMES[n]);
-            let own = if hosts == Hosts::Found { vec![] } else { vec![&*host, "--bind=0.0.0.0"] };
-            site.launch(n, &[own, vec!["--join=n1.test", &token]].concat());
+/// Unless `all_named`, the nodes that join find their own addresses.
+async fn start(answers: Answers, all_named: bool) -> (Cluster, Dns) {
+    // For a busy machine. A slow look-up still takes longer.
+    let setup = Setup::nodes(3).env("QUORATE_HEARTBEAT", "250ms").env("QUORATE_ELECTION_TIMEOUT", "500ms");
+    let mut cluster = Cluster::new(setup.env("QUORATE_DETECTOR_TIMEOUT", "3s")).await;
+    let dns = cluster.use_host_names();
+    dns.answer(answers);
+    let [first, others @ ..] = ALL.map(|name| cluster.server(name));
+    first.init_node().await.expect(0);
+    cluster.start_server("S1");
+    for node in others {
+        let mut join = node.join_command(&first.peer.address(), &first.join_token());
+        if all_named {
+            // `--bind` saves a look-up.
+            join.args(["--host", &node.listen.host, "--bind=0.0.0.0"]);
         }
-        site.until_done(0, &["cluster", "set", "stabilization", "1s"]).await;
-        site.until_settled().await;
-        site
+        node.start(join);
     }
+    first.soon("cluster set stabilization 1s").await;
+    cluster.use_keys_of("S1");
+    until_settled(&cluster).await;
+    (cluster, dns)
+}
 
-    /// `quorate WORDS… --data DIR` on a machine.
-    fn command(&self, n: usize, words: &[&str]) -> Command {
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", self.net.name(n as u8 + 1), env!("CARGO_BIN_EXE_quorate")]);
-        command.args(words).arg("--data").arg(&self.machines[n].data);
-        command
-    }
+/// Reads from a port of a machine, without DNS.
+async fn get(cluster: &Cluster, name: &str, port: &Port, path: &str) -> Result<String, String> {
+    let url = format!("https://{}:{}/{path}", cluster.net().host(cluster.machine(name)), port.number);
+    let request = caller(cluster.server("S1")).get(url).timeout(Duration::from_secs(2));
+    async { request.send().await?.text().await }.await.map_err(|error| format!("{error:?}"))
+}
 
-    fn node(&self, n: usize, words: &[&str]) -> Command {
-        self.command(n, &[&["node"], words, &["--name", NAMES[n]]].concat())
-    }
+fn parse<T: DeserializeOwned>(text: String) -> Result<T, String> {
+    serde_json::from_str(&text).map_err(|_| text)
+}
 
-    fn launch(&mut self, n: usize, words: &[&str]) {
-        let mut command = self.node(n, words);
-        // For a busy machine. A slow look-up still takes longer.
-        command.env("QUORATE_HEARTBEAT", "250ms").env("QUORATE_ELECTION_TIMEOUT", "500ms");
-        command.env("QUORATE_DETECTOR_TIMEOUT", "3s");
-        self.machines[n].spawn(command);
-    }
-
-    async fn crash(&mut self, n: usize) {
-        self.machines[n].stop(Signal::KILL).await;
-        self.machines[n].kill_server();
-    }
-
-    fn readdress(&mut self, n: usize, to: u8) {
-        self.net.readdress(n as u8 + 1, to);
-        self.hosts[n] = to;
-    }
-
-    fn update_dns(&self) {
-        NAMES.iter().zip(self.hosts).for_each(|(name, host)| self.dns.set(name, &self.net.host(host)));
-    }
-
-    async fn until_done(&self, n: usize, words: &[&str]) -> Run {
-        until(&format!("{words:?} succeeds"), async || {
-            let run = run(self.command(n, words)).await;
-            if run.code == 0 { Ok(run) } else { Err(format!("{run:?}")) }
-        })
-        .await
-    }
-
-    /// Polls a port of a machine, without DNS.
-    async fn until_json(&self, n: usize, at: &str, wanted: impl Fn(&Value) -> bool) -> Value {
-        let (url, client) =
-            (format!("https://{}:{at}", self.net.host(self.hosts[n])), self.machines[0].client());
-        until(&format!("{url} has the expected answer"), async || {
+/// Waits until each node hears all detectors, and calls the cluster settled.
+async fn until_settled(cluster: &Cluster) {
+    // The first machine never moves, so at first its answers may predate a move.
+    for name in ALL.into_iter().rev() {
+        let node = cluster.server(name);
+        until(&format!("{name} is settled"), async || {
             tokio::time::sleep(Duration::from_millis(100)).await;
-            let answer =
-                async { client.get(&url).timeout(Duration::from_secs(2)).send().await?.json().await };
-            let answer: Value = answer.await.map_err(|error: reqwest::Error| error.to_string())?;
-            if wanted(&answer) { Ok(answer) } else { Err(answer.to_string()) }
-        })
-        .await
-    }
-
-    /// Waits until each node hears all detectors, and calls the cluster settled. Returns the primary.
-    async fn until_settled(&self) -> usize {
-        let is_heard = |member: &Value| member["state"] == "alive" && member["lfd_silent"] == false;
-        let mut status = Value::Null;
-        // The first machine never moves, so at first its answers may predate a move.
-        for n in [2, 1, 0] {
-            let hears_all = |view: &Value| NAMES.iter().all(|name| is_heard(named(&view["members"], name)));
-            self.until_json(n, "8101/v1/view", hears_all).await;
-            status = self.until_json(n, "8001/v1/cluster", |status| status["settled"] == true).await;
-        }
-        NAMES.iter().position(|name| status["primary"] == *name).expect("a primary")
-    }
-
-    async fn until_stored(&self, n: usize) {
-        let lines =
-            NAMES.iter().zip(self.hosts).map(|(name, host)| format!("{} {name}.test\n", self.net.host(host)));
-        let expected: String = lines.collect();
-        until("the addresses are stored", async || {
-            let text = fs::read_to_string(self.machines[n].data.join(hosts::FILE)).unwrap_or_default();
-            if text == expected { Ok(()) } else { Err(text) }
+            let view: View = parse(get(cluster, name, &node.control[1], "v1/view").await?)?;
+            let heard = view.members.iter().filter(|it| it.state == Health::Alive && !it.lfd_silent);
+            ensure(heard.count() == ALL.len(), view)?;
+            let status: DetailedStatus = parse(get(cluster, name, &node.listen, "v1/cluster").await?)?;
+            ensure(status.settled == Some(true), status)
         })
         .await;
     }
 }
 
+async fn until_stored(cluster: &Cluster, name: &str) {
+    let expected = [1, 2, 3].map(|n| format!("{} s{n}.test\n", cluster.net().host(n))).concat();
+    until("the addresses are stored", async || {
+        let text = fs::read_to_string(cluster.server(name).data.join(hosts::FILE)).unwrap_or_default();
+        ensure(text == expected, text)
+    })
+    .await;
+}
+
 #[test]
 #[ignore = "needs root, for namespaces"]
 fn a_dead_first_name_server_only_delays() {
-    netns::enter("root::names::a_dead_first_name_server_only_delays", async || {
-        let site = Site::start(Hosts::SlowNames).await;
-        let file = |name| site.machines[0].data.join(name).display().to_string();
-        let (ca, token) = (file("ca.pem"), file("admin.token"));
-        let flags = ["--servers=https://n2.test:8001", "--ca", &ca, "--token-file", &token];
-        let command = |words: &[&'static str]| quorate([words, &flags[..]].concat());
-        let (added, examined) =
-            tokio::join!(command(&["client", "add", "5"]), command(&["doctor", "--json"]));
+    net::enter("root::names::a_dead_first_name_server_only_delays", async || {
+        let (cluster, _) = start(Answers::Slowly, true).await;
+        let client = |words: &[&str]| {
+            let mut command = cluster.server("S1").command(words);
+            command.current_dir(cluster.dir()).args(["--ca=ca.pem", "--token-file=admin.token"]);
+            command.args(["--servers", &cluster.url("S2")]);
+            run(command)
+        };
+        let (added, examined) = tokio::join!(client(&["client", "add", "5"]), client(&["doctor", "--json"]));
         assert_eq!(added.expect(0).stdout, "5\n");
         // The doctor learns the other two names from its first answer.
         assert!(examined.json()["findings"].is_array());
         assert!(!examined.stdout.contains(r#""unreachable""#), "{examined:?}");
         // The nodes that joined had to look up each other.
-        let client = site.machines[0].client();
-        for (host, other) in [(site.net.host(2), "n3"), (site.net.host(3), "n2")] {
-            let metrics = client.get(format!("https://{host}:8101/metrics")).send().await.expect("metrics");
-            let metrics = metrics.text().await.expect("a text");
+        for (name, other) in [("S2", "S3"), ("S3", "S2")] {
+            let gfd = &cluster.server(name).control[1];
+            let metrics = until("the GFD answers", async || get(&cluster, name, gfd, "metrics").await).await;
             let never_dead = format!(r#"state_changes_total{{server="{other}",state="dead"}} 0"#);
             assert!(metrics.contains(&never_dead), "{metrics}");
         }
@@ -162,25 +103,22 @@ fn a_dead_first_name_server_only_delays() {
 #[test]
 #[ignore = "needs root, for namespaces"]
 fn crashes_and_restarts_need_no_name_server() {
-    netns::enter("root::names::crashes_and_restarts_need_no_name_server", async || {
-        let mut site = Site::start(Hosts::Names).await;
-        let primary = site.until_settled().await;
-        let followers = [(primary + 1) % 3, (primary + 2) % 3];
-        for n in 0..3 {
-            site.until_stored(n).await;
+    net::enter("root::names::crashes_and_restarts_need_no_name_server", async || {
+        let (cluster, dns) = start(Answers::Promptly, true).await;
+        for name in ALL {
+            until_stored(&cluster, name).await;
         }
-        site.dns.go_down();
-        site.crash(primary).await;
+        let primary = cluster.primary().await;
+        dns.answer(Answers::Never);
+        cluster.kill9(&primary);
         // On the crashed machine, the command needs the stored addresses, too.
-        site.until_done(primary, &["cluster", "set", "stabilization", "2s"]).await;
-        for n in followers {
-            site.crash(n).await;
-        }
-        (0..3).for_each(|n| site.launch(n, &[]));
-        site.until_settled().await;
+        cluster.server(&primary).soon("cluster set stabilization 2s").await;
+        cluster.kill9_all();
+        cluster.restart_all().await;
+        until_settled(&cluster).await;
         until("the doctor names DNS", async || {
-            let found = run(site.command(0, &["doctor"])).await.stdout;
-            if found.contains("[dns]") { Ok(()) } else { Err(found) }
+            let found = cluster.admin("S1", "doctor").await.stdout;
+            ensure(found.contains("[dns]"), found)
         })
         .await;
     });
@@ -189,48 +127,49 @@ fn crashes_and_restarts_need_no_name_server() {
 #[test]
 #[ignore = "needs root, for namespaces"]
 fn the_cluster_settles_after_hosts_swap_addresses() {
-    netns::enter("root::names::the_cluster_settles_after_hosts_swap_addresses", async || {
-        let mut site = Site::start(Hosts::Names).await;
-        site.until_stored(0).await;
+    net::enter("root::names::the_cluster_settles_after_hosts_swap_addresses", async || {
+        let (cluster, dns) = start(Answers::Promptly, true).await;
+        until_stored(&cluster, "S1").await;
         // The first server can no longer write its file.
-        let obstacle = site.machines[0].data.join(hosts::FILE).with_extension("tmp");
+        let obstacle = cluster.server("S1").data.join(hosts::FILE).with_extension("tmp");
         fs::create_dir(&obstacle).expect("a directory");
-        site.readdress(1, 3);
-        site.readdress(2, 2);
+        cluster.net().readdress(2, 3);
+        cluster.net().readdress(3, 2);
         tokio::time::sleep(Duration::from_secs(4)).await;
-        site.update_dns();
-        site.until_settled().await;
+        (1..).zip(ALL).for_each(|(n, name)| dns.set(name, &cluster.net().host(n)));
+        until_settled(&cluster).await;
         fs::remove_dir(obstacle).expect("the directory");
-        site.until_stored(0).await;
+        until_stored(&cluster, "S1").await;
     });
 }
 
 #[test]
 #[ignore = "needs root, for namespaces"]
 fn a_node_that_found_its_address_follows_dhcp() {
-    netns::enter("root::names::a_node_that_found_its_address_follows_dhcp", async || {
-        let mut site = Site::start(Hosts::Found).await;
+    net::enter("root::names::a_node_that_found_its_address_follows_dhcp", async || {
+        let (cluster, _) = start(Answers::Promptly, false).await;
+        let (net, second) = (cluster.net(), cluster.server("S2"));
         // The links of a primary outlast both moves.
         for host in [22, 12] {
-            site.readdress(1, host);
-            site.until_settled().await;
+            net.readdress(2, host);
+            until_settled(&cluster).await;
         }
 
         // The server outlives its node, with the old address.
-        site.machines[2].stop(Signal::KILL).await;
-        site.readdress(2, 13);
-        site.launch(2, &[]);
-        site.until_settled().await;
+        cluster.server("S3").kill9();
+        net.readdress(3, 13);
+        cluster.start_server("S3");
+        until_settled(&cluster).await;
 
-        site.readdress(1, 13);
-        site.readdress(2, 12);
-        site.until_settled().await;
+        net.readdress(2, 13);
+        net.readdress(3, 12);
+        until_settled(&cluster).await;
 
-        assert_eq!(site.machines[1].stop(Signal::TERM).await, Some(0));
-        assert_eq!(site.machines[1].server(), None);
+        second.stop(Signal::TERM).await.expect(0);
+        assert_eq!(second.server_pid(), None);
         // An address that the user has given stays.
-        run(site.node(1, &["--no-start", "--host", &site.net.host(13)])).await.expect(0);
-        site.readdress(1, 14);
-        run(site.node(1, &[])).await.expect(1);
+        run(second.node(&["--no-start", "--host", &net.host(2)])).await.expect(0);
+        net.readdress(2, 14);
+        run(second.node(&[])).await.expect(1);
     });
 }

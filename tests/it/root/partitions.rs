@@ -6,8 +6,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::adder::Adder;
-use crate::support::netns::{self, Net};
+use quorate_harness::net::{self, Net};
+use quorate_harness::{Load, ensure, until};
+
 use crate::support::watched::Watched;
 
 const SERVERS: usize = 3;
@@ -19,7 +20,7 @@ const MACHINES: u8 = 9;
 #[test]
 #[ignore = "needs root, for namespaces"]
 fn partitions_lose_no_adds_and_remove_no_working_server() {
-    netns::enter("root::partitions::partitions_lose_no_adds_and_remove_no_working_server", in_namespaces);
+    net::enter("root::partitions::partitions_lose_no_adds_and_remove_no_working_server", in_namespaces);
 }
 
 async fn in_namespaces() {
@@ -29,16 +30,16 @@ async fn in_namespaces() {
     watched.set("stabilization", "1s").await;
     watched.rm.start();
     watched.until_voters(&THREE).await;
-    let adder = Adder::start(watched.servers[..SERVERS].iter().map(|server| server.url()).collect());
+    let load = watched.load();
 
     a_wrong_view_removes_no_server(&net, &watched).await;
 
     let rounds = std::env::var("QUORATE_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
     let mut times = Vec::new();
     for _ in 0..rounds {
-        times.push(cut_the_primary_off(&net, &watched, &adder).await);
+        times.push(cut_the_primary_off(&net, &watched, &load).await);
     }
-    adder.finish().await;
+    load.verify_with(&watched.client()).await;
     report(&times);
 }
 
@@ -53,7 +54,7 @@ async fn a_wrong_view_removes_no_server(net: &Net, watched: &Watched) {
     }
     let end = Instant::now() + Duration::from_secs(5);
     while Instant::now() < end {
-        let now = watched.until("a server reports the membership", async || watched.cluster().await).await;
+        let now = until("a server reports the membership", async || watched.cluster().await).await;
         assert_eq!(now["membership"]["log_id"], before["membership"]["log_id"], "the membership has changed");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -69,7 +70,7 @@ async fn a_wrong_view_removes_no_server(net: &Net, watched: &Watched) {
 
 /// Disconnects the primary. Returns the times, in milliseconds, until the view reports it as dead,
 /// until the next acknowledged add, and until another server has taken its place.
-async fn cut_the_primary_off(net: &Net, watched: &Watched, adder: &Adder) -> [u64; 3] {
+async fn cut_the_primary_off(net: &Net, watched: &Watched, load: &Load) -> [u64; 3] {
     let before = watched.until_voters(&THREE).await;
     let primary = before["primary"].as_str().expect("a primary").to_owned();
     let n = THREE.iter().position(|name| *name == primary).expect("one of the three");
@@ -78,17 +79,13 @@ async fn cut_the_primary_off(net: &Net, watched: &Watched, adder: &Adder) -> [u6
     let cut = Instant::now();
     // A reply may still have been on its way.
     tokio::time::sleep(Duration::from_millis(20)).await;
-    let added = adder.added();
+    let added = load.count();
     let seen = async {
         watched.until_state(n, "dead").await;
         since(cut)
     };
     let add = async {
-        watched
-            .until("an add is acknowledged", async || {
-                if adder.added() > added { Ok(()) } else { Err("none yet".to_owned()) }
-            })
-            .await;
+        until("an add is acknowledged", async || ensure(load.count() > added, added)).await;
         since(cut)
     };
     let (view, add) = tokio::join!(seen, add);

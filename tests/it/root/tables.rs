@@ -1,34 +1,16 @@
 //! The tables on a small disk: a flush that finds it full, and the space of deleted values.
 
-use std::collections::BTreeMap;
-use std::fs::File;
+use quorate_harness::Cluster;
+use quorate_harness::disk::Disk;
+use serde_json::json;
 
-use rustix::fs::{FallocateFlags, fallocate};
-use serde_json::{Value, json};
-
-use crate::support::mount::Mount;
-use crate::support::{Cluster, Setup};
+use super::disk_full::{on, post};
 
 const MIB: u64 = 1 << 20;
 
-async fn server_on(mount: &Mount) -> Cluster {
-    let places = BTreeMap::from([("S1".to_owned(), mount.path())]);
-    let flags = vec!["--disk-reserve".to_owned(), (32 * MIB).to_string()];
-    Cluster::with(Setup { servers: 1, flags, places, ..Setup::default() }).await
-}
-
-async fn post(cluster: &Cluster, path: &str, body: Value) {
-    let url = format!("{}/v1/{path}", cluster.url("S1"));
-    let accepted = async || match cluster.http.post(&url, &body).await? {
-        reply if reply.status == 200 => Ok(()),
-        reply => Err(format!("{reply:?}")),
-    };
-    cluster.until(path, accepted).await;
-}
-
 async fn set(cluster: &Cluster, texts: impl Iterator<Item = (usize, String)>) {
     let set = |(number, text)| json!({"register": {"set": {"name": format!("r{number:03}"), "text": text}}});
-    post(cluster, "batch", texts.map(set).collect()).await;
+    post(cluster, "S1", "batch", texts.map(set).collect()).await;
 }
 
 async fn check(cluster: &Cluster, texts: impl Iterator<Item = (usize, String)>) {
@@ -40,15 +22,15 @@ async fn check(cluster: &Cluster, texts: impl Iterator<Item = (usize, String)>) 
 }
 
 async fn flush(cluster: &Cluster) {
-    post(cluster, "cluster/snapshot", json!({})).await;
+    post(cluster, "S1", "cluster/snapshot", json!({})).await;
 }
 
 /// The first value of the last flush fits into freed space, and so does sled's page. The others do not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, loop devices and mkfs.ext4"]
 async fn a_disk_that_fills_between_writes_and_their_flush_loses_nothing() {
-    let mount = Mount::new(128 * MIB).expect("a small disk");
-    let cluster = server_on(&mount).await;
+    let disk = Disk::new(128 * MIB);
+    let cluster = Cluster::with(on(&disk, 1, 32 * MIB)).await;
     let texts = |length: usize| {
         (0..20).map(move |n| (n, "x".repeat(if n == 0 { 1_100 + length % 7 } else { length })))
     };
@@ -60,21 +42,13 @@ async fn a_disk_that_fills_between_writes_and_their_flush_loses_nothing() {
             set(&cluster, texts(1_100)).await;
             flush(&cluster).await;
         }
-        let filler = File::create(mount.path().join("other")).unwrap();
-        rustix::fs::syncfs(&filler).unwrap();
+        disk.empty();
         set(&cluster, texts(length)).await;
-        for step in [MIB, 1 << 10] {
-            while fallocate(&filler, FallocateFlags::empty(), filler.metadata().unwrap().len(), step).is_ok()
-            {
-            }
-        }
+        disk.leave(0);
         cluster.terminate("S1").await;
-        let has_failed = cluster
-            .server("S1")
-            .log()
-            .lines()
-            .any(|line| line.contains("/state-1") && line.contains("os error 28"));
-        filler.set_len(0).and_then(|()| filler.sync_all()).unwrap();
+        let log = cluster.server("S1").log();
+        let has_failed = log.lines().any(|line| line.contains("/state-1") && line.contains("os error 28"));
+        disk.empty();
         cluster.restart("S1").await;
         check(&cluster, texts(length)).await;
         if has_failed {
@@ -87,8 +61,8 @@ async fn a_disk_that_fills_between_writes_and_their_flush_loses_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, loop devices and mkfs.ext4"]
 async fn the_space_of_scattered_values_returns_to_a_nearly_full_disk() {
-    let mount = Mount::new(160 * MIB).expect("a small disk");
-    let cluster = server_on(&mount).await;
+    let disk = Disk::new(160 * MIB);
+    let cluster = Cluster::with(on(&disk, 1, 32 * MIB)).await;
     let text = |number: usize| (number, format!("{number:04}").repeat(8 << 10));
     for first in (0..400).step_by(20) {
         set(&cluster, (first..first + 20).map(text)).await;
@@ -96,7 +70,7 @@ async fn the_space_of_scattered_values_returns_to_a_nearly_full_disk() {
     flush(&cluster).await;
     set(&cluster, (0..400).filter(|number| number % 20 != 0).map(|number| (number, String::new()))).await;
     cluster.kill9("S1");
-    mount.fill(4 * MIB);
+    disk.fill(4 * MIB);
     cluster.restart("S1").await;
     let file = cluster.server("S1").data.join("state/values");
     let has_shrunk = async || match file.metadata().unwrap().len() {

@@ -4,13 +4,11 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
+use quorate_harness::cli::{Run, quorate, run};
+use quorate_harness::{Cluster, Port, Process, until};
 use tempfile::TempDir;
-
-use crate::support::cli::{Run, quorate, run};
-use crate::support::process::Port;
-use crate::support::{Cluster, until};
 
 /// The user and the group of the server.
 const SERVICE: u32 = 4242;
@@ -19,14 +17,6 @@ const SERVICE: u32 = 4242;
 struct Machine {
     dir: TempDir,
     ports: [Port; 2],
-}
-
-struct Started(Child);
-
-impl Drop for Started {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
 }
 
 impl Machine {
@@ -58,15 +48,9 @@ impl Machine {
     }
 
     /// Starts the server as its user, and waits until it answers.
-    async fn serve(&self, data: &Path) -> Started {
-        let mut command = self.command(SERVICE, &["server", "--disk-reserve", "0"], data);
-        let started =
-            Started(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().expect("quorate can be run"));
-        until("the server answers", async || {
-            let run = self.ask(&["client", "get"], data).await;
-            if run.code == 0 { Ok(()) } else { Err(run.stderr) }
-        })
-        .await;
+    async fn serve(&self, data: &Path) -> Process {
+        let started = Process::spawn("S1", self.command(SERVICE, &["server", "--disk-reserve", "0"], data));
+        until("the server answers", async || self.ask(&["client", "get"], data).await.ok()).await;
         started
     }
 
