@@ -1,0 +1,108 @@
+//! The drill: a cluster as people run it, under a mixed load and random faults.
+//!
+//! The [`schedule`] draws rounds of one or two faults, and the [`nemesis`] injects and heals them.
+//! The [`load`] checks the data, the [`checks`] judge the cluster, and all write one [`timeline`].
+
+mod checks;
+mod load;
+mod nemesis;
+mod operator;
+mod plan;
+mod report;
+mod schedule;
+mod site;
+mod timeline;
+
+use std::panic::AssertUnwindSafe;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use quorate_harness::{cli, program};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::sleep;
+
+use self::nemesis::Nemesis;
+use self::plan::Plan;
+use self::schedule::Schedule;
+use self::site::Site;
+
+fn main() -> ExitCode {
+    let plan = Plan::from_arguments();
+    println!("{}", plan.command());
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let mut site = runtime.block_on(Site::new(&plan));
+    // A panic in any task is a violation. It may happen while the record is locked.
+    let (panicked, panics) = std::sync::mpsc::channel();
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print(panic);
+        let _ = panicked.send(panic.payload_as_str().unwrap_or_default().to_owned());
+    }));
+    let is_interrupted = runtime.block_on(async {
+        let [mut interrupt, mut terminate] =
+            [SignalKind::interrupt(), SignalKind::terminate()].map(|kind| signal(kind).expect("a handler"));
+        tokio::select! {
+            biased;
+            _ = interrupt.recv() => true,
+            _ = terminate.recv() => true,
+            _ = AssertUnwindSafe(drill(&mut site, &plan)).catch_unwind() => false,
+        }
+    });
+    panics.try_iter().for_each(|text| site.timeline.violation("step failed", text));
+    runtime.shutdown_timeout(Duration::from_secs(1));
+    let has_failed = conclude(site, &plan);
+    ExitCode::from(if is_interrupted { 130 } else { u8::from(has_failed) })
+}
+
+async fn drill(site: &mut Site, plan: &Plan) {
+    site.launch(plan).await;
+    let site = &*site;
+    let loads = load::Loads::start(site).await;
+    let checks = checks::Checks::start(site);
+    let (nemesis, end) = (Nemesis::new(site), site.timeline.now() + plan.length());
+    site.timeline.say(format!("the load runs; the logs are in {}", site.cluster.dir().display()));
+    let sleep_until = |time: Duration| sleep(time.saturating_sub(site.timeline.now()));
+    let rounds = async {
+        for round in Schedule::new(plan.seed, plan.nodes, &plan.kinds) {
+            let due = nemesis.due(&round);
+            if due > end && !site.is_upgrading() {
+                break;
+            }
+            sleep_until(due).await;
+            nemesis.play(&round, checks.during(site)).await;
+            if !checks.after(site).await {
+                return;
+            }
+            loads.after(site).await;
+        }
+        sleep_until(end).await;
+    };
+    tokio::select! {
+        () = rounds => {}
+        _ = checks.watch(site) => {}
+        () = nemesis.tend() => {}
+    }
+    loads.finish(site).await;
+    checks.finish(site, &loads).await;
+}
+
+/// Ends the cluster, and writes the report. Returns whether the drill has failed.
+fn conclude(mut site: Site, plan: &Plan) -> bool {
+    site.cluster.kill9_all();
+    let (record, dir) = (site.timeline.record(), site.cluster.dir().to_owned());
+    let page = dir.with_file_name(format!("drill-{}.html", plan.seed));
+    report::write(&record, plan.nodes, &plan.command(), &plan.left_out, &page).expect("the report");
+    println!("Report: {}", page.display());
+    let has_failed = !record.violations.is_empty();
+    if has_failed {
+        site.cluster.keep();
+        for name in site.cluster.names().iter().filter(|_| plan.has_disks) {
+            cli::blocking(cli::command("cp").arg("-a").args([&site.cluster.server(name).data, &dir]));
+        }
+        println!("Logs and data: {}", dir.display());
+        println!("Repeat: QUORATE_BIN={} {}", program().display(), plan.command());
+    }
+    println!("{} faults, {} violations", record.spans.len(), record.violations.len());
+    has_failed
+}

@@ -1,0 +1,237 @@
+//! Injects and heals the faults of a round, and records which machines they make unhealthy.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_harness::dns::{Answers, Dns};
+use quorate_harness::net::Congestion;
+use quorate_harness::{Cluster, POLL, Signal, process};
+use tokio::time::sleep;
+
+use crate::operator::Operator;
+use crate::schedule::{Fault, Kind, Round, Severity};
+use crate::site::Site;
+use crate::timeline::{OPEN, Span, Trouble};
+
+/// The manager has then acted on a dead voter, and each server has looked up all names.
+const HOUSEKEEPING: Duration = Duration::from_secs(11);
+/// The book's minimum between the two steps of a rotation.
+const ROTATION: Duration = Duration::from_secs(120);
+
+pub(crate) struct Nemesis<'a> {
+    site: &'a Site,
+    cluster: &'a Cluster,
+    operator: Operator<'a>,
+    /// The free bytes at which each full disk is kept.
+    full: RefCell<BTreeMap<String, u64>>,
+    congested: RefCell<Vec<Congestion>>,
+    is_passive: Cell<bool>,
+    /// When the rotation that has begun can be finished.
+    rotation: Cell<Option<Duration>>,
+}
+
+impl<'a> Nemesis<'a> {
+    pub(crate) fn new(site: &'a Site) -> Self {
+        let (full, congested, is_passive, rotation) = Default::default();
+        Self {
+            site,
+            cluster: &site.cluster,
+            operator: Operator::new(site),
+            full,
+            congested,
+            is_passive,
+            rotation,
+        }
+    }
+
+    /// Keeps full disks full, and nodes running. Never returns.
+    pub(crate) async fn tend(&self) {
+        loop {
+            self.full.borrow().iter().for_each(|(name, left)| self.cluster.disk(name).leave(*left));
+            self.operator.restart_exited(|name| self.full.borrow().contains_key(name)).await;
+            sleep(POLL).await;
+        }
+    }
+
+    /// The earliest time at which `round` can begin.
+    pub(crate) fn due(&self, round: &Round) -> Duration {
+        let rotates = round.faults.iter().any(|fault| fault.kind == Kind::RotateCa);
+        self.rotation
+            .get()
+            .filter(|_| rotates)
+            .unwrap_or_default()
+            .max(self.site.timeline.now() + round.quiet)
+    }
+
+    /// Holds the round's faults at least until `check` returns, and then heals them.
+    pub(crate) async fn play(&self, round: &Round, check: impl Future<Output = ()>) {
+        let (timeline, names) = (&self.site.timeline, self.cluster.names());
+        let status = self
+            .cluster
+            .server("S1")
+            .until_status("there is a primary", |status| status.primary.is_some())
+            .await;
+        let primary = names.iter().position(|name| status.primary.as_ref() == Some(name)).expect("a node");
+        let mut spans = Vec::new();
+        for &Fault { kind, severity, ref targets } in &round.faults {
+            let machines = Vec::from_iter(targets.iter().map(|n| names[(primary + n) % names.len()].clone()));
+            let span = Span { kind, severity, machines, begin: timeline.now(), end: OPEN };
+            timeline.say(format!("{span}{} (primary: {})", self.form(&span), names[primary]));
+            timeline.record().spans.push(span.clone());
+            self.inject(&span).await;
+            spans.push(span);
+        }
+        tokio::join!(check, sleep(round.hold));
+        // Machines return while the other fault still holds, but a join needs a working cluster.
+        spans.sort_by_key(|span| span.kind != Kind::Wipe);
+        while let Some(span) = spans.pop() {
+            self.heal(&span).await;
+            timeline.healed(span.kind);
+            if !spans.is_empty() {
+                sleep(round.quiet).await;
+            }
+        }
+    }
+
+    fn form(&self, span: &Span) -> &'static str {
+        match span.kind {
+            Kind::RotateCa if self.rotation.get().is_some() => " --finish",
+            Kind::Mode if self.is_passive.get() => " active",
+            Kind::Mode => " passive",
+            Kind::DnsLate => span.severity.of([", new address", ", new address", ", swapped addresses"]),
+            Kind::Partition => span.severity.of([", one link", ", one direction", ", both directions"]),
+            Kind::SlowLink => span.severity.of([", 12 Mbit/s", ", 6 Mbit/s", ", 2 Mbit/s"]),
+            Kind::FullDisk => span.severity.of([", below the reserve", ", 512 KiB left", ", no space"]),
+            Kind::SlowDisk => span.severity.of([", 60 ms", ", 400 ms", ", hung"]),
+            Kind::Kill => span.severity.of([", only the server", "", ""]),
+            _ => "",
+        }
+    }
+
+    async fn inject(&self, span: &Span) {
+        let (Self { site, cluster, operator, .. }, &Span { kind, severity, ref machines, .. }) = (self, span);
+        let fail = |trouble, action: &dyn Fn(&str)| {
+            machines.iter().for_each(|name| site.timeline.failed(kind, name, trouble));
+            machines.iter().for_each(|name| action(name));
+        };
+        match kind {
+            Kind::Upgrade => operator.upgrade(machines).await,
+            Kind::RotateCa => {
+                site.must(&format!("cluster ca rotate{}", self.form(span))).await;
+                if self.rotation.take().is_none() {
+                    self.rotation.set(Some(site.timeline.now() + ROTATION));
+                    site.distribute_ca();
+                }
+            }
+            Kind::Mode => {
+                site.must(&format!("cluster set mode{}", self.form(span))).await;
+                self.is_passive.update(|is_passive| !is_passive);
+            }
+            Kind::DnsSlow => self.dns().answer(Answers::Slowly),
+            Kind::DnsDown => self.dns().answer(Answers::Never),
+            Kind::DnsLate => {
+                let number = |name: &str| cluster.net().number(cluster.machine(name));
+                let both = machines.iter().fold(0, |bits, name| bits ^ number(name));
+                // XOR toggles between two ranges of addresses, or between those of two machines.
+                let change = severity.of([64, 64, both]);
+                fail(Trouble::Degraded, &|name| {
+                    cluster.net().readdress(cluster.machine(name), number(name) ^ change)
+                });
+            }
+            Kind::Partition => {
+                let trouble = severity.of([Trouble::Degraded, Trouble::CutOff, Trouble::CutOff]);
+                fail(trouble, &|name| self.partition(span, name, true));
+            }
+            Kind::SlowLink => {
+                let congest =
+                    |name: &str| cluster.net().congest(cluster.machine(name), severity.of([12, 6, 2]));
+                fail(Trouble::Degraded, &|name| self.congested.borrow_mut().push(congest(name)));
+            }
+            Kind::FullDisk => {
+                // With 512 KiB, a large write fails, and a small one after it succeeds.
+                let left = severity.of([100 << 20, 512 << 10, 0]);
+                self.burst().await;
+                fail(Trouble::DiskFull, &|name| cluster.disk(name).leave(left));
+                self.full.replace(machines.iter().map(|name| (name.clone(), left)).collect());
+                sleep(HOUSEKEEPING).await;
+            }
+            Kind::SlowDisk => {
+                let delay = Duration::from_millis(severity.of([60, 400, 3_600_000]));
+                fail(Trouble::Degraded, &|name| cluster.delay_syncs(name, delay));
+            }
+            Kind::Kill if severity == Severity::Mild => fail(Trouble::Degraded, &|name| {
+                // A full disk may have stopped it already.
+                for pid in cluster.server(name).server_pids() {
+                    process::kill(Signal::KILL, pid);
+                }
+            }),
+            Kind::Kill => fail(Trouble::Down, &|name| cluster.kill9(operator.keep_down(name))),
+            Kind::Wipe => fail(Trouble::Down, &|name| cluster.wipe(operator.keep_down(name))),
+            Kind::Pause => fail(Trouble::Down, &|name| cluster.pause(operator.keep_down(name))),
+            Kind::PowerCut => {
+                fail(Trouble::Down, &|_| ());
+                cluster.power_off(&Vec::from_iter(machines.iter().map(|name| operator.keep_down(name))));
+            }
+            Kind::Reboot => {
+                join_all(machines.iter().map(|name| operator.stop(kind, name))).await;
+                machines.iter().for_each(|name| cluster.plug(name, false));
+            }
+            Kind::StaggeredShutdown => {
+                let minority = machines.len() / 2;
+                for (n, name) in machines.iter().enumerate() {
+                    operator.stop(kind, name).await;
+                    sleep(if n < minority { HOUSEKEEPING } else { Duration::from_secs(1) }).await;
+                }
+                machines[..=minority].iter().for_each(|name| operator.start(kind, name));
+            }
+        }
+    }
+
+    async fn heal(&self, span: &Span) {
+        let (Self { cluster, operator, .. }, &Span { kind, ref machines, .. }) = (self, span);
+        for name in machines {
+            match kind {
+                Kind::DnsLate => self.dns().set(name, &cluster.net().host(cluster.machine(name))),
+                Kind::Partition => self.partition(span, name, false),
+                Kind::SlowLink => self.congested.borrow_mut().clear(),
+                Kind::SlowDisk => cluster.delay_syncs(name, Duration::ZERO),
+                Kind::FullDisk => {
+                    self.full.borrow_mut().remove(name);
+                    cluster.disk(name).empty();
+                }
+                Kind::Wipe => operator.rejoin(name).await,
+                _ => operator.start(kind, name),
+            }
+        }
+        match kind {
+            Kind::DnsSlow | Kind::DnsDown => self.dns().answer(Answers::Promptly),
+            Kind::DnsLate => sleep(HOUSEKEEPING).await,
+            _ => {}
+        }
+    }
+
+    /// Writes large values, so that the next flush needs new blocks. The other fault may prevent that.
+    async fn burst(&self) {
+        let (client, text) = (
+            self.site.client().timeout(Duration::from_secs(3)).build().expect("a client"),
+            "x".repeat(250_000),
+        );
+        join_all((0..8).map(async |n| client.register(format!("burst/{n}")).set(&text).await)).await;
+    }
+
+    fn dns(&self) -> &Dns {
+        self.site.dns.as_ref().expect("a name server")
+    }
+
+    fn partition(&self, span: &Span, name: &str, cut: bool) {
+        let others = self.cluster.names().into_iter().filter(|other| !span.machines.contains(other));
+        for other in others.take(span.severity.of([1, usize::MAX, usize::MAX])) {
+            self.cluster.mute(&other, name, cut);
+            if span.severity != Severity::Medium {
+                self.cluster.mute(name, &other, cut);
+            }
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! What systemd and an operator do to nodes, as the book describes it.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_api::status::{OwnStatus, Role};
+use quorate_harness::{ensure, program, until};
+
+use crate::schedule::Kind;
+use crate::site::Site;
+use crate::timeline::Trouble;
+
+/// `RestartSec` of the systemd unit.
+const RESTART: Duration = Duration::from_secs(2);
+
+pub(crate) struct Operator<'a> {
+    site: &'a Site,
+    /// The nodes that must not be restarted.
+    stopped: RefCell<BTreeSet<String>>,
+}
+
+impl<'a> Operator<'a> {
+    pub(crate) fn new(site: &'a Site) -> Self {
+        Self { site, stopped: RefCell::default() }
+    }
+
+    pub(crate) async fn restart_exited(&self, may_exit: impl Fn(&str) -> bool) {
+        let Site { timeline, cluster, .. } = self.site;
+        let should_run = |name: &String| !self.stopped.borrow().contains(name);
+        for name in cluster.names().into_iter().filter(should_run) {
+            let Some(status) = cluster.server(&name).ended() else { continue };
+            // After code 2, the unit would wait for a person.
+            if !may_exit(&name) || status.code() == Some(2) {
+                timeline.violation("node exited", format!("{name} ended with {status}"));
+            }
+            cluster.kill9(&name);
+            tokio::time::sleep(RESTART).await;
+            if should_run(&name) && !cluster.server(&name).runs() {
+                cluster.start_server(&name);
+            }
+        }
+    }
+
+    pub(crate) fn keep_down<'n>(&self, name: &'n str) -> &'n str {
+        self.stopped.borrow_mut().insert(name.to_owned());
+        name
+    }
+
+    pub(crate) async fn stop(&self, kind: Kind, name: &str) {
+        let Site { timeline, cluster, .. } = self.site;
+        let is_healthy = self.site.healthy().iter().any(|other| other == name);
+        timeline.failed(kind, self.keep_down(name), Trouble::Down);
+        if cluster.server(name).runs() {
+            let status = cluster.terminate(name).await;
+            if is_healthy && !status.success() && !self.site.is_upgrading() {
+                timeline.violation("unclean stop", format!("{name} ended with {status}"));
+            }
+        }
+        cluster.kill9(name);
+    }
+
+    /// Starts or resumes the node.
+    pub(crate) fn start(&self, kind: Kind, name: &str) {
+        self.stopped.borrow_mut().remove(name);
+        if self.site.cluster.server(name).runs() {
+            self.site.cluster.resume(name)
+        } else {
+            self.site.cluster.power_on(name)
+        }
+        self.site.timeline.recovered(kind, name);
+    }
+
+    pub(crate) async fn upgrade(&self, machines: &[String]) {
+        for name in machines {
+            self.site.install(name, &program());
+            self.site.cluster.server(name).soon(&format!("cluster safe-to-stop {name}")).await;
+            self.stop(Kind::Upgrade, name).await;
+            self.start(Kind::Upgrade, name);
+            self.until_votes(name).await;
+        }
+        self.site.finalize().await;
+    }
+
+    pub(crate) async fn rejoin(&self, name: &str) {
+        self.site.cluster.join(name, &self.site.healthy()[0]).await;
+        self.until_votes(name).await;
+        self.start(Kind::Wipe, name);
+    }
+
+    /// Asks the server itself, because a wiped machine's old replica keeps its vote for a while.
+    async fn until_votes(&self, name: &str) {
+        let (http, url) = (self.site.http(), format!("{}/v1/status", self.site.cluster.url(name)));
+        until(&format!("{name} votes again"), async || {
+            let server = http.typed::<OwnStatus>(&url).await?.server;
+            ensure(
+                matches!(server.role, Some(Role::Primary | Role::Backup)) && server.ready == Some(true),
+                server,
+            )
+        })
+        .await;
+    }
+}

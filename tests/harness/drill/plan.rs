@@ -1,0 +1,118 @@
+//! The command line, and how much of it this machine can do.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use clap::{Parser, ValueEnum as _};
+use quorate_harness::disk::Disk;
+use quorate_harness::net;
+use quorate_harness::story::usage;
+
+use crate::schedule::{Kind, Schedule};
+
+const RELEASE: &str = "QUORATE_OLD_BIN";
+const NOTES: &str = "\
+Environment:
+  QUORATE_BIN      The binary under test [default: a release build of this tree]
+  QUORATE_OLD_BIN  The binary from which the upgrade starts [default: a build of the last release]
+  TMPDIR           The directory for the disk images, of up to 2 GiB for each node
+
+Exit codes: 0 no violation, 1 violations, 2 wrong arguments, 130 interrupted.";
+
+/// Runs secured nodes under a mixed load, injects random faults, and checks the guarantees. Without
+/// root, it runs on loopback, and leaves out the faults that need namespaces or disks.
+#[derive(Parser)]
+#[command(bin_name = "scripts/drill.sh", after_help = NOTES)]
+pub(crate) struct Plan {
+    /// Begin new faults for this long
+    #[arg(long, default_value = "10", value_parser = minutes)]
+    minutes: f64,
+    /// The seed of the schedule [default: random]
+    #[arg(long, value_name = "N", default_value_t = rand::random::<u32>().into(), hide_default_value = true)]
+    pub(crate) seed: u64,
+    /// Number of machines
+    #[arg(long, default_value = "3", value_parser = PossibleValuesParser::new(["3", "5"]).try_map(|n| n.parse::<usize>()))]
+    pub(crate) nodes: usize,
+    /// Draw only these faults
+    #[arg(long = "only", value_name = "FAULT,…", value_delimiter = ',')]
+    pub(crate) kinds: Vec<Kind>,
+    /// Print the first 20 rounds that root would get, and exit. Machine 0 is the primary
+    #[arg(long)]
+    list: bool,
+    #[arg(skip)]
+    pub(crate) has_network: bool,
+    #[arg(skip)]
+    pub(crate) has_disks: bool,
+    #[arg(skip)]
+    pub(crate) left_out: Vec<String>,
+    /// The program from which the upgrade starts.
+    #[arg(skip)]
+    pub(crate) release: Option<PathBuf>,
+}
+
+fn minutes(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|minutes| (0.01..=10_000.0).contains(minutes)).ok_or("expected 0.01 to 10000")
+}
+
+fn list(kinds: &[Kind]) -> String {
+    Vec::from_iter(kinds.iter().map(Kind::to_string)).join(",")
+}
+
+impl Plan {
+    /// As root, this returns in new namespaces.
+    pub(crate) fn from_arguments() -> Self {
+        let mut plan = Self::parse();
+        let is_wanted = |kind: &Kind| plan.kinds.is_empty() || plan.kinds.contains(kind);
+        plan.kinds = Kind::value_variants().iter().copied().filter(is_wanted).collect();
+        if plan.list {
+            for round in Schedule::new(plan.seed, plan.nodes, &plan.kinds).take(20) {
+                let faults =
+                    round.faults.iter().map(|it| format!("{} {:?} {:?}", it.kind, it.severity, it.targets));
+                println!("{}", Vec::from_iter(faults).join(" + "));
+            }
+            std::process::exit(0);
+        }
+        let network = net::available().inspect(|()| net::isolate());
+        let disks = network.clone().and_then(|()| Disk::try_new(8 << 20));
+        plan.has_network =
+            plan.require("network namespaces and host names", network, Kind::needs_network).is_some();
+        plan.has_disks = plan.require("a disk for each node", disks, Kind::needs_disks).is_some();
+        if plan.kinds.contains(&Kind::Upgrade) {
+            let path = std::env::var_os(RELEASE)
+                .filter(|path| !path.is_empty())
+                .ok_or(format!("{RELEASE} is not set"));
+            let path = plan.require("the last release", path, |kind| kind == Kind::Upgrade);
+            plan.release = path.map(|path| {
+                std::fs::canonicalize(path).unwrap_or_else(|error| usage(format!("{RELEASE}: {error}")))
+            });
+        }
+        plan.left_out.iter().for_each(|part| println!("Left out: {part}"));
+        if plan.kinds.is_empty() {
+            usage("none of the faults in --only can run here");
+        }
+        plan
+    }
+
+    /// Leaves out the kinds that need a `part` that is missing.
+    fn require<T>(&mut self, part: &str, found: Result<T, String>, needs: fn(Kind) -> bool) -> Option<T> {
+        if let Err(why) = &found {
+            let faults: String =
+                self.kinds.extract_if(.., |kind| needs(*kind)).map(|kind| format!(", {kind}")).collect();
+            self.left_out.push(format!("{part}{faults} ({why})"));
+        }
+        found.ok()
+    }
+
+    pub(crate) fn length(&self) -> Duration {
+        Duration::from_secs_f64(self.minutes * 60.0)
+    }
+
+    /// The command that repeats the schedule, also on a machine that could run more faults.
+    pub(crate) fn command(&self) -> String {
+        let Self { minutes, seed, nodes, kinds, .. } = self;
+        let only =
+            if kinds == Kind::value_variants() { String::new() } else { format!(" --only {}", list(kinds)) };
+        format!("scripts/drill.sh --minutes {minutes} --seed {seed} --nodes {nodes}{only}")
+    }
+}

@@ -1,0 +1,182 @@
+//! The faults of a drill, as a pure function of its seed and its flags.
+//!
+//! Kinds are dealt like a shuffled deck, so that a short run meets many. A round has at most one
+//! wipe, which strikes a minority. Each round begins with a settled cluster, so a majority is never
+//! wiped.
+
+use std::fmt::{self, Display};
+use std::time::Duration;
+
+use clap::ValueEnum;
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
+use rand::{RngExt as _, SeedableRng as _};
+
+/// Two faults strike in this order: commands need a whole cluster, and a failover should meet the
+/// other fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(crate) enum Kind {
+    /// Start with the last release, upgrade one node at a time, and finalize
+    Upgrade,
+    /// Begin a rotation of the CA, or finish it
+    RotateCa,
+    /// Change between active and passive mode
+    Mode,
+    /// Each look-up takes 5 s
+    DnsSlow,
+    /// The name server does not answer
+    DnsDown,
+    /// Machines get new addresses or swap them, and DNS follows later
+    DnsLate,
+    /// Cut one link, or cut a minority off in one direction or both
+    Partition,
+    /// Congest links, so that a round trip takes about 60 to 400 ms
+    SlowLink,
+    /// Fill disks until 100 MiB, 512 KiB or nothing is left
+    FullDisk,
+    /// Syncs take 60 ms or 400 ms longer, or hang
+    SlowDisk,
+    /// SIGKILL for servers, or for their nodes too
+    Kill,
+    /// SIGSTOP for nodes and their servers
+    Pause,
+    /// Stop nodes with SIGTERM, and take their machines off the network
+    Reboot,
+    /// Machines vanish from the network, and lose what they have not synced
+    PowerCut,
+    /// Stop all nodes one by one, and start the majority that stopped first
+    StaggeredShutdown,
+    /// Delete the data of a minority, which then joins again
+    Wipe,
+}
+
+impl Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.to_possible_value().expect("no kind is hidden").get_name())
+    }
+}
+
+impl Kind {
+    pub(crate) fn needs_network(self) -> bool {
+        (Self::DnsSlow..=Self::SlowLink).contains(&self)
+    }
+
+    pub(crate) fn needs_disks(self) -> bool {
+        matches!(self, Self::FullDisk | Self::PowerCut)
+    }
+
+    fn stops_servers(self) -> bool {
+        self >= Self::Kill
+    }
+
+    /// Whether both can hold at once, and be healed one after the other.
+    fn goes_with(self, other: Self) -> bool {
+        match (self.min(other), self.max(other)) {
+            (Self::DnsSlow | Self::DnsDown, Self::DnsDown | Self::DnsLate)
+            | (Self::DnsLate, Self::Partition) => false,
+            (first, Self::StaggeredShutdown) => !first.stops_servers(),
+            (first, second) => first != second && first != Self::StaggeredShutdown,
+        }
+    }
+}
+
+/// Selects one of the forms of a [`Kind`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Severity {
+    Mild,
+    Medium,
+    Harsh,
+}
+
+impl Severity {
+    pub(crate) fn of<T: Copy>(self, forms: [T; 3]) -> T {
+        forms[self as usize]
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Fault {
+    pub(crate) kind: Kind,
+    pub(crate) severity: Severity,
+    /// Machines, counted from the one that is the primary when the round begins.
+    pub(crate) targets: Vec<usize>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Round {
+    /// The time without a fault before this round.
+    pub(crate) quiet: Duration,
+    pub(crate) faults: Vec<Fault>,
+    /// The faults last at least this long.
+    pub(crate) hold: Duration,
+}
+
+pub(crate) struct Schedule {
+    random: StdRng,
+    nodes: usize,
+    kinds: Vec<Kind>,
+    deck: Vec<Kind>,
+}
+
+impl Schedule {
+    pub(crate) fn new(seed: u64, nodes: usize, kinds: &[Kind]) -> Self {
+        // A cluster can be upgraded only once.
+        let (deck, kinds) = kinds.iter().partition(|kind| **kind == Kind::Upgrade);
+        Self { random: StdRng::seed_from_u64(seed), nodes, kinds, deck }
+    }
+
+    /// Draws a fault that strikes the first few of `machines`.
+    fn fault(&mut self, kind: Kind, machines: &[usize], may_strike_all: bool) -> Fault {
+        let severity = [Severity::Mild, Severity::Medium, Severity::Harsh][self.random.random_range(0..3)];
+        let strikes_all = may_strike_all && self.random.random_bool(0.4);
+        let count = match kind {
+            Kind::Upgrade | Kind::StaggeredShutdown => self.nodes,
+            Kind::RotateCa | Kind::Mode | Kind::DnsSlow | Kind::DnsDown => 0,
+            Kind::DnsLate if severity == Severity::Harsh => 2,
+            Kind::FullDisk | Kind::SlowDisk | Kind::Kill | Kind::Reboot | Kind::PowerCut if strikes_all => {
+                self.nodes
+            }
+            _ => self.random.random_range(1..=self.nodes / 2),
+        };
+        Fault { kind, severity, targets: machines[..count].to_vec() }
+    }
+
+    fn partner(&mut self, first: Kind, needs_failover: bool) -> Option<Kind> {
+        if needs_failover {
+            let mut stops = vec![Kind::Kill, Kind::Pause, Kind::Reboot, Kind::PowerCut];
+            stops.retain(|kind| self.kinds.contains(kind));
+            return stops.choose(&mut self.random).copied();
+        }
+        self.deck.pop_if(|second| first.goes_with(*second) && self.random.random_bool(0.4))
+    }
+}
+
+impl Iterator for Schedule {
+    type Item = Round;
+
+    fn next(&mut self) -> Option<Round> {
+        if self.deck.is_empty() {
+            self.deck.clone_from(&self.kinds);
+            self.deck.shuffle(&mut self.random);
+        }
+        let first = self.deck.pop()?;
+        // Open connections need no DNS.
+        let needs_failover = matches!(first, Kind::DnsSlow | Kind::DnsDown);
+        let second = self.partner(first, needs_failover);
+        let mut machines = Vec::from_iter(0..self.nodes);
+        let keeps_primary_first = needs_failover || self.random.random_bool(0.4);
+        machines[usize::from(keeps_primary_first)..].shuffle(&mut self.random);
+
+        // A server can be stopped only once.
+        let both_stop = first.stops_servers() && second.is_some_and(Kind::stops_servers);
+        let mut faults = vec![self.fault(first, &machines, !both_stop)];
+        if both_stop || self.random.random_bool(0.5) {
+            machines.rotate_left(faults[0].targets.len());
+        }
+        faults.extend(second.map(|kind| self.fault(kind, &machines, !both_stop && !needs_failover)));
+        faults.sort_by_key(|fault| fault.kind);
+        let [quiet, hold] =
+            [2_000..5_000, 3_000..12_000].map(|ms| Duration::from_millis(self.random.random_range(ms)));
+        Some(Round { quiet, faults, hold })
+    }
+}

@@ -1,0 +1,111 @@
+//! The cluster of a drill: secured nodes with default settings and scheduled backups.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use quorate_client::ClientBuilder;
+use quorate_harness::cli::Run;
+use quorate_harness::dns::Dns;
+use quorate_harness::http::{Http, Keys};
+use quorate_harness::{Cluster, Setup, program, until};
+use tokio::sync::watch;
+
+use crate::plan::Plan;
+use crate::schedule::Kind;
+use crate::timeline::Timeline;
+
+/// Enough for the longest log, and for the free space below which the doctor warns.
+const DISK: u64 = 2 << 30;
+
+pub(crate) struct Site {
+    /// Its own clients keep the first CA. Use [`Site::http`] and [`Site::client`] instead.
+    pub(crate) cluster: Cluster,
+    pub(crate) dns: Option<Dns>,
+    pub(crate) timeline: Timeline,
+    /// All machines share this directory.
+    pub(crate) backups: PathBuf,
+    /// Fires when the file [`Site::ca`] has a new certificate.
+    pub(crate) ca_changed: watch::Sender<()>,
+    upgrading: AtomicBool,
+}
+
+impl Site {
+    pub(crate) async fn new(plan: &Plan) -> Self {
+        let cluster = Cluster::new(Setup { redis: true, ..Setup::nodes(plan.nodes) }).await;
+        let (backups, upgrading) = (cluster.dir().join("backups"), plan.release.is_some().into());
+        let (timeline, ca_changed) = (Timeline::start(), watch::Sender::new(()));
+        Self { cluster, dns: None, timeline, backups, ca_changed, upgrading }
+    }
+
+    pub(crate) async fn launch(&mut self, plan: &Plan) {
+        self.dns = plan.has_network.then(|| self.cluster.use_host_names());
+        if plan.has_disks {
+            self.cluster.use_disks(DISK);
+        }
+        if plan.kinds.contains(&Kind::SlowDisk) {
+            self.cluster.use_slow_syncs();
+        }
+        for name in self.cluster.names() {
+            self.cluster.server_mut(&name).program = self.cluster.dir().join(format!("quorate-{name}"));
+            self.install(&name, &plan.release.clone().unwrap_or_else(program));
+        }
+        self.cluster.launch().await;
+        self.cluster.settled().await;
+        self.must(&format!("backup schedule --every 15s --keep 3 --to {}", self.backups.display())).await;
+    }
+
+    /// The machine's next commands use `program`.
+    pub(crate) fn install(&self, name: &str, program: &Path) {
+        let link = self.cluster.dir().join("installing");
+        std::os::unix::fs::symlink(program, &link).expect("a link");
+        fs::rename(link, &self.cluster.server(name).program).expect("the machine's program");
+    }
+
+    /// Whether the cluster may still behave as the last release does.
+    pub(crate) fn is_upgrading(&self) -> bool {
+        self.upgrading.load(Ordering::Relaxed)
+    }
+
+    pub(crate) async fn finalize(&self) {
+        self.must("cluster upgrade finalize").await;
+        self.upgrading.store(false, Ordering::Relaxed);
+    }
+
+    /// The clients' copy of the CA's certificate.
+    pub(crate) fn ca(&self) -> PathBuf {
+        self.cluster.dir().join("ca.pem")
+    }
+
+    /// Gives the clients the certificate of a new CA.
+    pub(crate) fn distribute_ca(&self) {
+        let copy = self.ca().with_extension("new");
+        fs::copy(self.cluster.server("S1").data.join("ca.pem"), &copy).expect("the new certificate");
+        fs::rename(copy, self.ca()).expect("the clients' file");
+        self.ca_changed.send_replace(());
+    }
+
+    pub(crate) fn http(&self) -> Http {
+        Http::with_keys(&Keys::read(self.cluster.dir()))
+    }
+
+    pub(crate) fn client(&self) -> ClientBuilder {
+        self.cluster.client().ca_pem(Keys::read(self.cluster.dir()).ca)
+    }
+
+    pub(crate) fn healthy(&self) -> Vec<String> {
+        let unhealthy = self.timeline.record().unhealthy_at(self.timeline.now());
+        self.cluster.names().into_iter().filter(|name| !unhealthy.contains(name)).collect()
+    }
+
+    pub(crate) async fn admin(&self, name: &str, line: &str) -> Run {
+        self.cluster.admin(name, line).await
+    }
+
+    /// Repeats an administrator's command on the healthy machines until it succeeds.
+    pub(crate) async fn must(&self, line: &str) -> Run {
+        let mut machines = self.healthy().into_iter().cycle();
+        let attempt = async || self.admin(&machines.next().ok_or("no machine is healthy")?, line).await.ok();
+        until(&format!("`{line}` succeeds"), attempt).await
+    }
+}

@@ -1,0 +1,149 @@
+//! The record of a drill. Faults and loads write it, and checks and the report read it. All times
+//! count from the start of the drill.
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Display};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::schedule::{Kind, Severity};
+
+/// The end of a span or a failure that still lasts.
+pub(crate) const OPEN: Duration = Duration::MAX;
+
+/// A fault, from just before its injection until it is healed.
+#[derive(Debug, Clone)]
+pub(crate) struct Span {
+    pub(crate) kind: Kind,
+    pub(crate) severity: Severity,
+    /// Empty if the fault concerns the whole cluster.
+    pub(crate) machines: Vec<String>,
+    pub(crate) begin: Duration,
+    pub(crate) end: Duration,
+}
+
+impl Display for Span {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(format!("{} {}", self.kind, self.machines.join(" ")).trim_end())
+    }
+}
+
+/// Why a machine is not healthy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trouble {
+    /// It is off, paused or wiped.
+    Down,
+    /// It serves clients, but cannot talk to the healthy machines.
+    CutOff,
+    /// It has less than its reserve. Its server may have stopped.
+    DiskFull,
+    /// It is slow, restarts, or has lost some links. The cluster need not notice.
+    Degraded,
+}
+
+/// A time in which a machine was not healthy.
+#[derive(Debug, Clone)]
+pub(crate) struct Failure {
+    pub(crate) machine: String,
+    pub(crate) trouble: Trouble,
+    pub(crate) cause: Kind,
+    pub(crate) begin: Duration,
+    pub(crate) end: Duration,
+}
+
+/// One operation of a load.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Sample {
+    pub(crate) load: &'static str,
+    pub(crate) begin: Duration,
+    pub(crate) end: Duration,
+    pub(crate) ok: bool,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Violation {
+    pub(crate) at: Duration,
+    pub(crate) rule: &'static str,
+    pub(crate) detail: String,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Record {
+    pub(crate) spans: Vec<Span>,
+    pub(crate) failures: Vec<Failure>,
+    /// In the order of their ends.
+    pub(crate) samples: Vec<Sample>,
+    pub(crate) violations: Vec<Violation>,
+    /// The times in which the host did not run the drill.
+    pub(crate) stalls: Vec<Range<Duration>>,
+}
+
+impl Record {
+    pub(crate) fn failures_at(&self, at: Duration) -> impl Iterator<Item = &Failure> {
+        self.failures.iter().filter(move |failure| (failure.begin..failure.end).contains(&at))
+    }
+
+    pub(crate) fn unhealthy_at(&self, at: Duration) -> BTreeSet<String> {
+        self.failures_at(at).map(|failure| failure.machine.clone()).collect()
+    }
+}
+
+/// A shared handle to the record.
+#[derive(Debug, Clone)]
+pub(crate) struct Timeline {
+    start: Instant,
+    record: Arc<Mutex<Record>>,
+}
+
+impl Timeline {
+    pub(crate) fn start() -> Self {
+        Self { start: Instant::now(), record: Arc::default() }
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.start.elapsed()
+    }
+
+    /// Also works after a panic, for the report.
+    pub(crate) fn record(&self) -> MutexGuard<'_, Record> {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Prints a line with the drill's time, and the time in UTC as in the servers' logs.
+    pub(crate) fn say(&self, text: impl Display) {
+        let utc = humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string();
+        println!("{} {:6.1} s  {text}", &utc[11..19], self.now().as_secs_f64());
+    }
+
+    pub(crate) fn failed(&self, cause: Kind, machine: &str, trouble: Trouble) {
+        let (machine, begin) = (machine.to_owned(), self.now());
+        self.record().failures.push(Failure { machine, trouble, cause, begin, end: OPEN });
+    }
+
+    pub(crate) fn recovered(&self, cause: Kind, machine: &str) {
+        for failure in
+            self.record().failures.iter_mut().filter(|it| it.cause == cause && it.machine == machine)
+        {
+            failure.end = failure.end.min(self.now());
+        }
+    }
+
+    /// Ends the last span of this kind, and its failures.
+    pub(crate) fn healed(&self, kind: Kind) {
+        let (mut record, now) = (self.record(), self.now());
+        record.spans.iter_mut().rfind(|span| span.kind == kind).expect("a span").end = now;
+        record.failures.iter_mut().filter(|it| it.cause == kind).for_each(|it| it.end = it.end.min(now));
+        self.say(format_args!("  end of {kind}"));
+    }
+
+    /// Records an operation that ends now.
+    pub(crate) fn sample(&self, load: &'static str, begin: Duration, ok: bool) {
+        self.record().samples.push(Sample { load, begin, end: self.now(), ok });
+    }
+
+    pub(crate) fn violation(&self, rule: &'static str, detail: impl Display) {
+        self.say(format_args!("VIOLATION  {rule}: {detail}"));
+        self.record().violations.push(Violation { at: self.now(), rule, detail: detail.to_string() });
+    }
+}
