@@ -22,7 +22,7 @@ use crate::timeline::Timeline;
 
 /// Shorter than many faults, so that requests fail, and must say truly whether they were applied.
 const TIMEOUT: Duration = Duration::from_secs(3);
-const FIRST_ATTEMPT: Duration = Duration::from_millis(500);
+const BRIEF: Duration = Duration::from_millis(500);
 /// Further violations of a load go only to the log, because damaged data fails every round.
 const MAX_VIOLATIONS: usize = 3;
 
@@ -71,6 +71,7 @@ pub(super) struct Access {
     pub(super) urls: Vec<String>,
     pub(super) ca: PathBuf,
     pub(super) token: String,
+    first_attempt: Duration,
 }
 
 impl Access {
@@ -80,7 +81,7 @@ impl Access {
 
     fn client(&self) -> Client {
         let builder = Client::builder().servers(&self.urls).ca_pem(self.ca_pem()).token(&self.token);
-        builder.timeout(TIMEOUT).attempt_timeout(FIRST_ATTEMPT).build().expect("a client")
+        builder.timeout(TIMEOUT).attempt_timeout(self.first_attempt).build().expect("a client")
     }
 }
 
@@ -103,7 +104,7 @@ impl Actor {
         route: Route,
     ) -> Self {
         let mut create = vec![format!("token create {name} --allow counter:{PROBE}*=read")];
-        create.extend(services.iter().map(|service| format!("--allow {service}:{name}/*=write")));
+        create.extend(services.iter().map(|service| format!("--allow {service}:{name}*=write")));
         let token = site.must(&create.join(" ")).await.stdout.trim().to_owned();
         quorate_tls::write_private(&shared.dir.join(format!("{name}.token")), token.as_bytes())
             .expect("a file");
@@ -111,7 +112,9 @@ impl Actor {
             Route::Direct => (site.cluster.urls(), "ca.pem"),
             Route::Proxied => (vec![format!("https://{}", shared.proxy.address())], proxy::CA),
         };
-        let access = Access { urls, ca: shared.dir.join(ca), token };
+        // Each retry costs a TLS handshake. If all loads hurried, they could overload a small machine.
+        let first_attempt = if name == PROBE { BRIEF } else { TIMEOUT / 2 };
+        let access = Access { urls, ca: shared.dir.join(ca), token, first_attempt };
         let (client, ca_changed) = (access.client(), site.ca_changed.subscribe());
         Self { name, shared: Arc::clone(shared), access, client, round: 0, ca_changed }
     }
@@ -149,7 +152,7 @@ impl Actor {
 
     /// A name for this round alone, so that no late write of an earlier round disturbs it.
     pub(super) fn key(&self) -> String {
-        format!("{}/{}", self.name, self.round)
+        format!("{}-{}", self.name, self.round)
     }
 
     pub(super) fn any_server(&self) -> &Endpoint {
@@ -158,7 +161,7 @@ impl Actor {
 
     /// A client that asks only one server, which may be cut off or a replaced primary.
     pub(super) fn at_any_server(&self) -> Client {
-        self.client.node(&self.any_server().name).with_timeout(FIRST_ATTEMPT)
+        self.client.node(&self.any_server().name).with_timeout(BRIEF)
     }
 
     /// The command `quorate`, with the load's token.

@@ -47,11 +47,11 @@ pub(super) async fn probe(actor: &Actor) -> Verdict {
     Ok(())
 }
 
-/// Bursts of adds, which the client combines into batches.
-pub(super) async fn concurrent(actor: &Actor) -> Verdict {
+/// Bursts of adds. The client combines larger ones into batches.
+pub(super) async fn concurrent<const BURST: usize>(actor: &Actor) -> Verdict {
     let (counter, mut ledger) = (actor.client.counter(actor.key()), Ledger::default());
     while actor.goes_on() && ledger.acknowledged.len() < 200 {
-        let amounts = [(); 8].map(|()| rand::random_range(1..1_000_000));
+        let amounts = [(); BURST].map(|()| rand::random_range(1..1_000_000));
         let outcomes = try_join_all(amounts.map(|amount| actor.send(counter.add(amount)))).await?;
         amounts.into_iter().zip(outcomes).for_each(|(amount, outcome)| ledger.record(amount, &outcome));
         pause(500).await;

@@ -38,11 +38,11 @@ enum Route {
     Proxied,
 }
 
-/// The name of each load, the services in which its token may write below `NAME/`, and its round.
+/// The name of each load, the services in which its token may write `NAME*`, and its round.
 const LOADS: &[(&str, &[&str], Route, Round)] = &[
     (PROBE, &["counter"], Direct, |actor| Box::pin(adds::probe(actor))),
-    ("adds", &["counter"], Direct, |actor| Box::pin(adds::concurrent(actor))),
-    ("proxied-adds", &["counter"], Proxied, |actor| Box::pin(adds::concurrent(actor))),
+    ("adds", &["counter"], Direct, |actor| Box::pin(adds::concurrent::<8>(actor))),
+    ("proxied-adds", &["counter"], Proxied, |actor| Box::pin(adds::concurrent::<2>(actor))),
     ("python", &["counter"], Direct, |actor| Box::pin(adds::driven(actor))),
     ("python-asyncio", &["counter"], Proxied, |actor| Box::pin(adds::driven(actor))),
     ("typescript", &["counter"], Direct, |actor| Box::pin(adds::driven(actor))),
@@ -50,7 +50,7 @@ const LOADS: &[(&str, &[&str], Route, Round)] = &[
     ("forbidden", &["counter"], Direct, |actor| Box::pin(adds::forbidden(actor))),
     ("watch", &[], Direct, |actor| Box::pin(adds::watch(actor))),
     ("proxied-watch", &[], Proxied, |actor| Box::pin(adds::watch(actor))),
-    ("small-registers", &["register"], Direct, |actor| Box::pin(registers::race(actor, 16, 100))),
+    ("small-registers", &["register"], Direct, |actor| Box::pin(registers::race(actor, 16, 200))),
     ("large-registers", &["register"], Direct, |actor| Box::pin(registers::race(actor, 100_000, 1_500))),
     ("cold-registers", &["register"], Direct, |actor| Box::pin(registers::reread(actor))),
     ("expiry", &["counter"], Direct, |actor| Box::pin(keys::expire(actor))),

@@ -1,14 +1,13 @@
 //! Registers are linearizable, and keep every byte. A number stands for each text; 0 is none.
 
 use std::ops::Range;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use quorate_client::{Client, Error, ReadLevel, RegisterText, Reply};
 use quorate_harness::linearizable::{Action, Step, is_linearizable};
-use rand::SeedableRng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
-use rand::rngs::SmallRng;
 
 use super::Verdict;
 use super::actor::{Actor, pause};
@@ -19,7 +18,9 @@ const COLD_BYTES: usize = 32 << 10;
 
 /// The text is random, so that compression does not make it small.
 fn text(number: u64, bytes: usize) -> String {
-    format!("{number} {}", Alphanumeric.sample_string(&mut SmallRng::seed_from_u64(number), bytes))
+    static NOISE: LazyLock<String> = LazyLock::new(|| Alphanumeric.sample_string(&mut rand::rng(), 1 << 20));
+    let start = number as usize * bytes % (NOISE.len() - bytes);
+    format!("{number} {}", &NOISE[start..][..bytes])
 }
 
 fn number_of(read: &RegisterText, bytes: usize) -> Verdict<u64> {
