@@ -1,8 +1,8 @@
 //! Job workers in a program of your own. The program submits jobs that take almost no time, runs
 //! them, and prints how many jobs per second the cluster handed out.
 //!
-//! Start a cluster first (`quorate dev up`). The arguments are the number of jobs, the
-//! number of workers, and the pause in seconds between the last submission and the first claim:
+//! Start a cluster first (`quorate dev up`), or set `QUORATE_SERVERS`. The arguments are the number of
+//! jobs, the number of workers, and the pause in seconds between the last submission and the first claim:
 //!
 //! ```text
 //! cargo run --release --example workers -- 20000 16 6
@@ -21,7 +21,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut next = |default| numbers.next().unwrap_or(Ok(default));
     let (jobs, workers, pause) = (next(1_000)?, next(4)?, next(0)?);
 
-    let client = Client::builder().timeout(Duration::from_secs(30)).build()?;
+    let mut builder = Client::builder().timeout(Duration::from_secs(30));
+    if let Ok(servers) = std::env::var("QUORATE_SERVERS") {
+        builder = builder.servers(servers.split(','));
+    }
+    let client = builder.build()?;
     let queue = format!("example-{}", std::process::id());
     let job = |n: usize| NewJob { queue: queue.clone(), payload: n.to_string(), ..NewJob::default() };
     for chunk in (0..jobs).map(job).collect::<Vec<_>>().chunks(WINDOW) {

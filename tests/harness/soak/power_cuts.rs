@@ -1,0 +1,27 @@
+//! Repeats the test in `storage/tests/it/power_cut/`. Each batch that passes leaves a line in a file.
+
+use std::time::Duration;
+
+use quorate_harness::{cli, root};
+
+use crate::report::{Record, read};
+
+const BATCH: usize = 50;
+const TEST: &str = "test --workspace --test storage -- --ignored power_cut::root:: --nocapture";
+
+pub(crate) async fn run(cuts: u32) {
+    let mut record = Record::begin("power-cuts");
+    let file = record.file.with_file_name(format!("power-cuts-{}.log", record.commit));
+    for done in (read(&file).lines().count() * BATCH..cuts as usize).step_by(BATCH) {
+        println!("power cuts at commit {}: {done} of {cuts}", record.commit);
+        let mut cargo = cli::command("cargo");
+        cargo.current_dir(root()).args(TEST.split(' ')).env("QUORATE_CUTS", BATCH.to_string());
+        cargo.envs(std::env::var("QUORATE_SEED").map(|seed| ("QUORATE_SEED", seed)));
+        let run = cli::run_within(Duration::from_hours(2), cargo).await;
+        assert!(run.code == 0, "{}\nThe disk's files are in target/tmp/power-cut-failed.", run.text());
+        let result = run.stdout.lines().find(|line| line.starts_with("power cuts: ")).expect("a result");
+        std::fs::write(&file, read(&file) + result + "\n").expect("a writable file");
+    }
+    read(&file).lines().for_each(|batch| record.note(batch.to_owned()));
+    record.finish();
+}
