@@ -45,6 +45,7 @@ tests:
       # A test starts at the time 0. These are 10 and 15 days later.
       - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="a"}', values: 864000x60}
       - {series: 'quorate_http_certificate_expiry_timestamp_seconds{job="quorate", instance="a"}', values: 1296000x60}
+      - {series: 'quorate_unresolved_members{job="quorate", instance="a"}', values: 0x60}
       - {series: 'quorate_clock_ahead_seconds{job="quorate", instance="a"}', values: 0x60}
       - {series: 'quorate_log_lines_lost_total{job="quorate", instance="a"}', values: 7x60}
     promql_expr_test:
@@ -141,6 +142,7 @@ tests:
       - {series: 'quorate_backup_interval_seconds{job="quorate", instance="a"}', values: 3600x20}
       - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="a"}', values: 604800x20}
       - {series: 'quorate_http_certificate_expiry_timestamp_seconds{job="quorate", instance="a"}', values: 1209600x20}
+      - {series: 'quorate_unresolved_members{job="quorate", instance="a"}', values: 3x20}
       - {series: 'quorate_clock_ahead_seconds{job="quorate", instance="a"}', values: 90x20}
       - {series: 'quorate_log_lines_lost_total{job="quorate", instance="a"}', values: 0x15 1x4}
     promql_expr_test:
@@ -164,6 +166,7 @@ tests:
           - {labels: '{alertname="QuorateBackupTooOld"}', value: 1}
           - {labels: '{alertname="QuorateCertificateNotRenewed"}', value: 1}
           - {labels: '{alertname="QuorateHttpCertificateExpires"}', value: 1}
+          - {labels: '{alertname="QuorateDnsFails"}', value: 1}
           - {labels: '{alertname="QuorateClockAhead"}', value: 1}
           - {labels: '{alertname="QuorateLogLinesLost"}', value: 1}
     alert_rule_test:

@@ -245,6 +245,16 @@ groups:
           description: >-
             Replace the files of `--http-cert` and `--http-key`. The server needs no restart.
 
+      - alert: QuorateDnsFails
+        expr: max by (job) (quorate_unresolved_members) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: DNS look-ups fail or are slow in the cluster {{ $labels.job }}.
+          description: >-
+            The servers use the last good addresses, but new machines and clients need DNS. `quorate
+            doctor` names the hosts.
+
       - alert: QuorateClockAhead
         expr: quorate_clock_ahead_seconds > 0
         for: 5m

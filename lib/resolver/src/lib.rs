@@ -37,6 +37,8 @@ const LATER_WAIT: Duration = Duration::from_millis(50);
 const REUSE: Duration = Duration::from_secs(1);
 /// [`Resolver::refresh`] repeats a look-up after this time.
 const REFRESH: Duration = Duration::from_secs(10);
+/// A look-up that takes this long has probably asked a dead name server.
+const SLOW: Duration = Duration::from_secs(1);
 /// With more names, the resolver forgets the one that it has not looked up for the longest time.
 const MAX_NAMES: usize = 1024;
 
@@ -63,6 +65,8 @@ struct Entry {
     addresses: Vec<IpAddr>,
     /// Why the last look-up failed, if it did.
     error: Option<String>,
+    /// Whether the last look-up took at least [`SLOW`].
+    was_slow: bool,
     /// The start of the newest look-up.
     began: Option<Instant>,
     /// Exists while that look-up runs. Tasks wait until it is dropped.
@@ -84,7 +88,12 @@ impl Entry {
         !self.has_result() && self.remaining_wait().is_some()
     }
 
+    fn is_overdue(&self) -> bool {
+        self.running.is_some() && self.began.is_some_and(|began| began.elapsed() >= SLOW)
+    }
+
     fn finish(&mut self, name: &str, answer: io::Result<Vec<IpAddr>>) {
+        self.was_slow = self.is_overdue();
         self.running = None;
         match answer {
             Ok(addresses) if !addresses.is_empty() => (self.addresses, self.error) = (addresses, None),
@@ -173,10 +182,18 @@ impl Resolver {
         Err(io::Error::other(unresolved(&name, cause)))
     }
 
-    /// The error of the last look-up of `host`, even if an earlier one has left an address.
+    /// The error of the last look-up of `host`, even if an earlier one has left an address. A slow
+    /// look-up counts too, also before its end, because a dead name server causes an error only after 10 s.
     pub fn failure(&self, host: &str) -> Option<String> {
-        let name = name_of(host)?;
-        Some(unresolved(&name, self.entries().get(&name)?.error.as_ref()?))
+        let (name, entries) = (name_of(host)?, self.entries());
+        let entry = entries.get(&name)?;
+        match &entry.error {
+            Some(error) => Some(unresolved(&name, error)),
+            None if entry.was_slow || entry.is_overdue() => {
+                Some(format!("cannot resolve {name} within {SLOW:?}"))
+            }
+            None => None,
+        }
     }
 
     /// Whether connections to `host` still wait for its first look-up.

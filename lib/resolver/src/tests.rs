@@ -72,6 +72,23 @@ async fn retries_reuse_a_recent_result() {
 }
 
 #[tokio::test]
+async fn a_slow_look_up_is_a_failure_until_a_quick_one_follows() {
+    let dns = Scripted::new();
+    let begin_at = |time| {
+        dns.resolver.refresh("db1");
+        entry_of(&mut dns.resolver.entries(), "db1").began = Some(time);
+    };
+    begin_at(Instant::now() - REFRESH);
+    assert!(dns.resolver.failure("db1").is_some(), "it still runs");
+    dns.answer(Ok(vec![OLD])).await;
+    // A start in the future makes this one quick, also on a busy machine.
+    begin_at(Instant::now() + FIRST_WAIT);
+    assert!(dns.resolver.failure("db1").is_some());
+    dns.answer(Ok(vec![OLD])).await;
+    assert_eq!(dns.resolver.failure("db1"), None);
+}
+
+#[tokio::test]
 async fn stored_addresses_serve_until_a_name_server_answers() {
     let (dns, dir) = (Scripted::new(), tempfile::tempdir().unwrap());
     let load = |bytes: &[u8]| {

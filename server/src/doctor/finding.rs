@@ -97,8 +97,8 @@ pub(super) const NO_ELECTION: Kind = Kind {
 pub(super) const CACHED_ADDRESS: Kind = Kind {
     code: "dns",
     severity: Severity::Warning,
-    title: "DNS look-ups of {names} fail, so servers use the last good addresses",
-    cause: "The name server is down, or has lost a record. New machines and new clients need it.",
+    title: "DNS look-ups of {names} fail or are slow, so servers use the last good addresses",
+    cause: "A name server is down, or has lost a record. New machines and new clients need it.",
     fix: "Check the name server, /etc/resolv.conf, and the DNS records of {names}.",
 };
 
@@ -117,10 +117,23 @@ pub(super) const FULL_DISK: Kind = Kind {
             itself.",
 };
 
+/// The same, if the other voters that work are no majority.
+pub(super) const NO_ROOM_TO_WRITE: Kind = Kind {
+    title: "the disk is full on {names}, so all writes of new data fail",
+    cause: "A write needs a majority of the voters above their disk reserves, and too few are left.",
+    ..FULL_DISK
+};
+
 pub(super) const NO_ROOM_TO_CATCH_UP: Kind = Kind {
     title: "the server is behind on {names}, and its disk is nearly full",
     cause: "To catch up from a snapshot, a server needs room for twice the data, above its reserve.",
     ..FULL_DISK
+};
+
+/// The same, if the primary cannot commit without that server.
+pub(super) const NO_ROOM_TO_COMMIT: Kind = Kind {
+    title: "the majority needs {names}, whose disk is too full to catch up, so all writes fail",
+    ..NO_ROOM_TO_CATCH_UP
 };
 
 pub(super) const CLOCK_OFFSET: Kind = Kind {

@@ -54,10 +54,17 @@ impl Facts {
         // In cluster version 1, servers that differ only in the texts of refusals converge by themselves.
         let is_final = self.no_majority() && self.version.version >= FIRST_RELEASE;
         let hashes_differ = if is_final { finding::NO_MAJORITY } else { finding::HASHES_DIFFER };
+        let is_needed = |servers: &Observations<'_>| {
+            servers.keys().any(|name| self.votes(name))
+                && !self.is_majority(|name| self.answers(name) && !servers.contains_key(name))
+        };
+        let full_disk = if is_needed(&full) { finding::NO_ROOM_TO_WRITE } else { finding::FULL_DISK };
+        let no_room =
+            if is_needed(&stuck) { finding::NO_ROOM_TO_COMMIT } else { finding::NO_ROOM_TO_CATCH_UP };
 
         let mut findings = outage.findings();
-        findings.extend(self.with_commands(finding::FULL_DISK, &full, free_space));
-        findings.extend(self.with_commands(finding::NO_ROOM_TO_CATCH_UP, &stuck, free_space));
+        findings.extend(self.with_commands(full_disk, &full, free_space));
+        findings.extend(self.with_commands(no_room, &stuck, free_space));
         findings.extend(hashes_differ.given(self.hashes_differ()));
         findings.extend(self.dns(&outage));
         findings.extend(self.supervision(&outage));

@@ -203,6 +203,23 @@ fn a_primary_that_waits_for_faulty_voters_is_no_finding_and_no_fix_needs_a_commi
 }
 
 #[test]
+fn a_voter_without_room_stops_the_writes_only_if_the_majority_needs_it() {
+    let fill: fn(&mut Facts) = |facts| facts.cluster.servers[2].server.disk_low = Some(true);
+    let title = |kind: Kind| kind.about(&["S3"], [String::new()]).unwrap().title;
+    for (fault, spared, needed) in [
+        (fill, finding::FULL_DISK, finding::NO_ROOM_TO_WRITE),
+        (refuse_a_snapshot, finding::NO_ROOM_TO_CATCH_UP, finding::NO_ROOM_TO_COMMIT),
+    ] {
+        assert_eq!(among_nodes(fault).title, title(spared));
+        let found = all_among_nodes(|facts| {
+            fault(facts);
+            power_off(facts, 1);
+        });
+        assert_eq!(found[1].title, title(needed));
+    }
+}
+
+#[test]
 fn the_command_for_a_lack_of_inodes_shows_them() {
     let found = among_nodes(|facts| {
         let checkup = &mut facts.reports[2].checkup;
