@@ -29,7 +29,7 @@ prepare_extra() {
     install_tools
     # The fault cases import the built client.
     if has npm-packages; then npm run --silent --prefix sdk/typescript build; fi
-    build_tests "${ALL_TESTS[@]}" --example driver
+    build_tests "${ALL_TESTS[@]}" --example={driver,drill,scenario,soak,workers}
 }
 
 case $* in
@@ -58,7 +58,10 @@ case $* in
         run_checks
         queue_builds
         queue_clients
+        queue_scenarios
         queue_ignored_tests
+        run_checks
+        queue_drill
         ;;
     extra\ *)
         prepare_extra

@@ -27,7 +27,7 @@ const PURE: &[&str] = &["tokio", "sled", "openraft", "rand"];
 const FOLDERS: &str = "lib api service tls machine services testing client backup storage cluster server control src examples tests";
 
 /// The crates from the bottom up.
-const LAYERS: [Layer; 23] = [
+const LAYERS: [Layer; 24] = [
     Layer { name: "text", below: &[], without: PURE },
     Layer { name: "resolver", below: &["text"], without: &["sled", "openraft"] },
     Layer { name: "service", below: &[], without: PURE },
@@ -52,8 +52,9 @@ const LAYERS: [Layer; 23] = [
     // Only the feature `scripts` adds Lua.
     Layer { name: "server", below: &["backup", "ports", "services", "lua"], without: &["clap", "mlua"] },
     Layer { name: "program", below: &["agent", "server"], without: &[] },
-    // The simulator, a test stub and an example.
+    // The simulator, the harness, a test stub and an example.
     Layer { name: "sim", below: &["agent", "server"], without: &[] },
+    Layer { name: "harness", below: &["client"], without: &["openraft", "sled"] },
     Layer { name: "testkit", below: &[], without: &[] },
     Layer { name: "tickets", below: &["server"], without: &[] },
     Layer { name: "quorate", below: &["program"], without: &[] },

@@ -1,22 +1,21 @@
 //! A secured cluster, as its clients see it.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use quorate::client::{Client, ReadLevel};
 use quorate_api::authority::Step;
+use quorate_harness::cli::{self, Run, quorate, run, with_environment};
+use quorate_harness::http::{Keys, trusting};
+use quorate_harness::{Cluster, PATIENCE, Port, Server, Setup, Signal, until};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::cli::{Run, quorate, run, with_environment};
+use crate::support::bench;
 use crate::support::front::Front;
-use crate::support::http::{Keys, trusting};
-use crate::support::process::{Port, Server};
 use crate::support::watched::Watched;
-use crate::support::{Cluster, PATIENCE, Setup, bench};
 
 #[tokio::test]
 async fn a_secured_cluster_serves_clients_with_a_token_and_survives_a_loss() {
@@ -97,8 +96,7 @@ async fn commands_work(cluster: &Cluster) {
     std::fs::write(&ca, &keys.ca).expect("written");
     std::fs::write(&token, &keys.token).expect("written");
     let url = cluster.url("S1");
-    let run = quorate(["login", &url, "--token-file", &token]).await.expect(2);
-    assert!(run.stderr.contains("--yes"), "the authority is unknown: {run:?}");
+    quorate(["login", &url, "--token-file", &token]).await.expect(2).complains(&["--yes"]);
     let user = [("XDG_CONFIG_HOME", home.as_str())];
     with_environment(["login", &url, "--yes", "--token-file", &token], &user).await.expect(0);
     let run = with_environment(["client", "get", "--counter", "hits"], &user).await.expect(0);
@@ -185,14 +183,13 @@ async fn a_server_without_a_majority_writes_snapshots_but_does_not_show_its_log(
 async fn detectors_and_managers_of_a_secured_cluster_use_its_certificates() {
     let watched = Watched::start_secured().await;
     let first = watched.until_state(0, "alive").await;
-    watched.signal(0, "KILL");
-    watched
-        .until("the manager has the server launched again", async || {
-            let member = watched.member(0).await?;
-            let is_new = member["state"] == "alive" && member["incarnation"] != first["incarnation"];
-            if is_new { Ok(()) } else { Err(member.to_string()) }
-        })
-        .await;
+    watched.signal(0, Signal::KILL);
+    until("the manager has the server launched again", async || {
+        let member = watched.member(0).await?;
+        let is_new = member["state"] == "alive" && member["incarnation"] != first["incarnation"];
+        if is_new { Ok(()) } else { Err(member.to_string()) }
+    })
+    .await;
     let keys = Keys::read(&watched.servers[0].data);
     let stranger = trusting(&keys.ca).build().unwrap();
     let [ca, admin] =
@@ -216,7 +213,7 @@ async fn detectors_and_managers_of_a_secured_cluster_use_its_certificates() {
                 let status = request.bearer_auth(web.trim()).send().await.unwrap().status();
                 if status == 503 { Err(status.to_string()) } else { Ok(status) }
             };
-            assert_eq!(watched.until("a server checks the token", status).await, wanted, "{url}/{path}");
+            assert_eq!(until("a server checks the token", status).await, wanted, "{url}/{path}");
         }
     }
     let launch = stranger.post(format!("{}/v1/stop", watched.lfds[0].url())).send().await.unwrap();
@@ -232,7 +229,7 @@ async fn detectors_and_managers_of_a_secured_cluster_use_its_certificates() {
 
 /// Runs a program in `dir`. The words of `line` contain no spaces.
 async fn program(dir: &Path, line: &str) -> Run {
-    let mut command = Command::new("env");
+    let mut command = cli::command("env");
     command.args(line.split(' ')).current_dir(dir);
     run(command).await
 }

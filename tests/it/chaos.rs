@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use crate::support::adder::Adder;
-use crate::support::seed;
 use crate::support::watched::Watched;
+use quorate_harness::{Signal, ensure, seed, until};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
@@ -15,9 +14,9 @@ const ROUNDS: usize = 6;
 
 /// Pauses a server. Some pauses look like jitter, others like the death of the server.
 async fn stall(watched: &Watched, n: usize, random: &mut StdRng) {
-    watched.signal(n, "STOP");
+    watched.signal(n, Signal::STOP);
     tokio::time::sleep(Duration::from_millis(random.random_range(100..2_500))).await;
-    watched.signal(n, "CONT");
+    watched.signal(n, Signal::CONT);
 }
 
 /// Kills a server. Its LFD and the managers bring it back.
@@ -26,13 +25,9 @@ async fn kill(watched: &Watched, n: usize, wipe: bool) {
         // Otherwise the LFD would launch the server while its files are being deleted.
         assert_eq!(watched.post_lfd(n, "hold", json!({})).await.status, 200);
     }
-    watched.signal(n, "KILL");
+    watched.signal(n, Signal::KILL);
     if wipe {
-        watched
-            .until("the server has ended", async || {
-                if watched.pids(n).is_empty() { Ok(()) } else { Err("it runs".to_owned()) }
-            })
-            .await;
+        until("the server has ended", async || ensure(watched.pids(n).is_empty(), "it runs")).await;
         std::fs::remove_dir_all(&watched.servers[n].data).expect("its directory");
         watched.release(n).await;
     }
@@ -46,12 +41,12 @@ fn ids(cluster: &Value) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_failures_neither_stop_the_service_nor_lose_or_repeat_commands() {
     let mut random = StdRng::seed_from_u64(seed());
-    let mut watched = Watched::start_managed(3, &[]).await;
+    let watched = Watched::start_managed(3, &[]).await;
     watched.second_rm.start();
     let mut before = ids(&watched.until_voters(&THREE).await);
-    let adder = Adder::start(watched.servers.iter().map(|server| server.url()).collect());
+    let load = watched.load();
     for round in 0..ROUNDS {
-        let added = adder.added();
+        let added = load.count();
         let wiped = round % 3 == 2;
         // S1 cannot be wiped, because its flags contain no other server to join.
         let victim = random.random_range(usize::from(wiped)..THREE.len());
@@ -62,9 +57,9 @@ async fn random_failures_neither_stop_the_service_nor_lose_or_repeat_commands() 
         // The next kill may hit a repair in progress.
         tokio::time::sleep(Duration::from_millis(random.random_range(0..3_000))).await;
         let role = match random.random_range(0..3) {
-            0 => &mut watched.gfd,
-            1 => &mut watched.rm,
-            _ => &mut watched.second_rm,
+            0 => &watched.gfd,
+            1 => &watched.rm,
+            _ => &watched.second_rm,
         };
         role.kill9();
         role.start();
@@ -76,21 +71,16 @@ async fn random_failures_neither_stop_the_service_nor_lose_or_repeat_commands() 
             );
         }
         before.extend(after);
-        watched
-            .until("further adds are acknowledged", async || {
-                if adder.added() > added { Ok(()) } else { Err("none".to_owned()) }
-            })
-            .await;
+        until("further adds are acknowledged", async || ensure(load.count() > added, added)).await;
     }
-    adder.finish().await;
-    watched
-        .until("all servers have the same revision and state hash", async || {
-            let mut states = Vec::new();
-            for server in &watched.servers {
-                let status = watched.http.json(&format!("{}/v1/status", server.url())).await?;
-                states.push(json!([status["revision"], status["state_hash"]]));
-            }
-            if states.iter().all(|state| *state == states[0]) { Ok(()) } else { Err(format!("{states:?}")) }
-        })
-        .await;
+    load.verify_with(&watched.client()).await;
+    until("all servers have the same revision and state hash", async || {
+        let mut states = Vec::new();
+        for server in &watched.servers {
+            let status = watched.http.json(&format!("{}/v1/status", server.url())).await?;
+            states.push(json!([status["revision"], status["state_hash"]]));
+        }
+        if states.iter().all(|state| *state == states[0]) { Ok(()) } else { Err(format!("{states:?}")) }
+    })
+    .await;
 }

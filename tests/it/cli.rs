@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::support::cli::{Run, quorate, with_environment};
-use crate::support::process::Port;
-use crate::support::{BRIEF_TIMEOUT, Cluster, Setup, bench};
+use crate::support::{BRIEF_TIMEOUT, bench};
+use quorate_harness::cli::{self, Run, quorate, with_environment};
+use quorate_harness::{Cluster, Port, Setup};
 use serde_json::{Value, json};
 
 const DONE: i32 = 0;
@@ -34,11 +34,8 @@ async fn prints(cluster: &Cluster, words: &[&str], value: &str) {
 /// Checks that the command ends with `code`, prints nothing to stdout, and prints all `texts` to
 /// stderr.
 async fn fails(cluster: &Cluster, words: &[&str], code: i32, texts: &[&str]) {
-    let run = client(cluster, words).await.expect(code);
+    let run = client(cluster, words).await.expect(code).complains(texts);
     assert_eq!(run.stdout, "", "quorate client {}", words.join(" "));
-    for text in texts {
-        assert!(run.stderr.contains(text), "no {text:?} in {run:?}");
-    }
 }
 
 #[tokio::test]
@@ -301,7 +298,7 @@ async fn a_watch_prints_events_at_once_and_ends_with_its_reader() {
         "\"{0}\" client --servers {url} watch seen --from 0 | head -n 3",
         env!("CARGO_BIN_EXE_quorate")
     );
-    let mut command = std::process::Command::new("sh");
+    let mut command = cli::command("sh");
     command.args(["-c", &script]);
     // After the end of `head`, the watch ends when it prints the next line.
     let adding = async {
@@ -311,7 +308,7 @@ async fn a_watch_prints_events_at_once_and_ends_with_its_reader() {
         }
     };
     let run = tokio::select! {
-        run = crate::support::cli::run(command) => run,
+        run = cli::run(command) => run,
         () = adding => unreachable!("it never ends"),
     };
     let lines: Vec<&str> = run.stdout.lines().collect();
@@ -414,31 +411,11 @@ async fn help_version_and_completions_go_to_stdout() {
     for text in [env!("CARGO_PKG_VERSION"), "commit ", "disk format ", "peer protocol "] {
         assert!(version.contains(text), "no {text:?} in {version}");
     }
-    let commands: [&[&str]; 21] = [
-        &[],
-        &["server"],
-        &["client"],
-        &["client", "add"],
-        &["client", "minus"],
-        &["client", "get"],
-        &["client", "set"],
-        &["client", "cas"],
-        &["client", "delete"],
-        &["client", "register"],
-        &["client", "list"],
-        &["client", "watch"],
-        &["client", "console"],
-        &["client", "loop"],
-        &["bench"],
-        &["cluster"],
-        &["cluster", "init"],
-        &["cluster", "status"],
-        &["cluster", "promote"],
-        &["cluster", "snapshot"],
-        &["completions"],
-    ];
-    for words in commands {
-        let help = quorate([words, &["--help"]].concat()).await.expect(DONE);
+    let client = "add minus get set cas delete register list watch console loop".split(' ');
+    let cluster = "init status promote snapshot".split(' ').map(|command| vec!["cluster", command]);
+    let top = "server client bench cluster completions".split(' ').map(|command| vec![command]);
+    for words in client.map(|command| vec!["client", command]).chain(cluster).chain(top).chain([vec![]]) {
+        let help = quorate([&words[..], &["--help"]].concat()).await.expect(DONE);
         assert!(help.stdout.contains("Example"), "`quorate {} --help` has no example", words.join(" "));
         assert_eq!(help.stderr, "", "{words:?}");
     }

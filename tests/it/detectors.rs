@@ -2,8 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::cli::quorate;
 use crate::support::watched::Watched;
+use eventsource_stream::Eventsource as _;
+use futures_util::StreamExt as _;
+use quorate_harness::cli::quorate;
+use quorate_harness::{PATIENCE, Signal, ensure, until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
@@ -13,7 +16,7 @@ use tokio::time::timeout;
 async fn a_killed_server_is_reported_dead_and_launched_once_on_command() {
     let watched = Watched::start(3, &["--transcript"]).await;
     let before = watched.member(1).await.expect("S2");
-    watched.signal(1, "KILL");
+    watched.signal(1, Signal::KILL);
     let dead = watched.until_state(1, "dead").await;
     assert_eq!(dead["incarnation"], before["incarnation"]);
     assert!(watched.pids(1).is_empty(), "the server must stay down until a command");
@@ -28,17 +31,16 @@ async fn a_killed_server_is_reported_dead_and_launched_once_on_command() {
     assert_eq!(watched.pids(1).len(), 1);
     let lines = ["GFD: 0 members", "GFD: 3 members: S1, S2, S3", "GFD: 2 members: S1, S3"];
     watched.until_printed(&watched.gfd, &lines).await;
-    until_logged(&watched, |watched| watched.gfd.log(), "GFD sending heartbeat to LFD1").await;
+    watched.gfd.until_says("GFD sending heartbeat to LFD1").await;
     let life = ["0 members", "launching S2", "1 member: S2"];
     let story = [&life[..], &["S2 has died (signal: 9 (SIGKILL))"], &life].concat();
-    watched
-        .until("LFD2 has printed the death and the launches", async || {
-            let log = watched.lfds[1].log();
-            let mut printed = log.lines().filter_map(|line| Some(line.split_once("LFD2: ")?.1));
-            // A busy machine can add a death by silence.
-            if story.iter().all(|step| printed.any(|line| line == *step)) { Ok(()) } else { Err(log.clone()) }
-        })
-        .await;
+    until("LFD2 has printed the death and the launches", async || {
+        let log = watched.lfds[1].log();
+        let mut printed = log.lines().filter_map(|line| Some(line.split_once("LFD2: ")?.1));
+        // A busy machine can add a death by silence.
+        if story.iter().all(|step| printed.any(|line| line == *step)) { Ok(()) } else { Err(log.clone()) }
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -46,9 +48,9 @@ async fn a_server_that_hangs_is_reported_dead_until_it_answers_again() {
     let watched = Watched::start(2, &["--restart", "always"]).await;
     let before = watched.member(1).await.expect("S2");
     let pids = watched.pids(1);
-    watched.signal(1, "STOP");
+    watched.signal(1, Signal::STOP);
     watched.until_state(1, "dead").await;
-    watched.signal(1, "CONT");
+    watched.signal(1, Signal::CONT);
     let after = watched.until_state(1, "alive").await;
     assert_eq!(after["incarnation"], before["incarnation"], "the server was not launched again");
     assert_eq!(watched.pids(1), pids);
@@ -66,36 +68,20 @@ async fn a_server_survives_its_detector_and_is_adopted_by_the_next_one() {
     let pids = watched.pids(0);
     let since = before["since_ms"].clone();
     watched.lfds[0].kill9();
-    watched
-        .until("the GFD reports LFD1 as silent", async || {
-            let member = watched.member(0).await?;
-            if member["lfd_silent"] == true { Ok(()) } else { Err(member.to_string()) }
-        })
-        .await;
-    until_logged(&watched, |watched| watched.gfd.log(), "local fault detector unreachable").await;
+    watched.until_member(0, "without a detector", |member| member["lfd_silent"] == true).await;
+    watched.gfd.until_says("local fault detector unreachable").await;
     assert_eq!(watched.member(0).await.expect("S1")["since_ms"], since, "the server was alive all the time");
     watched.lfds[0].start();
-    watched
-        .until("the new detector has adopted the server", async || {
-            let log = watched.lfds[0].log();
-            log.contains("adopted running server").then_some(()).ok_or(log)
-        })
-        .await;
+    watched.lfds[0].until_says("adopted running server").await;
     assert_eq!(watched.pids(0), pids);
     // The detector also notices the end of a server that it did not launch itself.
-    watched.signal(0, "KILL");
-    watched
-        .until("the server is launched again", async || {
-            let member = watched.member(0).await?;
-            let again = member["state"] == "alive" && member["incarnation"] != before["incarnation"];
-            again.then_some(()).ok_or(member.to_string())
-        })
-        .await;
+    watched.signal(0, Signal::KILL);
+    watched.until_relaunched(0, &before).await;
 }
 
 #[tokio::test]
 async fn a_restarted_global_detector_rebuilds_its_view() {
-    let mut watched = Watched::start(2, &[]).await;
+    let watched = Watched::start(2, &[]).await;
     watched.gfd.kill9();
     let pids: Vec<_> = (0..2).map(|n| watched.pids(n)).collect();
     watched.gfd.start();
@@ -107,9 +93,9 @@ async fn a_restarted_global_detector_rebuilds_its_view() {
 
 #[tokio::test]
 async fn a_detector_that_is_stopped_shuts_its_server_down() {
-    let mut watched = Watched::start(2, &["--restart", "always"]).await;
+    let watched = Watched::start(2, &["--restart", "always"]).await;
     watched.until_ready(1).await;
-    assert_eq!(watched.lfds[1].terminate().code(), Some(0));
+    assert_eq!(watched.lfds[1].stop(Signal::TERM).await.code, 0);
     assert!(watched.pids(1).is_empty());
     let log = watched.lfds[1].log();
     assert!(log.contains("quorate_server::server: shutting down"), "{log}");
@@ -121,46 +107,45 @@ async fn a_detector_that_is_stopped_shuts_its_server_down() {
 async fn a_detector_that_only_adopts_never_starts_or_stops_its_server() {
     let mut watched = Watched::start(1, &[]).await;
     watched.until_ready(0).await;
-    watched.lfds[0].terminate();
+    watched.lfds[0].stop(Signal::TERM).await;
     watched.lfds[0].words.insert(1, "--adopt-only".to_owned());
     watched.lfds[0].start();
-    until_logged(&watched, |watched| watched.lfds[0].log(), "waiting for the server to be started").await;
+    watched.lfds[0].until_says("waiting for the server to be started").await;
     assert!(watched.pids(0).is_empty());
 
-    watched.servers[0].start("", &[]);
+    watched.servers[0].serve("", &[]);
     let first = until_adopted(&watched).await;
     watched.servers[0].kill9();
-    until_logged(&watched, |watched| watched.lfds[0].log(), "waiting for it to be started again").await;
+    watched.lfds[0].until_says("waiting for it to be started again").await;
     watched.until_state(0, "dead").await;
     assert_eq!(watched.launch(0, &json!(first)).await.json()["done"], "nothing to do");
 
-    watched.servers[0].start("", &[]);
+    watched.servers[0].serve("", &[]);
     assert!(until_adopted(&watched).await > first);
     watched.until_state(0, "alive").await;
     for request in ["launch", "stop", "hold"] {
         assert_eq!(watched.post_lfd(0, request, json!({})).await.status, 409, "{request}");
     }
-    assert_eq!(watched.lfds[0].terminate().code(), Some(0));
+    assert_eq!(watched.lfds[0].stop(Signal::TERM).await.code, 0);
     watched.until_ready(0).await;
     assert!(watched.servers[0].ended().is_none(), "the server outlasts its detector");
 }
 
 /// Waits until LFD1 reports the current process of S1 as alive. Returns its incarnation.
 async fn until_adopted(watched: &Watched) -> u64 {
-    watched
-        .until("the detector has adopted the server", async || {
-            let lfd = watched.lfd(0).await?;
-            let is_adopted = lfd["pid"] == watched.servers[0].pid() && lfd["server"]["state"] == "alive";
-            lfd["server"]["incarnation"].as_u64().filter(|_| is_adopted).ok_or(lfd.to_string())
-        })
-        .await
+    until("the detector has adopted the server", async || {
+        let lfd = watched.lfd(0).await?;
+        let is_adopted = lfd["pid"] == watched.servers[0].pid() && lfd["server"]["state"] == "alive";
+        lfd["server"]["incarnation"].as_u64().filter(|_| is_adopted).ok_or(lfd.to_string())
+    })
+    .await
 }
 
 #[tokio::test]
 async fn a_stopped_or_held_server_stays_down_until_it_is_launched_by_hand() {
     let watched = Watched::start(2, &["--restart", "always"]).await;
     assert_eq!(watched.post_lfd(1, "hold", json!({})).await.status, 200);
-    watched.signal(1, "KILL");
+    watched.signal(1, Signal::KILL);
     let dead = watched.until_state(1, "dead").await;
     assert_eq!(dead["held"], true);
     assert_eq!(watched.launch(1, &dead["incarnation"]).await.status, 409);
@@ -169,68 +154,49 @@ async fn a_stopped_or_held_server_stays_down_until_it_is_launched_by_hand() {
     assert_eq!(watched.post_lfd(1, "stop", json!({})).await.status, 200);
     assert_eq!(watched.until_state(1, "dead").await["held"], true);
     // A stopping server closes its port before its process ends.
-    watched
-        .until("the server has ended", async || {
-            if watched.pids(1).is_empty() { Ok(()) } else { Err("it runs".to_owned()) }
-        })
-        .await;
+    until("the server has ended", async || ensure(watched.pids(1).is_empty(), "it runs")).await;
 }
 
 #[tokio::test]
 async fn a_held_server_stays_down_when_its_detector_is_restarted() {
-    let mut watched = Watched::start(1, &["--restart", "always"]).await;
+    let watched = Watched::start(1, &["--restart", "always"]).await;
     let pids = watched.pids(0);
     assert_eq!(watched.post_lfd(0, "hold", json!({})).await.status, 200);
     watched.lfds[0].kill9();
     watched.lfds[0].start();
-    until_logged(&watched, |watched| watched.lfds[0].log(), "adopted running server").await;
+    watched.lfds[0].until_says("adopted running server").await;
     assert_eq!(watched.pids(0), pids, "a server that runs is not stopped");
-    watched.signal(0, "KILL");
+    watched.signal(0, Signal::KILL);
     watched.until_state(0, "dead").await;
-    watched.lfds[0].terminate();
+    watched.lfds[0].stop(Signal::TERM).await;
     watched.lfds[0].start();
-    until_logged(&watched, |watched| watched.lfds[0].log(), "server is held down, not launching it").await;
-    let lfd = watched.until("the new detector answers", async || watched.lfd(0).await).await;
+    watched.lfds[0].until_says("server is held down, not launching it").await;
+    let lfd = until("the new detector answers", async || watched.lfd(0).await).await;
     assert_eq!(lfd["server"]["held"], true);
     assert!(watched.pids(0).is_empty());
     // A release also outlasts the detector.
     watched.release(0).await;
     watched.until_state(0, "alive").await;
-    watched.lfds[0].terminate();
+    watched.lfds[0].stop(Signal::TERM).await;
     watched.lfds[0].start();
-    watched
-        .until("the server is launched again", async || {
-            if watched.pids(0).is_empty() { Err("it does not run".to_owned()) } else { Ok(()) }
-        })
-        .await;
+    until("the server runs again", async || ensure(!watched.pids(0).is_empty(), "it is down")).await;
 }
 
 #[tokio::test]
 async fn a_stream_of_the_view_begins_with_the_current_view() {
     let watched = Watched::start(2, &[]).await;
-    let mut stream =
-        watched.http.stream(&format!("{}/v1/view/watch", watched.gfd.url()), None).await.expect("a stream");
-    let mut text = String::new();
-    let mut next = async |wanted: &dyn Fn(&Value) -> bool| {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        loop {
-            while let Some((event, rest)) = text.split_once("\n\n") {
-                let data = event.lines().find_map(|line| line.strip_prefix("data: ")).map(str::to_owned);
-                text = rest.to_owned();
-                let Some(data) = data else { continue };
-                let view: Value = serde_json::from_str(&data).expect("a view");
-                if wanted(&view) {
-                    return view;
-                }
-            }
-            let left = deadline.saturating_duration_since(Instant::now());
-            let chunk = timeout(left, stream.chunk()).await.expect("an event in time");
-            text.push_str(&String::from_utf8_lossy(&chunk.expect("a chunk").expect("no end")));
+    let stream = watched.http.stream(&format!("{}/v1/view/watch", watched.gfd.url()), None).await;
+    let mut events = Box::pin(stream.expect("a stream").bytes_stream().eventsource());
+    let mut next = async |wanted: &dyn Fn(&Value) -> bool| loop {
+        let event = timeout(PATIENCE, events.next()).await.expect("an event in time").expect("no end");
+        let view: Value = serde_json::from_str(&event.expect("an event").data).expect("a view");
+        if wanted(&view) {
+            return view;
         }
     };
     let first = next(&|_| true).await;
     assert_eq!(first["members"].as_array().map(Vec::len), Some(2), "{first}");
-    watched.signal(1, "KILL");
+    watched.signal(1, Signal::KILL);
     let later = next(&|view| view["members"][1]["state"] == "dead").await;
     assert!(later["revision"].as_u64() > first["revision"].as_u64());
 }
@@ -245,27 +211,17 @@ async fn a_server_stays_alive_while_the_reports_of_its_detector_arrive() {
         "state": "alive", "incarnation": 1, "held": false,
     });
     let mut steady = (Value::Null, Instant::now());
-    watched
-        .until("the view of S9 stays the same, although its detector is unreachable", async || {
-            let reply = watched.http.post(&url, &report).await.expect("an answer");
-            assert_eq!(reply.status, 204);
-            let member = watched.view().await?["members"][1].clone();
-            if member != steady.0 || !watched.gfd.log().contains(r#"to its server lfd="LFD9""#) {
-                steady = (member.clone(), Instant::now());
-            }
-            let is_steady = member["state"] == "alive" && steady.1.elapsed() > Duration::from_secs(1);
-            if is_steady { Ok(()) } else { Err(member.to_string()) }
-        })
-        .await;
-}
-
-async fn until_logged(watched: &Watched, role: impl Fn(&Watched) -> String, text: &str) {
-    watched
-        .until(&format!("the log contains {text:?}"), async || {
-            let log = role(watched);
-            if log.contains(text) { Ok(()) } else { Err(log) }
-        })
-        .await;
+    until("the view of S9 stays the same, although its detector is unreachable", async || {
+        let reply = watched.http.post(&url, &report).await.expect("an answer");
+        assert_eq!(reply.status, 204);
+        let member = watched.view().await?["members"][1].clone();
+        if member != steady.0 || !watched.gfd.log().contains(r#"to its server lfd="LFD9""#) {
+            steady = (member.clone(), Instant::now());
+        }
+        let is_steady = member["state"] == "alive" && steady.1.elapsed() > Duration::from_secs(1);
+        if is_steady { Ok(()) } else { Err(member.to_string()) }
+    })
+    .await;
 }
 
 /// A second machine with a copied configuration: the same names of LFD and server, but other ports
@@ -280,23 +236,13 @@ async fn a_second_detector_and_server_with_the_same_names_are_refused() {
         let first = member["lfd_url"] == *url && member["state"] == "alive" && member["lfd_silent"] == false;
         if first && member["replica"]["node_id"] == 1 { Ok(member) } else { Err(member.to_string()) }
     };
-    watched.until("the view contains the replica", async || is_first(&watched).await).await;
+    until("the view contains the replica", async || is_first(&watched).await).await;
     let copy = watched.add_copy(0);
-    until_logged(&watched, |watched| watched.gfd.log(), "rejecting reports of a local fault detector").await;
-    until_logged(
-        &watched,
-        |watched| watched.lfds[copy].log(),
-        "reports rejected by the global fault detector",
-    )
-    .await;
+    watched.gfd.until_says("rejecting reports of a local fault detector").await;
+    watched.lfds[copy].until_says("reports rejected by the global fault detector").await;
     // The primary also refuses the second server.
-    until_logged(
-        &watched,
-        |watched| watched.lfds[0].log(),
-        "refused a second server with the same name or address",
-    )
-    .await;
-    until_logged(&watched, |watched| watched.lfds[copy].log(), "the cluster refuses to let S1 join").await;
+    watched.lfds[0].until_says("refused a second server with the same name or address").await;
+    watched.lfds[copy].until_says("the cluster refuses to let S1 join").await;
     let lfd = watched
         .http
         .json(&format!("{}/v1/lfd", watched.lfds[copy].url()))
@@ -307,49 +253,42 @@ async fn a_second_detector_and_server_with_the_same_names_are_refused() {
     // A restarted GFD does not remember which server was first.
     watched.gfd.kill9();
     watched.gfd.start();
-    watched.until("the view contains the first S1", async || is_first(&watched).await).await;
+    until("the view contains the first S1", async || is_first(&watched).await).await;
     // The first LFD keeps its place after a restart.
     watched.lfds[0].kill9();
     watched.lfds[0].start();
-    until_logged(&watched, |watched| watched.lfds[0].log(), "adopted running server").await;
-    watched.until("the view contains the first S1", async || is_first(&watched).await).await;
+    watched.lfds[0].until_says("adopted running server").await;
+    until("the view contains the first S1", async || is_first(&watched).await).await;
 }
 
 #[tokio::test]
 async fn a_server_that_hangs_is_adopted() {
-    let mut watched = Watched::start(2, &["--restart", "always"]).await;
+    let watched = Watched::start(2, &["--restart", "always"]).await;
     let before = watched.member(1).await.expect("S2");
     let pids = watched.pids(1);
     watched.lfds[1].kill9();
-    watched.signal(1, "STOP");
+    watched.signal(1, Signal::STOP);
     watched.lfds[1].start();
-    until_logged(&watched, |watched| watched.lfds[1].log(), "adopted server does not answer").await;
+    watched.lfds[1].until_says("adopted server does not answer").await;
     watched.until_state(1, "dead").await;
     assert_eq!(watched.pids(1), pids, "no second process was launched");
-    watched.signal(1, "CONT");
+    watched.signal(1, Signal::CONT);
     let after = watched.until_state(1, "alive").await;
     assert_eq!(after["incarnation"], before["incarnation"]);
     // A server that has joined holds the lock on its directory. If it hangs for good, it is
     // launched again once its process has ended.
     watched.until_ready(1).await;
     watched.lfds[1].kill9();
-    watched.signal(1, "STOP");
+    watched.signal(1, Signal::STOP);
     watched.lfds[1].start();
     let hangs = "adopted server does not answer";
-    watched
-        .until("the server is adopted again", async || {
-            let log = watched.lfds[1].log();
-            if log.matches(hangs).count() == 2 { Ok(()) } else { Err(log) }
-        })
-        .await;
-    watched.signal(1, "KILL");
-    watched
-        .until("the server is launched again", async || {
-            let member = watched.member(1).await?;
-            let again = member["state"] == "alive" && member["incarnation"] != before["incarnation"];
-            again.then_some(()).ok_or(member.to_string())
-        })
-        .await;
+    until("the server is adopted again", async || {
+        let log = watched.lfds[1].log();
+        if log.matches(hangs).count() == 2 { Ok(()) } else { Err(log) }
+    })
+    .await;
+    watched.signal(1, Signal::KILL);
+    watched.until_relaunched(1, &before).await;
 }
 
 #[tokio::test]
@@ -361,38 +300,6 @@ async fn a_second_detector_for_the_same_directory_does_not_start() {
     let run = quorate([&words[..], &server].concat()).await.expect(1);
     assert!(run.stderr.contains("another local fault detector") && run.stderr.contains(&data), "{run:?}");
     watched.until_state(0, "alive").await;
-}
-
-/// If an address belongs to another process, the error says what that process is.
-#[tokio::test]
-async fn errors_say_which_process_answers_at_a_wrong_address() {
-    let mut watched = Watched::start(1, &[]).await;
-    watched.until_ready(0).await;
-    let server = watched.servers[0].listen.address();
-    let lfd = watched.lfds[0].url().replace("http://", "");
-    for (gfd, what) in [(&server, "a server (S1)"), (&lfd, "a local fault detector (LFD1)")] {
-        let run = quorate(["rm", "--listen", "127.0.0.1:0", "--gfd", gfd].to_vec()).await.expect(1);
-        let text = format!("--gfd: {what} listens at {gfd}, not a global fault detector");
-        assert!(run.stderr.contains(&text), "no {text:?} in {run:?}");
-        let run = quorate(["rm", "explain", "--rm", gfd].to_vec()).await.expect(1);
-        let text = format!("{what} listens at {gfd}, not a replication manager");
-        assert!(run.stderr.contains(&text), "no {text:?} in {run:?}");
-    }
-    // An LFD keeps running, because its server needs it. The status of the cluster says why the
-    // view is missing.
-    watched.lfds[0].terminate();
-    let at = watched.lfds[0].words.iter().position(|word| word == "--gfd").expect("--gfd") + 1;
-    watched.lfds[0].words[at].clone_from(&server);
-    watched.lfds[0].start();
-    until_logged(&watched, |watched| watched.lfds[0].log(), "a server (S1) listens at").await;
-    watched.until_ready(0).await;
-    watched
-        .until("the status says why the view is missing", async || {
-            let cluster = watched.cluster().await?;
-            let missing = cluster["missing"].to_string();
-            if missing.contains("a server (S1) listens at") { Ok(()) } else { Err(cluster.to_string()) }
-        })
-        .await;
 }
 
 /// Starts a program that sends `answer` to each client. Returns its address.
@@ -422,6 +329,7 @@ async fn program(answer: &'static str) -> String {
 #[tokio::test]
 async fn errors_say_which_program_answers_instead_of_the_gfd() {
     let mut watched = Watched::start_with(&[], &[]).await;
+    watched.until_ready(0).await;
     let not_found = "HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
     let page =
         "HTTP/1.1 200 OK\r\ncontent-type: text/html\r\ncontent-length: 6\r\nconnection: close\r\n\r\n<html>";
@@ -431,18 +339,31 @@ async fn errors_say_which_program_answers_instead_of_the_gfd() {
         (program("SSH-2.0-OpenSSH_9.9\r\n").await, "a program that does not speak HTTP"),
         (watched.servers[0].peer.address(), "a server"),
     ];
-    for (gfd, what) in &others {
+    let server = (watched.servers[0].listen.address(), "a server (S1)");
+    let lfd = (watched.lfds[0].listen.address(), "a local fault detector (LFD1)");
+    for (gfd, what) in others.iter().chain([&server, &lfd]) {
         let run = quorate(["rm", "--listen", "127.0.0.1:0", "--gfd", gfd].to_vec()).await.expect(1);
         let text = format!("--gfd: {what} listens at {gfd}, not a global fault detector");
         assert!(run.stderr.contains(&text), "no {text:?} in {run:?}");
         let run = quorate(["rm", "explain", "--rm", gfd].to_vec()).await.expect(1);
         let text = format!("{what} listens at {gfd}, not a replication manager");
         assert!(run.stderr.contains(&text), "no {text:?} in {run:?}");
+    }
+    for (gfd, what) in others.iter().chain([&server]) {
         watched.lfds[0].kill9();
         let at = watched.lfds[0].words.iter().position(|word| word == "--gfd").expect("--gfd") + 1;
         watched.lfds[0].words[at].clone_from(gfd);
         watched.lfds[0].start();
         let text = format!("--gfd: {what} listens at {gfd}");
-        until_logged(&watched, |watched| watched.lfds[0].log(), &text).await;
+        watched.lfds[0].until_says(&text).await;
     }
+    // The server gets the address of the GFD when it is launched.
+    watched.lfds[0].kill9();
+    watched.lfds[0].family.kill();
+    watched.lfds[0].start();
+    until("the status says why the view is missing", async || {
+        let cluster = watched.cluster().await?;
+        ensure(cluster["missing"].to_string().contains("a server (S1) listens at"), cluster)
+    })
+    .await;
 }

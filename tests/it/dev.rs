@@ -7,67 +7,32 @@ use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use quorate_harness::family::Family;
+use quorate_harness::http::trusting;
+use quorate_harness::port::dev::{HTTP, REDIS, RM, TEXT};
+use quorate_harness::{PATIENCE, Port, cli, example, temp_dir, until};
 use serde_json::{Value, json};
 
-use crate::example::example;
-use crate::local_cluster::output_of;
-use crate::support::http::trusting;
-use crate::support::process::port_lock;
-use crate::support::{PATIENCE, until};
-
-/// The distances of S1's ports from the base port.
-const HTTP: i16 = 1;
-const REDIS: i16 = 6379 - 8000;
-const TEXT: i16 = 7001 - 8000;
-/// The distance of the manager's port.
-const RM: i16 = 102;
-
-/// A base port that no other test uses, and with which all ports are free.
-#[derive(Clone, Copy)]
-struct Base(u16);
-
-impl Base {
-    fn reserve() -> Self {
-        for base in (3000..3100).step_by(10).map(Self) {
-            let (lock, firsts) = (port_lock(base.0), [REDIS, TEXT, 0, 100, 200, 1000]);
-            if lock.try_lock().is_ok() && firsts.iter().all(|first| (0..4).all(|n| base.is_free(first + n))) {
-                // The lock lasts until the test's process exits.
-                std::mem::forget(lock);
-                return base;
-            }
-        }
-        panic!("other programs use the ports around 3000");
-    }
-
-    fn address(self, distance: i16) -> String {
-        format!("127.0.0.1:{}", self.0.wrapping_add_signed(distance))
-    }
-
-    fn is_free(self, distance: i16) -> bool {
-        TcpStream::connect(self.address(distance)).is_err()
-    }
-
-    /// Sends a line to a port, and returns the first line of the reply.
-    fn ask(self, distance: i16, line: &str) -> String {
-        let mut stream = TcpStream::connect(self.address(distance)).expect("the port is open");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-        write!(stream, "{line}\r\n").expect("the server reads");
-        let mut reply = String::new();
-        BufReader::new(stream).read_line(&mut reply).expect("a reply");
-        reply.trim_end().to_owned()
-    }
+/// Sends a line to a port, and returns the first line of the reply.
+fn ask(port: &Port, line: &str) -> String {
+    let mut stream = TcpStream::connect(port.address()).expect("the port is open");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    write!(stream, "{line}\r\n").expect("the server reads");
+    let mut reply = String::new();
+    BufReader::new(stream).read_line(&mut reply).expect("a reply");
+    reply.trim_end().to_owned()
 }
 
 /// A user who has only the binary.
 struct User {
+    family: Family,
     home: tempfile::TempDir,
     program: PathBuf,
 }
 
 impl User {
     fn new() -> Self {
-        let home = tempfile::Builder::new().prefix("a user's ").tempdir_in(env!("CARGO_TARGET_TMPDIR"));
-        Self { home: home.expect("a directory"), program: env!("CARGO_BIN_EXE_quorate").into() }
+        Self { family: Family::default(), home: temp_dir("a user's "), program: quorate_harness::program() }
     }
 
     fn dir(&self) -> PathBuf {
@@ -79,6 +44,7 @@ impl User {
         command.env_clear().env("PATH", "").env("HOME", self.home.path()).current_dir("/");
         // The machine may be busy.
         command.env("QUORATE_TIMEOUT", "60s");
+        self.family.adopt(&mut command);
         command
     }
 
@@ -102,17 +68,8 @@ impl User {
     }
 }
 
-impl Drop for User {
-    fn drop(&mut self) {
-        output_of(self.command(&self.program).args(["dev", "down", "--clean"]));
-    }
-}
-
 fn text_of(command: &mut Command, code: i32) -> String {
-    let output = output_of(command);
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{command:?}\n{text}");
-    text
+    cli::blocking(command).expect(code).text()
 }
 
 #[track_caller]
@@ -124,21 +81,24 @@ fn says(text: &str, parts: &[&str]) {
 
 #[test]
 fn two_commands_at_once_start_one_secured_cluster_and_the_printed_commands_work() {
-    let (user, base) = (User::new(), Base::reserve());
-    let line = format!("up 2 --tls --redis --text --transcript --base-port {}", base.0);
+    let (user, base) = (User::new(), Port::reserve_base());
+    let line = format!("up 2 --tls --redis --text --transcript --base-port {}", base.number);
     let up = std::thread::scope(|scope| {
         scope.spawn(|| user.dev(&line, 0));
         user.dev(&line, 0)
     });
-    let addresses =
-        [&format!("https://{}", base.address(HTTP)), &base.address(REDIS + 1), &base.address(TEXT)];
+    let addresses = [
+        &format!("https://{}", base.plus(HTTP + 1).address()),
+        &base.plus(REDIS + 2).address(),
+        &base.plus(TEXT + 1).address(),
+    ];
     says(&up, &addresses.map(String::as_str));
     let printed = user.follow(&up);
     says(&printed[0], &["logged in"]);
     assert_eq!(printed[1..], ["5\n", "5\n"]);
-    assert_eq!(base.ask(TEXT, "<C1, S1, 1, add 2, request>"), "<C1, S1, 1, 7, reply>");
-    says(&base.ask(TEXT, "<C1, client>"), &["<C1, active, S1", ", ready>"]);
-    says(&base.ask(RM, "<C1, client>"), &["<-, RM, 0, this cluster is secured", ", refused>"]);
+    assert_eq!(ask(&base.plus(TEXT + 1), "<C1, S1, 1, add 2, request>"), "<C1, S1, 1, 7, reply>");
+    says(&ask(&base.plus(TEXT + 1), "<C1, client>"), &["<C1, active, S1", ", ready>"]);
+    says(&ask(&base.plus(RM), "<C1, client>"), &["<-, RM, 0, this cluster is secured", ", refused>"]);
     // The commands now have flags, and leave the saved login alone.
     assert_eq!(user.follow(&user.dev("up", 0)), ["12\n", "12\n"]);
 
@@ -147,19 +107,19 @@ fn two_commands_at_once_start_one_secured_cluster_and_the_printed_commands_work(
     assert_eq!(status.matches("running, process").count(), 8, "{status}");
     says(&user.dev("logs S1", 0), &["heartbeat"]);
     says(&user.dev("down --clean", 0), &["stopped 3 servers", "Your saved login is for this cluster"]);
-    assert!(base.is_free(HTTP) && !user.dir().exists());
+    assert!(base.plus(HTTP + 1).is_free() && !user.dir().exists());
 }
 
 #[tokio::test]
 async fn a_survivor_explains_an_outage_and_ends_it_for_the_dashboard() {
-    let (user, base) = (User::new(), Base::reserve());
-    let up = user.dev(&format!("up --tls --base-port {}", base.0), 0);
+    let (user, base) = (User::new(), Port::reserve_base());
+    let up = user.dev(&format!("up --tls --base-port {}", base.number), 0);
     let key = |file: &str| fs::read_to_string(user.dir().join("keys").join(file)).expect("a key");
     let (http, token) = (trusting(&key("ca.pem")).timeout(PATIENCE).build().unwrap(), key("admin.token"));
     let address = up.lines().find_map(|line| line.strip_prefix("Dashboard: ")).expect("its address");
     assert_eq!(http.get(address).send().await.unwrap().status(), 200);
 
-    let url = |server: i16, path: &str| format!("https://{}/v1/cluster/{path}", base.address(server));
+    let url = |server: i16, path: &str| format!("https://{}/v1/cluster/{path}", base.plus(server).address());
     let act = async |server: i16, action: &str, name: &str| {
         let request = http.post(url(server, "dev")).json(&json!({ "action": action, "name": name }));
         let answer = request.bearer_auth(token.trim()).send().await.unwrap();
@@ -200,44 +160,44 @@ async fn a_survivor_explains_an_outage_and_ends_it_for_the_dashboard() {
 
 #[test]
 fn a_port_in_use_is_named_and_another_base_port_helps() {
-    let (user, base, other) = (User::new(), Base::reserve(), Base::reserve());
-    let taken = TcpListener::bind(base.address(REDIS + 1)).expect("a free port");
+    let (user, base, other) = (User::new(), Port::reserve_base(), Port::reserve_base());
+    let taken = TcpListener::bind(base.plus(REDIS + 2).address()).expect("a free port");
     let port = format!("port {}, the Redis port of S2", taken.local_addr().expect("its address").port());
     let named = [&port[..], &format!("process {}", std::process::id()), "--base-port"];
-    says(&user.dev(&format!("up 2 --redis --base-port {}", base.0), 1), &named);
+    says(&user.dev(&format!("up 2 --redis --base-port {}", base.number), 1), &named);
     assert!(!user.dir().exists(), "nothing was started");
 
-    let up = user.dev(&format!("up 2 --bare --base-port {}", base.0), 0);
+    let up = user.dev(&format!("up 2 --bare --base-port {}", base.number), 0);
     assert_eq!(user.follow(&up), ["5\n", "5\n"]);
     says(&user.dev("up --bare --redis", 1), &named);
-    assert!(!base.is_free(HTTP), "the cluster still runs");
+    assert!(!base.plus(HTTP + 1).is_free(), "the cluster still runs");
     let second = User::new();
     says(
-        &second.dev(&format!("up --base-port {}", base.0), 1),
+        &second.dev(&format!("up --base-port {}", base.number), 1),
         &["of the cluster in", "QUORATE_DIR=", "down`"],
     );
 
-    user.dev(&format!("up --bare --redis --base-port {}", other.0), 0);
-    assert_eq!(other.ask(REDIS + 1, "INCR default"), ":6", "the cluster has moved with its data");
-    assert!(base.is_free(HTTP));
+    user.dev(&format!("up --bare --redis --base-port {}", other.number), 0);
+    assert_eq!(ask(&other.plus(REDIS + 2), "INCR default"), ":6", "the cluster has moved with its data");
+    assert!(base.plus(HTTP + 1).is_free());
 }
 
 #[test]
 fn a_failed_start_leaves_no_process() {
-    let (user, base) = (User::new(), Base::reserve());
+    let (user, base) = (User::new(), Port::reserve_base());
     let mut up = user.command(&user.program);
-    up.args(["dev", "up", "--base-port", &base.0.to_string()]).env("QUORATE_HEARTBEAT", "1h");
+    up.args(["dev", "up", "--base-port", &base.number.to_string()]).env("QUORATE_HEARTBEAT", "1h");
     says(&text_of(&mut up, 1), &["LFD1 has exited", "--heartbeat"]);
     let status = user.dev("status", 0);
     assert!(status.contains("GFD") && !status.contains("running, process"), "{status}");
-    assert!(!status.contains(&base.address(HTTP)), "the flags are not kept: {status}");
+    assert!(!status.contains(&base.plus(HTTP + 1).address()), "the flags are not kept: {status}");
 }
 
 #[test]
 fn s1_leads_a_new_cluster_even_after_an_election_during_the_start() {
-    let (user, base) = (User::new(), Base::reserve());
+    let (user, base) = (User::new(), Port::reserve_base());
     let mut up = user.command(&user.program);
-    up.args(["dev", "up", "2", "--bare", "--base-port", &base.0.to_string()]);
+    up.args(["dev", "up", "2", "--bare", "--base-port", &base.number.to_string()]);
     up.env("QUORATE_BIN", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/elects_s2.sh"));
     up.env("PROGRAM", &user.program);
     says(&text_of(&mut up, 0), &["the primary is S1"]);
@@ -247,9 +207,9 @@ fn s1_leads_a_new_cluster_even_after_an_election_during_the_start() {
 /// A copy of a directory has the pid files of the original.
 #[test]
 fn processes_of_another_directory_are_left_alone() {
-    let (mut user, copy, base) = (User::new(), User::new(), Base::reserve());
+    let (mut user, copy, base) = (User::new(), User::new(), Port::reserve_base());
     user.program = example("next_version");
-    user.dev(&format!("up 1 --bare --base-port {}", base.0), 0);
+    user.dev(&format!("up 1 --bare --base-port {}", base.number), 0);
     let pid = fs::read_to_string(user.dir().join("S1/pid")).expect("a pid file");
     let copied = copy.write("S1/pid", &pid);
     says(&copy.dev("kill S1", 1), &["S1 is not running"]);

@@ -1,14 +1,14 @@
 //! Errors at start: names in use, unsuitable directories, and useless addresses.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_harness::cli::{self, Run, quorate, quorate_command};
+use quorate_harness::http::Http;
+use quorate_harness::{Cluster, Server, Signal, until};
 
-use crate::support::cli::{Run, quorate};
-use crate::support::http::Http;
-use crate::support::process::Server;
-use crate::support::{Cluster, PATIENCE};
+use crate::support::wire;
 
 #[tokio::test]
 async fn a_server_cannot_join_under_a_name_in_use() {
@@ -20,8 +20,7 @@ async fn a_server_cannot_join_under_a_name_in_use() {
     assert!(run.stderr.contains("refuses to let S2 join") && run.stderr.contains("another name"), "{run:?}");
     // An invalid name is a usage error.
     let bad = Server::new("no/name", elsewhere.path());
-    let run = serve(&bad, &["--join", &join]).await.expect(2);
-    assert!(run.stderr.contains("not a server's name"), "{run:?}");
+    serve(&bad, &["--join", &join]).await.expect(2).complains(&["not a server's name"]);
     let url = cluster.url("S3");
     let seen = cluster.http.json(&format!("{url}/v1/cluster")).await.expect("the cluster");
     assert_eq!(seen["servers"].as_array().map(Vec::len), Some(3), "{seen}");
@@ -41,10 +40,7 @@ async fn refuses(server: &Server, words: &[&str], texts: &[&str]) {
 }
 
 async fn refuses_with(code: i32, server: &Server, words: &[&str], texts: &[&str]) {
-    let run = serve(server, words).await.expect(code);
-    for text in texts {
-        assert!(run.stderr.contains(text), "no {text:?} in {run:?}");
-    }
+    let run = serve(server, words).await.expect(code).complains(texts);
     assert_eq!(run.stdout, "", "logs and errors go to stderr");
 }
 
@@ -61,16 +57,13 @@ async fn errors_about_a_directory_name_the_cause_and_the_remedy() {
     std::fs::write(server.data.join("thesis.tex"), "precious").expect("a file");
     refuses(&server, &["--join", "127.0.0.1:1"], &["not empty"]).await;
     let init = || [&["cluster".to_owned(), "init".to_owned()][..], &server.identity()].concat();
-    let run = quorate(init()).await.expect(1);
-    assert!(run.stderr.contains("not empty"), "{run:?}");
+    quorate(init()).await.expect(1).complains(&["not empty"]);
     assert_eq!(std::fs::read(server.data.join("thesis.tex")).expect("still there"), b"precious");
     std::fs::remove_file(server.data.join("thesis.tex")).expect("removed");
     // `cluster init` works only once.
-    let run = quorate(init()).await.expect(0);
-    assert!(run.stderr.contains("created a cluster with the server"), "{run:?}");
+    quorate(init()).await.expect(0).complains(&["created a cluster with the server"]);
     let identity = std::fs::read(server.data.join("identity.json")).expect("an identity");
-    let run = quorate(init()).await.expect(1);
-    assert!(run.stderr.contains(&path) && run.stderr.contains("not empty"), "{run:?}");
+    quorate(init()).await.expect(1).complains(&[&path, "not empty"]);
     assert_eq!(std::fs::read(server.data.join("identity.json")).expect("an identity"), identity);
     // The server lost acknowledged entries, and is the only member. There is no cluster that it
     // could rejoin.
@@ -79,9 +72,7 @@ async fn errors_about_a_directory_name_the_cause_and_the_remedy() {
         .expect("the fence can be written");
     let run = serve(&server, &["--join", "127.0.0.1:1"]).await.expect(4);
     let command = format!("quorate server --name S1 --data {path} --listen {}", server.listen.address());
-    for text in ["is fenced: S1 lost log entries", &command, "--join 127.0.0.1:1 --rejoin", "set-aside"] {
-        assert!(run.stderr.contains(text), "no {text:?} in {run:?}");
-    }
+    run.complains(&["is fenced: S1 lost log entries", &command, "--join 127.0.0.1:1 --rejoin", "set-aside"]);
     refuses_with(4, &server, &["--rejoin"], &["S1 lost log entries", "cannot rejoin", "--join", "keep"])
         .await;
     // The other members lost entries that this server has. Only a person can decide, so the
@@ -98,7 +89,7 @@ async fn errors_about_a_directory_name_the_cause_and_the_remedy() {
     other.data = server.data.clone();
     refuses(&other, &[], &["belongs to server S1", "--name S1"]).await;
     // A directory in use.
-    server.start("", &[]);
+    server.serve("", &[]);
     wait_alive(&server).await;
     let mut twin = Server::new("S1", dir.path());
     twin.data = server.data.clone();
@@ -131,8 +122,7 @@ async fn errors_about_a_directory_name_the_cause_and_the_remedy() {
         refuses(&server, words, &[&path, "log, state", "identity.json is missing", "put it back", "--join"])
             .await;
     }
-    let run = quorate(init()).await.expect(1);
-    assert!(run.stderr.contains("identity.json is missing"), "{run:?}");
+    quorate(init()).await.expect(1).complains(&["identity.json is missing"]);
     std::fs::write(server.data.join("identity.json"), identity).expect("an identity");
     // The path is a file, or a directory that cannot be written to.
     let mut filed = Server::new("S4", dir.path());
@@ -141,7 +131,7 @@ async fn errors_about_a_directory_name_the_cause_and_the_remedy() {
     filed.data = "/sys/kernel".into();
     refuses(&filed, &["--join", "127.0.0.1:1"], &["/sys/kernel"]).await;
     // None of these attempts changed the directory.
-    server.start("", &[]);
+    server.serve("", &[]);
     wait_alive(&server).await;
 }
 
@@ -176,7 +166,7 @@ const LOSSES: [Loss; 10] = [
 fn replace_by_copy(dir: &Path) -> std::io::Result<()> {
     let old = dir.with_extension("old");
     std::fs::rename(dir, &old)?;
-    let copied = std::process::Command::new("cp").arg("-a").args([&old, dir]).status()?;
+    let copied = cli::command("cp").arg("-a").args([&old, dir]).status()?;
     if copied.success() { Ok(()) } else { Err(std::io::Error::other("cp -a failed")) }
 }
 
@@ -200,7 +190,7 @@ async fn a_server_whose_files_are_deleted_stops_and_logs_the_cause() {
     for (n, _) in LOSSES.iter().enumerate() {
         let server = Server::new(&format!("S{n}"), dir.path());
         server.init();
-        server.start("", &[]);
+        server.serve("", &[]);
         servers.push(server);
     }
     join_all(servers.iter().zip(LOSSES).map(|(server, loss)| check_loss(&http, server, loss))).await;
@@ -212,20 +202,16 @@ async fn check_loss(http: &Http, server: &Server, (what, take, said): Loss) {
     tokio::time::sleep(Duration::from_millis(700)).await;
     assert!(server.ended().is_none(), "{what}: {}", server.tail());
     // The server must not see a loss that is half done.
-    server.signal("STOP");
+    server.signal(Signal::STOP);
     take(&server.data).unwrap_or_else(|e| panic!("{what}: {e}"));
-    server.signal("CONT");
+    server.signal(Signal::CONT);
     let url = format!("{}/v1/counter/add", server.url());
-    let deadline = Instant::now() + PATIENCE;
     // The test keeps writing until the server stops, as a busy client would.
-    let status = loop {
-        if let Some(status) = server.ended() {
-            break status;
-        }
-        assert!(Instant::now() < deadline, "{what}: the server does not stop\n{}", server.tail());
+    let status = until(&format!("the server stops after {what}"), async || {
         let _ = http.post(&url, &serde_json::json!({"amount": 1})).await;
-        tokio::time::sleep(Duration::from_millis(25)).await;
-    };
+        server.ended().ok_or_else(|| server.tail())
+    })
+    .await;
     assert_eq!(status.code(), Some(7), "{what}: {}", server.tail());
     let log = server.tail();
     assert!(
@@ -242,9 +228,9 @@ async fn a_servers_files_are_private_and_messages_give_full_paths() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut server = Server::new("S1", dir.path());
     let run = |words: Vec<String>| {
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = quorate_command();
         command.args(words).current_dir(dir.path());
-        crate::support::cli::run(command)
+        cli::run(command)
     };
     server.data = "S1".into();
     let init = [&["cluster".to_owned(), "init".to_owned()][..], &server.identity()].concat();
@@ -254,7 +240,7 @@ async fn a_servers_files_are_private_and_messages_give_full_paths() {
         assert!(run.stderr.contains(&full.display().to_string()), "{run:?}");
     }
     server.data = full.clone();
-    server.start("", &[]);
+    server.serve("", &[]);
     wait_alive(&server).await;
     let http = Http::new();
     http.post(&format!("{}/v1/cluster/snapshot", server.url()), &serde_json::json!({}))
@@ -280,12 +266,8 @@ async fn a_servers_files_are_private_and_messages_give_full_paths() {
 }
 
 async fn wait_alive(server: &Server) {
-    let http = Http::new();
-    let deadline = Instant::now() + PATIENCE;
-    while let Err(e) = http.ok(&format!("{}/readyz", server.url())).await {
-        assert!(server.ended().is_none() && Instant::now() < deadline, "{e}\n{}", server.tail());
-        tokio::time::sleep(Duration::from_millis(25)).await;
-    }
+    let (http, url) = (Http::new(), format!("{}/readyz", server.url()));
+    until("the server is ready", async || http.ok(&url).await).await;
 }
 
 /// A server that waits to join passes its liveness check, so that no supervisor kills it. It fails
@@ -294,13 +276,9 @@ async fn wait_alive(server: &Server) {
 async fn a_server_that_waits_to_join_is_alive_but_not_ready() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Server::new("S2", dir.path());
-    server.start("127.0.0.1:1", &[]);
+    server.serve("127.0.0.1:1", &[]);
     let (http, url) = (Http::new(), server.url());
-    let deadline = Instant::now() + PATIENCE;
-    while let Err(e) = http.ok(&format!("{url}/healthz")).await {
-        assert!(server.ended().is_none() && Instant::now() < deadline, "{e}\n{}", server.tail());
-        tokio::time::sleep(Duration::from_millis(25)).await;
-    }
+    until("the server answers", async || http.ok(&format!("{url}/healthz")).await).await;
     let request = |head: &str, body: &str| {
         format!("{head} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{body}", body.len())
     };
@@ -309,7 +287,7 @@ async fn a_server_that_waits_to_join_is_alive_but_not_ready() {
     let mut requests: Vec<String> = heads.iter().map(|head| request(head, "")).collect();
     requests.push(request("POST /v1/counter/add", r#"{"amount":1}"#));
     for request in requests {
-        let answer = crate::support::wire::exchange(&server.listen.address(), request.as_bytes()).await;
+        let answer = wire::exchange(&server.listen.address(), request.as_bytes()).await;
         let answer = answer.expect("an answer");
         assert_eq!(answer.status, 503, "{request}: {answer:?}");
         assert_eq!(answer.header("content-type"), Some("application/problem+json"), "{answer:?}");
@@ -320,16 +298,10 @@ async fn a_server_that_waits_to_join_is_alive_but_not_ready() {
     // Idle connections must block neither other requests nor SIGTERM.
     let mut silent = Vec::new();
     for _ in 0..100 {
-        silent.push(
-            crate::support::wire::Connection::open(&server.listen.address()).await.expect("a connection"),
-        );
+        silent.push(wire::Connection::open(&server.listen.address()).await.expect("a connection"));
     }
     http.ok(&format!("{url}/healthz")).await.expect("still alive");
-    server.signal("TERM");
-    while server.ended().is_none() {
-        assert!(Instant::now() < deadline, "the server does not stop\n{}", server.tail());
-        tokio::time::sleep(Duration::from_millis(25)).await;
-    }
+    server.stop(Signal::TERM).await;
 }
 
 /// These errors occur before anything is written.
@@ -352,14 +324,11 @@ async fn useless_names_and_addresses_are_usage_errors() {
     for (name, listen, peer, more, text) in cases {
         let flags = ["--name", name, "--data", &data, "--listen", listen, "--peer-listen", peer];
         for command in [&["cluster", "init"][..], &["server"]] {
-            let run = quorate([command, &flags, more].concat()).await.expect(2);
-            assert!(run.stderr.contains(text), "no {text:?} in {run:?}");
+            quorate([command, &flags, more].concat()).await.expect(2).complains(&[text]);
         }
     }
     let flags = ["--name", "S1", "--data", &data, "--listen", "127.0.0.1:0", "--peer-listen", peer];
-    let run = quorate([&["cluster", "init"], &flags[..]].concat()).await.expect(2);
-    assert!(run.stderr.contains("choose a port"), "{run:?}");
-    let run = quorate([&["server"], &flags[..], &["--join", "h"]].concat()).await.expect(2);
-    assert!(run.stderr.contains("--join"), "{run:?}");
+    quorate([&["cluster", "init"], &flags[..]].concat()).await.expect(2).complains(&["choose a port"]);
+    quorate([&["server"], &flags[..], &["--join", "h"]].concat()).await.expect(2).complains(&["--join"]);
     assert!(!dir.path().join("d").exists(), "something was written");
 }

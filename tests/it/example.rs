@@ -1,22 +1,14 @@
 //! Programs that extend a server: `examples/guard.rs` with hooks, and routes of their own.
 
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::client::{BatchCommand, Client, LocalRequest, ReadLevel};
+use quorate_harness::{Cluster, Setup, example};
 use quorate_server::axum::routing::post;
 use quorate_server::axum::{Extension, Router};
 use quorate_server::{LocalCall, Server};
 use serde_json::json;
-
-use crate::support::{Cluster, Setup};
-
-pub(crate) fn example(name: &str) -> PathBuf {
-    let program = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("examples").join(name);
-    assert!(program.exists(), "{} is not built: `cargo build --examples`", program.display());
-    program
-}
 
 #[tokio::test]
 async fn hooks_can_refuse_commands_and_see_their_results() {

@@ -1,25 +1,16 @@
-//! The exchange on real processes: traders that place random orders while each server is killed in
-//! turn, and the front end.
+//! The exchange and its front end, on real processes.
 
+use quorate_harness::cli::{Run, quorate};
+use quorate_harness::proxy::Proxy;
+use quorate_harness::{Cluster, Process, Signal, http};
 use serde_json::{Value, json};
 
-use crate::operations::run_scenario;
-use crate::support::Cluster;
-use crate::support::cli::{Run, quorate};
 use crate::support::front::Front;
-use crate::support::proxy::Proxy;
-use crate::support::running::Running;
 
 async fn exchange(cluster: &Cluster, words: &[&str]) -> Run {
     let servers = cluster.urls().join(",");
     let words = [&["exchange"], words, &["--timeout", "20s", "--servers", &servers]].concat();
     quorate(words).await
-}
-
-#[test]
-#[ignore = "needs curl"]
-fn traders_agree_with_the_log_while_servers_are_killed() {
-    run_scenario("trading");
 }
 
 /// Returns how many lines of a trader's log file have this event.
@@ -61,7 +52,7 @@ async fn the_front_end_caches_stocks_and_receives_their_changes() {
         })
         .await;
     let order = json!({"stock": "GameStart", "side": "buy", "quantity": 7, "client": "bob"});
-    let client = crate::support::http::plain().build().unwrap();
+    let client = http::plain().build().unwrap();
     let post = async |front: &Front, body: &Value| -> (u16, Value) {
         let answer = client.post(format!("{}/orders", front.url)).json(body).send().await.unwrap();
         (answer.status().as_u16(), answer.json().await.unwrap())
@@ -127,8 +118,7 @@ async fn the_front_end_caches_stocks_and_receives_their_changes() {
 #[tokio::test]
 async fn the_command_line_can_change_the_catalog() {
     let cluster = Cluster::start(1).await;
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let file = dir.path().join("stocks.toml").display().to_string();
+    let file = cluster.dir().join("stocks.toml").display().to_string();
     std::fs::write(&file, "[[stocks]]\nname = 'TurtleCo'\nprice = 12.50\nquantity = 40\n").expect("a file");
     assert_eq!(exchange(&cluster, &["load", &file]).await.expect(0).stdout, "1 stocks\n");
     // A file has prices in the same unit as `add` and `reprice`.
@@ -146,7 +136,7 @@ async fn the_command_line_can_change_the_catalog() {
         assert!(refused.stderr.contains("TurtleCo") && refused.stderr.contains("12.50"), "{refused:?}");
     }
     // What Excel saves as "Unicode text".
-    let sheet = dir.path().join("stocks.txt").display().to_string();
+    let sheet = cluster.dir().join("stocks.txt").display().to_string();
     let text = "\u{feff}Name\tPrice\tQuantity\r\nGrün\t1.234,50\t2.000\r\n\t\t\r\n";
     std::fs::write(&sheet, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>())
         .expect("a file");
@@ -157,10 +147,8 @@ async fn the_command_line_can_change_the_catalog() {
     exchange(&cluster, &["reprice", "FrogCo", "2"]).await.expect(0);
     let frog = exchange(&cluster, &["lookup", "FrogCo", "--json"]).await.expect(0).json();
     assert_eq!((&frog["price"], &frog["quantity"]), (&json!(200), &json!(7)), "{frog}");
-    let gone = exchange(&cluster, &["lookup", "GameStart"]).await.expect(1);
-    assert!(gone.stderr.contains("unknown_stock"), "{gone:?}");
-    let refused = exchange(&cluster, &["order", "buy", "FrogCo", "-3"]).await.expect(2);
-    assert!(refused.stderr.contains("this argument cannot be negative"), "{refused:?}");
+    exchange(&cluster, &["lookup", "GameStart"]).await.fails(1, "unknown_stock");
+    exchange(&cluster, &["order", "buy", "FrogCo", "-3"]).await.fails(2, "this argument cannot be negative");
     std::fs::write(&file, "stocks = 7").expect("a file");
     exchange(&cluster, &["load", &file]).await.expect(2);
 }
@@ -170,14 +158,13 @@ async fn the_command_line_can_change_the_catalog() {
 #[tokio::test]
 async fn a_trader_reports_differences_from_the_log() {
     let cluster = Cluster::start(1).await;
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let (log, url) = (dir.path().join("ada.jsonl").display().to_string(), cluster.url("S1"));
+    let (log, url) = (cluster.dir().join("ada.jsonl").display().to_string(), cluster.url("S1"));
     let words = ["exchange", "trade", "--seconds", "600", "--account", "ada", "--timeout", "20s"];
-    let trader = Running::start("the trader", &[&words[..], &["--log", &log, "--servers", &url]].concat());
+    let trader = Process::quorate("the trader", &[&words[..], &["--log", &log, "--servers", &url]].concat());
     until_logged(&cluster, &log, "done", 1).await;
     let meddle = ["order", "sell", "GameStart", "99", "--account", "ada"];
     exchange(&cluster, &meddle).await.expect(0);
-    let trade = trader.interrupt().await;
+    let trade = trader.stop(Signal::INT).await;
     // An order after the trader's end is no difference.
     exchange(&cluster, &meddle).await.expect(0);
     for run in [trade.expect(1), exchange(&cluster, &["compare", &log]).await.expect(1)] {
@@ -195,14 +182,13 @@ async fn a_trader_sends_no_order_again_whose_reply_from_the_front_end_was_lost()
     let proxy = Proxy::start(front.url.replace("http://", "")).await;
     // Look-ups and orders alternate, so this hits orders.
     proxy.lose_every(4);
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let (log, url) = (dir.path().join("log").display().to_string(), proxy.url());
+    let (log, url) = (cluster.dir().join("log").display().to_string(), proxy.url());
     let words = ["exchange", "trade", "--seconds", "600", "--probability", "1", "--json", "--timeout", "20s"];
     // The trader needs no server.
     let flags = ["--front", &url, "--log", &log, "--servers", "127.0.0.1:1"];
-    let trader = Running::start("the trader", &[&words[..], &flags[..]].concat());
+    let trader = Process::quorate("the trader", &[&words[..], &flags[..]].concat());
     until_logged(&cluster, &log, "unknown", 5).await;
-    assert_eq!(trader.interrupt().await.expect(0).json()["differences"], 0);
+    assert_eq!(trader.stop(Signal::INT).await.expect(0).json()["differences"], 0);
     for flags in [&[][..], &["--front", &url]] {
         let compared = exchange(&cluster, &[&["compare", &log], flags].concat()).await.expect(0).stdout;
         let orders = compared.lines().filter(|line| line.starts_with("order ")).count();
@@ -210,6 +196,7 @@ async fn a_trader_sends_no_order_again_whose_reply_from_the_front_end_was_lost()
         assert!(compared.contains("ok; its reply was lost"), "{compared}");
     }
     exchange(&cluster, &["trade", "--front", &url, "--copies", "all"]).await.expect(2);
-    let server = exchange(&cluster, &["trade", "--front", &cluster.url("S1")]).await.expect(1);
-    assert!(server.stderr.contains("needs the address of `quorate exchange front`"), "{server:?}");
+    exchange(&cluster, &["trade", "--front", &cluster.url("S1")])
+        .await
+        .fails(1, "needs the address of `quorate exchange front`");
 }

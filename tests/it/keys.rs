@@ -3,11 +3,10 @@
 use std::fs;
 
 use quorate_client::ReadLevel;
+use quorate_harness::cli::{Run, with_environment};
+use quorate_harness::{Cluster, until};
 use quorate_services::keys::{Expiry, Key, Operation};
 use serde_json::json;
-
-use crate::support::cli::{Run, with_environment};
-use crate::support::{Cluster, until};
 
 /// Runs `quorate GROUP --servers … WORDS`, where `line` is the group and the words.
 async fn run_with(cluster: &Cluster, line: &str, variables: &[(&str, &str)]) -> Run {
@@ -143,8 +142,7 @@ async fn a_transaction_file_can_come_from_any_editor() {
         (r#"{"then":[{"get":{"counter":"a"},"delete":{"counter":"a"}}]}"#, "an object with one field"),
         (r#"{"then":[{"add":{"counter":"a","amount":"1"}}]}"#, "expected a whole number"),
     ] {
-        let run = transact(content.as_bytes()).await.expect(2);
-        assert!(run.stderr.contains(cause), "{run:?}");
+        transact(content.as_bytes()).await.expect(2).complains(&[cause]);
     }
     transact(&vec![b' '; (1 << 20) + 1]).await.expect(2);
 }

@@ -1,9 +1,8 @@
 //! Repeated kill -9 under load. Each counter must contain every acknowledged add exactly once.
 
-use crate::support::Cluster;
-use crate::support::http::{NoReply, Reply};
-use crate::support::load::Load;
 use futures_util::future::join_all;
+use quorate_harness::http::{NoReply, Reply};
+use quorate_harness::{Cluster, Load};
 use serde_json::json;
 
 const CLIENTS: usize = 8;
@@ -63,7 +62,10 @@ async fn no_add_is_lost_when_the_primary_hangs() {
         let sent: Vec<_> =
             (0..16).map(|n| tokio::spawn(add(&cluster, &backups[n % backups.len()]))).collect();
         for backup in &backups {
-            until_succeeded(&cluster, backup, &primary).await;
+            let is_new = |name: &str| name != primary;
+            cluster
+                .until_own(backup, "has a new primary", |it| it["primary"].as_str().is_some_and(is_new))
+                .await;
         }
         // The new primary must free the slots for forwarded requests. Otherwise all waiting adds
         // would time out.
@@ -86,17 +88,4 @@ async fn no_add_is_lost_when_the_primary_hangs() {
 fn add(cluster: &Cluster, server: &str) -> impl Future<Output = Result<Reply, NoReply>> + use<> {
     let (http, url) = (cluster.http.clone(), format!("{}/v1/counter/add", cluster.url(server)));
     async move { http.post(&url, &json!({"name": "other", "amount": 1})).await }
-}
-
-/// Waits until `server` reports another primary than `old`.
-async fn until_succeeded(cluster: &Cluster, server: &str, old: &str) {
-    cluster
-        .until(&format!("{server} reports a new primary instead of {old}"), async || {
-            let status = cluster.status(server).await?;
-            match status["primary"].as_str() {
-                Some(primary) if primary != old => Ok(()),
-                _ => Err(status.to_string()),
-            }
-        })
-        .await;
 }

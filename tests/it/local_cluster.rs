@@ -1,29 +1,24 @@
 //! `scripts/cluster.sh`, with its default ports.
 
-use std::fs::File;
-use std::io::{Read as _, Seek as _};
 use std::net::TcpListener;
-use std::path::Path;
-use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::process::port_lock;
+use quorate_harness::cli::{self, Run};
+use quorate_harness::family::Family;
+use quorate_harness::{Port, program, root, temp_dir};
 
 /// The ports that the script uses.
 const PORTS: [u16; 14] = [8000, 8001, 8002, 8003, 9000, 9001, 9002, 9003, 8101, 8102, 8200, 8201, 8202, 8203];
 
-/// Holds the ports for a test.
-pub(crate) type Ports = File;
-
 struct Script {
+    family: Family,
     dir: tempfile::TempDir,
-    _ports: Ports,
+    _ports: Port,
 }
 
 /// Waits until no other test uses the script's ports. Fails the test if another program uses one.
-pub(crate) fn ports() -> Ports {
-    let ports = port_lock(PORTS[0]);
-    ports.lock().expect("a lock on the ports");
+pub(crate) fn ports() -> Port {
+    let ports = Port::wait_for(PORTS[0]);
     let taken: Vec<&u16> = PORTS.iter().filter(|port| !is_free(**port)).collect();
     assert!(
         taken.is_empty(),
@@ -33,48 +28,27 @@ pub(crate) fn ports() -> Ports {
     ports
 }
 
-/// Runs a command and captures its output in files. With pipes, the test would wait for every
-/// process that the command leaves running.
-pub(crate) fn output_of(command: &mut Command) -> Output {
-    let file = || tempfile::tempfile().expect("a file for its output");
-    let (mut out, mut err) = (file(), file());
-    let copy = |file: &File| file.try_clone().expect("a second handle");
-    let status = command.stdin(Stdio::null()).stdout(copy(&out)).stderr(copy(&err)).status();
-    let read = |file: &mut File| {
-        let mut bytes = Vec::new();
-        file.rewind().and_then(|()| file.read_to_end(&mut bytes)).expect("its output");
-        bytes
-    };
-    Output { status: status.expect("it starts"), stdout: read(&mut out), stderr: read(&mut err) }
-}
-
 impl Script {
     fn new() -> Self {
-        let ports = ports();
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-        Self { dir, _ports: ports }
+        Self { _ports: ports(), family: Family::default(), dir: temp_dir("script-") }
     }
 
-    fn output(&self, line: &str) -> Output {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let mut command = Command::new(root.join("scripts/cluster.sh"));
-        command.args(line.split_whitespace()).current_dir(root);
+    fn output(&self, line: &str) -> Run {
+        let mut command = cli::command(root().join("scripts/cluster.sh"));
+        self.family.adopt(command.args(line.split_whitespace()).current_dir(root()));
         command
-            .env("QUORATE_BIN", env!("CARGO_BIN_EXE_quorate"))
+            .env("QUORATE_BIN", program())
             .env("QUORATE_DIR", self.dir.path().join("cluster"))
             // The script must ignore settings in the tester's environment.
             .env("QUORATE_TEXT_LISTEN", "127.0.0.1:7301")
             .env("QUORATE_LISTEN", "127.0.0.1:7302")
             .env("QUORATE_TRANSCRIPT", "true");
-        output_of(&mut command)
+        cli::blocking(&mut command)
     }
 
     /// Runs the script. Returns its stdout, and fails the test unless it succeeds.
     fn run(&self, line: &str) -> String {
-        let output = self.output(line);
-        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        assert!(output.status.success(), "cluster.sh {line}: {:?}\n{out}\n{err}", output.status);
-        out.into_owned()
+        self.output(line).expect(0).stdout
     }
 
     fn node_id(&self, server: &str) -> String {
@@ -82,12 +56,6 @@ impl Script {
         let identity = std::fs::read_to_string(identity).expect("an identity");
         let identity: serde_json::Value = serde_json::from_str(&identity).expect("JSON");
         identity["node_id"].to_string()
-    }
-}
-
-impl Drop for Script {
-    fn drop(&mut self) {
-        self.output("down --clean");
     }
 }
 
@@ -121,7 +89,7 @@ fn check_orphans(script: &Script) {
     script.kill_and_wait_for_relaunch("S1", 8001);
     script.run("kill LFD1");
     assert!(script.state("S1").contains("running, process"), "the server runs without its detector");
-    assert_eq!(script.output("start S1").status.code(), Some(1), "the server is already running");
+    assert_eq!(script.output("start S1").code, 1, "the server is already running");
     script.run("start LFD1");
     assert!(script.state("S1").contains("running, process"));
     // The next LFD also adopts a paused server.
@@ -148,12 +116,12 @@ fn the_cluster_script_works() {
 
     let up = script.run("up 3 --bare");
     assert!(up.contains("Up: S1 S2 S3 are voters and ready"), "{up}");
-    assert_eq!(script.output("up 3 4").status.code(), Some(2), "a mistake in the command line");
+    assert_eq!(script.output("up 3 4").code, 2, "a mistake in the command line");
     script.run("kill S1");
     let taken = TcpListener::bind("127.0.0.1:8001").expect("S1's port is free");
     let refused = script.output("start S1");
-    assert_eq!(refused.status.code(), Some(1));
-    let text = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert_eq!(refused.code, 1);
+    let text = refused.stderr;
     assert!(text.contains("8001") && text.contains("in use"), "{text}");
     drop(taken);
     script.run("start S1");
@@ -163,7 +131,7 @@ fn the_cluster_script_works() {
     let before = script.node_id("S3");
     script.run("wipe S3");
     let refused = script.output("wipe S2");
-    let text = String::from_utf8_lossy(&refused.stderr);
+    let text = refused.stderr;
     assert!(
         text.contains("nothing was deleted") && text.contains("without S2 only S1 would have data"),
         "{text}"
@@ -179,7 +147,7 @@ fn the_cluster_script_works() {
     // Start the same servers again, now with detectors and a manager.
     let up = script.run("up --mode passive");
     assert!(up.contains("Up: S1 S2 S3"), "existing servers are resumed: {up}");
-    assert_eq!(script.output("up --bare").status.code(), Some(1), "the servers already run with detectors");
+    assert_eq!(script.output("up --bare").code, 1, "the servers already run with detectors");
     let killed = script.run("kill S2");
     assert!(killed.contains("the detectors restart it"), "{killed}");
     script.run("kill S3 --stay");
@@ -225,10 +193,7 @@ fn check_wipes_without_a_primary(script: &Script) {
     for stop in ["kill S1", "down"] {
         script.run(stop);
         let refused = script.output("wipe S2");
-        assert!(
-            String::from_utf8_lossy(&refused.stderr).contains("nothing was deleted"),
-            "{stop}: {refused:?}"
-        );
+        assert!(refused.stderr.contains("nothing was deleted"), "{stop}: {refused:?}");
     }
     script.run("down --clean");
 }
@@ -237,10 +202,10 @@ fn check_wipes_without_a_primary(script: &Script) {
 fn without_a_cluster_the_script_needs_no_build() {
     let target = tempfile::tempdir().expect("a directory");
     for (line, code) in [("status", 0), ("down --clean", 0), ("logs S1", 1), ("kill", 2), ("status S1", 2)] {
-        let mut script = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster.sh"));
+        let mut script = cli::command(root().join("scripts/cluster.sh"));
         script.args(line.split(' ')).env("CARGO_TARGET_DIR", target.path());
-        let output = output_of(script.env_remove("QUORATE_BIN").env_remove("QUORATE_DIR"));
-        assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+        let output = cli::blocking(&mut script);
+        assert_eq!(output.code, code, "{line}: {output:?}");
         assert!(!target.path().join("quick").exists(), "`{line}` has started a build");
     }
 }

@@ -2,14 +2,13 @@
 
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::support::cli::quorate;
-use crate::support::http::Numbered;
-use crate::support::process::{Server, kill};
-use crate::support::{Cluster, PATIENCE, end_of_log, until};
-use serde_json::json;
+use crate::support::end_of_log;
+use quorate_harness::cli::{self, quorate};
+use quorate_harness::http::{self, Numbered};
+use quorate_harness::{Cluster, Server, Signal, until};
+use serde_json::{Value, json};
 
 /// With one backup down, only the primary and the other backup store each acknowledged add. If that
 /// backup loses entries and still takes part in an election, the cluster could lose them.
@@ -36,17 +35,11 @@ async fn a_backup_that_lost_acknowledged_entries_does_not_start_but_can_rejoin()
     // Cut the log within a record, and between records, where the end of the log looks intact.
     let lengths = [length - 1, length - 37, borders[19], borders[18], borders[1]];
     // Without a majority, the old primary must not report itself as the primary.
-    let url = format!("{}/v1/status", cluster.url(&primary));
-    cluster
-        .until("no server is reported as the primary", async || {
-            let status = cluster.http.json(&url).await?;
-            let none = status["primary"].is_null() && status["role"] == "backup" && status["ready"] == false;
-            if none { Ok(()) } else { Err(status.to_string()) }
-        })
-        .await;
+    let is_alone = |it: &Value| it["primary"].is_null() && it["role"] == "backup" && it["ready"] == false;
+    cluster.until_own(&primary, "reports no primary", is_alone).await;
     let http = &cluster.http;
     let seen = http.json(&format!("{}/v1/cluster", cluster.url(&primary))).await.expect("the cluster");
-    let leads = |server: &serde_json::Value| server["role"] == "primary";
+    let leads = |server: &Value| server["role"] == "primary";
     assert!(
         seen["primary"].is_null() && !seen["servers"].as_array().expect("all").iter().any(leads),
         "{seen}"
@@ -58,8 +51,9 @@ async fn a_backup_that_lost_acknowledged_entries_does_not_start_but_can_rejoin()
     let run = quorate(["cluster", "status", "--servers", &cluster.url(&primary)]).await.expect(0);
     assert!(run.stdout.contains("none (term "), "{run:?}");
     let join = cluster.server(&primary).peer.address();
+    let cut = |to| OpenOptions::new().write(true).open(&file).and_then(|file| file.set_len(to));
     for to in lengths {
-        OpenOptions::new().write(true).open(&file).and_then(|file| file.set_len(to)).expect("a shorter log");
+        cut(to).expect("a shorter log");
         let arguments = ["server".to_owned()].into_iter().chain(server.identity());
         let run = quorate(arguments.chain(["--join".to_owned(), join.clone()])).await.expect(4);
         let path = file.display().to_string();
@@ -79,24 +73,15 @@ async fn a_backup_that_lost_acknowledged_entries_does_not_start_but_can_rejoin()
     cluster.kill9(&backup);
     // Follow the advice of the error. Without a majority, the cluster cannot admit a new replica,
     // so the old data must stay.
-    OpenOptions::new()
-        .write(true)
-        .open(&file)
-        .and_then(|file| file.set_len(borders[10]))
-        .expect("a shorter log");
-    let before: serde_json::Value = read_json(&server.data.join("identity.json"));
-    server.start(&join, &["--rejoin".to_owned()]);
-    let trying = |count: usize| {
-        let log = server.log();
-        let tries = log.matches("join failed, retrying").count();
-        if tries >= count { Ok(()) } else { Err(log) }
-    };
-    cluster.until("the server tries to join", async || trying(1)).await;
+    cut(borders[10]).expect("a shorter log");
+    let before: Value = read_json(&server.data.join("identity.json"));
+    server.serve(&join, &["--rejoin".to_owned()]);
+    server.until_says("join failed, retrying").await;
     assert!(!server.data.join("set-aside").exists(), "without a majority, this may be the only copy");
     cluster.kill9(&backup);
     assert!(file.exists(), "the data must not be changed");
     cluster.restart(other).await;
-    server.start(&join, &["--rejoin".to_owned()]);
+    server.serve(&join, &["--rejoin".to_owned()]);
     cluster.settle(&backup).await;
     let value = cluster.http.json(&format!("{}/v1/counter/get?name=hits", cluster.url(&backup))).await;
     assert_eq!(value.expect("the counter")["value"], 20);
@@ -109,7 +94,7 @@ async fn a_backup_that_lost_acknowledged_entries_does_not_start_but_can_rejoin()
     assert!(log.contains("joined the cluster") && log.contains(&promotion), "{log}");
 }
 
-fn read_json(path: &Path) -> serde_json::Value {
+fn read_json(path: &Path) -> Value {
     serde_json::from_slice(&std::fs::read(path).expect("a file")).expect("JSON")
 }
 
@@ -131,7 +116,7 @@ ssize_t pwrite64(int fd, const void *bytes, size_t length, off64_t offset) {
 }
 "#;
     std::fs::write(&source, code).expect("the source");
-    let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).status();
+    let compiled = cli::command("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).status();
     assert!(compiled.expect("cc, which Rust links with").success());
     (library, hang)
 }
@@ -142,18 +127,10 @@ async fn sigterm_ends_a_server_whose_disk_hangs_without_losing_data() {
     let (library, hang) = hanging_syncs(dir.path());
     let server = Server::new("S1", dir.path());
     server.init();
-    let log = std::fs::File::create(dir.path().join("out.log")).expect("a file");
-    let mut child = Command::new(&server.program)
-        .arg("server")
-        .args(server.identity())
-        .env("LD_PRELOAD", library)
-        .env("HANG_FILE", &hang)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(log)
-        .spawn()
-        .expect("quorate can be run");
-    let (http, url) = (crate::support::http::Http::new(), server.url());
+    let mut command = server.command(&["server"]);
+    command.args(server.identity()).env("LD_PRELOAD", library).env("HANG_FILE", &hang);
+    server.start(command);
+    let (http, url) = (http::Http::new(), server.url());
     until("the server is ready", async || http.ok(&format!("{url}/readyz")).await).await;
     let add = format!("{url}/v1/counter/add");
     let reply = http.post(&add, &json!({"name": "hits", "amount": 7})).await.expect("a reply");
@@ -163,25 +140,11 @@ async fn sigterm_ends_a_server_whose_disk_hangs_without_losing_data() {
         let _ = http.post(&add, &json!({"name": "hits", "amount": 1})).await;
     });
     tokio::time::sleep(Duration::from_millis(300)).await;
-    assert!(kill("TERM", child.id()));
-    let deadline = Instant::now() + PATIENCE;
-    let status = loop {
-        if let Some(status) = child.try_wait().expect("the state of the process") {
-            break status;
-        }
-        if Instant::now() >= deadline {
-            child.kill().expect("the process can be killed");
-            panic!("the server has not ended {PATIENCE:?} after SIGTERM");
-        }
-        tokio::time::sleep(Duration::from_millis(25)).await;
-    };
+    server.stop(Signal::TERM).await.expect(1).says("the disk does not respond");
     waiting.await.expect("an end");
-    let said = std::fs::read_to_string(dir.path().join("out.log")).expect("its log");
-    assert_eq!(status.code(), Some(1), "{said}");
-    assert!(said.contains("the disk does not respond"), "{said}");
     std::fs::remove_file(&hang).expect("the file can be deleted");
-    server.start("", &[]);
-    let http = crate::support::http::Http::new();
+    server.serve("", &[]);
+    let http = http::Http::new();
     let read = async || http.json(&format!("{url}/v1/counter/get?name=hits")).await;
     let value = until("the counter can be read", read).await["value"].as_i64().expect("a number");
     assert!((7..=8).contains(&value), "the first add was acknowledged, the second is unknown: {value}");

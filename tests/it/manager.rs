@@ -1,10 +1,10 @@
 //! The replication manager (RM) on real processes.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::support::cli::quorate;
 use crate::support::watched::{Watched, strings};
+use quorate_harness::cli::{self, quorate};
+use quorate_harness::{Signal, until};
 use serde_json::{Value, json};
 
 const THREE: [&str; 3] = ["S1", "S2", "S3"];
@@ -19,25 +19,24 @@ fn node_id(cluster: &Value, name: &str) -> u64 {
 /// but only if the add was certainly not applied.
 async fn add(watched: &Watched, n: usize) -> u16 {
     let url = format!("{}/v1/counter/add", watched.servers[n].url());
-    watched
-        .until("the server is available", async || {
-            let reply = watched.http.post(&url, &json!({"amount": 1})).await.expect("an answer");
-            let may_retry = reply.status == 503 && reply.json()["outcome"] == "not_applied";
-            if may_retry { Err(format!("{reply:?}")) } else { Ok(reply.status) }
-        })
-        .await
+    until("the server is available", async || {
+        let reply = watched.http.post(&url, &json!({"amount": 1})).await.expect("an answer");
+        let may_retry = reply.status == 503 && reply.json()["outcome"] == "not_applied";
+        if may_retry { Err(format!("{reply:?}")) } else { Ok(reply.status) }
+    })
+    .await
 }
 
 /// Reads the counter through the `n`th server. Retries until a read succeeds.
 async fn counter(watched: &Watched, n: usize) -> Value {
     let url = format!("{}/v1/counter/get", watched.servers[n].url());
-    let reply = watched.until("the counter can be read", async || watched.http.json(&url).await).await;
+    let reply = until("the counter can be read", async || watched.http.json(&url).await).await;
     reply["value"].clone()
 }
 
 /// Fails if the membership changes within `time`.
 async fn check_unchanged(watched: &Watched, time: Duration) {
-    let before = watched.until("a server reports the membership", async || watched.cluster().await).await;
+    let before = until("a server reports the membership", async || watched.cluster().await).await;
     let end = Instant::now() + time;
     let mut reports = 0;
     while Instant::now() < end {
@@ -55,32 +54,24 @@ async fn the_manager_promotes_learners_and_keeps_a_restarted_server() {
     let watched = Watched::start_managed(3, &[]).await;
     let cluster = watched.until_voters(&THREE).await;
     // The status omits the view if the GFD answers late.
-    watched
-        .until("the status shows the view", async || {
-            let now = watched.cluster().await?;
-            let view = now["view"]["members"].as_array().map(Vec::len);
-            if view == Some(3) { Ok(()) } else { Err(now.to_string()) }
-        })
-        .await;
+    until("the status shows the view", async || {
+        let now = watched.cluster().await?;
+        let view = now["view"]["members"].as_array().map(Vec::len);
+        if view == Some(3) { Ok(()) } else { Err(now.to_string()) }
+    })
+    .await;
     // On a busy machine, a restart can take more than a second.
     watched.set("stabilization", "10s").await;
     for server in [1, 0] {
-        watched
-            .until("the manager lists all servers", async || {
-                let log = watched.rm.log();
-                let last = log.lines().rfind(|line| line.starts_with("RM: "));
-                if last == Some("RM: 3 members: S1, S2, S3") { Ok(()) } else { Err(log) }
-            })
-            .await;
+        until("the manager lists all servers", async || {
+            let log = watched.rm.log();
+            let last = log.lines().rfind(|line| line.starts_with("RM: "));
+            if last == Some("RM: 3 members: S1, S2, S3") { Ok(()) } else { Err(log) }
+        })
+        .await;
         let before = watched.member(server).await.expect("the server in the view");
-        watched.signal(server, "KILL");
-        watched
-            .until("the server was launched again", async || {
-                let now = watched.member(server).await?;
-                let again = now["state"] == "alive" && now["incarnation"] != before["incarnation"];
-                again.then_some(()).ok_or(now.to_string())
-            })
-            .await;
+        watched.signal(server, Signal::KILL);
+        watched.until_relaunched(server, &before).await;
         let now = watched.until_voters(&THREE).await;
         assert_eq!(
             now["membership"]["log_id"], cluster["membership"]["log_id"],
@@ -100,16 +91,15 @@ async fn the_manager_promotes_learners_and_keeps_a_restarted_server() {
 /// Waits until exactly these servers are absent, and the manager has nothing left to do. Returns the
 /// number of voters.
 async fn until_absent(watched: &Watched, names: &[&str]) -> usize {
-    watched
-        .until(&format!("{names:?} are absent"), async || {
-            let (cluster, manager) = (watched.cluster().await?, watched.manager().await?);
-            let absent = cluster["absent"].as_array().into_iter().flatten().map(|server| &server["name"]);
-            match absent.eq(names) && cluster["repaired"] == true && manager["repaired"] == true {
-                true => Ok(strings(&cluster["membership"]["voters"]).len()),
-                false => Err(format!("{cluster}\n{manager}")),
-            }
-        })
-        .await
+    until(&format!("{names:?} are absent"), async || {
+        let (cluster, manager) = (watched.cluster().await?, watched.manager().await?);
+        let absent = cluster["absent"].as_array().into_iter().flatten().map(|server| &server["name"]);
+        match absent.eq(names) && cluster["repaired"] == true && manager["repaired"] == true {
+            true => Ok(strings(&cluster["membership"]["voters"]).len()),
+            false => Err(format!("{cluster}\n{manager}")),
+        }
+    })
+    .await
 }
 
 #[tokio::test]
@@ -149,14 +139,13 @@ async fn no_server_is_removed_below_the_minimum() {
     watched.kill_and_hold(2).await;
     assert_eq!(until_absent(&watched, &["S3"]).await, 3);
     watched.kill_and_hold(1).await;
-    watched
-        .until("the manager waits for a primary and reports S2 as held down", async || {
-            let shown = watched.manager().await?;
-            let waits = strings(&shown["waits"]).iter().any(|wait| wait.contains("primary"));
-            let held = strings(&shown["notes"]).iter().any(|note| note.contains("S2 is held down"));
-            if waits && held { Ok(()) } else { Err(shown.to_string()) }
-        })
-        .await;
+    until("the manager waits for a primary and reports S2 as held down", async || {
+        let shown = watched.manager().await?;
+        let waits = strings(&shown["waits"]).iter().any(|wait| wait.contains("primary"));
+        let held = strings(&shown["notes"]).iter().any(|note| note.contains("S2 is held down"));
+        if waits && held { Ok(()) } else { Err(shown.to_string()) }
+    })
+    .await;
     watched.release(1).await;
     assert_eq!(until_absent(&watched, &["S3"]).await, 3);
     assert_eq!(add(&watched, 1).await, 200);
@@ -187,13 +176,12 @@ async fn with_a_witness_the_last_server_continues_until_the_others_return() {
 #[tokio::test]
 async fn a_spare_takes_the_place_of_a_dead_voter_in_one_change() {
     let watched = Watched::start_managed(4, &[]).await;
-    let before = watched
-        .until("three of the four servers are voters", async || {
-            let cluster = watched.cluster().await?;
-            let grown = strings(&cluster["membership"]["voters"]).len() == 3 && cluster["settled"] == true;
-            if grown { Ok(cluster) } else { Err(cluster.to_string()) }
-        })
-        .await;
+    let before = until("three of the four servers are voters", async || {
+        let cluster = watched.cluster().await?;
+        let grown = strings(&cluster["membership"]["voters"]).len() == 3 && cluster["settled"] == true;
+        if grown { Ok(cluster) } else { Err(cluster.to_string()) }
+    })
+    .await;
     let voters = strings(&before["membership"]["voters"]);
     let primary = before["primary"].as_str().expect("a primary");
     let gone = voters.iter().find(|name| *name != primary).expect("a backup");
@@ -204,18 +192,12 @@ async fn a_spare_takes_the_place_of_a_dead_voter_in_one_change() {
     watched.until_voters(&wanted).await;
     until_absent(&watched, &[gone]).await;
     let done = format!("done: replace {gone}");
-    watched
-        .until("the manager reports the replacement", async || {
-            let shown = watched.manager().await?;
-            let last = shown["last"].as_str().unwrap_or_default();
-            if last.starts_with(&done) { Ok(()) } else { Err(shown.to_string()) }
-        })
-        .await;
-}
-
-fn copy(from: &Path, to: &Path) {
-    let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status().expect("cp can be run");
-    assert!(copied.success());
+    until("the manager reports the replacement", async || {
+        let shown = watched.manager().await?;
+        let last = shown["last"].as_str().unwrap_or_default();
+        if last.starts_with(&done) { Ok(()) } else { Err(shown.to_string()) }
+    })
+    .await;
 }
 
 /// A server's directory is replaced by an older copy without the last acknowledged entries. The
@@ -232,10 +214,10 @@ async fn a_server_that_lost_acknowledged_entries_rejoins_by_itself() {
     // The next steps stop servers briefly. The manager must not remove them.
     watched.set("stabilization", "10m").await;
     // Copy the disk while the server is stopped, as after a crash.
-    watched.signal(lost, "STOP");
+    watched.signal(lost, Signal::STOP);
     let old = data.with_extension("old");
-    copy(&data, &old);
-    watched.signal(lost, "CONT");
+    cli::blocking(cli::command("cp").arg("-a").args([&data, &old])).expect(0);
+    watched.signal(lost, Signal::CONT);
     watched.until_voters(&THREE).await;
     // No status shows what a server has acknowledged: its log may have entries that are not yet on
     // its disk. But without the third server, each add needs the acknowledgement of this one.
@@ -272,16 +254,15 @@ async fn a_server_that_lost_acknowledged_entries_rejoins_by_itself() {
 }
 
 /// Waits until the server `name` is a voter with a new node id, and the cluster is settled.
-async fn until_new_replica(watched: &Watched, before: &Value, name: &str) {
-    watched
-        .until("the new replica is a voter", async || {
-            let cluster = watched.cluster().await?;
-            let servers = cluster["servers"].as_array().map_or(0, Vec::len);
-            let whole = servers == 3 && strings(&cluster["membership"]["voters"]).len() == 3;
-            let new = whole && cluster["settled"] == true && node_id(&cluster, name) != node_id(before, name);
-            if new { Ok(()) } else { Err(cluster.to_string()) }
-        })
-        .await;
+async fn until_new_replica(watched: &Watched, before: &Value, name: &str) -> Value {
+    until("the new replica is a voter", async || {
+        let cluster = watched.cluster().await?;
+        let servers = cluster["servers"].as_array().map_or(0, Vec::len);
+        let whole = servers == 3 && strings(&cluster["membership"]["voters"]).len() == 3;
+        let new = whole && cluster["settled"] == true && node_id(&cluster, name) != node_id(before, name);
+        if new { Ok(cluster) } else { Err(cluster.to_string()) }
+    })
+    .await
 }
 
 /// The server exits because its log is gone, and later does not start because its tables are damaged.
@@ -330,7 +311,7 @@ async fn a_server_with_the_only_copy_is_held_down() {
         let is_logged = log.contains("only copy") && log.contains("exit status: 8");
         if lfd["server"]["held"] == true && is_logged { Ok(()) } else { Err(format!("{lfd}\n{log}")) }
     };
-    watched.until("the server is held down after exit status 8", held).await;
+    until("the server is held down after exit status 8", held).await;
     assert!(data.join("log").exists() && !data.join("set-aside").exists(), "the data stays where it is");
     std::fs::remove_file(&fence).expect("the fence can be removed");
     watched.release(0).await;
@@ -343,28 +324,22 @@ async fn without_a_view_and_in_a_dry_run_the_manager_changes_nothing() {
     watched.add_witness().await;
     watched.until_voters(&THREE).await;
     watched.gfd.kill9();
-    watched.signal(2, "KILL");
+    watched.signal(2, Signal::KILL);
     check_unchanged(&watched, Duration::from_secs(3)).await;
     watched.rm.kill9();
     watched.rm.words.push("--dry-run".to_owned());
     watched.rm.start();
     watched.gfd.start();
     watched.until_state(2, "dead").await;
-    watched
-        .until("the manager reports what it would do", async || {
-            let shown = watched.manager().await?;
-            let next = shown["next"]["change"].as_str().unwrap_or_default().to_owned();
-            if next.starts_with("replace S3") { Ok(()) } else { Err(shown.to_string()) }
-        })
-        .await;
+    until("the manager reports what it would do", async || {
+        let shown = watched.manager().await?;
+        let next = shown["next"]["change"].as_str().unwrap_or_default().to_owned();
+        if next.starts_with("replace S3") { Ok(()) } else { Err(shown.to_string()) }
+    })
+    .await;
     check_unchanged(&watched, Duration::from_secs(1)).await;
-    let explained = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"))
-        .args(["rm", "explain", "--rm", watched.rm.url().trim_start_matches("http://")])
-        .output()
-        .expect("quorate can be run");
-    let text = String::from_utf8_lossy(&explained.stdout);
+    let text = quorate(["rm", "explain", "--rm", &watched.rm.listen.address()]).await.expect(0).stdout;
     assert!(text.contains("dry run") && text.contains("next: replace S3"), "{text}");
-    assert_eq!(explained.status.code(), Some(0));
     assert!(watched.pids(2).is_empty(), "a dry run must not launch servers");
 }
 
@@ -379,26 +354,13 @@ async fn the_disk_of_an_old_replica_can_be_put_back() {
     watched.kill_and_hold(1).await;
     std::fs::rename(&data, &kept).expect("the disk is taken out");
     watched.release(1).await;
-    let s2 = async |wanted: &dyn Fn(u64) -> bool| {
-        let cluster = watched.cluster().await?;
-        let voters = strings(&cluster["membership"]["voters"]);
-        let whole =
-            voters.len() == 3 && cluster["servers"].as_array().is_some_and(|servers| servers.len() == 3);
-        let here =
-            cluster["servers"].as_array().is_some_and(|all| all.iter().any(|server| server["name"] == "S2"));
-        if whole && here && cluster["settled"] == true && wanted(node_id(&cluster, "S2")) {
-            Ok(cluster)
-        } else {
-            Err(cluster.to_string())
-        }
-    };
     let old = node_id(&before, "S2");
-    watched.until("the new S2 is a voter", async || s2(&|id| id != old).await).await;
+    let replaced = until_new_replica(&watched, &before, "S2").await;
     watched.kill_and_hold(1).await;
     std::fs::remove_dir_all(&data).expect("the new disk");
     std::fs::rename(&kept, &data).expect("the old disk is put back");
     watched.release(1).await;
-    watched.until("the old S2 is a voter", async || s2(&|id| id == old).await).await;
+    assert_eq!(node_id(&until_new_replica(&watched, &replaced, "S2").await, "S2"), old);
     assert_eq!(add(&watched, 1).await, 200);
     assert!(
         watched.rm.log().contains(&format!("node {old} is running under its name")),
@@ -413,37 +375,37 @@ async fn a_cluster_without_its_witness_or_a_detector_is_not_settled() {
     let mut watched = Watched::start_managed(3, &[]).await;
     watched.add_witness().await;
     watched.until_voters(&THREE).await;
-    let until = async |watched: &Watched, what: &str, missing: Option<&str>| {
-        watched
-            .until(what, async || {
-                let (cluster, manager) = (watched.cluster().await?, watched.manager().await?);
-                let fits = |shown: &Value| match missing {
-                    None => shown["settled"] == true && strings(&shown["missing"]).is_empty(),
-                    Some(text) => {
-                        shown["settled"] == false
-                            && shown["repaired"] == true
-                            && strings(&shown["missing"]).iter().any(|missing| missing.contains(text))
-                    }
-                };
-                if fits(&cluster) && fits(&manager) { Ok(()) } else { Err(format!("{cluster}\n{manager}")) }
-            })
-            .await;
+    let until_missing = async |watched: &Watched, what: &str, missing: Option<&str>| {
+        until(what, async || {
+            let (cluster, manager) = (watched.cluster().await?, watched.manager().await?);
+            let fits = |shown: &Value| match missing {
+                None => shown["settled"] == true && strings(&shown["missing"]).is_empty(),
+                Some(text) => {
+                    shown["settled"] == false
+                        && shown["repaired"] == true
+                        && strings(&shown["missing"]).iter().any(|missing| missing.contains(text))
+                }
+            };
+            if fits(&cluster) && fits(&manager) { Ok(()) } else { Err(format!("{cluster}\n{manager}")) }
+        })
+        .await;
     };
-    until(&watched, "the cluster is settled", None).await;
+    until_missing(&watched, "the cluster is settled", None).await;
     watched.lfds[3].kill9();
-    until(&watched, "the witness's detector is reported as missing", Some("LFDW is silent")).await;
+    until_missing(&watched, "the witness's detector is reported as missing", Some("LFDW is silent")).await;
     watched.lfds[3].start();
-    until(&watched, "the cluster is settled again", None).await;
+    until_missing(&watched, "the cluster is settled again", None).await;
     watched.kill_and_hold(3).await;
-    until(&watched, "the witness is reported as missing", Some("W (the witness) is not ready")).await;
+    until_missing(&watched, "the witness is reported as missing", Some("W (the witness) is not ready")).await;
     // Longer than the time after which the manager removes a dead server.
     check_unchanged(&watched, Duration::from_secs(3)).await;
-    until(&watched, "the witness is still reported as missing", Some("W (the witness) is not ready")).await;
+    until_missing(&watched, "the witness is still reported as missing", Some("W (the witness) is not ready"))
+        .await;
     let urls = watched.servers[0].url();
     for words in [["cluster", "status", "--servers", &urls], ["rm", "explain", "--rm", &watched.rm.url()]] {
         let run = quorate(words.to_vec()).await.expect(0);
         assert!(run.stdout.contains("W (the witness) is not ready"), "{run:?}");
     }
     watched.release(3).await;
-    until(&watched, "the cluster is settled at the end", None).await;
+    until_missing(&watched, "the cluster is settled at the end", None).await;
 }

@@ -3,10 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::support::Cluster;
-use crate::support::cli::{Run, quorate};
-use crate::support::http::Reply;
-use crate::support::process::{Port, Server};
+use quorate_harness::cli::{self, Run, quorate};
+use quorate_harness::http::Reply;
+use quorate_harness::{Cluster, Port, Server, ensure};
 use serde_json::{Value, json};
 
 /// Runs `quorate cluster …` with `via` as the only server.
@@ -55,27 +54,16 @@ async fn until_members(cluster: &Cluster, via: &str, voters: &[&str], learners: 
 /// Starts the server and waits until the cluster reports it as a ready learner.
 async fn join(cluster: &Cluster, name: &str, via: &str) {
     cluster.start_server(name);
-    cluster
-        .until(&format!("{name} is a ready learner"), async || {
-            let overview = overview(cluster, via).await?;
-            let server = server(&overview, name)?;
-            match server["role"] == "learner" && server["ready"] == true {
-                true => Ok(()),
-                false => Err(server.to_string()),
-            }
-        })
-        .await;
+    until_seen(cluster, name, via, json!({"role": "learner", "ready": true})).await;
 }
 
-/// Waits until the cluster reports the server as down.
-async fn until_seen_down(cluster: &Cluster, name: &str, via: &str) {
-    cluster
-        .until(&format!("{name} is seen to be down"), async || {
-            let overview = overview(cluster, via).await?;
-            let server = server(&overview, name)?;
-            if server["state"] == "away" { Ok(()) } else { Err(server.to_string()) }
-        })
-        .await;
+/// Waits until `via` reports these fields for the server `name`.
+async fn until_seen(cluster: &Cluster, name: &str, via: &str, fields: Value) {
+    let probe = async || {
+        let seen = server(&overview(cluster, via).await?, name)?.clone();
+        ensure(fields.as_object().expect("fields").iter().all(|(field, value)| seen[field] == *value), seen)
+    };
+    cluster.until(&format!("{via} reports {fields} for {name}"), probe).await;
 }
 
 fn check_problem(reply: &Reply, status: u16, code: &str, text: &str) {
@@ -136,7 +124,7 @@ async fn a_server_joins_is_promoted_removed_and_taken_back() {
     until_removal_known(&cluster, "S4").await;
     cluster.kill9("S4");
     // It gets the default election timeout, because the long one would hide an election here.
-    cluster.server("S4").start(&cluster.server("S1").peer.address(), &[]);
+    cluster.server("S4").serve(&cluster.server("S1").peer.address(), &[]);
     until_removal_known(&cluster, "S4").await;
     assert_eq!(
         cluster.status("S1").await.expect("its status")["term"],
@@ -145,19 +133,12 @@ async fn a_server_joins_is_promoted_removed_and_taken_back() {
     );
     let gone = change(&cluster, "S3", json!({"op": "promote", "name": "S9"})).await;
     check_problem(&gone, 404, "not_found", "there are:");
-    let nobody = cluster_command(&cluster, "S3", &["transfer", "S4"]).await.expect(1);
-    assert!(nobody.stderr.contains("S4"), "{nobody:?}");
+    cluster_command(&cluster, "S3", &["transfer", "S4"]).await.expect(1).complains(&["S4"]);
 
     // The removed server can be promoted again, and keeps its node id.
     let node_id = cluster.status("S4").await.expect("its status")["node_id"].clone();
     cluster_command(&cluster, "S3", &["promote", "S4"]).await.expect(0);
-    cluster
-        .until("S4 is a ready voter again", async || {
-            let status = cluster.status("S4").await?;
-            let back = status["ready"] == true && status["role"] == "backup";
-            if back { Ok(()) } else { Err(status.to_string()) }
-        })
-        .await;
+    cluster.until_own("S4", "votes again", |it| it["ready"] == true && it["role"] == "backup").await;
     assert_eq!(cluster.status("S4").await.expect("its status")["node_id"], node_id);
     cluster.until_writable("S4").await;
 }
@@ -165,12 +146,7 @@ async fn a_server_joins_is_promoted_removed_and_taken_back() {
 /// Waits until a removed server reports its removal, and checks that it serves no requests.
 async fn until_removal_known(cluster: &Cluster, name: &str) {
     let url = cluster.url(name);
-    cluster
-        .until(&format!("{name} reports that it was removed"), async || {
-            let status = cluster.status(name).await?;
-            if status["role"] == "removed" { Ok(()) } else { Err(status.to_string()) }
-        })
-        .await;
+    cluster.until_own(name, "knows of its removal", |status| status["role"] == "removed").await;
     cluster.http.ok(&format!("{url}/healthz")).await.expect("alive");
     for path in ["/readyz", "/v1/cluster", "/v1/log", "/v1/counter/get", "/v1/counter/get?read=stale"] {
         let reply = cluster.http.get(&format!("{url}{path}")).await.expect("an answer");
@@ -193,7 +169,7 @@ async fn a_change_that_would_lose_the_quorum_is_refused() {
     join(&cluster, "S4", &primary).await;
     // A learner that is down is not promoted, even if it had the whole log.
     cluster.kill9("S4");
-    until_seen_down(&cluster, "S4", &primary).await;
+    until_seen(&cluster, "S4", &primary, json!({"state": "away"})).await;
     let down = cluster_command(&cluster, &primary, &["promote", "S4"]).await.expect(1);
     assert!(down.stderr.contains("S4") && down.stderr.contains("running"), "{down:?}");
     cluster_command(&cluster, &primary, &["remove", "S4"]).await.expect(0);
@@ -202,18 +178,11 @@ async fn a_change_that_would_lose_the_quorum_is_refused() {
         cluster.names().into_iter().filter(|name| *name != primary && name != "S4").collect();
     let [away, stays] = &others[..] else { panic!("three voters: {others:?}") };
     cluster.kill9(away);
-    until_seen_down(&cluster, away, &primary).await;
+    until_seen(&cluster, away, &primary, json!({"state": "away"})).await;
     // The change would leave two voters, one of them down.
     for op in ["demote", "remove"] {
-        // For a moment, the primary still considers the server alive.
-        cluster
-            .until(&format!("the {op} of {stays} is refused"), async || {
-                let reply = change(&cluster, &primary, json!({"op": op, "name": stays})).await;
-                assert_ne!(reply.status, 200, "{reply:?}");
-                check_problem(&reply, 409, "refused", "Bring servers back first");
-                Ok(())
-            })
-            .await;
+        let reply = change(&cluster, &primary, json!({"op": op, "name": stays})).await;
+        check_problem(&reply, 409, "refused", "Bring servers back first");
     }
     cluster.until_writable(stays).await;
     // The server that is down can be removed, then one of the remaining two, but not the last one.
@@ -307,7 +276,7 @@ async fn all_servers_can_move_at_once() {
         // Only one server gets addresses. The others learn them when it contacts them.
         let others: Vec<String> = cluster.names().into_iter().filter(|name| name != hinted).collect();
         for name in &others {
-            cluster.server(name).start("", &[]);
+            cluster.server(name).serve("", &[]);
         }
         cluster.start_server(hinted);
         cluster.wait_all_ready().await;
@@ -320,7 +289,7 @@ async fn all_servers_can_move_at_once() {
     }
     cluster.kill9_all();
     for name in cluster.names() {
-        cluster.server(&name).start("", &[]);
+        cluster.server(&name).serve("", &[]);
     }
     cluster.wait_all_ready().await;
     until_all_located(&cluster).await;
@@ -354,9 +323,9 @@ async fn servers_that_find_no_member_report_what_they_look_for() {
         }
     }
     stranger.init();
-    stranger.start("", &[]);
+    stranger.serve("", &[]);
     for name in cluster.names() {
-        cluster.server(&name).start("", &[]);
+        cluster.server(&name).serve("", &[]);
     }
     let texts = |name: &str| -> Vec<String> {
         let others = places.iter().filter(|(other, _)| *other != name).map(|(_, place)| place.clone());
@@ -373,10 +342,7 @@ async fn servers_that_find_no_member_report_what_they_look_for() {
                 let reported = wanted.iter().all(|text| detail.contains(text) && log.contains(text));
                 let strange = name == "S2" || detail.contains("two clusters' addresses are mixed up");
                 let sought = status["seeking"].as_array().map(Vec::len);
-                match reported && strange && sought == Some(2) {
-                    true => Ok(()),
-                    false => Err(format!("{detail}, {status}")),
-                }
+                ensure(reported && strange && sought == Some(2), format!("{detail}, {status}"))
             })
             .await;
         let lines = cluster.server(&name).log().matches("this server, S").count();
@@ -387,12 +353,7 @@ async fn servers_that_find_no_member_report_what_they_look_for() {
     cluster.start_server("S3");
     cluster.wait_all_ready().await;
     until_all_located(&cluster).await;
-    cluster
-        .until("S1 no longer looks for members", async || {
-            let status = cluster.status("S1").await?;
-            if status["seeking"] == json!([]) { Ok(()) } else { Err(status.to_string()) }
-        })
-        .await;
+    cluster.until_own("S1", "seeks no members", |status| status["seeking"] == json!([])).await;
 }
 
 /// Waits until each server reports the current addresses of all servers.
@@ -406,14 +367,7 @@ async fn until_all_located(cluster: &Cluster) {
 async fn until_located(cluster: &Cluster, name: &str) {
     let (url, peer) = (cluster.url(name), cluster.server(name).peer.address());
     for via in cluster.names() {
-        cluster
-            .until(&format!("{via} reports the addresses of {name}"), async || {
-                let overview = overview(cluster, &via).await?;
-                let found = server(&overview, name)?;
-                let right = found["url"] == url && found["peer"] == peer && found["ready"] == true;
-                if right { Ok(()) } else { Err(found.to_string()) }
-            })
-            .await;
+        until_seen(cluster, name, &via, json!({"url": url, "peer": peer, "ready": true})).await;
     }
 }
 
@@ -445,12 +399,7 @@ async fn a_server_of_another_cluster_is_not_accepted_as_a_member() {
     cluster.wipe(&name);
     cluster.server(&name).init();
     cluster.start_server(&name);
-    cluster
-        .until("the server of the other cluster is ready", async || {
-            let status = cluster.status(&name).await?;
-            if status["ready"] == true { Ok(()) } else { Err(status.to_string()) }
-        })
-        .await;
+    cluster.wait_ready(&name).await;
     let status = cluster.status(&name).await.expect("its status");
     assert_ne!(status["cluster_id"], ours["cluster_id"]);
     cluster.until_writable(&primary).await;
@@ -465,15 +414,9 @@ async fn a_server_of_another_cluster_is_not_accepted_as_a_member() {
     assert_eq!(status["revision"], 1, "the other cluster's server accepted our entries: {status}");
     // The primary may have changed. The current one contacts the other cluster's server, and logs
     // the mix-up.
-    cluster
-        .until("a primary logs the mix-up", async || {
-            let others = cluster.names().into_iter().filter(|other| *other != name);
-            let logged = others
-                .map(|other| cluster.server(&other).log())
-                .any(|log| log.contains("two clusters' addresses are mixed up"));
-            if logged { Ok(()) } else { Err("no log contains it".to_owned()) }
-        })
-        .await;
+    let others = || cluster.names().into_iter().filter(|other| *other != name);
+    let logs = |other: String| cluster.server(&other).log().contains("two clusters' addresses are mixed up");
+    cluster.until("a primary logs the mix-up", async || ensure(others().any(logs), "no log has it")).await;
 }
 
 /// If a copied data directory could run on a second machine, one node id would have two votes.
@@ -485,11 +428,11 @@ async fn a_copy_of_a_data_directory_is_rejected() {
     cluster.kill9(&original);
     cluster.add("copy");
     let (from, to) = (cluster.server(&original).data.clone(), cluster.server("copy").data.clone());
-    let copied = std::process::Command::new("cp").arg("-r").args([&from, &to]).status();
+    let copied = cli::command("cp").arg("-r").args([&from, &to]).status();
     assert!(copied.expect("cp can be run").success());
     cluster.restart(&original).await;
     cluster.server_mut("copy").name.clone_from(&original);
-    cluster.server("copy").start(&cluster.server(&primary).peer.address(), &[]);
+    cluster.server("copy").serve(&cluster.server(&primary).peer.address(), &[]);
     assert_eq!(cluster.ended("copy").await.code(), Some(1));
     let (log, peer) = (cluster.server("copy").log(), cluster.server(&original).peer.address());
     assert!(log.contains("has a copy of its data directory") && log.contains(&peer), "{log}");

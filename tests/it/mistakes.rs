@@ -4,10 +4,10 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
+use quorate_harness::cli::{self, Run, quorate, quorate_command, with_environment};
+use quorate_harness::{Cluster, Port, Process, Signal, http};
+
 use crate::support::bench::benched;
-use crate::support::cli::{Run, quorate, with_environment};
-use crate::support::running::Running;
-use crate::support::{Cluster, until};
 
 const DONE: i32 = 0;
 const FAILED: i32 = 1;
@@ -33,7 +33,7 @@ async fn a_misspelt_log_level_is_rejected() {
 
 #[tokio::test]
 async fn a_server_cannot_join_through_itself() {
-    let port = crate::support::process::Port::reserve();
+    let port = Port::reserve();
     let peer = port.address();
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let data = dir.path().join("d3").display().to_string();
@@ -88,11 +88,11 @@ async fn console(lines: &str, servers: &str, timeout: &str) -> Run {
     let mut file = tempfile::tempfile().expect("a file");
     file.write_all(lines.as_bytes()).expect("lines");
     file.rewind().expect("its beginning");
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let mut command = quorate_command();
     command.args(["client", "console", "--servers", servers, "--timeout", timeout]).stdin(file);
     // Without these variables, the console stores no history.
     command.env_remove("HOME").env_remove("XDG_STATE_HOME");
-    crate::support::cli::run_with_stdin(command).await
+    cli::run_with_stdin(command).await
 }
 
 #[tokio::test]
@@ -101,15 +101,13 @@ async fn a_piped_console_reports_the_line_that_failed_and_stops_if_no_server_ans
     let url = cluster.url("S1");
     let run = console("add 5\n\ncas 3 4\nadd x\nadd 1\n", &url, "40s").await.expect(FAILED);
     assert_eq!(run.stdout, "5\n6\n", "{run:?}");
-    for text in ["line 3, `cas 3 4`: refused", "line 4, `add x`: error: `x` is not a whole number"] {
-        assert!(run.stderr.contains(text), "no {text:?} in {run:?}");
-    }
+    run.complains(&["line 3, `cas 3 4`: refused", "line 4, `add x`: error: `x` is not a whole number"]);
     let run = console("ad 5\nadd 1\n", &url, "40s").await.expect(USAGE);
     assert_eq!(run.stdout, "7\n", "{run:?}");
     let run = console("help\nquit\nadd 1\n", &url, "40s").await.expect(DONE);
     assert!(run.stdout.is_empty() && !run.stderr.contains("line 1"), "{run:?}");
 
-    let nobody = crate::support::process::Port::reserve().address();
+    let nobody = Port::reserve().address();
     for servers in [nobody, cluster.server("S1").peer.address()] {
         let run = console("\nadd 1\nget\nget\nget\nget\n", &servers, "1500ms").await.expect(FAILED);
         says(&run, &["line 2, `add 1`: ", &servers, "the remaining lines were not run"]);
@@ -171,7 +169,7 @@ async fn a_command_whose_output_fails_after_it_was_applied_exits_with_3() {
     let cluster = Cluster::start(1).await;
     let command = |words: &[&str]| {
         let full = std::fs::OpenOptions::new().write(true).open("/dev/full").expect("/dev/full");
-        std::process::Command::new(env!("CARGO_BIN_EXE_quorate"))
+        quorate_command()
             .args([words, &["--servers", &cluster.url("S1")]].concat())
             .stdout(full)
             .output()
@@ -244,7 +242,7 @@ async fn a_flag_without_effect_is_a_usage_error() {
 async fn a_request_to_the_wrong_path_is_answered_with_the_right_one() {
     let cluster = Cluster::start(1).await;
     let url = cluster.url("S1");
-    let detail = |reply: crate::support::http::Reply, status: u16| {
+    let detail = |reply: http::Reply, status: u16| {
         assert_eq!(reply.status, status, "{reply:?}");
         reply.json()["detail"].as_str().expect("a detail").to_owned()
     };
@@ -271,8 +269,7 @@ async fn an_unknown_flag_gets_a_tip_only_if_one_helps() {
         let run = quorate([&["client"], words].concat()).await.expect(USAGE);
         assert!(run.stderr.contains("unexpected argument") && !run.stderr.contains("'-- "), "{run:?}");
     }
-    let run = quorate(["client", "get", "--countr", "a"]).await.expect(USAGE);
-    assert!(run.stderr.contains("'--counter'"), "the tip for a misspelt flag is missing: {run:?}");
+    quorate(["client", "get", "--countr", "a"]).await.expect(USAGE).complains(&["'--counter'"]);
 }
 
 #[tokio::test]
@@ -328,7 +325,7 @@ async fn interrupted_bench(cluster: &Cluster, words: &[&str]) -> Run {
     let before = benched(&cluster.http, &url).await;
     let load =
         ["bench", "--servers", &url, "--clients", "2", "--keys", "2", "--warmup", "0", "--secs", "600"];
-    let bench = Running::start("the bench", &[&load[..], words].concat());
+    let bench = Process::quorate("the bench", &[&load[..], words].concat());
     // Up to four adds may be uncounted: one for each client of this bench and of the previous one.
     // So a fifth add proves that this bench has counted one.
     cluster
@@ -338,7 +335,7 @@ async fn interrupted_bench(cluster: &Cluster, words: &[&str]) -> Run {
         })
         .await;
     tokio::time::sleep(Duration::from_millis(600)).await;
-    bench.interrupt().await
+    bench.stop(Signal::INT).await
 }
 
 #[tokio::test]
@@ -361,15 +358,11 @@ async fn a_bench_reports_why_it_waits_and_rejects_wrong_flags() {
         "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 58\r\nconnection: close\r\n\r\n\
          {\"code\":\"no_primary\",\"detail\":\"-\",\"outcome\":\"not_applied\"}",
     );
-    let bench = Running::start("the bench", &["bench", "--servers", &electing, "--json"]);
-    until("the bench reports that it waits", async || match bench.stderr() {
-        said if said.contains("waiting up to") => Ok(()),
-        said => Err(said),
-    })
-    .await;
-    let run = bench.interrupt().await.expect(FAILED);
+    let bench = Process::quorate("the bench", &["bench", "--servers", &electing, "--json"]);
+    bench.until_says("waiting up to").await;
+    let run = bench.stop(Signal::INT).await.expect(FAILED);
     says(&run, &["waiting up to 15 s to begin: no server knows a primary", &electing, "interrupted before"]);
-    let nobody = crate::support::process::Port::reserve().address();
+    let nobody = Port::reserve().address();
     let run = quorate(["bench", "--servers", &nobody]).await.expect(FAILED);
     says(&run, &["no server can be reached", &nobody, "connection refused", "quorate dev up --bare"]);
     assert!(!run.stderr.contains("waiting up to"), "{run:?}");
@@ -454,18 +447,4 @@ async fn errors_for_numbers_times_and_addresses_name_the_accepted_range() {
             assert!(!run.stderr.contains(jargon), "{jargon:?} in {run:?}");
         }
     }
-}
-
-#[tokio::test]
-async fn messages_show_a_relative_directory_as_an_absolute_path() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let init = || {
-        let mut command = crate::support::cli::quorate_command();
-        command.args(["cluster", "init", "--name", "S1", "--data", "d1", "--listen", "127.0.0.1:8001"]);
-        command.args(["--peer-listen", "127.0.0.1:9001"]).current_dir(dir.path());
-        crate::support::cli::run(command)
-    };
-    let path = dir.path().join("d1").display().to_string();
-    says(&init().await.expect(DONE), &[&path]);
-    says(&init().await.expect(FAILED), &[&path]);
 }

@@ -1,7 +1,6 @@
 //! Passive mode, in which only the primary serves clients, and changes of the mode under load.
 
-use crate::support::Cluster;
-use crate::support::load::Load;
+use quorate_harness::{Cluster, Load, ensure};
 use serde_json::json;
 
 const CLIENTS: usize = 6;
@@ -21,12 +20,8 @@ async fn set_mode(cluster: &Cluster, mode: &str) {
 /// Waits until `name` accepts or refuses stale reads, which shows that it knows the mode.
 async fn until_serves(cluster: &Cluster, name: &str, serves: bool) {
     let url = format!("{}/v1/counter/get?read=stale", cluster.url(name));
-    cluster
-        .until(&format!("{name} serves: {serves}"), async || {
-            let reply = cluster.http.get(&url).await.map_err(|e| format!("{e:?}"))?;
-            if (reply.status == 200) == serves { Ok(()) } else { Err(format!("{reply:?}")) }
-        })
-        .await;
+    let probe = async || ensure((cluster.http.get(&url).await?.status == 200) == serves, &url);
+    cluster.until(&format!("{name} serves: {serves}"), probe).await;
 }
 
 #[tokio::test]

@@ -1,8 +1,7 @@
 //! Servers that return after a failure or a shutdown: from the log, and by a snapshot.
 
-use crate::support::load::Load;
-use crate::support::{Cluster, Setup};
 use futures_util::future::join_all;
+use quorate_harness::{Cluster, Load, Setup, Signal};
 
 const CLIENTS: usize = 8;
 const COUNTERS: [&str; 2] = ["hits", "stock"];
@@ -91,7 +90,7 @@ async fn the_state_survives_a_shutdown_of_all_servers() {
     load.verify(&cluster).await;
     let before = cluster.equal_hashes().await;
     for name in cluster.names() {
-        cluster.server(&name).signal("TERM");
+        cluster.server(&name).signal(Signal::TERM);
     }
     for name in cluster.names() {
         let status = cluster.ended(&name).await;

@@ -5,11 +5,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::support::http::{Numbered, Reply};
-use crate::support::load::Load;
-use crate::support::{Cluster, Setup};
 use futures_util::future::join_all;
 use quorate::client::Group;
+use quorate_harness::http::{Numbered, Reply};
+use quorate_harness::{Cluster, Load, Setup};
 use serde_json::json;
 
 /// Time to live of the sessions, in milliseconds. Longer than any test here.

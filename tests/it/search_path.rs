@@ -3,35 +3,15 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
-use std::process::{Child, Stdio};
 
-use crate::support::cli::{quorate, quorate_command, with_environment};
-use crate::support::http::Http;
-use crate::support::process::Server;
-use crate::support::{Cluster, until};
+use quorate_harness::cli::{quorate, quorate_command, with_environment};
+use quorate_harness::http::Http;
+use quorate_harness::{Cluster, Process, Server, until};
 
-/// A process that is killed when the test ends.
-struct Background(Child);
-
-impl Background {
-    fn start(words: &[String], path: &Path) -> Self {
-        let mut command = quorate_command();
-        command
-            .args(words)
-            .env("PATH", path)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        Self(command.spawn().expect("quorate can be run"))
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+fn with_path(words: &[String], path: &Path) -> Process {
+    let mut command = quorate_command();
+    command.args(words).env("PATH", path);
+    Process::spawn("quorate", command)
 }
 
 #[tokio::test]
@@ -45,7 +25,7 @@ async fn a_server_does_not_wait_for_other_file_systems() {
         |first: &[&str]| first.iter().map(ToString::to_string).chain(server.identity()).collect::<Vec<_>>();
 
     with_environment(words(&["cluster", "init"]), &[("PATH", &dir.path().to_string_lossy())]).await.expect(0);
-    let _running = Background::start(&words(&["server"]), dir.path());
+    let _running = with_path(&words(&["server"]), dir.path());
     let (http, ready) = (Http::new(), format!("{}/readyz", server.url()));
     until("the server is ready", async || http.ok(&ready).await).await;
     assert!(!trace.exists(), "`sync` has run");
@@ -59,7 +39,7 @@ async fn a_job_is_found_in_the_users_path_and_inherits_it() {
     let url = cluster.url("S1");
     let work = ["jobs", "work", "--queue", "q", "--name", "W1", "--servers", &url, "--"];
     let words = work.into_iter().chain(["own-shell", "-c", "echo \"$PATH\""]).map(String::from);
-    let _worker = Background::start(&words.collect::<Vec<_>>(), dir.path());
+    let _worker = with_path(&words.collect::<Vec<_>>(), dir.path());
     let run =
         quorate(["jobs", "submit", "--queue", "q", "--wait", "30s", "--servers", &url, "x"]).await.expect(0);
     assert!(run.stdout.contains(&*dir.path().to_string_lossy()), "{run:?}");

@@ -1,8 +1,7 @@
 //! The servers of a secured cluster: how they join, return and refuse strangers.
 
-use crate::support::cli::quorate;
-use crate::support::process::Server;
-use crate::support::{Cluster, Setup};
+use quorate_harness::cli::quorate;
+use quorate_harness::{Cluster, Server, Setup};
 
 #[tokio::test]
 async fn three_secured_servers_replace_a_lost_one_and_refuse_strangers() {
@@ -21,19 +20,9 @@ async fn three_secured_servers_replace_a_lost_one_and_refuse_strangers() {
     // Without a token, a server gets no further than the TLS handshake.
     let dir = tempfile::tempdir().unwrap();
     let stranger = Server::new("S9", dir.path());
-    stranger.start(&cluster.server("S1").peer.address(), &[]);
-    cluster
-        .until("the causes are logged", async || {
-            let causes = [
-                (stranger.log(), "needs a token (--token-file)"),
-                (cluster.server("S1").log(), "the other side does not use TLS"),
-            ];
-            match causes.iter().find(|(log, cause)| !log.contains(cause)) {
-                None => Ok(()),
-                Some((log, cause)) => Err(format!("no {cause:?} in {log}")),
-            }
-        })
-        .await;
+    stranger.serve(&cluster.server("S1").peer.address(), &[]);
+    stranger.until_says("needs a token (--token-file)").await;
+    cluster.until_logged("S1", "the other side does not use TLS").await;
     drop(stranger);
 
     cluster.kill9_all();
@@ -69,8 +58,7 @@ async fn a_token_does_not_permit_a_plain_server_to_serve_other_machines() {
     let ports = ["--peer-listen", "127.0.0.1:0", "--listen", "0.0.0.0:0", "--advertise", "http://host:1"];
     let gfd = ["gfd", "--listen", "0.0.0.0:0", "--identity", &data];
     for words in [[&server[..], &ports].concat(), gfd.to_vec()] {
-        let run = quorate(words).await.expect(2);
-        assert!(run.stderr.contains("not secured") && run.stderr.contains("--insecure"), "{run:?}");
+        quorate(words).await.expect(2).complains(&["not secured", "--insecure"]);
     }
 }
 
@@ -82,8 +70,7 @@ async fn ports_without_tls_do_not_serve_other_machines() {
     let data = dir.path().display().to_string();
     let server = ["server", "--name", "S1", "--data", &data, "--listen", "127.0.0.1:0"];
     let ports = ["--peer-listen", "127.0.0.1:0", "--text-listen", "0.0.0.0:0", "--insecure"];
-    let run = quorate([&server[..], &ports].concat()).await.expect(2);
-    assert!(run.stderr.contains("--text-listen") && run.stderr.contains("loopback"), "{run:?}");
+    quorate([&server[..], &ports].concat()).await.expect(2).complains(&["--text-listen", "loopback"]);
     let run = quorate(["exchange", "front", "--listen", "0.0.0.0:0"]).await.expect(2);
     assert!(run.stderr.contains("--listen") && run.stderr.contains("--insecure"), "{run:?}");
 }

@@ -1,14 +1,7 @@
 //! Shutdown by SIGTERM, and servers without a primary.
 
-use crate::support::load::Load;
-use crate::support::{Cluster, Setup};
+use quorate_harness::{Cluster, Load, Port, Process, Setup, Signal};
 use serde_json::json;
-
-/// The revision that the server's tables had when it started. It replays the log after it.
-async fn flushed_at_start(cluster: &Cluster, name: &str) -> u64 {
-    let status = cluster.status(name).await.expect("its status");
-    status["flushed"].as_u64().expect("a revision")
-}
 
 #[tokio::test]
 async fn a_stopping_primary_transfers_leadership_without_client_errors() {
@@ -61,17 +54,9 @@ async fn a_stopping_server_answers_all_accepted_requests() {
             }
         });
     }
-    cluster
-        .until("the load has begun", async || {
-            let revision = cluster.status(&primary).await?["revision"].as_u64().unwrap_or(0);
-            if revision > 300 { Ok(()) } else { Err(format!("revision {revision}")) }
-        })
-        .await;
+    cluster.until_own(&primary, "is under load", |status| status["revision"].as_u64() > Some(300)).await;
     assert_eq!(cluster.terminate(&primary).await.code(), Some(0));
-    let mut sum = 0;
-    while let Some(added) = clients.join_next().await {
-        sum += added.expect("a client");
-    }
+    let sum: i64 = clients.join_all().await.into_iter().sum();
     let next = cluster.primary().await;
     let value = cluster.http.json(&format!("{}/v1/counter/get?name=orderly", cluster.url(&next))).await;
     assert_eq!(value.expect("the counter")["value"], sum, "the counter must equal the acknowledged adds");
@@ -88,11 +73,9 @@ async fn a_stopping_server_flushes_all_applied_commands() {
     }
     let before = cluster.status("S1").await.expect("its status");
     assert_eq!(cluster.terminate("S1").await.code(), Some(0));
-    cluster.start_server("S1");
-    cluster.wait_ready("S1").await;
-    let flushed = flushed_at_start(&cluster, "S1").await;
-    assert_eq!(flushed, before["revision"].as_u64().expect("a revision"), "no command is left to replay");
+    cluster.restart("S1").await;
     let after = cluster.status("S1").await.expect("its status");
+    assert_eq!(after["flushed"], before["revision"], "no command is left to replay");
     assert_eq!(after["state_hash"], before["state_hash"]);
 }
 
@@ -114,12 +97,7 @@ async fn a_server_that_cannot_join_yet_stops_at_once() {
     cluster.kill9("S1");
     cluster.add("S2");
     cluster.start_server("S2");
-    cluster
-        .until("S2 tries to join", async || {
-            let log = cluster.server("S2").log();
-            if log.contains("join failed, retrying") { Ok(()) } else { Err(log) }
-        })
-        .await;
+    cluster.until_logged("S2", "join failed, retrying").await;
     assert_eq!(cluster.terminate("S2").await.code(), Some(0));
 }
 
@@ -163,8 +141,7 @@ async fn a_server_without_a_primary_is_alive_but_not_ready() {
 #[tokio::test]
 async fn the_loss_and_the_return_of_a_server_are_logged_once() {
     // A member counts as away after a few election timeouts.
-    let flags = vec!["--election-timeout".to_owned(), "600ms".to_owned()];
-    let cluster = Cluster::with(Setup { flags, ..Setup::default() }).await;
+    let cluster = Cluster::with(Setup::default().flags(&["--election-timeout", "600ms"])).await;
     let primary = cluster.primary().await;
     let away = cluster.backup().await;
     let told = |what: &str| {
@@ -200,33 +177,23 @@ async fn the_loss_and_the_return_of_a_server_are_logged_once() {
 async fn sighup_is_ignored_and_sigquit_shuts_down() {
     let cluster = Cluster::start(1).await;
     let url = cluster.url("S1");
-    cluster.server("S1").signal("HUP");
-    let logged = async || {
-        let log = cluster.server("S1").log();
-        if log.contains("ignoring SIGHUP") { Ok(()) } else { Err(log) }
-    };
-    cluster.until("the server logs the signal", logged).await;
+    cluster.server("S1").signal(Signal::HUP);
+    cluster.until_logged("S1", "ignoring SIGHUP").await;
     let added = cluster.http.post(&format!("{url}/v1/counter/add"), &serde_json::json!({"amount": 1})).await;
     assert_eq!(added.expect("an answer").status, 200);
-    cluster.server("S1").signal("QUIT");
+    cluster.server("S1").signal(Signal::QUIT);
     assert_eq!(cluster.ended("S1").await.code(), Some(0));
     assert!(cluster.server("S1").log().contains("shutting down"), "SIGQUIT must not kill the server");
 
-    let port = crate::support::process::Port::reserve();
-    let mut gfd = crate::support::cli::quorate_command();
-    gfd.args(["gfd", "--listen", &port.address()]);
-    gfd.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null());
-    let mut gfd = gfd.spawn().expect("quorate can be run");
+    let port = Port::reserve();
+    let gfd = Process::quorate("GFD", &["gfd", "--listen", &port.address()]);
     let healthz = format!("http://{}/healthz", port.address());
-    let signal = |name: &str| assert!(crate::support::process::kill(name, gfd.id()));
     cluster.restart("S1").await;
     cluster.until("the GFD answers", async || cluster.http.ok(&healthz).await).await;
-    signal("HUP");
+    gfd.signal(Signal::HUP);
     // The signal arrives before the next request.
     for _ in 0..5 {
         cluster.http.ok(&healthz).await.expect("the GFD still answers");
     }
-    signal("QUIT");
-    let ended = async || gfd.try_wait().expect("the state of a child").ok_or("it runs".to_owned());
-    assert_eq!(cluster.until("the GFD has ended", ended).await.code(), Some(0));
+    gfd.stop(Signal::QUIT).await.expect(0);
 }

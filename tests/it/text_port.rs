@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::cli::{Run, quorate};
-use crate::support::{Cluster, PATIENCE, Setup};
+use quorate_harness::cli::{Run, quorate};
+use quorate_harness::{Cluster, PATIENCE, Setup};
 use regex::Regex;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};

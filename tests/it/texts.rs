@@ -5,13 +5,11 @@ use std::path::Path;
 use std::process::Command;
 
 use axum::response::Redirect;
+use quorate_harness::cli::{self, Run, quorate, quorate_command, run, run_with_stdin};
+use quorate_harness::{Cluster, Server, Setup, until};
 use quorate_testkit::{Act, Stub, usual};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::support::cli::{Run, quorate, quorate_command, run, run_with_stdin};
-use crate::support::process::Server;
-use crate::support::{Cluster, Setup};
 
 const SECRET: &str = "Zm9vYmFyZm9vYmFyZm9vYmFyZm9vYmFyZm9vYmFyZm8";
 
@@ -110,8 +108,10 @@ async fn a_file_that_is_not_text_or_has_no_end_gets_an_error_with_the_cause() {
         for (file, cause) in
             [("~/latin1", "line 2 is not valid UTF-8"), ("/dev/zero", "limit of 1048576 bytes")]
         {
-            let run = user.run(&format!("{line} {file} --servers http://127.0.0.1:1")).await.expect(2);
-            assert!(run.stderr.contains(cause), "{line}: {run:?}");
+            user.run(&format!("{line} {file} --servers http://127.0.0.1:1"))
+                .await
+                .expect(2)
+                .complains(&[cause]);
         }
     }
 }
@@ -159,7 +159,7 @@ async fn a_tilde_is_the_home_directory_and_a_printed_command_can_be_pasted() {
     assert!(server.data.join("identity.json").exists() && !user.home().join("work/~").exists());
 
     let login = said.split('`').find(|part| part.starts_with("quorate login")).expect("a command");
-    let mut shell = user.enter(Command::new("bash"));
+    let mut shell = user.enter(cli::command("bash"));
     shell.args([
         "-c",
         &format!("quorate() {{ cmp \"$4\" \"$0/ca.pem\" && cmp \"$6\" \"$0/admin.token\"; }}; {login}"),
@@ -169,8 +169,7 @@ async fn a_tilde_is_the_home_directory_and_a_printed_command_can_be_pasted() {
 
     // An earlier version has created a directory named `~`.
     user.run(&format!("{init} --data ./~/old")).await.expect(0);
-    let shown = user.run("cluster ca show --data ~/old").await.expect(0);
-    assert!(shown.stderr.contains("warning: using ./~/old"), "{shown:?}");
+    user.run("cluster ca show --data ~/old").await.expect(0).complains(&["warning: using ./~/old"]);
     assert!(user.run("cluster ca show --data ~ada/q").await.expect(2).stderr.contains("only `~/`"));
 }
 
@@ -237,7 +236,7 @@ async fn a_short_command_warns_of_servers_of_two_clusters() {
     };
     assert_eq!(get(&servers[1]).await, "");
     // A server that answers late is not part of the warning.
-    crate::support::until("the command warns", async || {
+    until("the command warns", async || {
         let said = get(&servers[2]).await;
         if ["mixes clusters", a, b].iter().all(|part| said.contains(part)) { Ok(()) } else { Err(said) }
     })

@@ -2,9 +2,8 @@
 
 use std::fs;
 
-use crate::support::cli::quorate;
-use crate::support::load::Load;
-use crate::support::{Cluster, Setup};
+use quorate_harness::cli::quorate;
+use quorate_harness::{Cluster, Load, Setup};
 
 /// The number of threads of a server that have this name.
 fn named(cluster: &Cluster, server: &str, name: &str) -> usize {

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::time::Duration;
 
-use crate::support::load::{Acknowledged, Load};
-use crate::support::{Cluster, PATIENCE};
 use eventsource_stream::Eventsource as _;
 use futures_util::{Stream, StreamExt as _};
 use quorate::client::{Client, Position, Watch};
+use quorate_harness::load::Acknowledged;
+use quorate_harness::{Cluster, Load, PATIENCE};
 use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

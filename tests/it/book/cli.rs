@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use quorate_harness::cli::quorate;
+
 use super::check_page;
-use crate::support::cli::quorate;
 
 const WIDTH: usize = 100;
 /// A flag that this many commands have, with the same text, is described only once.

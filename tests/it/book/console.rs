@@ -14,13 +14,14 @@
 //! for any number of lines if it is alone on a line. The comment `<!-- not run: REASON -->`
 //! excludes the block after it.
 
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use quorate_harness::{Process, cli};
 use regex::Regex;
 
 use super::{pages, read, root};
@@ -81,7 +82,7 @@ fn is_shown(shown: &str, output: &str) -> bool {
 
 /// A bash process and its output.
 struct Bash {
-    process: Child,
+    process: Process,
     lines: Receiver<String>,
 }
 
@@ -89,24 +90,18 @@ impl Bash {
     fn start(dir: &Path) -> Self {
         let binary = Path::new(env!("CARGO_BIN_EXE_quorate"));
         let path = std::env::var("PATH").unwrap_or_default();
-        let mut process = Command::new("bash")
-            .current_dir(root())
+        let (process, (output, stdout)) = (Process::new("bash", dir), std::io::pipe().expect("a pipe"));
+        let mut bash = cli::command("bash");
+        bash.current_dir(root())
             .env("PATH", format!("{}:{path}", binary.parent().expect("its directory").display()))
             .env("HOME", dir)
             .env_remove("XDG_CONFIG_HOME")
-            .env_remove("QUORATE_PAGE")
             .env("QUORATE_BIN", binary)
-            .env("QUORATE_DIR", dir.join("cluster"))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            // A process group of its own, so that everything that it leaves running can be killed.
-            .process_group(0)
-            .spawn()
-            .expect("bash");
-        let output = BufReader::new(process.stdout.take().expect("a pipe"));
+            .env("QUORATE_DIR", dir.join("cluster"));
+        process.launch(bash.stdin(Stdio::piped()).stdout(stdout).process_group(0));
         let (sender, lines) = channel();
         std::thread::spawn(move || {
-            for line in output.lines().map_while(Result::ok) {
+            for line in BufReader::new(output).lines().map_while(Result::ok) {
                 if sender.send(line).is_err() {
                     return;
                 }
@@ -117,8 +112,7 @@ impl Bash {
 
     /// Runs a command and returns its output.
     fn run(&mut self, command: &str) -> Result<String, String> {
-        let input = self.process.stdin.as_mut().expect("a pipe");
-        write!(input, "{{\n{command}\n}} </dev/null 2>&1\nprintf '\\n%s\\n' '{END}'\n").expect("bash reads");
+        self.process.types(&format!("{{\n{command}\n}} </dev/null 2>&1\nprintf '\\n%s\\n' '{END}'"));
         let mut output = String::new();
         loop {
             match self.lines.recv_timeout(PATIENCE) {
@@ -136,16 +130,6 @@ impl Bash {
             output.push('\n');
         }
         Ok(output)
-    }
-}
-
-impl Drop for Bash {
-    fn drop(&mut self) {
-        let _ = self.run("quorate dev down --clean");
-        if let Some(group) = rustix::process::Pid::from_raw(self.process.id().cast_signed()) {
-            let _ = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
-        }
-        let _ = self.process.wait();
     }
 }
 

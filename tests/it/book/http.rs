@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use quorate_harness::Cluster;
 use regex::{Captures, Regex};
 use serde_json::Value;
 
 use super::{SOURCES, check_page, read, root};
-use crate::support::Cluster;
 
 #[tokio::test]
 async fn the_openapi_description_and_the_http_reference_are_current() {

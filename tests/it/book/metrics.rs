@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use quorate_harness::until;
 use regex::Regex;
 
 use super::check_page;
@@ -19,7 +20,7 @@ Labels never hold users' keys. Counters and histograms start at 0 with each proc
 
 #[tokio::test]
 async fn the_metrics_reference_is_current() {
-    let mut watched = Watched::start(1, &[]).await;
+    let watched = Watched::start(1, &[]).await;
     watched.rm.start();
     watched.until_ready(0).await;
     let described = Regex::new(r"# HELP \S+ (.*)\.\n# TYPE (\S+) (\S+)").expect("a pattern");
@@ -30,8 +31,7 @@ async fn the_metrics_reference_is_current() {
         ("Global fault detector (GFD)", watched.gfd.url()),
         ("Manager", watched.rm.url()),
     ] {
-        let metrics =
-            watched.until("it answers", async || watched.http.ok(&format!("{url}/metrics")).await).await;
+        let metrics = until("it answers", async || watched.http.ok(&format!("{url}/metrics")).await).await;
         let rows = described.captures_iter(&metrics).map(|found| {
             let (_, [help, name, kind]) = found.extract();
             format!("| `{name}` | {kind} | {help} |\n")

@@ -1,6 +1,7 @@
 //! Several lines that reach a terminal in one write, because they were pasted or sent by a program.
 
-use crate::support::Cluster;
+use quorate_harness::Cluster;
+
 use crate::support::screen::Screen;
 
 #[tokio::test]
@@ -29,8 +30,7 @@ async fn a_console_runs_all_lines_of_one_write() {
 async fn a_chat_sends_all_lines_of_one_write() {
     let cluster = Cluster::start(1).await;
     let url = cluster.url("S1");
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let cursor = dir.path().join("cursor").display().to_string();
+    let cursor = cluster.dir().join("cursor").display().to_string();
     let mut screen = Screen::start(&["chat", "--name", "ada", "--servers", &url, "--cursor", &cursor]);
     screen.until_ready(&cluster).await;
     let lines: String = (1..=20).map(|number| format!("line {number}\r")).collect();

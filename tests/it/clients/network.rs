@@ -1,12 +1,12 @@
 //! The network between the clients and the servers loses replies, or everything.
 
 use futures_util::future::join_all;
+use quorate_harness::http::Numbered;
+use quorate_harness::{Cluster, Setup};
 use serde_json::{Value, json};
 
 use super::driver::{ADD, BRIEF_MS, Drivers, Outcome, Request, Settings, ok, refused};
 use super::state::until_counted;
-use crate::support::http::Numbered;
-use crate::support::{Cluster, Setup};
 
 /// The TTL of a session or a lock that must expire. It outlasts the stalls of a busy machine.
 const TTL_MS: u64 = 5_000;

@@ -2,11 +2,11 @@
 
 use futures_util::future::join_all;
 use quorate::client::api::tokens::TokenChange;
+use quorate_harness::cli::quorate;
+use quorate_harness::{Cluster, Setup};
 use serde_json::Value;
 
 use super::driver::{ADD, BRIEF_MS, Drivers, GET, Outcome, Request, Settings, ok, refused};
-use crate::support::cli::quorate;
-use crate::support::{Cluster, Setup};
 
 /// Gives each client a session and an open watch.
 async fn add_and_watch(drivers: &mut Drivers) {

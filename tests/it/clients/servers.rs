@@ -3,11 +3,11 @@
 use std::cell::Cell;
 
 use futures_util::future::{join, join_all};
+use quorate_harness::Cluster;
 use serde_json::json;
 
 use super::driver::{ADD, BRIEF_MS, Drivers, Outcome, Request, Settings, ok};
 use super::state::{read, until_counted};
-use crate::support::Cluster;
 
 /// The number of adds that each client makes before a fault, and again after it.
 const ADDS: i64 = 200;

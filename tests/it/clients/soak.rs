@@ -5,12 +5,12 @@
 use std::cell::Cell;
 
 use futures_util::future::{join, join_all};
+use quorate_harness::{Cluster, Setup, seed};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::driver::{Drivers, GET, Settings, ok};
 use super::state::read;
-use crate::support::{Cluster, Setup, seed};
 
 /// The adds of one process in a round. Each round has one fault.
 const ADDS: i64 = 250;

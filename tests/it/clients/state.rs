@@ -1,8 +1,7 @@
 //! Reads the state of a cluster with plain HTTP, so neither a client under test nor a proxy takes part.
 
 use futures_util::future::select_ok;
-
-use crate::support::Cluster;
+use quorate_harness::Cluster;
 
 /// Reads a counter from the server that answers first, because one may hang.
 pub(super) async fn read(cluster: &Cluster, name: &str) -> i64 {

@@ -1,9 +1,8 @@
 //! The header `Quorate-Cluster` in requests and responses.
 
+use quorate_harness::Cluster;
+use quorate_harness::http::Request;
 use serde_json::{Value, json};
-
-use crate::support::Cluster;
-use crate::support::http::Request;
 
 /// The id base of a cluster has at least 13 digits. Ids stay below 2^53, so that every JSON reader
 /// gets them exactly.

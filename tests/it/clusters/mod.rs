@@ -8,13 +8,11 @@ mod replaced;
 mod two_clusters;
 
 use quorate::client::Client;
-
-use crate::support::Cluster;
+use quorate_harness::{Cluster, PATIENCE};
 
 /// Reads a counter from the cluster of these servers.
 async fn counter(servers: &[String], name: &str) -> i64 {
-    let client =
-        Client::builder().servers(servers).timeout(crate::support::PATIENCE).build().expect("a client");
+    let client = Client::builder().servers(servers).timeout(PATIENCE).build().expect("a client");
     client.counter(name).get(quorate::client::ReadLevel::Linearizable).await.expect("the counter").value
 }
 

@@ -4,13 +4,12 @@
 use std::time::Duration;
 
 use quorate::client::{Client, Group, NewJob, Position, ReadLevel};
+use quorate_harness::http::Http;
+use quorate_harness::{Cluster, PATIENCE, Process, Setup};
 use serde_json::json;
 
 use super::counter;
 use crate::support::bench::benched;
-use crate::support::http::Http;
-use crate::support::running::Running;
-use crate::support::{Cluster, PATIENCE, Setup};
 
 /// Waits until the value of `now` has grown.
 async fn grows(cluster: &Cluster, what: &str, mut now: impl AsyncFnMut() -> usize) {
@@ -41,31 +40,31 @@ async fn every_command_continues_when_the_only_server_it_was_given_dies() {
     let servers = ["--servers", given.as_str(), "--timeout", "30s"];
     let start = |name: &'static str, words: &[&str]| {
         let end = words.iter().position(|word| *word == "--").unwrap_or(words.len());
-        Running::start(name, &[&words[..end], &servers, &words[end..]].concat())
+        Process::quorate(name, &[&words[..end], &servers, &words[end..]].concat())
     };
-    let mut looping = start("loop", &["client", "loop", "--every", "50ms", "--text", "one"]);
-    let mut all = start(
+    let looping = start("loop", &["client", "loop", "--every", "50ms", "--text", "one"]);
+    let all = start(
         "loop --fanout all",
         &["client", "loop", "--every", "50ms", "--text", "all", "--name", "all", "--fanout", "all"],
     );
-    let mut watching = start("watch", &["client", "watch", "seen"]);
-    let mut worker = start("worker", &["jobs", "work", "--queue", "q", "--name", "w", "--", "cat"]);
-    let mut front = start("front", &["exchange", "front", "--listen", "127.0.0.1:0"]);
-    let mut trader = start("trade", &["exchange", "trade", "--seconds", "600", "--account", "trader"]);
-    let mut chat = start("chat", &["chat", "--name", "ada"]);
-    let mut console = start("console", &["client", "console"]);
+    let watching = start("watch", &["client", "watch", "seen"]);
+    let worker = start("worker", &["jobs", "work", "--queue", "q", "--name", "w", "--", "cat"]);
+    let front = start("front", &["exchange", "front", "--listen", "127.0.0.1:0"]);
+    let trader = start("trade", &["exchange", "trade", "--seconds", "600", "--account", "trader"]);
+    let chat = start("chat", &["chat", "--name", "ada"]);
+    let console = start("console", &["client", "console"]);
     let bench = ["bench", "--clients", "2", "--secs", "600", "--keys", "2", "--json", "--servers", &given];
-    let _bench = Running::start("bench", &bench);
+    let _bench = Process::quorate("bench", &bench);
 
     // Wait until all of them have contacted the cluster.
-    looping.until_says(&cluster, "one3").await;
-    all.until_says(&cluster, "all3").await;
-    worker.until_says(&cluster, "joined as member").await;
-    front.until_says(&cluster, "listens on ").await;
+    looping.until_says("one3").await;
+    all.until_says("all3").await;
+    worker.until_says("joined as member").await;
+    front.until_says("listens on ").await;
     cluster.until("the trader has placed orders", async || traded(&cluster.http, &other_url, 0).await).await;
-    chat.until_says(&cluster, "/help lists the commands").await;
+    chat.until_says("/help lists the commands").await;
     console.types("add 1 --counter console");
-    console.until_says(&cluster, "1\n").await;
+    console.until_says("1\n").await;
     let client = Client::builder().servers([&other_url]).timeout(PATIENCE).build().expect("a client");
     cluster
         .until("the watch prints events", async || {
@@ -86,7 +85,7 @@ async fn every_command_continues_when_the_only_server_it_was_given_dies() {
         .await;
 
     cluster.kill9(&first);
-    let lines = |client: &Running| client.stdout().lines().count();
+    let lines = |client: &Process| client.stdout().lines().count();
     grows(&cluster, "loop", async || lines(&looping)).await;
     grows(&cluster, "loop --fanout all", async || lines(&all)).await;
     grows(&cluster, "bench", async || benched(&cluster.http, &other_url).await).await;
@@ -101,7 +100,7 @@ async fn every_command_continues_when_the_only_server_it_was_given_dies() {
         .until("the trader has placed more orders", async || traded(&cluster.http, &other_url, since).await)
         .await;
     client.counter("seen").set(777).await.expect("a reply");
-    watching.until_says(&cluster, "seen\t777").await;
+    watching.until_says("seen\t777").await;
     let job = NewJob { queue: "q".to_owned(), payload: "echoed".to_owned(), ..NewJob::default() };
     let id = client.jobs().submit(&job).await.expect("a job").id;
     let done = client.jobs().wait(id).await.expect("its result");
@@ -115,11 +114,11 @@ async fn every_command_continues_when_the_only_server_it_was_given_dies() {
         })
         .await;
     chat.types("anybody here?");
-    chat.until_says(&cluster, "ada: anybody here?").await;
+    chat.until_says("ada: anybody here?").await;
     console.types("add 41 --counter console");
-    console.until_says(&cluster, "42\n").await;
-    for client in [&mut looping, &mut all, &mut watching, &mut worker, &mut front, &mut trader] {
-        let ended = client.child.try_wait().expect("the state of the process");
+    console.until_says("42\n").await;
+    for client in [&looping, &all, &watching, &worker, &front, &trader] {
+        let ended = client.ended();
         assert_eq!(ended, None, "{} has ended: {}", client.name, client.stderr());
     }
 }
@@ -166,7 +165,7 @@ async fn one_address_is_enough_in_passive_mode() {
 /// given one.
 #[tokio::test]
 async fn an_unreachable_advertised_address_does_no_harm() {
-    let setup = Setup { servers: 1, flags: Vec::new(), ..Setup::default() };
+    let setup = Setup::bare(1);
     let mut cluster = Cluster::with(setup).await;
     cluster.kill9("S1");
     // No process listens at this address, as with port forwarding.

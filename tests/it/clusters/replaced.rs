@@ -2,19 +2,17 @@
 //! running.
 
 use quorate::client::{Error, NewJob, Position, ReadLevel};
+use quorate_harness::http::Numbered;
+use quorate_harness::{Cluster, Process};
 use serde_json::{Value, json};
 
 use super::{counter, id_of};
-use crate::support::Cluster;
-use crate::support::http::Numbered;
-use crate::support::running::Running;
 
 /// Replaces the cluster, which has one server, by a new one at the same address.
 async fn replace(cluster: &Cluster) {
     cluster.wipe("S1");
     cluster.server("S1").init();
-    cluster.start_server("S1");
-    cluster.wait_ready("S1").await;
+    cluster.restart("S1").await;
 }
 
 /// Clients of the old cluster report the replacement, and change nothing in the new one.
@@ -35,25 +33,20 @@ async fn clients_of_a_replaced_cluster_stop_and_change_nothing() {
 
     // The timeout outlasts the replacement. The new cluster then refuses each request at once.
     let servers = ["--servers", url.as_str(), "--timeout", "30s"];
-    let words = |words: &[&'static str]| -> Vec<String> {
-        words.iter().copied().chain(servers).map(str::to_owned).collect()
-    };
-    let start = |name: &'static str, words: Vec<String>| {
-        Running::start(name, &words.iter().map(String::as_str).collect::<Vec<_>>())
-    };
-    let work = words(&["jobs", "work", "--queue", "q", "--name", "w", "--lease", "60s"]);
-    let command = ["--", "sh", "-c", "while kill -0 $PPID; do sleep 0.1; done"].map(str::to_owned);
-    let mut worker = start("the worker", [work, command.to_vec()].concat());
-    worker.until_says(&cluster, &format!("job {old_job}: attempt 1")).await;
-    let mut looping = start("the loop", words(&["client", "loop", "--every", "50ms"]));
-    looping.until_says(&cluster, "hello_world2").await;
-    let mut watching = start("the watch", words(&["client", "watch", "hits", "--from", "1"]));
-    watching.until_says(&cluster, "hits\t2").await;
-    let mut chat = start("the chat", words(&["chat", "--name", "ada"]));
-    chat.until_says(&cluster, "/help lists the commands").await;
-    let mut trader = start("the trader", words(&["exchange", "trade", "--seconds", "600"]));
-    let mut front = start("the front end", words(&["exchange", "front", "--listen", "127.0.0.1:0"]));
-    front.until_says(&cluster, "listens on ").await;
+    let start = |name: &str, words: &[&str]| Process::quorate(name, &[words, &servers].concat());
+    let work = ["jobs", "work", "--queue", "q", "--name", "w", "--lease", "60s"];
+    let command = ["--", "sh", "-c", "while kill -0 $PPID; do sleep 0.1; done"];
+    let worker = Process::quorate("the worker", &[&work[..], &servers, &command].concat());
+    worker.until_says(&format!("job {old_job}: attempt 1")).await;
+    let looping = start("the loop", &["client", "loop", "--every", "50ms"]);
+    looping.until_says("hello_world2").await;
+    let watching = start("the watch", &["client", "watch", "hits", "--from", "1"]);
+    watching.until_says("hits\t2").await;
+    let chat = start("the chat", &["chat", "--name", "ada"]);
+    chat.until_says("/help lists the commands").await;
+    let trader = start("the trader", &["exchange", "trade", "--seconds", "600"]);
+    let front = start("the front end", &["exchange", "front", "--listen", "127.0.0.1:0"]);
+    front.until_says("listens on ").await;
     let said = front.stderr();
     let front_url =
         said.split("listens on ").nth(1).and_then(|rest| rest.lines().next()).expect("its address");
@@ -83,17 +76,17 @@ async fn clients_of_a_replaced_cluster_stop_and_change_nothing() {
     }
     let error = watch.next().await.expect_err("no event");
     assert!(error.is_wrong_cluster() && named(&error.to_string()), "{error}");
-    for client in [&mut worker, &mut looping, &mut watching] {
-        let code = client.ended(&cluster).await;
+    for client in [&worker, &looping, &watching] {
+        let code = client.finish().await.code;
         let said = client.stderr();
         // The last write of the loop may have been on its way, so its outcome is unknown.
         let ended = code == 1 || code == 3 && client.name == "the loop";
         let explained = named(&said) && said.contains("start this program again");
         assert!(ended && explained, "{}: {code} {said}", client.name);
     }
-    let code = chat.ended(&cluster).await;
+    let code = chat.finish().await.code;
     assert!(code == 1 && named(&chat.stderr()), "{code} {}", chat.stderr());
-    let code = trader.ended(&cluster).await;
+    let code = trader.finish().await.code;
     // The exit code is 3 if an order was on its way.
     assert!(matches!(code, 1 | 3) && named(&trader.stderr()), "{code} {}", trader.stderr());
     cluster

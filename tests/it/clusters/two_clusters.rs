@@ -1,11 +1,11 @@
 //! Servers of two clusters in one list of servers, or at the addresses of one membership.
 
+use quorate_harness::cli::quorate;
+use quorate_harness::{Cluster, Process};
 use serde_json::Value;
 
 use super::{counter, id_of};
-use crate::support::cli::quorate;
-use crate::support::running::Running;
-use crate::support::{BRIEF_TIMEOUT, Cluster, bench};
+use crate::support::{BRIEF_TIMEOUT, bench};
 
 #[tokio::test]
 async fn a_client_with_servers_of_two_clusters_uses_only_the_first_cluster() {
@@ -25,10 +25,10 @@ async fn a_client_with_servers_of_two_clusters_uses_only_the_first_cluster() {
     // The only server of the first cluster dies. The client must stop, and explain why it does not
     // use the second cluster.
     let words = ["client", "loop", "--servers", &list, "--every", "50ms", "--timeout", BRIEF_TIMEOUT];
-    let mut looping = Running::start("loop", &words);
-    looping.until_says(&a, "hello_world3").await;
+    let looping = Process::quorate("loop", &words);
+    looping.until_says("hello_world3").await;
     a.kill9("S1");
-    let code = looping.ended(&b).await;
+    let code = looping.finish().await.code;
     let said = looping.stderr();
     assert!(code == 1 || code == 3, "{code}: {said}");
     assert!(said.contains(&id_b) && said.contains("--servers"), "{said}");
@@ -55,7 +55,7 @@ async fn a_member_with_the_data_of_another_cluster_is_reported() {
     let id = id_of(&cluster).await;
     cluster.wipe(&gone);
     cluster.server(&gone).init();
-    cluster.server(&gone).start("", &[]);
+    cluster.server(&gone).serve("", &[]);
     cluster.wait_ready(&gone).await;
     let status = cluster.http.json(&format!("{}/v1/cluster", cluster.url(&gone))).await.expect("its status");
     assert_ne!(status["cluster_id"], *id);

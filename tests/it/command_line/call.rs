@@ -1,12 +1,12 @@
 //! `quorate call` and `quorate query`, with the stock program against any services.
 
 use quorate::{Context, QueryContext, Refusal, Server, Service, Tables, View};
+use quorate_harness::cli::quorate;
+use quorate_harness::{Cluster, until};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{prints, run};
-use crate::support::cli::quorate;
-use crate::support::{Cluster, until};
 
 /// A service that the program does not know. It has no schemas, and replies with what it gets.
 struct Echo;

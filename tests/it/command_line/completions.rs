@@ -1,8 +1,6 @@
 //! Completion in real shells, in a directory with one file and one directory.
 
-use std::process::Command;
-
-use crate::support::cli::{quorate, run};
+use quorate_harness::cli::{self, quorate, run};
 
 /// Command lines, and whether a file and a directory fit at their end.
 const CASES: [(&str, bool, bool); 17] = [
@@ -62,7 +60,7 @@ async fn check(shell: &str, program: &[&str]) {
     std::fs::write(dir.path().join("zzfile"), "").expect("a file");
     std::fs::create_dir(dir.path().join("zzdir")).expect("a directory");
     for (line, file, directory) in CASES {
-        let mut command = Command::new(shell);
+        let mut command = cli::command(shell);
         command.args(program).arg(format!("quorate {line}")).current_dir(dir.path());
         command.env("HOME", dir.path()).env("TERM", "xterm");
         let offered = run(command).await;

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 
 use quorate_api::events::{ClusterEvent, EventKind};
+use quorate_harness::cli::quorate;
+use quorate_harness::{Cluster, Process, Signal};
 use quorate_testkit::{Act, Stub, problem};
 use serde_json::json;
 
 use super::{prints, run};
-use crate::support::Cluster;
-use crate::support::cli::quorate;
-use crate::support::running::Running;
 
 /// Waits until `server` lists an event of this kind about `about`. Returns its list.
 async fn until_lists(cluster: &Cluster, server: &str, kind: EventKind, about: &str) -> Vec<ClusterEvent> {
@@ -29,8 +28,8 @@ async fn follow_goes_through_a_failover_and_a_lost_majority() {
     let old = cluster.primary().await;
     let servers = [vec![cluster.url(&old)], cluster.urls()].concat().join(",");
     let words = ["cluster", "events", "--follow", "--json", "--timeout", "2s", "--servers", &servers];
-    let mut follow = Running::start("quorate", &words);
-    follow.until_says(&cluster, "promoted").await;
+    let follow = Process::quorate("quorate", &words);
+    follow.until_says("promoted").await;
 
     cluster.kill9(&old);
     let new = cluster.primary().await;
@@ -39,7 +38,7 @@ async fn follow_goes_through_a_failover_and_a_lost_majority() {
     cluster.kill9(&new);
     until_lists(&cluster, &survivor, EventKind::Dead, &new).await;
     let alone = until_lists(&cluster, &survivor, EventKind::NoPrimary, &survivor).await;
-    follow.until_says(&cluster, "no_primary").await;
+    follow.until_says("no_primary").await;
     let table = prints(&cluster, "cluster events").await;
     assert!(table.starts_with("time ") && table.contains(&format!("{old}      dead  ")), "{table}");
 
@@ -50,9 +49,9 @@ async fn follow_goes_through_a_failover_and_a_lost_majority() {
     let all = until_lists(&cluster, &old, EventKind::Relaunched, &new).await;
     assert!(all.iter().all(|event| !matches!(event.kind, EventKind::Other(_))), "{all:#?}");
     for event in alone.iter().chain(&all) {
-        follow.until_says(&cluster, &format!("\"{}\"", event.id)).await;
+        follow.until_says(&format!("\"{}\"", event.id)).await;
     }
-    let printed = follow.interrupt().await.expect(0).stdout;
+    let printed = follow.stop(Signal::INT).await.expect(0).stdout;
     let id = |line| serde_json::from_str::<ClusterEvent>(line).expect("an event").id;
     assert_eq!(BTreeSet::from_iter(printed.lines().map(id)).len(), printed.lines().count(), "{printed}");
 }

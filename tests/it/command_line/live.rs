@@ -1,19 +1,17 @@
 //! `cluster status --watch` and `cluster log --follow`.
 
-use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use quorate_harness::cli::{self, quorate};
+use quorate_harness::{Cluster, Process, Signal};
 use quorate_testkit::{Act, Seen, Stub, nobody, problem, usual};
 use serde_json::{Value, json};
 
 use super::prints;
-use crate::support::cli::{self, quorate};
-use crate::support::running::Running;
 use crate::support::screen::Screen;
-use crate::support::{Cluster, until};
 
-fn start(line: &str, servers: &str) -> Running {
-    Running::start("quorate", &Vec::from_iter(line.split(' ').chain(["--servers", servers])))
+fn start(line: &str, servers: &str) -> Process {
+    Process::quorate("quorate", &Vec::from_iter(line.split(' ').chain(["--servers", servers])))
 }
 
 fn objects(stdout: &str) -> Vec<Value> {
@@ -24,38 +22,33 @@ fn revisions(stdout: &str) -> Vec<u64> {
     objects(stdout).iter().map(|delta| delta["revision"].as_u64().expect("a revision")).collect()
 }
 
-async fn until_prints(running: &Running, text: &str) {
-    let probe = async || if running.stdout().contains(text) { Ok(()) } else { Err(running.stderr()) };
-    until(&format!("it has printed {text}"), probe).await;
-}
-
 #[tokio::test]
 async fn both_continue_through_a_failover_and_an_outage() {
     let cluster = Cluster::start(3).await;
     let servers = cluster.urls().join(",");
-    let mut follow = start("cluster log --follow --from 1 --json --timeout 2s", &servers);
-    let mut watch = start("cluster status --watch --json --timeout 2s", &servers);
+    let follow = start("cluster log --follow --from 1 --json --timeout 2s", &servers);
+    let watch = start("cluster status --watch --json --timeout 2s", &servers);
     prints(&cluster, "client add before 1").await;
-    follow.until_says(&cluster, "before").await;
-    watch.until_says(&cluster, "cluster_id").await;
+    follow.until_says("before").await;
+    watch.until_says("cluster_id").await;
 
     cluster.kill9(&cluster.primary().await);
     prints(&cluster, "client add between 1").await;
-    follow.until_says(&cluster, "between").await;
-    watch.until_says(&cluster, r#""state":"away""#).await;
+    follow.until_says("between").await;
+    watch.until_says(r#""state":"away""#).await;
 
     cluster.kill9_all();
-    for running in [&mut follow, &mut watch] {
-        running.until_says(&cluster, "waiting for the cluster").await;
+    for running in [&follow, &watch] {
+        running.until_says("waiting for the cluster").await;
     }
     cluster.names().iter().for_each(|name| cluster.start_server(name));
     prints(&cluster, "client add afterwards 1").await;
-    follow.until_says(&cluster, "afterwards").await;
-    watch.until_says(&cluster, "the cluster answers again").await;
+    follow.until_says("afterwards").await;
+    watch.until_says("the cluster answers again").await;
 
-    let printed = revisions(&follow.interrupt().await.expect(0).stdout);
+    let printed = revisions(&follow.stop(Signal::INT).await.expect(0).stdout);
     assert!(printed.iter().copied().eq(1..=printed.len() as u64), "{printed:?}");
-    assert!(objects(&watch.interrupt().await.expect(0).stdout).len() >= 2);
+    assert!(objects(&watch.stop(Signal::INT).await.expect(0).stdout).len() >= 2);
 }
 
 #[tokio::test]
@@ -73,7 +66,7 @@ async fn the_status_fits_a_terminal_and_both_end_with_their_reader() {
     // The cluster is idle, so `--follow` has nothing more to write.
     for (line, first) in [("log --follow", "revision  time"), ("status --watch", " UTC")] {
         let script = format!("set -o pipefail; \"$0\" cluster {line} --servers {url} | head -n 1");
-        let mut command = Command::new("bash");
+        let mut command = cli::command("bash");
         command.args(["-c", &script, env!("CARGO_BIN_EXE_quorate")]);
         let run = cli::run(command).await.expect(0);
         assert!(run.stdout.contains(first), "{run:?}");
@@ -105,8 +98,8 @@ async fn follow_repeats_nothing_after_a_lagging_server_and_names_what_it_missed(
     })
     .await;
     let follow = start("cluster log --follow --limit 2 --json --timeout 30s", &server.url());
-    until_prints(&follow, ":10}").await;
-    let run = follow.interrupt().await.expect(0);
+    follow.until_says(":10}").await;
+    let run = follow.stop(Signal::INT).await.expect(0);
     assert_eq!(revisions(&run.stdout), [4, 5, 9, 10]);
     assert_eq!(run.stderr.matches("missed revisions 6 to 8,").count(), 1, "{run:?}");
 }
@@ -121,8 +114,8 @@ async fn follow_leaves_a_server_that_is_cut_off() {
     })
     .await;
     let follow = start("cluster log --follow --json --timeout 30s", &alone.url());
-    until_prints(&follow, ":3}").await;
-    assert_eq!(revisions(&follow.interrupt().await.expect(0).stdout), [1, 2, 3]);
+    follow.until_says(":3}").await;
+    assert_eq!(revisions(&follow.stop(Signal::INT).await.expect(0).stdout), [1, 2, 3]);
 }
 
 #[tokio::test]

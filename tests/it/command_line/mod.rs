@@ -8,12 +8,11 @@ mod live;
 
 use std::io::{Seek as _, Write as _};
 
+use quorate_harness::cli::{Run, quorate_command, run_with_stdin};
+use quorate_harness::{Cluster, Process, Signal};
 use serde_json::json;
 
-use crate::support::Cluster;
 use crate::support::bench::benched;
-use crate::support::cli::{Run, quorate_command, run_with_stdin};
-use crate::support::running::Running;
 
 /// Runs `quorate LINE` against the cluster, with `input` on stdin.
 async fn run(cluster: &Cluster, line: &str, input: &[u8]) -> Run {
@@ -106,13 +105,13 @@ async fn an_interrupted_bench_removes_only_its_own_data() {
     for load in ["--op add", "--one-client", "--op say"] {
         let line =
             format!("bench --servers {url} --clean --clients 4 --keys 50 --secs 600 --warmup 600 {load}");
-        let bench = Running::start("bench", &Vec::from_iter(line.split(' ')));
+        let bench = Process::quorate("bench", &Vec::from_iter(line.split(' ')));
         let has_begun = async || match benched(&cluster.http, &url).await + accounts().await {
             0..4 => Err(bench.stderr()),
             _ => Ok(()),
         };
         cluster.until("the load has begun", has_begun).await;
-        let ended = bench.interrupt().await.expect(1);
+        let ended = bench.stop(Signal::INT).await.expect(1);
         assert!(ended.stderr.contains("removed ") && ended.stderr.contains("kept 3 others"), "{ended:?}");
         assert_eq!(
             prints(&cluster, "client list").await,

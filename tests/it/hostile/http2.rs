@@ -6,13 +6,13 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use h2::client::{Builder, ResponseFuture, SendRequest};
 use h2::{RecvStream, client};
+use quorate_harness::{Cluster, PATIENCE};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 use super::check_serves;
 use crate::support::wire::Connection;
-use crate::support::{Cluster, PATIENCE};
 
 /// The number of requests at the same time. A server accepts up to 1,024 on one connection.
 const MANY: usize = 1_000;

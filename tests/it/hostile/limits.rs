@@ -1,19 +1,18 @@
 //! Requests that are not HTTP, too large, too slow or too many.
 
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_cluster::message::Request;
 use quorate_cluster::transport::frame::{Kind, Route};
+use quorate_harness::Cluster;
+use quorate_harness::cli::{self, run};
 use quorate_service::codec;
 use serde_json::json;
 use tokio::task::JoinSet;
 
 use super::{add, check_problem, check_serves, frame, get};
-use crate::support::Cluster;
-use crate::support::cli::run;
 use crate::support::wire::{self, Connection};
 
 #[tokio::test]
@@ -127,7 +126,7 @@ async fn idle_connections_block_neither_clients_nor_the_shutdown() {
     let mut cluster = Cluster::start(1).await;
     // With this limit, the server accepts about 4,000 connections on any machine.
     cluster.kill9("S1");
-    cluster.server_mut("S1").file_limit = Some(6_000);
+    cluster.server_mut("S1").limit_files(6_000);
     cluster.restart("S1").await;
     check_serves(&cluster).await;
     let server = cluster.server("S1");
@@ -200,7 +199,7 @@ async fn a_server_works_with_a_low_limit_on_open_files() {
     wire::need_open_files(1_024);
     let mut cluster = Cluster::start(1).await;
     assert_eq!(cluster.terminate("S1").await.code(), Some(0));
-    cluster.server_mut("S1").file_limit = Some(400);
+    cluster.server_mut("S1").limit_files(400);
     cluster.restart("S1").await;
     let server = cluster.server("S1");
     let mut open = Vec::new();
@@ -221,12 +220,12 @@ async fn a_server_works_with_a_low_limit_on_open_files() {
 async fn a_limit_on_open_files_that_is_too_low_is_an_error() {
     let mut cluster = Cluster::start(1).await;
     assert_eq!(cluster.terminate("S1").await.code(), Some(0));
-    cluster.server_mut("S1").file_limit = Some(64);
+    cluster.server_mut("S1").limit_files(64);
     cluster.start_server("S1");
     assert_eq!(cluster.ended("S1").await.code(), Some(1));
     let dir = cluster.server("S1").data.with_file_name("S9");
     let addresses = ["--listen", "127.0.0.1:1", "--peer-listen", "127.0.0.1:2"];
-    let mut init = Command::new("sh");
+    let mut init = cli::command("sh");
     init.args(["-c", "ulimit -n 64 && exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_quorate"), "cluster", "init"]);
     init.args(["--name", "S9", "--data"]).arg(&dir).args(addresses);
     let init = run(init).await.expect(1);
@@ -237,7 +236,7 @@ async fn a_limit_on_open_files_that_is_too_low_is_an_error() {
     }
     assert!(!dir.exists());
     // The minimum that the error names is enough.
-    cluster.server_mut("S1").file_limit = Some(150);
+    cluster.server_mut("S1").limit_files(150);
     cluster.restart("S1").await;
     check_serves(&cluster).await;
 }
@@ -264,7 +263,7 @@ async fn refused_clients_do_not_keep_a_peer_from_catching_up() {
     let mut cluster = Cluster::start(3).await;
     for name in cluster.names() {
         cluster.kill9(&name);
-        cluster.server_mut(&name).file_limit = Some(150);
+        cluster.server_mut(&name).limit_files(150);
         cluster.restart(&name).await;
     }
     let late = cluster.backup().await;
@@ -329,7 +328,7 @@ async fn idle_connections_do_not_keep_a_peer_from_catching_up() {
     let primary = cluster.primary().await;
     for name in cluster.names() {
         cluster.kill9(&name);
-        cluster.server_mut(&name).file_limit = Some(150);
+        cluster.server_mut(&name).limit_files(150);
         cluster.restart(&name).await;
     }
     let late = cluster.backup().await;

@@ -8,11 +8,11 @@ mod requests;
 mod schemathesis;
 mod strict;
 
-use crate::support::Cluster;
 use crate::support::wire::{self, Answer};
 use bytes::{Bytes, BytesMut};
 use quorate_cluster::transport::frame::{Frame, Kind, Route};
-use serde_json::{Value, json};
+use quorate_harness::Cluster;
+use serde_json::Value;
 
 /// A bad request, and the problem that it must lead to.
 struct Bad {
@@ -26,8 +26,16 @@ fn bad(what: &'static str, request: impl Into<Vec<u8>>, status: u16, code: &'sta
     Bad { what, request: request.into(), status, code }
 }
 
+fn malformed(what: &'static str, request: impl Into<Vec<u8>>) -> Bad {
+    bad(what, request, 400, "bad_request")
+}
+
+fn post(path: &str, body: impl AsRef<[u8]>) -> Vec<u8> {
+    post_with(path, "", body)
+}
+
 /// Builds a `POST`. Each additional header ends with a line break: `"a: b\r\n"`.
-fn post(path: &str, headers: &str, body: impl AsRef<[u8]>) -> Vec<u8> {
+fn post_with(path: &str, headers: &str, body: impl AsRef<[u8]>) -> Vec<u8> {
     let body = body.as_ref();
     let head = format!("POST {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{headers}");
     [head.as_bytes(), format!("content-length: {}\r\n\r\n", body.len()).as_bytes(), body].concat()
@@ -38,11 +46,11 @@ fn get(path: &str) -> Vec<u8> {
 }
 
 fn add(body: impl AsRef<[u8]>) -> Vec<u8> {
-    post("/v1/counter/add", "", body)
+    post("/v1/counter/add", body)
 }
 
 fn session(headers: &str) -> Vec<u8> {
-    post("/v1/counter/add", headers, r#"{"amount":1}"#)
+    post_with("/v1/counter/add", headers, r#"{"amount":1}"#)
 }
 
 /// Checks that the response is a problem with a code, a detail and an outcome.
@@ -71,19 +79,9 @@ async fn check_all(cluster: &Cluster, requests: Vec<Bad>) {
 /// Checks that all servers still serve requests.
 async fn check_serves(cluster: &Cluster) {
     for name in cluster.names() {
-        let url = cluster.url(&name);
-        cluster
-            .until(&format!("{name} serves"), async || {
-                cluster.http.ok(&format!("{url}/healthz")).await?;
-                cluster.http.ok(&format!("{url}/readyz")).await?;
-                let added =
-                    cluster.http.post(&format!("{url}/v1/counter/add"), &json!({"amount": 1})).await?;
-                match added.status {
-                    200 => Ok(()),
-                    _ => Err(format!("{added:?}")),
-                }
-            })
-            .await;
+        cluster.wait_ready(&name).await;
+        cluster.until_writable(&name).await;
+        cluster.http.ok(&format!("{}/healthz", cluster.url(&name))).await.expect("the server is alive");
     }
 }
 

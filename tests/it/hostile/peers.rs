@@ -7,12 +7,12 @@ use quorate_cluster::error::NodeError;
 use quorate_cluster::message::{MemberOp, MembersRequest, Reply, Request};
 use quorate_cluster::node::parse_cluster_id;
 use quorate_cluster::transport::frame::{FrameReader, Kind, MAX_FRAME, Route};
+use quorate_harness::{Cluster, PATIENCE};
 use quorate_service::codec;
 use tokio::time::timeout;
 
 use super::{check_serves, frame, get};
 use crate::support::wire::{self, Connection};
-use crate::support::{Cluster, PATIENCE};
 
 /// Sends `bytes` to the peer port. Returns the reply, or `None` if the server closes the
 /// connection.

@@ -1,9 +1,11 @@
 //! Valid HTTP requests with invalid content.
 
+use quorate_harness::Cluster;
 use serde_json::json;
 
-use super::{add, bad, check_all, check_problem, check_serves, counter, get, post, session};
-use crate::support::Cluster;
+use super::{
+    add, bad, check_all, check_problem, check_serves, counter, get, malformed, post, post_with, session,
+};
 use crate::support::wire;
 
 const LAST_SEQUENCE: u64 = (1 << 53) - 1;
@@ -14,65 +16,47 @@ async fn malformed_commands_are_refused() {
     let deep = format!("{{\"amount\":{}", "[".repeat(100_000));
     let long = format!(r#"{{"name":"{}","amount":1}}"#, "n".repeat(257));
     let text = format!(r#"{{"text":"{}"}}"#, "t".repeat((256 << 10) + 1));
-    check_all(
-        &cluster,
-        vec![
-            bad("no body", add(""), 400, "bad_request"),
-            bad("truncated JSON", add(r#"{"amount":"#), 400, "bad_request"),
-            bad("not JSON", add("amount=5"), 400, "bad_request"),
-            bad("two values", add(r#"{"amount":1}{"amount":1}"#), 400, "bad_request"),
-            bad("a second command smuggled in", add(r#"{"amount":1},"set":{"value":9}"#), 400, "bad_request"),
-            bad("our own braces closed", add(r#"{"amount":1}}"#), 400, "bad_request"),
-            bad("a list", add(r#"["hits",1]"#), 400, "bad_request"),
-            bad("null", add("null"), 400, "bad_request"),
-            bad("a field missing", add(r#"{"name":"hits"}"#), 400, "bad_request"),
-            bad("an unknown field", add(r#"{"amount":1,"colour":"red"}"#), 400, "bad_request"),
-            bad("a field twice", add(r#"{"amount":1,"amount":2}"#), 400, "bad_request"),
-            bad("a text for a number", add(r#"{"amount":"1"}"#), 400, "bad_request"),
-            bad("a fraction", add(r#"{"amount":1.5}"#), 400, "bad_request"),
-            bad("more than an i64", add(r#"{"amount":9223372036854775808}"#), 400, "bad_request"),
-            bad("a number that is too large", add(r#"{"amount":1e999}"#), 400, "bad_request"),
-            bad("deep nesting", add(deep), 400, "bad_request"),
-            bad("invalid UTF-8", add(b"{\"name\":\"\xff\xfe\",\"amount\":1}"), 400, "bad_request"),
-            bad("half a surrogate", add(r#"{"name":"\ud800","amount":1}"#), 400, "bad_request"),
-            bad("a raw NUL", add(b"{\"name\":\"a\0b\",\"amount\":1}"), 400, "bad_request"),
-            bad("an escaped NUL", add(r#"{"name":"a\u0000b","amount":1}"#), 400, "bad_request"),
-            bad("an empty name", add(r#"{"name":"","amount":1}"#), 400, "bad_request"),
-            bad("a name of 257 bytes", add(long), 400, "bad_request"),
-            bad(
-                "fields in the URL",
-                post("/v1/counter/add?name=lost", "", r#"{"amount":1}"#),
-                400,
-                "bad_request",
-            ),
-            bad("a text over 256 KiB", post("/v1/register/set", "", text), 413, "too_large"),
-            bad("an unknown service", post("/v1/oracle/ask", "", "{}"), 404, "unknown_service"),
-            bad("a built-in service", post("/v1/system/tick", "", "{}"), 404, "unknown_service"),
-            bad("a query as a command", post("/v1/counter/get", "", "{}"), 404, "not_found"),
-            bad(
-                "a query as a command, with a parameter",
-                post("/v1/counter/get?name=a", "", "{}"),
-                404,
-                "not_found",
-            ),
-            bad("an unknown command", post("/v1/counter/explode", "", "{}"), 404, "not_found"),
-            bad("a command with a quote", post("/v1/counter/add%22", "", "{}"), 404, "not_found"),
-            bad("a command in capitals", post("/v1/counter/ADD", "", "{}"), 404, "not_found"),
-            bad("a service of NULs", post("/v1/%00%00/add", "", "{}"), 404, "unknown_service"),
-            bad("a path of invalid UTF-8", post("/v1/counter/%ff%fe", "", "{}"), 400, "bad_request"),
-            bad("an unknown path", get("/v2/everything"), 404, "not_found"),
-            bad("a longer path", post("/v1/counter/add/more", "", "{}"), 404, "not_found"),
-            bad(
-                "DELETE of a command",
-                [b"DELETE", &get("/v1/counter/add")[3..]].concat(),
-                405,
-                "bad_request",
-            ),
-            bad("an unknown method", [b"BREW", &get("/v1/counter/add")[3..]].concat(), 405, "bad_request"),
-            bad("POST to a page", post("/v1/status", "", "{}"), 405, "bad_request"),
-        ],
-    )
-    .await;
+    let requests = vec![
+        malformed("no body", add("")),
+        malformed("truncated JSON", add(r#"{"amount":"#)),
+        malformed("not JSON", add("amount=5")),
+        malformed("two values", add(r#"{"amount":1}{"amount":1}"#)),
+        malformed("a second command smuggled in", add(r#"{"amount":1},"set":{"value":9}"#)),
+        malformed("our own braces closed", add(r#"{"amount":1}}"#)),
+        malformed("a list", add(r#"["hits",1]"#)),
+        malformed("null", add("null")),
+        malformed("a field missing", add(r#"{"name":"hits"}"#)),
+        malformed("an unknown field", add(r#"{"amount":1,"colour":"red"}"#)),
+        malformed("a field twice", add(r#"{"amount":1,"amount":2}"#)),
+        malformed("a text for a number", add(r#"{"amount":"1"}"#)),
+        malformed("a fraction", add(r#"{"amount":1.5}"#)),
+        malformed("more than an i64", add(r#"{"amount":9223372036854775808}"#)),
+        malformed("a number that is too large", add(r#"{"amount":1e999}"#)),
+        malformed("deep nesting", add(deep)),
+        malformed("invalid UTF-8", add(b"{\"name\":\"\xff\xfe\",\"amount\":1}")),
+        malformed("half a surrogate", add(r#"{"name":"\ud800","amount":1}"#)),
+        malformed("a raw NUL", add(b"{\"name\":\"a\0b\",\"amount\":1}")),
+        malformed("an escaped NUL", add(r#"{"name":"a\u0000b","amount":1}"#)),
+        malformed("an empty name", add(r#"{"name":"","amount":1}"#)),
+        malformed("a name of 257 bytes", add(long)),
+        malformed("fields in the URL", post("/v1/counter/add?name=lost", r#"{"amount":1}"#)),
+        bad("a text over 256 KiB", post("/v1/register/set", text), 413, "too_large"),
+        bad("an unknown service", post("/v1/oracle/ask", "{}"), 404, "unknown_service"),
+        bad("a built-in service", post("/v1/system/tick", "{}"), 404, "unknown_service"),
+        bad("a query as a command", post("/v1/counter/get", "{}"), 404, "not_found"),
+        bad("a query as a command, with a parameter", post("/v1/counter/get?name=a", "{}"), 404, "not_found"),
+        bad("an unknown command", post("/v1/counter/explode", "{}"), 404, "not_found"),
+        bad("a command with a quote", post("/v1/counter/add%22", "{}"), 404, "not_found"),
+        bad("a command in capitals", post("/v1/counter/ADD", "{}"), 404, "not_found"),
+        bad("a service of NULs", post("/v1/%00%00/add", "{}"), 404, "unknown_service"),
+        malformed("a path of invalid UTF-8", post("/v1/counter/%ff%fe", "{}")),
+        bad("an unknown path", get("/v2/everything"), 404, "not_found"),
+        bad("a longer path", post("/v1/counter/add/more", "{}"), 404, "not_found"),
+        bad("DELETE of a command", [b"DELETE", &get("/v1/counter/add")[3..]].concat(), 405, "bad_request"),
+        bad("an unknown method", [b"BREW", &get("/v1/counter/add")[3..]].concat(), 405, "bad_request"),
+        bad("POST to a page", post("/v1/status", "{}"), 405, "bad_request"),
+    ];
+    check_all(&cluster, requests).await;
     assert_eq!(counter(&cluster).await, 0, "a malformed request was carried out");
     check_serves(&cluster).await;
 }
@@ -92,92 +76,60 @@ async fn malformed_queries_sessions_and_watches_are_refused() {
         ]
         .concat()
     };
-    check_all(
-        &cluster,
-        vec![
-            bad("an unknown query", get("/v1/counter/explain"), 404, "not_found"),
-            bad("an unknown service", get("/v1/oracle/get"), 404, "unknown_service"),
-            bad("a huge query string", get(&long), 400, "bad_request"),
-            bad("thousands of parameters", get(&many), 400, "bad_request"),
-            bad("an unknown parameter", get("/v1/counter/get?colour=red"), 400, "bad_request"),
-            bad("a parameter twice", get("/v1/counter/get?name=a&name=b"), 400, "bad_request"),
-            bad("an escaped NUL", get("/v1/counter/get?name=a%00b"), 400, "bad_request"),
-            bad("invalid UTF-8", get("/v1/counter/get?name=a%ffb"), 400, "bad_request"),
-            bad("a limit in words", get("/v1/counter/list?limit=many"), 400, "bad_request"),
-            bad("a limit of 0", get("/v1/counter/list?limit=0"), 400, "bad_request"),
-            bad("a limit of 1001", get("/v1/counter/list?limit=1001"), 400, "bad_request"),
-            bad("a limit of -1", get("/v1/counter/list?limit=-1"), 400, "bad_request"),
-            bad("an unknown level", get("/v1/counter/get?read=soon"), 400, "bad_request"),
-            bad("an age without stale", get("/v1/counter/get?max_age_ms=5"), 400, "bad_request"),
-            bad(
-                "an age too large",
-                get("/v1/counter/get?read=stale&max_age_ms=99999999999999999999"),
-                400,
-                "bad_request",
-            ),
-            bad("half a session", session("quorate-session: 1\r\n"), 400, "bad_request"),
-            bad(
-                "a session that is not a number",
-                session("quorate-session: one\r\nquorate-sequence: 1\r\n"),
-                400,
-                "bad_request",
-            ),
-            bad("session 0", session("quorate-session: 0\r\nquorate-sequence: 1\r\n"), 400, "bad_request"),
-            bad("sequence -1", session("quorate-session: 1\r\nquorate-sequence: -1\r\n"), 400, "bad_request"),
-            bad(
-                "over a u64",
-                session("quorate-session: 18446744073709551616\r\nquorate-sequence: 1\r\n"),
-                400,
-                "bad_request",
-            ),
-            bad(
-                "bytes in a header",
-                session("quorate-session: \u{ff}\r\nquorate-sequence: 1\r\n"),
-                400,
-                "bad_request",
-            ),
-            bad(
-                "acked too far",
-                session("quorate-session: 1\r\nquorate-sequence: 1\r\nquorate-acked: 1\r\n"),
-                400,
-                "bad_request",
-            ),
-            bad(
-                "no such session",
-                session("quorate-session: 99\r\nquorate-sequence: 1\r\n"),
-                410,
-                "session_expired",
-            ),
-            bad(
-                "a session with an empty name",
-                post("/v1/sessions", "", r#"{"name":""}"#),
-                400,
-                "bad_request",
-            ),
-            bad(
-                "a session with a name that is too long",
-                post("/v1/sessions", "", named),
-                400,
-                "bad_request",
-            ),
-            bad("a negative time to live", post("/v1/sessions", "", r#"{"ttl_ms":-1}"#), 400, "bad_request"),
-            bad("an unknown field", post("/v1/sessions", "", r#"{"colour":1}"#), 400, "bad_request"),
-            bad(
-                "a keepalive of an unknown session",
-                post("/v1/sessions/7/keepalive", "", ""),
-                410,
-                "session_expired",
-            ),
-            bad("a keepalive of session x", post("/v1/sessions/x/keepalive", "", ""), 400, "bad_request"),
-            bad("an invalid position", get("/v1/watch?from=x"), 400, "bad_request"),
-            bad("half a position", get("/v1/watch?from=1."), 400, "bad_request"),
-            bad("a watch's unknown parameter", get("/v1/watch?colour=red"), 400, "bad_request"),
-            bad("a Last-Event-ID of bytes", last_event(b"\xff\xfe"), 400, "bad_request"),
-            bad("a log from x", get("/v1/log?from=x"), 400, "bad_request"),
-            bad("a log's unknown parameter", get("/v1/log?colour=red"), 400, "bad_request"),
-        ],
-    )
-    .await;
+    let requests = vec![
+        bad("an unknown query", get("/v1/counter/explain"), 404, "not_found"),
+        bad("an unknown service", get("/v1/oracle/get"), 404, "unknown_service"),
+        malformed("a huge query string", get(&long)),
+        malformed("thousands of parameters", get(&many)),
+        malformed("an unknown parameter", get("/v1/counter/get?colour=red")),
+        malformed("a parameter twice", get("/v1/counter/get?name=a&name=b")),
+        malformed("an escaped NUL", get("/v1/counter/get?name=a%00b")),
+        malformed("invalid UTF-8", get("/v1/counter/get?name=a%ffb")),
+        malformed("a limit in words", get("/v1/counter/list?limit=many")),
+        malformed("a limit of 0", get("/v1/counter/list?limit=0")),
+        malformed("a limit of 1001", get("/v1/counter/list?limit=1001")),
+        malformed("a limit of -1", get("/v1/counter/list?limit=-1")),
+        malformed("an unknown level", get("/v1/counter/get?read=soon")),
+        malformed("an age without stale", get("/v1/counter/get?max_age_ms=5")),
+        malformed("an age too large", get("/v1/counter/get?read=stale&max_age_ms=99999999999999999999")),
+        malformed("half a session", session("quorate-session: 1\r\n")),
+        malformed(
+            "a session that is not a number",
+            session("quorate-session: one\r\nquorate-sequence: 1\r\n"),
+        ),
+        malformed("session 0", session("quorate-session: 0\r\nquorate-sequence: 1\r\n")),
+        malformed("sequence -1", session("quorate-session: 1\r\nquorate-sequence: -1\r\n")),
+        malformed("over a u64", session("quorate-session: 18446744073709551616\r\nquorate-sequence: 1\r\n")),
+        malformed("bytes in a header", session("quorate-session: \u{ff}\r\nquorate-sequence: 1\r\n")),
+        malformed(
+            "acked too far",
+            session("quorate-session: 1\r\nquorate-sequence: 1\r\nquorate-acked: 1\r\n"),
+        ),
+        bad(
+            "no such session",
+            session("quorate-session: 99\r\nquorate-sequence: 1\r\n"),
+            410,
+            "session_expired",
+        ),
+        malformed("a session with an empty name", post("/v1/sessions", r#"{"name":""}"#)),
+        malformed("a session with a name that is too long", post("/v1/sessions", named)),
+        malformed("a negative time to live", post("/v1/sessions", r#"{"ttl_ms":-1}"#)),
+        malformed("an unknown field", post("/v1/sessions", r#"{"colour":1}"#)),
+        bad(
+            "a keepalive of an unknown session",
+            post("/v1/sessions/7/keepalive", ""),
+            410,
+            "session_expired",
+        ),
+        malformed("a keepalive of session x", post("/v1/sessions/x/keepalive", "")),
+        malformed("an invalid position", get("/v1/watch?from=x")),
+        malformed("half a position", get("/v1/watch?from=1.")),
+        malformed("a watch's unknown parameter", get("/v1/watch?colour=red")),
+        malformed("a Last-Event-ID of bytes", last_event(b"\xff\xfe")),
+        malformed("a log from x", get("/v1/log?from=x")),
+        malformed("a log's unknown parameter", get("/v1/log?colour=red")),
+    ];
+    check_all(&cluster, requests).await;
     // Numbers at the end of their range are valid.
     let address = cluster.server("S1").listen.address();
     for path in ["/v1/log?from=18446744073709551615&limit=1000", "/v1/log?from=0&limit=1"] {
@@ -187,10 +139,13 @@ async fn malformed_queries_sessions_and_watches_are_refused() {
     let last =
         format!("quorate-session: {id}\r\nquorate-sequence: {0}\r\nquorate-acked: 1\r\n", LAST_SEQUENCE);
     assert_eq!(wire::exchange(&address, &session(&last)).await.expect("an answer").status, 200);
-    let kept = wire::exchange(&address, &post(&format!("/v1/sessions/{id}/keepalive"), "", "")).await;
+    let kept = wire::exchange(&address, &post(&format!("/v1/sessions/{id}/keepalive"), "")).await;
     assert_eq!(kept.expect("an answer").json()["next_sequence"], LAST_SEQUENCE + 1);
-    let two =
-        post("/v1/batch", &last, r#"[{"counter":{"add":{"amount":1}}},{"counter":{"add":{"amount":1}}}]"#);
+    let two = post_with(
+        "/v1/batch",
+        &last,
+        r#"[{"counter":{"add":{"amount":1}}},{"counter":{"add":{"amount":1}}}]"#,
+    );
     check_problem(
         "a batch past the last sequence",
         &wire::exchange(&address, &two).await.unwrap(),
@@ -206,65 +161,50 @@ async fn malformed_queries_sessions_and_watches_are_refused() {
 #[tokio::test]
 async fn malformed_batches_and_changes_are_refused() {
     let cluster = Cluster::start(1).await;
-    let batch = |body: &str| post("/v1/batch", "", body);
-    let change = |body: &str| post("/v1/cluster/members", "", body);
+    let batch = |body: &str| post("/v1/batch", body);
+    let change = |body: &str| post("/v1/cluster/members", body);
     let item = r#"{"counter":{"add":{"amount":1}}}"#;
     let too_many = format!("[{}]", vec![item; 4097].join(","));
     // A million items. Parsed, each would take more memory than its text.
     let million = format!("[{}]", vec![r#"{"a":1}"#; (1 << 20) - 1].join(","));
     let keys: Vec<String> = (0..500_000).map(|n| format!("\"{n:07}\":1")).collect();
     let wide = format!("[{{{}}}]", keys.join(","));
-    check_all(
-        &cluster,
-        vec![
-            bad("not a list", batch("{}"), 400, "bad_request"),
-            bad("a list of numbers", batch("[1,2]"), 400, "bad_request"),
-            bad("an item without a service", batch("[{}]"), 400, "bad_request"),
-            bad("an item with two services", batch(r#"[{"counter":{},"register":{}}]"#), 400, "bad_request"),
-            bad(
-                "one bad item among good ones",
-                batch(&format!("[{item},{{\"counter\":{{\"add\":{{}}}}}}]")),
-                400,
-                "bad_request",
-            ),
-            bad("an unknown service", batch(r#"[{"oracle":{"ask":{}}}]"#), 404, "unknown_service"),
-            bad(
-                "an unknown service in a later item",
-                batch(&format!(r#"[{item},{{"oracle":{{}}}}]"#)),
-                404,
-                "unknown_service",
-            ),
-            bad("an unknown command", batch(r#"[{"counter":{"explode":{}}}]"#), 404, "not_found"),
-            bad("too many items", batch(&too_many), 413, "too_large"),
-            bad("far too many items", batch(&million), 413, "too_large"),
-            bad("an item of many services", batch(&wide), 400, "bad_request"),
-            bad("truncated", batch(&format!("[{item},")), 400, "bad_request"),
-            bad("an empty change", change("{}"), 400, "bad_request"),
-            bad("an unknown change", change(r#"{"op":"explode","name":"S1"}"#), 400, "bad_request"),
-            bad("an unknown server", change(r#"{"op":"promote","name":"nobody"}"#), 404, "not_found"),
-            bad(
-                "an invalid log id",
-                change(r#"{"op":"promote","name":"S1","if_membership":"x"}"#),
-                400,
-                "bad_request",
-            ),
-            bad("the only voter", change(r#"{"op":"remove","name":"S1"}"#), 409, "refused"),
-            bad(
-                "a transfer to an unknown server",
-                post("/v1/cluster/transfer", "", r#"{"to":"nobody"}"#),
-                404,
-                "not_found",
-            ),
-            bad("settings as a list", post("/v1/cluster/settings", "", "[]"), 400, "bad_request"),
-            bad(
-                "an unknown setting",
-                post("/v1/cluster/settings", "", r#"{"colour":"red"}"#),
-                400,
-                "bad_request",
-            ),
-        ],
-    )
-    .await;
+    let requests = vec![
+        malformed("not a list", batch("{}")),
+        malformed("a list of numbers", batch("[1,2]")),
+        malformed("an item without a service", batch("[{}]")),
+        malformed("an item with two services", batch(r#"[{"counter":{},"register":{}}]"#)),
+        malformed(
+            "one bad item among good ones",
+            batch(&format!("[{item},{{\"counter\":{{\"add\":{{}}}}}}]")),
+        ),
+        bad("an unknown service", batch(r#"[{"oracle":{"ask":{}}}]"#), 404, "unknown_service"),
+        bad(
+            "an unknown service in a later item",
+            batch(&format!(r#"[{item},{{"oracle":{{}}}}]"#)),
+            404,
+            "unknown_service",
+        ),
+        bad("an unknown command", batch(r#"[{"counter":{"explode":{}}}]"#), 404, "not_found"),
+        bad("too many items", batch(&too_many), 413, "too_large"),
+        bad("far too many items", batch(&million), 413, "too_large"),
+        malformed("an item of many services", batch(&wide)),
+        malformed("truncated", batch(&format!("[{item},"))),
+        malformed("an empty change", change("{}")),
+        malformed("an unknown change", change(r#"{"op":"explode","name":"S1"}"#)),
+        bad("an unknown server", change(r#"{"op":"promote","name":"nobody"}"#), 404, "not_found"),
+        malformed("an invalid log id", change(r#"{"op":"promote","name":"S1","if_membership":"x"}"#)),
+        bad("the only voter", change(r#"{"op":"remove","name":"S1"}"#), 409, "refused"),
+        bad(
+            "a transfer to an unknown server",
+            post("/v1/cluster/transfer", r#"{"to":"nobody"}"#),
+            404,
+            "not_found",
+        ),
+        malformed("settings as a list", post("/v1/cluster/settings", "[]")),
+        malformed("an unknown setting", post("/v1/cluster/settings", r#"{"colour":"red"}"#)),
+    ];
+    check_all(&cluster, requests).await;
     assert_eq!(counter(&cluster).await, 0, "a malformed request was carried out");
     check_serves(&cluster).await;
 }

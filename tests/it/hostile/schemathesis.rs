@@ -5,10 +5,9 @@
 
 use std::path::Path;
 
+use quorate_harness::{Cluster, cli};
 use serde_json::Value;
 use tokio::process::Command;
-
-use crate::support::Cluster;
 
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
                       response_headers_conformance,response_schema_conformance";
@@ -89,9 +88,9 @@ async fn run(dir: &Path, api: &Value, program: &str, arguments: &[&str]) {
         .expect("a file");
     std::fs::write(dir.join("openapi.json"), api.to_string()).expect("a file");
     let mut words = program.split(' ');
-    let mut command = Command::new(words.next().expect("a program"));
+    let mut command = cli::command(words.next().expect("a program"));
     command.args(words).arg("openapi.json").args(arguments).current_dir(dir).env("NO_PROXY", "*");
-    let output = command.kill_on_drop(true).output().await.expect(program);
+    let output = Command::from(command).kill_on_drop(true).output().await.expect(program);
     println!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{program} has failed");
 }

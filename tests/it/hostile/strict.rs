@@ -1,13 +1,13 @@
 //! A malformed request is refused before any part of it is carried out. The tests send unknown,
 //! repeated and misplaced parts to every HTTP port.
 
+use quorate_harness::http::Numbered;
+use quorate_harness::{Cluster, Port, Setup, until};
 use serde_json::{Value, json};
 
-use super::{bad, check_all, check_problem, check_serves, counter, get, post};
-use crate::support::http::Numbered;
+use super::{check_all, check_problem, check_serves, counter, get, malformed, post, post_with};
 use crate::support::watched::{Role, Watched};
 use crate::support::wire;
-use crate::support::{Cluster, Setup};
 
 const ITEM: &str = r#"{"counter":{"add":{"amount":1}}}"#;
 
@@ -36,11 +36,11 @@ async fn a_server_carries_out_no_part_of_a_malformed_request() {
         names.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect()
     };
     let (session, sequence, acked) = (("Quorate-Session", id), ("Quorate-Sequence", 2), ("Quorate-Acked", 1));
-    let command = |names: &[(&str, u64)]| post("/v1/counter/add", &headers(names), r#"{"amount":1}"#);
-    let batch = |names: &[(&str, u64)]| post("/v1/batch", &headers(names), format!("[{ITEM}]"));
-    let set = |body: &str| post("/v1/cluster/settings", "", body);
-    let change = |body: &str| post("/v1/cluster/members", "", body);
-    let transfer = |body: &str| post("/v1/cluster/transfer", "", body);
+    let command = |names: &[(&str, u64)]| post_with("/v1/counter/add", &headers(names), r#"{"amount":1}"#);
+    let batch = |names: &[(&str, u64)]| post_with("/v1/batch", &headers(names), format!("[{ITEM}]"));
+    let set = |body: &str| post("/v1/cluster/settings", body);
+    let change = |body: &str| post("/v1/cluster/members", body);
+    let transfer = |body: &str| post("/v1/cluster/transfer", body);
     let mut requests = Vec::new();
     for (what, body) in [
         ("a good setting before an unknown one", r#"{"mode":"passive","x":1}"#),
@@ -63,7 +63,7 @@ async fn a_server_carries_out_no_part_of_a_malformed_request() {
         ("settings as a list", r#"["mode","passive"]"#),
         ("settings as a text", r#""mode""#),
     ] {
-        requests.push(bad(what, set(body), 400, "bad_request"));
+        requests.push(malformed(what, set(body)));
     }
     for (what, body) in [
         ("a transfer to an empty name", r#"{"to":""}"#),
@@ -75,7 +75,7 @@ async fn a_server_carries_out_no_part_of_a_malformed_request() {
         ("data after a transfer", r#"{"to":"S1"}{"to":"S2"}"#),
         ("a transfer with an invalid condition", r#"{"to":"S1","if_membership":"1-+1"}"#),
     ] {
-        requests.push(bad(what, transfer(body), 400, "bad_request"));
+        requests.push(malformed(what, transfer(body)));
     }
     for (what, body) in [
         ("a change as a list", r#"["remove","S1",null,null,null,null]"#),
@@ -90,7 +90,7 @@ async fn a_server_carries_out_no_part_of_a_malformed_request() {
         ("a replacement without a new node", r#"{"op":"replace","name":"S1"}"#),
         ("an operation twice", r#"{"op":"demote","op":"remove","name":"S1"}"#),
     ] {
-        requests.push(bad(what, change(body), 400, "bad_request"));
+        requests.push(malformed(what, change(body)));
     }
     for (what, names) in [
         ("two sessions", &[session, session, sequence][..]),
@@ -100,24 +100,22 @@ async fn a_server_carries_out_no_part_of_a_malformed_request() {
         ("a misspelt session", &[("Quorate-Sesion", id), ("Quorate-Sequnce", 2)]),
         ("an unknown header", &[session, sequence, ("Quorate-Timeout", 5)]),
     ] {
-        requests.push(bad(what, command(names), 400, "bad_request"));
-        requests.push(bad(what, batch(names), 400, "bad_request"));
+        requests.push(malformed(what, command(names)));
+        requests.push(malformed(what, batch(names)));
     }
-    requests.push(bad(
+    requests.push(malformed(
         "a header twice on a query",
         get_with("/v1/counter/get", "quorate-session: 1\r\nquorate-session: 1\r\n", ""),
-        400,
-        "bad_request",
     ));
     // Session headers belong to commands. They would not make these requests safe to repeat.
     for header in [session, sequence, acked] {
-        let request = post("/v1/cluster/backups", &headers(&[header]), r#"{"to":"/nowhere"}"#);
-        requests.push(bad(header.0, request, 400, "bad_request"));
+        let request = post_with("/v1/cluster/backups", &headers(&[header]), r#"{"to":"/nowhere"}"#);
+        requests.push(malformed(header.0, request));
     }
     let lone = [("a session without a sequence", session), ("a sequence without a session", sequence)];
     for (what, header) in lone {
-        requests.push(bad(what, command(&[header]), 400, "bad_request"));
-        requests.push(bad(what, batch(&[header]), 400, "bad_request"));
+        requests.push(malformed(what, command(&[header])));
+        requests.push(malformed(what, batch(&[header])));
     }
     for path in [
         "/v1/log?limit=-1",
@@ -142,61 +140,61 @@ async fn a_server_carries_out_no_part_of_a_malformed_request() {
         "/v1/exchange/catalog?x=1",
         "/v1/chat/history?name=a&limit=0",
     ] {
-        requests.push(bad(path, get(path), 400, "bad_request"));
+        requests.push(malformed(path, get(path)));
     }
     for path in ["/v1/counter/get", "/v1/status", "/v1/cluster", "/v1/log", "/healthz", "/readyz"] {
-        requests.push(bad("a body of a GET", get_with(path, "", "{}"), 400, "bad_request"));
+        requests.push(malformed("a body of a GET", get_with(path, "", "{}")));
     }
     let keep = format!("/v1/sessions/{id}/keepalive");
     for (what, request) in [
-        ("a session as a list", post("/v1/sessions", "", r#"["ada",5000]"#)),
-        ("a session's name twice", post("/v1/sessions", "", r#"{"name":"a","name":"b"}"#)),
-        ("a session with parameters", post("/v1/sessions?name=ada", "", "")),
-        ("a keepalive with a body", post(&keep, "", r#"{"ttl_ms":5}"#)),
-        ("a keepalive with parameters", post(&format!("{keep}?ttl_ms=5"), "", "")),
-        ("a keepalive of session +1", post("/v1/sessions/+1/keepalive", "", "")),
-        ("a keepalive of session 0", post("/v1/sessions/0/keepalive", "", "")),
+        ("a session as a list", post("/v1/sessions", r#"["ada",5000]"#)),
+        ("a session's name twice", post("/v1/sessions", r#"{"name":"a","name":"b"}"#)),
+        ("a session with parameters", post("/v1/sessions?name=ada", "")),
+        ("a keepalive with a body", post(&keep, r#"{"ttl_ms":5}"#)),
+        ("a keepalive with parameters", post(&format!("{keep}?ttl_ms=5"), "")),
+        ("a keepalive of session +1", post("/v1/sessions/+1/keepalive", "")),
+        ("a keepalive of session 0", post("/v1/sessions/0/keepalive", "")),
         ("closing a session with parameters", delete(&format!("/v1/sessions/{id}?x=1"))),
-        ("a batch with parameters", post("/v1/batch?x=1", "", format!("[{ITEM}]"))),
-        ("data after a batch", post("/v1/batch", "", format!("[{ITEM}][{ITEM}]"))),
-        ("a batch item by position", post("/v1/batch", "", r#"[{"counter":{"add":["default",1]}}]"#)),
+        ("a batch with parameters", post("/v1/batch?x=1", format!("[{ITEM}]"))),
+        ("data after a batch", post("/v1/batch", format!("[{ITEM}][{ITEM}]"))),
+        ("a batch item by position", post("/v1/batch", r#"[{"counter":{"add":["default",1]}}]"#)),
         (
             "an item of another service by position",
-            post("/v1/batch", "", format!(r#"[{ITEM},{{"register":{{"set":["default","x"]}}}}]"#)),
+            post("/v1/batch", format!(r#"[{ITEM},{{"register":{{"set":["default","x"]}}}}]"#)),
         ),
         (
             "an item's service twice",
-            post("/v1/batch", "", r#"[{"counter":{"add":{"amount":1}},"counter":{"add":{"amount":1}}}]"#),
+            post("/v1/batch", r#"[{"counter":{"add":{"amount":1}},"counter":{"add":{"amount":1}}}]"#),
         ),
         (
             "an item's command twice",
-            post("/v1/batch", "", r#"[{"counter":{"add":{"amount":1},"add":{"amount":1}}}]"#),
+            post("/v1/batch", r#"[{"counter":{"add":{"amount":1},"add":{"amount":1}}}]"#),
         ),
         (
             "an unknown field in an item",
-            post("/v1/batch", "", format!(r#"[{ITEM},{{"counter":{{"add":{{"amount":1,"x":1}}}}}}]"#)),
+            post("/v1/batch", format!(r#"[{ITEM},{{"counter":{{"add":{{"amount":1,"x":1}}}}}}]"#)),
         ),
-        ("a stock by position", post("/v1/exchange/load", "", r#"{"stocks":[["NoCo",100,1]]}"#)),
+        ("a stock by position", post("/v1/exchange/load", r#"{"stocks":[["NoCo",100,1]]}"#)),
         (
             "an unknown field of a nested object",
-            post("/v1/exchange/load", "", r#"{"stocks":[{"name":"NoCo","price":1,"quantity":1,"x":1}]}"#),
+            post("/v1/exchange/load", r#"{"stocks":[{"name":"NoCo","price":1,"quantity":1,"x":1}]}"#),
         ),
-        ("a snapshot with a body", post("/v1/cluster/snapshot", "", r#"{"to":"/tmp"}"#)),
-        ("a snapshot with parameters", post("/v1/cluster/snapshot?to=x", "", "")),
-        ("settings with parameters", post("/v1/cluster/settings?mode=passive", "", r#"{"mode":"passive"}"#)),
+        ("a snapshot with a body", post("/v1/cluster/snapshot", r#"{"to":"/tmp"}"#)),
+        ("a snapshot with parameters", post("/v1/cluster/snapshot?to=x", "")),
+        ("settings with parameters", post("/v1/cluster/settings?mode=passive", r#"{"mode":"passive"}"#)),
         (
             "a change of a token with an unknown field",
-            post("/v1/cluster/tokens", "", r#"{"revoke":{"name":"ada","x":1}}"#),
+            post("/v1/cluster/tokens", r#"{"revoke":{"name":"ada","x":1}}"#),
         ),
-        ("an unknown step of a replacement", post("/v1/cluster/authority", "", r#"{"replace":"now"}"#)),
+        ("an unknown step of a replacement", post("/v1/cluster/authority", r#"{"replace":"now"}"#)),
         (
             "a token whose hash is too short",
-            post("/v1/cluster/tokens", "", r#"{"rotate":{"name":"ada","hash":"00"}}"#),
+            post("/v1/cluster/tokens", r#"{"rotate":{"name":"ada","hash":"00"}}"#),
         ),
         ("two positions of a watch", get_with("/v1/watch", "last-event-id: 1\r\nlast-event-id: 2\r\n", "")),
         ("a bad position beside a good one", get_with("/v1/watch?from=x", "last-event-id: 1\r\n", "")),
     ] {
-        requests.push(bad(what, request, 400, "bad_request"));
+        requests.push(malformed(what, request));
     }
     check_all(&cluster, requests).await;
     assert_eq!(settings(&cluster).await, before, "a malformed request changed a setting");
@@ -220,22 +218,15 @@ async fn sessions_refuse_batches_like_single_commands() {
         let headers = format!(
             "quorate-session: {session}\r\nquorate-sequence: {sequence}\r\nquorate-acked: {acked}\r\n"
         );
-        wire::exchange(&address, &post("/v1/batch", &headers, body)).await.expect("an answer")
+        wire::exchange(&address, &post_with("/v1/batch", &headers, body)).await.expect("an answer")
     };
     check_problem("an unknown session", &send(id + 1_000, 1, 0, &two).await, 410, "session_expired");
     let first = send(id, 1, 0, &two).await;
     assert_eq!(first.status, 200, "{first:?}");
     assert_eq!(send(id, 1, 0, &two).await.body, first.body, "a retry gets the first reply");
-    let other = two.replace('1', "2");
-    for (sequence, acked, body, code) in [(1, 0, &other, "sequence_reused"), (1, 0, &two, "")] {
-        let answer = send(id, sequence, acked, body).await;
-        match code {
-            "" => assert_eq!(answer.status, 200, "{answer:?}"),
-            code => {
-                assert_eq!((answer.status, answer.json()["code"].as_str()), (409, Some(code)), "{answer:?}");
-            }
-        }
-    }
+    let other = send(id, 1, 0, &two.replace('1', "2")).await;
+    assert_eq!((other.status, other.json()["code"].as_str()), (409, Some("sequence_reused")), "{other:?}");
+    assert_eq!(send(id, 1, 0, &two).await.status, 200);
     assert_eq!(send(id, 5, 4, &two).await.status, 200);
     let acked = send(id, 1, 0, &two).await;
     assert_eq!((acked.status, acked.json()["code"].as_str()), (409, Some("sequence_acked")), "{acked:?}");
@@ -255,32 +246,36 @@ async fn detectors_and_the_manager_carry_out_no_part_of_a_malformed_request() {
     let watched = Watched::start_managed(1, &[]).await;
     let address = |role: &Role| role.url().trim_start_matches("http://").to_owned();
     let (lfd, gfd, rm) = (address(&watched.lfds[0]), address(&watched.gfd), address(&watched.rm));
-    watched.until("the manager answers", async || watched.manager().await).await;
+    until("the manager answers", async || watched.manager().await).await;
     let report = |change: &dyn Fn(&mut Value)| {
         let mut report = json!({
             "lfd": "LFD9", "lfd_url": "http://127.0.0.1:1", "order": [1, 0], "name": "S9", "url": "http://127.0.0.1:1",
             "state": "alive", "incarnation": 1, "held": false,
         });
         change(&mut report);
-        post("/v1/report", "", report.to_string())
+        post("/v1/report", report.to_string())
     };
     let whole = report(&|_| {});
     let cases = [
-        (&lfd, "a launch with an unknown field", post("/v1/launch", "", r#"{"incarnation":1}"#)),
-        (&lfd, "a launch with a repeated field", post("/v1/launch", "", r#"{"after":1,"after":2}"#)),
-        (&lfd, "a launch as a list", post("/v1/launch", "", "[1]")),
+        (&lfd, "a launch with an unknown field", post("/v1/launch", r#"{"incarnation":1}"#)),
+        (&lfd, "a launch with a repeated field", post("/v1/launch", r#"{"after":1,"after":2}"#)),
+        (&lfd, "a launch as a list", post("/v1/launch", "[1]")),
         (
             &lfd,
             "a launch as a form",
-            post("/v1/launch", "content-type: application/x-www-form-urlencoded\r\n", "after=1"),
+            post_with("/v1/launch", "content-type: application/x-www-form-urlencoded\r\n", "after=1"),
         ),
-        (&lfd, "data after a launch", post("/v1/launch", "", r#"{"after":1} x"#)),
-        (&lfd, "a launch with parameters", post("/v1/launch?after=1", "", "")),
-        (&lfd, "a stop with a body", post("/v1/stop", "", r#"{"after":1}"#)),
-        (&lfd, "a stop with parameters", post("/v1/stop?name=S2", "", "")),
-        (&lfd, "a hold with a body", post("/v1/hold", "", r#"{"for":"1h"}"#)),
-        (&lfd, "a hold that is not JSON", post("/v1/hold", "", "now")),
-        (&lfd, "a hold in a session", post("/v1/hold", "quorate-session: 1\r\nquorate-sequence: 1\r\n", "")),
+        (&lfd, "data after a launch", post("/v1/launch", r#"{"after":1} x"#)),
+        (&lfd, "a launch with parameters", post("/v1/launch?after=1", "")),
+        (&lfd, "a stop with a body", post("/v1/stop", r#"{"after":1}"#)),
+        (&lfd, "a stop with parameters", post("/v1/stop?name=S2", "")),
+        (&lfd, "a hold with a body", post("/v1/hold", r#"{"for":"1h"}"#)),
+        (&lfd, "a hold that is not JSON", post("/v1/hold", "now")),
+        (
+            &lfd,
+            "a hold in a session",
+            post_with("/v1/hold", "quorate-session: 1\r\nquorate-sequence: 1\r\n", ""),
+        ),
         (&lfd, "a heartbeat without a number", get("/v1/heartbeat?from=GFD")),
         (&lfd, "a heartbeat that a web page could send", get("/v1/heartbeat?from=GFD&number=1")),
         (&lfd, "a heartbeat with two numbers", get("/v1/heartbeat?from=GFD&number=1&number=2")),
@@ -289,7 +284,7 @@ async fn detectors_and_the_manager_carry_out_no_part_of_a_malformed_request() {
         (&gfd, "a manager's watch that a web page could send", get("/v1/view/watch?from=RM")),
         (&gfd, "a watch with parameters", get("/v1/view/watch?from=1")),
         (&gfd, "a watch from a name that is not UTF-8", get("/v1/view/watch?from=%ff")),
-        (&gfd, "a report with parameters", post("/v1/report?x=1", "", &whole[whole.len() - 150..])),
+        (&gfd, "a report with parameters", post("/v1/report?x=1", &whole[whole.len() - 150..])),
         (&gfd, "an unknown field", report(&|report| report["x"] = json!(1))),
         (&gfd, "a missing field", report(&|report| drop(report.as_object_mut().unwrap().remove("held")))),
         (&gfd, "an invalid URL", report(&|report| report["lfd_url"] = json!("nowhere"))),
@@ -302,7 +297,6 @@ async fn detectors_and_the_manager_carry_out_no_part_of_a_malformed_request() {
             "a report as a list",
             post(
                 "/v1/report",
-                "",
                 r#"["LFD9","http://127.0.0.1:1",[1,0],"S9","http://127.0.0.1:1","alive",1,false]"#,
             ),
         ),
@@ -331,12 +325,10 @@ async fn detectors_and_the_manager_carry_out_no_part_of_a_malformed_request() {
 
 #[tokio::test]
 async fn the_text_port_refuses_malformed_commands() {
-    let flags = ["--text-listen".to_owned(), "127.0.0.1:0".to_owned()].to_vec();
-    let cluster = Cluster::with(Setup { servers: 1, flags, ..Setup::default() }).await;
-    let line = cluster.until_logged("S1", "text port started").await;
-    let digits = |rest: &str| rest.chars().take_while(char::is_ascii_digit).collect::<String>();
-    let port = line.rsplit("127.0.0.1:").next().map(digits).expect("a port");
-    let address = format!("127.0.0.1:{port}");
+    let port = Port::reserve();
+    let address = port.address();
+    let cluster = Cluster::with(Setup::bare(1).flags(&["--text-listen", &address])).await;
+    cluster.until_logged("S1", "text port started").await;
     let mut number = 0;
     let mut say = async |body: &str| {
         number += 1;

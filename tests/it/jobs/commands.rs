@@ -3,17 +3,15 @@
 use std::fs;
 use std::io::Write as _;
 use std::path::Path;
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use quorate::client::NewJob;
 use quorate::services::jobs::State;
-use rustix::process::Signal;
+use quorate_harness::cli::{Run, quorate, run_with_stdin};
+use quorate_harness::{Cluster, Signal, ensure};
 use serde_json::{Value, json};
 
-use super::{LONG_LEASE, Worker, client, jobs, ring};
-use crate::support::Cluster;
-use crate::support::cli::{Run, quorate, quorate_command, run_with_stdin};
+use super::{LONG_LEASE, client, jobs, ring, start_worker};
 
 /// A command that appends dots to a file while its worker runs.
 fn dots(file: &Path) -> [String; 3] {
@@ -39,30 +37,25 @@ async fn until_no_dots(cluster: &Cluster, file: &Path) {
 #[tokio::test]
 async fn a_worker_stops_the_command_when_it_loses_the_job() {
     let cluster = Cluster::start(1).await;
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let client = client(&cluster);
     let state = async |id: u64| client.jobs().result(id).await.map(|job| (job.job.state, job.job.attempts));
-    let running = async |cluster: &Cluster, id: u64, file: &Path| {
-        cluster
-            .until("the command runs", async || match (state(id).await, file.exists()) {
-                (Ok((State::Running, _)), true) => Ok(()),
-                other => Err(format!("{other:?}")),
-            })
-            .await;
+    let runs = async |id: u64| matches!(state(id).await, Ok((State::Running, _)));
+    let running = async |id: u64, file: &Path| {
+        cluster.until("the command runs", async || ensure(runs(id).await && file.exists(), id)).await;
     };
     let submit = async || {
         client.jobs().submit(&NewJob { queue: "q".to_owned(), ..NewJob::default() }).await.unwrap().id
     };
     let start = |cluster: &Cluster, file: &Path, lease: &str| {
         let command = dots(file);
-        Worker::start(cluster, "q", "W1", lease, &command.each_ref().map(String::as_str))
+        start_worker(cluster, "q", "W1", lease, &command.each_ref().map(String::as_str))
     };
 
     // The job is cancelled while its command runs. The worker continues with other jobs.
-    let file = dir.path().join("one");
+    let file = cluster.dir().join("one");
     let worker = start(&cluster, &file, LONG_LEASE);
     let id = submit().await;
-    running(&cluster, id, &file).await;
+    running(id, &file).await;
     jobs(&cluster, &["cancel", &id.to_string()]).await.expect(0);
     until_no_dots(&cluster, &file).await;
     assert_eq!(state(id).await.unwrap().0, State::Cancelled);
@@ -70,7 +63,7 @@ async fn a_worker_stops_the_command_when_it_loses_the_job() {
     // A second SIGTERM returns the job to the queue. The attempt does not count.
     fs::remove_file(&file).expect("the file");
     let id = submit().await;
-    running(&cluster, id, &file).await;
+    running(id, &file).await;
     worker.signal(Signal::TERM);
     worker.signal(Signal::TERM);
     cluster
@@ -89,16 +82,11 @@ async fn a_worker_stops_the_command_when_it_loses_the_job() {
     // A closed terminal sends SIGHUP twice. The worker still finishes its job.
     drop(worker);
     // The command waits for this file, so that it cannot end before the first signal.
-    let signalled = dir.path().join("signalled");
+    let signalled = cluster.dir().join("signalled");
     let wait = format!("while kill -0 $PPID && [ ! -e {} ]; do sleep 0.05; done", signalled.display());
     let worker =
-        Worker::start(&cluster, "q", "W1", LONG_LEASE, &["sh", "-c", &format!("{wait}; sleep 1; cat")]);
-    cluster
-        .until("the job runs again", async || match state(id).await {
-            Ok((State::Running, _)) => Ok(()),
-            other => Err(format!("{other:?}")),
-        })
-        .await;
+        start_worker(&cluster, "q", "W1", LONG_LEASE, &["sh", "-c", &format!("{wait}; sleep 1; cat")]);
+    cluster.until("the job runs again", async || ensure(runs(id).await, id)).await;
     worker.signal(Signal::HUP);
     fs::write(&signalled, "").expect("a file");
     cluster
@@ -115,22 +103,18 @@ async fn a_worker_stops_the_command_when_it_loses_the_job() {
     let id = submit().await;
 
     // The cluster is down for longer than the lease.
-    let file = dir.path().join("two");
+    let file = cluster.dir().join("two");
     drop(worker);
     let _worker = start(&cluster, &file, "2s");
-    running(&cluster, id, &file).await;
+    running(id, &file).await;
     cluster.kill9("S1");
     until_no_dots(&cluster, &file).await;
     cluster.restart("S1").await;
     // The job starts again. If the cluster has not evicted the worker, it is still the same
     // attempt.
-    let before = fs::metadata(&file).expect("the file").len();
-    cluster
-        .until("the job runs again", async || {
-            let now = fs::metadata(&file).map_err(|error| error.to_string())?.len();
-            if now > before { Ok(()) } else { Err(format!("{now} dots")) }
-        })
-        .await;
+    let size = || fs::metadata(&file).expect("the file").len();
+    let before = size();
+    cluster.until("the job runs again", async || ensure(size() > before, before)).await;
     assert_eq!(state(id).await.unwrap().0, State::Running);
 }
 
@@ -145,6 +129,13 @@ async fn work(cluster: &Cluster, flags: &[&str], command: &[&str]) -> Run {
 async fn submit(cluster: &Cluster, flags: &[&str], payload: &str) -> String {
     let words = [&["submit", "--queue", "q"], flags, &[payload]].concat();
     jobs(cluster, &words).await.expect(0).stdout.trim().to_owned()
+}
+
+async fn submit_lines(cluster: &Cluster, flags: &[&str], lines: &str) -> Run {
+    let (mut command, file) = (cluster.command(&["jobs", "submit", "--lines"]), cluster.dir().join("lines"));
+    fs::write(&file, lines).expect("a file");
+    command.args(flags).stdin(fs::File::open(&file).expect("the file"));
+    run_with_stdin(command).await
 }
 
 /// Parses a job id. The first id of a cluster is a random number.
@@ -165,10 +156,10 @@ async fn the_output_and_errors_of_a_command_are_recorded() {
     // worker exits with 1.
     let second = submit(&cluster, &["--attempts", "2", "--backoff", "10ms"], "x").await;
     assert_eq!(number(&second), number(&first) + 1);
-    let told = work(&cluster, &[], &["sh", "-c", "echo no route >&2; exit 7"]).await.expect(1);
-    assert!(told.stderr.contains("0 jobs done, 1 dead letter"), "{told:?}");
-    let refused = jobs(&cluster, &["result", &second]).await.expect(1);
-    assert!(refused.stderr.contains("its state is dead: exit status: 7: no route"), "{refused:?}");
+    work(&cluster, &[], &["sh", "-c", "echo no route >&2; exit 7"])
+        .await
+        .fails(1, "0 jobs done, 1 dead letter");
+    jobs(&cluster, &["result", &second]).await.fails(1, "its state is dead: exit status: 7: no route");
     let dead = jobs(&cluster, &["dead", "--json"]).await.expect(0).json();
     assert_eq!((&dead["jobs"][0]["id"], &dead["jobs"][0]["attempts"]), (&json!(number(&second)), &json!(2)));
     assert_eq!(jobs(&cluster, &["retry", "--dead", "q"]).await.expect(0).stdout, "1\n");
@@ -193,7 +184,7 @@ async fn the_output_and_errors_of_a_command_are_recorded() {
     // Progress.
     let id = submit(&cluster, &[], "x").await;
     let script = "echo begun >$QUORATE_PROGRESS; echo half >>$QUORATE_PROGRESS; while kill -0 $PPID; do sleep 0.1; done";
-    let worker = Worker::start(&cluster, "q", "W1", "2s", &["sh", "-c", script]);
+    let worker = start_worker(&cluster, "q", "W1", "2s", &["sh", "-c", script]);
     cluster
         .until("the progress is shown", async || {
             let job = jobs(&cluster, &["status", &id, "--json"]).await.expect(0).json();
@@ -210,15 +201,12 @@ async fn the_output_and_errors_of_a_command_are_recorded() {
     ] {
         let id = submit(&cluster, &["--attempts", "1"], "x").await;
         work(&cluster, &[], &command).await.expect(1);
-        let refused = jobs(&cluster, &["result", &id]).await.expect(1);
-        assert!(refused.stderr.contains(cause), "{refused:?}");
+        jobs(&cluster, &["result", &id]).await.fails(1, cause);
     }
     let id = submit(&cluster, &["--attempts", "1"], "x").await;
-    let refused = work(&cluster, &[], &["no-such-command"]).await.expect(2);
-    assert!(refused.stderr.contains("cannot run no-such-command"), "{refused:?}");
+    work(&cluster, &[], &["no-such-command"]).await.fails(2, "cannot run no-such-command");
     work(&cluster, &["--job-timeout", "200ms"], &["sleep", "600"]).await.expect(1);
-    let refused = jobs(&cluster, &["result", &id]).await.expect(1);
-    assert!(refused.stderr.contains("took longer than 200ms"), "{refused:?}");
+    jobs(&cluster, &["result", &id]).await.fails(1, "took longer than 200ms");
 }
 
 /// `--lines` submits each line as soon as it arrives.
@@ -226,30 +214,16 @@ async fn the_output_and_errors_of_a_command_are_recorded() {
 async fn each_line_is_submitted_as_soon_as_it_arrives() {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster);
-    let servers = cluster.urls().join(",");
-    let mut command = quorate_command();
-    command.args(["jobs", "submit", "--queue", "q", "--lines", "--servers", &servers]);
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("quorate can be run");
-    let mut stdin = child.stdin.take().expect("a pipe");
+    let submitter = cluster.spawn("submit", &["jobs", "submit", "--queue", "q", "--lines"]);
+    let ready = async || client.jobs().queue("q").await.expect("a reply").map_or(0, |queue| queue.jobs.ready);
     for count in 1..=3 {
-        writeln!(stdin, "line {count}").expect("the command reads its input");
-        cluster
-            .until("the line is submitted", async || {
-                let queue = client.jobs().queue("q").await.map_err(|error| error.to_string())?;
-                match queue.map_or(0, |queue| queue.jobs.ready) {
-                    ready if ready == count => Ok(()),
-                    ready => Err(format!("{ready} of {count} are there")),
-                }
-            })
-            .await;
+        submitter.types(&format!("line {count}"));
+        cluster.until("the line is submitted", async || ensure(ready().await == count, count)).await;
     }
-    stdin.write_all(b"\xff\nline 5\n").expect("the command reads its input");
-    drop(stdin);
-    let output = child.wait_with_output().expect("its end");
-    let said = String::from_utf8(output.stdout).expect("text");
-    let numbers: Vec<u64> = said.lines().map(number).collect();
-    let whole = matches!(numbers[..], [first, second, third] if (second, third) == (first + 1, first + 2));
-    assert!(output.status.code() == Some(1) && whole, "{:?}: {said}", output.status);
+    submitter.with_stdin(|stdin| stdin.write_all(b"\xff\nline 5\n")).expect("the command reads its input");
+    submitter.close_stdin();
+    let ids: Vec<u64> = submitter.finish().await.expect(1).stdout.lines().map(number).collect();
+    assert_eq!(ids, [ids[0], ids[0] + 1, ids[0] + 2]);
 }
 
 #[tokio::test]
@@ -258,15 +232,15 @@ async fn exit_codes_report_the_state_of_a_job() {
     // The job has not ended, so its outcome is unknown: exit code 3.
     let id = submit(&cluster, &[], "x").await;
     for words in [vec!["result", &id], vec!["result", &id, "--wait", "10ms"]] {
-        let open = jobs(&cluster, &words).await.expect(3);
-        assert!(open.stderr.contains("has not ended; its state is ready"), "{open:?}");
+        jobs(&cluster, &words).await.fails(3, "has not ended; its state is ready");
     }
     let open = jobs(&cluster, &["submit", "--queue", "q", "--wait", "10ms", "y"]).await.expect(3);
     let second = (number(&id) + 1).to_string();
     assert!(open.stderr.contains(&format!("job {second} has not ended; its state is ready")), "{open:?}");
     assert_eq!(jobs(&cluster, &["cancel", &second]).await.expect(0).stdout, "cancelled\n");
-    let cancelled = jobs(&cluster, &["result", &second, "--wait", "10s"]).await.expect(1);
-    assert!(cancelled.stderr.contains("has no result; its state is cancelled"), "{cancelled:?}");
+    jobs(&cluster, &["result", &second, "--wait", "10s"])
+        .await
+        .fails(1, "has no result; its state is cancelled");
 
     // A misspelt queue must not look like an empty one.
     for words in [
@@ -283,17 +257,15 @@ async fn exit_codes_report_the_state_of_a_job() {
     }
     jobs(&cluster, &["result", "999"]).await.expect(1);
     jobs(&cluster, &["cancel", &second]).await.expect(1);
-    let refused = jobs(&cluster, &["submit", "--queue", "a:b", "x"]).await.expect(1);
-    assert!(refused.stderr.contains("bad_name"), "{refused:?}");
-    let refused = jobs(&cluster, &["submit", "--attempts", "-1", "x"]).await.expect(2);
-    assert!(refused.stderr.contains("`-1` is not a whole number from 1 to 1000"), "{refused:?}");
+    jobs(&cluster, &["submit", "--queue", "a:b", "x"]).await.fails(1, "bad_name");
+    jobs(&cluster, &["submit", "--attempts", "-1", "x"])
+        .await
+        .fails(2, "`-1` is not a whole number from 1 to 1000");
 
     // `--copies` applies to changes, but not to workers.
-    let refused = jobs(&cluster, &["submit", "--copies", "2", "x"]).await.expect(1);
-    assert!(refused.stderr.contains("bad_request"), "{refused:?}");
+    jobs(&cluster, &["submit", "--copies", "2", "x"]).await.fails(1, "bad_request");
     jobs(&cluster, &["queues", "--copies", "all"]).await.expect(2);
-    let refused = work(&cluster, &["--copies", "all"], &["cat"]).await.expect(2);
-    assert!(refused.stderr.contains("a worker does not take --copies"), "{refused:?}");
+    work(&cluster, &["--copies", "all"], &["cat"]).await.fails(2, "a worker does not take --copies");
 
     // With `--json`, each answer is one line of JSON.
     let lines = |run: Run| -> Vec<Value> {
@@ -305,14 +277,8 @@ async fn exit_codes_report_the_state_of_a_job() {
     assert_eq!((&output[2]["job"], &output[2]["state"]), (&json!(number(&id)), &json!("done")));
     let retried = jobs(&cluster, &["retry", "--dead", "q", "--json"]).await.expect(0).json();
     assert_eq!(retried, json!({"jobs": 0}));
-    let mut command = quorate_command();
-    let servers = cluster.urls().join(",");
-    command.args(["jobs", "submit", "--queue", "q", "--lines", "--json", "--servers", &servers]);
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let typed = dir.path().join("lines");
-    fs::write(&typed, format!("a\n{}\nb\n", "x".repeat(70_000))).expect("a file");
-    command.stdin(fs::File::open(&typed).expect("the file"));
-    let output = lines(run_with_stdin(command).await.expect(1));
+    let typed = format!("a\n{}\nb\n", "x".repeat(70_000));
+    let output = lines(submit_lines(&cluster, &["--queue", "q", "--json"], &typed).await.expect(1));
     let codes: Vec<_> = output.iter().map(|line| (&line["id"], &line["refused"]["refusal"])).collect();
     assert_eq!(
         codes,
@@ -329,15 +295,7 @@ async fn exit_codes_report_the_state_of_a_job() {
 async fn a_whole_queue_can_be_cleared_after_a_confirmation() {
     let cluster = Cluster::start(1).await;
     let lines: String = (0..2_500).map(|n| format!("{n}\n")).collect();
-    let fill = async |queue: &str| {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-        let file = dir.path().join("lines");
-        fs::write(&file, &lines).expect("a file");
-        let mut command = crate::support::cli::quorate_command();
-        command.args(["jobs", "submit", "--queue", queue, "--lines", "--servers", &cluster.urls().join(",")]);
-        command.stdin(fs::File::open(&file).expect("the file"));
-        crate::support::cli::run_with_stdin(command).await.expect(0);
-    };
+    let fill = async |queue: &str| submit_lines(&cluster, &["--queue", queue], &lines).await.expect(0);
     let counts = async |queue: &str| {
         let queues = jobs(&cluster, &["queues", "--json"]).await.expect(0).json();
         let rows = queues["queues"].as_array().expect("rows").clone();
@@ -366,8 +324,7 @@ async fn a_whole_queue_can_be_cleared_after_a_confirmation() {
         &["purge", "--queue", "none", "--all", "--yes"],
         &["purge", "none"],
     ] {
-        let refused = jobs(&cluster, words).await.expect(1);
-        assert!(refused.stderr.contains("`quorate jobs queues` lists the queues"), "{refused:?}");
+        jobs(&cluster, words).await.fails(1, "`quorate jobs queues` lists the queues");
     }
 
     let delayed =

@@ -1,17 +1,13 @@
-//! Workers join, leave, hang and die while servers are killed too. A resize of the ring completes
-//! even if a worker dies during it.
+//! Workers join, leave, hang and die while servers are killed too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate::client::{Client, NewJob, Position, WINDOW};
 use quorate::services::jobs::{JobRow, State};
-use rustix::process::Signal;
-use serde_json::{Value, json};
+use quorate_harness::{Cluster, Signal};
 
-use super::{STAY, Worker, client, ring};
-use crate::operations::run_scenario;
-use crate::support::Cluster;
+use super::{STAY, client, ring, start_worker};
 
 /// Number of jobs in the long test. `QUORATE_TEST_JOBS` sets another one, above 100. Half of the
 /// jobs have one of `KEYS` keys.
@@ -54,13 +50,8 @@ async fn done_in_order(client: Client, from: u64, count: usize) -> Vec<u64> {
 /// Kills the only worker while it has a job. A kill at a random time may come between two jobs.
 async fn lose_a_worker_during_a_job(cluster: &Cluster) {
     let client = client(cluster);
-    let mut worker = Worker::start(cluster, "work", "lost", "2s", &STAY);
-    cluster
-        .until("the worker has a job", async || {
-            let queues = client.jobs().queues().await.map_err(|e| e.to_string())?;
-            if queues[0].jobs.running > 0 { Ok(()) } else { Err(format!("{queues:?}")) }
-        })
-        .await;
+    let worker = start_worker(cluster, "work", "lost", "2s", &STAY);
+    ring(cluster, &client, "work", "it has a job", |ring| ring.workers.iter().any(|w| w.job.is_some())).await;
     worker.kill9();
 }
 
@@ -69,12 +60,9 @@ async fn jobs_are_done_once_while_servers_and_workers_die() {
     let count = std::env::var("QUORATE_TEST_JOBS").map_or(JOBS, |count| count.parse().expect("a number"));
     let cluster = Cluster::start(3).await;
     let client = client(&cluster);
-    let start = |n: usize| Worker::start(&cluster, "work", &format!("W{n}"), "2s", &["cat"]);
+    let start = |n: usize| start_worker(&cluster, "work", &format!("W{n}"), "2s", &["cat"]);
     let mut workers = BTreeMap::new();
-    let from =
-        client.command::<Value>("counter", "add", &json!({"amount": 1})).await.unwrap().data["revision"]
-            .as_u64()
-            .unwrap();
+    let from = client.counter("mark").add(1).await.unwrap().data.revision;
     let watched = tokio::spawn(done_in_order(super::client(&cluster), from, count));
     for (at, batch) in (0..count).map(work).collect::<Vec<_>>().chunks(WINDOW.min(count / 2)).enumerate() {
         let jobs = client.jobs();
@@ -189,11 +177,4 @@ async fn check_record(client: &Client, count: usize, order: &[u64]) {
         attempts as usize > count,
         "no worker was lost during a job, so the test has not tested anything"
     );
-}
-
-/// The script also kills a worker at step 40 of 100, and checks that another one does the other 60.
-#[test]
-#[ignore = "needs curl"]
-fn a_resize_completes_if_a_worker_and_the_primary_die_in_any_phase() {
-    run_scenario("jobs");
 }

@@ -6,11 +6,10 @@ use std::future::pending;
 use std::time::Duration;
 
 use quorate::client::{Client, NewJob, Stop, Task};
-use rustix::process::Signal;
+use quorate_harness::{Cluster, Signal};
 use tokio::sync::watch;
 
-use super::{LONG_LEASE, Worker, client, jobs};
-use crate::support::Cluster;
+use super::{LONG_LEASE, client, jobs, start_worker};
 
 /// Does the steps 1 to 100, and appends them to the file `$1`. It is killed at 40. Its second
 /// attempt is killed before it reports anything. The third hangs at 70 until the worker stops it.
@@ -44,8 +43,7 @@ async fn submit(client: &Client, queue: &str, attempts: u32) -> u64 {
 }
 
 async fn in_a_command(cluster: &Cluster, client: &Client) {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let file = dir.path().join("steps");
+    let file = cluster.dir().join("steps");
     let command = ["sh", "-c", COUNT, "count", file.to_str().expect("a path in UTF-8")];
     let steps_are = async |last: u32| {
         let expected: String = (1..=last).map(|step| format!("{step}\n")).collect();
@@ -56,18 +54,18 @@ async fn in_a_command(cluster: &Cluster, client: &Client) {
         cluster.until("each step is done once", look).await;
     };
     let id = submit(client, "commands", 3).await;
-    let mut first = Worker::start(cluster, "commands", "W1", LONG_LEASE, &command);
+    let first = start_worker(cluster, "commands", "W1", LONG_LEASE, &command);
     steps_are(70).await;
     cluster
-        .until("the worker has returned the job", async || match first.0.try_wait() {
-            Ok(Some(_)) => Ok(()),
-            running => {
+        .until("the worker has returned the job", async || match first.ended() {
+            Some(_) => Ok(()),
+            None => {
                 first.signal(Signal::TERM);
-                Err(format!("{running:?}"))
+                Err("it runs".to_owned())
             }
         })
         .await;
-    let _second = Worker::start(cluster, "commands", "W2", LONG_LEASE, &command);
+    let _second = start_worker(cluster, "commands", "W2", LONG_LEASE, &command);
     steps_are(100).await;
     let job = client.jobs().wait(id).await.expect("the job").data;
     assert_eq!(job.result.as_deref(), Some("70 71 ... 100\n"));

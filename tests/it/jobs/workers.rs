@@ -1,18 +1,17 @@
 //! Workers inside a program: `Client::worker`.
 
 use std::fs;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use quorate::client::{NewJob, Stop, Tally, WorkerEvent};
 use quorate::services::jobs::State;
+use quorate_harness::cli::quorate_command;
+use quorate_harness::{Cluster, Process};
 use tokio::sync::{mpsc, watch};
 
-use super::{Worker, client};
-use crate::support::Cluster;
-use crate::support::cli::quorate_command;
+use super::client;
 
 #[tokio::test]
 async fn a_panic_fails_the_attempt_and_the_worker_continues() {
@@ -105,8 +104,8 @@ async fn the_directory_of_a_killed_worker_is_deleted_by_the_next_worker() {
     let start = |name: &str| {
         let mut worker = quorate_command();
         worker.args(["jobs", "work", "--queue", "q", "--name", name, "--servers", &servers, "--", "cat"]);
-        worker.env("TMPDIR", dir.path()).stderr(Stdio::null()).stdin(Stdio::null());
-        Worker(worker.spawn().expect("quorate can be run"))
+        worker.env("TMPDIR", dir.path());
+        Process::spawn(name, worker)
     };
     let left = || {
         let entries = fs::read_dir(dir.path()).expect("the directory").flatten();
@@ -118,7 +117,7 @@ async fn the_directory_of_a_killed_worker_is_deleted_by_the_next_worker() {
         let look = async || if left().len() == count { Ok(left()) } else { Err(format!("{:?}", left())) };
         cluster.until(what, look).await
     };
-    let mut first = start("W1");
+    let first = start("W1");
     let dead = until("a directory", 1).await;
     first.kill9();
     assert_eq!(left(), dead, "a killed worker cannot delete its directory");

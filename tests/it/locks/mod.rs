@@ -3,12 +3,9 @@
 mod processes;
 mod upgrade;
 
-use rustix::process::{Pid, Signal, kill_process};
+use quorate_harness::cli::{Run, quorate, quorate_command, run};
+use quorate_harness::{Cluster, Process, Signal};
 use serde_json::json;
-
-use crate::support::Cluster;
-use crate::support::cli::{Run, quorate, quorate_command, run};
-use crate::support::running::Running;
 
 const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 /// A command that says when it runs, and exits when it gets a line.
@@ -24,34 +21,26 @@ fn words(cluster: &Cluster, line: &str, script: Option<&str>) -> Vec<String> {
         .collect()
 }
 
-async fn ask(cluster: &Cluster, line: &str) -> Run {
-    quorate(words(cluster, line, None)).await
-}
-
 async fn run_script(cluster: &Cluster, line: &str, script: &str) -> Run {
     let mut command = quorate_command();
     command.env("QUORATE", QUORATE).args(words(cluster, line, Some(script)));
     run(command).await
 }
 
-fn start(cluster: &Cluster, line: &str, script: Option<&str>) -> Running {
-    Running::start("quorate", &Vec::from_iter(words(cluster, line, script).iter().map(String::as_str)))
+fn start(cluster: &Cluster, line: &str, script: Option<&str>) -> Process {
+    Process::quorate("quorate", &Vec::from_iter(words(cluster, line, script).iter().map(String::as_str)))
 }
 
 /// Starts a script under a lock, and waits until it prints `running`.
-async fn holder(cluster: &Cluster, line: &str, script: &str) -> Running {
-    let mut holder = start(cluster, line, Some(script));
-    holder.until_says(cluster, "running").await;
+async fn holder(cluster: &Cluster, line: &str, script: &str) -> Process {
+    let holder = start(cluster, line, Some(script));
+    holder.until_says("running").await;
     holder
-}
-
-fn signal(running: &Running, signal: Signal) {
-    kill_process(Pid::from_child(&running.child), signal).expect("the process can be signalled");
 }
 
 /// Waits until `lock show x` prints `text`.
 async fn until_shown(cluster: &Cluster, text: &str) {
-    let probe = async || match ask(cluster, "lock show x").await {
+    let probe = async || match cluster.cli("lock show x").await {
         run if run.stdout.contains(text) => Ok(()),
         run => Err(format!("{run:?}")),
     };
@@ -66,11 +55,10 @@ async fn the_command_gets_a_fence_and_decides_the_exit_code() {
     assert_eq!(first.stderr, "");
     let second = run_script(&cluster, "lock run x --try", script).await.expect(7);
     assert!(first.json().as_u64().expect("a token") < second.json().as_u64().expect("a token"));
-    let late = ask(&cluster, &format!("client add 1 --fence {}", second.json())).await.expect(1);
-    assert!(late.stderr.contains("fenced"), "{late:?}");
-    assert_eq!(ask(&cluster, &format!("lock held {}", second.json())).await.expect(1).stdout, "not held\n");
+    cluster.cli(&format!("client add 1 --fence {}", second.json())).await.fails(1, "fenced");
+    assert_eq!(cluster.cli(&format!("lock held {}", second.json())).await.expect(1).stdout, "not held\n");
     run_script(&cluster, "lock run x", "kill -KILL $$").await.expect(137);
-    assert_eq!(ask(&cluster, "lock show x").await.expect(0).stdout, "x: free\n");
+    assert_eq!(cluster.cli("lock show x").await.expect(0).stdout, "x: free\n");
 }
 
 #[tokio::test]
@@ -93,45 +81,43 @@ async fn a_waiter_that_is_interrupted_leaves_the_queue() {
     let _holder = holder(&cluster, "lock run x --ttl 1h", HOLD).await;
     let waiter = start(&cluster, "lock run x --ttl 1h --timeout 40s", Some("echo ran"));
     until_shown(&cluster, "1 held, 1 waiting").await;
-    assert_eq!(waiter.interrupt().await.expect(130).stdout, "");
-    let mut waiter = start(&cluster, "lock run x --ttl 1h --timeout 40s", Some("echo ran"));
+    assert_eq!(waiter.stop(Signal::INT).await.expect(130).stdout, "");
+    let waiter = start(&cluster, "lock run x --ttl 1h --timeout 40s", Some("echo ran"));
     until_shown(&cluster, "1 held, 1 waiting").await;
-    signal(&waiter, Signal::USR1);
-    signal(&waiter, Signal::HUP);
-    assert_eq!(waiter.ended(&cluster).await, 129);
-    let list = ask(&cluster, "lock list --json").await.expect(0).json();
+    waiter.signal(Signal::USR1);
+    waiter.stop(Signal::HUP).await.expect(129);
+    let list = cluster.cli("lock list --json").await.expect(0).json();
     assert_eq!(list["locks"], json!([{"name": "x", "permits": 1, "held": 1, "waiting": 0}]));
 }
 
 #[tokio::test]
 async fn a_standby_leads_after_a_forced_release() {
     let cluster = Cluster::start(1).await;
-    assert_eq!(ask(&cluster, "elect x --json").await.expect(1).json(), json!({"leader": null}));
-    let mut watch = start(&cluster, "elect x --watch", None);
-    watch.until_says(&cluster, "\n").await;
-    let mut leader = holder(&cluster, "elect x --as ada --ttl 1h", HOLD).await;
-    let mut standby = start(&cluster, "elect x --as bob --ttl 1h", Some(HOLD));
+    assert_eq!(cluster.cli("elect x --json").await.expect(1).json(), json!({"leader": null}));
+    let watch = start(&cluster, "elect x --watch", None);
+    watch.until_says("\n").await;
+    let leader = holder(&cluster, "elect x --as ada --ttl 1h", HOLD).await;
+    let standby = start(&cluster, "elect x --as bob --ttl 1h", Some(HOLD));
     until_shown(&cluster, "1 held, 1 waiting").await;
-    assert_eq!(ask(&cluster, "elect x").await.expect(0).stdout, "ada\n");
-    watch.until_says(&cluster, "ada").await;
+    assert_eq!(cluster.cli("elect x").await.expect(0).stdout, "ada\n");
+    watch.until_says("ada").await;
 
-    assert_eq!(ask(&cluster, "lock release x --force").await.expect(0).stdout, "released 1 holder\n");
-    assert_eq!(leader.ended(&cluster).await, 75);
-    watch.until_says(&cluster, "bob").await;
+    assert_eq!(cluster.cli("lock release x --force").await.expect(0).stdout, "released 1 holder\n");
+    assert_eq!(leader.finish().await.code, 75);
+    watch.until_says("bob").await;
     standby.types("done");
-    assert_eq!(standby.ended(&cluster).await, 0);
-    watch.until_says(&cluster, "bob\n\n").await;
-    assert_eq!(watch.interrupt().await.expect(0).stdout, "\nada\nbob\n\n");
+    assert_eq!(standby.finish().await.code, 0);
+    watch.until_says("bob\n\n").await;
+    assert_eq!(watch.stop(Signal::INT).await.expect(0).stdout, "\nada\nbob\n\n");
 }
 
 #[tokio::test]
 async fn a_revoked_lease_cannot_be_renewed() {
     let cluster = Cluster::start(1).await;
-    let lease = ask(&cluster, "lease create --ttl 1h").await.expect(0).json();
+    let lease = cluster.cli("lease create --ttl 1h").await.expect(0).json();
     let (renew, revoke) = (format!("lease renew {lease}"), format!("lease revoke {lease} --json"));
-    ask(&cluster, &renew).await.expect(0);
-    assert_eq!(ask(&cluster, &revoke).await.expect(0).json(), json!({"ended": true}));
-    assert_eq!(ask(&cluster, &revoke).await.expect(0).json(), json!({"ended": false}));
-    let late = ask(&cluster, &renew).await.expect(1);
-    assert!(late.stderr.contains("lease_ended"), "{late:?}");
+    cluster.cli(&renew).await.expect(0);
+    assert_eq!(cluster.cli(&revoke).await.expect(0).json(), json!({"ended": true}));
+    assert_eq!(cluster.cli(&revoke).await.expect(0).json(), json!({"ended": false}));
+    cluster.cli(&renew).await.fails(1, "lease_ended");
 }

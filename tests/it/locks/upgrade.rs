@@ -4,12 +4,12 @@ use std::path::Path;
 
 use quorate::client::{Client, ReadLevel};
 use quorate::{Context, Handle, QueryContext, Refusal, Registry, Server, Service, Table, Tables, View};
+use quorate_harness::cli::quorate;
+use quorate_harness::{PATIENCE, until};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::pins::directory::unpack;
-use crate::support::cli::quorate;
-use crate::support::{PATIENCE, until};
 
 /// Counts how often a lock was taken. Its command and its table have names that ours have too.
 struct OwnLocks;

@@ -1,10 +1,11 @@
 //! Detectors, a manager and their servers without a working output. Dead servers must be launched
 //! again, removed and taken back as usual, and SIGTERM must end each process with exit code 0.
 
+use quorate_harness::sink::Sink;
+use quorate_harness::{Signal, until};
 use serde_json::json;
 
 use super::lost_in;
-use crate::support::sink::Sink;
 use crate::support::watched::Watched;
 
 const THREE: [&str; 3] = ["S1", "S2", "S3"];
@@ -28,14 +29,13 @@ async fn check_roles(sink: Sink) {
     watched.until_voters(&THREE).await;
     // A killed server is launched again.
     let before = watched.member(1).await.expect("S2 in the view");
-    watched.signal(1, "KILL");
-    watched
-        .until("S2 is launched again", async || {
-            let now = watched.member(1).await?;
-            let again = now["state"] == "alive" && now["incarnation"] != before["incarnation"];
-            if again { Ok(()) } else { Err(now.to_string()) }
-        })
-        .await;
+    watched.signal(1, Signal::KILL);
+    until("S2 is launched again", async || {
+        let now = watched.member(1).await?;
+        let again = now["state"] == "alive" && now["incarnation"] != before["incarnation"];
+        if again { Ok(()) } else { Err(now.to_string()) }
+    })
+    .await;
     watched.until_voters(&THREE).await;
     // A lower target size removes a server that is down. It is taken back when it returns.
     watched.kill_and_hold(2).await;
@@ -47,26 +47,25 @@ async fn check_roles(sink: Sink) {
     watched.until_voters(&THREE).await;
     // If an LFD and its server both die, the GFD reports the server as dead.
     watched.lfds[2].kill9();
-    watched.signal(2, "KILL");
+    watched.signal(2, Signal::KILL);
     watched.until_state(2, "dead").await;
     watched.lfds[2].start();
     watched.until_state(2, "alive").await;
     let url = format!("{}/v1/counter/add", watched.servers[0].url());
-    watched
-        .until("a write is done", async || match watched.http.post(&url, &json!({"amount": 1})).await? {
-            reply if reply.status == 200 => Ok(()),
-            reply => Err(format!("{reply:?}")),
-        })
-        .await;
+    until("a write is done", async || match watched.http.post(&url, &json!({"amount": 1})).await? {
+        reply if reply.status == 200 => Ok(()),
+        reply => Err(format!("{reply:?}")),
+    })
+    .await;
     for role in watched.lfds.iter().chain([&watched.gfd, &watched.rm]) {
         let metrics = watched.http.ok(&format!("{}/metrics", role.url())).await.expect("its metrics");
         let lost = lost_in(&metrics).expect("the metric");
         assert_eq!(lost > 0, is_closed, "{lost} lines lost by {role:?}");
     }
-    for lfd in &mut watched.lfds {
-        assert_eq!(lfd.terminate().code(), Some(0), "{lfd:?}");
+    for lfd in &watched.lfds {
+        assert_eq!(lfd.stop(Signal::TERM).await.code, 0, "{lfd:?}");
     }
     assert!((0..3).all(|n| watched.pids(n).is_empty()), "a server outlived its detector");
-    assert_eq!(watched.gfd.terminate().code(), Some(0));
-    assert_eq!(watched.rm.terminate().code(), Some(0));
+    assert_eq!(watched.gfd.stop(Signal::TERM).await.code, 0);
+    assert_eq!(watched.rm.stop(Signal::TERM).await.code, 0);
 }

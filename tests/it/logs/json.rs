@@ -40,7 +40,7 @@ async fn a_node_and_its_server_log_json() {
 
 #[tokio::test]
 async fn a_server_takes_the_format_of_its_detector() {
-    let mut watched = Watched::start(1, &["--log-format", "json"]).await;
+    let watched = Watched::start(1, &["--log-format", "json"]).await;
     watched.until_ready(0).await;
     watched.lfds[0].stop(Signal::TERM).await.expect(0);
     let log = watched.lfds[0].log();

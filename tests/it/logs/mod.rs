@@ -7,7 +7,7 @@ mod losses;
 mod programs;
 mod servers;
 
-use crate::support::Cluster;
+use quorate_harness::Cluster;
 
 /// Returns the number of log lines that a process has lost, from its metrics.
 async fn lost(cluster: &Cluster, url: &str) -> Result<u64, String> {

@@ -1,50 +1,19 @@
 //! Programs without a working output: the front end of the exchange, workers, and commands.
 
-use std::process::{Child, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Stdio;
 
 use quorate::client::NewJob;
 use quorate::services::jobs::State;
-use rustix::process::{Pid, Signal, kill_process};
+use quorate_harness::sink::Sink;
+use quorate_harness::{Cluster, Port, Process, Signal};
 
 use super::lost;
-use crate::support::cli::quorate_command;
-use crate::support::process::Port;
-use crate::support::sink::Sink;
-use crate::support::{Cluster, PATIENCE};
 
-/// A running program, killed when dropped.
-struct Program(Child);
-
-impl Program {
-    fn start(cluster: &Cluster, sink: &Sink, words: &[&str]) -> Self {
-        let (stdout, stderr) = sink.open(std::path::Path::new("/dev/null"));
-        let mut command = quorate_command();
-        command.args(words).env("QUORATE_SERVERS", cluster.urls().join(",")).stdin(Stdio::null());
-        Self(command.stdout(stdout).stderr(stderr).spawn().expect("quorate can be run"))
-    }
-
-    /// Sends SIGTERM and waits for the end of the program.
-    async fn terminate(mut self) -> ExitStatus {
-        let pid = i32::try_from(self.0.id()).ok().and_then(Pid::from_raw).expect("a process id");
-        kill_process(pid, Signal::TERM).expect("the process can be signalled");
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            if let Some(status) = self.0.try_wait().expect("the state of the process") {
-                return status;
-            }
-            assert!(Instant::now() < deadline, "the program has not ended after SIGTERM");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    }
-}
-
-impl Drop for Program {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+fn start(cluster: &Cluster, sink: &Sink, words: &[&str]) -> Process {
+    let mut program = Process::new(words[0], cluster.dir());
+    program.sink = sink.clone();
+    program.start(cluster.command(words));
+    program
 }
 
 #[tokio::test]
@@ -53,7 +22,7 @@ async fn the_front_end_and_workers_run_without_a_working_output() {
     let client = cluster.client().build().expect("a client");
     for (queue, sink) in [("closed", Sink::Closed), ("full", Sink::Full), ("stuck", Sink::stuck())] {
         let port = Port::reserve();
-        let front = Program::start(&cluster, &sink, &["exchange", "front", "--listen", &port.address()]);
+        let front = start(&cluster, &sink, &["exchange", "front", "--listen", &port.address()]);
         let url = format!("http://{}", port.address());
         let stock = format!("{url}/stocks/GameStart");
         cluster.until("the front end answers", async || cluster.http.json(&stock).await).await;
@@ -69,7 +38,7 @@ async fn the_front_end_and_workers_run_without_a_working_output() {
         let words =
             ["jobs", "work", "--queue", queue, "--name", "W1", "--lease", "5s", "--", "sh", "-c", noise];
         let workers = [&words[..], &[&words[..2], &["--json"], &words[2..5], &["W2"], &words[6..]].concat()]
-            .map(|words| Program::start(&cluster, &sink, words));
+            .map(|words| start(&cluster, &sink, words));
         let mut jobs = Vec::new();
         for _ in 0..4 {
             let new = NewJob { queue: queue.to_owned(), ..NewJob::default() };
@@ -93,7 +62,7 @@ async fn the_front_end_and_workers_run_without_a_working_output() {
             })
             .await;
         for program in workers.into_iter().chain([front]) {
-            assert_eq!(program.terminate().await.code(), Some(0), "{queue}");
+            assert_eq!(program.stop(Signal::TERM).await.code, 0, "{queue}");
         }
     }
 }
@@ -109,14 +78,9 @@ async fn a_command_ends_even_if_nobody_reads_its_output() {
             (vec!["exchange", "order", "buy", "NoCo", "1", "--account", "ada"], 1),
         ] {
             let (_, stderr) = sink.open(std::path::Path::new("/dev/null"));
-            let mut command = quorate_command();
-            command.args(&words).env("QUORATE_SERVERS", cluster.urls().join(","));
-            let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr).spawn();
-            let mut program = Program(child.expect("quorate can be run"));
-            let ended = cluster.until("the command has ended", async || {
-                program.0.try_wait().expect("the state of the process").ok_or("it runs".to_owned())
-            });
-            assert_eq!(ended.await.code(), Some(code), "{words:?} {sink:?}");
+            let program = Process::new(words[0], cluster.dir());
+            program.launch(cluster.command(&words).stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr));
+            assert_eq!(program.wait().await.code(), Some(code), "{words:?} {sink:?}");
         }
     }
 }

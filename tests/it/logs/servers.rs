@@ -1,11 +1,11 @@
 //! Servers without a working output, through a kill, membership changes, a snapshot, changes of the
 //! mode, and SIGTERM.
 
-use serde_json::{Value, json};
+use quorate_harness::sink::Sink;
+use quorate_harness::{Cluster, Setup, ensure};
+use serde_json::json;
 
 use super::lost;
-use crate::support::sink::Sink;
-use crate::support::{Cluster, Setup};
 
 #[tokio::test]
 async fn servers_work_if_their_output_is_closed() {
@@ -24,24 +24,10 @@ async fn add(cluster: &Cluster, name: &str) -> Result<i64, String> {
     value.filter(|_| reply.status == 200).ok_or_else(|| format!("{reply:?}"))
 }
 
-async fn set(cluster: &Cluster, setting: Value) {
-    cluster
-        .until("the setting is changed", async || {
-            let url = format!("{}/v1/cluster/settings", cluster.url(&cluster.primary().await));
-            let reply = cluster.http.post(&url, &setting).await?;
-            if reply.status == 200 { Ok(()) } else { Err(format!("{reply:?}")) }
-        })
-        .await;
-}
-
 async fn until_stale_reads_give(cluster: &Cluster, name: &str, status: u16) {
     let url = format!("{}/v1/counter/get?read=stale", cluster.url(name));
-    cluster
-        .until(&format!("{name} answers {status}"), async || match cluster.http.get(&url).await? {
-            reply if reply.status == status => Ok(()),
-            reply => Err(format!("{reply:?}")),
-        })
-        .await;
+    let probe = async || ensure(cluster.http.get(&url).await?.status == status, &url);
+    cluster.until(&format!("{name} answers {status}"), probe).await;
 }
 
 async fn check_servers(sink: Sink) {
@@ -65,9 +51,9 @@ async fn check_servers(sink: Sink) {
     cluster.settle(&backup).await;
     // Every server must learn the new mode.
     let backup = cluster.backup().await;
-    set(&cluster, json!({"mode": "passive"})).await;
+    cluster.set("mode", "passive").await;
     until_stale_reads_give(&cluster, &backup, 421).await;
-    set(&cluster, json!({"mode": "active"})).await;
+    cluster.set("mode", "active").await;
     until_stale_reads_give(&cluster, &backup, 200).await;
     // Kill the primary, so that leadership moves.
     let primary = cluster.primary().await;

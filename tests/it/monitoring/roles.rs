@@ -1,32 +1,33 @@
 //! The detectors and the manager report what they see and do.
 
+use quorate_harness::{Signal, until};
+
 use crate::support::watched::{Role, Watched};
 
 /// Waits until `role` reports each series with at least this value.
 async fn until_reports(watched: &Watched, role: &Role, wanted: &[(&str, f64)]) {
     let url = format!("{}/metrics", role.url());
     for (series, least) in wanted {
-        watched
-            .until(&format!("{series} is at least {least}"), async || {
-                let metrics = watched.http.ok(&url).await?;
-                let value =
-                    metrics.lines().find_map(|line| line.strip_prefix(series)?.trim().parse::<f64>().ok());
-                value.filter(|value| value >= least).ok_or(metrics)
-            })
-            .await;
+        until(&format!("{series} is at least {least}"), async || {
+            let metrics = watched.http.ok(&url).await?;
+            let value =
+                metrics.lines().find_map(|line| line.strip_prefix(series)?.trim().parse::<f64>().ok());
+            value.filter(|value| value >= least).ok_or(metrics)
+        })
+        .await;
     }
 }
 
 #[tokio::test]
 async fn a_promotion_a_relaunch_and_a_hold_show_in_the_metrics() {
-    let mut watched = Watched::start_managed(3, &[]).await;
+    let watched = Watched::start_managed(3, &[]).await;
     watched.until_voters(&["S1", "S2", "S3"]).await;
     let promoted = r#"quorate_rm_changes_total{change="promote",outcome="done"}"#;
     let seeing = [("quorate_rm_acting", 1.0), ("quorate_rm_sees_view", 1.0), ("quorate_rm_settled", 1.0)];
     until_reports(&watched, &watched.rm, &[(promoted, 1.0)]).await;
     until_reports(&watched, &watched.rm, &seeing).await;
 
-    watched.signal(2, "KILL");
+    watched.signal(2, Signal::KILL);
     until_reports(&watched, &watched.rm, &[("quorate_rm_launches_total", 1.0)]).await;
     let relaunched = [
         (r#"quorate_lfd_exits_total{server="S3"}"#, 1.0),

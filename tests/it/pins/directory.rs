@@ -2,16 +2,14 @@
 //! It is older than the first release. scripts/scenarios/compatibility.sh checks those of releases.
 
 use std::path::Path;
-use std::process::Command;
 
 use openraft::storage::RaftStateMachine as _;
 use quorate::services::registry;
+use quorate_harness::{Cluster, Setup, cli};
 use quorate_storage::log::LogOptions;
 use quorate_storage::node_disk;
 use quorate_storage::state_machine::StateMachine;
 use serde_json::json;
-
-use crate::support::{Cluster, Setup};
 
 const REVISION: u64 = 9;
 const STATE_HASH: u128 = 0xc0b4_94b5_0267_206b_381a_5066_8556_baad;
@@ -19,7 +17,7 @@ const STATE_HASH: u128 = 0xc0b4_94b5_0267_206b_381a_5066_8556_baad;
 /// Creates `to/data`: the directory of the server S1, with cluster version 1.
 pub(crate) fn unpack(to: &Path) {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/pins/directory.tar.gz");
-    let status = Command::new("tar").args(["xzf", file, "-C"]).arg(to).status().expect("tar can be run");
+    let status = cli::command("tar").args(["xzf", file, "-C"]).arg(to).status().expect("tar can be run");
     assert!(status.success(), "tar ended with {status}");
 }
 
@@ -43,7 +41,7 @@ async fn a_directory_of_an_earlier_build_gives_the_same_state() {
 
 #[tokio::test]
 async fn a_server_starts_with_a_directory_of_an_earlier_build() {
-    let cluster = Cluster::with(Setup { servers: 1, ..Setup::default() }).await;
+    let cluster = Cluster::with(Setup::bare(1)).await;
     cluster.kill9("S1");
     let data = &cluster.server("S1").data;
     std::fs::remove_dir_all(data).expect("its own directory");

@@ -124,6 +124,20 @@ fn system(command: SystemCommand) -> Command {
     Command::sessionless(SYSTEM_SERVICE, codec::encode(&command))
 }
 
+fn access(command: AccessCommand) -> Command {
+    Command::sessionless(ACCESS_SERVICE, codec::encode(&command))
+}
+
+fn set(name: &str, value: &str) -> Command {
+    system(SystemCommand::Set { name: name.to_owned(), value: value.to_owned() })
+}
+
+/// Finalizes a cluster version. Each service is given with the number of its commands.
+fn finalize(cluster: u32, services: &[(&str, u32)]) -> Command {
+    let version = |&(name, commands): &(&str, _)| (name.to_owned(), ServiceVersion { version: 1, commands });
+    system(SystemCommand::Finalize(Versions { cluster, services: services.iter().map(version).collect() }))
+}
+
 /// The commands of a line `COUNT SERVICE/COMMAND JSON`.
 fn parse(line: &str) -> Vec<Command> {
     let [count, path, json] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
@@ -142,7 +156,7 @@ fn commands() -> Vec<Command> {
     }
     commands.extend([
         system(SystemCommand::AllocateNodeId { name: "S2".to_owned() }),
-        system(SystemCommand::Set { name: "target-size".to_owned(), value: "5".to_owned() }),
+        set("target-size", "5"),
         system(SystemCommand::Checkpoint),
         system(SystemCommand::SetIdBase { base: 1_000_000 }),
     ]);
@@ -152,7 +166,6 @@ fn commands() -> Vec<Command> {
 /// The commands of a secured cluster that writes a backup and is upgraded. The first command has
 /// revision 1.
 fn built_in_commands() -> Vec<Command> {
-    let access = |command: AccessCommand| Command::sessionless(ACCESS_SERVICE, codec::encode(&command));
     let token = |name: &str, hash: u8, allow: &str, ttl_ms| {
         let allow = vec![allow.parse().expect("a permission")];
         access(AccessCommand::CreateToken { name: name.to_owned(), hash: [hash; 32], allow, ttl_ms })
@@ -245,20 +258,13 @@ fn the_bytes_of_built_in_services_never_change() {
 
 #[test]
 fn the_bytes_of_cluster_version_3_never_change() {
-    let access = |command: AccessCommand| Command::sessionless(ACCESS_SERVICE, codec::encode(&command));
     let join = |hash| {
         let create = AccessCommand::CreateServerToken { hash: [hash; 32], uses: 3, ttl_ms: 600_000 };
         Command { author: Author { principal: 2, checked: 1 }, ..access(create) }
     };
-    let set = |name: &str, value: &str| {
-        system(SystemCommand::Set { name: name.to_owned(), value: value.to_owned() })
-    };
-    let services = [(ACCESS_SERVICE, 10), ("counter", 5), (SYSTEM_SERVICE, 9)];
-    let services =
-        services.map(|(name, commands)| (name.to_owned(), ServiceVersion { version: 1, commands }));
     let mut all = built_in_commands()[..2].to_vec();
     all.extend([
-        system(SystemCommand::Finalize(Versions { cluster: 3, services: services.into() })),
+        finalize(3, &[(ACCESS_SERVICE, 10), ("counter", 5), (SYSTEM_SERVICE, 9)]),
         join(b'e'),
         join(b'f'),
         access(AccessCommand::RevokeServerToken { hash: [b'f'; 32] }),
@@ -276,8 +282,7 @@ fn the_bytes_of_the_detectors_addresses_never_change() {
         let addresses = Addresses { lfd, gfd, rm };
         system(SystemCommand::SetDetectors(Update { node_id, addresses, removed: removed.to_vec() }))
     };
-    let services = [(SYSTEM_SERVICE.to_owned(), ServiceVersion { version: 1, commands: 10 })].into();
-    let finalize = system(SystemCommand::Finalize(Versions { cluster: 3, services }));
+    let finalize = finalize(3, &[(SYSTEM_SERVICE, 10)]);
     check("detectors", &applied_and_restored(vec![finalize, set(1, &[]), set(2, &[]), set(3, &[1])]));
 }
 
@@ -287,20 +292,14 @@ fn the_bytes_of_absences_never_change() {
         let absence = uptime.map(|uptime| Absence { url: format!("https://{name}"), since: 7, uptime });
         system(SystemCommand::SetAbsence { name: name.to_owned(), absence })
     };
-    let services = [(SYSTEM_SERVICE.to_owned(), ServiceVersion { version: 1, commands: 11 })].into();
-    let finalize = system(SystemCommand::Finalize(Versions { cluster: 4, services }));
-    check(
-        "absences",
-        &applied_and_restored(vec![finalize, set("a", Some(1)), set("b", Some(2)), set("a", None)]),
-    );
+    let finalize = finalize(4, &[(SYSTEM_SERVICE, 11)]);
+    let commands = vec![finalize, set("a", Some(1)), set("b", Some(2)), set("a", None)];
+    check("absences", &applied_and_restored(commands));
 }
 
 #[test]
 fn the_bytes_of_a_takeover_in_the_chat_never_change() {
-    let services = [(SESSION_SERVICE, 1), ("chat", 1)];
-    let services =
-        services.map(|(name, commands)| (name.to_owned(), ServiceVersion { version: 1, commands }));
-    let finalize = system(SystemCommand::Finalize(Versions { cluster: 3, services: services.into() }));
+    let finalize = finalize(3, &[(SESSION_SERVICE, 1), ("chat", 1)]);
     let open = SessionCommand::Open { name: None, ttl_ms: Some(600_000) };
     let open = Command::sessionless(SESSION_SERVICE, codec::encode(&open));
     let login = |session, device: &str| {
@@ -327,13 +326,9 @@ fn the_bytes_of_locks_keys_and_limits_never_change() {
 
 #[test]
 fn the_bytes_of_the_reserve_for_locks_never_change() {
-    let limit = SystemCommand::Set { name: "max-state-size".to_owned(), value: "10".to_owned() };
-    let services = [(SYSTEM_SERVICE, 9), ("quorate-locks", 1)];
-    let services =
-        services.map(|(name, commands)| (name.to_owned(), ServiceVersion { version: 1, commands }));
-    let finalize = system(SystemCommand::Finalize(Versions { cluster: 4, services: services.into() }));
+    let finalize = finalize(4, &[(SYSTEM_SERVICE, 9), ("quorate-locks", 1)]);
     let lease = parse(r#"1 locks/create_lease {"ttl_ms":600000}"#).remove(0);
-    check("reserve", &applied_and_restored(vec![finalize, system(limit), lease]));
+    check("reserve", &applied_and_restored(vec![finalize, set("max-state-size", "10"), lease]));
 }
 
 #[test]

@@ -38,18 +38,18 @@ use std::error::Error;
 use std::sync::LazyLock;
 use std::time::Instant;
 
+use quorate_harness::cli::quorate;
+use quorate_harness::http::{Answer, Request};
+use quorate_harness::{Cluster, PATIENCE, POLL, Setup, Signal, until};
 use regex::Regex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use test_each_file::test_each_path;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::support::cli::quorate;
 use crate::support::front::Front;
-use crate::support::http::{Answer, Request};
 use crate::support::watched::Watched;
 use crate::support::wire::Connection;
-use crate::support::{Cluster, PATIENCE, POLL, Setup};
 
 test_each_path! { in "tests/it/pins/golden" as golden => run }
 
@@ -98,14 +98,14 @@ impl goldenscript::Runner for Runner {
                 String::new()
             }
             "secured" => {
-                let setup = Setup { servers: 1, secured: true, ..Setup::default() };
+                let setup = Setup { secured: true, ..Setup::bare(1) };
                 self.cluster = self.runtime.block_on(Cluster::with(setup));
                 String::new()
             }
             "detectors" => {
                 let watched = self.runtime.block_on(async {
                     let watched = Watched::start_managed(1, &[]).await;
-                    watched.until("the manager answers", async || watched.manager().await).await;
+                    until("the manager answers", async || watched.manager().await).await;
                     watched
                 });
                 self.watched = Some(watched);
@@ -244,7 +244,7 @@ impl Runner {
         // The server answers `100 Continue` when it begins to read the body. A connection without a
         // request in progress would be closed.
         connection.head().await?;
-        server.signal("TERM");
+        server.signal(Signal::TERM);
         let is_logged =
             async || if server.log().contains("shutting down") { Ok(()) } else { Err(server.tail()) };
         self.cluster.until("S1 is shutting down", is_logged).await;

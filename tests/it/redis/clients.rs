@@ -1,19 +1,18 @@
 //! Programs and libraries that people use with Redis.
 
 use std::path::Path;
-use std::process::Command;
 
+use quorate_harness::Cluster;
+use quorate_harness::cli::{self, run};
 use redis::{Commands as _, RedisError};
 
 use super::{Redis, address, cluster};
-use crate::support::Cluster;
-use crate::support::cli::run;
 
 /// Runs a program that is given the port, and returns what it prints.
 async fn output(program: &str, cluster: &Cluster, words: &[&str]) -> String {
     let address = address(cluster, "S1").await;
     let port = address.rsplit(':').next().expect("a port");
-    let mut command = Command::new(program);
+    let mut command = cli::command(program);
     command.args(words.iter().map(|word| word.replace("PORT", port)));
     run(command).await.expect(0).stdout
 }

@@ -4,10 +4,9 @@
 use std::cell::Cell;
 
 use futures_util::future::join_all;
-use serde_json::json;
+use quorate_harness::{Cluster, Setup};
 
 use super::Redis;
-use crate::support::{Cluster, Setup};
 
 /// How many commands a client sends together.
 const PIPELINE: u64 = 5;
@@ -110,13 +109,7 @@ async fn every_server_is_a_sentinel_and_announces_the_new_primary() {
     until_answer(&cluster, &mut redis, "get-master-addr-by-name x", &[&address(&cluster, &primary)]).await;
     until_answer(&cluster, &mut redis, "SENTINELS x", &[&at(&primary), &at(&followers[1])]).await;
     until_answer(&cluster, &mut redis, "SLAVES x", &[&at(&followers[0]), &at(&followers[1])]).await;
-    cluster
-        .client()
-        .build()
-        .expect("a client")
-        .set_setting("redis-master-names", &json!("cache"))
-        .await
-        .expect("a setting");
+    cluster.set("redis-master-names", "cache").await;
     let names = ["cache", "mymaster", "orders"].map(|name| format!("\"name\" \"{name}\" {}", at(&primary)));
     until_answer(&cluster, &mut redis, "MASTERS", &names.each_ref().map(String::as_str)).await;
     for wrong in ["SENTINEL MASTER", "SENTINEL FAILOVER x", "SUBSCRIBE news", "PSUBSCRIBE +sdown __key*"] {

@@ -7,14 +7,11 @@ mod libraries;
 mod transactions;
 
 use std::io;
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
+use quorate_harness::{Cluster, PATIENCE, Port, Process, Setup, cli, ensure, until};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-use crate::support::{Cluster, PATIENCE, Setup};
 
 async fn cluster(servers: usize) -> Cluster {
     let flags = ["--redis-listen", "127.0.0.1:0"].map(str::to_owned).to_vec();
@@ -225,7 +222,8 @@ async fn replies_are_like_those_of_redis() {
 
 /// A Redis server with data in a directory of its own.
 struct RedisServer {
-    process: Child,
+    _process: Process,
+    _port: Port,
     address: String,
     _dir: tempfile::TempDir,
 }
@@ -233,31 +231,13 @@ struct RedisServer {
 impl RedisServer {
     async fn start() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = free.local_addr().expect("an address");
-        drop(free);
-        let mut command = Command::new("redis-server");
-        command.args(["--port", &address.port().to_string(), "--save", "", "--bind", "127.0.0.1", "--dir"]);
-        command.arg(dir.path()).stdout(Stdio::null());
-        let server = Self {
-            process: command.spawn().expect("redis-server is installed"),
-            address: address.to_string(),
-            _dir: dir,
-        };
-        let connected = async {
-            while TcpStream::connect(&server.address).await.is_err() {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        timeout(PATIENCE, connected).await.expect("redis-server listens");
-        server
-    }
-}
-
-impl Drop for RedisServer {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        let (port, mut command) = (Port::reserve(), cli::command("redis-server"));
+        command.args(["--port", &port.number.to_string(), "--save", "", "--bind", "127.0.0.1", "--dir"]);
+        // A title would overwrite the environment, by which the harness finds the process.
+        command.arg(dir.path()).args(["--set-proc-title", "no"]);
+        let process = Process::spawn("redis-server", command);
+        until("redis-server listens", async || ensure(!port.is_free(), &port)).await;
+        Self { _process: process, address: port.address(), _port: port, _dir: dir }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Short runs of `quorate bench`.
 
-use super::cli::{Run, quorate};
-use super::http::Http;
+use quorate_harness::cli::{Run, quorate};
+use quorate_harness::http::Http;
 
 const ATTEMPTS: usize = 5;
 /// The errors that a stalled disk or an election causes.

@@ -2,19 +2,18 @@
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
-use std::process::Child;
 use std::sync::{Arc, Mutex};
 
+use quorate_harness::cli::quorate_command;
+use quorate_harness::{Cluster, Process, until};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{LocalModes, tcgetattr};
-
-use super::{Cluster, until};
 
 /// A terminal that runs `quorate`. It reports no size. The process is killed when this is dropped.
 pub(crate) struct Screen {
     typist: File,
     terminal: File,
-    child: Child,
+    process: Process,
     shown: Arc<Mutex<String>>,
 }
 
@@ -27,10 +26,10 @@ impl Screen {
             let file = fs::OpenOptions::new().read(true).write(true).open(path.to_str().expect("a path"));
             file.expect("the terminal")
         };
-        let mut command = super::cli::quorate_command();
+        let mut command = quorate_command();
         command.args(words).env("TERM", "xterm").env_remove("HOME").env_remove("XDG_STATE_HOME");
-        command.stdin(open()).stdout(open()).stderr(open());
-        let child = command.spawn().expect("quorate can be run");
+        let process = Process::new("the terminal", env!("CARGO_TARGET_TMPDIR").as_ref());
+        process.launch(command.stdin(open()).stdout(open()).stderr(open()));
         let typist = File::from(typist);
         let shown = Arc::new(Mutex::new(String::new()));
         let (mut reader, screen) = (typist.try_clone().expect("a file"), Arc::clone(&shown));
@@ -40,7 +39,7 @@ impl Screen {
                 screen.lock().expect("the screen").push_str(&String::from_utf8_lossy(&bytes[..count]));
             }
         });
-        Self { typist, terminal: open(), child, shown }
+        Self { typist, terminal: open(), process, shown }
     }
 
     /// Waits until the program reads single keys, so that its line editor is active.
@@ -71,17 +70,8 @@ impl Screen {
 
     /// Waits until the process has ended, with exit code 0.
     pub(crate) async fn ends(&mut self, cluster: &Cluster) {
-        let probe =
-            async || self.child.try_wait().expect("the state of the process").ok_or_else(|| self.shown());
+        let probe = async || self.process.ended().ok_or_else(|| self.shown());
         let status = cluster.until("the program has ended", probe).await;
         assert_eq!(status.code(), Some(0), "{}", self.shown());
-    }
-}
-
-impl Drop for Screen {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

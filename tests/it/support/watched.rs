@@ -1,107 +1,53 @@
-//! A cluster with detectors: one GFD, and for each server an LFD that launches it.
+//! Detectors and managers as separate processes, each with a command line that a test can change.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::Instant;
+use std::ops::Deref;
+use std::path::Path;
+use std::time::Duration;
 
+use quorate::client::{Client, ClientBuilder};
+use quorate_harness::http::{Http, Keys, Reply};
+use quorate_harness::net::Net;
+use quorate_harness::process::kill;
+use quorate_harness::sink::Sink;
+use quorate_harness::{Load, PATIENCE, Server, Signal, ensure, temp_dir, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::http::{Http, Keys, Reply};
-use super::netns::Net;
-use super::process::{Port, Server, kill};
-use super::sink::Sink;
-use super::{PATIENCE, POLL};
-
-/// The process of a detector or a manager.
+/// A detector or a manager. It uses only the port `listen` of its [`Server`].
 #[derive(Debug)]
 pub(crate) struct Role {
-    name: String,
-    port: Port,
+    host: Server,
     pub(crate) words: Vec<String>,
-    /// Whether the process belongs to a secured cluster.
-    secured: bool,
-    /// The network namespace of the process and of everything that it launches.
-    namespace: Option<String>,
-    /// Where the process writes stdout and stderr.
-    pub(crate) sink: Sink,
-    log: PathBuf,
-    child: Option<Child>,
 }
 
 impl Role {
-    fn new(name: &str, dir: &Path) -> Self {
-        let log = dir.join(format!("{name}.log"));
-        let (port, words) = (Port::reserve(), Vec::new());
-        let (name, sink) = (name.to_owned(), Sink::Log);
-        Self { name, port, words, secured: false, namespace: None, sink, log, child: None }
+    fn new(name: &str, dir: &Path, place: Option<(&Net, u8)>, command: &str) -> Self {
+        let host = placed(name, dir, place);
+        Self { words: words(&[command, "--listen", &host.listen.address()]), host }
     }
 
-    /// Moves the process to the namespace of a machine.
-    fn move_to(&mut self, net: &Net, machine: u8) {
-        self.namespace = Some(net.name(machine).to_owned());
-        self.port.host = net.host(machine);
-    }
-
-    pub(crate) fn url(&self) -> String {
-        format!("{}://{}", if self.secured { "https" } else { "http" }, self.port.address())
-    }
-
-    pub(crate) fn start(&mut self) {
-        assert!(self.child.is_none(), "{} is already running", self.name);
-        let program = env!("CARGO_BIN_EXE_quorate");
-        let mut command = match &self.namespace {
-            None => Command::new(program),
-            Some(namespace) => {
-                let mut command = Command::new("ip");
-                command.args(["netns", "exec", namespace, program]);
-                command
-            }
-        };
-        for (key, _) in std::env::vars_os().filter(|(key, _)| key.to_string_lossy().starts_with("QUORATE_")) {
-            command.env_remove(key);
-        }
-        command.args(&self.words).stdin(Stdio::null());
-        let (stdout, stderr) = self.sink.open(&self.log);
-        command.stdout(stdout).stderr(stderr);
-        self.child = Some(command.spawn().expect("quorate can be run"));
-    }
-
-    /// Sends SIGKILL and waits for the end of the process.
-    pub(crate) fn kill9(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            child.kill().expect("the process can be killed");
-            child.wait().expect("an exit status");
-        }
-    }
-
-    /// Sends SIGTERM and waits for the end of the process.
-    pub(crate) fn terminate(&mut self) -> ExitStatus {
-        let child = self.child.as_mut().expect("it runs");
-        signal("TERM", child.id());
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            if let Some(status) = child.try_wait().expect("the state of the process") {
-                self.child = None;
-                return status;
-            }
-            assert!(
-                Instant::now() < deadline,
-                "{} does not end within {PATIENCE:?} after SIGTERM",
-                self.name
-            );
-            std::thread::sleep(POLL);
-        }
-    }
-
-    pub(crate) fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap_or_default()
+    pub(crate) fn start(&self) {
+        self.host.start(self.command(&Vec::from_iter(self.words.iter().map(String::as_str))));
     }
 }
 
-fn signal(name: &str, pid: u32) {
-    assert!(kill(name, pid), "kill -{name} {pid}");
+impl Deref for Role {
+    type Target = Server;
+
+    fn deref(&self) -> &Server {
+        &self.host
+    }
+}
+
+/// A server on loopback, or on a machine of a network.
+fn placed(name: &str, dir: &Path, place: Option<(&Net, u8)>) -> Server {
+    let mut server = Server::new(name, dir);
+    if let Some((net, machine)) = place {
+        server.move_to(net.host(machine));
+        server.wrapper = net.wrapper(machine);
+    }
+    server
 }
 
 /// Servers S1, S2, … with their detectors LFD1, LFD2, … and a GFD. The managers are not started.
@@ -145,7 +91,7 @@ impl Watched {
     /// Starts one server of a secured cluster with its detectors and a manager. Requests of the test
     /// come from the administrator.
     pub(crate) async fn start_secured() -> Self {
-        let mut watched = Self::start_in(1, &[], None, Sink::Log, [&[], &[]], true).await;
+        let watched = Self::start_in(1, &[], None, Sink::Log, [&[], &[]], true).await;
         watched.rm.start();
         watched
     }
@@ -158,61 +104,58 @@ impl Watched {
         [all, server_flags]: [&[&str]; 2],
         secured: bool,
     ) -> Self {
-        let dir = tempfile::Builder::new().prefix("watched-").tempdir_in(env!("CARGO_TARGET_TMPDIR"));
-        let dir = dir.expect("a directory below target/tmp");
-        let path = dir.path();
-        let mut gfd = Role::new("GFD", path);
-        if let Some((net, machine)) = net {
-            gfd.move_to(net, machine);
-        }
-        gfd.words = words(&["gfd", "--listen", &gfd.port.address(), "--transcript"]);
-        gfd.words.extend(words(all));
-        if net.is_some() {
-            gfd.words.push("--insecure".into());
-        }
-        let manager = |name| {
-            let mut rm = Role::new(name, path);
-            rm.words = words(&["rm", "--listen", &rm.port.address(), "--gfd", &gfd.port.address()]);
-            rm.words.extend(words(all));
+        let dir = temp_dir("watched-");
+        let path = &dir.path().to_owned();
+        let mut gfd = Role::new("GFD", path, net, "gfd");
+        gfd.words.extend(words(&[&["--transcript"], all].concat()));
+        gfd.words.extend(net.map(|_| "--insecure".to_owned()));
+        let [rm, second_rm] = ["RM", "RM2"].map(|name| {
+            let mut rm = Role::new(name, path, None, "rm");
+            rm.words.extend(words(&[&["--gfd", &gfd.listen.address()], all].concat()));
             rm
-        };
-        let (rm, second_rm) = (manager("RM"), manager("RM2"));
-        let mut servers: Vec<Server> = (1..=n).map(|n| Server::new(&format!("S{n}"), path)).collect();
-        let mut lfds: Vec<Role> = (1..=n).map(|n| Role::new(&format!("LFD{n}"), path)).collect();
-        if let Some((net, _)) = net {
-            for ((machine, lfd), server) in (1..).zip(&mut lfds).zip(&mut servers) {
-                lfd.move_to(net, machine);
-                server.move_to(net.host(machine));
-            }
+        });
+        let mut watched = Self { gfd, rm, second_rm, lfds: vec![], servers: vec![], http: Http::new(), dir };
+        let flags = [flags, all, &["--", "server"], all, server_flags].concat();
+        for machine in (1..).take(n) {
+            watched.add(&format!("S{machine}"), path, net.map(|(net, _)| (net, machine)), &flags, 0);
         }
-        for (lfd, server) in lfds.iter_mut().zip(&servers) {
-            let (listen, gfd) = (lfd.port.address(), gfd.port.address());
-            lfd.words = words(&["lfd", "--name", &lfd.name, "--listen", &listen, "--gfd", &gfd]);
-            lfd.words.extend(words(flags));
-            lfd.words.extend(words(all));
-            lfd.words.extend(words(&["--", "server", "--join", &servers[0].peer.address()]));
-            lfd.words.extend(server.identity());
-            lfd.words.extend(words(all));
-            lfd.words.extend(words(server_flags));
-        }
-        servers.iter_mut().for_each(|server| server.secured = secured);
-        servers[0].init();
-        let data = servers[0].data.clone();
-        let http = if secured { Http::with_keys(&Keys::read(&data)) } else { Http::new() };
-        let mut watched = Self { gfd, rm, second_rm, lfds, servers, http, dir };
+        watched.servers.iter_mut().for_each(|server| server.secured = secured);
+        watched.servers[0].init();
         let roles = watched.lfds.iter_mut().chain([&mut watched.gfd, &mut watched.rm]);
-        roles.for_each(|role| (role.sink, role.secured) = (sink.clone(), secured));
+        roles.for_each(|role| (role.host.sink, role.host.secured) = (sink.clone(), secured));
         if secured {
+            let data = &watched.servers[0].data;
+            watched.http = Http::with_keys(&Keys::read(data));
             for role in [&mut watched.gfd, &mut watched.rm] {
                 role.words.extend(words(&["--identity", &data.display().to_string()]));
             }
         }
         watched.gfd.start();
-        watched.lfds.iter_mut().for_each(Role::start);
+        watched.lfds.iter().for_each(Role::start);
         for n in 0..watched.servers.len() {
             watched.until_state(n, "alive").await;
         }
         watched
+    }
+
+    /// Adds a server that joins through the server with the index `via`, and returns its LFD. `flags`
+    /// are those of the LFD, then `-- server`, then those of the server.
+    fn add(
+        &mut self,
+        name: &str,
+        dir: &Path,
+        place: Option<(&Net, u8)>,
+        flags: &[&str],
+        via: usize,
+    ) -> &Role {
+        let server = placed(name, dir, place);
+        let join = self.servers.get(via).unwrap_or(&server).peer.address();
+        let mut lfd = Role::new(&format!("LFD{}", name.trim_start_matches('S')), dir, place, "lfd");
+        let own = words(&["--name", &lfd.name, "--gfd", &self.gfd.listen.address()]);
+        lfd.words.extend([own, words(flags), words(&["--join", &join]), server.identity()].concat());
+        self.servers.push(server);
+        self.lfds.push(lfd);
+        &self.lfds[self.lfds.len() - 1]
     }
 
     /// Starts `n` servers and a manager with `flags`. The stabilization time is only one second.
@@ -235,19 +178,8 @@ impl Watched {
     }
 
     async fn add_witness_in(&mut self, place: Option<(&Net, u8)>) {
-        let path = self.dir.path();
-        let (mut server, mut lfd) = (Server::new("W", path), Role::new("LFDW", path));
-        if let Some((net, machine)) = place {
-            lfd.move_to(net, machine);
-            server.move_to(net.host(machine));
-        }
-        let (listen, gfd) = (lfd.port.address(), self.gfd.port.address());
-        lfd.words = words(&["lfd", "--name", &lfd.name, "--listen", &listen, "--gfd", &gfd, "--", "server"]);
-        lfd.words.extend(words(&["--role", "witness", "--join", &self.servers[0].peer.address()]));
-        lfd.words.extend(server.identity());
-        lfd.start();
-        self.servers.push(server);
-        self.lfds.push(lfd);
+        let path = self.dir.path().to_owned();
+        self.add("W", &path, place, &["--", "server", "--role", "witness"], 0).start();
         self.until_state(self.servers.len() - 1, "alive").await;
     }
 
@@ -256,17 +188,9 @@ impl Watched {
     pub(crate) fn add_copy(&mut self, n: usize) -> usize {
         let path = self.dir.path().join("copy");
         fs::create_dir_all(&path).expect("a directory");
-        let (server, mut lfd) =
-            (Server::new(&self.servers[n].name, &path), Role::new(&self.lfds[n].name, &path));
-        let (listen, gfd) = (lfd.port.address(), self.gfd.port.address());
-        lfd.words =
-            words(&["lfd", "--name", &lfd.name, "--listen", &listen, "--gfd", &gfd, "--restart", "always"]);
+        let name = self.servers[n].name.clone();
         // Join through the first server of that name, because a server cannot join through itself.
-        lfd.words.extend(words(&["--", "server", "--join", &self.servers[n].peer.address()]));
-        lfd.words.extend(server.identity());
-        lfd.start();
-        self.servers.push(server);
-        self.lfds.push(lfd);
+        self.add(&name, &path, None, &["--restart", "always", "--", "server"], n).start();
         self.servers.len() - 1
     }
 
@@ -294,7 +218,7 @@ impl Watched {
     /// Waits until exactly these servers are ready voters and the cluster is repaired. Returns its
     /// status.
     pub(crate) async fn until_voters(&self, names: &[&str]) -> Value {
-        self.until(&format!("the voters are {names:?}"), async || {
+        until(&format!("the voters are {names:?}"), async || {
             let cluster = self.cluster().await?;
             let mut voters = strings(&cluster["membership"]["voters"]);
             voters.sort();
@@ -322,7 +246,7 @@ impl Watched {
     /// Kills the `n`th server and keeps its LFD from launching it again.
     pub(crate) async fn kill_and_hold(&self, n: usize) {
         assert_eq!(self.post_lfd(n, "hold", json!({})).await.status, 200);
-        self.signal(n, "KILL");
+        self.signal(n, Signal::KILL);
         self.until_state(n, "dead").await;
     }
 
@@ -331,28 +255,24 @@ impl Watched {
         assert_eq!(self.post_lfd(n, "launch", json!({})).await.status, 200);
     }
 
-    /// Polls until `probe` succeeds. Fails the test after [`PATIENCE`], with the last error of the
-    /// probe.
-    pub(crate) async fn until<T>(&self, what: &str, mut probe: impl AsyncFnMut() -> Result<T, String>) -> T {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            match probe().await {
-                Ok(value) => return value,
-                Err(error) => {
-                    assert!(
-                        Instant::now() < deadline,
-                        "timed out after {PATIENCE:?} waiting until {what}. Last error: {error}"
-                    );
-                }
-            }
-            tokio::time::sleep(POLL).await;
-        }
+    fn builder(&self) -> ClientBuilder {
+        let urls = self.servers.iter().filter(|server| server.name != "W").map(Server::url);
+        Client::builder().servers(urls).timeout(PATIENCE).attempt_timeout(Duration::from_millis(300))
+    }
+
+    pub(crate) fn client(&self) -> Client {
+        self.builder().build().expect("a client")
+    }
+
+    /// Starts a client that adds to the counter `hits`.
+    pub(crate) fn load(&self) -> Load {
+        Load::start(1, &["hits"], &self.builder())
     }
 
     /// Waits until `role` has printed each of these lines.
     pub(crate) async fn until_printed(&self, role: &Role, lines: &[&str]) {
         for &line in lines {
-            self.until(&format!("{} has printed {line:?}", role.name), async || {
+            until(&format!("{} has printed {line:?}", role.name), async || {
                 let log = role.log();
                 let is_printed = log.lines().any(|written| written == line);
                 if is_printed { Ok(()) } else { Err(log) }
@@ -377,17 +297,24 @@ impl Watched {
 
     /// Waits until the view reports `state` for the `n`th server. Returns its entry.
     pub(crate) async fn until_state(&self, n: usize, state: &str) -> Value {
-        self.until(&format!("S{} is {state}", n + 1), async || {
-            let member = self.member(n).await?;
-            if member["state"] == state { Ok(member) } else { Err(member.to_string()) }
-        })
-        .await
+        self.until_member(n, state, |member| member["state"] == state).await
+    }
+
+    /// Waits until the `n`th server is alive with another incarnation than in the entry `before`.
+    pub(crate) async fn until_relaunched(&self, n: usize, before: &Value) {
+        let is_new = |now: &Value| now["state"] == "alive" && now["incarnation"] != before["incarnation"];
+        self.until_member(n, "launched again", is_new).await;
+    }
+
+    pub(crate) async fn until_member(&self, n: usize, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+        let probe = async || self.member(n).await.and_then(|now| ensure(wanted(&now), &now).map(|()| now));
+        until(&format!("S{} is {what}", n + 1), probe).await
     }
 
     /// Waits until the `n`th server has caught up and knows a primary.
     pub(crate) async fn until_ready(&self, n: usize) {
         let url = format!("{}/readyz", self.servers[n].url());
-        self.until(&format!("S{} is ready", n + 1), async || self.http.ok(&url).await).await;
+        until(&format!("S{} is ready", n + 1), async || self.http.ok(&url).await).await;
     }
 
     /// Sends a `POST` to the LFD of the `n`th server.
@@ -404,43 +331,14 @@ impl Watched {
 
     /// The process ids of the `n`th server: one, or none while it is down.
     pub(crate) fn pids(&self, n: usize) -> Vec<u32> {
-        pids_with(&self.servers[n].data.display().to_string())
+        self.servers[n].server_pids()
     }
 
     /// Sends a signal to the `n`th server's process.
-    pub(crate) fn signal(&self, n: usize, name: &str) {
+    pub(crate) fn signal(&self, n: usize, signal: Signal) {
         let pids = self.pids(n);
         assert_eq!(pids.len(), 1, "S{} must have one process", n + 1);
-        signal(name, pids[0]);
-    }
-
-    fn tails(&self) -> String {
-        let roles = self.lfds.iter().chain([&self.gfd, &self.rm, &self.second_rm]);
-        roles
-            .map(|role| {
-                let log = role.log();
-                let lines: Vec<&str> = log.lines().collect();
-                format!("--- {}:\n{}\n", role.name, lines[lines.len().saturating_sub(25)..].join("\n"))
-            })
-            .collect()
-    }
-}
-
-impl Drop for Watched {
-    #[allow(clippy::print_stderr, reason = "the test runner shows it with the failure")]
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("{}", self.tails());
-        }
-        self.rm.kill9();
-        self.second_rm.kill9();
-        self.gfd.kill9();
-        self.lfds.iter_mut().for_each(Role::kill9);
-        // The servers survive their LFDs. Only processes of this test have its directory in their
-        // command line.
-        for pid in pids_with(&self.dir.path().display().to_string()) {
-            kill("KILL", pid);
-        }
+        assert!(kill(signal, pids[0]));
     }
 }
 
@@ -450,24 +348,4 @@ pub(crate) fn strings(list: &Value) -> Vec<String> {
 
 fn words(words: &[&str]) -> Vec<String> {
     words.iter().map(|&word| word.to_owned()).collect()
-}
-
-/// Returns the running servers whose command line contains `text`. LFDs, whose command lines also
-/// contain it, are excluded.
-fn pids_with(text: &str) -> Vec<u32> {
-    let processes = fs::read_dir("/proc").expect("/proc").flatten();
-    let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let is_server = |pid: u32| {
-        // The file is missing if the process has ended, and empty for a zombie.
-        let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        let line = String::from_utf8_lossy(&line).replace('\0', " ");
-        line.contains(text) && line.split(' ').nth(1) == Some("server")
-    };
-    // sled runs `sync`. Between fork and exec, that process has the server's command line.
-    pids.filter(|pid| is_server(*pid) && parent_of(*pid).is_some_and(|parent| !is_server(parent))).collect()
-}
-
-fn parent_of(pid: u32) -> Option<u32> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
 }

@@ -7,9 +7,10 @@
 //! allowed by `--allow-origin` uses the API.
 
 use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use quorate_harness::{PATIENCE, Signal, cli};
+use rustix::process::{Pid, kill_process_group};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -17,7 +18,6 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::Roles;
-use crate::support::PATIENCE;
 
 /// The page of a foreign origin. It attacks every port, and then opens the next page.
 const FOREIGN: &str = r#"<!doctype html><title>foreign</title><body><script>
@@ -141,7 +141,7 @@ struct Chromium {
 impl Chromium {
     fn open(url: &str) -> Self {
         let profile = tempfile::tempdir().expect("a directory");
-        let mut command = Command::new("chromium");
+        let mut command = cli::command("chromium");
         command.args(["--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run"]);
         command.args(["--disable-background-networking", "--disable-component-update", "--disable-sync"]);
         command.args(["--disable-dev-shm-usage", "--host-resolver-rules=MAP evil.example 127.0.0.2"]);
@@ -216,17 +216,11 @@ async fn pages_in_chromium_have_no_effect_unless_their_origin_is_allowed() {
         // response.
         assert!(text.starts_with("opaque") || text.contains("Failed to fetch"), "{attempt}");
     }
-    assert_eq!(roles.counter("web").await, 0);
+    roles.check_unchanged().await;
     assert_eq!(roles.counter("%3D").await, 0, "a page's request was carried out");
     assert_eq!(roles.counter("default").await, 0, "a line in a page's request was carried out");
     assert_eq!(roles.watched.cluster().await.expect("the cluster")["settings"], settings);
-    let view = roles.watched.view().await.expect("a view");
-    assert_eq!(view["members"].as_array().map(Vec::len), Some(1), "{view}");
-    assert_eq!(view["members"][0]["held"], false, "{view}");
     assert_eq!(roles.watched.pids(0), pid, "the server was stopped");
-    let orders = format!("http://{}/v1/exchange/orders", roles.address("server"));
-    let orders = roles.watched.http.json(&orders).await.expect("the orders");
-    assert_eq!(orders["orders"], json!([]));
 
     let rebound = next().await;
     assert_eq!(

@@ -1,9 +1,9 @@
 //! Features for programs in a browser: integers as strings, events without names, and unbuffered
 //! streams.
 
+use quorate_harness::Cluster;
 use serde_json::json;
 
-use crate::support::Cluster;
 use crate::support::wire::Connection;
 
 /// Opens a watch, and reads its head and events up to `until`.

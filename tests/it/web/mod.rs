@@ -6,13 +6,10 @@ mod javascript;
 mod places;
 mod requests;
 
-use std::process::{Child, Stdio};
-use std::time::Instant;
+use quorate_harness::http::Request;
+use quorate_harness::{Port, Process, cli, until};
 
-use crate::support::http::Request;
-use crate::support::process::Port;
 use crate::support::watched::Watched;
-use crate::support::{PATIENCE, POLL};
 
 /// A process of each kind: a server with its detectors, a manager, and the front end of the
 /// exchange.
@@ -20,23 +17,22 @@ struct Roles {
     watched: Watched,
     text: Port,
     front_port: Port,
-    front: Child,
+    _front: Process,
 }
 
 impl Roles {
     /// Starts all processes with these flags.
     async fn start(flags: &[&str]) -> Self {
         let text = Port::reserve();
-        let mut watched = Watched::start_with(flags, &["--text-listen", &text.address()]).await;
+        let watched = Watched::start_with(flags, &["--text-listen", &text.address()]).await;
         watched.rm.start();
         watched.until_ready(0).await;
         let front_port = Port::reserve();
         let server = watched.servers[0].url();
-        let mut command = crate::support::cli::quorate_command();
+        let mut command = cli::quorate_command();
         command.args(["exchange", "--servers", &server, "front", "--listen", &front_port.address()]);
-        command.args(flags).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let front = command.spawn().expect("quorate can be run");
-        let roles = Self { watched, text, front_port, front };
+        command.args(flags);
+        let roles = Self { watched, text, front_port, _front: Process::spawn("front", command) };
         for (role, address) in roles.http_ports() {
             let request = Request::new("GET", &format!("http://{address}/healthz"));
             let names_cluster = async || {
@@ -44,7 +40,7 @@ impl Roles {
                 let answer = roles.watched.http.raw(&request).await;
                 answer.cluster().map(drop).ok_or_else(|| format!("{answer:?}"))
             };
-            roles.watched.until(&format!("{role} answers with its cluster id"), names_cluster).await;
+            until(&format!("{role} answers with its cluster id"), names_cluster).await;
         }
         roles
     }
@@ -66,31 +62,22 @@ impl Roles {
         ports.into_iter().find(|(name, _)| *name == role).map(|(_, address)| address).expect("a role")
     }
 
+    /// Checks that none of the refused requests had an effect.
+    async fn check_unchanged(&self) {
+        assert_eq!(self.counter("web").await, 0);
+        let view = self.watched.view().await.expect("a view");
+        assert_eq!(view["members"].as_array().map(Vec::len), Some(1), "{view}");
+        assert_eq!(view["members"][0]["held"], false, "{view}");
+        let orders = format!("http://{}/v1/exchange/orders", self.address("server"));
+        assert_eq!(
+            self.watched.http.json(&orders).await.expect("the orders")["orders"],
+            serde_json::json!([])
+        );
+    }
+
     /// Reads a counter.
     async fn counter(&self, name: &str) -> i64 {
         let url = format!("{}/v1/counter/get?name={name}", self.watched.servers[0].url());
         self.watched.http.json(&url).await.expect("a counter")["value"].as_i64().expect("a number")
-    }
-}
-
-impl Drop for Roles {
-    fn drop(&mut self) {
-        let _ = self.front.kill();
-        let _ = self.front.wait();
-    }
-}
-
-/// Polls until `probe` succeeds. Fails the test after [`PATIENCE`].
-async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match probe().await {
-            Ok(value) => return value,
-            Err(error) => assert!(
-                Instant::now() < deadline,
-                "timed out after {PATIENCE:?} waiting until {what}. Last error: {error}"
-            ),
-        }
-        tokio::time::sleep(POLL).await;
     }
 }

@@ -2,12 +2,12 @@
 
 use std::fs;
 
+use quorate_harness::{Cluster, Setup, Signal, until};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::json;
 
-use super::{Roles, until};
+use super::Roles;
 use crate::support::wire::{self, Connection};
-use crate::support::{Cluster, Setup};
 
 /// More connections than any port of a detector accepts.
 const MANY: usize = 400;
@@ -24,7 +24,7 @@ async fn open_idle(address: &str, count: usize) -> Vec<Connection> {
 #[ignore = "needs 3,000 open files"]
 async fn idle_connections_lock_no_client_out() {
     wire::need_open_files(3_000);
-    let mut roles = Roles::start(&[]).await;
+    let roles = Roles::start(&[]).await;
     let mut open = Vec::new();
     for (_, address) in roles.http_ports() {
         open.extend(open_idle(&address, MANY).await);
@@ -44,15 +44,13 @@ async fn idle_connections_lock_no_client_out() {
     }
     // The detectors still work: a killed server is noticed and launched again.
     let before = roles.watched.member(0).await.expect("S1");
-    roles.watched.signal(0, "KILL");
-    roles
-        .watched
-        .until("S1 was launched again", async || {
-            let member = roles.watched.member(0).await?;
-            let again = member["incarnation"].as_u64() > before["incarnation"].as_u64();
-            if again && member["state"] == "alive" { Ok(()) } else { Err(member.to_string()) }
-        })
-        .await;
+    roles.watched.signal(0, Signal::KILL);
+    until("S1 was launched again", async || {
+        let member = roles.watched.member(0).await?;
+        let again = member["incarnation"].as_u64() > before["incarnation"].as_u64();
+        if again && member["state"] == "alive" { Ok(()) } else { Err(member.to_string()) }
+    })
+    .await;
 
     // Clients that watch the view, and so never release their connections.
     let gfd = roles.address("GFD");
@@ -71,13 +69,11 @@ async fn idle_connections_lock_no_client_out() {
     // A new manager and a new LFD must still get a connection.
     roles.watched.rm.kill9();
     roles.watched.rm.start();
-    roles
-        .watched
-        .until("the new manager knows the view", async || {
-            let seen = roles.watched.manager().await?;
-            if seen["view"]["S1"] == "alive" { Ok(()) } else { Err(seen.to_string()) }
-        })
-        .await;
+    until("the new manager knows the view", async || {
+        let seen = roles.watched.manager().await?;
+        if seen["view"]["S1"] == "alive" { Ok(()) } else { Err(seen.to_string()) }
+    })
+    .await;
     let report = json!({"lfd": "LFD9", "lfd_url": "http://127.0.0.1:1", "order": [1, 1], "name": "S9",
                         "url": "http://127.0.0.1:1", "state": "alive", "incarnation": 1, "held": false});
     let url = format!("{}/v1/report", roles.watched.gfd.url());
@@ -90,7 +86,7 @@ async fn idle_connections_lock_no_client_out() {
 async fn a_server_out_of_connections_refuses_clients_but_answers_its_detector() {
     let mut cluster = Cluster::start(1).await;
     assert_eq!(cluster.terminate("S1").await.code(), Some(0));
-    cluster.server_mut("S1").file_limit = Some(400);
+    cluster.server_mut("S1").limit_files(400);
     cluster.restart("S1").await;
     let server = cluster.server("S1");
     let url = cluster.url("S1");

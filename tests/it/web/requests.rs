@@ -1,12 +1,12 @@
 //! All combinations of the headers `Host`, `Origin` and `Sec-Fetch-Site` on each HTTP port, sent
 //! over plain sockets.
 
+use quorate_harness::PATIENCE;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::Roles;
-use crate::support::PATIENCE;
 use crate::support::wire::{self, Answer, Connection};
 
 /// A request to each port that would have an effect.
@@ -155,11 +155,7 @@ async fn every_port_checks_the_host_and_the_origin() {
             check_problem(&format!("{role}: {what}"), &ask(&address, &bytes).await, status, "bad_request");
         }
     }
-    // None of the refused requests had an effect.
-    assert_eq!(roles.counter("web").await, 0);
-    let view = roles.watched.view().await.expect("a view");
-    assert_eq!(view["members"].as_array().map(Vec::len), Some(1), "{view}");
-    assert_eq!(roles.watched.member(0).await.expect("S1")["held"], false);
+    roles.check_unchanged().await;
     // A request as sent by `curl -d`, with the content type of a form.
     let curl = format!("host: {}\r\nuser-agent: curl/8\r\naccept: */*\r\n", roles.address("server"));
     let form = request("POST /v1/counter/add", "1.1", &curl, r#"{"name":"web","amount":1}"#);
@@ -191,13 +187,7 @@ async fn every_port_sends_its_cluster_id_and_refuses_another_one() {
         let answer = ask(&address, &request("GET /healthz", "1.1", &named, "")).await;
         assert_eq!((answer.status, answer.header("quorate-cluster")), (200, Some(id)), "{role}");
     }
-    assert_eq!(roles.counter("web").await, 0);
-    let view = roles.watched.view().await.expect("a view");
-    assert_eq!(view["members"].as_array().map(Vec::len), Some(1), "{view}");
-    assert_eq!(roles.watched.member(0).await.expect("S1")["held"], false);
-    let orders = format!("http://{}/v1/exchange/orders", roles.address("server"));
-    let orders = roles.watched.http.json(&orders).await.expect("the orders");
-    assert_eq!(orders["orders"], serde_json::json!([]));
+    roles.check_unchanged().await;
 }
 
 /// Sends `bytes` and keeps the connection open. Returns what arrives until the other side closes

@@ -9,9 +9,10 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::ops::Range;
 
+use quorate_harness::PATIENCE;
+
 use self::generate::{FAR_FUTURE, Generator, Words};
 use super::{RedisServer, address, cluster};
-use crate::support::PATIENCE;
 
 const SEEDS: Range<u64> = 0..24;
 /// The number of commands, transactions and scripts for each seed.

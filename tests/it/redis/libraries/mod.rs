@@ -5,9 +5,9 @@
 use std::path::Path;
 use std::process::Command;
 
+use quorate_harness::{Cluster, Process, Setup, cli};
+
 use super::Redis;
-use crate::support::running::Running;
-use crate::support::{Cluster, Setup};
 
 /// How many primaries are killed under the lock. `QUORATE_TEST_KILLS` sets another number.
 const KILLS: usize = 2;
@@ -24,7 +24,7 @@ fn port(cluster: &Cluster, name: &str) -> String {
 
 /// Returns a command that runs in this directory.
 fn command(program: &str, words: &[&str]) -> Command {
-    let mut command = Command::new(program);
+    let mut command = cli::command(program);
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/redis/libraries");
     command.args(words).current_dir(dir).env("PYTHONDONTWRITEBYTECODE", "1");
     command
@@ -33,12 +33,12 @@ fn command(program: &str, words: &[&str]) -> Command {
 async fn passes_on_a_follower(mut tests: Command) {
     let cluster = Cluster::with(setup().steady()).await;
     tests.env("REDIS_PORT", port(&cluster, &cluster.backup().await));
-    let mut tests = Running::spawn("the tests", tests);
+    let tests = Process::spawn("the tests", tests);
     // The time limit is for each test, not for all together: each one prints something.
     let mut printed = String::new();
     let status = loop {
         let progress = async || {
-            let status = tests.child.try_wait().expect("the state of the process");
+            let status = tests.ended();
             let output = tests.stdout() + &tests.stderr();
             if status.is_some() || output != printed { Ok((status, output)) } else { Err(output) }
         };
@@ -65,12 +65,12 @@ async fn npm_packages_run_unchanged() {
 }
 
 /// A program that increments a key, and prints each count.
-struct Counter(Running);
+struct Counter(Process);
 
 impl Counter {
     fn start(cluster: &Cluster, key: &'static str, mut command: Command) -> Self {
         command.args(cluster.names().iter().map(|name| port(cluster, name)));
-        Self(Running::spawn(key, command))
+        Self(Process::spawn(key, command))
     }
 
     fn counts(&self) -> Vec<u64> {
@@ -85,8 +85,8 @@ impl Counter {
 
     /// Ends the program, and checks that no count was lost. Returns the value of the key.
     async fn finish(&mut self, cluster: &Cluster) -> u64 {
-        drop(self.0.child.stdin.take());
-        assert_eq!(self.0.ended(cluster).await, 0, "{}", self.0.stderr());
+        self.0.close_stdin();
+        assert_eq!(self.0.finish().await.code, 0, "{}", self.0.stderr());
         let mut redis = Redis::connect(&format!("127.0.0.1:{}", port(cluster, "S1"))).await;
         let reply = redis.say(&format!("GET {}", self.0.name)).await;
         let (value, counts) = (reply.trim_matches('"').parse().expect("a count"), self.counts());
