@@ -20,6 +20,8 @@ mod run;
 mod search;
 mod server;
 mod sometimes;
+#[cfg(test)]
+mod tests;
 mod world;
 
 /// The allocator of the program `quorate`. A run is slower with that of glibc.

@@ -17,7 +17,7 @@ use crate::world::{self, Broken, Host, net, trace};
 use crate::{agent, liveness};
 
 /// Unoptimised futures overflow a smaller stack.
-const STACK: usize = 64 << 20;
+pub(crate) const STACK: usize = 64 << 20;
 /// The product derives its connection slots from the limit of open files, so that must be the same
 /// on every machine. A run that leaks memory must abort before it harms the others.
 const LIMITS: [(Resource, u64); 2] = [(Resource::Nofile, 1_024), (Resource::Data, 2 << 30)];

@@ -1,11 +1,10 @@
 //! The process of a server. It does what `quorate server --rejoin` does, with the product's own
 //! start, ports and shutdown.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_cluster::clock::SystemClock;
@@ -28,10 +27,9 @@ use crate::world::{self, Broken, Process, net, trace};
 /// The program ends its process if a shutdown takes longer.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(12);
 
-/// Whether the cluster exists. A server that loses its disk must join it, and not create another.
-static FOUNDED: AtomicBool = AtomicBool::new(false);
-
 thread_local! {
+    /// Whether the cluster exists. A server that loses its disk must join it, and not create another.
+    static FOUNDED: Cell<bool> = const { Cell::new(false) };
     /// The server processes of the run, also those that have ended.
     static LAUNCHED: RefCell<BTreeMap<Process, Rc<Control>>> = RefCell::default();
 }
@@ -107,9 +105,9 @@ async fn run(cluster: &Cluster, machine: &'static Machine, launch: Launch, termi
 
 async fn start(cluster: &Cluster, machine: &Machine, launch: Launch) -> Result<Handle, ServerError> {
     let bound = bind(cluster, machine, configure(cluster, machine, launch))?;
-    if machine.host == cluster.machines[0].host && !FOUNDED.load(Ordering::Relaxed) {
+    if machine.host == cluster.machines[0].host && !FOUNDED.get() {
         bound.init_cluster().await?;
-        FOUNDED.store(true, Ordering::Relaxed);
+        FOUNDED.set(true);
     }
     bound.start().await
 }
@@ -127,12 +125,13 @@ fn configure(cluster: &Cluster, machine: &Machine, launch: Launch) -> Builder {
         .log_keep(cluster.config.log_keep)
         .incarnation(launch.incarnation);
     if cluster.config.coordinates {
-        builder = builder.service(Locks).service(Keys).service(Limits);
-    } else if cluster.config.redis {
-        builder = builder.service(Keys);
+        builder = builder.service(Locks).service(Limits);
+    }
+    if cluster.config.coordinates || cluster.config.redis {
+        builder = builder.service(Keys).service(Register);
     }
     if cluster.config.redis {
-        builder = builder.service(Register).service(Redis).service(Store);
+        builder = builder.service(Redis).service(Store);
     }
     match launch.gfd {
         Some(url) => builder.detector(url),
