@@ -1,6 +1,7 @@
 //! The machines of the simulated cluster, and the truth about them that no server knows.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ pub(crate) struct Cluster {
     pub(crate) machines: Vec<&'static Machine>,
     /// The replicas whose votes the manager must not take away: see [`Self::must_commit`].
     protected: Mutex<BTreeSet<NodeId>>,
+    standstills: Mutex<Vec<Range<Duration>>>,
 }
 
 impl Cluster {
@@ -33,7 +35,12 @@ impl Cluster {
     pub(crate) fn new(config: Config) -> &'static Self {
         let rng = &mut world::rng("machines");
         let machines = (1..=config.servers + config.spares).map(|n| Machine::new(n, &config, rng)).collect();
-        Box::leak(Box::new(Self { config, machines, protected: Mutex::default() }))
+        Box::leak(Box::new(Self {
+            config,
+            machines,
+            protected: Mutex::default(),
+            standstills: Mutex::default(),
+        }))
     }
 
     pub(crate) fn machine(&self, name: &str) -> Option<&'static Machine> {
@@ -65,6 +72,11 @@ impl Cluster {
         }
     }
 
+    /// The times in which a server's clock stood still.
+    pub(crate) fn standstills(&self) -> MutexGuard<'_, Vec<Range<Duration>>> {
+        self.standstills.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// From now on, expects each present replica to keep its vote.
     pub(crate) fn protect_votes(&self) {
         *self.protected() =
@@ -78,6 +90,14 @@ impl Cluster {
 
     fn protected(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
         self.protected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether `machine` has a protected replica that some server no longer counts as a voter.
+    pub(crate) fn has_lost_vote(&self, machine: &Machine) -> bool {
+        let id = machine.replica().map(|node| node.node_id()).filter(|id| self.protected().contains(id));
+        let mut sets =
+            self.machines.iter().filter_map(|other| other.replica()).flat_map(|node| node.voter_sets());
+        id.is_some_and(|id| sets.any(|voters| !voters.contains(&id)))
     }
 
     /// Whether the cluster must commit if only `machines` are healthy. A majority of all machines

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
 use quorate_client::ReadLevel;
@@ -37,6 +38,12 @@ pub(crate) enum Outcome {
     Unknown,
     /// The session no longer had a reply that it had to keep.
     Forgotten,
+}
+
+impl Outcome {
+    pub(crate) fn reply(self) -> Option<Entry> {
+        if let Self::Applied(reply) = self { Some(reply) } else { None }
+    }
 }
 
 impl fmt::Display for Outcome {
@@ -128,15 +135,19 @@ pub(crate) struct History {
     pub(crate) watches: Vec<Watch>,
     /// The cluster's journal, ordered by revision. It is read after all clients have stopped.
     pub(crate) journal: Vec<Entry>,
+    /// The times in which a server's clock stood still.
+    pub(crate) standstills: Vec<Range<Duration>>,
 }
 
 impl History {
+    /// How much of this time a server's clock may have missed.
+    pub(crate) fn standstill(&self, Range { start, end }: Range<Duration>) -> Duration {
+        self.standstills.iter().map(|stop| stop.end.min(end).saturating_sub(stop.start.max(start))).sum()
+    }
+
     /// The calls that were acknowledged, each with its reply.
     pub(crate) fn acknowledged(&self) -> impl DoubleEndedIterator<Item = (&Write, Entry)> {
-        self.writes.iter().filter_map(|write| match write.outcome {
-            Outcome::Applied(reply) => Some((write, reply)),
-            _ => None,
-        })
+        self.writes.iter().filter_map(|write| Some((write, write.outcome.reply()?)))
     }
 
     /// An acknowledged write that the answer to `read` does not include, among those that are `due`.
@@ -155,8 +166,6 @@ impl History {
 /// Small histories on one register, for the tests of the checkers. Times are in milliseconds.
 #[cfg(test)]
 pub(crate) mod examples {
-    use std::ops::Range;
-
     use super::*;
     use crate::journal::Change;
 

@@ -1,9 +1,12 @@
 //! What the coordinating clients have seen in one run. They write it, and the checkers read it.
 //! Times are true times.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
+
+use quorate_services::keys::Value;
 
 /// The accounts between which clients transfer. Each starts at 0.
 pub(crate) const ACCOUNTS: [&str; 3] = ["ada", "bob", "eve"];
@@ -22,6 +25,7 @@ pub(crate) struct Ledger {
     /// The tokens of one election's leaders, as a client has learnt them.
     pub(crate) leaders: Vec<u64>,
     pub(crate) lives: Vec<Life>,
+    pub(crate) keys: BTreeMap<String, KeyHistory>,
     /// The balances of all [`ACCOUNTS`], as transactions have read them.
     pub(crate) balances: Vec<Vec<i64>>,
     /// From the call to the reply of each take that got a token. They do not overlap.
@@ -58,6 +62,21 @@ impl fmt::Display for Grant {
 pub(crate) struct Hold {
     pub(crate) token: u64,
     pub(crate) time: Range<Duration>,
+}
+
+/// What the clients have seen of one key. The value of an absent key is `None`.
+#[derive(Debug, Default)]
+pub(crate) struct KeyHistory {
+    pub(crate) events: Vec<KeyEvent>,
+    /// Revisions, and the value after each.
+    pub(crate) reads: Vec<(u64, Option<Value>)>,
+}
+
+#[derive(Debug)]
+pub(crate) struct KeyEvent {
+    pub(crate) revision: u64,
+    pub(crate) value: Option<Value>,
+    pub(crate) is_expiry: bool,
 }
 
 /// A key, lease or session that expires.

@@ -25,7 +25,8 @@ pub(crate) async fn check(cluster: &'static Cluster, clients: &Clients, rng: &mu
     faulty.shuffle(rng);
     // The faults of the primary are the hardest to live with, so it is often the last to be healed.
     let primary = cluster.primary().filter(|_| rng.random_ratio(2, 3)).map(|primary| primary.host);
-    faulty.sort_by_key(|machine| Some(machine.host) != primary);
+    // A machine that has lost its vote helps least, so it is the first.
+    faulty.sort_by_key(|machine| (cluster.has_lost_vote(machine), Some(machine.host) != primary));
     // Time for the detectors and the manager to act, and for a fault to age without requests.
     let rest =
         Duration::from_millis(if rng.random_ratio(2, 5) { rng.random_range(2_000..10_000) } else { 0 });

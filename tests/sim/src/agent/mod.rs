@@ -11,3 +11,4 @@ mod plan;
 pub(crate) use self::actions::Action;
 pub(crate) use self::init::boot;
 pub(crate) use self::operator::{form, keep_up, repair, settle};
+pub(crate) use self::plan::Plan;

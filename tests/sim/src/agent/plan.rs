@@ -20,7 +20,7 @@ pub(super) enum Management {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Plan {
+pub(crate) struct Plan {
     pub(super) management: Management,
     /// The interval between the heartbeats of the detectors.
     pub(super) heartbeat: Duration,
@@ -32,7 +32,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Returns the same plan each time.
-    pub(super) fn of(cluster: &Cluster) -> Self {
+    pub(crate) fn of(cluster: &Cluster) -> Self {
         let (config, rng) = (&cluster.config, &mut world::rng("agent"));
         let [gfd, first, second] = [(); 3].map(|()| rng.random_range(0..cluster.machines.len()));
         let restart = if rng.random() { Restart::OnCommand } else { Restart::Always };
@@ -55,7 +55,7 @@ impl Plan {
         Self { management, heartbeat: Duration::from_millis(heartbeat), settings, remove_after }
     }
 
-    pub(super) fn is_managed(&self) -> bool {
+    pub(crate) fn is_managed(&self) -> bool {
         self.management != Management::Operator
     }
 }

@@ -9,11 +9,16 @@
 //! - No value is written twice. So all reads of a value precede the write that replaces it. If any
 //!   order of these reads agrees with real time, the order of their calls does.
 
-use std::collections::{BTreeMap, BTreeSet};
+#[allow(dead_code, unreachable_pub, reason = "it is a module of the harness's library")]
+#[path = "../../../harness/src/linearizable.rs"]
+mod model;
 
-use porcupine_rs::{Model, Operation, check_operations};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
 use quorate_client::ReadLevel;
 
+use self::model::{Action, Step, is_linearizable};
 use crate::history::{History, Moment, Outcome, Read};
 use crate::journal::{Change, Id, Key};
 use crate::world::Broken;
@@ -21,37 +26,19 @@ use crate::world::Broken;
 const RULE: &str = "linearizability";
 /// Lease reads are only promised while the clocks run at "about the same speed".
 const MAX_LEASE_DRIFT: f64 = 0.001;
-
-#[derive(Debug, Clone, Copy)]
-struct Register;
+/// No seed has a longer lease.
+const MAX_LEASE: Duration = Duration::from_secs(2);
 
 /// The value of a register, and how often that value has been read.
 type State = (Option<Id>, usize);
 
-#[derive(Debug, Clone, Copy)]
-struct Step {
-    finds: State,
-    leaves: State,
-}
-
-impl Model for Register {
-    type State = State;
-    type Op = Step;
-    type Metadata = ();
-
-    fn init() -> State {
-        (None, 0)
-    }
-
-    fn step(state: &State, step: &Step) -> (bool, State) {
-        (*state == step.finds, step.leaves)
-    }
-}
-
 pub(super) fn check(history: &History, drift: f64) -> Result<(), Broken> {
     let is_promised = |read: &&Read| match read.level {
         ReadLevel::Linearizable => true,
-        ReadLevel::Lease => drift <= MAX_LEASE_DRIFT,
+        ReadLevel::Lease => {
+            let lease = read.called.time.saturating_sub(MAX_LEASE)..read.returned.time;
+            drift <= MAX_LEASE_DRIFT && history.standstill(lease).is_zero()
+        }
         ReadLevel::Stale { .. } => false,
     };
     let reads: Vec<&Read> = history.reads.iter().filter(is_promised).collect();
@@ -60,7 +47,7 @@ pub(super) fn check(history: &History, drift: f64) -> Result<(), Broken> {
             return Err(Broken::new(RULE, format!("the {read} misses the earlier {write}")));
         }
     }
-    match operations(history, &reads).iter().find(|(_, operations)| !check_operations(operations)) {
+    match operations(history, &reads).iter().find(|(_, operations)| !is_linearizable(operations)) {
         Some((key, _)) => {
             Err(Broken::new(RULE, format!("no order explains the operations on register {key}")))
         }
@@ -69,12 +56,12 @@ pub(super) fn check(history: &History, drift: f64) -> Result<(), Broken> {
 }
 
 /// Returns the operations on each register.
-fn operations(history: &History, reads: &[&Read]) -> BTreeMap<Key, Vec<Operation<Register>>> {
+fn operations(history: &History, reads: &[&Read]) -> BTreeMap<Key, Vec<Step<State>>> {
     let mut registers = BTreeMap::<_, Vec<_>>::new();
-    let mut add = |key, called: Moment, returned: Option<Moment>, op| {
-        let (call_time, return_time) = (called.order as i64, returned.map_or(i64::MAX, |at| at.order as i64));
-        let operation = Operation { client_id: None, call_time, return_time, op, metadata: None };
-        registers.entry(key).or_default().push(operation);
+    let mut add = |key, called: Moment, returned: Option<Moment>, found, left| {
+        let (called, returned) = (called.order, returned.map(|at| at.order));
+        let step = Step { called, returned, found: Some(found), action: Action::Write(left) };
+        registers.entry(key).or_default().push(step);
     };
     // A refused write has read the value too. A write that is repeated begins with its first call.
     let refusals = history.writes.iter().filter_map(|write| match write.outcome {
@@ -85,7 +72,7 @@ fn operations(history: &History, reads: &[&Read]) -> BTreeMap<Key, Vec<Operation
     let mut counts = BTreeMap::new();
     for (called, returned, key, value) in reads.chain(refusals).collect::<BTreeSet<_>>() {
         let count = counts.entry((key, value)).or_insert(0);
-        add(key, called, Some(returned), Step { finds: (value, *count), leaves: (value, *count + 1) });
+        add(key, called, Some(returned), (value, *count), (value, *count + 1));
         *count += 1;
     }
     let mut first_replies = BTreeMap::new();
@@ -95,8 +82,13 @@ fn operations(history: &History, reads: &[&Read]) -> BTreeMap<Key, Vec<Operation
     }
     for Change { key, id, previous } in history.journal.iter().map(|entry| entry.change) {
         let count = counts.get(&(key, previous)).copied().unwrap_or(0);
-        let step = Step { finds: (previous, count), leaves: (Some(id), 0) };
-        add(key, history.writes[id].called, first_replies.get(&id).copied(), step);
+        add(
+            key,
+            history.writes[id].called,
+            first_replies.get(&id).copied(),
+            (previous, count),
+            (Some(id), 0),
+        );
     }
     registers
 }

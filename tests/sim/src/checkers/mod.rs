@@ -1,15 +1,19 @@
 //! The rules that a run must keep, one in each file.
 //!
-//! `hashes`, `primaries` and `uptime` get reports from the servers while they run, through
-//! [`Observer`]. `live_majority` and `settled` judge the detectors and the manager. The others read the
-//! [`History`], the [`Ledger`] or the [`Appends`](crate::appends::Appends) at the end.
+//! `copies`, `hashes`, `primaries` and `uptime` get reports from the servers while they run, through
+//! [`Observer`]. `live_majority` and `settled` judge the detectors and the manager, and `leftovers` the
+//! final rows. The others read the [`History`], the [`Ledger`] or the
+//! [`Appends`](crate::appends::Appends) at the end.
 
+mod copies;
 mod durable;
 mod exactly_once;
 mod exclusion;
 mod expiry;
 mod fences;
 mod hashes;
+pub(crate) mod key_events;
+pub(crate) mod leftovers;
 mod linearizable;
 pub(crate) mod live_majority;
 mod not_applied;

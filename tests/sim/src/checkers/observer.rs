@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_client::Copies;
 use quorate_cluster::node::Node;
 use rand::RngExt as _;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use super::copies::Disks;
 use super::hashes::Hashes;
 use super::primaries::Primaries;
 use super::uptime::{LOOK, Uptime};
@@ -25,6 +27,7 @@ pub(crate) struct Observer {
 
 #[derive(Default)]
 struct Checkers {
+    disks: Disks,
     hashes: Hashes,
     primaries: Primaries,
     uptime: Uptime,
@@ -39,6 +42,7 @@ impl Observer {
         let observer = Arc::new(Self { cluster, stride, checkers, elections: Notify::new() });
         let shared = Arc::clone(&observer);
         cluster.on_start(move |machine, node| {
+            shared.checkers().disks.nodes.push(node.clone());
             tokio::spawn(Arc::clone(&shared).follow_terms(machine.name(), node.clone()));
             tokio::spawn(Arc::clone(&shared).follow_state(machine.name(), node.clone()));
             if cluster.config.coordinates {
@@ -62,6 +66,18 @@ impl Observer {
         };
         let revisions: Option<BTreeSet<u64>> = primary.member_names().iter().map(revision_of).collect();
         revisions.is_some_and(|revisions| revisions.len() == 1)
+    }
+
+    /// Call this before a write. It returns the check for the reply's revision and copies.
+    pub(crate) fn expect_copies(&self) -> impl FnOnce(u64, Option<Copies>) {
+        let nodes = || self.cluster.machines.iter().filter_map(|machine| machine.node());
+        let called = world::now();
+        nodes().for_each(|node| self.checkers().disks.note(&node));
+        move |revision, copies| {
+            let Some(copies) = copies else { return };
+            nodes().for_each(|node| self.checkers().disks.note(&node));
+            self.report(|checkers| checkers.disks.check(called, revision, copies));
+        }
     }
 
     /// How far the uptime may have advanced until now.
@@ -92,6 +108,7 @@ impl Observer {
     async fn follow_state(self: Arc<Self>, server: &'static str, node: Node) {
         let mut applied = node.state().applied();
         while applied.changed().await.is_ok() {
+            self.checkers().disks.note(&node);
             if applied.borrow_and_update().revision.is_multiple_of(self.stride) {
                 self.note_hash(server, &node);
             }

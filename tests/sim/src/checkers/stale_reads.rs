@@ -18,7 +18,9 @@ pub(super) fn check(history: &History, drift: f64) -> Result<(), Broken> {
         let Some(age) = reported.into_iter().chain(max_age).min() else { continue };
         // The server's clock may be slow.
         let age = age.div_f64(1.0 - drift);
-        if let Some(write) = history.missed_by(read, |write| write.returned.time + age < read.called.time) {
+        let is_older =
+            |at: Duration| at + age + history.standstill(at..read.returned.time) < read.called.time;
+        if let Some(write) = history.missed_by(read, |write| is_older(write.returned.time)) {
             return Err(Broken::new(RULE, format!("the {read} misses the older {write}")));
         }
     }

@@ -17,6 +17,7 @@ use super::repeater::Repeater;
 use crate::checkers::Observer;
 use crate::cluster::Cluster;
 use crate::http;
+use crate::journal::Entry;
 use crate::world::trace;
 
 /// While so many operations are waiting, no more begin. Their retries would only cost time.
@@ -30,13 +31,14 @@ struct Load {
     recorder: Rc<Recorder>,
     clients: Vec<Client>,
     repeater: Repeater,
+    observer: Arc<Observer>,
 }
 
 /// The process of the clients that write and read. It runs until it is killed.
 pub(super) async fn run(cluster: &'static Cluster, recorder: Rc<Recorder>, observer: Arc<Observer>) {
     let clients =
         (0..recorder.mix.clients).map(|number| draw_client(cluster, &recorder.mix, number)).collect();
-    let load = Rc::new(Load { cluster, recorder, clients, repeater: Repeater::new(cluster) });
+    let load = Rc::new(Load { cluster, recorder, clients, repeater: Repeater::new(cluster), observer });
     let mix = &load.recorder.mix;
     let (mut waiting, mut rush) = (JoinSet::new(), 0);
     loop {
@@ -49,7 +51,7 @@ pub(super) async fn run(cluster: &'static Cluster, recorder: Rc<Recorder>, obser
             sleep(RUSH_PAUSE.mul_f64(random_range(0.0..2.0))).await;
         } else if random_bool(mix.silence) {
             sleep(random_range(Duration::ZERO..MAX_SILENCE)).await;
-        } else if timeout(mix.pause.mul_f64(random_range(0.0..2.0)), observer.election()).await.is_ok() {
+        } else if timeout(mix.pause.mul_f64(random_range(0.0..2.0)), load.observer.election()).await.is_ok() {
             // Most bugs need requests at the moment at which the primary changes.
             rush = mix.rush;
         }
@@ -58,11 +60,15 @@ pub(super) async fn run(cluster: &'static Cluster, recorder: Rc<Recorder>, obser
 
 impl Load {
     async fn perform(self: Rc<Self>, operation: Operation) {
-        let (recorder, mix) = (&self.recorder, &self.recorder.mix);
+        let (recorder, mix, servers) =
+            (&self.recorder, &self.recorder.mix, self.cluster.config.servers as u32);
+        let copies = random_bool(mix.copies)
+            .then(|| *pick(&[Copies::All, Copies::AtLeast(random_range(servers / 2..servers) + 1)]));
+        let writer = self.writer(copies);
+        let write = || self.checked(copies, recorder.write(&writer));
         match operation {
             Operation::Write => {
-                let reply = recorder.write(&self.writer()).await;
-                if let Some(reply) = reply.filter(|_| random_bool(mix.read_back)) {
+                if let Some(reply) = write().await.filter(|_| random_bool(mix.read_back)) {
                     let (client, level) = (pick(&self.clients), *pick(&mix.levels));
                     let pinned: Vec<_> =
                         self.cluster.machines.iter().map(|at| client.node(at.name())).collect();
@@ -71,13 +77,19 @@ impl Load {
                 }
             }
             Operation::Read => recorder.read(&self.client(), mix.key(), *pick(&mix.levels)).await,
-            Operation::Batch => recorder.batch(&self.writer(), random_range(1..20)).await,
-            Operation::Burst => {
-                let client = self.writer();
-                join_all((0..random_range(10..16)).map(|_| recorder.write(&client))).await;
-            }
-            Operation::Repeat => self.repeater.attempt(recorder).await,
+            Operation::Batch => _ = self.checked(copies, recorder.batch(&writer, random_range(1..20))).await,
+            Operation::Burst => _ = join_all((0..random_range(10..16)).map(|_| write())).await,
+            Operation::Repeat => self.repeater.attempt(recorder, &self.observer, copies).await,
         }
+    }
+
+    async fn checked(
+        &self,
+        copies: Option<Copies>,
+        write: impl Future<Output = Option<Entry>>,
+    ) -> Option<Entry> {
+        let check = self.observer.expect_copies();
+        write.await.inspect(|reply| check(reply.revision, copies))
     }
 
     fn client(&self) -> Client {
@@ -88,15 +100,13 @@ impl Load {
         client.clone()
     }
 
-    fn writer(&self) -> Client {
+    fn writer(&self, copies: Option<Copies>) -> Client {
         let (mut client, mix) = (self.client(), &self.recorder.mix);
         if random_bool(mix.group) {
             client = client.group(*pick(&[Group::First, Group::Majority, Group::All]));
         }
-        if random_bool(mix.copies) {
-            let servers = self.cluster.config.servers as u32;
-            client = client
-                .with_copies(*pick(&[Copies::All, Copies::AtLeast(random_range(servers / 2..servers) + 1)]));
+        if let Some(copies) = copies {
+            client = client.with_copies(copies);
         }
         client
     }

@@ -81,7 +81,7 @@ impl Mix {
             rush: rng.random_range(0..30),
             padding_bits: [0, 6, 10, 13, 18][rng.random_range(0..5)],
             conditional: chance(rng, 0.5),
-            copies: chance(rng, 0.2),
+            copies: 0.05 + chance(rng, 0.3),
             group: chance(rng, 0.2),
             pinned: [0.0, 0.3, 0.9][rng.random_range(0..3)],
             read_back: chance(rng, 0.5),

@@ -128,10 +128,12 @@ impl Clients {
         self.host.processes().into_iter().for_each(Process::kill);
         let journal = self.read_journal().await;
         history.borrow_mut().journal = journal;
+        history.borrow_mut().standstills.clone_from(&self.cluster.standstills());
         checkers::check(&history.borrow(), self.cluster.config.drift)?;
         if let Some(coordination) = &self.coordination {
             coordination.finish(&self.observer).await?;
         }
+        checkers::leftovers::check(self.cluster).await?;
         if catches_up(|| self.observer.compare_members()).await {
             return Ok(());
         }

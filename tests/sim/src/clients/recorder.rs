@@ -54,8 +54,8 @@ impl Recorder {
         reply.ok()
     }
 
-    /// Sends `count` new writes in one request.
-    pub(super) async fn batch(&self, client: &Client, count: usize) {
+    /// Sends `count` new writes in one request. Returns the reply to the last one that was applied.
+    pub(super) async fn batch(&self, client: &Client, count: usize) -> Option<Entry> {
         let (ids, commands): (Vec<_>, Vec<_>) = (0..count).map(|_| self.begin()).unzip();
         let outcomes = match client.service::<Journal>().batch(&commands).await {
             Ok(Reply { data: results, .. }) => {
@@ -70,7 +70,8 @@ impl Recorder {
             Err(error) => vec![failed(&error); count],
         };
         assert_eq!(outcomes.len(), count, "a batch has a result for each command");
-        ids.into_iter().zip(outcomes).for_each(|(id, outcome)| self.end(id, outcome));
+        ids.into_iter().zip(&outcomes).for_each(|(id, outcome)| self.end(id, *outcome));
+        outcomes.into_iter().rev().find_map(Outcome::reply)
     }
 
     pub(super) async fn read(&self, client: &Client, key: Key, level: ReadLevel) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_api::problem::{self, Problem, code};
 use quorate_api::{headers, session};
+use quorate_client::Copies;
 use quorate_ports::client::Client;
 use reqwest::RequestBuilder;
 use serde::de::DeserializeOwned;
@@ -15,10 +16,11 @@ use tokio::sync::OnceCell;
 
 use super::mix::pick;
 use super::recorder::{Recorder, refused};
+use crate::checkers::Observer;
 use crate::cluster::Cluster;
 use crate::history::Outcome;
 use crate::http;
-use crate::journal::Command;
+use crate::journal::{Command, Entry};
 
 /// The longest time to live that a session can have.
 const TTL: Duration = Duration::from_hours(24);
@@ -48,18 +50,25 @@ impl Repeater {
     }
 
     /// Sends a new write or an earlier one, once.
-    pub(super) async fn attempt(&self, recorder: &Recorder) {
+    pub(super) async fn attempt(&self, recorder: &Recorder, observer: &Observer, copies: Option<Copies>) {
         let Ok(session) = self.session.get_or_try_init(|| self.open()).await else { return };
         let (call, sequence) = self.choose(recorder);
         let fields = serde_json::to_value(&self.sent.borrow()[sequence - 1]).expect("a command is JSON");
-        let request = self
+        let mut request = self
             .post("journal/write")
             .header(headers::SESSION, *session)
             .header(headers::SEQUENCE, sequence)
             .header(headers::ACKED, self.acked().min(sequence - 1))
             .json(&fields["write"]);
-        let outcome = match self.send(request).await {
-            Ok(reply) => Outcome::Applied(reply),
+        if let Some(copies) = copies {
+            request = request.header(headers::COPIES, copies.to_string());
+        }
+        let check = observer.expect_copies();
+        let outcome = match self.send::<Entry>(request).await {
+            Ok((reply, reported)) => {
+                check(reply.revision, reported);
+                Outcome::Applied(reply)
+            }
             Err(Some(problem)) => self.judge(&problem, sequence),
             Err(None) => Outcome::Unknown,
         };
@@ -96,18 +105,22 @@ impl Repeater {
 
     async fn open(&self) -> Result<u64, Option<Box<Problem>>> {
         let open = session::Open { name: None, ttl_ms: Some(TTL.as_millis() as u64) };
-        self.send(self.post("sessions").json(&open)).await.map(|opened: session::Session| opened.session)
+        Ok(self.send::<session::Session>(self.post("sessions").json(&open)).await?.0.session)
     }
 
     fn post(&self, path: &str) -> RequestBuilder {
         self.http.post(format!("{}/v1/{path}", pick(&self.cluster.machines).url())).timeout(TIMEOUT)
     }
 
-    /// The error is `None` if no whole response has arrived.
-    async fn send<T: DeserializeOwned>(&self, request: RequestBuilder) -> Result<T, Option<Box<Problem>>> {
+    /// Returns the reply and its copies. The error is `None` if no whole response has arrived.
+    async fn send<T: DeserializeOwned>(
+        &self,
+        request: RequestBuilder,
+    ) -> Result<(T, Option<Copies>), Option<Box<Problem>>> {
         let response = self.http.send(request).await.map_err(|_| None)?;
         if response.status().is_success() {
-            return response.json().await.map_err(|_| None);
+            let copies = response.headers().get(headers::COPIES).and_then(|n| n.to_str().ok()?.parse().ok());
+            return Ok((response.json().await.map_err(|_| None)?, copies));
         }
         Err(response.json().await.ok())
     }

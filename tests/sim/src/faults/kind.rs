@@ -4,8 +4,9 @@ use rand::RngExt as _;
 
 use super::story::tell;
 use super::strike::Strike;
-use super::{disk, network, process};
-use crate::agent::Action;
+use super::{disk, network, process, split};
+use crate::agent::{Action, Plan};
+use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::world::{Rng, pick};
 
@@ -30,6 +31,9 @@ pub(super) enum Kind {
     OlderCopy,
     /// Not a fault, but it disturbs the cluster like one.
     Operator,
+    StaggeredShutdown,
+    InterruptedChange,
+    Split,
 }
 
 impl Kind {
@@ -45,6 +49,17 @@ impl Kind {
         Self::HungDisk,
         Self::FullDisk,
     ];
+
+    /// Draws the faults with which a run begins. They need a settled cluster, and no other fault.
+    pub(super) fn opening(rng: &mut Rng, cluster: &Cluster) -> &'static [Self] {
+        match (cluster.machines.len(), Plan::of(cluster).is_managed()) {
+            (1, _) => &[],
+            (3.., true) => &[Self::Split, Self::StaggeredShutdown],
+            // A manager would finish the change at once.
+            (4.., false) => &[Self::Split, Self::InterruptedChange, Self::Split],
+            _ => pick(rng, &[&[][..], &[Self::Split], &[Self::InterruptedChange, Self::Split]]),
+        }
+    }
 
     /// Draws the kinds of a seed. Each is in the list as often as its weight says.
     pub(super) fn swarm(rng: &mut Rng, config: &Config) -> Vec<Self> {
@@ -98,6 +113,9 @@ impl Kind {
             Self::Damage => disk::damage(strike),
             Self::Wipe => disk::wipe(strike).await,
             Self::OlderCopy => disk::revert(strike).await,
+            Self::StaggeredShutdown => process::shut_down_staggered(strike).await,
+            Self::InterruptedChange => split::interrupt_change(strike).await,
+            Self::Split => split::split(strike).await,
             Self::Operator => {
                 let action = Action::draw(&mut strike.rng, strike.cluster);
                 tell(Some(strike.number), format_args!("{action}{}", strike.occasion));

@@ -5,11 +5,13 @@
 //! wait until a server reaches a mark, such as a vote or the install of a snapshot.
 //!
 //! In a burst, one fault often ends the state that another has caused. So some faults strike alone.
+//! And a run opens with faults that lead to the states that chance hardly reaches.
 
 mod disk;
 mod kind;
 mod network;
 mod process;
+mod split;
 mod story;
 mod strike;
 
@@ -32,19 +34,20 @@ use crate::world::{self, Rng, pick};
 
 /// A time with faults. Those that have not ended by its end remain.
 pub(crate) struct Storm {
-    length: Duration,
+    /// `None`: the faults strike one after the other, and the storm ends with the last.
+    length: Option<Duration>,
     faults: Vec<Fault>,
 }
 
 /// Draws the storms of a run. The numbers in `without` are left out, and change no other fault.
 pub(crate) fn draw(cluster: &Cluster, without: &BTreeSet<usize>) -> Vec<Storm> {
     if cluster.config.quiet {
-        return vec![Storm { length: Duration::from_mins(1), faults: Vec::new() }];
+        return vec![Storm { length: Some(Duration::from_mins(1)), faults: Vec::new() }];
     }
     let rng = &mut world::rng("faults");
     let kinds = Kind::swarm(rng, &cluster.config);
     let mut numbers = 1..;
-    let mut storms = Vec::new();
+    let mut storms = vec![Storm::opening(cluster, &mut numbers)];
     for _ in 0..pick(rng, &[1, 1, 2, 2, 3]) {
         for number in numbers.by_ref().take(rng.random_range(0..=2)) {
             storms.push(Storm::lone(rng, number));
@@ -59,6 +62,16 @@ pub(crate) fn draw(cluster: &Cluster, without: &BTreeSet<usize>) -> Vec<Storm> {
 }
 
 impl Storm {
+    fn opening(cluster: &Cluster, numbers: impl Iterator<Item = usize>) -> Self {
+        let rng = &mut world::rng("opening");
+        let faults = Kind::opening(rng, cluster).iter().zip(numbers).map(|(kind, number)| Fault {
+            victims: Victims::Primary,
+            mark: None,
+            ..Fault::draw(rng, number, &[*kind], Duration::ZERO)
+        });
+        Self { length: None, faults: faults.collect() }
+    }
+
     fn draw(rng: &mut Rng, numbers: impl Iterator<Item = usize>, kinds: &[Kind]) -> Self {
         let length = rng.random_range(2_000..6_000);
         let mut at = rng.random_range(0..length);
@@ -67,7 +80,7 @@ impl Storm {
             at = if in_burst { at + rng.random_range(0..400) } else { rng.random_range(0..length) };
             Fault::draw(rng, number, kinds, Duration::from_millis(at % length))
         };
-        Self { length: Duration::from_millis(length), faults: numbers.map(fault).collect() }
+        Self { length: Some(Duration::from_millis(length)), faults: numbers.map(fault).collect() }
     }
 
     /// One fault that does not end. It strikes mostly the primary, while an entry is in flight.
@@ -81,15 +94,18 @@ impl Storm {
             lasts: length,
             ..Fault::draw(rng, number, Kind::LONE, at)
         };
-        Self { length, faults: vec![fault] }
+        Self { length: Some(length), faults: vec![fault] }
     }
 
     pub(crate) async fn run(self, cluster: &'static Cluster) {
         let mut faults = JoinSet::new();
         for fault in self.faults {
             faults.spawn_local(fault.run(cluster));
+            if self.length.is_none() {
+                faults.join_next().await;
+            }
         }
-        sleep(self.length).await;
+        sleep(self.length.unwrap_or_default()).await;
         faults.shutdown().await;
     }
 }

@@ -14,9 +14,9 @@ use crate::world::{self, Host, pick};
 const HOLD_STEP: Duration = Duration::from_millis(10);
 
 /// The links between the victims and some other hosts.
-struct Border {
-    victims: Vec<Host>,
-    others: Vec<Host>,
+pub(super) struct Border {
+    pub(super) victims: Vec<Host>,
+    pub(super) others: Vec<Host>,
 }
 
 impl Border {
@@ -42,12 +42,12 @@ impl Border {
         Self { victims, others }
     }
 
-    fn names(&self) -> String {
+    pub(super) fn names(&self) -> String {
         let names: Vec<&str> = self.others.iter().map(|host| host.name()).collect();
         format!("[{}]", names.join(", "))
     }
 
-    fn change(&self, way: Way, change: impl Fn(&mut Link)) {
+    pub(super) fn change(&self, way: Way, change: impl Fn(&mut Link)) {
         for (&victim, &other) in
             self.victims.iter().flat_map(|victim| self.others.iter().map(move |o| (victim, o)))
         {
@@ -63,7 +63,7 @@ impl Border {
 
 /// As the victims see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
+pub(super) enum Way {
     In,
     Out,
     Both,

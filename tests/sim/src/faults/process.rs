@@ -1,12 +1,17 @@
 //! Faults of processes, of the power and of clocks.
 
+use std::time::Duration;
+
 use rand::RngExt as _;
-use rand::seq::IndexedRandom as _;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
 use super::strike::Strike;
 use crate::agent;
 use crate::cluster::{Cluster, Machine};
 use crate::world::Process;
+
+/// Mostly longer than the detectors' time-out and `stabilization` together.
+const STAGGER: Duration = Duration::from_secs(4);
 
 /// Chooses a process on each victim: mostly the server, sometimes a detector or a manager.
 fn choose(strike: &mut Strike) -> Vec<Process> {
@@ -44,6 +49,18 @@ pub(super) async fn cut_power(strike: Strike) {
     strike.victims.iter().for_each(|victim| victim.cut_power());
     strike.last().await;
     strike.victims.iter().for_each(|victim| power_on(strike.cluster, victim));
+}
+
+/// Cuts the power of one machine, and that of the others when the manager has had time to act.
+pub(super) async fn shut_down_staggered(mut strike: Strike) {
+    strike.victims = strike.cluster.machines.clone();
+    strike.victims.shuffle(&mut strike.rng);
+    // The GFD and the manager stay, if they run on only some machines.
+    strike.victims.sort_by_key(|victim| victim.host.processes().len());
+    strike.tell(format_args!("power cut of the first, and after {STAGGER:?} of all"));
+    strike.victims[0].cut_power();
+    tokio::time::sleep(STAGGER).await;
+    strike.victims[1..].iter().for_each(|victim| victim.cut_power());
 }
 
 /// Boots the machine, if it is off.

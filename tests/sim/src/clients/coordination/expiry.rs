@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use quorate_api::headers;
 use quorate_api::session::{Open, Session};
 use quorate_client::{Client, Error, ReadLevel};
 use quorate_services::keys::{Expiry, Key, Keys, Operation, Query};
@@ -26,8 +27,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reply that creates or renews a lease.
 #[derive(Deserialize)]
-struct Leased {
-    lease: u64,
+pub(super) struct Leased {
+    pub(super) lease: u64,
 }
 
 /// The answer to a read of a key.
@@ -147,7 +148,13 @@ impl Subject<'_> {
         let mut interval = Duration::from_millis(self.ttl_ms).mul_f64(random_range(0.7..1.0));
         loop {
             sleep(interval).await;
-            let Some(keep_alive) = post(&format!("sessions/{}/keepalive", opened.session)) else { continue };
+            // A command renews its session too.
+            let command = post("keys/get").filter(|_| rand::random()).map(|get| {
+                let get = get.header(headers::SESSION, opened.session).json(&Key::counter("absent"));
+                get.header(headers::SEQUENCE, world::stamp())
+            });
+            let path = format!("sessions/{}/keepalive", opened.session);
+            let Some(keep_alive) = command.or_else(|| post(&path)) else { continue };
             let called = world::now();
             match http.send(keep_alive).await.map(|response| response.status()) {
                 Ok(StatusCode::OK) => self.note(called, Finding::Renewed),

@@ -2,10 +2,11 @@
 //!
 //! `holders` take locks and write under their fences, and `observers` follow those locks. `expiry`
 //! lets keys, leases and sessions expire. `quotas` transfers between accounts, and takes from a rate
-//! limit.
+//! limit. `keys` changes keys at random, and follows their events.
 
 mod expiry;
 mod holders;
+mod keys;
 mod observers;
 mod quotas;
 
@@ -41,6 +42,7 @@ pub(super) struct Coordination {
     is_ending: Cell<bool>,
     holders_have_ended: Cell<bool>,
     all_has_expired: Cell<bool>,
+    keys_have_expired: Cell<bool>,
 }
 
 impl Coordination {
@@ -53,6 +55,7 @@ impl Coordination {
             is_ending: Cell::default(),
             holders_have_ended: Cell::default(),
             all_has_expired: Cell::default(),
+            keys_have_expired: Cell::default(),
         })
     }
 
@@ -61,6 +64,9 @@ impl Coordination {
         self.host.spawn("clients", async move {
             spawn_local(holders::run(Rc::clone(&shared)));
             spawn_local(expiry::run(Rc::clone(&shared)));
+            spawn_local(keys::change(Rc::clone(&shared)));
+            spawn_local(keys::follow(Rc::clone(&shared), "counter", "value"));
+            spawn_local(keys::follow(Rc::clone(&shared), "register", "text"));
             spawn_local(quotas::transfer(Rc::clone(&shared)));
             spawn_local(quotas::take(Rc::clone(&shared)));
             spawn_local(observers::follow_leaders(Rc::clone(&shared)));
@@ -80,7 +86,13 @@ impl Coordination {
                 format!("after {CATCH_UP:?}, a client still follows {:?}", self.ledger.borrow().lives.last());
             return Err(Broken::new("everything expires", detail));
         }
-        Ok(())
+        if !catches_up(|| self.keys_have_expired.get()).await {
+            return Err(Broken::new("everything expires", format!("a key outlives its TTL by {CATCH_UP:?}")));
+        }
+        // The watches may still lack the last events.
+        let check = || checkers::key_events::check(&self.ledger.borrow());
+        catches_up(|| check().is_ok()).await;
+        check()
     }
 
     /// Checks the ledger. The history must have its journal.
@@ -104,7 +116,7 @@ impl Coordination {
     async fn grant_once(&self) -> u64 {
         let (client, name) = (self.client(), format!("{LOCK_PREFIX}last"));
         loop {
-            match client.lock_with(&name, &with_permits(1)).await {
+            match client.lock_with(&name, &with_permits(1).ttl(Duration::from_secs(2))).await {
                 Ok(Some(guard)) => return guard.token(),
                 outcome => trace!("the last lock is not granted: {outcome:?}"),
             }
