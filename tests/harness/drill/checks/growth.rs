@@ -1,55 +1,57 @@
 //! The loads keep the data at one size, so a machine must not need more and more of anything.
 
-use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::{fmt, fs};
 
-use quorate_harness::Cluster;
 use quorate_harness::family::read_proc;
+use quorate_harness::{Cluster, Server};
 
 /// A resource has grown if it exceeds its allowance after this many rounds in a row.
 const ROUNDS: usize = 3;
+/// The allowances. The log and the caches fill up, and a passive primary gets all connections.
+const RESOURCES: [(&str, u64); 5] = [
+    ("MiB of memory", 128),
+    ("MiB of log", 352),
+    ("MiB of other files", 64),
+    ("threads", 16),
+    ("open files", 128),
+];
 
-/// The use after each round, by resource and machine.
+/// For each resource, the highest use of any machine after each round. A primary needs more than a
+/// follower, so one machine's use also rises without a leak.
 #[derive(Default)]
-pub(super) struct Growth(BTreeMap<&'static str, BTreeMap<String, Vec<u64>>>);
+pub(super) struct Growth([Vec<u64>; RESOURCES.len()]);
 
 impl Growth {
     pub(super) fn measure(&mut self, cluster: &Cluster) -> Result<(), String> {
-        let mut outcome = Ok(());
-        for name in cluster.names() {
-            let (pids, data) = (cluster.server(&name).family.pids(), &cluster.server(&name).data);
-            let sum = |field| pids.iter().filter_map(|pid| status_field(*pid, field)).sum::<u64>();
-            let files = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/fd"))).flatten();
-            let log = disk_use(&data.join("log"));
-            // The log and the caches fill up to the limits in the book.
-            for (resource, used, allowance) in [
-                ("MiB of memory", sum("RssAnon:") >> 10, 128),
-                ("MiB of log", log >> 20, 352),
-                ("MiB of other files", disk_use(data).saturating_sub(log) >> 20, 64),
-                ("threads", sum("Threads:"), 16),
-                ("open files", files.count() as u64, 64),
-            ] {
-                let series = self.0.entry(resource).or_default().entry(name.clone()).or_default();
-                series.push(used);
-                if has_grown(series, allowance) {
-                    outcome = Err(format!("{resource} on {name} after each round: {series:?}"));
-                }
-            }
+        let machines = Vec::from_iter(cluster.names().iter().map(|name| usage(cluster.server(name))));
+        for (n, series) in self.0.iter_mut().enumerate() {
+            series.extend(machines.iter().map(|used| used[n]).max());
         }
-        outcome
+        match self.0.iter().zip(RESOURCES).find(|(series, (_, allowance))| has_grown(series, *allowance)) {
+            Some((series, (resource, _))) => Err(format!("{resource} after each round: {series:?}")),
+            None => Ok(()),
+        }
     }
 }
 
 impl fmt::Display for Growth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ranges = self.0.iter().filter_map(|(resource, machines)| {
-            let all = || machines.values().flatten();
-            Some(format!("{} to {} {resource}", all().min()?, all().max()?))
+        let ends = self.0.iter().zip(RESOURCES).filter_map(|(series, (resource, _))| {
+            Some(format!("{} to {} {resource}", series.first()?, series.last()?))
         });
-        write!(f, "use of a machine: {}", Vec::from_iter(ranges).join(", "))
+        write!(f, "from the first round to the last: {}", Vec::from_iter(ends).join(", "))
     }
+}
+
+/// What the node and its descendants use of the [`RESOURCES`].
+fn usage(node: &Server) -> [u64; RESOURCES.len()] {
+    let (pids, log) = (node.family.pids(), disk_use(&node.data.join("log")));
+    let sum = |field| pids.iter().filter_map(|pid| status_field(*pid, field)).sum::<u64>();
+    let files = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/fd"))).flatten().count();
+    let other = disk_use(&node.data).saturating_sub(log);
+    [sum("RssAnon:") >> 10, log >> 20, other >> 20, sum("Threads:"), files as u64]
 }
 
 pub(super) fn has_grown(series: &[u64], allowance: u64) -> bool {
