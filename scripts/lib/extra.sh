@@ -99,7 +99,7 @@ queue_builds() {
     [[ -n ${CI:-} ]] || check cargo '' clippy --package quorate-server
     check cargo '' env RUSTDOCFLAGS=-Dwarnings nice -n 19 cargo doc --workspace --no-deps --locked
     check cargo python3 scripts/promises.sh api
-    check upgrade 'git-history curl' scripts/promises.sh upgrade
+    check upgrade git-history short_form promises upgrade
 }
 
 with_server() { QUORATE_BIN=$(realpath "${CARGO_TARGET_DIR:-target}/debug/quorate") "$@"; }
@@ -115,17 +115,45 @@ queue_clients() {
     ignored clients '' it::clients::
 }
 
+# short_form SCRIPT [ARGUMENT…]: runs a scenario or a soak with the programs of the test build.
+short_form() {
+    QUORATE_TEST_PROGRAMS=${CARGO_TARGET_DIR:-target}/debug/examples QUORATE_TEST_QUICK=1 QUORATE_ROUNDS=3 \
+        with_server env --default-signal "scripts/$1.sh" "${@:2}"
+}
+
+# scenario LANE 'NEED…' NAME [ARGUMENT…]
+scenario() { LIMIT=600 check "$1" "$2" short_form "scenarios/$3" "${@:4}"; }
+
+queue_scenarios() {
+    local name
+    for name in locks nodes secured; do scenario heavy 'root ip curl' "$name"; done
+    scenario heavy 'root ip curl docker-compose-2' compose "${CARGO_TARGET_DIR:-target}/debug/quorate"
+    scenario heavy 'root overlayfs cargo-deb dpkg-shlibdeps' deb "${CARGO_TARGET_DIR:-target}/debug/quorate"
+    scenario heavy pip-packages backup-s3
+    for name in chat trading jobs upgrade; do scenario heavy '' "$name"; done
+    for name in active passive recovery; do scenario others '' "$name"; done
+    for name in doctor backup; do scenario others cc "$name"; done
+    scenario others curl compatibility
+    scenario others 'cc openssl' certificate
+    for name in idle jitter jobs replacements; do check others git short_form "soak/$name" 1; done
+    check others '' short_form soak/repair 1 kill
+    check heavy git short_form soak/recovery
+    check clients 'pip-packages npm-packages' short_form soak/client-speed 1 64
+}
+
+# The drill judges pauses and elections, so nothing may run beside it.
+queue_drill() {
+    LIMIT=900 check heavy '' short_form drill --minutes 2 --seed 7 \
+        --only rotate-ca,mode,dns-down,partition,full-disk,kill,pause,reboot,power-cut,wipe
+}
+
 queue_ignored_tests() {
     # These keep a core busy, or need the default ports.
-    ignored heavy 'root ip curl' it::root::{names,nodes,locks,secured}::
-    ignored heavy curl it::book::console:: it::operations::a_rolling_upgrade it::{chat,exchange,jobs}::
-    ignored heavy 'root ip curl jq docker-compose-2' it::package::the_compose_file
-    ignored heavy 'root overlayfs cargo-deb dpkg-shlibdeps' it::package::the_debian_package
-    ignored heavy 'curl pip-packages' it::operations::scheduled_backups_to_s3
+    ignored heavy 'root ip curl' it::root::names::
+    ignored heavy curl it::book::console::
 
     ignored others 'root ip' it::root:: storage::{power_cut,rules}::root::
-    ignored others 'curl openssl' it::callers::openssl_gets it::operations::an_expiring_http_certificate
-    ignored others curl it::operations::
+    ignored others 'curl openssl' it::callers::openssl_gets
     ignored others chromium it::web::browser::
     ignored others 'prometheus promtool' it::monitoring::prometheus::
     ignored others pip-packages it::hostile::schemathesis:: it::redis::clients::redis_py
