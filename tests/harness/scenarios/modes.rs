@@ -41,7 +41,9 @@ struct Demo {
 impl Demo {
     async fn start(mode: &str) -> Self {
         step!("Start the manager, the detectors, three servers and three clients");
-        let cluster = Cluster::with(Setup::dev(3).flags(&["--mode", mode])).await;
+        let setup = Setup::dev(3).flags(&["--mode", mode]);
+        // A busy machine must not change the primary.
+        let cluster = Cluster::with(setup.env("QUORATE_ELECTION_TIMEOUT", "600ms")).await;
         // Repairs begin earlier than by default, so that the scenario is short.
         cluster.soon("cluster set stabilization 1s").await;
         cluster.until_status("the mode is set", |status| status.mode.as_deref() == Some(mode)).await;
