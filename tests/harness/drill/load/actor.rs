@@ -11,18 +11,20 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quorate_client::{Client, Error};
-use quorate_harness::Port;
 use quorate_harness::cli::quorate_command;
+use quorate_harness::{Port, story};
 use tokio::sync::watch;
 
-use super::adds::Probe;
-use super::{PROBE, Round, Route, Verdict, proxy};
+use super::probe::Probe;
+use super::{PROBE, Round, Route, Verdict};
 use crate::site::Site;
 use crate::timeline::Timeline;
 
+/// The file with the proxy's self-signed certificate.
+pub(super) const PROXY_CA: &str = "proxy.pem";
 /// Shorter than many faults, so that requests fail, and must say truly whether they were applied.
 const TIMEOUT: Duration = Duration::from_secs(3);
-const BRIEF: Duration = Duration::from_millis(500);
+const BRIEF: Duration = Duration::from_secs(1);
 /// Further violations of a load go only to the log, because damaged data fails every round.
 const MAX_VIOLATIONS: usize = 3;
 
@@ -110,7 +112,7 @@ impl Actor {
             .expect("a file");
         let (urls, ca) = match route {
             Route::Direct => (site.cluster.urls(), "ca.pem"),
-            Route::Proxied => (vec![format!("https://{}", shared.proxy.address())], proxy::CA),
+            Route::Proxied => (vec![format!("https://{}", shared.proxy.address())], PROXY_CA),
         };
         // Each retry costs a TLS handshake. If all loads hurried, they could overload a small machine.
         let first_attempt = if name == PROBE { BRIEF } else { TIMEOUT / 2 };
@@ -170,6 +172,14 @@ impl Actor {
         command.args(words).current_dir(&self.shared.dir).env("QUORATE_SERVERS", self.access.urls.join(","));
         command.env("QUORATE_CA", &self.access.ca).env("QUORATE_TOKEN_FILE", format!("{}.token", self.name));
         command
+    }
+
+    /// Pauses between operations, and longer while commits are slow, so that the loads do not
+    /// overwhelm a debug build or a busy machine.
+    pub(super) async fn pace(&self, millis: u64) {
+        let millis = if story::quick() { 3 * millis } else { millis };
+        let backoff = (5 * self.shared.probe().latency).min(TIMEOUT);
+        tokio::time::sleep(Duration::from_millis(millis) + backoff).await;
     }
 
     pub(super) fn now(&self) -> Duration {

@@ -1,44 +1,25 @@
 //! Counters: no add is lost or applied twice, "not applied" is true, and a watch sees each add once.
 
+use std::time::Duration;
+
 use futures_util::future::try_join_all;
-use quorate_client::{Client, CounterReply, CounterValue, Error, Position, ReadLevel, Reply};
+use quorate_client::{CounterValue, Position, ReadLevel};
 use quorate_harness::checkers::Tally;
 use quorate_harness::driver::{Driver, Outcome, Request, Settings};
 use quorate_harness::load::Ledger;
 
 use super::Verdict;
 use super::actor::{Actor, pause};
-
-/// The probe's counter, which lives as long as the drill.
-const COUNTER: &str = "probe/count";
-
-#[derive(Default)]
-pub(super) struct Probe {
-    tally: Tally,
-    replies: Vec<CounterReply>,
-}
-
-impl Probe {
-    /// Checks that `value` has the acknowledged adds up to a revision, and no later one.
-    pub(super) fn check_at(&self, revision: u64, value: i64) -> Verdict {
-        let contradicts = |add: &&CounterReply| (add.revision <= revision) != (add.value <= value);
-        match self.replies.iter().find(contradicts) {
-            Some(add) => Err(format!("{COUNTER} is {value} at revision {revision}, despite {add:?}")),
-            None => Ok(()),
-        }
-    }
-}
-
-pub(super) async fn read_probe(client: &Client) -> Result<Reply<CounterValue>, Error> {
-    client.counter(COUNTER).get(ReadLevel::Linearizable).await
-}
+use super::probe::{COUNTER, read_probe};
 
 pub(super) async fn probe(actor: &Actor) -> Verdict {
     pause(50).await;
-    let outcome = actor.send(actor.client.counter(COUNTER).add(1)).await?;
+    let (begin, client) = (actor.now(), actor.client.with_timeout(Duration::from_secs(10)));
+    let outcome = actor.send(client.counter(COUNTER).add(1)).await?;
     let mut probe = actor.shared.probe();
     match outcome {
         Ok(reply) => {
+            probe.latency = actor.now() - begin;
             probe.replies.push(reply.data);
             probe.tally.check(1, reply.value)?;
         }
@@ -54,7 +35,7 @@ pub(super) async fn concurrent<const BURST: usize>(actor: &Actor) -> Verdict {
         let amounts = [(); BURST].map(|()| rand::random_range(1..1_000_000));
         let outcomes = try_join_all(amounts.map(|amount| actor.send(counter.add(amount)))).await?;
         amounts.into_iter().zip(outcomes).for_each(|(amount, outcome)| ledger.record(amount, &outcome));
-        pause(500).await;
+        actor.pace(500).await;
     }
     ledger.check(actor.insist(|| counter.get(ReadLevel::Linearizable)).await?.value)?;
     actor.insist(|| counter.delete()).await.map(drop)
@@ -77,14 +58,14 @@ pub(super) async fn driven(actor: &Actor) -> Verdict {
             Outcome::NotApplied => {}
             Outcome::Refused(_) => return Err(driver.said),
         }
-        pause(250).await;
+        actor.pace(250).await;
     }
     Ok(())
 }
 
 /// Any server refuses an add to a counter that the token may only read.
 pub(super) async fn forbidden(actor: &Actor) -> Verdict {
-    pause(250).await;
+    actor.pace(250).await;
     let begin = actor.now();
     match actor.at_any_server().counter(COUNTER).add(1).await {
         Ok(reply) => return Err(format!("an add without permission returned {:?}", reply.data)),

@@ -6,7 +6,7 @@ use quorate_client::{Client, CounterRows, Error, ListQuery, ReadLevel, Reply};
 use quorate_services::keys::{Condition, Expiry, Key, Operation, Transaction};
 
 use super::Verdict;
-use super::actor::{Actor, pause};
+use super::actor::Actor;
 
 const ACCOUNTS: &str = "transfers/";
 /// Accounts begin at 0, and may be overdrawn to this balance.
@@ -18,7 +18,7 @@ pub(super) async fn expire(actor: &Actor) -> Verdict {
     let written = actor.now();
     actor.insist(|| actor.client.change_key(Operation::set(key.clone(), 1, Expiry::ttl(ttl)))).await?;
     while actor.insist(|| actor.client.key(&key, ReadLevel::Linearizable)).await?.exists {
-        pause(100).await;
+        actor.pace(100).await;
     }
     let age = actor.now() - written;
     if age < ttl {
@@ -32,7 +32,7 @@ pub(super) async fn expire(actor: &Actor) -> Verdict {
 
 /// Reads all accounts while two transfers run.
 pub(super) async fn transfer(actor: &Actor) -> Verdict {
-    pause(400).await;
+    actor.pace(400).await;
     let [first, second] = [(); 2].map(|()| {
         let [from, to] = [(); 2].map(|()| format!("{ACCOUNTS}{}", rand::random_range(0..5)));
         let amount: i64 = rand::random_range(1..100);

@@ -6,6 +6,7 @@
 mod actor;
 mod adds;
 mod keys;
+mod probe;
 mod proxy;
 mod redis;
 mod registers;
@@ -112,7 +113,7 @@ impl Loads {
     /// Checks the data of a cluster that was restored from a backup of this revision.
     pub(crate) async fn verify_restored(&self, restored: &Client, revision: u64) -> Verdict {
         let unread = |error| format!("cannot read the restored data: {error}");
-        let probe = adds::read_probe(restored).await.map_err(unread)?;
+        let probe = probe::read_probe(restored).await.map_err(unread)?;
         self.shared.probe().check_at(revision, probe.value)?;
         keys::check_sum(&keys::accounts(restored).await.map_err(unread)?.data)?;
         for number in registers::COLD {

@@ -12,20 +12,17 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::actor::{Actor, pause};
-use super::adds::read_probe;
-
-/// The file with the proxy's self-signed certificate.
-pub(super) const CA: &str = "proxy.pem";
+use super::actor::{Actor, PROXY_CA, pause};
+use super::probe::read_probe;
 
 pub(super) type Tls = tokio_rustls::client::TlsStream<TcpStream>;
 
-/// Writes [`CA`], opens the port, and returns the proxy's task.
+/// Writes [`PROXY_CA`], opens the port, and returns the proxy's task.
 pub(super) async fn bind(actor: Actor) -> impl Future<Output = ()> {
     let own = rcgen::generate_simple_self_signed([actor.shared.proxy.host.clone()]).expect("a certificate");
     let encoded = BASE64_STANDARD.encode(own.cert.der());
     let pem = format!("-----BEGIN CERTIFICATE-----\n{encoded}\n-----END CERTIFICATE-----\n");
-    std::fs::write(actor.shared.dir.join(CA), pem).expect("a file");
+    std::fs::write(actor.shared.dir.join(PROXY_CA), pem).expect("a file");
     let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
     let builder = ServerConfig::builder_with_provider(quorate_tls::provider());
     let builder = builder.with_safe_default_protocol_versions().expect("TLS 1.3");
@@ -41,7 +38,7 @@ async fn serve(mut actor: Actor, listener: TcpListener, acceptor: TlsAcceptor) {
         pause(100).await;
         actor.next_round();
         let (server, mut connections) = (actor.any_server(), JoinSet::new());
-        let client = actor.client.node(&server.name).with_timeout(Duration::from_secs(1));
+        let client = actor.client.node(&server.name);
         let check_health = async {
             while read_probe(&client).await.is_ok() {
                 pause(500).await;

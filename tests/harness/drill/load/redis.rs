@@ -38,7 +38,7 @@ pub(super) async fn increments(actor: &Actor) -> Verdict {
         };
         actor.shared.timeline.sample(actor.name, begin, true);
         tally.check(1, value)?;
-        pause(150).await;
+        actor.pace(150).await;
     }
     let counter = actor.client.counter(key);
     tally.check(0, actor.insist(|| counter.get(ReadLevel::Linearizable)).await?.value)?;

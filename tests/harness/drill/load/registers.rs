@@ -35,7 +35,7 @@ pub(super) async fn race(actor: &Actor, bytes: usize, pause_ms: u64) -> Verdict 
     let unknown = |history: &[Step<u64>]| history.iter().filter(|step| step.returned.is_none()).count();
     while actor.goes_on() && history.len() < 100 && unknown(&history) < 4 {
         history.extend(try_join_all([(); 3].map(|()| step(actor, bytes))).await?.into_iter().flatten());
-        pause(pause_ms).await;
+        actor.pace(pause_ms).await;
     }
     let (called, register) = (micros(actor), actor.client.register(actor.key()));
     let found = Some(number_of(&actor.insist(|| register.get(ReadLevel::Linearizable)).await?.data, bytes)?);
@@ -79,7 +79,7 @@ pub(super) async fn fill(client: &Client) {
 }
 
 pub(super) async fn reread(actor: &Actor) -> Verdict {
-    pause(500).await;
+    actor.pace(500).await;
     let number = rand::random_range(COLD);
     actor.send(read_cold(&actor.client, number)).await?.map_or(Ok(()), |read| check_cold(number, &read))
 }

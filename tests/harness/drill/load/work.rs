@@ -9,7 +9,7 @@ use quorate_harness::{Process, cli, program};
 use quorate_services::jobs::State;
 
 use super::Verdict;
-use super::actor::{Actor, pause};
+use super::actor::Actor;
 
 /// The exit code of `lock run` if the lock was not granted, or was lost.
 const NO_LOCK: i32 = 75;
@@ -31,6 +31,7 @@ pub(super) async fn locks(actor: &Actor) -> Verdict {
         let (first, second) = tokio::join!(hold(actor), hold(actor));
         first.and(second)?;
         lines.try_for_each(|line| resource.check(&line.expect("a line")))?;
+        actor.pace(300).await;
     }
     Ok(())
 }
@@ -86,7 +87,7 @@ pub(super) async fn jobs(actor: &Actor) -> Verdict {
         if let Some(worker) = workers.iter().find(|worker| !worker.runs()) {
             return Err(format!("a worker has exited\n{}", worker.tail()));
         }
-        pause(300).await;
+        actor.pace(300).await;
     }
     Ok(())
 }
