@@ -6,9 +6,6 @@
 mod conformance;
 mod damage;
 mod io_errors;
-#[path = "../../../tests/it/support/mount.rs"]
-#[allow(dead_code, reason = "the tests of the crate `quorate` use the rest")]
-mod mount;
 mod power_cut;
 mod rules;
 mod support;

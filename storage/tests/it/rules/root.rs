@@ -2,13 +2,13 @@
 
 use super::installs::{beside_the_state, copied};
 use super::*;
-use crate::mount::Mount;
+use quorate_harness::disk::Disk;
 use quorate_storage::log::{DeltaLog, LogOptions};
 
 #[tokio::test]
 #[ignore = "needs root, loop devices and mkfs.ext4"]
 async fn a_disk_that_fills_up_during_an_install_keeps_the_current_tables() {
-    let mount = Mount::new(96 << 20).unwrap();
+    let mount = Disk::new(96 << 20);
     let dir = mount.path().join("S1");
     let (disk, mut machine) = server_with(&dir, 20).await;
     let elsewhere = tempfile::tempdir().unwrap();
@@ -59,7 +59,7 @@ fn fill_up_when_building(dir: &Path) {
 #[tokio::test]
 #[ignore = "needs root, loop devices and mkfs.ext4"]
 async fn the_log_continues_without_room_for_a_whole_file() {
-    let mount = Mount::new(32 << 20).unwrap();
+    let mount = Disk::new(32 << 20);
     let dir = mount.path().join("S1");
     std::fs::create_dir(&dir).unwrap();
     let options = LogOptions { chunk_bytes: 8 << 20, cache_bytes: 1 << 20 };
