@@ -452,22 +452,4 @@ mod tests {
             assert!(decode_entry(&bad).is_err(), "{byte} at {at}");
         }
     }
-
-    #[test]
-    fn outcome_variants_keep_their_numbers() {
-        let numbers: Vec<u8> = [
-            DeltaResult::Reply(EncodedReply::default()),
-            DeltaResult::Refused(Refusal::new("c", "d").into()),
-            DeltaResult::SessionExpired,
-            DeltaResult::SequenceReused,
-            DeltaResult::SequenceAcked,
-            DeltaResult::SessionFull,
-            DeltaResult::Unsupported(String::new()),
-            DeltaResult::PermissionsChanged,
-        ]
-        .iter()
-        .map(|result| codec::encode(result)[1])
-        .collect();
-        assert_eq!(numbers, [0, 1, 2, 3, 4, 5, 6, 7]);
-    }
 }

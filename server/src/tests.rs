@@ -19,7 +19,6 @@ mod waits;
 
 use std::time::Duration;
 
-use axum::routing::MethodFilter;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::join_all;
@@ -114,9 +113,17 @@ impl Secured {
 
     /// Like [`Self::plain`], in a cluster that has not finalized version 3.
     async fn before_version_3(configure: impl FnOnce(crate::Builder) -> crate::Builder) -> Self {
+        Self::first_release(|_| {}, configure).await
+    }
+
+    async fn first_release(
+        change: impl FnOnce(&mut Versions),
+        configure: impl FnOnce(crate::Builder) -> crate::Builder,
+    ) -> Self {
         let model = Self::plain(|builder| builder).await;
         let state = model.server.node().state();
-        let versions = Versions { cluster: FIRST_RELEASE, ..state.registry().versions().clone() };
+        let mut versions = Versions { cluster: FIRST_RELEASE, ..state.registry().versions().clone() };
+        change(&mut versions);
         let init = codec::encode(&SystemCommand::Init { base: 0, versions });
         let identity = Identity::read(state.dir()).unwrap().unwrap();
         let dir = tempfile::tempdir().unwrap();
@@ -131,8 +138,7 @@ impl Secured {
     }
 
     fn http_client() -> reqwest::Client {
-        let tls = ClientConfig::clone(&distrusting_config());
-        reqwest::Client::builder().no_proxy().tls_backend_preconfigured(tls).build().unwrap()
+        client_with(&distrusting_config())
     }
 
     async fn propose(&self, command: AccessCommand) {
@@ -193,12 +199,33 @@ impl Secured {
 
 /// Waits until the server has caught up and knows a primary.
 pub(crate) async fn await_ready(server: &Handle) {
-    let ready = async {
-        while !server.is_ready() {
+    until("the server becomes ready", async || server.is_ready()).await;
+}
+
+async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let polling = async {
+        while !condition().await {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(3 * PATIENCE, ready).await.expect("the server becomes ready");
+    timeout(3 * PATIENCE, polling).await.expect(what);
+}
+
+async fn start_ready(builder: crate::Builder) -> Handle {
+    let server = builder.bind().await.unwrap().start().await.unwrap();
+    await_ready(&server).await;
+    server
+}
+
+/// Returns an HTTP client with this TLS configuration.
+fn client_with(config: &ClientConfig) -> reqwest::Client {
+    let mut tls = config.clone();
+    tls.alpn_protocols.clear();
+    reqwest::Client::builder().no_proxy().tls_backend_preconfigured(tls).build().unwrap()
+}
+
+fn detail(problem: &Value) -> &str {
+    problem["detail"].as_str().expect("a problem")
 }
 
 async fn answer(request: reqwest::RequestBuilder) -> Answer {
@@ -258,9 +285,7 @@ async fn every_route_needs_its_permission() {
     secured.create("revoked", &["*=admin"], None).await;
     assert_eq!(secured.add("revoked", "hits").await.0, 200);
     secured.revoke("revoked").await;
-    while secured.add("expired", "hits").await.0 != 401 {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the token expires", async || secured.add("expired", "hits").await.0 == 401).await;
     let callers = [
         ("", Holder::Nobody),
         ("unknown", Holder::Nobody),
@@ -276,10 +301,7 @@ async fn every_route_needs_its_permission() {
         ["/healthz", "/readyz", "/v1/cluster/whoami"]
     );
     for route in routes::all() {
-        let methods =
-            [("GET", MethodFilter::GET), ("POST", MethodFilter::POST), ("DELETE", MethodFilter::DELETE)];
-        let method = methods.iter().find(|(_, method)| *method == route.method).expect("a method").0;
-        let needs = route.needs;
+        let (method, needs) = (route.method_name(), route.needs);
         let path = match method {
             "GET" => route.path.replace("{service}/{name}", "counter/get?name=hits"),
             _ => route.path.replace("{service}/{name}", "counter/add").replace("{id}", "1"),
@@ -320,10 +342,7 @@ async fn a_token_permits_names_with_its_prefix() {
         (status, &problem["code"], &problem["outcome"]),
         (403, &json!("forbidden"), &json!("not_applied"))
     );
-    assert!(
-        problem["detail"].as_str().unwrap().contains("ada lacks the permission counter:b*=write"),
-        "{problem}"
-    );
+    assert!(detail(&problem).contains("ada lacks the permission counter:b*=write"), "{problem}");
     for (path, status) in [
         ("/v1/counter/get?name=a/x", 200),
         ("/v1/counter/get?name=b", 403),
@@ -335,12 +354,12 @@ async fn a_token_permits_names_with_its_prefix() {
         ("/v1/watch?service=counter&topic=b", 403),
         ("/v1/watch?service=redis", 403),
     ] {
-        assert_eq!(secured.ask("ada", "GET", path, Value::Null).await.0, status, "{path}");
+        assert_eq!(secured.get("ada", path).await.0, status, "{path}");
     }
     // One forbidden command refuses its batch, unless each has its own sequence.
     let add = |name: &str| json!({ "counter": { "add": { "name": name, "amount": 1 } } });
     let (status, problem) = secured.ask("ada", "POST", "/v1/batch", json!([add("a/x"), add("b")])).await;
-    assert_eq!((status, problem["detail"].as_str().unwrap().split(':').next()), (403, Some("item 1")));
+    assert_eq!((status, detail(&problem).split(':').next()), (403, Some("item 1")));
     let session = secured.ask("ada", "POST", "/v1/sessions", json!({})).await.1["session"].clone();
     let batch = secured.request("ada", "POST", "/v1/batch").header("Quorate-Session", session.to_string());
     let batch = batch.header("Quorate-Sequence", "1-2").body(json!([add("a/x"), add("b")]).to_string());
@@ -412,12 +431,7 @@ async fn a_watch_shows_what_its_caller_may_read_and_ends_with_its_token() {
     for name in ["b", "a", "b", "a2"] {
         assert_eq!(secured.add("admin", name).await.0, 200);
     }
-    let mut text = String::new();
-    while !text.contains("event: a2") {
-        let chunk = timeout(PATIENCE, watch.chunk()).await.unwrap().unwrap().expect("the watch goes on");
-        text += &String::from_utf8_lossy(&chunk);
-    }
-    assert!(text.contains("event: a\n") && !text.contains("event: b"), "{text}");
+    assert_eq!(waits::topics_until(&mut watch, "a2").await, ["a", "a2"]);
     secured.revoke("ada").await;
     assert_eq!(secured.add("admin", "a").await.0, 200);
     while let Some(chunk) = timeout(PATIENCE, watch.chunk()).await.unwrap().unwrap() {
@@ -433,7 +447,7 @@ async fn the_log_names_principals_and_hides_what_the_caller_may_not_read() {
     // It is refused, because nobody has logged in, but it is in the log.
     secured.ask("admin", "POST", "/v1/chat/say", json!({ "to": "bob", "text": "secret" })).await;
     let page = async |caller: &str| {
-        let (_, page) = secured.ask(caller, "GET", &format!("/v1/log?from={from}"), Value::Null).await;
+        let (_, page) = secured.get(caller, &format!("/v1/log?from={from}")).await;
         let line = |delta: &Value| format!("{} {} {}", delta["principal"], delta["service"], delta["hidden"]);
         page["deltas"].as_array().unwrap().iter().map(line).collect::<Vec<_>>()
     };
@@ -452,7 +466,7 @@ async fn an_administrator_manages_tokens_and_sees_who_did_what() {
     for (allow, cause) in [("conter=write", "there is no service conter"), ("counter", "it has no level")] {
         let (status, problem) = change(create(allow)).await;
         assert_eq!(status, 400);
-        assert!(problem["detail"].as_str().unwrap().contains(cause), "{problem}");
+        assert!(detail(&problem).contains(cause), "{problem}");
     }
     for _ in 0..2 {
         assert_eq!(change(create("counter=write")).await.0, 200, "a retry has no effect");
@@ -460,14 +474,14 @@ async fn an_administrator_manages_tokens_and_sees_who_did_what() {
     assert_eq!(secured.add("ada", "a").await.0, 200);
     assert_eq!(change(json!({ "rotate": { "name": "ada", "hash": hex("ada2") } })).await.0, 200);
     assert_eq!((secured.add("ada", "a").await.0, secured.add("ada2", "a").await.0), (401, 200));
-    let list = secured.ask("admin", "GET", "/v1/cluster/tokens", Value::Null).await.1;
+    let list = secured.get("admin", "/v1/cluster/tokens").await.1;
     assert_eq!(list["tokens"][1]["name"], "ada");
     assert_eq!(list["tokens"][1]["allow"], json!(["counter=write"]));
     assert_eq!(change(json!({ "revoke": { "name": "ada" } })).await.0, 200);
     assert_eq!(change(json!({ "revoke": { "name": "ada" } })).await.0, 404);
     let set = secured.ask("admin", "POST", "/v1/cluster/settings", json!({ "restart": "never" })).await;
     assert_eq!(set.0, 200);
-    let audit = secured.ask("admin", "GET", "/v1/cluster/audit", Value::Null).await.1;
+    let audit = secured.get("admin", "/v1/cluster/audit").await.1;
     let line = |act: &Value| format!("{} {} {}", act["by"], act["act"], act["subject"]).replace('"', "");
     let acts: Vec<String> = audit["acts"].as_array().unwrap().iter().map(line).collect();
     let wanted = [
@@ -498,9 +512,9 @@ async fn lines(address: &str, lines: &str, count: usize) -> Vec<String> {
 async fn unauthenticated_callers_do_not_learn_why_a_server_is_not_ready() {
     let secured = Secured::start(|builder| builder).await;
     secured.server.node().drain();
-    let (status, problem) = secured.ask("", "GET", "/readyz", Value::Null).await;
+    let (status, problem) = secured.get("", "/readyz").await;
     assert_eq!((status, &problem["code"]), (503, &json!("not_ready")));
-    assert!(!problem["detail"].as_str().unwrap().contains("shutting down"), "{problem}");
+    assert!(!detail(&problem).contains("shutting down"), "{problem}");
 }
 
 #[tokio::test]
@@ -512,7 +526,7 @@ async fn the_bodies_of_unauthenticated_callers_are_not_read() {
         let head = format!("POST {path} HTTP/1.1\r\nhost: {address}\r\ncontent-length: 99\r\n\r\n");
         assert_eq!(lines(address, &head, 1).await, ["HTTP/1.1 401 Unauthorized"], "{path}");
     }
-    let metrics = secured.ask("admin", "GET", "/metrics", Value::Null).await.1;
+    let metrics = secured.get("admin", "/metrics").await.1;
     assert!(metrics.as_str().unwrap().contains("\nquorate_unauthenticated_requests_total 2\n"), "{metrics}");
 }
 
@@ -560,7 +574,7 @@ async fn a_quiet_watch_ends_when_its_token_expires() {
     // On a busy machine, a token may expire before the watch has begun.
     for ttl_ms in [500, 10_000] {
         secured.create("ada", &["*=read"], Some(ttl_ms)).await;
-        if secured.ask("ada", "GET", "/v1/watch", Value::Null).await.0 == 200 {
+        if secured.get("ada", "/v1/watch").await.0 == 200 {
             return;
         }
     }
@@ -583,8 +597,8 @@ async fn a_flood_of_wrong_tokens_does_not_lock_out_a_valid_one_from_the_same_add
 #[tokio::test]
 async fn open_metrics_open_nothing_else() {
     let secured = Secured::start(|builder| builder.metrics_open(true)).await;
-    assert_eq!(secured.ask("", "GET", "/metrics", Value::Null).await.0, 200);
-    assert_eq!(secured.ask("", "GET", "/v1/status", Value::Null).await.0, 401);
+    assert_eq!(secured.get("", "/metrics").await.0, 200);
+    assert_eq!(secured.get("", "/v1/status").await.0, 401);
 }
 
 #[tokio::test]

@@ -11,16 +11,16 @@ use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 
 use crate::*;
 
-const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
+pub(crate) const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
 const OTHER: &str = "fedcba9876543210fedcba9876543210";
 const DAY: u64 = 24 * 3600;
 
 /// A clock that the tests set.
 #[derive(Debug)]
-struct TestClock(AtomicU64);
+pub(crate) struct TestClock(AtomicU64);
 
 impl TestClock {
-    fn new() -> Arc<Self> {
+    pub(crate) fn new() -> Arc<Self> {
         // Callers without a keyring use the system's clock.
         Arc::new(Self(AtomicU64::new(UnixTime::now().as_secs())))
     }
@@ -46,7 +46,7 @@ fn server(cluster: &str, node_id: u64) -> Subject {
 }
 
 /// The keys of the first server of a new cluster, and their directory.
-fn found(cluster: &str, clock: &Arc<TestClock>) -> (Keyring, tempfile::TempDir) {
+pub(crate) fn found(cluster: &str, clock: &Arc<TestClock>) -> (Keyring, tempfile::TempDir) {
     let (authority, joining) = (Authority::create(cluster, clock.now()).unwrap(), Joining::new().unwrap());
     let sealing_key = SealingKey::new().unwrap();
     let issued = authority.admit(&sealing_key, &server(cluster, 1), joining.public_key(), clock.now());

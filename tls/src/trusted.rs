@@ -119,8 +119,9 @@ mod tests {
     use rustls::{ClientConnection, ServerConfig, ServerConnection};
 
     use super::*;
+    use crate::cause;
     use crate::keyring::pem;
-    use crate::{Authority, Joining, Keyring, Role, SealingKey, Subject, cause};
+    use crate::tests::{CLUSTER, TestClock, found};
 
     const HOST: &str = "proxy.test";
 
@@ -173,13 +174,7 @@ mod tests {
 
     #[test]
     fn one_file_can_hold_the_authorities_of_a_proxy_and_of_the_cluster() {
-        let (cluster, now) = ("0123456789abcdef0123456789abcdef".to_owned(), UnixTime::now());
-        let (authority, joining) = (Authority::create(&cluster, now).unwrap(), Joining::new().unwrap());
-        let subject = Subject { cluster, role: Role::Server, node_id: 1, name: "S1".into(), hosts: vec![] };
-        let issued = authority.admit(&SealingKey::new().unwrap(), &subject, joining.public_key(), now);
-        let dir = tempfile::tempdir().unwrap();
-        joining.secrets(issued.unwrap()).unwrap().store(dir.path()).unwrap();
-        let keys = Keyring::open(dir.path()).unwrap().unwrap();
+        let (keys, _dir) = found(CLUSTER, &TestClock::new());
         let (ca, proxy) = proxy(false, 2999);
         let both = format!("{ca}\n{}", keys.authority_pem());
         assert!(

@@ -35,7 +35,7 @@ impl Busy {
     }
 
     fn client(&self) -> Client {
-        client(&[self.stub.url()]).attempt_timeout(Duration::from_secs(5)).build().unwrap()
+        client(&[self.stub.url()]).build().unwrap()
     }
 
     fn release(&self) {
@@ -115,11 +115,7 @@ async fn each_combined_command_has_its_own_error_and_retry() {
 /// Servers of earlier versions do not accept a list of sequences.
 #[tokio::test]
 async fn if_a_server_refuses_a_batch_its_commands_are_sent_alone() {
-    let server = Stub::start(|seen| match seen.path.as_str() {
-        "/v1/batch" => problem(400, "bad_request", "not_applied"),
-        _ => usual(seen),
-    })
-    .await;
+    let server = on("/v1/batch", || problem(400, "bad_request", "not_applied")).await;
     let client = client(&[server.url()]).build().unwrap();
     for _ in 0..2 {
         for value in join_all((0..50).map(|amount| add(&client, amount))).await {
@@ -145,7 +141,7 @@ async fn a_caller_that_gives_up_does_not_disturb_the_others() {
         }
     })
     .await;
-    let client = client(&[server.url()]).attempt_timeout(Duration::from_secs(5)).build().unwrap();
+    let client = client(&[server.url()]).build().unwrap();
     let others: Vec<_> = (0..30).map(|amount| tokio::spawn(add(&client, amount))).collect();
     let hasty = client.with_timeout(SHORT_TIMEOUT);
     let hasty = tokio::spawn(add(&hasty, 7));

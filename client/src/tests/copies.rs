@@ -49,13 +49,9 @@ async fn only_the_login_and_the_messages_of_a_chat_wait_for_copies() {
 #[tokio::test(start_paused = true)]
 async fn a_retry_waits_again_on_the_same_server() {
     steady_clock();
-    let calls = AtomicUsize::new(0);
-    let server = always(move || match calls.fetch_add(1, Ordering::SeqCst) {
-        // The server waits longer than an attempt without copies would.
-        0 => Act::After(SHORT_ATTEMPT * 2, Box::new(problem(504, "too_few_copies", "unknown"))),
-        _ => confirmed(),
-    })
-    .await;
+    // The server waits longer than an attempt without copies would.
+    let slow = || Act::After(SHORT_ATTEMPT * 2, Box::new(problem(504, "too_few_copies", "unknown")));
+    let server = first_then(slow, confirmed).await;
     let other = Stub::start(usual).await;
     let client = client(&[server.url(), other.url()]).attempt_timeout(SHORT_ATTEMPT).build().unwrap();
     let reply = client.with_copies(Copies::All).counter("hits").add(5).await.unwrap();
@@ -66,12 +62,7 @@ async fn a_retry_waits_again_on_the_same_server() {
 #[tokio::test]
 async fn the_error_keeps_the_report_of_the_server() {
     for session in [SessionMode::Anonymous, SessionMode::Off] {
-        let calls = AtomicUsize::new(0);
-        let server = always(move || match calls.fetch_add(1, Ordering::SeqCst) {
-            0 => problem(504, "too_few_copies", "unknown"),
-            _ => Act::Hang,
-        })
-        .await;
+        let server = first_then(|| problem(504, "too_few_copies", "unknown"), || Act::Hang).await;
         let client = client(&[server.url()]).session(session).timeout(SHORT_TIMEOUT).build().unwrap();
         let error = client.with_copies(Copies::All).counter("hits").add(5).await.unwrap_err();
         assert_eq!(error.code(), Some("too_few_copies"));
@@ -81,11 +72,9 @@ async fn the_error_keeps_the_report_of_the_server() {
 
 #[tokio::test]
 async fn a_reply_that_confirms_no_copies_is_no_success() {
-    let old = Stub::start(|seen| match seen.path.as_str() {
-        "/v1/batch" => Act::Reply(200, json!([{"refused": {"code": "refused", "refusal": "overflow"}}])),
-        _ => usual(seen),
-    })
-    .await;
+    let old =
+        on("/v1/batch", || Act::Reply(200, json!([{"refused": {"code": "refused", "refusal": "overflow"}}])))
+            .await;
     let client = client(&[old.url()]).session(SessionMode::Off).build().unwrap().with_copies(Copies::All);
     let error = client.counter("hits").add(5).await.unwrap_err();
     assert!(error.is_unknown() && error.to_string().contains("has not confirmed its copies"), "{error}");

@@ -15,15 +15,7 @@ fn hello(url: &str) -> Value {
 async fn a_directory_lists_the_servers_and_their_replacements() {
     let listings: [fn(&str) -> Value; 2] = [view, hello];
     for (path, listing) in ["/v1/view", "/v1/hello"].into_iter().zip(listings) {
-        let adds = AtomicUsize::new(0);
-        let old = always(move || {
-            if adds.fetch_add(1, Ordering::SeqCst) == 0 {
-                Act::Reply(200, counter_reply(5))
-            } else {
-                Act::Lose
-            }
-        })
-        .await;
+        let old = first_then(|| Act::Reply(200, counter_reply(5)), || Act::Lose).await;
         let (new, listed) = (Stub::start(usual).await, Document::default());
         listed.set(listing(&old.url()));
         let directory = listed.serve(path, not_a_server).await;

@@ -5,11 +5,7 @@ use crate::Group;
 
 #[tokio::test]
 async fn a_fenced_command_has_a_form_that_old_servers_refuse() {
-    let server = Stub::start(|seen| match seen.path.as_str() {
-        "/v1/batch" => Act::Reply(200, json!([counter_reply(1)])),
-        _ => usual(seen),
-    })
-    .await;
+    let server = on("/v1/batch", || Act::Reply(200, json!([counter_reply(1)]))).await;
     let fenced = client(&[server.url()]).build().unwrap().fenced(7);
     for handle in [fenced.clone(), fenced.group(Group::First), fenced.unfenced()] {
         handle.counter("hits").add(1).await.unwrap();

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use quorate_testkit::{Act, Stub, nobody, problem, usual};
 use serde_json::json;
 
-use super::{SHORT_TIMEOUT, client};
+use super::{SHORT_TIMEOUT, client, on};
 use crate::{Call, Error, Group, Hooks};
 
 #[tokio::test]
@@ -23,17 +23,10 @@ async fn a_command_succeeds_with_enough_replies() {
 /// answer.
 #[tokio::test]
 async fn a_command_that_one_server_has_applied_is_never_reported_as_not_applied() {
-    let stranger = Stub::start(|seen| match seen.path.as_str() {
-        "/v1/counter/add" => Act::Reply(404, json!({"message": "no such page"})),
-        _ => usual(seen),
-    })
-    .await;
-    let backup = Stub::start(|seen| match seen.path.as_str() {
-        "/v1/counter/add" => {
-            let detail = "only the primary serves";
-            Act::Reply(421, json!({"code": "not_primary", "detail": detail, "outcome": "not_applied"}))
-        }
-        _ => usual(seen),
+    let stranger = on("/v1/counter/add", || Act::Reply(404, json!({"message": "no such page"}))).await;
+    let backup = on("/v1/counter/add", || {
+        let detail = "only the primary serves";
+        Act::Reply(421, json!({"code": "not_primary", "detail": detail, "outcome": "not_applied"}))
     })
     .await;
     for other in [nobody(), stranger.url(), backup.url()] {
@@ -59,8 +52,7 @@ fn refuse() -> Act {
 /// A refusal by the service is certain, even if only one server has reported it.
 #[tokio::test]
 async fn a_refusal_by_the_service_counts_as_a_reply() {
-    let refusing =
-        Stub::start(|seen| if seen.path == "/v1/counter/add" { refuse() } else { usual(seen) }).await;
+    let refusing = on("/v1/counter/add", refuse).await;
     let servers = [refusing.url(), nobody()];
     let client = client(&servers).timeout(SHORT_TIMEOUT).build().unwrap();
     let error = client.group(Group::All).counter("hits").add(5).await.unwrap_err();
@@ -82,11 +74,7 @@ impl Hooks for Recorder {
 
 #[tokio::test]
 async fn hooks_run_for_replies_and_refusals() {
-    let stub = Stub::start(|seen| match seen.path.as_str() {
-        "/v1/counter/minus" => refuse(),
-        _ => usual(seen),
-    })
-    .await;
+    let stub = on("/v1/counter/minus", refuse).await;
     let recorder = Recorder::default();
     let client = client(&[stub.url()]).hooks(recorder.clone()).build().unwrap();
     client.counter("hits").add(5).await.unwrap();
@@ -104,10 +92,7 @@ async fn in_passive_mode_only_the_primary_gets_the_command() {
     let cluster = Arc::new(Mutex::new(json!(null)));
     let start = || {
         let cluster = Arc::clone(&cluster);
-        Stub::start(move |seen| match seen.path.as_str() {
-            "/v1/cluster" => Act::Reply(200, cluster.lock().unwrap().clone()),
-            _ => usual(seen),
-        })
+        on("/v1/cluster", move || Act::Reply(200, cluster.lock().unwrap().clone()))
     };
     let (backup, primary) = (start().await, start().await);
     for (mode, asked) in [("passive", 0), ("active", 1)] {

@@ -7,11 +7,6 @@ use super::*;
 /// Enough requests in flight for HTTP/2.
 const MANY: usize = 32;
 
-/// Configures a client that does not give up HTTP/2 because the machine is slow.
-fn patient(server: &Stub) -> ClientBuilder {
-    client(&[server.url()]).attempt_timeout(Duration::from_secs(5))
-}
-
 /// Reads a counter many times at once.
 async fn read(client: &Client) {
     let counter = client.counter("hits");
@@ -34,7 +29,7 @@ async fn read_until_http2(client: &Client, server: &Stub, path: &str) {
 #[tokio::test]
 async fn many_requests_in_flight_use_http2_if_the_server_speaks_it() {
     let server = Stub::start(usual).await;
-    let client = patient(&server).build().unwrap();
+    let client = client(&[server.url()]).build().unwrap();
     for _ in 0..MANY {
         client.counter("hits").get(ReadLevel::Linearizable).await.unwrap();
     }
@@ -49,7 +44,7 @@ async fn many_requests_in_flight_use_http2_if_the_server_speaks_it() {
 #[tokio::test]
 async fn a_server_without_http2_gets_http1_and_is_not_asked_again() {
     let server = Stub::start(|seen| if seen.is_http2 { Act::Lose } else { usual(seen) }).await;
-    let client = patient(&server).build().unwrap();
+    let client = client(&[server.url()]).build().unwrap();
     read_until_http2(&client, &server, "/healthz").await;
     for _ in 0..3 {
         read(&client).await;
@@ -66,7 +61,7 @@ async fn after_a_reply_was_lost_over_http2_the_retry_uses_http1() {
         _ => usual(seen),
     })
     .await;
-    let client = patient(&server).build().unwrap();
+    let client = client(&[server.url()]).build().unwrap();
     read_until_http2(&client, &server, "/counter/get").await;
     assert_eq!(client.counter("hits").add(5).await.unwrap().attempts, 2);
     let adds = server.seen("/counter/add");
@@ -76,12 +71,8 @@ async fn after_a_reply_was_lost_over_http2_the_retry_uses_http1() {
 
 #[tokio::test]
 async fn a_lost_reply_over_http2_leaves_the_outcome_unknown_without_a_session() {
-    let server = Stub::start(|seen| match seen.path.as_str() {
-        "/v1/counter/add" => Act::Lose,
-        _ => usual(seen),
-    })
-    .await;
-    let client = patient(&server).session(SessionMode::Off).build().unwrap();
+    let server = on("/v1/counter/add", || Act::Lose).await;
+    let client = client(&[server.url()]).session(SessionMode::Off).build().unwrap();
     read_until_http2(&client, &server, "/counter/get").await;
     assert!(client.counter("hits").add(5).await.unwrap_err().is_unknown());
     let adds = server.seen("/counter/add");

@@ -12,12 +12,8 @@ fn wait_ms(seen: &Seen) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn a_long_poll_outlasts_the_time_limits_and_continues_at_another_server() {
     steady_clock();
-    let after = |delay: u32, act: fn() -> Act| {
-        Stub::start(move |seen| match seen.path.as_str() {
-            "/v1/locks/held" => Act::After(delay * MS, Box::new(act())),
-            _ => usual(seen),
-        })
-    };
+    let after =
+        |delay: u32, act: fn() -> Act| on("/v1/locks/held", move || Act::After(delay * MS, Box::new(act())));
     let stopping = after(200, || problem(503, "shutting_down", "not_applied")).await;
     let full = after(0, || problem(429, "overloaded", "not_applied")).await;
     let last = after(200, || Act::Reply(200, json!({ "held": false }))).await;
@@ -33,11 +29,8 @@ async fn a_long_poll_outlasts_the_time_limits_and_continues_at_another_server() 
 
 #[tokio::test]
 async fn a_long_poll_at_another_server_does_not_move_the_commands() {
-    let with_poll = |act: fn() -> Act| {
-        Stub::start(move |seen| if seen.path == "/v1/locks/held" { act() } else { usual(seen) })
-    };
-    let full = with_poll(|| problem(429, "overloaded", "not_applied")).await;
-    let other = with_poll(|| Act::Reply(200, json!({ "held": false }))).await;
+    let full = on("/v1/locks/held", || problem(429, "overloaded", "not_applied")).await;
+    let other = on("/v1/locks/held", || Act::Reply(200, json!({ "held": false }))).await;
     let client = client(&[full.url(), other.url()]).build().unwrap();
     let first = client.counter("hits").add(1).await.unwrap().server;
     let poll: Reply<Value> = client.long_poll("locks", "held", &[], MS).await.unwrap();
@@ -47,11 +40,7 @@ async fn a_long_poll_at_another_server_does_not_move_the_commands() {
 
 #[tokio::test]
 async fn a_renewal_does_not_wait_for_other_requests() {
-    let server = Stub::start(|seen| match seen.path.as_str() {
-        "/v1/counter/get" => Act::Hang,
-        _ => usual(seen),
-    })
-    .await;
+    let server = on("/v1/counter/get", || Act::Hang).await;
     let patient = Duration::from_secs(60);
     let client = client(&[server.url()]).timeout(patient).attempt_timeout(patient).build().unwrap();
     let mut hanging = tokio::task::JoinSet::new();

@@ -77,6 +77,11 @@ fn soon(act: Act) -> Act {
     Act::After(Duration::from_millis(1), Box::new(act))
 }
 
+/// A stub that executes `act` for every request to `path`, and gives the usual answers otherwise.
+async fn on(path: &'static str, act: impl Fn() -> Act + Send + Sync + 'static) -> Stub {
+    Stub::start(move |seen| if seen.path == path { act() } else { usual(seen) }).await
+}
+
 /// A stub that executes `first` for the first request to `path`, and gives the usual answers
 /// otherwise.
 async fn once_on(path: &'static str, first: impl Fn() -> Act + Send + Sync + 'static) -> Stub {
@@ -93,6 +98,12 @@ async fn always(act: impl Fn() -> Act + Send + Sync + 'static) -> Stub {
         if seen.method == "POST" && seen.path.starts_with("/v1/counter/") { act() } else { usual(seen) }
     })
     .await
+}
+
+/// A stub that executes `first` for the first command on a counter, and `then` for the others.
+async fn first_then(first: fn() -> Act, then: fn() -> Act) -> Stub {
+    let calls = AtomicUsize::new(0);
+    always(move || if calls.fetch_add(1, Ordering::SeqCst) == 0 { first() } else { then() }).await
 }
 
 /// A JSON document that a stub serves, and that the test changes.
@@ -240,9 +251,7 @@ async fn the_error_is_not_applied_if_all_servers_say_so() {
 #[tokio::test]
 async fn after_a_lost_reply_only_a_refusal_by_the_service_settles_the_outcome() {
     let second = |act: fn() -> Act| async move {
-        let calls = AtomicUsize::new(0);
-        let server =
-            always(move || if calls.fetch_add(1, Ordering::SeqCst) == 0 { Act::Lose } else { act() }).await;
+        let server = first_then(|| Act::Lose, act).await;
         client(&[server.url()]).build().unwrap().counter("hits").compare_and_set(1, 2).await.unwrap_err()
     };
     let error = second(|| {
@@ -292,13 +301,7 @@ async fn a_hint_to_an_unknown_server_is_followed_at_once() {
 async fn the_primary_is_found_before_the_first_command() {
     let primary = Stub::start(usual).await;
     let body = json!({"primary": "S2", "servers": [{"name": "S1"}, {"name": "S2", "url": primary.url()}]});
-    let backup =
-        Stub::start(
-            move |seen| {
-                if seen.path == "/v1/cluster" { Act::Reply(200, body.clone()) } else { usual(seen) }
-            },
-        )
-        .await;
+    let backup = on("/v1/cluster", move || Act::Reply(200, body.clone())).await;
     let client = client(&[backup.url(), primary.url()]).build().unwrap();
     assert_eq!(client.counter("hits").add(5).await.unwrap().server, primary.url());
 }

@@ -25,7 +25,7 @@ async fn acked_is_the_largest_number_up_to_which_all_replies_have_arrived() {
         _ => usual(seen),
     })
     .await;
-    let client = client(&[server.url()]).attempt_timeout(Duration::from_secs(5)).build().unwrap();
+    let client = client(&[server.url()]).build().unwrap();
     let counter = client.counter("hits");
     counter.add(1).await.unwrap();
     let slow = tokio::spawn({
@@ -139,11 +139,8 @@ async fn if_the_keep_alive_finds_an_expired_session_no_command_fails() {
 
 #[tokio::test]
 async fn a_batch_uses_one_sequence_for_each_command() {
-    let server = Stub::start(|seen| match seen.path.as_str() {
-        "/v1/batch" => {
-            Act::Reply(200, json!([{"value": 1}, {"refused": {"code": "overflow", "detail": "too much"}}]))
-        }
-        _ => usual(seen),
+    let server = on("/v1/batch", || {
+        Act::Reply(200, json!([{"value": 1}, {"refused": {"code": "overflow", "detail": "too much"}}]))
     })
     .await;
     let client = client(&[server.url()]).build().unwrap();
@@ -164,12 +161,9 @@ async fn a_batch_uses_one_sequence_for_each_command() {
 
 #[tokio::test]
 async fn the_outcome_of_a_batch_in_a_lost_session_is_unknown() {
-    let server = Stub::start(|seen| match seen.path.as_str() {
-        "/v1/batch" => {
-            let problem = json!({"code": "session_expired", "detail": "gone", "outcome": "unknown"});
-            Act::Reply(200, json!([{"refused": problem}, {"refused": problem}]))
-        }
-        _ => usual(seen),
+    let server = on("/v1/batch", || {
+        let problem = json!({"code": "session_expired", "detail": "gone", "outcome": "unknown"});
+        Act::Reply(200, json!([{"refused": problem}, {"refused": problem}]))
     })
     .await;
     let client = client(&[server.url()]).build().unwrap();

@@ -4,15 +4,14 @@ use super::*;
 
 #[tokio::test]
 async fn a_watch_continues_on_another_server_without_missing_or_repeated_events() {
-    let first = Stub::start(|seen| match seen.path.as_str() {
-        "/v1/watch" => Act::Events(vec![
+    let first = on("/v1/watch", || {
+        Act::Events(vec![
             ": hello\n\n",
             "id: 41.0\nevent: hits\ndata: {\"value\":1}\n\n",
             "id: 42.0\nevent: hits\nda",
             "ta: {\"value\":2}\n\n",
             "id: 43.0\nevent: hits\ndata: {\"val",
-        ]),
-        _ => usual(seen),
+        ])
     })
     .await;
     let second = Stub::start(|seen| match (seen.path.as_str(), seen.last_event_id.as_deref()) {
@@ -52,11 +51,7 @@ async fn a_watch_continues_on_another_server_without_missing_or_repeated_events(
 
 #[tokio::test]
 async fn a_watch_from_now_reads_the_revision_before_it_connects() {
-    let server = Stub::start(|seen| match seen.path.as_str() {
-        "/v1/watch" => Act::Events(vec!["id: 41.0\nevent: a\ndata: 1\n\n"]),
-        _ => usual(seen),
-    })
-    .await;
+    let server = on("/v1/watch", || Act::Events(vec!["id: 41.0\nevent: a\ndata: 1\n\n"])).await;
     let client = client(&[server.url()]).build().unwrap();
     let mut watch = client.watch("counter", &[], None);
     assert_eq!(watch.next().await.unwrap().position.to_string(), "41.0");
@@ -85,16 +80,9 @@ async fn a_watch_from_now_needs_no_permission_for_counters() {
 /// that continues from an old position might be too late.
 #[tokio::test]
 async fn a_quiet_watch_continues_from_the_last_position_that_it_received() {
-    let first = Stub::start(|seen| match seen.path.as_str() {
-        "/v1/watch" => Act::Events(vec!["id: 41.0\nevent: hits\ndata: 1\n\n", "id: 60\n\n"]),
-        _ => usual(seen),
-    })
-    .await;
-    let second = Stub::start(|seen| match seen.path.as_str() {
-        "/v1/watch" => Act::Events(vec!["id: 61.0\nevent: hits\ndata: 2\n\n"]),
-        _ => usual(seen),
-    })
-    .await;
+    let first =
+        on("/v1/watch", || Act::Events(vec!["id: 41.0\nevent: hits\ndata: 1\n\n", "id: 60\n\n"])).await;
+    let second = on("/v1/watch", || Act::Events(vec!["id: 61.0\nevent: hits\ndata: 2\n\n"])).await;
     let client = client(&[first.url(), second.url()]).build().unwrap();
     let mut watch = client.watch("counter", &["hits"], Some(Position::after(40)));
     assert_eq!(watch.next().await.unwrap().position.to_string(), "41.0");

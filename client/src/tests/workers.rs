@@ -45,7 +45,7 @@ async fn a_job_is_never_reported_as_both_lost_and_ended() {
     .await;
     let events = Arc::new(Mutex::new(Vec::new()));
     let (stop, stopped) = watch::channel(Stop::No);
-    let client = client(&[stub.url()]).attempt_timeout(Duration::from_secs(5)).build().unwrap();
+    let client = client(&[stub.url()]).build().unwrap();
     let recorded = Arc::clone(&events);
     let worker = tokio::spawn(async move {
         let on_event = move |event: WorkerEvent| match event {

@@ -31,6 +31,7 @@ use crate::message::{Hello, JoinRequest, Reply, Request};
 
 const LOCAL: Local = Local { cluster: [7; 16], node: 2 };
 const ROUTE: Route = Route { cluster: [7; 16], from: 1, to: 2 };
+const BACK: Route = Route { from: ROUTE.to, to: ROUTE.from, ..ROUTE };
 const SLOW: Request = Request::ReadIndex { lease: true };
 const QUICK: Request = Request::ReadIndex { lease: false };
 const LIMIT: Duration = Duration::from_secs(20);
@@ -89,6 +90,16 @@ fn conflict() -> AppendReply {
     AppendReply::Rejected(Rejection::Conflict(log_id(1, 0)))
 }
 
+fn encoded(kind: Kind, id: u64, route: Route, content: impl Into<Bytes>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    Frame { kind, id, route, content: content.into() }.encode_into(&mut bytes);
+    bytes
+}
+
+fn encoded_reply(id: u64, route: Route, reply: Reply) -> Vec<u8> {
+    encoded(Kind::Reply, id, route, codec::encode(&Ok::<_, NodeError>(reply)))
+}
+
 /// A running peer server.
 struct Server {
     address: String,
@@ -131,20 +142,17 @@ async fn cluster_and_target_are_checked_on_every_request() {
     let server = Server::start().await;
     let (other, nobody) = ([8; 16], [0; 16]);
     let join = || Request::Join(JoinRequest { info: NodeInfo::default(), services: Vec::new() });
+    let mixed_up = Some("two clusters' addresses are mixed up");
     let cases = [
         (ROUTE, QUICK, None),
-        (Route { cluster: other, ..ROUTE }, QUICK, Some("two clusters' addresses are mixed up")),
-        (Route { cluster: nobody, ..ROUTE }, QUICK, Some("two clusters' addresses are mixed up")),
+        (Route { cluster: other, ..ROUTE }, QUICK, mixed_up),
+        (Route { cluster: nobody, ..ROUTE }, QUICK, mixed_up),
         (Route { to: 3, ..ROUTE }, QUICK, Some("another server has that address now")),
         (Route { to: 0, ..ROUTE }, QUICK, Some("another server has that address now")),
         (Route { to: 0, ..ROUTE }, Request::Status, None),
-        (
-            Route { cluster: other, to: 0, ..ROUTE },
-            Request::Status,
-            Some("two clusters' addresses are mixed up"),
-        ),
+        (Route { cluster: other, to: 0, ..ROUTE }, Request::Status, mixed_up),
         (Route { cluster: nobody, to: 0, ..ROUTE }, join(), None),
-        (Route { cluster: other, to: 0, ..ROUTE }, join(), Some("two clusters' addresses are mixed up")),
+        (Route { cluster: other, to: 0, ..ROUTE }, join(), mixed_up),
     ];
     for (route, request, refused) in cases {
         let lane = server.lane(route);
@@ -165,11 +173,9 @@ async fn cluster_and_target_are_checked_on_every_request() {
 async fn a_malformed_request_is_rejected_and_the_connection_stays_open() {
     let server = Server::start().await;
     let mut stream = TcpStream::connect(&server.address).await.unwrap();
-    let mut bytes = Vec::new();
-    for (id, content) in [(1, Bytes::from_static(b"\xff\xffwhat")), (2, codec::encode(&QUICK).into())] {
-        Frame { kind: Kind::Request, id, route: ROUTE, content }.encode_into(&mut bytes);
+    for (id, content) in [(1, b"\xff\xffwhat".to_vec()), (2, codec::encode(&QUICK))] {
+        stream.write_all(&encoded(Kind::Request, id, ROUTE, content)).await.unwrap();
     }
-    stream.write_all(&bytes).await.unwrap();
     let mut frames = FrameReader::new(stream);
     let mut replies = [frames.next().await.unwrap().unwrap(), frames.next().await.unwrap().unwrap()];
     replies.sort_by_key(|frame| frame.id);
@@ -253,12 +259,7 @@ async fn answer(end: DuplexStream) {
         if let Ok(Request::ReadIndex { lease: true }) = codec::decode(&frame.content) {
             continue;
         }
-        let reply: Result<Reply, NodeError> = Ok(Reply::ReadIndex(None));
-        let mut bytes = Vec::new();
-        let route = Route { from: ROUTE.to, to: ROUTE.from, ..ROUTE };
-        let content = codec::encode(&reply).into();
-        Frame { kind: Kind::Reply, id: frame.id, route, content }.encode_into(&mut bytes);
-        let _ = writer.write_all(&bytes).await;
+        let _ = writer.write_all(&encoded_reply(frame.id, BACK, Reply::ReadIndex(None))).await;
     }
 }
 
@@ -269,11 +270,9 @@ async fn a_reply_of_another_server_is_not_accepted() {
         let (lane, _, mut ends) = HandOut::lane(1 << 16);
         let pending = lane.send(Kind::Request, &QUICK).unwrap();
         let mut end = ends.recv().await.unwrap();
-        let reply: Result<Reply, NodeError> = Ok(Reply::ReadIndex(None));
-        let mut bytes = Vec::new();
-        let (route, content) = (Route { cluster, from, to: ROUTE.from }, codec::encode(&reply).into());
-        Frame { kind: Kind::Reply, id: 1, route, content }.encode_into(&mut bytes);
-        end.write_all(&bytes).await.unwrap();
+        end.write_all(&encoded_reply(1, Route { cluster, from, ..BACK }, Reply::ReadIndex(None)))
+            .await
+            .unwrap();
         let lost = pending.within(LIMIT).await.unwrap_err();
         assert!(matches!(lost, CallError::Lost { .. }), "{lost:?}");
     }
@@ -285,11 +284,7 @@ async fn a_peer_without_a_common_protocol_version_is_named() {
     let pending = lane.send(Kind::Request, &QUICK).unwrap();
     let mut end = ends.recv().await.unwrap();
     let peer = Hello { build: "9.9.9".to_owned(), oldest: 200, newest: 201, lineage: Vec::new() };
-    let reply: Result<Reply, NodeError> = Ok(Reply::Hello(peer));
-    let mut bytes = Vec::new();
-    let (route, content) = (Route { from: ROUTE.to, to: ROUTE.from, ..ROUTE }, codec::encode(&reply).into());
-    Frame { kind: Kind::Reply, id: 0, route, content }.encode_into(&mut bytes);
-    end.write_all(&bytes).await.unwrap();
+    end.write_all(&encoded_reply(0, BACK, Reply::Hello(peer))).await.unwrap();
     let lost = pending.within(LIMIT).await.unwrap_err();
     assert!(lost.to_string().contains("9.9.9") && lost.to_string().contains("200 to 201"), "{lost}");
 }

@@ -29,13 +29,9 @@ async fn an_absence_ages_across_restarts_but_not_in_an_outage_and_ends_with_the_
     cluster.kill("S3").await;
     eventually("S3 is absent", async || absence(&cluster).is_some()).await;
     sleep(REMOVE_AFTER * 2 / 3).await;
-    for name in ["S1", "S2"] {
-        cluster.kill(name).await;
-    }
+    cluster.kill_each(["S1", "S2"]).await;
     sleep(REMOVE_AFTER * 2).await;
-    for name in ["S1", "S2"] {
-        cluster.start(name).await;
-    }
+    cluster.start_each(["S1", "S2"]).await;
     cluster.primary().await;
     throughout("the outage does not count", REMOVE_AFTER / 6, || !is_overdue(&cluster)).await;
     sleep(REMOVE_AFTER / 2).await;

@@ -9,7 +9,6 @@ use quorate_storage::simulated::Part;
 
 use crate::members::change;
 use crate::support::client::Client;
-use crate::support::tally::held;
 use crate::support::{Cluster, Options, eventually, within};
 
 /// Each change is based on the voters that it saw, so neither may undo the other.
@@ -55,11 +54,7 @@ async fn the_reply_to_a_change_shows_its_result() {
 
 /// Sends the primary a change and returns when its first step has reached the other servers. The
 /// primary does not get their answers, and nothing waits for the change any more.
-async fn begin(cluster: &Cluster, primary: &str, op: MemberOp, name: &str) {
-    begin_request(cluster, primary, MembersRequest::new(op, name)).await;
-}
-
-async fn begin_request(cluster: &Cluster, primary: &str, request: MembersRequest) {
+async fn begin(cluster: &Cluster, primary: &str, request: MembersRequest) {
     // The others cannot acknowledge the first step while their disks hang, but they answer heartbeats.
     let others = cluster.others(primary);
     let _hangs: Vec<_> = others.iter().map(|other| cluster.disk(other).hang(Part::Log)).collect();
@@ -81,10 +76,8 @@ async fn begin_request(cluster: &Cluster, primary: &str, request: MembersRequest
 
 #[tokio::test(start_paused = true)]
 async fn a_change_is_finished_even_if_its_client_disconnects() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
-    let name = cluster.others(&primary).remove(1);
-    begin(&cluster, &primary, MemberOp::Demote, &name).await;
+    let (cluster, [primary, _, name]) = Cluster::three_by_role().await;
+    begin(&cluster, &primary, MembersRequest::new(MemberOp::Demote, &name)).await;
     cluster.net.heal();
     let node = cluster.node(&primary);
     eventually("both steps are made", async || {
@@ -97,23 +90,22 @@ async fn a_change_is_finished_even_if_its_client_disconnects() {
 
 /// Kills the primary between the two steps of a change, and restarts it. Returns the new primary,
 /// which has the first step in its log.
-async fn leave_half_done(cluster: &Cluster, op: MemberOp, name: &str) -> Node {
+async fn leave_half_done(cluster: &Cluster, request: MembersRequest) -> Node {
     let primary = cluster.primary().await;
-    begin(cluster, &primary, op, name).await;
+    begin(cluster, &primary, request).await;
     cluster.net.isolate(&primary);
     cluster.kill(&primary).await;
     cluster.net.heal();
     cluster.start(&primary).await;
-    let node = cluster.node(&cluster.primary().await);
+    let node = cluster.primary_node().await;
     assert!(node.cluster_status().await.unwrap().joint, "the new primary has finished the change by itself");
     node
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_next_change_finishes_one_that_was_left_half_done() {
-    let cluster = Cluster::start_three().await;
-    let name = cluster.others(&cluster.primary().await).remove(1);
-    let node = leave_half_done(&cluster, MemberOp::Demote, &name).await;
+    let (cluster, [.., name]) = Cluster::three_by_role().await;
+    let node = leave_half_done(&cluster, MembersRequest::new(MemberOp::Demote, &name)).await;
     let error = change(&node, MemberOp::Demote, &name, "1-1").await.unwrap_err();
     assert_eq!((error.code, error.attempt), (Code::Changed, Attempt::NotApplied), "{error:?}");
     let joint = node.cluster_status().await.unwrap().membership;
@@ -123,8 +115,8 @@ async fn the_next_change_finishes_one_that_was_left_half_done() {
     // A half-done removal can also be reversed.
     drop(node);
     cluster.change(MemberOp::Promote, &name).await;
-    let name = cluster.others(&cluster.primary().await).remove(1);
-    let node = leave_half_done(&cluster, MemberOp::Remove, &name).await;
+    let [.., name] = cluster.roles().await;
+    let node = leave_half_done(&cluster, MembersRequest::new(MemberOp::Remove, &name)).await;
     let joint = node.cluster_status().await.unwrap().membership;
     let reply = change(&node, MemberOp::Promote, &name, &joint).await.unwrap();
     assert_eq!((reply.voters.len(), reply.learners.len()), (3, 0), "{reply:?}");
@@ -139,16 +131,14 @@ async fn a_wiped_server_replaces_its_old_replica_after_a_half_done_change() {
     // one gives up joining.
     let timing = Timing { heartbeat: ms(100), election: (ms(600), ms(1000)) };
     let mut cluster = Cluster::start_with(Options { timing, ..Options::default() }).await;
-    let wiped = cluster.others(&cluster.primary().await).remove(1);
+    let [.., wiped] = cluster.roles().await;
     let old = cluster.status(&wiped).node_id;
-    cluster.kill(&wiped).await;
     cluster.wipe(&wiped).await;
-    cluster.start(&wiped).await;
-    eventually("it has caught up, as a learner", async || cluster.node(&wiped).ready()).await;
-    leave_half_done(&cluster, MemberOp::Promote, &wiped).await;
+    cluster.start_ready(&wiped).await;
+    leave_half_done(&cluster, MembersRequest::new(MemberOp::Promote, &wiped)).await;
     let reply = cluster.change(MemberOp::Promote, &wiped).await;
     assert_eq!((reply.voters.len(), reply.learners.len()), (3, 0), "{reply:?}");
-    let members = cluster.node(&cluster.primary().await).cluster_status().await.unwrap().members;
+    let members = cluster.primary_node().await.cluster_status().await.unwrap().members;
     assert!(members.iter().all(|member| member.node_id != old && member.voter), "{members:?}");
     cluster.finish().await;
 }
@@ -166,26 +156,16 @@ async fn a_replacement_is_finished_after_the_primary_died_half_way() {
     cluster.kill(&dead).await;
     client.add().await;
     let replace = MembersRequest::new(MemberOp::Replace, dead.clone());
-    begin_request(&cluster, &primary, MembersRequest { node: Some(old), by: Some(new), ..replace }).await;
-    cluster.net.isolate(&primary);
-    cluster.kill(&primary).await;
-    cluster.net.heal();
-    // Only one of the old voters is running, so nothing can be committed before the primary is
+    // Only one other old voter is running, so nothing can be committed before the primary is
     // back.
-    cluster.start(&primary).await;
-    let node = cluster.node(&cluster.primary().await);
-    assert!(node.cluster_status().await.unwrap().joint, "the new primary has finished the change by itself");
+    let node = leave_half_done(&cluster, MembersRequest { node: Some(old), by: Some(new), ..replace }).await;
     client.add().await;
     let reply = node.change_members(MembersRequest::new(MemberOp::Finish, ""), within(20_000)).await.unwrap();
     assert!(reply.voters.contains(&"S4".to_owned()) && !reply.voters.contains(&dead), "{reply:?}");
     assert_eq!(reply.voters.len(), 3, "{reply:?}");
     client.add().await;
     drop(node);
-    cluster.start(&dead).await;
-    eventually("the replaced server replicates again", async || cluster.node(&dead).ready()).await;
-    cluster.converge().await;
-    for node in cluster.nodes.all() {
-        assert_eq!(held(&node, "hits"), client.acked(), "{}", node.name());
-    }
+    cluster.start_ready(&dead).await;
+    cluster.converge_on("hits", client.acked()).await;
     cluster.finish().await;
 }

@@ -11,11 +11,9 @@ const EVERY: u64 = 5;
 /// Starts three servers and waits until all of them have flushed a checkpoint.
 async fn three_at_a_checkpoint() -> Cluster {
     let cluster = Cluster::start_three().await;
-    let primary = cluster.node(&cluster.primary().await);
+    let primary = cluster.primary_node().await;
     primary.set("checkpoint-interval", &EVERY.to_string(), within(5_000)).await.unwrap();
-    for n in 0..30 {
-        primary.propose(tally::put(&format!("text{n}"), 100_000), within(10_000)).await.unwrap();
-    }
+    cluster.put_texts(30, 100_000).await;
     primary.propose(tally::add("hits"), within(10_000)).await.unwrap();
     pass_a_checkpoint(&cluster).await;
     cluster
@@ -24,7 +22,7 @@ async fn three_at_a_checkpoint() -> Cluster {
 /// Adds until all servers have flushed a checkpoint that covers everything before this call, and no
 /// further checkpoint is due.
 async fn pass_a_checkpoint(cluster: &Cluster) {
-    let primary = cluster.node(&cluster.primary().await);
+    let primary = cluster.primary_node().await;
     let before = primary.status().unwrap().revision;
     for _ in 0..EVERY {
         primary.propose(tally::add("work"), within(10_000)).await.unwrap();
@@ -52,7 +50,7 @@ async fn at_a_checkpoint_all_servers_flush_the_same_state_and_an_idle_cluster_se
         assert_eq!(cluster.status(name).differs_at, None);
     }
     // A checkpoint is a log entry of its own, so the flush has exactly its revision.
-    let primary = cluster.node(&cluster.primary().await);
+    let primary = cluster.primary_node().await;
     primary.set("checkpoint-interval", "100ms", within(5_000)).await.unwrap();
     eventually("a checkpoint follows the last change, and all have flushed it", async || {
         let statuses: Vec<_> = cluster.nodes.all().iter().map(|node| node.status().unwrap()).collect();
@@ -71,12 +69,10 @@ async fn at_a_checkpoint_all_servers_flush_the_same_state_and_an_idle_cluster_se
 #[tokio::test(start_paused = true)]
 async fn a_backup_with_a_damaged_state_rejects_requests_until_it_is_repaired() {
     let cluster = three_at_a_checkpoint().await;
-    let primary = cluster.primary().await;
-    let damaged = cluster.others(&primary).remove(0);
+    let [primary, damaged, _] = cluster.roles().await;
     cluster.kill(&damaged).await;
     cluster.damage(&damaged, "hits", 999);
-    cluster.start(&damaged).await;
-    eventually("it is ready", async || cluster.node(&damaged).ready()).await;
+    cluster.start_ready(&damaged).await;
     assert_eq!(
         tally::held(&cluster.node(&damaged), "hits"),
         999,
@@ -112,8 +108,7 @@ async fn a_backup_with_a_damaged_state_rejects_requests_until_it_is_repaired() {
         status.differs_at.is_none() && status.ready
     })
     .await;
-    cluster.converge().await;
-    assert_eq!(tally::held(&node, "hits"), 1_201);
+    cluster.converge_on("hits", 1_201).await;
     eventually("the primary lists both events", async || {
         let events = cluster.node(&primary).events(None).unwrap().events;
         let of_hashes =
@@ -130,8 +125,7 @@ async fn a_primary_with_a_damaged_state_transfers_leadership_and_is_repaired() {
     let damaged = cluster.primary().await;
     cluster.kill(&damaged).await;
     cluster.damage(&damaged, "hits", 999);
-    cluster.start(&damaged).await;
-    eventually("it is ready", async || cluster.node(&damaged).ready()).await;
+    cluster.start_ready(&damaged).await;
     cluster.change(MemberOp::Transfer, &damaged).await;
     eventually("it leads again", async || cluster.node(&damaged).is_primary()).await;
     let node = cluster.node(&damaged);

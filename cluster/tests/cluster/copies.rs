@@ -19,10 +19,8 @@ async fn wait(node: &Node, voters: Option<usize>, revision: u64, ms: u64) -> Res
 
 #[tokio::test(start_paused = true)]
 async fn a_server_counts_only_after_its_sync() {
-    let cluster = Cluster::start_three().await;
+    let (cluster, [primary, slow, follower]) = Cluster::three_by_role().await;
     cluster.finalize().await;
-    let primary = cluster.primary().await;
-    let [slow, follower] = <[String; 2]>::try_from(cluster.others(&primary)).unwrap();
     let before = add(&cluster.node(&follower)).await;
     assert_eq!(wait(&cluster.node(&follower), None, before, PATIENT_MS).await, Ok(3));
 
@@ -45,10 +43,8 @@ async fn a_server_counts_only_after_its_sync() {
 
 #[tokio::test(start_paused = true)]
 async fn a_wait_continues_with_the_next_primary() {
-    let cluster = Cluster::start_three().await;
+    let (cluster, [primary, late, follower]) = Cluster::three_by_role().await;
     cluster.finalize().await;
-    let primary = cluster.primary().await;
-    let [late, follower] = <[String; 2]>::try_from(cluster.others(&primary)).unwrap();
     cluster.kill(&late).await;
     let node = cluster.node(&follower);
     let revision = add(&node).await;

@@ -20,12 +20,9 @@ async fn a_killed_primary_is_replaced_and_comes_back_as_a_backup() {
         let new = cluster.primary().await;
         assert_ne!(new, old);
         assert!(cluster.status(&new).term > term);
-        cluster.start(&old).await;
-        eventually("the killed server is ready again", async || cluster.node(&old).ready()).await;
+        cluster.start_ready(&old).await;
     }
-    let summary = load.stop().await;
-    cluster.converge().await;
-    summary.check(&cluster.nodes);
+    let summary = load.finish(&cluster).await;
     assert!(summary.adds > 0 && summary.reads.fresh > 0 && summary.reads.stale > 0, "{summary:?}");
     cluster.finish().await;
 }
@@ -33,9 +30,7 @@ async fn a_killed_primary_is_replaced_and_comes_back_as_a_backup() {
 /// The other server lacks an entry, so only the slow one can win.
 #[tokio::test(start_paused = true)]
 async fn a_candidate_wins_although_its_sync_takes_longer_than_an_election() {
-    let cluster = Cluster::start_three().await;
-    let old = cluster.primary().await;
-    let [slow, behind] = <[String; 2]>::try_from(cluster.others(&old)).unwrap();
+    let (cluster, [old, slow, behind]) = Cluster::three_by_role().await;
     cluster.net.isolate(&behind);
     cluster.node(&old).propose(tally::add("hits"), within(5000)).await.unwrap();
     cluster.disk(&slow).sim().set_sync_time(Part::Log, Duration::from_secs(3));
@@ -44,7 +39,6 @@ async fn a_candidate_wins_although_its_sync_takes_longer_than_an_election() {
     eventually("the slow server leads", async || cluster.node(&slow).is_primary()).await;
     cluster.disk(&slow).sim().heal();
     cluster.start(&old).await;
-    cluster.converge().await;
     cluster.finish().await;
 }
 
@@ -52,16 +46,14 @@ async fn a_candidate_wins_although_its_sync_takes_longer_than_an_election() {
 /// primary refuse.
 #[tokio::test(start_paused = true)]
 async fn a_server_that_returns_from_a_partition_causes_no_election() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
-    let away = cluster.others(&primary).remove(0);
+    let (cluster, [primary, away, _]) = Cluster::three_by_role().await;
     let term = cluster.status(&primary).term;
     cluster.net.isolate(&away);
     eventually("it notices", async || !cluster.node(&away).ready()).await;
     let undisturbed = || cluster.status(&primary).term == term && cluster.status(&away).term == term;
     throughout("the term stays while it is away", Duration::from_secs(4), undisturbed).await;
     cluster.net.heal();
-    eventually("it is ready again", async || cluster.node(&away).ready()).await;
+    cluster.await_ready(&away).await;
     throughout("the term stays after it is back", Duration::from_secs(2), undisturbed).await;
     assert_eq!(cluster.primary().await, primary);
     cluster.finish().await;
@@ -69,9 +61,7 @@ async fn a_server_that_returns_from_a_partition_causes_no_election() {
 
 #[tokio::test(start_paused = true)]
 async fn a_backup_that_can_only_send_does_not_depose_the_primary() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
-    let deaf = cluster.others(&primary).remove(0);
+    let (cluster, [primary, deaf, _]) = Cluster::three_by_role().await;
     let term = cluster.status(&primary).term;
     for other in cluster.others(&deaf) {
         cluster.net.cut(&other, &deaf);
@@ -81,7 +71,7 @@ async fn a_backup_that_can_only_send_does_not_depose_the_primary() {
     throughout("the primary stays", Duration::from_secs(4), undisturbed).await;
     cluster.node(&primary).propose(tally::add("hits"), within(5000)).await.unwrap();
     cluster.net.heal();
-    eventually("it is ready again", async || cluster.node(&deaf).ready()).await;
+    cluster.await_ready(&deaf).await;
     assert_eq!(cluster.status(&primary).term, term);
     cluster.finish().await;
 }
@@ -90,8 +80,7 @@ async fn a_backup_that_can_only_send_does_not_depose_the_primary() {
 /// not commit.
 #[tokio::test(start_paused = true)]
 async fn a_primary_that_can_only_send_is_replaced() {
-    let cluster = Cluster::start_three().await;
-    let deaf = cluster.primary().await;
+    let (cluster, [deaf, ..]) = Cluster::three_by_role().await;
     let others = cluster.others(&deaf);
     for other in &others {
         cluster.net.cut(other, &deaf);
@@ -104,9 +93,7 @@ async fn a_primary_that_can_only_send_is_replaced() {
 
 #[tokio::test(start_paused = true)]
 async fn an_unstable_link_to_a_backup_causes_no_series_of_elections() {
-    let mut cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
-    let flapping = cluster.others(&primary).remove(0);
+    let (mut cluster, [primary, flapping, _]) = Cluster::three_by_role().await;
     // Only this follower has short timeouts. So it misses the primary and asks for votes.
     cluster.restart_with(&flapping, Options::quick().timing).await;
     let term = cluster.status(&primary).term;
@@ -125,9 +112,7 @@ async fn an_unstable_link_to_a_backup_causes_no_series_of_elections() {
         cluster.net.heal();
         tokio::time::sleep(Duration::from_millis(30)).await;
     }
-    let summary = load.stop().await;
-    cluster.converge().await;
-    summary.check(&cluster.nodes);
+    load.finish(&cluster).await;
     // A bad link to one follower is no reason to replace the primary.
     assert_eq!(cluster.status(&cluster.primary().await).term, term);
     cluster.finish().await;
@@ -184,12 +169,10 @@ async fn heartbeats_do_not_wait_behind_large_entries() {
 
 #[tokio::test(start_paused = true)]
 async fn a_large_entry_commits_over_slow_links() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
+    let (cluster, [primary, ..]) = Cluster::three_by_role().await;
     for follower in cluster.others(&primary) {
         cluster.net.limit(&primary, &follower, 500_000);
     }
     cluster.node(&primary).propose(tally::put("text", 4_000_000), within(20_000)).await.unwrap();
-    cluster.converge().await;
     cluster.finish().await;
 }

@@ -97,9 +97,7 @@ async fn a_shutdown_is_no_death_and_a_quick_restart_hides_none() {
     cluster.kill("S3").await;
     assert_eq!(sorted(&news.next(&cluster).await), "S1 stopped, S2 dead, S3 dead");
     cluster.kill("S1").await;
-    for name in ["S1", "S2", "S3"] {
-        cluster.start(name).await;
-    }
+    cluster.start_each(["S1", "S2", "S3"]).await;
     cluster.finish().await;
 }
 
@@ -114,9 +112,7 @@ async fn what_a_survivor_sees_stays_when_the_majority_returns_and_when_all_resta
     // The survivor alone has these events, and it starts last.
     cluster.kill("S3").await;
     let history = news.0.clone();
-    for name in ["S1", "S2", "S3"] {
-        cluster.start(name).await;
-    }
+    cluster.start_each(["S1", "S2", "S3"]).await;
     let primary = cluster.primary().await;
     let expected = format!("S1 relaunched, S2 relaunched, S3 relaunched, {primary} elected");
     assert_eq!(news.next(&cluster).await, expected);

@@ -53,8 +53,7 @@ fn takeovers(node: NodeId, term: u64) -> Vec<Request> {
 /// Neither a server outside the cluster nor a term that cannot exist changes anything.
 #[tokio::test(start_paused = true)]
 async fn forged_votes_and_appends_do_not_depose_the_primary() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
+    let (cluster, [primary, ..]) = Cluster::three_by_role().await;
     let (term, member) = (cluster.status(&primary).term, cluster.status(&primary).node_id);
     let backup = cluster.status(&cluster.others(&primary)[0]).node_id;
     for name in cluster.names() {
@@ -125,12 +124,9 @@ async fn the_primary_serves_only_members() {
 /// The only servers that know the candidate are the candidate itself and servers that are down.
 #[tokio::test(start_paused = true)]
 async fn a_voter_that_lags_behind_elects_a_server_that_it_does_not_know() {
-    let mut cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
-    let [lagging, removed] = [0, 1].map(|n| cluster.others(&primary)[n].clone());
+    let (mut cluster, [primary, lagging, removed]) = Cluster::three_by_role().await;
     cluster.kill(&lagging).await;
-    cluster.join("S4").await;
-    cluster.change(MemberOp::Promote, "S4").await;
+    cluster.join_as_voter("S4").await;
     cluster.change(MemberOp::Remove, &removed).await;
     eventually("S4 has everything", async || {
         cluster.status("S4").applied == cluster.status(&primary).last_log

@@ -2,7 +2,7 @@
 
 use quorate_cluster::node::{LoggedDelta, Node};
 
-use crate::support::{Cluster, Options, eventually, tally, within};
+use crate::support::{Cluster, Options, tally, within};
 
 /// Reads all pages from revision 1 on with this limit.
 async fn pages(node: &Node, limit: usize) -> Vec<Vec<LoggedDelta>> {
@@ -54,11 +54,8 @@ async fn a_restarted_server_shows_the_same_log() {
     let before = pages(&node, 7).await.concat();
     assert!(before.len() > 100);
     drop(node);
-    cluster.kill("S1").await;
-    cluster.start("S1").await;
-    let node = cluster.node("S1");
-    eventually("it is ready again", async || node.ready()).await;
-    let after = pages(&node, 7).await.concat();
+    cluster.restart("S1").await;
+    let after = pages(&cluster.node("S1"), 7).await.concat();
     assert_eq!(after[..before.len()], before);
     cluster.finish().await;
 }

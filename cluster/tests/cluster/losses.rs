@@ -5,15 +5,14 @@ use quorate_cluster::failure::FailureKind;
 use quorate_cluster::node::{ReadLevel, StartError};
 use quorate_storage::node_disk::DiskError;
 
-use crate::support::{Cluster, PATIENCE, eventually, tally, within};
+use crate::support::{Cluster, PATIENCE, tally, within};
 
 /// Two of three servers return to an earlier state of their disks and elect one of them. The third
 /// server has applied the entries that they lost. It must not overwrite them, and must not answer
 /// from a state that no other server has.
 #[tokio::test(start_paused = true)]
 async fn a_server_stops_when_a_new_primary_lacks_entries_that_it_has_applied() {
-    let cluster = Cluster::start_three().await;
-    let first = cluster.primary().await;
+    let (cluster, [first, ..]) = Cluster::three_by_role().await;
     let any = cluster.node(&first);
     any.propose(tally::add("hits"), within(10_000)).await.unwrap();
     cluster.converge().await;
@@ -28,9 +27,7 @@ async fn a_server_stops_when_a_new_primary_lacks_entries_that_it_has_applied() {
     assert_eq!(tally::held(&cluster.node(&witness), "hits"), 2);
     drop(any);
     cluster.net.isolate(&witness);
-    for name in &losers {
-        cluster.kill(name).await;
-    }
+    cluster.kill_each(&losers).await;
     for name in &losers {
         cluster.watch.exempt(name);
         cluster.disk(name).restore_copy();
@@ -72,8 +69,5 @@ async fn a_server_stops_when_a_new_primary_lacks_entries_that_it_has_applied() {
         }
     }
     assert!(!cluster.disk(&witness).list("log").is_empty(), "its log stays in place");
-    eventually("the other servers continue", async || {
-        any.propose(tally::add("other"), within(2_000)).await.is_ok()
-    })
-    .await;
+    tally::await_commit(&any, tally::add("hits")).await;
 }

@@ -43,17 +43,13 @@ async fn a_transfer_of_leadership_needs_no_election_timeout() {
     cluster.change(MemberOp::Transfer, "").await;
     assert!(begun.elapsed() < Options::default().timing.election.0, "{:?}", begun.elapsed());
     assert_ne!(cluster.primary().await, "S1");
-    let summary = load.stop().await;
-    cluster.converge().await;
-    summary.check(&cluster.nodes);
+    load.finish(&cluster).await;
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_change_that_is_based_on_an_old_membership_fails() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
-    let backup = cluster.others(&primary).remove(0);
+    let (cluster, [primary, backup, _]) = Cluster::three_by_role().await;
     let node = cluster.node(&backup);
     let old = node.cluster_status().await.unwrap().membership;
     let new = change(&node, MemberOp::Demote, &backup, &old).await.unwrap();
@@ -85,21 +81,14 @@ async fn a_change_that_is_based_on_an_old_membership_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn a_learner_replaces_a_voter_in_one_change() {
-    let mut cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
-    let old = cluster.others(&primary).remove(0);
+    let (mut cluster, [primary, old, _]) = Cluster::three_by_role().await;
     cluster.join("S4").await;
     cluster.kill(&old).await;
     let node = cluster.node(&primary);
     let seen = node.cluster_status().await.unwrap().membership;
-    let request = |by| MembersRequest {
-        op: MemberOp::Replace,
-        name: old.clone(),
-        if_membership: Some(seen.clone()),
-        node: None,
-        by,
-        if_settings: None,
-    };
+    let replace =
+        MembersRequest { if_membership: Some(seen), ..MembersRequest::new(MemberOp::Replace, &old) };
+    let request = |by| MembersRequest { by, ..replace.clone() };
     let error = node.change_members(request(None), within(10_000)).await.unwrap_err();
     assert_eq!((error.code, error.attempt), (Code::BadRequest, Attempt::NotApplied), "{error:?}");
     let by = cluster.status("S4").node_id;
@@ -113,8 +102,7 @@ async fn a_learner_replaces_a_voter_in_one_change() {
 
 #[tokio::test(start_paused = true)]
 async fn a_server_that_restarts_with_a_new_address_is_found_there() {
-    let mut cluster = Cluster::start_three().await;
-    let moved = cluster.others(&cluster.primary().await).remove(0);
+    let (mut cluster, [_, moved, _]) = Cluster::three_by_role().await;
     let node_id = cluster.status(&moved).node_id;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     client.add().await;
@@ -133,22 +121,18 @@ async fn a_server_that_restarts_with_a_new_address_is_found_there() {
     })
     .await;
     client.add().await;
-    cluster.converge().await;
-    assert_eq!(tally::held(&cluster.node(&moved), "hits"), 3);
+    cluster.converge_on("hits", 3).await;
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_wiped_server_comes_back_with_a_new_node_id_and_replaces_its_old_replica() {
-    let mut cluster = Cluster::start_three().await;
-    let wiped = cluster.others(&cluster.primary().await).remove(0);
+    let (mut cluster, [_, wiped, _]) = Cluster::three_by_role().await;
     let old = cluster.status(&wiped).node_id;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     client.add().await;
-    cluster.kill(&wiped).await;
     cluster.wipe(&wiped).await;
-    cluster.start(&wiped).await;
-    eventually("it has caught up, as a learner", async || cluster.node(&wiped).ready()).await;
+    cluster.start_ready(&wiped).await;
     let new = cluster.status(&wiped).node_id;
     assert!(new > old);
     assert!(!cluster.node(&wiped).is_voter());
@@ -166,12 +150,9 @@ async fn a_wiped_server_comes_back_with_a_new_node_id_and_replaces_its_old_repli
 /// the new one.
 #[tokio::test(start_paused = true)]
 async fn removing_a_wiped_server_that_has_joined_again_removes_its_old_replica() {
-    let mut cluster = Cluster::start_three().await;
-    let wiped = cluster.others(&cluster.primary().await).remove(0);
-    cluster.kill(&wiped).await;
+    let (mut cluster, [_, wiped, _]) = Cluster::three_by_role().await;
     cluster.wipe(&wiped).await;
-    cluster.start(&wiped).await;
-    eventually("it has caught up, as a learner", async || cluster.node(&wiped).ready()).await;
+    cluster.start_ready(&wiped).await;
     let reply = cluster.change(MemberOp::Remove, &wiped).await;
     assert_eq!((reply.voters.len(), reply.learners), (2, vec![wiped.clone()]));
     let reply = cluster.change(MemberOp::Remove, &wiped).await;
@@ -183,10 +164,7 @@ async fn removing_a_wiped_server_that_has_joined_again_removes_its_old_replica()
 /// Invariant 8, as far as the primary can see.
 #[tokio::test(start_paused = true)]
 async fn no_change_leaves_fewer_live_voters_than_a_quorum() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
-    let mut others = cluster.others(&primary);
-    let (dead, live) = (others.remove(0), others.remove(0));
+    let (cluster, [primary, dead, live]) = Cluster::three_by_role().await;
     cluster.kill(&dead).await;
     let node = cluster.node(&primary);
     let membership = node.cluster_status().await.unwrap().membership;
@@ -197,15 +175,11 @@ async fn no_change_leaves_fewer_live_voters_than_a_quorum() {
     })
     .await;
     // A server counts as alive for some seconds after its last answer.
-    let mut refused = None;
+    let is_refused = |e: NodeError| e.code == Code::Refused && e.detail.contains("not a voter that is alive");
     eventually("a transfer to the dead server is refused", async || {
-        let answer = change(&node, MemberOp::Transfer, &dead, &membership).await;
-        refused = answer.err().filter(|error| error.code == Code::Refused);
-        refused.is_some()
+        change(&node, MemberOp::Transfer, &dead, &membership).await.is_err_and(is_refused)
     })
     .await;
-    let error = refused.unwrap();
-    assert!(error.detail.contains("not a voter that is alive"), "{error}");
     for op in [MemberOp::Demote, MemberOp::Remove] {
         let error = change(&node, op, &live, &membership).await.unwrap_err();
         assert_eq!((error.code, error.attempt), (Code::Refused, Attempt::NotApplied), "{error:?}");
@@ -232,9 +206,7 @@ async fn a_primary_transfers_leadership_before_it_is_removed() {
     let term = members();
     throughout("it causes no election", Duration::from_secs(4), || members() == term).await;
     cluster.kill(&primary).await;
-    let summary = load.stop().await;
-    cluster.converge().await;
-    summary.check(&cluster.nodes);
+    load.finish(&cluster).await;
     cluster.finish().await;
 }
 
@@ -245,6 +217,7 @@ async fn a_server_with_a_used_name_or_address_or_without_a_service_cannot_join()
     let before = cluster.node("S1").cluster_status().await.unwrap().membership;
     let free = || cluster.net.new_address();
     for (name, address, service, cause) in [
+        ("S1", free(), "tally", "already a live member"),
         ("S3", free(), "tally", "already a live member"),
         ("S9", cluster.address("S3"), "tally", "already a live member"),
         ("S9", free(), "chat", "lacks services that this cluster runs: tally"),
@@ -273,8 +246,7 @@ async fn a_server_with_a_used_name_or_address_or_without_a_service_cannot_join()
 #[tokio::test(start_paused = true)]
 async fn a_new_server_is_refused_for_good_only_if_its_namesake_still_answers() {
     let cluster = Cluster::start_with(Options::plain()).await;
-    let primary = cluster.primary().await;
-    let name = cluster.others(&primary).pop().unwrap();
+    let [primary, _, name] = cluster.roles().await;
     let announce = Request::Announce { node_id: 9, info: cluster.info(&name) };
     let may_retry = async || match cluster.lane(&primary, 9).call(&announce, Duration::from_secs(5)).await {
         Err(CallError::Peer(e)) if e.detail.contains("already a live member") => e.retry_after_ms.is_some(),
@@ -298,14 +270,12 @@ async fn two_clusters_with_mixed_up_addresses_do_not_affect_each_other() {
     // The foreign server rejects our primary's requests and names the cause.
     let id = parse_cluster_id(ours.node(&primary).cluster_id()).unwrap();
     let node_id = ours.status(&primary).node_id;
-    for (cluster, to, cause) in
-        [(id, 1, "two clusters' addresses are mixed up"), (id, 3, "two clusters' addresses are mixed up")]
-    {
-        let route = Route { cluster, from: node_id, to };
+    for to in [1, 3] {
+        let route = Route { cluster: id, from: node_id, to };
         let lane = Lane::new(ours.dial_as(&primary, node_id), theirs.address("S1"), route);
         let error = lane.call(&Request::Status, Duration::from_secs(5)).await.unwrap_err();
         assert!(matches!(&error, CallError::Peer(e) if e.code == Code::Misdirected), "{error:?}");
-        assert!(error.to_string().contains(cause), "{error}");
+        assert!(error.to_string().contains("two clusters' addresses are mixed up"), "{error}");
     }
     let (term, membership) =
         (theirs.status("S1").term, theirs.node("S1").cluster_status().await.unwrap().membership);
@@ -374,6 +344,6 @@ async fn the_members_in_a_status_belong_to_its_log_id_even_if_they_change_meanwh
 async fn a_server_joins_through_a_name_whose_first_address_is_its_own() {
     let mut cluster = Cluster::single(Options::default()).await;
     cluster.join_by_shared_name("S2").await;
-    eventually("it is ready", async || cluster.node("S2").ready()).await;
+    cluster.await_ready("S2").await;
     cluster.finish().await;
 }

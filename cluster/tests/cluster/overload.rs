@@ -31,17 +31,11 @@ async fn a_renewal_overtakes_a_full_queue() {
 async fn ticks_and_renewals_pass_while_the_flush_lags() {
     let cluster = Cluster::start_with(Options { servers: 2, ..Options::default() }).await;
     cluster.finalize().await;
-    let primary = cluster.node(&cluster.primary().await);
+    let primary = cluster.primary_node().await;
     primary.set("checkpoint-interval", "never", within(10_000)).await.unwrap();
     let session = sessions::open(&primary, TTL).await;
     let hangs = ["S1", "S2"].map(|name| cluster.disk(name).hang(Part::Tables));
-    for number in 0..200 {
-        match primary.propose(tally::put(&format!("text{number}"), 4 << 20), within(20_000)).await {
-            Ok(_) => {}
-            Err(error) if error.code == Code::Overloaded => break,
-            Err(error) => panic!("{error:?}"),
-        }
-    }
+    tally::overload(&primary).await;
     for node in cluster.nodes.all() {
         // These requests share a batch.
         let (add, renewal, mixed) = tokio::join!(

@@ -16,7 +16,7 @@ use crate::support::{Cluster, Options, PATIENCE, within};
 #[tokio::test(start_paused = true)]
 async fn a_panic_in_a_service_stops_the_server_with_the_cause() {
     let cluster = Cluster::single(Options::default()).await;
-    let node = cluster.node(&cluster.primary().await);
+    let node = cluster.primary_node().await;
     let command = Command::sessionless(Tally::NAME, codec::encode(&TallyCommand::Panic));
     let error = node.propose(command, within(5_000)).await.expect_err("the command has no outcome");
     assert_eq!(error.attempt, Attempt::Unknown, "{error:?}");
@@ -41,7 +41,7 @@ impl io::Write for Broken {
 #[tokio::test(start_paused = true)]
 async fn a_failed_server_stops_even_if_logging_panics() {
     let cluster = Cluster::single(Options::default()).await;
-    let node = cluster.node(&cluster.primary().await);
+    let node = cluster.primary_node().await;
     let subscriber = tracing_subscriber::fmt().with_writer(|| Broken).finish();
     let failing = catch_unwind(AssertUnwindSafe(|| {
         tracing::subscriber::with_default(subscriber, || node.fail("a cause"));

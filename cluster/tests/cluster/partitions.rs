@@ -46,9 +46,7 @@ async fn a_partitioned_primary_acknowledges_no_write_and_answers_only_stale_read
         !stranded.is_primary() && stranded.ready() && cluster.status(&old).term == cluster.status(&new).term
     })
     .await;
-    let summary = load.stop().await;
-    cluster.converge().await;
-    summary.check(&cluster.nodes);
+    load.finish(&cluster).await;
     attempts.check(&cluster.nodes);
     cluster.finish().await;
 }
@@ -60,9 +58,7 @@ async fn a_leader_without_a_majority_does_not_count_as_primary() {
     let old = cluster.primary().await;
     let mut down = cluster.others(&old);
     let left = down.pop().unwrap();
-    for name in &down {
-        cluster.kill(name).await;
-    }
+    cluster.kill_each(&down).await;
     let nodes = [cluster.node(&old), cluster.node(&left)];
     let none = || {
         nodes.iter().all(|node| {
@@ -78,9 +74,7 @@ async fn a_leader_without_a_majority_does_not_count_as_primary() {
         assert_eq!((seen.primary, seen.repaired), (None, false), "{}", node.name());
     }
     drop(nodes);
-    for name in &down {
-        cluster.start(name).await;
-    }
+    cluster.start_each(&down).await;
     eventually("all are ready again", async || cluster.nodes.all().iter().all(Node::ready)).await;
     cluster.finish().await;
 }
@@ -92,8 +86,7 @@ async fn the_outcome_of_an_appended_command_is_unknown_and_never_not_applied() {
     let cluster = Cluster::start_three().await;
     let mut attempts = Attempts::default();
     for round in 0..3 {
-        let primary = cluster.primary().await;
-        let backup = cluster.others(&primary).remove(0);
+        let [primary, backup, _] = cluster.roles().await;
         // This opens the follower's connection to the primary.
         assert_eq!(attempts.add(&cluster.node(&backup), within(10_000)).await, None);
         let before = cluster.status(&primary).last_log;
@@ -120,8 +113,7 @@ async fn the_outcome_of_an_appended_command_is_unknown_and_never_not_applied() {
 /// outcome.
 #[tokio::test(start_paused = true)]
 async fn commands_wait_while_the_primary_has_no_lease() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
+    let (cluster, [primary, ..]) = Cluster::three_by_role().await;
     let node = cluster.node(&primary);
     for other in cluster.others(&primary) {
         cluster.net.delay(
@@ -138,7 +130,6 @@ async fn commands_wait_while_the_primary_has_no_lease() {
         cluster.net.reset(&other, &primary);
     }
     assert_eq!(add().await, Ok(2));
-    cluster.converge().await;
     cluster.finish().await;
 }
 
@@ -148,8 +139,7 @@ async fn a_retry_through_any_server_gets_the_lost_reply() {
     let cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     client.add().await;
-    let primary = cluster.primary().await;
-    let backup = cluster.others(&primary).remove(0);
+    let [primary, backup, _] = cluster.roles().await;
     let command = client.next_add();
     cluster.node(&backup).propose(tally::add("other"), within(5000)).await.unwrap();
     cluster.net.cut(&primary, &backup);
@@ -165,22 +155,16 @@ async fn a_retry_through_any_server_gets_the_lost_reply() {
     assert_eq!(tally::value(&outcomes[0]), 2);
     client.add().await;
     assert_eq!(client.acked(), 2, "the client continues after the sequence that was retried");
-    cluster.converge().await;
-    assert_eq!(tally::held(&cluster.node(&backup), "hits"), 2);
+    cluster.converge_on("hits", 2).await;
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_a_majority_requests_fail_because_there_is_no_primary() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
-    let backups = cluster.others(&primary);
-    let (left, other) = (&backups[0], &backups[1]);
+    let (cluster, [primary, left, other]) = Cluster::three_by_role().await;
     // Kill the primary last, because two followers could elect one of them.
-    for name in [other, &primary] {
-        cluster.kill(name).await;
-    }
-    let node = cluster.node(left);
+    cluster.kill_each([&other, &primary]).await;
+    let node = cluster.node(&left);
     eventually("it knows no primary", async || node.primary_name().is_none()).await;
     let error = node.propose(tally::add("hits"), within(300)).await.unwrap_err();
     assert_eq!((error.code, error.attempt), (Code::NoPrimary, Attempt::NotApplied), "{error:?}");
@@ -192,9 +176,7 @@ async fn without_a_majority_requests_fail_because_there_is_no_primary() {
     let error = node.read_point(ReadLevel::Linearizable, within(300)).await.unwrap_err();
     assert_eq!(error.code, Code::NoPrimary, "{error:?}");
     // The cluster recovers when the others are back.
-    for name in cluster.names().iter().filter(|name| *name != left) {
-        cluster.start(name).await;
-    }
+    cluster.start_each(cluster.names().iter().filter(|name| **name != left)).await;
     eventually("it is ready", async || node.ready()).await;
     tokio::time::timeout(Duration::from_secs(10), node.propose(tally::add("hits"), within(10_000)))
         .await

@@ -1,5 +1,6 @@
 //! The proposer: its limits, batches, and commands that a follower forwards.
 
+use futures_util::future::{join_all, try_join_all};
 use quorate_cluster::error::{Attempt, Code};
 use quorate_machine::delta::{Command, DeltaResult, MAX_DELTAS_PER_ENTRY, decode_entry};
 use quorate_storage::raft_types::Payload;
@@ -31,17 +32,8 @@ async fn commands_beyond_the_queue_limit_fail_at_once_and_are_not_applied() {
     let primary = cluster.primary().await;
     cluster.net.isolate(&primary);
     let node = cluster.node(&primary);
-    let waiting: Vec<_> = commands
-        .into_iter()
-        .map(|command| {
-            let node = node.clone();
-            tokio::spawn(async move { node.propose(command, within(1000)).await.unwrap_err() })
-        })
-        .collect();
-    let mut errors = Vec::new();
-    for error in waiting {
-        errors.push(error.await.unwrap());
-    }
+    let fail = async |command| node.propose(command, within(1000)).await.unwrap_err();
+    let errors = join_all(commands.into_iter().map(fail)).await;
     let overloaded: Vec<_> = errors.iter().filter(|e| e.code == Code::Overloaded).collect();
     assert!((10..=30).contains(&overloaded.len()), "{} of {}", overloaded.len(), errors.len());
     for error in overloaded {
@@ -50,8 +42,7 @@ async fn commands_beyond_the_queue_limit_fail_at_once_and_are_not_applied() {
     }
     // The failed commands have released their share of the queue.
     cluster.net.heal();
-    eventually("there is room again", async || node.propose(tally::add("hits"), within(2000)).await.is_ok())
-        .await;
+    tally::await_commit(&node, tally::add("hits")).await;
     cluster.finish().await;
 }
 
@@ -72,9 +63,7 @@ async fn a_batch_stays_in_one_log_entry_through_every_server() {
     let too_many: Vec<_> = (0..=MAX_DELTAS_PER_ENTRY).map(|_| tally::add("hits")).collect();
     let error = cluster.node("S1").propose_all(too_many, within(1000)).await.unwrap_err();
     assert_eq!((error.code, error.attempt), (Code::BadRequest, Attempt::NotApplied));
-    let summary = load.stop().await;
-    cluster.converge().await;
-    summary.check(&cluster.nodes);
+    load.finish(&cluster).await;
     let large = entry_sizes(&cluster, "S2").into_iter().filter(|size| *size >= 100).count();
     assert_eq!(large, 6, "a batch is not spread over entries");
     cluster.finish().await;
@@ -98,7 +87,8 @@ async fn a_command_that_the_primary_does_not_support_is_not_logged() {
                 matches!(&outcome.result, DeltaResult::Unsupported(text) if text.contains("older version"));
             assert_eq!(refused, service == "tomorrow", "{outcomes:?}");
         }
-        assert_eq!(outcomes.iter().filter(|outcome| outcome.revision > before).count(), known);
+        let logged = outcomes.iter().map(|outcome| outcome.revision).filter(|revision| *revision > before);
+        assert!(logged.eq(before + 1..=before + known), "{outcomes:?}");
     }
     // The primary answers when it has applied the commands. The follower applies them later.
     eventually("the supported commands are applied", async || tally::held(&backup, "hits") == 2).await;
@@ -110,13 +100,12 @@ async fn a_sequence_that_is_twice_in_one_entry_is_applied_once() {
     let cluster = Cluster::start_three().await;
     let client = Client::open(&cluster.nodes, "hits").await;
     let command = client.next_add();
-    let backup = cluster.others(&cluster.primary().await).remove(0);
+    let [_, backup, _] = cluster.roles().await;
     let twice = vec![command.clone(), command];
     let outcomes = cluster.node(&backup).propose_all(twice, within(5000)).await.unwrap();
     assert_eq!(outcomes[0], outcomes[1]);
     assert_eq!(tally::value(&outcomes[0]), 1);
-    cluster.converge().await;
-    assert_eq!(tally::held(&cluster.node(&backup), "hits"), 1);
+    cluster.converge_on("hits", 1).await;
     cluster.finish().await;
 }
 
@@ -126,15 +115,7 @@ async fn concurrent_commands_share_log_entries_on_every_server() {
     let before = entry_sizes(&cluster, "S1").len();
     for name in cluster.names() {
         let node = cluster.node(&name);
-        let adds: Vec<_> = (0..300)
-            .map(|_| {
-                let node = node.clone();
-                tokio::spawn(async move { node.propose(tally::add("hits"), within(10_000)).await })
-            })
-            .collect();
-        for add in adds {
-            add.await.unwrap().unwrap();
-        }
+        try_join_all((0..300).map(|_| node.propose(tally::add("hits"), within(10_000)))).await.unwrap();
     }
     cluster.converge().await;
     let entries = entry_sizes(&cluster, "S1").len() - before;

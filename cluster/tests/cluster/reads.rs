@@ -17,9 +17,7 @@ async fn age(node: &Node, level: ReadLevel) -> Option<Duration> {
 
 #[tokio::test(start_paused = true)]
 async fn the_age_of_a_stale_read_counts_from_when_the_read_index_was_sent() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
-    let name = cluster.others(&primary).remove(0);
+    let (cluster, [primary, name, _]) = Cluster::three_by_role().await;
     let node = cluster.node(&name);
     let (there, back) = (Duration::from_millis(40), Duration::from_millis(20));
     cluster.net.delay(&name, &primary, there);
@@ -48,9 +46,7 @@ async fn the_age_of_a_stale_read_counts_from_when_the_read_index_was_sent() {
 
 #[tokio::test(start_paused = true)]
 async fn a_server_without_the_primary_answers_stale_reads_and_no_others() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
-    let name = cluster.others(&primary).remove(0);
+    let (cluster, [_, name, _]) = Cluster::three_by_role().await;
     let node = cluster.node(&name);
     node.propose(tally::add("hits"), within(5000)).await.unwrap();
     assert_eq!(tally::read(&node, "hits", ReadLevel::Linearizable, within(5000)).await.unwrap(), 1);
@@ -87,8 +83,7 @@ async fn a_server_without_the_primary_answers_stale_reads_and_no_others() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lease_read_does_not_contact_the_voters() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
+    let (cluster, [primary, ..]) = Cluster::three_by_role().await;
     let node = cluster.node(&primary);
     cluster.net.isolate(&primary);
     node.read_point(ReadLevel::Lease, within(100)).await.unwrap();
@@ -104,12 +99,9 @@ async fn a_lease_read_does_not_contact_the_voters() {
 
 #[tokio::test(start_paused = true)]
 async fn a_server_that_has_not_caught_up_answers_no_reads() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
+    let (cluster, [primary, ..]) = Cluster::three_by_role().await;
     cluster.node(&primary).propose(tally::add("hits"), within(5000)).await.unwrap();
-    for name in cluster.names() {
-        cluster.kill(&name).await;
-    }
+    cluster.kill_each(cluster.names()).await;
     cluster.start("S1").await;
     let node = cluster.node("S1");
     for level in [ReadLevel::Linearizable, ReadLevel::Lease, STALE] {
@@ -126,9 +118,7 @@ async fn a_server_that_has_not_caught_up_answers_no_reads() {
 
 #[tokio::test(start_paused = true)]
 async fn reads_never_share_a_round_in_flight_and_only_a_crowd_overlaps_with_a_crowd() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
-    let name = cluster.others(&primary).remove(0);
+    let (cluster, [primary, name, _]) = Cluster::three_by_role().await;
     let node = cluster.node(&name);
     // The later reads begin so soon that their deadlines would suit the group of the first ones.
     let (trip, pause) = (Duration::from_millis(40), Duration::from_millis(2));

@@ -149,9 +149,7 @@ async fn a_single_server_whose_log_sync_fails_acknowledges_nothing_and_reports_t
     let error = node.state().flush().await.unwrap_err().to_string();
     assert!(error.contains("an earlier flush failed"), "{error}");
     drop(node);
-    cluster.kill("S1").await;
-    cluster.start("S1").await;
-    eventually("it is ready", async || cluster.node("S1").ready()).await;
+    cluster.restart("S1").await;
     let held = tally::held(&cluster.node("S1"), "hits");
     assert!((1..=2).contains(&held), "one add was acknowledged, the other is unknown: {held}");
     cluster.finish().await;
@@ -189,8 +187,7 @@ async fn while_all_disks_stall_the_primary_stays_and_reads_work() {
     drop(hang);
     proposed.await.unwrap().unwrap();
     assert_eq!(cluster.status(&primary).term, term);
-    cluster.converge().await;
-    assert_eq!(tally::held(&node, "hits"), 2);
+    cluster.converge_on("hits", 2).await;
     cluster.finish().await;
 }
 
@@ -213,8 +210,7 @@ async fn writes_are_rejected_while_a_flush_stalls_and_accepted_after_it() {
     assert!(written * TEXT >= OVERLOADED_BYTES - 2 * TEXT, "rejected after only {written} texts");
     node.read_point(ReadLevel::Linearizable, within(5000)).await.unwrap();
     drop(hang);
-    eventually("there is room again", async || node.propose(tally::add("hits"), within(5000)).await.is_ok())
-        .await;
+    tally::await_commit(&node, tally::add("hits")).await;
     cluster.finish().await;
 }
 

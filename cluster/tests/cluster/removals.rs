@@ -62,11 +62,15 @@ async fn a_removed_server_knows_it_after_a_restart_and_can_be_added_again_with_i
     let mut cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     client.add().await;
-    let name = cluster.others(&cluster.primary().await).pop().unwrap();
+    let [.., name] = cluster.roles().await;
     let node_id = cluster.status(&name).node_id;
     cluster.change(MemberOp::Remove, &name).await;
     learns_of_removal(&cluster, &name).await;
     check_serves_nothing(&cluster, &name).await;
+    // The server does not consider itself a member again after three of the longest election
+    // timeouts without a primary.
+    let missed_after = Options::default().timing.election.1 * 3;
+    throughout("it stays removed", missed_after * 2, || cluster.node(&name).is_removed()).await;
     // After a restart it still has the old membership. A new address does not make it a member
     // again.
     cluster.kill(&name).await;
@@ -83,12 +87,11 @@ async fn a_removed_server_knows_it_after_a_restart_and_can_be_added_again_with_i
 
     let reply = cluster.change(MemberOp::Promote, &name).await;
     assert_eq!((reply.voters.len(), reply.learners.len()), (3, 0), "{reply:?}");
-    eventually("it is ready again", async || cluster.node(&name).ready()).await;
+    cluster.await_ready(&name).await;
     assert!(!cluster.node(&name).is_removed());
     assert_eq!(cluster.status(&name).node_id, node_id);
     client.add().await;
-    cluster.converge().await;
-    assert_eq!(tally::held(&cluster.node(&name), "hits"), 2);
+    cluster.converge_on("hits", 2).await;
     cluster.finish().await;
 }
 
@@ -96,13 +99,9 @@ async fn a_removed_server_knows_it_after_a_restart_and_can_be_added_again_with_i
 /// election timeouts without a primary, which are ten minutes here.
 #[tokio::test(start_paused = true)]
 async fn a_reachable_server_is_notified_of_its_removal_at_once() {
-    let mut cluster = Cluster::start_three().await;
-    let name = cluster.others(&cluster.primary().await).pop().unwrap();
+    let (mut cluster, [.., name]) = Cluster::three_by_role().await;
     let Timing { heartbeat, election: (shortest, _) } = Options::default().timing;
-    cluster.set_timing(Timing { heartbeat, election: (shortest, TOO_LONG / 3) });
-    cluster.kill(&name).await;
-    cluster.start(&name).await;
-    eventually("it is ready", async || cluster.node(&name).ready()).await;
+    cluster.restart_with(&name, Timing { heartbeat, election: (shortest, TOO_LONG / 3) }).await;
     cluster.change(MemberOp::Remove, &name).await;
     learns_of_removal(&cluster, &name).await;
     check_serves_nothing(&cluster, &name).await;
@@ -110,37 +109,19 @@ async fn a_reachable_server_is_notified_of_its_removal_at_once() {
     cluster.finish().await;
 }
 
-/// The server does not consider itself a member again after three of the longest election timeouts
-/// without a primary.
-#[tokio::test(start_paused = true)]
-async fn a_removed_server_does_not_forget_its_removal() {
-    let cluster = Cluster::start_three().await;
-    let name = cluster.others(&cluster.primary().await).pop().unwrap();
-    cluster.change(MemberOp::Remove, &name).await;
-    learns_of_removal(&cluster, &name).await;
-    let node = cluster.node(&name);
-    let missed_after = Options::default().timing.election.1 * 3;
-    throughout("it stays removed", missed_after * 2, || node.is_removed()).await;
-    drop(node);
-    cluster.kill(&name).await;
-    cluster.finish().await;
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_server_can_be_added_again_right_after_its_removal() {
-    let cluster = Cluster::start_three().await;
-    let name = cluster.others(&cluster.primary().await).pop().unwrap();
+    let (cluster, [.., name]) = Cluster::three_by_role().await;
     cluster.change(MemberOp::Remove, &name).await;
     let reply = cluster.change(MemberOp::Promote, &name).await;
     assert_eq!((reply.voters.len(), reply.learners.len()), (3, 0), "{reply:?}");
-    eventually("it is ready again", async || cluster.node(&name).ready()).await;
+    cluster.await_ready(&name).await;
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_primary_that_was_removed_while_partitioned_learns_of_it_later() {
-    let cluster = Cluster::start_three().await;
-    let old = cluster.primary().await;
+    let (cluster, [old, ..]) = Cluster::three_by_role().await;
     cluster.net.isolate(&old);
     let others = cluster.others(&old);
     let new = cluster.node(&cluster.primary_among(&others).await);
@@ -184,8 +165,7 @@ async fn a_removed_server_whose_return_was_not_committed_learns_that_it_is_still
 /// A server without a primary must not conclude that it was removed.
 #[tokio::test(start_paused = true)]
 async fn a_partitioned_server_still_considers_itself_a_member() {
-    let cluster = Cluster::start_three().await;
-    let name = cluster.others(&cluster.primary().await).pop().unwrap();
+    let (cluster, [.., name]) = Cluster::three_by_role().await;
     cluster.net.isolate(&name);
     let node = cluster.node(&name);
     eventually("it knows no primary", async || node.primary_name().is_none()).await;
@@ -199,8 +179,7 @@ async fn a_partitioned_server_still_considers_itself_a_member() {
 /// another server may have one.
 #[tokio::test(start_paused = true)]
 async fn a_started_server_without_a_primary_fails_requests_at_once() {
-    let cluster = Cluster::start_three().await;
-    let name = cluster.others(&cluster.primary().await).pop().unwrap();
+    let (cluster, [.., name]) = Cluster::three_by_role().await;
     cluster.kill(&name).await;
     cluster.net.isolate(&name);
     cluster.start(&name).await;

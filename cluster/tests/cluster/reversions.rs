@@ -28,8 +28,7 @@ const LOST: &str = "lost log entries that it had acknowledged";
 async fn revert(cluster: &Cluster, name: &str, between: impl AsyncFnOnce()) {
     cluster.kill(name).await;
     cluster.disk(name).keep_copy();
-    cluster.start(name).await;
-    eventually("it is ready", async || cluster.node(name).ready()).await;
+    cluster.start_ready(name).await;
     let primary = cluster.primary().await;
     let term = cluster.status(&primary).term;
     between().await;
@@ -50,12 +49,6 @@ async fn until_acknowledged(cluster: &Cluster, primary: &str, name: &str) {
     }
     cluster.node(primary).propose(tally::add("acknowledged"), within(30_000)).await.unwrap();
     cluster.net.heal();
-}
-
-async fn add_some(client: &mut Client) {
-    for _ in 0..5 {
-        client.add().await;
-    }
 }
 
 /// Checks that the server has fenced itself, that the primary reports it, and that the server does
@@ -93,7 +86,7 @@ async fn rejoin(cluster: &Cluster, name: &str, node_id: NodeId) {
     assert!(!old_log.is_empty(), "the old replica is kept");
     let reply = cluster.change(MemberOp::Promote, name).await;
     assert_eq!((reply.voters.len(), reply.learners.len()), (3, 0), "{reply:?}");
-    eventually("it is ready", async || cluster.node(name).ready()).await;
+    cluster.await_ready(name).await;
     eventually("no member is fenced any more", async || {
         let status = cluster.node(name).cluster_status().await.unwrap();
         status.members.iter().all(|member| !member.fenced && member.node_id != node_id)
@@ -106,24 +99,21 @@ async fn a_backup_with_an_older_copy_of_its_directory_is_fenced_and_rejoins_unde
     let cluster = Cluster::start_three().await;
     let load = Load::start(&cluster.nodes, 2).await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
-    let name = cluster.others(&cluster.primary().await).pop().unwrap();
-    revert(&cluster, &name, async || add_some(&mut client).await).await;
+    let [.., name] = cluster.roles().await;
+    revert(&cluster, &name, async || client.add_times(5).await).await;
     let node_id = cluster.status(&name).node_id;
     check_fenced(&cluster, &name, node_id).await;
     client.add().await;
     rejoin(&cluster, &name, node_id).await;
-    let summary = load.stop().await;
-    cluster.converge().await;
-    summary.check(&cluster.nodes);
+    load.finish(&cluster).await;
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_server_that_comes_back_without_its_fence_file_is_fenced_again() {
-    let cluster = Cluster::start_three().await;
+    let (cluster, [.., name]) = Cluster::three_by_role().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
-    let name = cluster.others(&cluster.primary().await).pop().unwrap();
-    revert(&cluster, &name, async || add_some(&mut client).await).await;
+    revert(&cluster, &name, async || client.add_times(5).await).await;
     let node_id = cluster.status(&name).node_id;
     check_fenced(&cluster, &name, node_id).await;
     cluster.disk(&name).fs().remove_file(&cluster.dir(&name).join(fence::FILE)).unwrap();
@@ -135,11 +125,9 @@ async fn a_server_that_comes_back_without_its_fence_file_is_fenced_again() {
 
 #[tokio::test(start_paused = true)]
 async fn a_server_that_caught_up_under_another_primary_also_follows_the_one_that_fenced_it() {
-    let cluster = Cluster::start_three().await;
+    let (cluster, [primary, other, name]) = Cluster::three_by_role().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
-    let primary = cluster.primary().await;
-    let [other, name] = <[String; 2]>::try_from(cluster.others(&primary)).unwrap();
-    revert(&cluster, &name, async || add_some(&mut client).await).await;
+    revert(&cluster, &name, async || client.add_times(5).await).await;
     check_fenced(&cluster, &name, cluster.status(&name).node_id).await;
     cluster.change(MemberOp::Transfer, &other).await;
     cluster.disk(&name).fs().remove_file(&cluster.dir(&name).join(fence::FILE)).unwrap();
@@ -147,8 +135,7 @@ async fn a_server_that_caught_up_under_another_primary_also_follows_the_one_that
     cluster.converge().await;
     cluster.change(MemberOp::Transfer, &primary).await;
     client.add().await;
-    cluster.converge().await;
-    assert_eq!(tally::held(&cluster.node(&name), "hits"), client.acked());
+    cluster.converge_on("hits", client.acked()).await;
     cluster.finish().await;
 }
 
@@ -157,13 +144,11 @@ async fn a_server_that_caught_up_under_another_primary_also_follows_the_one_that
 /// third server is back.
 #[tokio::test(start_paused = true)]
 async fn the_primary_does_not_count_a_fenced_backup_towards_its_majority() {
-    let cluster = Cluster::start_three().await;
+    let (cluster, [primary, down, name]) = Cluster::three_by_role().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
-    let primary = cluster.primary().await;
-    let [down, name] = <[String; 2]>::try_from(cluster.others(&primary)).unwrap();
     revert(&cluster, &name, async || {
         cluster.kill(&down).await;
-        add_some(&mut client).await;
+        client.add_times(5).await;
     })
     .await;
     let node_id = cluster.status(&name).node_id;
@@ -178,19 +163,15 @@ async fn the_primary_does_not_count_a_fenced_backup_towards_its_majority() {
     client.add().await;
     rejoin(&cluster, &name, node_id).await;
     client.add().await;
-    cluster.converge().await;
-    for node in cluster.nodes.all() {
-        assert_eq!(tally::held(&node, "hits"), client.acked(), "{}", node.name());
-    }
+    cluster.converge_on("hits", client.acked()).await;
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn leadership_does_not_move_to_a_server_that_lost_entries() {
-    let cluster = Cluster::start_three().await;
+    let (cluster, [.., name]) = Cluster::three_by_role().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
-    let name = cluster.others(&cluster.primary().await).pop().unwrap();
-    revert(&cluster, &name, async || add_some(&mut client).await).await;
+    revert(&cluster, &name, async || client.add_times(5).await).await;
     let primary = cluster.primary_among(&cluster.others(&name)).await;
     let node = cluster.node(&primary);
     let request = MembersRequest::new(MemberOp::Transfer, name.clone());
@@ -255,8 +236,7 @@ async fn leadership_does_not_move_to_a_server_that_lacks_entries_before_it_is_fe
     let cluster = Cluster::start_with(Options::plain()).await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     client.add().await;
-    let primary = cluster.primary().await;
-    let name = cluster.others(&primary).pop().unwrap();
+    let [primary, _, name] = cluster.roles().await;
     while_behind(&cluster, &name, async || {
         // The server still counts as alive for some seconds.
         let (node, request) = (cluster.node(&primary), MembersRequest::new(MemberOp::Transfer, name.clone()));
@@ -274,8 +254,7 @@ async fn leadership_does_not_move_to_a_server_that_lacks_entries_before_it_is_fe
 #[tokio::test(start_paused = true)]
 async fn a_learner_that_lacks_entries_is_not_promoted_before_it_is_fenced() {
     let cluster = Cluster::start_with(Options::plain()).await;
-    let primary = cluster.primary().await;
-    let name = cluster.others(&primary).pop().unwrap();
+    let [primary, _, name] = cluster.roles().await;
     cluster.change(MemberOp::Demote, &name).await;
     cluster.converge().await;
     while_behind(&cluster, &name, async || {
@@ -292,8 +271,7 @@ async fn a_learner_that_lacks_entries_is_not_promoted_before_it_is_fenced() {
 #[tokio::test(start_paused = true)]
 async fn a_change_does_not_count_on_a_voter_that_lacks_entries_before_it_is_fenced() {
     let cluster = Cluster::start_with(Options::plain()).await;
-    let primary = cluster.primary().await;
-    let [sound, behind] = <[String; 2]>::try_from(cluster.others(&primary)).unwrap();
+    let [primary, sound, behind] = cluster.roles().await;
     until_acknowledged(&cluster, &primary, &behind).await;
     while_behind(&cluster, &behind, async || {
         let request = MembersRequest::new(MemberOp::Remove, sound.clone());
@@ -309,13 +287,9 @@ async fn a_change_does_not_count_on_a_voter_that_lacks_entries_before_it_is_fenc
 /// data is lost.
 #[tokio::test(start_paused = true)]
 async fn a_backup_whose_log_was_cut_off_must_rejoin() {
-    let cluster = Cluster::start_three().await;
+    let (cluster, [primary, _, name]) = Cluster::three_by_role().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
-    let primary = cluster.primary().await;
-    let name = cluster.others(&primary).pop().unwrap();
-    for _ in 0..20 {
-        client.add().await;
-    }
+    client.add_times(20).await;
     until_acknowledged(&cluster, &primary, &name).await;
     let (node_id, term) = (cluster.status(&name).node_id, cluster.status(&primary).term);
     cluster.kill(&name).await;
@@ -336,8 +310,7 @@ async fn a_backup_whose_log_was_cut_off_must_rejoin() {
         Err(error) => panic!("{error}"),
     }
     client.add().await;
-    cluster.converge().await;
-    assert_eq!(tally::held(&cluster.node(&primary), "hits"), 21);
+    cluster.converge_on("hits", 21).await;
     cluster.finish().await;
 }
 
@@ -358,22 +331,18 @@ async fn the_cluster_still_works_after_a_failed_transfer() {
     let cluster = Cluster::start_three().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
     client.add().await;
-    let primary = cluster.primary().await;
-    let mut others = cluster.others(&primary);
-    let (target, down) = (others.pop().unwrap(), others.pop().unwrap());
+    let [primary, down, target] = cluster.roles().await;
     cluster.kill(&down).await;
     cluster.net.refuse_dials(&target, &primary);
     let node = cluster.node(&primary);
     let request = MembersRequest::new(MemberOp::Transfer, target.clone());
-    let mut failed = None;
     eventually("a transfer begins", async || {
         let error = node.change_members(request.clone(), within(10_000)).await.unwrap_err();
         let begun = error.attempt == Attempt::Unknown;
-        failed = Some(error);
+        assert!(!begun || error.code == Code::Timeout, "{error:?}");
         begun
     })
     .await;
-    assert_eq!(failed.unwrap().code, Code::Timeout);
     let term = cluster.status(&primary).term;
     client.add().await;
     assert!(cluster.status(&primary).term >= term);
@@ -381,7 +350,6 @@ async fn the_cluster_still_works_after_a_failed_transfer() {
     drop(node);
     cluster.net.heal();
     cluster.start(&down).await;
-    cluster.converge().await;
-    assert_eq!(tally::held(&cluster.node(&primary), "hits"), 2);
+    cluster.converge_on("hits", 2).await;
     cluster.finish().await;
 }

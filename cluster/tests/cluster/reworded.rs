@@ -12,7 +12,7 @@ use crate::support::{Cluster, eventually, tally, throughout, within};
 /// Restarts three servers, each with another value in the row whose key contains `key`.
 async fn three_states(key: &str) -> Cluster {
     let cluster = Cluster::start_three().await;
-    let primary = cluster.node(&cluster.primary().await);
+    let primary = cluster.primary_node().await;
     primary.set("checkpoint-interval", "never", within(10_000)).await.unwrap();
     let open = SessionCommand::Open { name: Some("desk".to_owned()), ttl_ms: Some(TTL_BOUNDS.1) };
     for command in [Command::sessionless(SESSION_SERVICE, codec::encode(&open)), tally::add("hits")] {
@@ -27,9 +27,7 @@ async fn three_states(key: &str) -> Cluster {
         cluster.kill(name).await;
         cluster.damage(name, key, value);
     }
-    for name in cluster.names() {
-        cluster.start(&name).await;
-    }
+    cluster.start_each(cluster.names()).await;
     eventually("the primary sets a checkpoint", async || {
         cluster.names().iter().all(|name| cluster.status(name).checkpoints.len() > 1)
     })

@@ -31,8 +31,7 @@ async fn a_secured_cluster_survives_the_loss_of_its_primary_and_a_wiped_server()
     cluster.kill(&lost).await;
     client.add().await;
     cluster.wipe(&lost).await;
-    cluster.start(&lost).await;
-    eventually("it has caught up, as a learner", async || cluster.node(&lost).ready()).await;
+    cluster.start_ready(&lost).await;
     cluster.change(MemberOp::Promote, &lost).await;
     client.add().await;
     cluster.finish().await;
@@ -44,9 +43,7 @@ async fn a_token_for_one_server_is_refused_afterwards() {
     cluster.place_new("S2").await;
     let token = cluster.token().await;
     cluster.give_token("S2", token.clone());
-    cluster.start("S2").await;
-    eventually("it is ready", async || cluster.node("S2").ready()).await;
-    cluster.kill("S2").await;
+    cluster.start_ready("S2").await;
     cluster.wipe("S2").await;
     cluster.give_token("S2", token);
     until_recorded(&cluster, 2).await;
@@ -70,9 +67,7 @@ async fn the_servers_renew_their_certificates_after_a_long_outage() {
         cluster.kill(&name).await;
         cluster.clock(&name).set_offset(100 * DAY_MS);
     }
-    for name in cluster.names() {
-        cluster.start(&name).await;
-    }
+    cluster.start_each(cluster.names()).await;
     let primary = cluster.primary().await;
     cluster.node(&primary).propose(tally::add("hits"), within(5000)).await.unwrap();
     assert!(cluster.node("S1").keyring().unwrap().expires() > before);
@@ -83,7 +78,7 @@ async fn the_servers_renew_their_certificates_after_a_long_outage() {
 #[tokio::test(start_paused = true)]
 async fn a_server_that_lost_its_replica_joins_with_its_keys() {
     let mut cluster = Cluster::start_with(secured()).await;
-    let name = cluster.others(&cluster.primary().await).pop().unwrap();
+    let [.., name] = cluster.roles().await;
     let node_id = cluster.status(&name).node_id;
     cluster.kill(&name).await;
     // Its configuration still has a token from before the authority was replaced.
@@ -115,7 +110,7 @@ async fn a_server_whose_keys_are_missing_does_not_start() {
 async fn the_authority_is_replaced_while_the_cluster_works() {
     let mut cluster = Cluster::start_with(secured()).await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
-    let primary = cluster.node(&cluster.primary().await);
+    let primary = cluster.primary_node().await;
     let old = primary.keyring().unwrap().fingerprint();
     assert!(primary.replace_authority(true).await.is_err(), "it has not begun");
     primary.replace_authority(false).await.unwrap();
@@ -130,9 +125,7 @@ async fn the_authority_is_replaced_while_the_cluster_works() {
     assert!(
         new != old && cluster.nodes.all().iter().all(|node| node.keyring().unwrap().fingerprint() == new)
     );
-    for _ in 0..20 {
-        client.add().await;
-    }
+    client.add_times(20).await;
     // New servers, too, get the new authority.
     cluster.join("S4").await;
     cluster.finish().await;
@@ -179,12 +172,11 @@ async fn a_removed_server_may_only_ask_whether_it_is_a_member_and_needs_a_token_
 #[tokio::test(start_paused = true)]
 async fn a_backup_accepts_a_new_server_before_it_has_applied_its_addition() {
     let mut cluster = Cluster::start_with(secured()).await;
-    let backup = cluster.others(&cluster.primary().await).pop().unwrap();
+    let [.., backup] = cluster.roles().await;
     cluster.clock(&backup).set_offset(-DAY_MS / 24);
     cluster.place_new("S4").await;
     cluster.net.isolate(&backup);
-    cluster.start("S4").await;
-    eventually("it is ready", async || cluster.node("S4").ready()).await;
+    cluster.start_ready("S4").await;
     let (from, to) = (cluster.status("S4").node_id, cluster.status(&backup).node_id);
     assert!(!cluster.node(&backup).may_be_member(from));
     let route = Route { cluster: parse_cluster_id(cluster.node("S4").cluster_id()).unwrap(), from, to };
@@ -197,7 +189,7 @@ async fn a_backup_accepts_a_new_server_before_it_has_applied_its_addition() {
 #[tokio::test(start_paused = true)]
 async fn certificates_are_renewed_under_load_without_a_failed_command() {
     let cluster = Cluster::start_with(secured()).await;
-    let backup = cluster.others(&cluster.primary().await).pop().unwrap();
+    let [.., backup] = cluster.roles().await;
     let expiries = || cluster.nodes.all().into_iter().map(|node| node.keyring().unwrap().expires());
     for round in 1..=4 {
         let before = expiries().max();
@@ -211,8 +203,6 @@ async fn certificates_are_renewed_under_load_without_a_failed_command() {
         .await;
     }
     // New connections need the new certificates.
-    cluster.kill(&backup).await;
-    cluster.start(&backup).await;
-    eventually("it is ready", async || cluster.node(&backup).ready()).await;
+    cluster.restart(&backup).await;
     cluster.finish().await;
 }

@@ -16,9 +16,7 @@ async fn restarted_on_slow_links(round_trip: Duration, timing: Timing) -> Cluste
         cluster.kill(&name).await;
         cluster.names().iter().for_each(|other| cluster.net.delay(&name, other, round_trip / 2));
     }
-    for name in cluster.names() {
-        cluster.start(&name).await;
-    }
+    cluster.start_each(cluster.names()).await;
     cluster
 }
 
@@ -29,8 +27,8 @@ async fn a_secured_cluster_elects_although_a_handshake_takes_longer_than_a_vote_
     let cluster = restarted_on_slow_links(Duration::from_millis(50), Timing::default()).await;
     let first = cluster.primary().await;
     cluster.kill(&first).await;
-    let second = cluster.node(&cluster.primary().await);
-    eventually("it commits", async || second.propose(tally::add("hits"), within(5000)).await.is_ok()).await;
+    let second = cluster.primary_node().await;
+    tally::await_commit(&second, tally::add("hits")).await;
     cluster.finish().await;
 }
 

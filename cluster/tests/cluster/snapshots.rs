@@ -15,8 +15,7 @@ const KEEP: u64 = 20;
 /// Kills a follower, runs `work` without it, and waits until the others have purged the log entries
 /// that it would need. Returns its name.
 pub(crate) async fn leave_a_backup_behind(cluster: &Cluster, work: impl AsyncFnOnce()) -> String {
-    let primary = cluster.primary().await;
-    let behind = cluster.others(&primary).remove(0);
+    let [_, behind, _] = cluster.roles().await;
     let last = cluster.status(&behind).last_log;
     cluster.kill(&behind).await;
     work().await;
@@ -44,17 +43,14 @@ async fn a_server_that_lacks_purged_entries_gets_a_snapshot_with_the_sessions() 
     let mut client = Client::open(&cluster.nodes, "hits").await;
     let mut retried = client.next_add();
     let behind = leave_a_backup_behind(&cluster, async || {
-        for _ in 0..100 {
-            client.add().await;
-        }
+        client.add_times(100).await;
         retried = client.next_add();
         let primary = cluster.primary().await;
         cluster.node(&primary).propose(retried.clone(), within(5000)).await.unwrap();
     })
     .await;
-    let (purged, _) = cluster.node(&cluster.primary().await).state().log().range().unwrap();
-    cluster.start(&behind).await;
-    eventually("it is ready", async || cluster.node(&behind).ready()).await;
+    let (purged, _) = cluster.primary_node().await.state().log().range().unwrap();
+    cluster.start_ready(&behind).await;
     cluster.converge().await;
     eventually("its log begins where the snapshot ends", async || {
         cluster.node(&behind).state().log().range().is_none_or(|(first, _)| first >= purged)
@@ -63,27 +59,17 @@ async fn a_server_that_lacks_purged_entries_gets_a_snapshot_with_the_sessions() 
     // A retry through the restored server gets the reply from before the snapshot.
     let outcome = cluster.node(&behind).propose(retried, within(5000)).await.unwrap();
     assert_eq!(tally::value(&outcome), 101);
-    cluster.converge().await;
-    assert_eq!(tally::held(&cluster.node(&behind), "hits"), 101);
+    cluster.converge_on("hits", 101).await;
     assert!(incoming(cluster.disk(&behind)).is_empty(), "received files are left over");
     // The server can restart from the installed snapshot.
-    cluster.kill(&behind).await;
-    cluster.start(&behind).await;
-    eventually("it is ready again", async || cluster.node(&behind).ready()).await;
+    cluster.restart(&behind).await;
     cluster.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_snapshot_is_sent_again() {
     let cluster = Cluster::start_with(Options { log_keep: KEEP, ..Options::default() }).await;
-    let behind = leave_a_backup_behind(&cluster, async || {
-        let primary = cluster.primary().await;
-        for n in 0..60 {
-            let text = tally::put(&format!("text{n}"), 100_000);
-            cluster.node(&primary).propose(text, within(10_000)).await.unwrap();
-        }
-    })
-    .await;
+    let behind = leave_a_backup_behind(&cluster, async || cluster.put_texts(60, 100_000).await).await;
     let primary = cluster.primary().await;
     cluster.net.limit(&primary, &behind, 1_500_000);
     cluster.start(&behind).await;
@@ -105,9 +91,7 @@ async fn an_interrupted_snapshot_is_sent_again() {
     })
     .await;
     eventually("the second attempt is half there", half_way).await;
-    cluster.kill(&behind).await;
-    cluster.start(&behind).await;
-    eventually("it is ready", async || cluster.node(&behind).ready()).await;
+    cluster.restart(&behind).await;
     cluster.converge().await;
     eventually("no received files are left over", async || incoming(disk).is_empty()).await;
     cluster.finish().await;
@@ -116,8 +100,7 @@ async fn an_interrupted_snapshot_is_sent_again() {
 /// A server rejects damaged snapshots and is not affected by them.
 #[tokio::test(start_paused = true)]
 async fn a_damaged_snapshot_is_rejected_and_the_server_keeps_running() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
+    let (cluster, [primary, ..]) = Cluster::three_by_role().await;
     let node = cluster.node(&primary);
     node.propose(tally::put("text", 300_000), within(5000)).await.unwrap();
     let (file, _) = node.state().snapshot_file().await.unwrap();
@@ -151,22 +134,13 @@ async fn a_damaged_snapshot_is_rejected_and_the_server_keeps_running() {
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_file_that_is_damaged_on_the_primary_is_replaced() {
     let cluster = Cluster::start_with(Options { log_keep: KEEP, ..Options::default() }).await;
-    let behind = leave_a_backup_behind(&cluster, async || {
-        let primary = cluster.primary().await;
-        for n in 0..50 {
-            let text = tally::put(&format!("text{n}"), 10_000);
-            cluster.node(&primary).propose(text, within(10_000)).await.unwrap();
-        }
-    })
-    .await;
+    let behind = leave_a_backup_behind(&cluster, async || cluster.put_texts(50, 10_000).await).await;
     let primary = cluster.primary().await;
     let (file, _) = cluster.node(&primary).state().snapshot_file().await.unwrap();
     let mut bytes = cluster.disk(&primary).fs().read(&file).unwrap();
     let half = bytes.len() / 2;
     bytes[half] ^= 1;
     cluster.disk(&primary).write(&file, &bytes);
-    cluster.start(&behind).await;
-    eventually("it is ready", async || cluster.node(&behind).ready()).await;
-    cluster.converge().await;
+    cluster.start_ready(&behind).await;
     cluster.finish().await;
 }

@@ -23,11 +23,6 @@ async fn start(servers: usize) -> (Cluster, Vec<String>) {
     (cluster, names)
 }
 
-async fn await_writes(node: &Node) {
-    eventually("a write succeeds", async || node.propose(tally::add("hits"), within(1000)).await.is_ok())
-        .await;
-}
-
 async fn put_mib(node: &Node) {
     node.propose(tally::put("text", MIB as usize), within(5000)).await.unwrap();
 }
@@ -64,7 +59,7 @@ async fn remedies_and_expiry_work_whichever_disks_are_low() {
             eventually("the session expires", async || !sessions::is_open(&node, session)).await;
         }
         names.iter().for_each(|name| cluster.disk(name).sim().set_free(None));
-        await_writes(&cluster.node(&names[0])).await;
+        tally::await_commit(&cluster.node(&names[0]), tally::add("hits")).await;
         cluster.finish().await;
     }
 }
@@ -81,10 +76,7 @@ async fn a_nearly_full_follower_takes_large_writes_only_when_the_quorum_needs_it
     sleep(2 * SECOND).await;
     assert!(cluster.status(&names[1]).last_log < cluster.status(&names[0]).last_log);
     cluster.kill(&names[2]).await;
-    eventually("a remedy is committed", async || {
-        primary.propose(tally::plan(0, 0), within(1000)).await.is_ok()
-    })
-    .await;
+    tally::await_commit(&primary, tally::plan(0, 0)).await;
     cluster.start(&names[2]).await;
     cluster.finish().await;
 }
@@ -96,7 +88,7 @@ async fn start_with_a_server_behind() -> (Cluster, Vec<String>) {
     cluster.kill(&names[2]).await;
     put_mib(&primary).await;
     for _ in 0..150 {
-        await_writes(&primary).await;
+        tally::await_commit(&primary, tally::add("hits")).await;
     }
     eventually("the log is purged", async || {
         primary.state().log().purged().is_some_and(|id| id.index > last + 5)
@@ -116,7 +108,7 @@ async fn the_primary_writes_no_snapshot_for_a_dead_voter_and_one_for_a_voter_wit
     cluster.start(&names[2]).await;
     sleep(10 * SECOND).await;
     let first = files();
-    await_writes(&cluster.node(&names[0])).await;
+    tally::await_commit(&cluster.node(&names[0]), tally::add("hits")).await;
     sleep(30 * SECOND).await;
     assert!(first.len() == 1 && cluster.status(&names[2]).last_log < 150);
     assert_eq!(files(), first);
@@ -138,10 +130,7 @@ async fn a_snapshot_uses_the_reserve_only_when_the_quorum_needs_it() {
         sleep(20 * SECOND).await;
         assert!(cluster.status(&names[2]).last_log < 150, "server {tight} has used its reserve");
         cluster.kill(&names[1]).await;
-        eventually("a remedy is committed", async || {
-            cluster.node(&names[0]).propose(tally::plan(0, 0), within(1000)).await.is_ok()
-        })
-        .await;
+        tally::await_commit(&cluster.node(&names[0]), tally::plan(0, 0)).await;
         cluster.disk(&names[tight]).sim().set_free(None);
         cluster.start(&names[1]).await;
         cluster.finish().await;
@@ -169,7 +158,7 @@ async fn writes_resume_when_the_log_and_snapshot_files_hold_the_space() {
     disk.sim().set_free(Some(RESERVE - 16 * MIB));
     eventually("the disk is low", async || cluster.status("S1").disk_low).await;
     sleep(60 * SECOND).await;
-    await_writes(&node).await;
+    tally::await_commit(&node, tally::add("hits")).await;
     assert!(disk.list("snapshots").is_empty());
     cluster.finish().await;
 }
@@ -187,7 +176,7 @@ async fn a_slow_follower_does_not_keep_the_log_beyond_its_limit() {
         let bytes = primary.state().log().disk_bytes();
         assert!(bytes <= 42 * MIB, "the log has {bytes} bytes");
     }
-    await_writes(&primary).await;
+    tally::await_commit(&primary, tally::add("hits")).await;
     assert!(!cluster.disk(&names[0]).list("snapshots").is_empty());
     eventually("it catches up", async || tally::held(&cluster.node(&names[1]), "hits") == 1).await;
     cluster.finish().await;

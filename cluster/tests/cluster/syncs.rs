@@ -31,12 +31,8 @@ async fn the_cluster_continues_without_a_primary_whose_log_sync_fails() {
     cluster.primary().await;
     client.add().await;
     cluster.disk(&broken).sim().heal();
-    cluster.start(&broken).await;
-    eventually("it is ready again", async || cluster.node(&broken).ready()).await;
-    cluster.converge().await;
-    for node in cluster.nodes.all() {
-        assert_eq!(tally::held(&node, "hits"), 3);
-    }
+    cluster.start_ready(&broken).await;
+    cluster.converge_on("hits", 3).await;
     cluster.finish().await;
 }
 
@@ -44,9 +40,8 @@ async fn the_cluster_continues_without_a_primary_whose_log_sync_fails() {
 /// entries that it cannot flush.
 #[tokio::test(start_paused = true)]
 async fn a_primary_transfers_leadership_if_only_its_own_disk_stalls() {
-    let cluster = Cluster::start_three().await;
+    let (cluster, [hung, ..]) = Cluster::three_by_role().await;
     let mut client = Client::open(&cluster.nodes, "hits").await;
-    let hung = cluster.primary().await;
     let hang = cluster.disk(&hung).hang(Part::Log);
     let mut adds = 0;
     eventually("another server leads", async || {
@@ -57,19 +52,15 @@ async fn a_primary_transfers_leadership_if_only_its_own_disk_stalls() {
     })
     .await;
     drop(hang);
-    eventually("it is ready again", async || cluster.node(&hung).ready()).await;
-    cluster.converge().await;
-    for node in cluster.nodes.all() {
-        assert_eq!(tally::held(&node, "hits"), adds);
-    }
+    cluster.await_ready(&hung).await;
+    cluster.converge_on("hits", adds).await;
     cluster.finish().await;
 }
 
 /// No client writes after the stall is noticed, so no commit shows that the other disks work.
 #[tokio::test(start_paused = true)]
 async fn a_primary_whose_disk_stalls_on_a_quiet_cluster_transfers_leadership() {
-    let cluster = Cluster::start_three().await;
-    let hung = cluster.primary().await;
+    let (cluster, [hung, ..]) = Cluster::three_by_role().await;
     let hang = cluster.disk(&hung).hang(Part::Log);
     cluster.node(&hung).propose(tally::add("hits"), within(5000)).await.unwrap();
     let new = cluster.primary_among(&cluster.others(&hung)).await;
@@ -84,25 +75,17 @@ async fn a_primary_whose_disk_stalls_on_a_quiet_cluster_transfers_leadership() {
 /// Waits until another server than `old` is the primary and accepts writes.
 async fn await_writes_at_successor(cluster: &Cluster, old: &str) {
     let new = cluster.node(&cluster.primary_among(&cluster.others(old)).await);
-    eventually("it accepts writes", async || new.propose(tally::add("hits"), within(5000)).await.is_ok())
-        .await;
+    tally::await_commit(&new, tally::add("hits")).await;
 }
 
 /// The log may be on another disk than the tables.
 #[tokio::test(start_paused = true)]
 async fn a_primary_that_cannot_flush_transfers_leadership() {
-    let cluster = Cluster::start_three().await;
-    let hung = cluster.primary().await;
+    let (cluster, [hung, ..]) = Cluster::three_by_role().await;
     let node = cluster.node(&hung);
     node.set("checkpoint-interval", "never", within(10_000)).await.unwrap();
     let hang = cluster.disk(&hung).hang(Part::Tables);
-    for number in 0..200 {
-        match node.propose(tally::put(&format!("text{number}"), 4 << 20), within(20_000)).await {
-            Ok(_) => {}
-            Err(error) if error.code == Code::Overloaded => break,
-            Err(error) => panic!("{error:?}"),
-        }
-    }
+    tally::overload(&node).await;
     await_writes_at_successor(&cluster, &hung).await;
     drop(hang);
     cluster.finish().await;
@@ -111,8 +94,7 @@ async fn a_primary_that_cannot_flush_transfers_leadership() {
 /// Apply waits for the running flush at a checkpoint, long before many rows are dirty.
 #[tokio::test(start_paused = true)]
 async fn a_primary_that_waits_for_its_flush_at_a_checkpoint_transfers_leadership() {
-    let cluster = Cluster::start_three().await;
-    let hung = cluster.primary().await;
+    let (cluster, [hung, ..]) = Cluster::three_by_role().await;
     let node = cluster.node(&hung);
     let hang = cluster.disk(&hung).hang(Part::Tables);
     block_apply(&node).await;
@@ -138,17 +120,10 @@ async fn two_servers_whose_tables_hang_do_not_pass_leadership_to_each_other() {
     let hangs = ["S4", "S5"].map(|name| cluster.disk(name).hang(Part::Tables));
     block_apply(&cluster.node("S5")).await;
     let term = cluster.status("S5").term;
-    await_write_through(&cluster, "S1").await;
+    tally::await_commit(&cluster.node("S1"), tally::add("hits")).await;
     assert_eq!(cluster.status("S1").term, term + 1, "the first successor works");
     drop(hangs);
     cluster.finish().await;
-}
-
-/// Waits until a write that is sent to the server `name` succeeds.
-async fn await_write_through(cluster: &Cluster, name: &str) {
-    let node = cluster.node(name);
-    eventually("a write succeeds", async || node.propose(tally::add("hits"), within(1000)).await.is_ok())
-        .await;
 }
 
 fn cut_both_ways(cluster: &Cluster, a: &str, b: &str) {
@@ -159,12 +134,11 @@ fn cut_both_ways(cluster: &Cluster, a: &str, b: &str) {
 /// Nothing commits, and the follower that hears the primary votes for nobody else.
 #[tokio::test(start_paused = true)]
 async fn a_primary_whose_disk_stalls_gives_way_to_a_quorum_that_it_does_not_reach() {
-    let cluster = Cluster::start_three().await;
-    let hung = cluster.primary().await;
+    let (cluster, [hung, ..]) = Cluster::three_by_role().await;
     let others = cluster.others(&hung);
     cut_both_ways(&cluster, &hung, &others[0]);
     let hang = cluster.disk(&hung).hang(Part::Log);
-    await_write_through(&cluster, &others[1]).await;
+    tally::await_commit(&cluster.node(&others[1]), tally::add("hits")).await;
     drop(hang);
     cluster.finish().await;
 }
@@ -192,7 +166,7 @@ async fn a_primary_that_cannot_write_the_snapshot_that_its_quorum_needs_gives_wa
             cut_both_ways(&cluster, &hung, &other);
         }
         node.propose(tally::add("hits"), within(1000)).await.unwrap_err();
-        await_write_through(&cluster, &other).await;
+        tally::await_commit(&cluster.node(&other), tally::add("hits")).await;
         drop(hang);
         cluster.finish().await;
     }
@@ -206,7 +180,7 @@ async fn a_primary_that_reaches_too_few_working_disks_gives_way() {
     let others = cluster.others(&primary);
     others[..2].iter().for_each(|other| cut_both_ways(&cluster, &primary, other));
     let hang = cluster.disk(&others[2]).hang(Part::Log);
-    await_write_through(&cluster, &others[3]).await;
+    tally::await_commit(&cluster.node(&others[3]), tally::add("hits")).await;
     drop(hang);
     cluster.finish().await;
 }
@@ -214,8 +188,7 @@ async fn a_primary_that_reaches_too_few_working_disks_gives_way() {
 /// It could not vote for a successor, so reads would stop as well.
 #[tokio::test(start_paused = true)]
 async fn a_primary_whose_disk_stalls_stays_if_the_others_are_no_quorum() {
-    let cluster = Cluster::start_three().await;
-    let hung = cluster.primary().await;
+    let (cluster, [hung, ..]) = Cluster::three_by_role().await;
     let node = cluster.node(&hung);
     cluster.kill(&cluster.others(&hung)[0]).await;
     let hang = cluster.disk(&hung).hang(Part::Log);
@@ -229,8 +202,7 @@ async fn a_primary_whose_disk_stalls_stays_if_the_others_are_no_quorum() {
 /// The syncs drift apart, so the followers often begin one while the primary's is stalled.
 #[tokio::test(start_paused = true)]
 async fn slow_disks_on_all_servers_cause_no_election() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
+    let (cluster, [primary, ..]) = Cluster::three_by_role().await;
     let term = cluster.status(&primary).term;
     for name in cluster.names() {
         let time = Duration::from_secs(if name == primary { 7 } else { 5 });
@@ -249,8 +221,7 @@ async fn slow_disks_on_all_servers_cause_no_election() {
 /// The primary would count the entries as durable there, and fence the server after a power cut.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_of_entries_that_are_not_synced_is_acknowledged_after_their_sync() {
-    let cluster = Cluster::start_three().await;
-    let primary = cluster.primary().await;
+    let (cluster, [primary, ..]) = Cluster::three_by_role().await;
     let (node, slow) = (cluster.node(&primary), cluster.others(&primary).remove(0));
     let hang = cluster.disk(&slow).hang(Part::Log);
     node.propose(tally::add("hits"), within(5000)).await.unwrap();
@@ -273,8 +244,7 @@ async fn a_snapshot_of_entries_that_are_not_synced_is_acknowledged_after_their_s
 async fn a_primary_whose_disk_stalls_rejects_writes_after_five_seconds_if_nobody_can_take_over() {
     let mut cluster = Cluster::single(Options::default()).await;
     for witness in ["W", "W2"] {
-        cluster.join(witness).await;
-        cluster.change(MemberOp::Promote, witness).await;
+        cluster.join_as_voter(witness).await;
     }
     let primary = cluster.primary().await;
     let node = cluster.node(&primary);
@@ -293,9 +263,6 @@ async fn a_primary_whose_disk_stalls_rejects_writes_after_five_seconds_if_nobody
     .await;
     assert_eq!(cluster.status(&primary).last_log, before, "its log grew");
     drop(hang);
-    eventually("it accepts writes again", async || {
-        node.propose(tally::add("hits"), within(5000)).await.is_ok()
-    })
-    .await;
+    tally::await_commit(&node, tally::add("hits")).await;
     cluster.finish().await;
 }

@@ -35,15 +35,14 @@ async fn logged_time_does_not_go_back_when_a_server_with_a_slow_clock_takes_over
     for _ in 0..2 {
         let old = cluster.primary().await;
         cluster.kill(&old).await;
-        let node = cluster.node(&cluster.primary().await);
+        let node = cluster.primary_node().await;
         for _ in 0..3 {
             let now = logged(&node).await;
             assert!(now >= last, "time goes back from {last} to {now}");
             assert!(now < last + 60_000, "time leaps from {last} to {now}");
             last = now;
         }
-        cluster.start(&old).await;
-        eventually("it is ready again", async || cluster.node(&old).ready()).await;
+        cluster.start_ready(&old).await;
     }
     cluster.converge().await;
     for node in cluster.nodes.all() {
@@ -79,15 +78,13 @@ async fn clocks_that_are_ahead_are_used_if_a_majority_agrees() {
     for (servers, wrong) in [(3, Some("S2")), (1, None)] {
         // With TLS, the others would refuse a certificate that the wrong clock has renewed.
         let cluster = Cluster::start_with(Options { servers, ..Options::plain() }).await;
-        let before = logged(&cluster.node(&cluster.primary().await)).await;
+        let before = logged(&cluster.primary_node().await).await;
         for name in cluster.names() {
             cluster.kill(&name).await;
             let weekend = if wrong == Some(&*name) { 500 * HOUR } else { 60 * HOUR };
             cluster.clock(&name).set_offset(weekend);
         }
-        for name in cluster.names() {
-            cluster.start(&name).await;
-        }
+        cluster.start_each(cluster.names()).await;
         eventually("all are ready", async || cluster.nodes.all().iter().all(|node| node.ready())).await;
         cluster.primary().await;
         if let Some(wrong) = wrong {
@@ -102,7 +99,7 @@ async fn clocks_that_are_ahead_are_used_if_a_majority_agrees() {
             cluster.change(MemberOp::Transfer, "S3").await;
         }
         eventually("the logged time has caught up", async || {
-            let time = logged(&cluster.node(&cluster.primary().await)).await;
+            let time = logged(&cluster.primary_node().await).await;
             assert!(time < before + 61 * HOUR as u64, "from {before} to {time}");
             time >= before + 60 * HOUR as u64
         })

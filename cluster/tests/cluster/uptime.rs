@@ -22,10 +22,6 @@ async fn start(options: Options) -> Cluster {
     cluster
 }
 
-async fn primary(cluster: &Cluster) -> Node {
-    cluster.node(&cluster.primary().await)
-}
-
 fn logged_uptime(node: &Node) -> u64 {
     node.state().read(|machine| machine.uptime()).unwrap()
 }
@@ -33,7 +29,7 @@ fn logged_uptime(node: &Node) -> u64 {
 /// Logs an entry, and returns its uptime.
 async fn log_uptime(cluster: &Cluster) -> u64 {
     eventually("a write succeeds", async || {
-        primary(cluster).await.propose(tally::add("hits"), within(1000)).await.is_ok()
+        cluster.primary_node().await.propose(tally::add("hits"), within(1000)).await.is_ok()
     })
     .await;
     cluster.nodes.all().iter().map(logged_uptime).max().unwrap()
@@ -72,13 +68,9 @@ async fn a_minute_without_a_majority_ends_no_session() {
             ids.push(sessions::open(&survivor, 5 * SECOND).await);
         }
         let down = cluster.others(survivor.name());
-        for name in &down {
-            cluster.kill(name).await;
-        }
+        cluster.kill_each(&down).await;
         sleep(65 * SECOND).await;
-        for name in &down {
-            cluster.start(name).await;
-        }
+        cluster.start_each(&down).await;
         // The clients come back later than the first ticks.
         cluster.primary().await;
         sleep(2 * SECOND).await;
@@ -97,14 +89,14 @@ async fn a_new_primary_whose_wall_clock_is_ahead_ends_nothing_early() {
     // A clock that is further ahead is used only when the servers have compared their clocks.
     for minutes in [59, 61] {
         let cluster = start(options(3)).await;
-        let old = primary(&cluster).await;
+        let old = cluster.primary_node().await;
         let (opened, time) = (Instant::now(), old.wall());
         let session = sessions::open(&old, 5 * SECOND).await;
         for name in cluster.others(old.name()) {
             cluster.clock(&name).set_offset(minutes * 60_000);
         }
         cluster.kill(old.name()).await;
-        let new = primary(&cluster).await;
+        let new = cluster.primary_node().await;
         log_uptime(&cluster).await;
         await_end(&new, session).await;
         assert!(opened.elapsed() >= 5 * SECOND, "it ended after {:?}", opened.elapsed());
@@ -131,7 +123,7 @@ async fn a_pause_adds_at_most_an_election_timeout() {
 async fn hung_disks_add_at_most_an_election_timeout() {
     let cluster = start(options(3)).await;
     check_stops(&cluster, async || {
-        let node = primary(&cluster).await;
+        let node = cluster.primary_node().await;
         let _hangs: Vec<_> = cluster.names().iter().map(|name| cluster.disk(name).hang(Part::Log)).collect();
         node.propose(tally::add("hits"), Instant::now() + GAP).await.unwrap_err();
         GAP
@@ -174,8 +166,7 @@ async fn a_full_disk_stops_the_uptime_and_no_read_waits_for_a_tick() {
 async fn witnesses_alone_count_no_uptime() {
     let mut cluster = start(options(1)).await;
     for witness in ["W", "W2"] {
-        cluster.join(witness).await;
-        cluster.change(MemberOp::Promote, witness).await;
+        cluster.join_as_voter(witness).await;
     }
     check_stops(&cluster, async || {
         cluster.kill("S1").await;
@@ -198,14 +189,14 @@ async fn a_failover_prolongs_a_deadline_by_the_outage_and_at_most_a_second() {
     for delay in [0, 590, 690, 1_250] {
         let cluster = start(options(3)).await;
         sleep(3 * SECOND).await;
-        let old = primary(&cluster).await;
+        let old = cluster.primary_node().await;
         let opened = Instant::now();
         let session = sessions::open(&old, ttl).await;
         sleep(Duration::from_millis(delay)).await;
         let killed = Instant::now();
         cluster.net.isolate(old.name());
         cluster.kill(old.name()).await;
-        let new = primary(&cluster).await;
+        let new = cluster.primary_node().await;
         eventually("it has the session", async || sessions::is_open(&new, session)).await;
         let outage = killed.elapsed();
         await_end(&new, session).await;
@@ -220,7 +211,7 @@ async fn a_failover_prolongs_a_deadline_by_the_outage_and_at_most_a_second() {
 #[tokio::test(start_paused = true)]
 async fn repeated_elections_renew_nothing() {
     let cluster = start(options(3)).await;
-    let (node, opened) = (primary(&cluster).await, Instant::now());
+    let (node, opened) = (cluster.primary_node().await, Instant::now());
     let session = sessions::open(&node, 2 * SECOND).await;
     for name in cluster.names().iter().cycle() {
         if !sessions::is_open(&node, session) {
@@ -238,7 +229,7 @@ async fn repeated_elections_renew_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_replaced_primary_ends_no_session_that_its_successor_keeps_alive() {
     let cluster = start(options(3)).await;
-    let old = primary(&cluster).await;
+    let old = cluster.primary_node().await;
     let session = sessions::open(&old, 2 * SECOND).await;
     cluster.net.isolate(old.name());
     let new = cluster.node(&cluster.primary_among(&cluster.others(old.name())).await);
@@ -257,7 +248,7 @@ async fn a_replaced_primary_ends_no_session_that_its_successor_keeps_alive() {
 #[tokio::test(start_paused = true)]
 async fn a_deadline_carries_over_when_version_3_is_finalized() {
     let cluster = Cluster::start_with(options(3)).await;
-    let (node, opened) = (primary(&cluster).await, Instant::now());
+    let (node, opened) = (cluster.primary_node().await, Instant::now());
     let session = sessions::open(&node, 4 * SECOND).await;
     let before = node.status().unwrap();
     assert_eq!(logged_uptime(&node), before.time);
@@ -318,7 +309,7 @@ async fn a_read_learns_the_uptime_of_the_primary_and_can_wait_for_the_tick() {
 #[tokio::test(start_paused = true)]
 async fn a_tick_that_leaves_work_is_followed_at_once_and_commands_go_between() {
     let cluster = start(options(3)).await;
-    let (node, begun) = (primary(&cluster).await, Instant::now());
+    let (node, begun) = (cluster.primary_node().await, Instant::now());
     node.propose(tally::plan(300, 0), within(1000)).await.unwrap();
     while tally::held(&node, tally::STEPS) < 300 {
         assert!(begun.elapsed() < 3 * SECOND, "{} steps", tally::held(&node, tally::STEPS));
@@ -332,7 +323,7 @@ async fn a_tick_that_leaves_work_is_followed_at_once_and_commands_go_between() {
 #[tokio::test(start_paused = true)]
 async fn a_deadline_that_no_tick_removes_does_not_flood_the_log() {
     let cluster = start(options(3)).await;
-    let node = primary(&cluster).await;
+    let node = cluster.primary_node().await;
     let planned = node.propose(tally::plan(tally::STUCK, 0), within(1000)).await.unwrap().revision;
     sleep(SECOND).await;
     let ticks = node.status().unwrap().revision - planned;

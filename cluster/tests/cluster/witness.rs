@@ -10,8 +10,7 @@ use crate::support::{Cluster, Options, eventually, tally, within};
 /// Starts two data servers and the witness, all of them voters.
 async fn two_and_a_witness() -> Cluster {
     let mut cluster = Cluster::start_with(Options { servers: 2, ..Options::default() }).await;
-    cluster.join("W").await;
-    cluster.change(MemberOp::Promote, "W").await;
+    cluster.join_as_voter("W").await;
     eventually("the witness votes", async || cluster.node("W").is_voter()).await;
     cluster
 }
@@ -29,8 +28,7 @@ async fn one_data_server_and_the_witness_continue_and_the_witness_serves_no_clie
         let led = async || cluster.node(left).is_primary();
         eventually("the other data server leads", led).await;
         cluster.node(left).propose(tally::add("hits"), within(10_000)).await.unwrap();
-        cluster.start(&old).await;
-        eventually("it is ready again", async || cluster.node(&old).ready()).await;
+        cluster.start_ready(&old).await;
     }
     assert_eq!(tally::held(&cluster.node(&cluster.primary_among(&["S1", "S2"]).await), "hits"), 2);
     cluster.finish().await;
@@ -55,8 +53,7 @@ async fn leadership_cannot_be_transferred_to_a_witness() {
 #[tokio::test(start_paused = true)]
 async fn the_last_data_server_cannot_be_removed_and_a_witness_alone_reports_it() {
     let mut cluster = Cluster::start_with(Options { servers: 1, ..Options::default() }).await;
-    cluster.join("W").await;
-    cluster.change(MemberOp::Promote, "W").await;
+    cluster.join_as_voter("W").await;
     eventually("the witness votes", async || cluster.node("W").is_voter()).await;
     for op in [MemberOp::Demote, MemberOp::Remove] {
         let request = MembersRequest::new(op, "S1");
@@ -73,8 +70,7 @@ async fn the_last_data_server_cannot_be_removed_and_a_witness_alone_reports_it()
         .await;
     let refused = cluster.node("W").check_serves(Duration::ZERO).await.unwrap_err();
     assert!(alone(refused.clone()), "{refused:?}");
-    cluster.join("S1").await;
-    cluster.change(MemberOp::Promote, "S1").await;
+    cluster.join_as_voter("S1").await;
     eventually("the data server leads", async || cluster.node("S1").is_primary()).await;
     cluster.finish().await;
 }

@@ -1,6 +1,6 @@
 //! What locks and keys build on: the uptime, fences, and services with a reserved name.
 
-use quorate_machine::delta::{Author, Command, DeltaResult, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry};
+use quorate_machine::delta::{Author, Command, DeltaResult, SESSION_SERVICE, encode_entry};
 use quorate_machine::versions::{FIRST_RELEASE, Versions};
 use quorate_machine::{Registry, SessionCommand, SystemCommand, Waits, passes_overload};
 use quorate_service::tables::Rows as _;
@@ -9,6 +9,7 @@ use quorate_testing::{Kit, Replicas};
 use serde::{Deserialize, Serialize};
 
 use super::script::open;
+use super::{reply, system};
 
 /// Holds one grant until its deadline. Registered as the service for locks, or as a user's service.
 struct Locks<const RESERVED: bool>;
@@ -100,16 +101,8 @@ fn identify() -> Command {
     Command::sessionless(USERS, codec::encode(&Change::Identify))
 }
 
-fn system(command: SystemCommand) -> Command {
-    Command::sessionless(SYSTEM_SERVICE, codec::encode(&command))
-}
-
 fn tick() -> Command {
     system(SystemCommand::Tick)
-}
-
-fn reply(value: Option<u64>) -> DeltaResult {
-    DeltaResult::Reply(codec::encode(&value)[..].into())
 }
 
 fn send(replicas: &mut Replicas, time: Millis, command: Command) -> DeltaResult {
@@ -158,7 +151,7 @@ fn the_uptime_is_the_time_until_version_3_and_continues_from_there() {
 
         new.apply(2_000, &[system(SystemCommand::Finalize(registry().versions().clone()))]);
         new.outage(60_000);
-        assert_eq!(send(&mut new, 63_000, hold(OURS, 5)), reply(Some(3_005)));
+        assert_eq!(send(&mut new, 63_000, hold(OURS, 5)), reply(Some(3_005_u64)));
         assert_eq!(remaining(&new, "locks"), "7000", "the user's service keeps its name and its rows");
         assert_eq!(remaining(&new, OURS), "5");
         new.reopen();
@@ -204,7 +197,7 @@ fn a_fence_is_checked_after_the_session_and_belongs_to_its_command() {
     replicas.apply(0, &[open(None, None), hold(OURS, 100)]);
     let entry = [fenced(1, Some(TOKEN)), fenced(2, None), fenced(3, Some(TOKEN + 1))];
     let first = replicas.apply(99, &entry);
-    assert_eq!([&first[0].result, &first[1].result], [&reply(Some(100)), &reply(Some(101))]);
+    assert_eq!([&first[0].result, &first[1].result], [&reply(Some(100_u64)), &reply(Some(101_u64))]);
     assert!(is_fenced(&first[2].result), "{first:?}");
 
     // The grant ends without a tick.
@@ -239,7 +232,7 @@ fn a_query_says_what_it_waits_for() {
 fn a_service_knows_the_principal_of_a_command() {
     let by = |principal| Command { author: Author { principal, checked: 0 }, ..identify() };
     let outcomes = Replicas::new(registry()).apply(0, &[by(4), by(0)]);
-    assert_eq!([&outcomes[0].result, &outcomes[1].result], [&reply(Some(4)), &reply(None)]);
+    assert_eq!([&outcomes[0].result, &outcomes[1].result], [&reply(Some(4_u64)), &reply(None::<u64>)]);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use quorate_testing::Replicas;
 use serde::{Deserialize, Serialize};
 
 use super::script::open;
+use super::{access, system};
 
 /// Stores texts by number, and publishes each of them twice.
 struct Shelf;
@@ -76,20 +77,12 @@ fn put(key: u64, bytes: usize) -> Command {
     shelf(Change::Put { key, bytes })
 }
 
-fn system(command: SystemCommand) -> Command {
-    Command::sessionless(SYSTEM_SERVICE, codec::encode(&command))
-}
-
 fn set(name: &str, value: &str) -> Command {
     system(SystemCommand::Set { name: name.to_owned(), value: value.to_owned() })
 }
 
 fn finalize() -> Command {
     system(SystemCommand::Finalize(registry().versions().clone()))
-}
-
-fn access(command: AccessCommand) -> Command {
-    Command::sessionless(ACCESS_SERVICE, codec::encode(&command))
 }
 
 fn authority(certificates: &[u8]) -> Command {

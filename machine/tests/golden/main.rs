@@ -27,6 +27,18 @@ fn run(path: &std::path::Path) {
     goldenscript::run(&mut script::Runner::new(), path).expect("the script runs");
 }
 
+fn system(command: SystemCommand) -> Command {
+    Command::sessionless(SYSTEM_SERVICE, codec::encode(&command))
+}
+
+fn access(command: AccessCommand) -> Command {
+    Command::sessionless(ACCESS_SERVICE, codec::encode(&command))
+}
+
+fn reply(value: impl serde::Serialize) -> DeltaResult {
+    DeltaResult::Reply(codec::encode(&value)[..].into())
+}
+
 /// The hash of all rows but that of the versions, which changes with each new command.
 fn hash_without_versions(replicas: &Replicas) -> u128 {
     let rows = replicas.rows().iter().filter(|(key, _)| !key.starts_with(b"system\0versions\0"));
@@ -52,8 +64,7 @@ fn sessions_are_bounded() {
         assert_eq!(refused(&outcome.result), ("too_many_sessions".to_owned(), 429));
     }
     // Each tick expires some of the sessions, which makes room for new ones.
-    let tick = Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick));
-    let outcomes = replicas.apply(60_000, &[tick, open()]);
+    let outcomes = replicas.apply(60_000, &[system(SystemCommand::Tick), open()]);
     assert!(matches!(outcomes[1].result, DeltaResult::Reply(_)), "{outcomes:?}");
 }
 
@@ -113,7 +124,6 @@ fn the_rows_of_replies_depend_only_on_the_log() {
 #[test]
 fn the_rows_of_tokens_do_not_change() {
     let mut replicas = Replicas::new(registry());
-    let access = |command: AccessCommand| Command::sessionless(ACCESS_SERVICE, codec::encode(&command));
     let create = |name: &str, ttl_ms| {
         let (name, allow) = (name.to_owned(), vec!["tally:a*=write".parse().unwrap()]);
         access(AccessCommand::CreateToken { hash: [name.len() as u8; 32], name, allow, ttl_ms })
@@ -185,7 +195,7 @@ fn an_unknown_command_stops_the_machine_unless_all_builds_skip_it() {
 /// Two clusters use different session numbers, and a restart does not change that.
 #[test]
 fn ids_begin_after_the_base_which_can_only_be_set_once() {
-    let set = |base| Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::SetIdBase { base }));
+    let set = |base| system(SystemCommand::SetIdBase { base });
     let session = |outcome: &Outcome| match &outcome.result {
         DeltaResult::Reply(reply) => codec::decode::<SessionReply>(reply).unwrap().session,
         other => panic!("{other:?}"),

@@ -1,7 +1,7 @@
 //! An old and a new build apply the same log, before and after an upgrade is finalized.
 
 use quorate_machine::backups::{Record, Run};
-use quorate_machine::delta::{Command, DeltaResult, SYSTEM_SERVICE, encode_entry};
+use quorate_machine::delta::{Command, DeltaResult, encode_entry};
 use quorate_machine::versions::{ServiceVersion, Versions};
 use quorate_machine::{ApplyError, BACKUP_SCHEDULE, Machine, Registry, SystemCommand, SystemReply};
 use quorate_service::tables::{MemRows, Rows as _};
@@ -10,6 +10,7 @@ use quorate_testing::Kit;
 use serde::{Deserialize, Serialize};
 
 use super::script::open;
+use super::{reply, system};
 
 const TOTAL: Table<(), u64> = Table::new("total");
 const MAX_POINTS: u64 = 10;
@@ -177,10 +178,6 @@ impl Replica {
     }
 }
 
-fn system(command: SystemCommand) -> Command {
-    Command::sessionless(SYSTEM_SERVICE, codec::encode(&command))
-}
-
 fn finalize(build: &Registry) -> Command {
     system(SystemCommand::Finalize(build.versions().clone()))
 }
@@ -191,10 +188,6 @@ fn score(sequence: u64, command: NewCommand) -> Command {
 
 fn ticks() -> Command {
     Command::sessionless(Ticks::NAME, codec::encode(&()))
-}
-
-fn reply(value: impl Serialize) -> DeltaResult {
-    DeltaResult::Reply(codec::encode(&value)[..].into())
 }
 
 #[test]

@@ -460,12 +460,16 @@ mod tests {
         }
     }
 
+    fn status(allowed: &Allowed, headers: &[(&str, &str)]) -> u16 {
+        check(allowed, Version::HTTP_11, "/", headers)
+    }
+
     #[test]
     fn hosts_are_addresses_and_known_names() {
         let known = allowed(&[], &["Quorate.Example", "[::7]"])
             .unwrap()
             .with_advertised(["http://s1:8001", "s1-peer:9001"]);
-        let host = |host: &str| check(&known, Version::HTTP_11, "/", &[("host", host)]);
+        let host = |host: &str| status(&known, &[("host", host)]);
         for good in [
             "127.0.0.1",
             "127.0.0.1:8001",
@@ -522,10 +526,10 @@ mod tests {
         }
         assert_eq!(host(""), 400);
         assert_eq!(host("user@127.0.0.1"), 400);
-        assert_eq!(check(&known, Version::HTTP_11, "/", &[]), 400, "HTTP/1.1 requires a host");
+        assert_eq!(status(&known, &[]), 400, "HTTP/1.1 requires a host");
         assert_eq!(check(&known, Version::HTTP_10, "/", &[]), 0);
         assert_eq!(check(&known, Version::HTTP_10, "/", &[("host", "evil.example")]), 421);
-        assert_eq!(check(&known, Version::HTTP_11, "/", &[("host", "s1"), ("host", "s1")]), 400, "twice");
+        assert_eq!(status(&known, &[("host", "s1"), ("host", "s1")]), 400, "twice");
         let absolute = |target: &str, host: &str| check(&known, Version::HTTP_11, target, &[("host", host)]);
         assert_eq!(absolute("http://s1:8001/v1/status", "s1:8001"), 0);
         assert_eq!(absolute("http://evil.example/v1/status", "s1:8001"), 421);
@@ -540,9 +544,7 @@ mod tests {
             &["q.example"],
         )
         .unwrap();
-        let origin = |origin: &str| {
-            check(&named, Version::HTTP_11, "/", &[("host", "127.0.0.1:8001"), ("origin", origin)])
-        };
+        let origin = |origin: &str| status(&named, &[("host", "127.0.0.1:8001"), ("origin", origin)]);
         for own in ["http://127.0.0.1:8001", "HTTP://127.0.0.1:8001"] {
             assert_eq!(origin(own), 0, "{own}");
         }
@@ -577,9 +579,7 @@ mod tests {
         ] {
             assert_eq!(origin(foreign), 403, "{foreign}");
         }
-        let with = |pairs: &[(&str, &str)]| {
-            check(&named, Version::HTTP_11, "/", &[&[("host", "q.example")], pairs].concat())
-        };
+        let with = |pairs: &[(&str, &str)]| status(&named, &[&[("host", "q.example")], pairs].concat());
         assert_eq!(with(&[("origin", "http://q.example")]), 0, "port 80 is the default");
         assert_eq!(with(&[("origin", "http://q.example:80")]), 0);
         assert_eq!(with(&[("origin", "http://q.example"), ("origin", "http://evil.example")]), 403);
@@ -600,9 +600,7 @@ mod tests {
         assert_eq!(with(&[("sec-fetch-site", "same-origin"), ("origin", "http://evil.example")]), 403);
         assert_eq!(with(&[("sec-fetch-site", "none"), ("origin", "http://evil.example")]), 403);
         let secured = Allowed::default().over_tls();
-        let over_tls = |host: &str, origin: &str| {
-            check(&secured, Version::HTTP_11, "/", &[("host", host), ("origin", origin)])
-        };
+        let over_tls = |host: &str, origin: &str| status(&secured, &[("host", host), ("origin", origin)]);
         assert_eq!(over_tls("127.0.0.1:8001", "https://127.0.0.1:8001"), 0);
         assert_eq!(over_tls("127.0.0.1", "https://127.0.0.1"), 0, "port 443 is the default");
         assert_eq!(over_tls("127.0.0.1:8001", "http://127.0.0.1:8001"), 403);
@@ -633,12 +631,7 @@ mod tests {
     #[test]
     fn encoded_bodies_are_refused() {
         let with = |encoding: &str| {
-            check(
-                &Allowed::default(),
-                Version::HTTP_11,
-                "/",
-                &[("host", "localhost"), ("content-encoding", encoding)],
-            )
+            status(&Allowed::default(), &[("host", "localhost"), ("content-encoding", encoding)])
         };
         assert_eq!([with("identity"), with("Identity"), with("")], [0, 0, 0]);
         for encoding in ["gzip", "br", "identity, gzip", "x"] {

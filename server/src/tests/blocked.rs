@@ -87,7 +87,7 @@ impl Member {
     /// With 0 `workers`, the runtime has one thread, as that of `quorate server`.
     async fn start(name: &'static str, workers: usize, join: Option<String>) -> Self {
         let (started, member) = oneshot::channel();
-        let serving = async move {
+        let serving = async move || {
             let (dir, gate, is_first) = (tempfile::tempdir().unwrap(), Gate::default(), join.is_none());
             let bound =
                 builder(name, &dir).service(gate.clone()).timing(TIMING).join(join).bind().await.unwrap();
@@ -104,7 +104,7 @@ impl Member {
         std::thread::spawn(move || {
             let mut runtime =
                 if workers == 0 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
-            runtime.worker_threads(workers.max(1)).enable_all().build().unwrap().block_on(serving);
+            runtime.worker_threads(workers.max(1)).enable_all().build().unwrap().block_on(serving());
         });
         member.await.unwrap()
     }
@@ -140,7 +140,7 @@ impl Member {
     }
 
     async fn called(&self, times: usize) {
-        until("the service is called", || self.gate.calls.load(SeqCst) >= times).await;
+        until("the service is called", async || self.gate.calls.load(SeqCst) >= times).await;
     }
 
     fn term(&self) -> u64 {
@@ -152,15 +152,6 @@ impl Drop for Member {
     fn drop(&mut self) {
         self.close(false);
     }
-}
-
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    let polling = async {
-        while !condition() {
-            sleep(POLL).await;
-        }
-    };
-    timeout(PATIENCE, polling).await.expect(what);
 }
 
 /// Starts three voters. The first one leads.
@@ -240,7 +231,7 @@ async fn blocked_followers_acknowledge_entries_and_vote() {
     }
     assert_eq!(primary.add().await, 200);
     drop(primary);
-    until("a follower leads", || followers.iter().any(|follower| follower.node.is_primary())).await;
+    until("a follower leads", async || followers.iter().any(|follower| follower.node.is_primary())).await;
 }
 
 #[tokio::test]
@@ -259,7 +250,7 @@ async fn check_stuck_primary(workers: usize) {
     primary.close(true);
     primary.command();
     let successor = || others.iter().find(|other| other.node.is_primary());
-    until("another server leads", || successor().is_some()).await;
+    until("another server leads", async || successor().is_some()).await;
     assert!(primary.node.is_stuck());
     assert_eq!(successor().unwrap().add().await, 200);
     let mut probe = primary.send("/healthz", None);

@@ -10,16 +10,13 @@ const TWO_ADDS: &str = r#"[{"counter":{"add":{"amount":1}}},{"counter":{"add":{"
 /// Starts or restarts a server that looks for its cluster at `first`.
 async fn start(first: &Secured, name: &str) -> Handle {
     let joining = builder(name, &first.dir).timing(first.server.node().timing()).join([first.server.peer()]);
-    let server = joining.bind().await.unwrap().start().await.unwrap();
-    await_ready(&server).await;
-    server
+    start_ready(joining).await
 }
 
 async fn voter(first: &Secured, name: &str) -> Handle {
     let server = start(first, name).await;
     let promote = json!({ "op": "promote", "name": name });
-    let (status, body) = first.ask("", "POST", "/v1/cluster/members", promote).await;
-    assert_eq!(status, 200, "{body}");
+    first.post("", "/v1/cluster/members", promote).await;
     server
 }
 
@@ -60,10 +57,7 @@ async fn replies_wait_for_their_copies_and_so_do_retries() {
     for (status, count, problem) in attempts.into_iter().chain(retries) {
         assert_eq!((status, count), (504, None), "{problem}");
         assert_eq!((&problem["code"], &problem["outcome"]), (&json!("too_few_copies"), &json!("unknown")));
-        assert!(
-            problem["detail"].as_str().unwrap().contains("was applied, but only 2 of the 3"),
-            "{problem}"
-        );
+        assert!(detail(&problem).contains("was applied, but only 2 of the 3"), "{problem}");
     }
     let (status, count, _) = send(post("counter/add", "2", ADD), "2").await;
     assert_eq!((status, count), (200, Some(2)));
@@ -78,7 +72,7 @@ async fn replies_wait_for_their_copies_and_so_do_retries() {
     for (status, count, reply) in requests().await {
         assert_eq!((status, count), (200, Some(3)), "{reply}");
     }
-    assert_eq!(first.ask("", "GET", "/v1/counter/get", Value::Null).await.1["value"], 6);
+    assert_eq!(first.get("", "/v1/counter/get").await.1["value"], 6);
 
     assert_eq!(first.ask("", "POST", "/v1/cluster/settings", json!({ "mode": "passive" })).await.0, 200);
     let (status, count, _) = send(first.request("", "POST", "/v1/counter/add").body(ADD), "all").await;

@@ -21,15 +21,6 @@ fn header<'a>(response: &'a Response, name: &str) -> &'a str {
     response.headers().get(name).map_or("", |value| value.to_str().unwrap())
 }
 
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let polling = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(PATIENCE, polling).await.expect(what);
-}
-
 /// The codes of the findings in an answer.
 fn codes(answer: &Value) -> Vec<&str> {
     answer["findings"].as_array().unwrap().iter().map(|finding| finding["code"].as_str().unwrap()).collect()
@@ -105,7 +96,7 @@ async fn a_server_that_is_starting_serves_the_page() {
         let page = send(http.get(&url)).await;
         assert_eq!((page.status().as_u16(), header(&page, "refresh")), (200, "2"));
         let (status, problem) = answer(http.get(format!("{url}{WHOAMI}"))).await;
-        assert!(status == 503 && problem["detail"].as_str().unwrap().contains("is joining"), "{problem}");
+        assert!(status == 503 && detail(&problem).contains("is joining"), "{problem}");
     };
     tokio::select! {
         started = bound.start() => panic!("{:?}", started.err()),
@@ -197,7 +188,7 @@ async fn a_survivor_that_was_restarted_logs_callers_in_and_explains_the_outage()
     assert_eq!(secured.get("", "/ui").await.0, 200);
     assert_eq!(secured.get("root", WHOAMI).await.1["name"], "root");
     let (status, problem) = secured.get("unknown", WHOAMI).await;
-    assert!(status == 401 && problem["detail"].as_str().unwrap().contains("Check the token"), "{problem}");
+    assert!(status == 401 && detail(&problem).contains("Check the token"), "{problem}");
     let (_, after) = secured.get("root", OVERVIEW).await;
     assert_eq!((&after["writable"], &after["tolerated_failures"]), (&json!(false), &json!(-1)), "{after}");
     assert_eq!(codes(&after), ["no_primary"]);

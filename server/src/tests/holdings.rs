@@ -5,7 +5,7 @@ use quorate_services::jobs::Jobs;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Hash, Secured, free_address, hash, lines, secret, token};
+use super::{Hash, Secured, detail, free_address, hash, lines, secret, token};
 
 impl Secured {
     async fn create_join_token(&self, caller: &str, name: &str) {
@@ -242,8 +242,5 @@ async fn a_reply_that_is_no_object_is_sent_in_the_field_value() {
     assert!(answer["value"] == 3 && answer["revision"].is_u64(), "{answer}");
     let (status, problem) =
         secured.ask("admin", "POST", "/v1/echo/echo", json!({ "kind": 1, "hue": 2 })).await;
-    assert!(
-        status == 400 && problem["detail"].as_str().unwrap().contains("unknown field `hue`"),
-        "{problem}"
-    );
+    assert!(status == 400 && detail(&problem).contains("unknown field `hue`"), "{problem}");
 }

@@ -15,7 +15,7 @@ async fn numbers_out_of_range_become_the_nearest_valid_one() {
     let adds = vec![json!({ "counter": { "add": { "amount": 1 } } }); 1_001];
     assert_eq!(server.ask("", "POST", "/v1/batch", json!(adds)).await.0, 200);
     for (limit, length) in [(0, 1), (1_001, 1_000), (u64::MAX, 1_000)] {
-        let (_, page) = server.ask("", "GET", &format!("/v1/log?limit={limit}"), Value::Null).await;
+        let (_, page) = server.get("", &format!("/v1/log?limit={limit}")).await;
         assert_eq!(page["deltas"].as_array().map(Vec::len), Some(length), "{limit}");
     }
 }
@@ -25,7 +25,7 @@ async fn parts_that_cannot_change_the_meaning_of_a_request_are_ignored() {
     let server = Secured::plain(|builder| builder).await;
     for path in ["/healthz", "/readyz", "/metrics", "/v1/status", "/v1/cluster"] {
         for query in ["x=1", "verbose", "_=100%", "from=a", "from=%20&number=1", "ints=1"] {
-            let (status, body) = server.ask("", "GET", &format!("{path}?{query}"), Value::Null).await;
+            let (status, body) = server.get("", &format!("{path}?{query}")).await;
             let is_option = query == "ints=1" && path.starts_with("/v1/");
             assert_eq!(status, if is_option { 400 } else { 200 }, "{path}?{query}: {body}");
         }

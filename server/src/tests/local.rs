@@ -29,8 +29,7 @@ async fn local_calls_need_their_permission() {
     let secured = Secured::start(with_routes).await;
     for (name, allow) in [("reader", "local=read"), ("ada", "local:a/*=write"), ("other", "counter=write")] {
         let create = json!({ "create": { "name": name, "hash": Hash(hash(name)), "allow": [allow] } });
-        let (status, body) = secured.ask("admin", "POST", "/v1/cluster/tokens", create).await;
-        assert_eq!(status, 200, "{body}");
+        secured.post("admin", "/v1/cluster/tokens", create).await;
     }
     for (caller, method, path, wanted) in [
         ("", "GET", "/local/who", 401),
@@ -48,7 +47,7 @@ async fn local_calls_need_their_permission() {
         assert!(status != 200 || body == json!(["S1", true, caller]), "{body}");
     }
     secured.revoke("reader").await;
-    assert_eq!(secured.ask("reader", "GET", "/local/who", Value::Null).await.0, 401);
+    assert_eq!(secured.get("reader", "/local/who").await.0, 401);
 }
 
 #[tokio::test]
@@ -78,7 +77,7 @@ async fn local_calls_pass_the_checks_of_the_port_and_keep_their_bytes() {
         ("/localwho", 404, "not_found"),
         ("/who", 404, "not_found"),
     ] {
-        let (status, problem) = plain.ask("", "GET", path, Value::Null).await;
+        let (status, problem) = plain.get("", path).await;
         assert_eq!((status, &problem["code"]), (wanted, &json!(code)), "{path}: {problem}");
     }
     assert_eq!(plain.add("", "hits").await.0, 200, "the server survives the panic");
@@ -88,8 +87,7 @@ async fn local_calls_pass_the_checks_of_the_port_and_keep_their_bytes() {
 async fn a_witness_answers_local_calls_without_a_primary() {
     let first = Secured::plain(with_routes).await;
     let witness = with_routes(builder("W", &first.dir)).witness(true).join([first.server.peer()]);
-    let witness = witness.bind().await.unwrap().start().await.unwrap();
-    await_ready(&witness).await;
+    let witness = start_ready(witness).await;
     first.server.shutdown(PATIENCE).await.unwrap();
     let answered = answer(first.http.get(format!("{}/local/who", witness.url()))).await;
     assert_eq!(answered, (200, json!(["W", false, null])));

@@ -265,14 +265,8 @@ async fn requests_are_measured_by_port_and_service_and_clients_add_no_series() {
         ["log_sync", "commit", "apply", "read_confirmation"].map(|of| format!("{of}_duration_seconds_sum"));
     assert!(measured.iter().all(|name| after.get([name]) > before.get([name])));
     plain.server.node().state().flush().await.unwrap();
-    assert!(
-        plain
-            .scrape()
-            .await
-            .get(["flush_duration_seconds_count", "tables_bytes"])
-            .iter()
-            .all(|value| *value > 0.0)
-    );
+    let flushed = plain.scrape().await.get(["flush_duration_seconds_count", "tables_bytes"]);
+    assert!(flushed.iter().all(|value| *value > 0.0), "{flushed:?}");
 }
 
 #[tokio::test]

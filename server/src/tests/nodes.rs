@@ -1,21 +1,11 @@
 //! The addresses of detectors, and what the keys of a former member still permit.
 
-use quorate_machine::delta::SYSTEM_SERVICE;
-use quorate_machine::versions::{FIRST_RELEASE, Versions};
-use quorate_machine::{SystemCommand, detectors};
-use quorate_storage::node_disk::{self, Founding};
+use quorate_machine::detectors;
 use quorate_tls::{JoinToken, Keyring};
 
 use super::*;
 
 const PATH: &str = quorate_api::nodes::PATH;
-
-/// Returns an HTTP client with this TLS configuration.
-fn http(config: &ClientConfig) -> reqwest::Client {
-    let mut tls = config.clone();
-    tls.alpn_protocols.clear();
-    reqwest::Client::builder().no_proxy().tls_backend_preconfigured(tls).build().unwrap()
-}
 
 fn keys(server: &Handle) -> Keyring {
     server.node().keyring().unwrap().clone()
@@ -28,7 +18,7 @@ fn publication(name: &str, host: &str) -> Value {
 
 /// Publishes addresses as a node does: with its server's certificate, until that succeeds.
 async fn publish(server: &Handle, host: &str) -> Value {
-    let (http, body) = (http(&keys(server).caller_config()), publication(server.node().name(), host));
+    let (http, body) = (client_with(&keys(server).caller_config()), publication(server.node().name(), host));
     let published = async {
         loop {
             match answer(http.post(format!("{}{PATH}", server.url())).body(body.to_string())).await {
@@ -48,20 +38,17 @@ fn rows(server: &Handle) -> Vec<u64> {
 /// Starts S1 with TLS, and the witness W.
 async fn with_witness() -> (Secured, Handle) {
     let mut first = Secured::plain(|builder| builder.secured(true)).await;
-    first.http = http(&keys(&first.server).caller_config());
+    first.http = client_with(&keys(&first.server).caller_config());
     first.propose(AccessCommand::CreateServerToken { hash: hash("join"), uses: 1, ttl_ms: 600_000 }).await;
     let token = JoinToken { authority: keys(&first.server).fingerprint(), secret: secret("join") };
     let witness = builder("W", &first.dir).witness(true).join([first.server.peer()]).join_token(token);
-    let witness = witness.bind().await.unwrap().start().await.unwrap();
-    await_ready(&witness).await;
+    let witness = start_ready(witness).await;
     (first, witness)
 }
 
 async fn remove(first: &Secured, witness: Handle) {
     witness.shutdown(PATIENCE).await.unwrap();
-    let (status, body) =
-        first.ask("", "POST", "/v1/cluster/members", json!({ "op": "remove", "name": "W" })).await;
-    assert_eq!(status, 200, "{body}");
+    first.post("", "/v1/cluster/members", json!({ "op": "remove", "name": "W" })).await;
 }
 
 #[tokio::test]
@@ -74,14 +61,14 @@ async fn nodes_publish_their_addresses_and_a_removed_one_loses_its_row() {
     assert_eq!(rows(&first.server).len(), 2);
 
     remove(&first, witness).await;
-    let (_, left) = first.ask("", "GET", PATH, Value::Null).await;
+    let (_, left) = first.get("", PATH).await;
     assert_eq!(left["nodes"].as_array().unwrap().len(), 1, "{left}");
     assert_eq!(publish(&first.server, "[::1]").await, left);
     assert_eq!(rows(&first.server), [first.server.node().node_id()]);
 
     // The same addresses again need no log entry.
     publish(&first.server, "[::1]").await;
-    let (_, log) = first.ask("", "GET", "/v1/log", Value::Null).await;
+    let (_, log) = first.get("", "/v1/log").await;
     assert_eq!(log.to_string().matches("set_detectors").count(), 3, "{log}");
 }
 
@@ -90,12 +77,10 @@ async fn the_keys_of_a_removed_server_show_the_status_and_nothing_else() {
     let (mut first, witness) = with_witness().await;
     let removed = keys(&witness);
     remove(&first, witness).await;
-    first.http = http(&removed.administrator_config().unwrap());
+    first.http = client_with(&removed.administrator_config().unwrap());
     let reports = ["nodes", "version", "backups", "overview", "activity", "events"];
     for route in routes::all().into_iter().filter(|route| route.needs != Needs::Nothing) {
-        let methods = [("GET", MethodFilter::GET), ("POST", MethodFilter::POST)];
-        let method =
-            methods.iter().find(|(_, method)| *method == route.method).map_or("DELETE", |found| found.0);
+        let method = route.method_name();
         let path = route.path.replace("{id}", "1");
         let path =
             path.replace("{service}/{name}", if method == "GET" { "counter/get" } else { "counter/delete" });
@@ -108,8 +93,8 @@ async fn the_keys_of_a_removed_server_show_the_status_and_nothing_else() {
         let (status, body) = first.ask("", method, &path, body).await;
         assert_eq!(status, if is_shown { 200 } else { 401 }, "{method} {path}: {body}");
     }
-    first.http = http(&removed.caller_config());
-    assert_eq!(first.ask("", "GET", "/v1/cluster", Value::Null).await.0, 401);
+    first.http = client_with(&removed.caller_config());
+    assert_eq!(first.get("", "/v1/cluster").await.0, 401);
 }
 
 #[tokio::test]
@@ -126,25 +111,11 @@ async fn an_address_that_is_no_origin_is_refused_and_not_repeated() {
 
 #[tokio::test]
 async fn no_address_is_logged_before_cluster_version_3() {
-    let mut plain = Secured::plain(|builder| builder).await;
-    let node = plain.server.node().clone();
-    let mut versions = Versions { cluster: FIRST_RELEASE, ..node.state().registry().versions().clone() };
-    versions.services.entry(SYSTEM_SERVICE.to_owned()).and_modify(|system| system.commands = 9);
-    let init = codec::encode(&SystemCommand::Init { base: 0, versions });
-    let (dir, identity) =
-        (tempfile::tempdir().unwrap(), Identity::read(node.state().dir()).unwrap().unwrap());
-    plain.server.shutdown(PATIENCE).await.unwrap();
-    let bound = builder("S1", &dir).bind().await.unwrap();
-    let (url, peer) = (bound.url().to_owned(), bound.peer().to_owned());
-    let info = NodeInfo { name: "S1".to_owned(), url, peer, witness: false };
-    let founding = Founding { info, commands: vec![Command::sessionless(SYSTEM_SERVICE, init)] };
-    node_disk::create(&dir.path().join("S1"), &identity, Some(founding)).await.unwrap();
-    plain.server = bound.start().await.unwrap();
-    await_ready(&plain.server).await;
-
+    let older = |versions: &mut Versions| versions.services.get_mut(SYSTEM_SERVICE).unwrap().commands = 9;
+    let plain = Secured::first_release(older, |builder| builder).await;
     let (status, problem) = plain.ask("", "POST", PATH, publication("S1", "a")).await;
     assert!(status == 409 && problem.to_string().contains("upgrade finalize"), "{problem}");
-    assert!(!plain.ask("", "GET", "/v1/log", Value::Null).await.1.to_string().contains("set_detectors"));
+    assert!(!plain.get("", "/v1/log").await.1.to_string().contains("set_detectors"));
     assert_eq!(plain.ask("", "POST", "/v1/cluster/finalize", json!({})).await.0, 200);
     assert_eq!(plain.ask("", "POST", PATH, publication("S1", "a")).await.0, 200);
 }

@@ -8,9 +8,7 @@ use super::*;
 pub(super) async fn over_tls() -> Secured {
     let mut secured = Secured::plain(|builder| builder.secured(true)).await;
     let authority = secured.server.node().keyring().unwrap().authority_pem();
-    let mut tls = ClientConfig::clone(&client_config(&authority).unwrap());
-    tls.alpn_protocols.clear();
-    secured.http = reqwest::Client::builder().no_proxy().tls_backend_preconfigured(tls).build().unwrap();
+    secured.http = client_with(&client_config(&authority).unwrap());
     secured.create("root", &["*=admin"], None).await;
     secured
 }
@@ -24,9 +22,7 @@ pub(super) async fn join(first: &Secured) -> Handle {
             .await;
         second = second.join_token(JoinToken { authority: keyring.fingerprint(), secret: secret("join") });
     }
-    let second = second.bind().await.unwrap().start().await.unwrap();
-    await_ready(&second).await;
-    second
+    start_ready(second).await
 }
 
 #[tokio::test]
@@ -35,7 +31,7 @@ async fn the_confirmation_is_renewed_without_linearizable_reads() {
     let renewed = async {
         let mut before = 0;
         loop {
-            let (_, answer) = secured.ask("admin", "GET", "/v1/counter/get?read=stale", Value::Null).await;
+            let (_, answer) = secured.get("admin", "/v1/counter/get?read=stale").await;
             let age = answer["age_ms"].as_u64().expect("an age");
             if age < std::mem::replace(&mut before, age) {
                 return;

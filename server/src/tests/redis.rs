@@ -42,24 +42,9 @@ async fn redis_clients_send_their_token_as_the_password() {
     );
     let answers = lines(&address, &requests, 15).await;
     let words: Vec<&str> = answers.iter().filter_map(|line| line.split(' ').next()).collect();
-    let wanted = [
-        "-NOAUTH",
-        "-NOAUTH",
-        "-WRONGPASS",
-        "-WRONGPASS",
-        "+OK",
-        "+PONG",
-        ":1",
-        "-NOPERM",
-        "-NOPERM",
-        ":1",
-        "-NOPERM",
-        "+RESET",
-        "-NOAUTH",
-        "+OK",
-        ":1",
-    ];
-    assert_eq!(words, wanted, "{answers:?}");
+    let wanted = "-NOAUTH -NOAUTH -WRONGPASS -WRONGPASS +OK +PONG :1 -NOPERM -NOPERM :1 -NOPERM +RESET \
+                  -NOAUTH +OK :1";
+    assert_eq!(words.join(" "), wanted, "{answers:?}");
     let mut stream = TcpStream::connect(&address).await.unwrap();
     let hello = format!("HELLO 3\r\nHELLO 3 AUTH default {ada} SETNAME x\r\n");
     stream.write_all(hello.as_bytes()).await.unwrap();
@@ -78,7 +63,7 @@ async fn a_refused_redis_command_changes_nothing() {
     secured.create("reader", &["*=read"], None).await;
     let answers = lines(&address, &format!("AUTH {}\r\nSET a 1\r\n", token("reader")), 2).await;
     assert!(answers[1].starts_with("-NOPERM"), "{answers:?}");
-    let log = secured.ask("admin", "GET", "/v1/log", Value::Null).await.1;
+    let log = secured.get("admin", "/v1/log").await.1;
     assert!(
         !log["deltas"].as_array().unwrap().iter().any(|delta| delta["service"] == "quorate-keyspace"),
         "{log}"
@@ -94,7 +79,7 @@ async fn pipelined_writes_share_a_delta_and_only_the_refused_ones_fail() {
         codes(&address, "ada", "INCR a; SET a:t x; PING; INCR a:t; INCR a").await,
         ":1 +OK +PONG -ERR :2"
     );
-    let log = secured.ask("admin", "GET", "/v1/log", Value::Null).await.1;
+    let log = secured.get("admin", "/v1/log").await.1;
     let calls = |delta: &Value| delta["command"]["pipeline"]["calls"].as_array().map(Vec::len);
     assert_eq!(Vec::from_iter(log["deltas"].as_array().unwrap().iter().filter_map(calls)), [4]);
 

@@ -8,9 +8,7 @@ impl Secured {
     async fn below_reserve(self, configure: impl FnOnce(crate::Builder) -> crate::Builder) -> Self {
         let Self { server, http, dir } = self;
         server.shutdown(PATIENCE).await.unwrap();
-        let server =
-            configure(builder("S1", &dir)).disk_reserve(1 << 60).bind().await.unwrap().start().await.unwrap();
-        await_ready(&server).await;
+        let server = start_ready(configure(builder("S1", &dir)).disk_reserve(1 << 60)).await;
         Self { server, http, dir }
     }
 }
@@ -102,8 +100,7 @@ async fn finalize_without_room_changes_nothing() {
     let old = old.below_reserve(|builder| builder).await;
     let (status, problem) = old.ask("", "POST", "/v1/cluster/finalize", json!({})).await;
     assert_eq!((status, &problem["outcome"]), (409, &json!("not_applied")), "{problem}");
-    let mib =
-        problem["detail"].as_str().unwrap().split(' ').filter_map(|word| word.parse::<u64>().ok()).max();
+    let mib = detail(&problem).split(' ').filter_map(|word| word.parse::<u64>().ok()).max();
     assert!(mib > Some((1 << 40) + 3), "the large values need room too: {problem}");
     assert_eq!(old.get("", "/v1/cluster/version").await.1["version"], FIRST_RELEASE);
 }

@@ -8,12 +8,8 @@ impl Secured {
     /// Waits until the server holds this many long polls and watches.
     async fn await_polls(&self, count: usize) {
         let line = format!("\nquorate_watches {count}\n");
-        let reached = async {
-            while !self.get("admin", "/metrics").await.1.as_str().unwrap().contains(&line) {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        timeout(PATIENCE, reached).await.expect("the polls arrive");
+        let reached = async || self.get("admin", "/metrics").await.1.as_str().unwrap().contains(&line);
+        until("the polls arrive", reached).await;
     }
 }
 

@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use quorate_machine::SystemCommand;
-use quorate_machine::delta::{Command as Delta, DeltaResult, SYSTEM_SERVICE};
+use quorate_machine::delta::Command as Delta;
 use quorate_service::codec;
 use quorate_testing::Replicas;
 use serde_json::Value;
 
 use crate::chat::{Command, DEFAULT_RETENTION, Reply};
-use crate::tests::registry;
+use crate::tests::{decoded, registry, tick};
 
 const NAMES: [&str; 3] = ["ada", "bob", "cleo"];
 
@@ -122,11 +121,7 @@ struct World {
 impl World {
     fn send(&mut self, session: u64, command: &Command) -> Result<Reply, String> {
         let delta = Delta { session, ..Delta::sessionless("chat", codec::encode(command)) };
-        match &self.replicas.apply(0, &[delta])[0].result {
-            DeltaResult::Reply(reply) => Ok(codec::decode(reply).unwrap()),
-            DeltaResult::Refused(refusal) => Err(refusal.code.clone()),
-            other => panic!("{other:?}"),
-        }
+        decoded(&self.replicas.apply(0, &[delta])[0].result)
     }
 
     fn step(&mut self, step: &Step) {
@@ -160,8 +155,7 @@ impl World {
                 assert_eq!(self.send(0, &Command::Retain { messages }), Ok(Reply::Done));
             }
             Step::Tick => {
-                let tick = Delta::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick));
-                self.replicas.apply(0, &[tick]);
+                self.replicas.apply(0, &[tick()]);
                 self.model.drop_old(u64::MAX);
             }
         }

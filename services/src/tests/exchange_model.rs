@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use quorate_machine::delta::{Command as Delta, DeltaResult};
+use quorate_machine::delta::Command as Delta;
 use quorate_service::codec;
 use quorate_testing::Replicas;
 use serde_json::{Value, json};
 
 use crate::exchange::{Command, NewStock, OPENING, Order, Reply, Side};
-use crate::tests::registry;
+use crate::tests::{decoded, registry};
 
 const NAMES: [&str; 3] = ["GameStart", "FishCo", "NewCo"];
 const CLIENTS: [&str; 2] = ["ada", "bob"];
@@ -154,14 +154,10 @@ proptest! {
             let deltas: Vec<Delta> =
                 commands.iter().map(|command| Delta::sessionless("exchange", codec::encode(command))).collect();
             for (outcome, command) in replicas.apply(time, &deltas).into_iter().zip(&commands) {
-                let found = match &outcome.result {
-                    DeltaResult::Reply(reply) => Ok(match codec::decode(reply).unwrap() {
-                        Reply::Ordered(order) => Some(order),
-                        Reply::Stock(_) | Reply::Loaded { .. } => None,
-                    }),
-                    DeltaResult::Refused(refusal) => Err(refusal.code.clone()),
-                    other => panic!("{other:?}"),
-                };
+                let found = decoded(&outcome.result).map(|reply| match reply {
+                    Reply::Ordered(order) => Some(order),
+                    Reply::Stock(_) | Reply::Loaded { .. } => None,
+                });
                 prop_assert_eq!(found, model.apply(command, time).map_err(str::to_owned), "{:?}", command);
             }
         }

@@ -1,15 +1,13 @@
 //! What the scripts for keys and limits cannot show: rows, deadlines, waits and permissions.
 
-use quorate_machine::delta::{
-    Command, DeltaResult, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry_with_uptime,
-};
+use quorate_machine::SystemCommand;
+use quorate_machine::delta::{Command, DeltaResult, encode_entry_with_uptime};
 use quorate_machine::versions::{FIRST_RELEASE, Versions};
-use quorate_machine::{SessionCommand, SystemCommand};
-use quorate_service::{Millis, Names, Need, codec};
+use quorate_service::{Millis, Names, Need};
 use quorate_testing::Replicas;
 use serde_json::{Value, json};
 
-use super::registry;
+use super::{as_json, open, registry, system, tick};
 
 /// Replicas with a clock.
 pub(super) struct Cluster {
@@ -31,16 +29,8 @@ impl Cluster {
     /// Returns the reply, or the code of the refusal.
     pub(super) fn post(&mut self, path: &str, fields: Value) -> Result<Value, String> {
         let command = self.command(path, &fields);
-        let service = self.replicas.registry().get(&command.service).unwrap().clone();
-        match self.replicas.apply(self.now, &[command]).remove(0).result {
-            DeltaResult::Reply(reply) => {
-                let mut json = Vec::new();
-                service.reply_to_json(&reply, &mut json).unwrap();
-                Ok(serde_json::from_slice(&json).unwrap())
-            }
-            DeltaResult::Refused(refusal) => Err(refusal.code),
-            other => panic!("{other:?}"),
-        }
+        let result = self.replicas.apply(self.now, std::slice::from_ref(&command)).remove(0).result;
+        as_json(self.replicas.registry(), &command.service, &result)
     }
 
     /// Sends `count` commands in one entry.
@@ -59,14 +49,9 @@ impl Cluster {
     }
 
     pub(super) fn events_after(&self, revision: u64) -> Vec<Value> {
-        let events = self.replicas.reader().events((revision, u32::MAX), usize::MAX, |_| true);
-        events
-            .unwrap()
-            .unwrap()
-            .0
-            .iter()
-            .map(|(_, event)| serde_json::from_str(&event.data).unwrap())
-            .collect()
+        let (events, _) =
+            self.replicas.reader().events((revision, u32::MAX), usize::MAX, |_| true).unwrap().unwrap();
+        events.iter().map(|(_, event)| serde_json::from_str(&event.data).unwrap()).collect()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Millis> {
@@ -89,10 +74,6 @@ impl Cluster {
         }
         left
     }
-}
-
-fn tick() -> Command {
-    Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick))
 }
 
 #[test]
@@ -169,8 +150,7 @@ fn only_the_logged_uptime_ends_a_key_whatever_restarts_and_clocks_do() {
 #[test]
 fn the_retry_of_a_transaction_gets_the_first_reply() {
     let mut cluster = Cluster::new();
-    let open = codec::encode(&SessionCommand::Open { name: None, ttl_ms: None });
-    cluster.replicas.apply(0, &[Command::sessionless(SESSION_SERVICE, open)]);
+    cluster.replicas.apply(0, &[open()]);
     let fields = json!({
         "if": [{"absent": {"counter": "c"}}],
         "then": [{"add": {"counter": "c", "amount": 1}}],
@@ -199,8 +179,8 @@ fn one_block_has_events_in_json_until_version_3_and_packed_ones_after_it() {
     let versions = Versions { cluster: FIRST_RELEASE, ..registry().versions().clone() };
     let mut cluster = Cluster { replicas: Replicas::with_versions(registry(), &versions), now: 0 };
     let add = cluster.command("counter/add", &json!({"name": "c", "amount": -1}));
-    let finalize = codec::encode(&SystemCommand::Finalize(registry().versions().clone()));
-    cluster.replicas.apply(0, &[add.clone(), Command::sessionless(SYSTEM_SERVICE, finalize), add]);
+    let finalize = system(SystemCommand::Finalize(registry().versions().clone()));
+    cluster.replicas.apply(0, &[add.clone(), finalize, add]);
     cluster.replicas.reopen();
     let [(_, block)] = cluster.rows("event", "events")[..] else { panic!("not one block") };
     assert_eq!(block.split(|byte| *byte == b'{').count(), 2, "not one event in JSON");

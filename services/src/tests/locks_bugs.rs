@@ -1,13 +1,14 @@
 //! Faults that users of other lock services have reported, work that exceeds one command, and the
 //! stored bytes. The client's tests cover a holder that is cut off.
 
-use quorate_machine::delta::{Command as Delta, DeltaResult, SESSION_SERVICE, SYSTEM_SERVICE};
-use quorate_machine::versions::{VERSION_3, Versions};
-use quorate_machine::{GAP, SessionCommand, SessionReply, SystemCommand, passes_overload};
+use quorate_machine::delta::{Command as Delta, DeltaResult};
+use quorate_machine::versions::VERSION_3;
+use quorate_machine::{GAP, SystemCommand, passes_overload};
 use quorate_service::{Service, codec};
-use quorate_testing::{Kit, Replicas};
+use quorate_testing::Kit;
 
 use super::locks_support::{Cluster, claim};
+use super::{open, session_in, system};
 use crate::locks::{Acquire, Command, Locks, Reply, SHARED};
 
 /// A cluster in which a lease of 10 s holds the lock `x`. Also returns the lease and the token.
@@ -176,11 +177,7 @@ fn neither_a_query_nor_the_wall_clock_ends_a_lease() {
 #[test]
 fn a_retry_renews_nothing() {
     let (mut cluster, lease, token) = held();
-    let open = codec::encode(&SessionCommand::Open { name: None, ttl_ms: None });
-    let DeltaResult::Reply(opened) = cluster.apply(Delta::sessionless(SESSION_SERVICE, open)) else {
-        panic!("no session");
-    };
-    let session = codec::decode::<SessionReply>(&opened).unwrap().session;
+    let session = session_in(&cluster.apply(open()));
     let renew = codec::encode(&Command::RenewLease { lease });
     let renew = Delta { session, sequence: 1, ..Delta::sessionless(Locks::NAME, renew) };
     let first = cluster.apply(renew.clone());
@@ -273,11 +270,8 @@ fn commands_replies_and_rows_keep_their_bytes() {
 
 #[test]
 fn a_full_state_leaves_locks_a_bounded_reserve_from_version_4() {
-    let system = |command: SystemCommand| Delta::sessionless(SYSTEM_SERVICE, codec::encode(&command));
-    let mut cluster = Cluster::new();
-    let registry = cluster.replicas.registry().clone();
-    let newest = registry.versions().clone();
-    cluster.replicas = Replicas::with_versions(registry, &Versions { cluster: VERSION_3, ..newest.clone() });
+    let mut cluster = Cluster::at_version(VERSION_3);
+    let newest = cluster.replicas.registry().versions().clone();
     let add = |n: usize| {
         let add = crate::counter::Command::Add { name: format!("{n:0200}"), amount: 1 };
         Delta::sessionless("counter", codec::encode(&add))
@@ -289,8 +283,7 @@ fn a_full_state_leaves_locks_a_bounded_reserve_from_version_4() {
     cluster.apply(system(SystemCommand::Set { name: "max-state-size".to_owned(), value: "1KiB".to_owned() }));
     assert_eq!(cluster.acquire(Acquire::new("x")).unwrap_err(), "state_full");
     cluster.apply(system(SystemCommand::Finalize(newest)));
-    let open = codec::encode(&SessionCommand::Open { name: None, ttl_ms: None });
-    assert!(matches!(cluster.apply(Delta::sessionless(SESSION_SERVICE, open)), DeltaResult::Reply(_)));
+    assert!(matches!(cluster.apply(open()), DeltaResult::Reply(_)));
     let large =
         |n| Command::Acquire(Acquire { value: "v".repeat(1_000), ..Acquire::new(format!("lock{n}")) });
     let claims =

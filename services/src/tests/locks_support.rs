@@ -1,12 +1,13 @@
 //! A cluster for the tests of locks. Its time only advances when a test says so.
 
-use quorate_machine::delta::{Author, Command as Delta, DeltaResult, SYSTEM_SERVICE};
+use quorate_machine::Registry;
+use quorate_machine::delta::{Author, Command as Delta, DeltaResult};
 use quorate_machine::versions::{CLUSTER_VERSION, Versions};
-use quorate_machine::{Registry, SystemCommand};
 use quorate_service::{Millis, Service, codec};
 use quorate_testing::Replicas;
 use serde_json::Value;
 
+use super::{decoded, tick};
 use crate::counter::{self, Counter};
 use crate::keys::Keys;
 use crate::locks::{Acquire, Command, Locks, Reply};
@@ -42,11 +43,7 @@ impl Cluster {
 
     /// Returns the reply, or the code of the refusal.
     pub(super) fn send(&mut self, command: &Command) -> Result<Reply, String> {
-        match self.apply(Delta::sessionless(Locks::NAME, codec::encode(command))) {
-            DeltaResult::Reply(reply) => Ok(codec::decode(&reply).unwrap()),
-            DeltaResult::Refused(refusal) => Err(refusal.code),
-            other => panic!("{other:?}"),
-        }
+        decoded(&self.apply(Delta::sessionless(Locks::NAME, codec::encode(command))))
     }
 
     pub(super) fn lease(&mut self, ttl_ms: Millis) -> u64 {
@@ -75,8 +72,7 @@ impl Cluster {
     }
 
     pub(super) fn tick(&mut self) {
-        self.replicas
-            .apply(self.time, &[Delta::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick))]);
+        self.replicas.apply(self.time, &[tick()]);
     }
 
     /// Ticks while the service has work that is due, as a primary does. Returns the number of ticks.

@@ -20,7 +20,9 @@ mod restore;
 mod schemas;
 mod stored_bytes;
 
-use quorate_machine::Registry;
+use quorate_machine::delta::{Command, DeltaResult, SESSION_SERVICE, SYSTEM_SERVICE};
+use quorate_machine::{Registry, SessionCommand, SessionReply, SystemCommand};
+use quorate_service::codec;
 use quorate_testing::Script;
 use test_each_file::test_each_path;
 
@@ -30,6 +32,41 @@ fn registry() -> Registry {
     let numbers = Registry::new().with(counter::Counter).with(register::Register);
     let first = numbers.with(exchange::Exchange).with(chat::Chat).with(jobs::Jobs).with(redis::Redis);
     first.with(locks::Locks).with(crate::keys::Keys).with(limits::Limits).with(crate::keyspace::Store)
+}
+
+fn system(command: SystemCommand) -> Command {
+    Command::sessionless(SYSTEM_SERVICE, codec::encode(&command))
+}
+
+fn tick() -> Command {
+    system(SystemCommand::Tick)
+}
+
+fn open() -> Command {
+    Command::sessionless(SESSION_SERVICE, codec::encode(&SessionCommand::Open { name: None, ttl_ms: None }))
+}
+
+fn session_in(result: &DeltaResult) -> u64 {
+    decoded::<SessionReply>(result).unwrap().session
+}
+
+/// The bytes of the reply, or the code of the refusal.
+fn reply_in(result: &DeltaResult) -> Result<&[u8], String> {
+    match result {
+        DeltaResult::Reply(reply) => Ok(&reply[..]),
+        DeltaResult::Refused(refusal) => Err(refusal.code.clone()),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn decoded<R: serde::de::DeserializeOwned>(result: &DeltaResult) -> Result<R, String> {
+    Ok(codec::decode(reply_in(result)?).unwrap())
+}
+
+fn as_json(registry: &Registry, service: &str, result: &DeltaResult) -> Result<serde_json::Value, String> {
+    let mut json = Vec::new();
+    registry.get(service).unwrap().reply_to_json(reply_in(result)?, &mut json).unwrap();
+    Ok(serde_json::from_slice(&json).unwrap())
 }
 
 // After an intended change, run `UPDATE_GOLDENFILES=1 scripts/test.sh quorate_services::` and review

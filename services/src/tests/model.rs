@@ -6,13 +6,12 @@ use std::collections::BTreeMap;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use quorate_machine::SessionCommand;
-use quorate_machine::delta::{Command, DeltaResult, Outcome, SESSION_SERVICE};
+use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_service::codec;
 use quorate_testing::Replicas;
 use serde_json::{Value, json};
 
-use crate::tests::registry;
+use crate::tests::{as_json, open, registry};
 use crate::{counter, register};
 
 #[derive(Debug, Clone, PartialEq)]
@@ -69,13 +68,6 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The expected result of a delta that is applied.
-#[derive(Debug, PartialEq)]
-enum Expected {
-    Reply(Value),
-    Refused(&'static str),
-}
-
 #[derive(Default)]
 struct Model {
     counters: BTreeMap<String, i64>,
@@ -86,12 +78,11 @@ struct Model {
 }
 
 impl Model {
-    fn apply(&mut self, request: &Request) -> Expected {
-        let result = match request {
+    fn apply(&mut self, request: &Request) -> Result<Value, &'static str> {
+        match request {
             Request::Counter(command) => self.counter(command),
             Request::Register(command) => self.register(command),
-        };
-        result.map_or_else(Expected::Refused, Expected::Reply)
+        }
     }
 
     fn counter(&mut self, command: &counter::Command) -> Result<Value, &'static str> {
@@ -170,20 +161,8 @@ impl Model {
         *ended = (*ended).max((*acked).min(sequence - 1));
         let ended = *ended;
         self.kept.retain(|(s, q), _| s != session || *q > ended);
-        let found = match &outcome.result {
-            DeltaResult::Reply(reply) => {
-                let service = replicas.registry().get(service_of(request)).unwrap();
-                let mut json = Vec::new();
-                service.reply_to_json(reply, &mut json).unwrap();
-                Expected::Reply(serde_json::from_slice(&json).unwrap())
-            }
-            DeltaResult::Refused(refusal) => {
-                let known = ["bad_name", "overflow", "compare_failed", "too_large"];
-                Expected::Refused(known.into_iter().find(|code| *code == refusal.code).unwrap())
-            }
-            other => panic!("{other:?} for {request:?}"),
-        };
-        assert_eq!(found, self.apply(request), "{request:?}");
+        let found = as_json(replicas.registry(), service_of(request), &outcome.result);
+        assert_eq!(found, self.apply(request).map_err(str::to_owned), "{request:?}");
         assert_eq!(outcome.revision, revision);
         self.kept.insert(*key, (request.clone(), outcome));
     }
@@ -243,9 +222,7 @@ proptest! {
     #[test]
     fn services_agree_with_a_model(entries in vec((vec(step(), 1..9), prop::bool::weighted(0.15)), 1..40)) {
         let mut replicas = Replicas::new(registry());
-        let open = codec::encode(&SessionCommand::Open { name: None, ttl_ms: None });
-        let open = Command::sessionless(SESSION_SERVICE, open);
-        replicas.apply(0, &[open.clone(), open]);
+        replicas.apply(0, &[open(), open()]);
         let mut model = Model::default();
         let mut history: Vec<Sent> = Vec::new();
         for (steps, flush) in entries {

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use quorate_machine::delta::{self, DeltaResult};
+use quorate_machine::delta;
 use quorate_service::codec;
 use quorate_testing::Replicas;
 
 use crate::redis::{Command, Condition, Reply, whole_number};
-use crate::tests::registry;
+use crate::tests::{decoded, registry};
 use crate::{counter, register};
 
 #[derive(Debug, Clone)]
@@ -106,11 +106,7 @@ proptest! {
             let outcome = replicas.apply(0, &[delta::Command::sessionless(service, body)]).remove(0);
             match &step {
                 Step::Redis(command) => {
-                    let reply = match &outcome.result {
-                        DeltaResult::Reply(reply) => Some(codec::decode::<Reply>(reply).unwrap()),
-                        _ => None,
-                    };
-                    prop_assert_eq!(reply, model.apply(command), "{:?}", command);
+                    prop_assert_eq!(decoded::<Reply>(&outcome.result).ok(), model.apply(command), "{:?}", command);
                 }
                 Step::Counter(name, value) => {
                     model.texts.insert(name.clone(), value.to_string());

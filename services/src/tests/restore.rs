@@ -1,12 +1,11 @@
 //! The services after a restore: data stays, and everything that clients held ends.
 
-use quorate_machine::delta::{Command, DeltaResult, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry};
-use quorate_machine::{GAP, Machine, SessionCommand, SessionReply, Succession, SystemCommand, id_base};
-use quorate_service::codec;
+use quorate_machine::delta::{Command, DeltaResult, encode_entry};
+use quorate_machine::{GAP, Machine, Succession, SystemCommand, id_base};
 use quorate_service::tables::MemRows;
 use serde_json::{Value, json};
 
-use super::registry;
+use super::{as_json, open, registry, session_in, system};
 
 /// A cluster of one replica, with one client.
 struct Cluster {
@@ -22,7 +21,7 @@ impl Cluster {
         let machine = Machine::new(registry(), &rows, 0, 0).unwrap();
         let init = SystemCommand::Init { base: id_base(0), versions: machine.registry().versions().clone() };
         let mut cluster = Self { machine, rows, session: 0, sequence: 0 };
-        cluster.apply(Command::sessionless(SYSTEM_SERVICE, codec::encode(&init)));
+        cluster.apply(system(init));
         cluster.open_session();
         cluster
     }
@@ -32,10 +31,7 @@ impl Cluster {
     }
 
     fn open_session(&mut self) {
-        let open = codec::encode(&SessionCommand::Open { name: None, ttl_ms: None });
-        let result = self.apply(Command::sessionless(SESSION_SERVICE, open));
-        let DeltaResult::Reply(reply) = result else { panic!("{result:?}") };
-        (self.session, self.sequence) = (codec::decode::<SessionReply>(&reply).unwrap().session, 0);
+        (self.session, self.sequence) = (session_in(&self.apply(open())), 0);
     }
 
     fn send(&mut self, service: &'static str, command: &str, fields: Value) -> DeltaResult {
@@ -48,15 +44,8 @@ impl Cluster {
 
     /// Returns the reply, or the code of the refusal.
     fn post(&mut self, service: &'static str, command: &str, fields: Value) -> Result<Value, String> {
-        match self.send(service, command, fields) {
-            DeltaResult::Reply(reply) => {
-                let mut json = Vec::new();
-                self.machine.registry().get(service).unwrap().reply_to_json(&reply, &mut json).unwrap();
-                Ok(serde_json::from_slice(&json).unwrap())
-            }
-            DeltaResult::Refused(refusal) => Err(refusal.code),
-            other => panic!("{other:?}"),
-        }
+        let result = self.send(service, command, fields);
+        as_json(self.machine.registry(), service, &result)
     }
 
     fn get(&self, service: &str, query: &str) -> Value {

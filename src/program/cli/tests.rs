@@ -144,37 +144,29 @@ fn every_help_text_has_an_example_and_explains_each_flag() {
 
 #[test]
 fn the_help_lists_only_flags_that_the_command_accepts() {
-    let help = |path: &[&str]| {
-        let words = ["quorate"].iter().chain(path).chain(&["--help"]).copied();
-        parse(words).expect_err("clap returns help as an error").to_string()
-    };
-    let shared = ["--counter", "--read", "--max-age", "--name", "--servers", "--timeout", "--cluster"];
-    let cases: [(&[&str], &[&str]); 14] = [
-        (&["client", "add"], &["--counter", "--servers", "--timeout", "--cluster"]),
-        (&["client", "minus"], &["--counter", "--servers", "--timeout", "--cluster"]),
-        (&["client", "set"], &["--counter", "--servers", "--timeout", "--cluster"]),
-        (&["client", "cas"], &["--counter", "--servers", "--timeout", "--cluster"]),
-        (&["client", "delete"], &["--counter", "--servers", "--timeout", "--cluster"]),
-        (&["client", "watch"], &["--counter", "--servers", "--timeout", "--cluster"]),
-        (&["client", "get"], &["--counter", "--read", "--max-age", "--servers", "--timeout", "--cluster"]),
-        (&["client", "list"], &["--read", "--max-age", "--servers", "--timeout", "--cluster"]),
-        (&["client", "loop"], &["--name", "--servers", "--timeout", "--cluster"]),
-        (
-            &["client", "register", "get"],
-            &["--name", "--read", "--max-age", "--servers", "--timeout", "--cluster"],
-        ),
-        (&["client", "register", "list"], &["--read", "--max-age", "--servers", "--timeout", "--cluster"]),
-        (&["client", "register", "set"], &["--name", "--servers", "--timeout", "--cluster"]),
-        (&["cluster", "init"], &["--name"]),
-        (&["cluster", "status"], &["--servers", "--timeout", "--cluster"]),
-    ];
-    for (path, taken) in cases {
-        let help = help(path);
-        for flag in shared {
+    let check = |path: &str, taken: &str| {
+        let line = format!("quorate {path} --help");
+        let help = parse(line.split(' ')).expect_err("clap returns help as an error").to_string();
+        for flag in ["--counter", "--read", "--max-age", "--name", "--servers", "--timeout", "--cluster"] {
             let listed = help.split_whitespace().any(|word| word == flag);
-            assert_eq!(listed, taken.contains(&flag), "{path:?} and {flag}:\n{help}");
+            assert_eq!(listed, taken.contains(flag), "{path} and {flag}:\n{help}");
         }
+    };
+    let connects = "--servers --timeout --cluster";
+    let of_counter = ["add", "minus", "set", "cas", "delete", "watch"].map(|name| format!("client {name}"));
+    let others = [
+        ("client get", "--counter --read --max-age"),
+        ("client list", "--read --max-age"),
+        ("client loop", "--name"),
+        ("client register get", "--name --read --max-age"),
+        ("client register list", "--read --max-age"),
+        ("client register set", "--name"),
+        ("cluster status", ""),
+    ];
+    for (path, own) in of_counter.iter().map(|path| (path.as_str(), "--counter")).chain(others) {
+        check(path, &format!("{own} {connects}"));
     }
+    check("cluster init", "--name");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Compares the tables with a `BTreeMap`, including flushes, reads during a flush, and restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeBounds as _};
 use std::path::Path;
 
 use proptest::prelude::*;
@@ -136,11 +136,7 @@ impl<'a> Run<'a> {
                 assert_eq!(tables.damage(), None);
                 self.model.remove(&key);
             }
-            Step::Get(key) => {
-                let view = View::new(&self.rows, &self.scratch, "s");
-                assert_eq!(view.get(&TABLE, &key).as_ref(), self.model.get(&key));
-                assert_eq!(view.damage(), None);
-            }
+            Step::Get(key) => self.check_row(&key),
             Step::Range(from, to, limit) => self.check_range(&from, &to, limit),
             Step::Freeze => self.freeze(),
             Step::Continue(rows) => self.continue_flush(rows),
@@ -151,11 +147,15 @@ impl<'a> Run<'a> {
     }
 
     fn was_put(&mut self, key: Key, value: String) {
-        let view = View::new(&self.rows, &self.scratch, "s");
-        assert_eq!(view.get(&TABLE, &key).as_ref(), Some(&value));
-        assert_eq!(view.damage(), None);
         self.used.insert(key.clone());
-        self.model.insert(key, value);
+        self.model.insert(key.clone(), value);
+        self.check_row(&key);
+    }
+
+    fn check_row(&self, key: &Key) {
+        let view = View::new(&self.rows, &self.scratch, "s");
+        assert_eq!(view.get(&TABLE, key).as_ref(), self.model.get(key));
+        assert_eq!(view.damage(), None);
     }
 
     fn freeze(&mut self) {
@@ -213,21 +213,8 @@ impl<'a> Run<'a> {
     }
 
     fn check_range(&self, from: &Bound<Key>, to: &Bound<Key>, limit: usize) {
-        let inside = |key: &Key| {
-            let above = match from {
-                Bound::Unbounded => true,
-                Bound::Included(from) => key >= from,
-                Bound::Excluded(from) => key > from,
-            };
-            let below = match to {
-                Bound::Unbounded => true,
-                Bound::Included(to) => key <= to,
-                Bound::Excluded(to) => key < to,
-            };
-            above && below
-        };
         let wanted: Vec<(Key, String)> = (self.model.iter())
-            .filter(|(key, _)| inside(key))
+            .filter(|(key, _)| (from.clone(), to.clone()).contains(*key))
             .take(limit)
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect();

@@ -5,13 +5,13 @@ use std::time::Duration;
 use openraft::raft::AppendEntriesRequest;
 use quorate_storage::raft_types::{TypeConfig, Vote};
 
-use super::Single;
+use super::start;
 
 /// It lost its majority right after its election, so none of its heartbeats has a commit index.
 #[tokio::test]
 async fn a_primary_that_never_commits_does_not_stay_primary() {
-    let single = Single::start().await;
-    let parts = &single.node.parts;
+    let node = start().await;
+    let parts = &node.parts;
     // Otherwise this server, the only voter, would elect itself again.
     parts.core.raft.runtime_config().elect(false);
     tokio::time::pause();
@@ -30,5 +30,5 @@ async fn a_primary_that_never_commits_does_not_stay_primary() {
     assert_eq!(hear().await, Some(2), "a new primary has some time for its first commit");
     tokio::time::advance(parts.admission.stall_limit()).await;
     assert_eq!(hear().await, None);
-    single.end().await;
+    node.abandon().await;
 }

@@ -6,112 +6,103 @@ use quorate_machine::delta::{ACCESS_SERVICE, Command};
 use quorate_service::codec;
 use quorate_tls::{Joining, Secret};
 
-use super::{Single, info, within};
+use super::{Node, Setup, info, start, start_with, within};
 use crate::error::{Attempt, Code, NodeError};
 use crate::message::{JoinRequest, JoinWithToken, MemberOp, MembersReply, MembersRequest};
 
-async fn change(single: &Single, op: MemberOp, name: &str) -> Result<MembersReply, NodeError> {
-    single.node.change_members(MembersRequest::new(op, name), within(30_000)).await
+async fn change(node: &Node, op: MemberOp, name: &str) -> Result<MembersReply, NodeError> {
+    node.change_members(MembersRequest::new(op, name), within(30_000)).await
 }
 
 #[tokio::test]
 async fn the_only_voter_cannot_be_demoted_or_removed() {
-    let single = Single::start().await;
+    let node = start().await;
     for op in [MemberOp::Demote, MemberOp::Remove] {
-        let error = change(&single, op, "S1").await.unwrap_err();
+        let error = change(&node, op, "S1").await.unwrap_err();
         assert_eq!((error.code, error.attempt), (Code::Refused, Attempt::NotApplied), "{error:?}");
     }
-    single.end().await;
+    node.abandon().await;
 }
 
 #[tokio::test]
 async fn a_change_fails_if_the_membership_or_the_settings_have_changed() {
-    let single = Single::start().await;
+    let node = start().await;
     let request = MembersRequest::new(MemberOp::Finish, "");
     let old_membership = MembersRequest { if_membership: Some("9-9".to_owned()), ..request.clone() };
     let old_settings = MembersRequest { if_settings: Some(99), ..request };
     for request in [old_membership, old_settings] {
-        let error = single.node.parts.membership.change_here(&request).await.unwrap_err();
+        let error = node.parts.membership.change_here(&request).await.unwrap_err();
         assert_eq!((error.code, error.attempt), (Code::Changed, Attempt::NotApplied), "{error:?}");
     }
-    single.end().await;
-}
-
-#[tokio::test]
-async fn a_second_live_server_with_the_same_name_is_refused() {
-    let single = Single::start().await;
-    let request = JoinRequest { info: info("S1", "127.0.0.1:1"), services: Vec::new() };
-    let error = single.node.parts.joins.admit(request).await.unwrap_err();
-    assert_eq!(error.code, Code::Refused, "{error:?}");
-    single.end().await;
+    node.abandon().await;
 }
 
 #[tokio::test]
 async fn a_removed_server_that_still_runs_can_be_added_again() {
-    let single = Single::start().await;
-    let joins = &single.node.parts.joins;
+    let node = start().await;
+    let joins = &node.parts.joins;
     // Nothing listens at that address.
     let second = info("S2", "127.0.0.1:1");
     let request = JoinRequest { info: second.clone(), services: Vec::new() };
     let id = joins.admit(request).await.unwrap().node_id;
     joins.announced(id, second.clone()).await.unwrap();
-    assert_eq!(single.node.member_names(), ["S1", "S2"]);
+    assert_eq!(node.member_names(), ["S1", "S2"]);
 
-    let reply = change(&single, MemberOp::Remove, "S2").await.unwrap();
+    let reply = change(&node, MemberOp::Remove, "S2").await.unwrap();
     assert_eq!(reply.learners, [""; 0]);
     let removal = joins.still_member(id, second, None).await.unwrap().unwrap();
     assert_eq!((removal.membership, removal.urls), (reply.membership, vec!["http://S1".to_owned()]));
     assert_eq!(joins.removed_names(), ["S2"]);
 
-    let reply = change(&single, MemberOp::TakeBack, "S2").await.unwrap();
+    let reply = change(&node, MemberOp::TakeBack, "S2").await.unwrap();
     assert_eq!(reply.learners, ["S2"]);
     assert_eq!(joins.removed_names(), [""; 0]);
-    single.end().await;
+    node.abandon().await;
 }
 
 /// Creates a token for one server, and returns a request of S2 with it.
-async fn request_with_token(single: &Single) -> JoinWithToken {
+async fn request_with_token(node: &Node) -> JoinWithToken {
     let (secret, joining) = (Secret::new().unwrap(), Joining::new().unwrap());
     let create = AccessCommand::CreateServerToken { hash: secret.hash(), uses: 1, ttl_ms: 3_600_000 };
     let create = Command::sessionless(ACCESS_SERVICE, codec::encode(&create));
-    single.node.propose(create, within(30_000)).await.unwrap();
+    node.propose(create, within(30_000)).await.unwrap();
     // Nothing listens at that address.
     let join = JoinRequest { info: info("S2", "127.0.0.1:1"), services: Vec::new() };
     JoinWithToken { join, secret, public_key: joining.public_key().to_vec().into() }
 }
 
-async fn admit(single: &Single, request: &JoinWithToken) -> Result<u64, Code> {
-    let admitted = single.node.parts.joins.admit_with_token(request.clone()).await;
+async fn admit(node: &Node, request: &JoinWithToken) -> Result<u64, Code> {
+    let admitted = node.parts.joins.admit_with_token(request.clone()).await;
     admitted.map(|(reply, _)| reply.node_id).map_err(|error| error.code)
 }
 
 /// The reply contains the key of the authority, and everybody can read a member's public key.
 #[tokio::test]
 async fn only_the_same_server_can_repeat_a_join_and_only_until_it_is_a_member() {
-    let single = Single::start_secured().await;
-    let finalize = SystemCommand::Finalize(single.node.build().supports);
-    single.node.run_system(&finalize, within(30_000)).await.unwrap();
-    let request = request_with_token(&single).await;
-    let id = admit(&single, &request).await.unwrap();
-    assert_eq!(admit(&single, &request).await, Ok(id), "the first reply may have been lost");
+    let node = start_with(Setup { secured: true, ..Setup::default() }).await;
+    let finalize = SystemCommand::Finalize(node.build().supports);
+    node.run_system(&finalize, within(30_000)).await.unwrap();
+    let request = request_with_token(&node).await;
+    let id = admit(&node, &request).await.unwrap();
+    assert_eq!(admit(&node, &request).await, Ok(id), "the first reply may have been lost");
 
     let mut others = [request.clone(), request.clone(), request.clone()];
     others[0].join.info.name = "S3".to_owned();
     others[1].public_key = Joining::new().unwrap().public_key().to_vec().into();
     others[2].secret = Secret::new().unwrap();
     for other in &others {
-        assert_eq!(admit(&single, other).await, Err(Code::Refused), "{other:?}");
+        assert_eq!(admit(&node, other).await, Err(Code::Refused), "{other:?}");
     }
-    single.node.parts.joins.announced(id, request.join.info.clone()).await.unwrap();
-    assert_eq!(admit(&single, &request).await, Err(Code::Refused));
-    single.end().await;
+    node.parts.joins.announced(id, request.join.info.clone()).await.unwrap();
+    assert_eq!(admit(&node, &request).await, Err(Code::Refused));
+    node.abandon().await;
 }
 
 #[tokio::test]
 async fn in_cluster_version_1_each_attempt_to_join_uses_the_token() {
-    let single = Single::start_secured().await;
-    let request = request_with_token(&single).await;
-    assert_eq!(admit(&single, &request).await, Ok(2));
-    assert_eq!(admit(&single, &request).await, Err(Code::Refused));
-    single.end().await;
+    let node = start_with(Setup { secured: true, ..Setup::default() }).await;
+    let request = request_with_token(&node).await;
+    assert_eq!(admit(&node, &request).await, Ok(2));
+    assert_eq!(admit(&node, &request).await, Err(Code::Refused));
+    node.abandon().await;
 }

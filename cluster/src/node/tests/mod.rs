@@ -28,75 +28,61 @@ use crate::founding::secure_on;
 use crate::transport::TcpDial;
 use crate::transport::tls::Handshakes;
 
-/// The only server of a cluster, S1.
-struct Single {
-    node: Node,
+/// Starts S1, the only server of a cluster, and waits until it is ready.
+async fn start() -> Node {
+    start_with(Setup::default()).await
 }
 
-impl Single {
-    /// Starts the server and waits until it is ready.
-    async fn start() -> Self {
-        Self::start_with(0, false).await
-    }
+#[derive(Default)]
+struct Setup {
+    /// This many bytes must stay free on the disk.
+    disk_reserve: u64,
+    secured: bool,
+}
 
-    /// Starts the server of a secured cluster.
-    async fn start_secured() -> Self {
-        Self::start_with(0, true).await
+async fn start_with(Setup { disk_reserve, secured }: Setup) -> Node {
+    let peer_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let info = info("S1", &peer_listener.local_addr().unwrap().to_string());
+    let identity = Identity {
+        cluster_id: format!("{:032x}", 7),
+        node_id: FIRST_NODE_ID,
+        name: info.name.clone(),
+        format_version: FORMAT_VERSION,
+        seeds: Vec::new(),
+        services: Vec::new(),
+    };
+    let path = PathBuf::from("/data");
+    let medium = SimDisk::new(1).boot();
+    let commands = match secured {
+        true => secure_on(&medium.fs, &path, &identity, &info, &SystemClock).unwrap(),
+        false => Vec::new(),
+    };
+    let founding = Founding { info: info.clone(), commands };
+    node_disk::create_on(&medium, &path, &identity, Some(founding)).await.unwrap();
+    let options = NodeOptions {
+        dir: path,
+        info,
+        join: Vec::new(),
+        token: None,
+        rejoin: false,
+        registry: Registry::new(),
+        peer_listener: Box::new(peer_listener),
+        dial: Arc::new(TcpDial),
+        handshakes: Handshakes::default(),
+        clock: Arc::new(SystemClock),
+        timing: Timing::default(),
+        disk_reserve,
+        medium,
+        log: LogOptions { chunk_bytes: 1 << 20, cache_bytes: 1 << 20 },
+        log_keep: LOG_KEEP,
+    };
+    let node = Node::start(options).await.unwrap();
+    let deadline = within(30_000);
+    while let Err(error) = node.check_ready() {
+        assert!(Instant::now() < deadline, "the server is not ready: {error}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
     }
-
-    /// Starts with a disk reserve: `disk_reserve` bytes must stay free on the disk.
-    async fn start_with_reserve(disk_reserve: u64) -> Self {
-        Self::start_with(disk_reserve, false).await
-    }
-
-    async fn start_with(disk_reserve: u64, secured: bool) -> Self {
-        let peer_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let info = info("S1", &peer_listener.local_addr().unwrap().to_string());
-        let identity = Identity {
-            cluster_id: format!("{:032x}", 7),
-            node_id: FIRST_NODE_ID,
-            name: info.name.clone(),
-            format_version: FORMAT_VERSION,
-            seeds: Vec::new(),
-            services: Vec::new(),
-        };
-        let path = PathBuf::from("/data");
-        let medium = SimDisk::new(1).boot();
-        let commands = match secured {
-            true => secure_on(&medium.fs, &path, &identity, &info, &SystemClock).unwrap(),
-            false => Vec::new(),
-        };
-        let founding = Founding { info: info.clone(), commands };
-        node_disk::create_on(&medium, &path, &identity, Some(founding)).await.unwrap();
-        let options = NodeOptions {
-            dir: path,
-            info,
-            join: Vec::new(),
-            token: None,
-            rejoin: false,
-            registry: Registry::new(),
-            peer_listener: Box::new(peer_listener),
-            dial: Arc::new(TcpDial),
-            handshakes: Handshakes::default(),
-            clock: Arc::new(SystemClock),
-            timing: Timing::default(),
-            disk_reserve,
-            medium,
-            log: LogOptions { chunk_bytes: 1 << 20, cache_bytes: 1 << 20 },
-            log_keep: LOG_KEEP,
-        };
-        let node = Node::start(options).await.unwrap();
-        let deadline = within(30_000);
-        while let Err(error) = node.check_ready() {
-            assert!(Instant::now() < deadline, "the server is not ready: {error}");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        Self { node }
-    }
-
-    async fn end(self) {
-        self.node.abandon().await;
-    }
+    node
 }
 
 fn info(name: &str, peer: &str) -> NodeInfo {

@@ -27,7 +27,7 @@ fn matches(index: u64) -> AppendReply {
 }
 
 /// Starts a server on a connection of `buffer` bytes. Returns its other end, and the gate.
-fn served(buffer: usize) -> (DuplexStream, Arc<Gate>) {
+pub(super) fn served(buffer: usize) -> (DuplexStream, Arc<Gate>) {
     let ((near, far), gate) = (tokio::io::duplex(buffer), Arc::new(Gate::default()));
     let (slot, _) = slots::ConnectionSlots::default().admit(1);
     tokio::spawn(server::connection(Box::new(near), peer::Peer::Anybody, LOCAL, Arc::clone(&gate), slot));
@@ -35,19 +35,12 @@ fn served(buffer: usize) -> (DuplexStream, Arc<Gate>) {
 }
 
 fn frames(appends: impl IntoIterator<Item = Append>) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    for (id, append) in (1..).zip(appends) {
-        let content = codec::encode(&Request::StreamAppend(append)).into();
-        Frame { kind: Kind::Ordered, id, route: ROUTE, content }.encode_into(&mut bytes);
-    }
-    bytes
+    let contents = appends.into_iter().map(|append| codec::encode(&Request::StreamAppend(append)));
+    (1..).zip(contents).flat_map(|(id, content)| encoded(Kind::Ordered, id, ROUTE, content)).collect()
 }
 
 fn reply(id: u64, reply: AppendReply) -> Vec<u8> {
-    let (mut bytes, route) = (Vec::new(), Route { from: ROUTE.to, to: ROUTE.from, ..ROUTE });
-    let content = codec::encode(&Ok::<_, NodeError>(Reply::StreamAppend(reply))).into();
-    Frame { kind: Kind::Reply, id, route, content }.encode_into(&mut bytes);
-    bytes
+    encoded_reply(id, BACK, Reply::StreamAppend(reply))
 }
 
 /// A pipeline whose tags are numbers, and the other ends of its connections.

@@ -4,9 +4,9 @@
 use tokio::time::{Instant, sleep};
 
 use super::super::frame::ClusterId;
-use super::super::peer::Peer;
-use super::super::server::{connection, hex, serve_at_most};
+use super::super::server::{hex, serve_at_most};
 use super::super::slots::{ConnectionSlot, ConnectionSlots};
+use super::appends::served;
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -14,24 +14,22 @@ const OTHER: ClusterId = [8; 16];
 const NOBODY: ClusterId = [0; 16];
 
 fn request(cluster: ClusterId, content: impl Into<Bytes>) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    let route = Route { cluster, ..ROUTE };
-    Frame { kind: Kind::Request, id: 1, route, content: content.into() }.encode_into(&mut bytes);
-    bytes
+    encoded(Kind::Request, 1, Route { cluster, ..ROUTE }, content)
 }
 
-/// Serves a connection and returns its other end.
-fn served(buffer: usize) -> DuplexStream {
-    let (near, far) = tokio::io::duplex(buffer);
-    let (slot, _) = ConnectionSlots::default().admit(1);
-    tokio::spawn(connection(Box::new(near), Peer::Anybody, LOCAL, Arc::new(Gate::default()), slot));
-    far
+/// Sends `bytes` on a new connection. Returns the answer, and the seconds until the server closed it.
+async fn exchange(bytes: &[u8]) -> (Vec<u8>, u64) {
+    let (mut far, _) = served(1 << 20);
+    far.write_all(bytes).await.unwrap();
+    let (mut answer, begun) = (Vec::new(), Instant::now());
+    timeout(1000 * SECOND, far.read_to_end(&mut answer)).await.expect("it ends").unwrap();
+    (answer, begun.elapsed().as_secs())
 }
 
 /// Sends `bytes` in pieces with a `pause` after each. Returns how long it took until the server
 /// replied or closed the connection, and whether it replied.
 async fn trickle(bytes: &[u8], piece: usize, pause: Duration) -> (Duration, bool) {
-    let (mut reader, mut writer) = tokio::io::split(served(1 << 16));
+    let (mut reader, mut writer) = tokio::io::split(served(1 << 16).0);
     let begun = Instant::now();
     let writing = async {
         for piece in bytes.chunks(piece) {
@@ -55,24 +53,16 @@ async fn trickle(bytes: &[u8], piece: usize, pause: Duration) -> (Duration, bool
 async fn a_connection_without_a_valid_frame_is_closed() {
     let whole = request(LOCAL.cluster, codec::encode(&QUICK));
     for (sent, seconds) in [(&[0xff; 32][..], 0), (&whole[..whole.len() - 1], 10), (&[], 10)] {
-        let mut far = served(1 << 16);
-        far.write_all(sent).await.unwrap();
-        let begun = Instant::now();
-        timeout(1000 * SECOND, far.read_to_end(&mut Vec::new())).await.expect("it ends").unwrap();
-        assert_eq!(begun.elapsed().as_secs(), seconds, "after {} bytes", sent.len());
+        assert_eq!(exchange(sent).await.1, seconds, "after {} bytes", sent.len());
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_members_may_keep_a_quiet_connection_open() {
     for (cluster, quiet) in [(OTHER, 10), (NOBODY, 10), (LOCAL.cluster, 120)] {
-        let mut far = served(1 << 16);
-        far.write_all(&request(cluster, codec::encode(&QUICK))).await.unwrap();
-        let begun = Instant::now();
-        let mut replies = Vec::new();
-        timeout(1000 * SECOND, far.read_to_end(&mut replies)).await.expect("it ends").unwrap();
+        let (replies, seconds) = exchange(&request(cluster, codec::encode(&QUICK))).await;
         assert!(!replies.is_empty());
-        assert_eq!(begun.elapsed().as_secs(), quiet, "after a frame of {cluster:?}");
+        assert_eq!(seconds, quiet, "after a frame of {cluster:?}");
     }
 }
 
@@ -85,10 +75,7 @@ async fn an_unknown_peer_learns_nothing_about_the_cluster() {
     for sent in
         [http, hello(OTHER), hello(NOBODY), status(OTHER), status(NOBODY), request(OTHER, &b"what"[..])]
     {
-        let mut far = served(1 << 16);
-        far.write_all(&sent).await.unwrap();
-        let mut answer = Vec::new();
-        timeout(1000 * SECOND, far.read_to_end(&mut answer)).await.expect("it ends").unwrap();
+        let (answer, _) = exchange(&sent).await;
         assert!(!answer.is_empty());
         let id = LOCAL.cluster;
         for secret in [&id[..], hex(&id).as_bytes()] {
@@ -105,14 +92,8 @@ async fn an_unknown_peer_learns_nothing_about_the_cluster() {
 #[tokio::test(start_paused = true)]
 async fn only_members_may_send_large_requests() {
     for (from, seconds) in [(ROUTE.from, 10), (77, 0)] {
-        let mut bytes = Vec::new();
-        let content = vec![0; 100 << 10].into();
-        Frame { kind: Kind::Request, id: 1, route: Route { from, ..ROUTE }, content }.encode_into(&mut bytes);
-        let mut far = served(1 << 20);
-        far.write_all(&bytes[..80 << 10]).await.unwrap();
-        let begun = Instant::now();
-        timeout(1000 * SECOND, far.read_to_end(&mut Vec::new())).await.expect("it ends").unwrap();
-        assert_eq!(begun.elapsed().as_secs() / 10 * 10, seconds, "node {from}");
+        let bytes = encoded(Kind::Request, 1, Route { from, ..ROUTE }, vec![0; 100 << 10]);
+        assert_eq!(exchange(&bytes[..80 << 10]).await.1 / 10 * 10, seconds, "node {from}");
     }
 }
 
@@ -142,20 +123,14 @@ async fn frames_that_arrive_in_part_use_limited_memory() {
 #[tokio::test(start_paused = true)]
 async fn an_http_request_is_answered_with_a_hint_at_the_right_port() {
     for request in ["GET /v1/cluster HTTP/1.1\r\nhost: x\r\n\r\n", "POST /v1/sessions HTTP/1.1\r\n\r\n{}"] {
-        let mut far = served(1 << 16);
-        far.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        timeout(SECOND, far.read_to_string(&mut answer)).await.expect("it ends").unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
-        assert!(head.starts_with("HTTP/1.1 400 "), "{head}");
+        let (answer, seconds) = exchange(request.as_bytes()).await;
+        let (head, body) =
+            str::from_utf8(&answer).unwrap().split_once("\r\n\r\n").expect("a head and a body");
+        assert!(seconds == 0 && head.starts_with("HTTP/1.1 400 "), "after {seconds} s: {head}");
         assert!(head.contains(&format!("content-length: {}", body.len())), "{head}");
         assert!(body.contains("peer_port") && body.contains("--listen"), "{body}");
     }
-    let mut far = served(1 << 16);
-    far.write_all(&[0xff; 64]).await.unwrap();
-    let mut answer = Vec::new();
-    timeout(SECOND, far.read_to_end(&mut answer)).await.expect("it ends").unwrap();
-    assert!(answer.is_empty(), "garbage gets no answer");
+    assert_eq!(exchange(&[0xff; 64]).await, (Vec::new(), 0), "garbage gets no answer");
 }
 
 #[tokio::test(start_paused = true)]
@@ -176,7 +151,7 @@ async fn the_time_limit_for_a_frame_depends_on_its_length() {
 #[tokio::test(start_paused = true)]
 async fn a_connection_that_does_not_read_its_replies_is_closed() {
     for cluster in [OTHER, LOCAL.cluster] {
-        let mut far = served(256);
+        let (mut far, _) = served(256);
         let frame = request(cluster, codec::encode(&QUICK));
         let begun = Instant::now();
         let sending = async { while far.write_all(&frame).await.is_ok() {} };

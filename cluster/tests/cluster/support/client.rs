@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::tally::{self, held, value};
-use super::{Nodes, PATIENCE};
+use super::{Cluster, Nodes, PATIENCE};
 
 /// Time limit for one attempt through one server.
 const ATTEMPT: Duration = Duration::from_millis(700);
@@ -95,6 +95,12 @@ impl Client {
         self.history.acked.store(self.acked, Ordering::SeqCst);
     }
 
+    pub(crate) async fn add_times(&mut self, times: usize) {
+        for _ in 0..times {
+            self.add().await;
+        }
+    }
+
     /// Retries with the same session and sequence through one server after the other.
     async fn until_done(&mut self, command: Command) -> Outcome {
         let deadline = Instant::now() + PATIENCE;
@@ -128,7 +134,6 @@ pub(crate) struct Load {
 pub(crate) struct Summary {
     pub(crate) adds: u64,
     pub(crate) reads: Reads,
-    totals: Vec<(String, u64)>,
 }
 
 /// The number of answered reads.
@@ -158,33 +163,25 @@ impl Load {
         Self { stop, clients: tasks, readers }
     }
 
-    /// Stops the clients after their current add.
-    pub(crate) async fn stop(self) -> Summary {
+    /// Stops the clients after their current add, and checks that each node has every acknowledged add
+    /// exactly once.
+    pub(crate) async fn finish(self, cluster: &Cluster) -> Summary {
         self.stop.store(true, Ordering::Relaxed);
-        let mut summary = Summary::default();
+        let (mut summary, mut totals) = (Summary::default(), Vec::new());
         for client in self.clients {
             let client = client.await.unwrap();
             summary.adds += client.acked;
-            summary.totals.push((client.key, client.acked));
+            totals.push((client.key, client.acked));
         }
         for reader in self.readers {
             let reads = reader.await.unwrap();
             summary.reads.fresh += reads.fresh;
             summary.reads.stale += reads.stale;
         }
-        summary
-    }
-}
-
-impl Summary {
-    /// Checks that each node has every acknowledged add exactly once. Call this after all nodes
-    /// have converged.
-    pub(crate) fn check(&self, nodes: &Nodes) {
-        for node in nodes.all() {
-            for (key, total) in &self.totals {
-                assert_eq!(held(&node, key), *total, "invariants 1 and 2: {key} on {}", node.name());
-            }
+        for (key, total) in totals {
+            cluster.converge_on(&key, total).await;
         }
+        summary
     }
 }
 

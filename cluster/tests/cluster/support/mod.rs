@@ -169,9 +169,7 @@ impl Cluster {
     pub(crate) async fn start_with(options: Options) -> Self {
         let mut cluster = Self::single(options).await;
         for number in 2..=options.servers {
-            let name = format!("S{number}");
-            cluster.join(&name).await;
-            cluster.change(MemberOp::Promote, &name).await;
+            cluster.join_as_voter(&format!("S{number}")).await;
         }
         eventually("all servers are voters and ready", async || {
             let nodes = cluster.nodes.all();
@@ -185,6 +183,13 @@ impl Cluster {
         Self::start_with(Options::default()).await
     }
 
+    /// Starts three servers, and returns their [`Self::roles`] too.
+    pub(crate) async fn three_by_role() -> (Self, [String; 3]) {
+        let cluster = Self::start_three().await;
+        let roles = cluster.roles().await;
+        (cluster, roles)
+    }
+
     /// Takes the cluster to the newest version. It starts with version 1.
     pub(crate) async fn finalize(&self) {
         let node = self.node("S1");
@@ -193,6 +198,13 @@ impl Cluster {
         let knows =
             |node: &Node| node.state().read(|machine| machine.versions().cluster).unwrap() >= VERSION_3;
         eventually("all know the version", async || self.nodes.all().iter().all(knows)).await;
+    }
+
+    pub(crate) async fn put_texts(&self, count: usize, bytes: usize) {
+        let primary = self.primary_node().await;
+        for n in 0..count {
+            primary.propose(tally::put(&format!("text{n}"), bytes), within(10_000)).await.unwrap();
+        }
     }
 
     fn add_server(&mut self, name: &str, address: String) {
@@ -238,8 +250,7 @@ impl Cluster {
     /// Starts a new server and waits until it is a ready learner.
     pub(crate) async fn join(&mut self, name: &str) {
         self.place_new(name).await;
-        self.start(name).await;
-        eventually("the new server is ready", async || self.node(name).ready()).await;
+        self.start_ready(name).await;
         if self.options.secured {
             // The primary logs one more command. It must not arrive in the middle of the test.
             let node = self.node(name);
@@ -248,6 +259,11 @@ impl Cluster {
             })
             .await;
         }
+    }
+
+    pub(crate) async fn join_as_voter(&mut self, name: &str) {
+        self.join(name).await;
+        self.change(MemberOp::Promote, name).await;
     }
 
     /// Adds a new server, which the test starts later.
@@ -261,8 +277,7 @@ impl Cluster {
     pub(crate) async fn join_misled(&mut self, name: &str, stranger: &str) {
         self.place_new(name).await;
         self.servers.get_mut(name).unwrap().join.push(stranger.to_owned());
-        self.start(name).await;
-        eventually("the new server is ready", async || self.node(name).ready()).await;
+        self.start_ready(name).await;
     }
 
     /// Starts a new server that joins through one name. Its own address is the name's first one.
@@ -282,10 +297,8 @@ impl Cluster {
     /// Restarts one server with another timing than the others, and waits until it is ready.
     pub(crate) async fn restart_with(&mut self, name: &str, timing: Timing) {
         let usual = std::mem::replace(&mut self.options.timing, timing);
-        self.kill(name).await;
-        self.start(name).await;
+        self.restart(name).await;
         self.options.timing = usual;
-        eventually("it is ready", async || self.node(name).ready()).await;
     }
 
     /// Gives a stopped server another address.
@@ -293,8 +306,9 @@ impl Cluster {
         self.servers.get_mut(name).unwrap().address = self.net.new_address();
     }
 
-    /// Deletes the directory of a stopped server.
+    /// Kills a server and deletes its directory.
     pub(crate) async fn wipe(&mut self, name: &str) {
+        self.kill(name).await;
         self.disk(name).sim().wipe();
         let join = self.servers.keys().filter(|other| *other != name).map(|other| self.address(other));
         self.servers.get_mut(name).unwrap().join = join.collect();
@@ -307,10 +321,30 @@ impl Cluster {
         self.try_start(name).await.unwrap_or_else(|e| panic!("{name} does not start: {e}"));
     }
 
+    pub(crate) async fn start_each(&self, names: impl IntoIterator<Item: AsRef<str>>) {
+        for name in names {
+            self.start(name.as_ref()).await;
+        }
+    }
+
+    pub(crate) async fn await_ready(&self, name: &str) {
+        eventually(&format!("{name} is ready"), async || self.node(name).ready()).await;
+    }
+
+    pub(crate) async fn start_ready(&self, name: &str) {
+        self.start(name).await;
+        self.await_ready(name).await;
+    }
+
+    pub(crate) async fn restart(&self, name: &str) {
+        self.kill(name).await;
+        self.start_ready(name).await;
+    }
+
     /// Starts a fenced server as a new replica and waits until it is ready.
     pub(crate) async fn rejoin(&self, name: &str) {
         self.try_start_as(name, true).await.unwrap_or_else(|e| panic!("{name} does not rejoin: {e}"));
-        eventually("it is ready", async || self.node(name).ready()).await;
+        self.await_ready(name).await;
     }
 
     pub(crate) async fn try_start(&self, name: &str) -> Result<(), StartError> {
@@ -368,6 +402,12 @@ impl Cluster {
         }
     }
 
+    pub(crate) async fn kill_each(&self, names: impl IntoIterator<Item: AsRef<str>>) {
+        for name in names {
+            self.kill(name.as_ref()).await;
+        }
+    }
+
     /// Changes a number in the tables of a stopped server, so that only a comparison with other
     /// servers reveals it. Excludes its state hashes from the watch.
     pub(crate) fn damage(&self, name: &str, key: &str, value: u64) {
@@ -419,6 +459,10 @@ impl Cluster {
         self.primary_among(&self.names()).await
     }
 
+    pub(crate) async fn primary_node(&self) -> Node {
+        self.node(&self.primary().await)
+    }
+
     /// Like [`Self::primary`], according to `names` only.
     pub(crate) async fn primary_among<S: AsRef<str>>(&self, names: &[S]) -> String {
         let mut found = None;
@@ -432,6 +476,13 @@ impl Cluster {
         })
         .await;
         found.unwrap()
+    }
+
+    /// Returns the names of the primary and of its two followers.
+    pub(crate) async fn roles(&self) -> [String; 3] {
+        let primary = self.primary().await;
+        let [first, second] = self.others(&primary).try_into().expect("three running servers");
+        [primary, first, second]
     }
 
     /// Returns all running servers except `name`.
@@ -482,6 +533,14 @@ impl Cluster {
         let statuses = statuses.unwrap();
         let hashes: Vec<_> = statuses.iter().map(|s| (s.revision, s.state_hash)).collect();
         assert!(hashes.iter().all(|hash| *hash == hashes[0]), "invariant 5, equal hashes: {statuses:#?}");
+    }
+
+    /// Like [`Self::converge`], and checks that each server has counted `adds` for `key`.
+    pub(crate) async fn converge_on(&self, key: &str, adds: u64) {
+        self.converge().await;
+        for node in self.nodes.all() {
+            assert_eq!(tally::held(&node, key), adds, "invariants 1 and 2: {key} on {}", node.name());
+        }
     }
 
     /// Ends the test: waits until all servers have converged, and checks that no invariant was

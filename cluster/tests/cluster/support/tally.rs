@@ -1,6 +1,6 @@
 //! A small service for the tests. It keeps a number for each key.
 
-use quorate_cluster::error::NodeError;
+use quorate_cluster::error::{Code, NodeError};
 use quorate_cluster::node::{Node, ReadLevel};
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_service::codec;
@@ -8,6 +8,8 @@ use quorate_service::tables::{Table, Tables, View};
 use quorate_service::{Context, Millis, QueryContext, Refusal, Service};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+
+use super::{eventually, within};
 
 const NUMBERS: Table<String, u64> = Table::new("numbers");
 const TEXTS: Table<String, String> = Table::new("texts");
@@ -141,4 +143,20 @@ pub(crate) async fn read(
 ) -> Result<u64, NodeError> {
     node.read_point(level, deadline).await?;
     Ok(held(node, key))
+}
+
+/// Repeats a command until `node` acknowledges it.
+pub(crate) async fn await_commit(node: &Node, command: Command) {
+    eventually("a write succeeds", async || node.propose(command.clone(), within(1000)).await.is_ok()).await;
+}
+
+/// Writes large texts until `node`, whose flush must hang, rejects them.
+pub(crate) async fn overload(node: &Node) {
+    for number in 0..200 {
+        match node.propose(put(&format!("text{number}"), 4 << 20), within(20_000)).await {
+            Ok(_) => {}
+            Err(error) if error.code == Code::Overloaded => break,
+            Err(error) => panic!("{error:?}"),
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Tests of outlets whose pipe or file accepts nothing.
 
-use std::fs::{File, OpenOptions};
-use std::io::{PipeReader, Read as _, Write as _, pipe};
+use std::fs::OpenOptions;
+use std::io::{PipeReader, Write as _, pipe};
 use std::path::Path;
 use std::process::Command;
 
@@ -82,10 +82,7 @@ fn lines_that_a_closed_stream_lost_are_reported_when_it_has_a_reader_again() {
     let dir = tempfile::tempdir().unwrap();
     let fifo = dir.path().join("fifo");
     assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
-    let reader = |fifo: &Path| {
-        let both: File = OpenOptions::new().read(true).write(true).open(fifo).unwrap();
-        both
-    };
+    let reader = |fifo: &Path| OpenOptions::new().read(true).write(true).open(fifo).unwrap();
     let first = reader(&fifo);
     let outlet = Outlet::new(Target::File(OpenOptions::new().write(true).open(&fifo).unwrap().into()));
     drop(first);
@@ -116,8 +113,7 @@ fn after_a_torn_line_the_next_one_starts_on_a_new_line() {
     write_whole(writer.as_fd(), b"whole\n", &mut torn).unwrap();
     write_whole(writer.as_fd(), b"another\n", &mut torn).unwrap();
     drop(writer);
-    let mut text = String::new();
-    reader.read_to_string(&mut text).unwrap();
+    let text = io::read_to_string(&mut reader).unwrap();
     assert_eq!((text.as_str(), torn), ("\nwhole\nanother\n", false));
 }
 

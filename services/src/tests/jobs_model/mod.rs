@@ -10,14 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use quorate_machine::delta::{Command as Delta, DeltaResult, SYSTEM_SERVICE};
-use quorate_machine::{Reader, SystemCommand};
+use quorate_machine::Reader;
+use quorate_machine::delta::Command as Delta;
 use quorate_service::codec;
 use quorate_testing::Replicas;
 use serde_json::Value;
 
 use crate::jobs::{Claim, Command, Phase, Reply, SLOTS, Standing, State};
-use crate::tests::registry;
+use crate::tests::{decoded, registry, tick};
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
 const WORKERS: [&str; 4] = ["W1", "W2", "W3", "W4"];
@@ -116,12 +116,7 @@ impl Model {
 
     fn send(&mut self, command: &Command) -> Result<Reply, String> {
         let delta = Delta::sessionless("jobs", codec::encode(command));
-        let outcome = self.replicas.apply(self.time, &[delta]).remove(0);
-        match outcome.result {
-            DeltaResult::Reply(reply) => Ok(codec::decode(&reply).unwrap()),
-            DeltaResult::Refused(refusal) => Err(refusal.code.clone()),
-            other => panic!("{other:?}"),
-        }
+        decoded(&self.replicas.apply(self.time, &[delta])[0].result)
     }
 
     fn ask(&self, query: &str, params: &str) -> Value {
@@ -383,13 +378,12 @@ impl Model {
 
     fn tick(&mut self, later: u64) {
         self.time += later;
-        let tick = Delta::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick));
         // One tick handles only a part of what is due.
         let next_deadline = |reader: Reader<'_>| {
             reader.next_deadline().unwrap().into_iter().chain(reader.next_uptime_deadline().unwrap()).min()
         };
         while next_deadline(self.replicas.reader()).is_some_and(|due| due <= self.time) {
-            self.replicas.apply(self.time, std::slice::from_ref(&tick));
+            self.replicas.apply(self.time, &[tick()]);
         }
         for (_, job) in self.jobs.iter_mut().filter(|(_, job)| job.state == State::Delayed) {
             if job.due <= self.time {

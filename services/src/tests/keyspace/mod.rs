@@ -6,12 +6,13 @@ mod pipelines;
 mod rows;
 mod transactions;
 
-use quorate_machine::delta::{Command as Delta, DeltaResult, SESSION_SERVICE, SYSTEM_SERVICE};
-use quorate_machine::{SessionCommand, SessionReply, SystemCommand};
+use quorate_machine::SystemCommand;
+use quorate_machine::delta::{Command as Delta, DeltaResult, SYSTEM_SERVICE};
 use quorate_redis::{Call, Database, Key, Parsed, Reply};
 use quorate_service::{Millis, Service as _, View, codec};
 use quorate_testing::Replicas;
 
+use super::{open, session_in};
 use crate::keyspace::{self, Applied, Command, Condition, Store};
 
 /// The time at which a test begins.
@@ -102,11 +103,7 @@ impl Cluster {
     }
 
     fn open_session(&mut self) -> u64 {
-        let open = codec::encode(&SessionCommand::Open { name: None, ttl_ms: None });
-        let DeltaResult::Reply(reply) = self.apply(Delta::sessionless(SESSION_SERVICE, open)) else {
-            panic!("no session")
-        };
-        codec::decode::<SessionReply>(&reply).unwrap().session
+        session_in(&self.apply(open()))
     }
 
     fn view<R>(&self, read: impl FnOnce(&View<'_>) -> R) -> R {

@@ -242,6 +242,12 @@ mod tests {
         (head.to_owned(), serde_json::from_str(body).unwrap())
     }
 
+    fn first(mut commands: Commands) -> (String, Value) {
+        commands.connect("h:1", "", 1);
+        commands.choose();
+        parts(commands.request(1))
+    }
+
     #[test]
     fn builds_adds() {
         let mut adds = Commands::adds(1, Keys::new(1_000, 7));
@@ -290,20 +296,14 @@ mod tests {
 
     #[test]
     fn builds_sets_of_the_given_size() {
-        let mut sets = Commands::sets(4_096, Keys::new(10, 7));
-        sets.connect("h:1", "", 1);
-        sets.choose();
-        let (head, body) = parts(sets.request(1));
+        let (head, body) = first(Commands::sets(4_096, Keys::new(10, 7)));
         assert!(head.starts_with("POST /v1/register/set "), "{head}");
         assert_eq!(body["text"].as_str().unwrap().len(), 4_096);
     }
 
     #[test]
     fn a_transfer_checks_the_counter_from_which_it_takes() {
-        let mut transfers = Commands::transfers(Keys::new(1_000_000, 7));
-        transfers.connect("h:1", "", 1);
-        transfers.choose();
-        let (_, body) = parts(transfers.request(1));
+        let (_, body) = first(Commands::transfers(Keys::new(1_000_000, 7)));
         let checked = &body["if"][0]["at_least"]["counter"];
         assert_eq!(checked, &body["then"][0]["minus"]["counter"]);
         assert_ne!(checked, &body["then"][1]["add"]["counter"]);
@@ -311,16 +311,10 @@ mod tests {
 
     #[test]
     fn builds_orders_and_messages() {
-        let mut orders = Commands::orders(Keys::new(10, 7));
-        orders.connect("h:1", "", 1);
-        orders.choose();
-        let (head, body) = parts(orders.request(1));
+        let (head, body) = first(Commands::orders(Keys::new(10, 7)));
         assert!(head.starts_with("POST /v1/exchange/order "), "{head}");
         assert!(body["client"].as_str().unwrap().starts_with("bench-"), "{body}");
-        let mut messages = Commands::messages(Keys::new(10, 7));
-        messages.connect("h:1", "", 1);
-        messages.choose();
-        let (head, body) = parts(messages.request(1));
+        let (head, body) = first(Commands::messages(Keys::new(10, 7)));
         assert!(head.starts_with("POST /v1/chat/say "), "{head}");
         assert!(body["text"].as_str().unwrap().starts_with("hello, all, from bench-"), "{body}");
     }

@@ -41,17 +41,17 @@ async fn primary(command: impl Fn(&Seen) -> Act + Send + Sync + 'static) -> Stub
     server
 }
 
-fn shared(arguments: &BenchArgs) -> Arc<Shared> {
+fn prepare(line: &str) -> (BenchArgs, Arc<Shared>) {
+    let arguments = Cli::try_parse_from(line.split_whitespace()).unwrap().arguments;
     let target = arguments.target.clone().resolve(&Config::default()).unwrap();
-    Arc::new(Shared::new(target, arguments.connections).unwrap())
+    let shared = Arc::new(Shared::new(target, arguments.connections).unwrap());
+    (arguments, shared)
 }
 
 /// Runs the benchmark, and returns its report and the first error. The test needs a
 /// [`steady_clock`], so that the number of requests does not depend on the machine.
 async fn bench(line: &str, server: &str) -> (Value, Option<String>) {
-    let line = format!("bench --servers {server} --warmup 0.1 --secs 0.3 {line}");
-    let arguments = Cli::try_parse_from(line.split_whitespace()).unwrap().arguments;
-    let shared = shared(&arguments);
+    let (arguments, shared) = prepare(&format!("bench --servers {server} --warmup 0.1 --secs 0.3 {line}"));
     let secs = measure(&arguments, &shared, PATIENCE).await.unwrap();
     let report = report(&arguments, &shared, secs);
     (serde_json::to_value(&report).unwrap(), shared.first_error())
@@ -167,9 +167,8 @@ async fn each_idle_watch_has_a_topic_of_its_own() {
 async fn fails_if_a_watch_is_rejected() {
     steady_clock();
     let server = primary(|_| problem(429, "overloaded", "not_applied")).await;
-    let line = format!("bench --servers {} --clients 1 --secs 0.1 --watches 1", server.url());
-    let arguments = Cli::try_parse_from(line.split_whitespace()).unwrap().arguments;
-    let shared = shared(&arguments);
+    let (arguments, shared) =
+        prepare(&format!("bench --servers {} --clients 1 --secs 0.1 --watches 1", server.url()));
     let error = measure(&arguments, &shared, PATIENCE).await.unwrap_err();
     assert!(error.contains("no server accepts watch 1") && error.contains("429"), "{error}");
 }
@@ -178,9 +177,7 @@ async fn fails_if_a_watch_is_rejected() {
 async fn fails_at_once_if_no_server_answers() {
     steady_clock();
     let away = nobody();
-    let line = format!("bench --servers {away} --clients 1 --secs 0.1");
-    let arguments = Cli::try_parse_from(line.split_whitespace()).unwrap().arguments;
-    let shared = shared(&arguments);
+    let (arguments, shared) = prepare(&format!("bench --servers {away} --clients 1 --secs 0.1"));
     let begun = Instant::now();
     let error = measure(&arguments, &shared, PATIENCE).await.unwrap_err();
     assert!(begun.elapsed() < PATIENCE / 2, "it took {:?}", begun.elapsed());

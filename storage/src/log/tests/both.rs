@@ -179,9 +179,7 @@ async fn every_acknowledged_append_survives_a_kill(mut fixture: Fixture) {
 
 async fn purge_then_reopen(fixture: Fixture) {
     let mut log = fixture.open();
-    for index in 0..100 {
-        append(&mut log, vec![entry_of(1, index, 300)]).await;
-    }
+    append_singly(&mut log, 100, 300).await;
     let before = fixture.files();
     log.purge(log_id(1, 79)).await.unwrap();
     assert_eq!(log.range(), Some((80, 99)));

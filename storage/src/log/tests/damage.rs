@@ -10,10 +10,7 @@ fn files(dir: &TempDir) -> Vec<PathBuf> {
 }
 
 fn refused(dir: &TempDir) -> io::Error {
-    match open_after(dir, &LogMark::default()) {
-        Ok(_) => panic!("a damaged log was opened"),
-        Err(e) => e,
-    }
+    open_after(dir, &LogMark::default()).map(drop).expect_err("a damaged log was opened")
 }
 
 /// Removes the last `bytes` of the log, and the unused space after them.
@@ -30,9 +27,7 @@ fn forget_mark(dir: &TempDir) {
 
 #[tokio::test]
 async fn a_torn_tail_is_reported_and_overwritten() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut log = open(&dir);
-    append(&mut log, entries(1, 0..9)).await;
+    let (dir, mut log) = log_with(9).await;
     append(&mut log, entries(1, 9..12)).await;
     drop(log);
     forget_mark(&dir);
@@ -52,18 +47,12 @@ fn lost_tail(dir: &TempDir) -> LostTail {
     let before: Vec<_> = files(dir).iter().map(bytes).collect();
     let error = refused(dir);
     assert_eq!(files(dir).iter().map(bytes).collect::<Vec<_>>(), before, "a refused log was changed");
-    error
-        .get_ref()
-        .and_then(|inner| inner.downcast_ref::<LostTail>())
-        .unwrap_or_else(|| panic!("{error}"))
-        .clone()
+    error.downcast().unwrap()
 }
 
 #[tokio::test]
 async fn a_lost_acknowledged_end_is_always_detected() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut log = open(&dir);
-    append(&mut log, entries(1, 0..10)).await;
+    let (dir, mut log) = log_with(10).await;
     log.save_vote(&vote(4)).await.unwrap();
     append(&mut log, entries(4, 10..13)).await;
     let end = log.mark().end;
@@ -142,30 +131,22 @@ async fn a_log_that_is_cut_at_any_length_survives_a_write_and_a_second_start() {
 
 #[tokio::test]
 async fn the_error_names_the_lost_records() {
-    let lost_after =
-        async |write: &mut dyn FnMut(DeltaLog) -> futures_util::future::LocalBoxFuture<'static, ()>| {
-            let dir = tempfile::tempdir().unwrap();
-            let mut log = open(&dir);
-            append(&mut log, entries(1, 0..10)).await;
-            let before = used(&files(&dir).pop().unwrap()).next_multiple_of(4096);
-            write(log.clone()).await;
-            log.sync().await.unwrap();
-            drop(log);
-            let file = OpenOptions::new().write(true).open(files(&dir).pop().unwrap()).unwrap();
-            file.set_len(before).unwrap();
-            lost_tail(&dir).to_string()
-        };
-    let text =
-        lost_after(&mut |mut log| Box::pin(async move { append(&mut log, entries(2, 10..13)).await })).await;
+    async fn lost_after(write: impl AsyncFnOnce(&mut DeltaLog)) -> String {
+        let (dir, mut log) = log_with(10).await;
+        let before = used(&files(&dir).pop().unwrap()).next_multiple_of(4096);
+        write(&mut log).await;
+        log.sync().await.unwrap();
+        drop(log);
+        let file = OpenOptions::new().write(true).open(files(&dir).pop().unwrap()).unwrap();
+        file.set_len(before).unwrap();
+        lost_tail(&dir).to_string()
+    }
+    let text = lost_after(async |log| append(log, entries(2, 10..13)).await).await;
     assert!(text.contains("Lost: entries 10 to 12."), "{text}");
     assert!(text.contains("after entry 9 of term 1") && text.contains("with entry 12 of term 2"), "{text}");
-    let text =
-        lost_after(&mut |mut log| Box::pin(async move { log.save_vote(&vote(7)).await.unwrap() })).await;
+    let text = lost_after(async |log| log.save_vote(&vote(7)).await.unwrap()).await;
     assert!(text.contains("Lost: a vote.") && text.contains("in term 7"), "{text}");
-    let text = lost_after(&mut |mut log| {
-        Box::pin(async move { log.truncate_after(Some(log_id(1, 5))).await.unwrap() })
-    })
-    .await;
+    let text = lost_after(async |log| log.truncate_after(Some(log_id(1, 5))).await.unwrap()).await;
     assert!(text.contains("Lost: the removal of entries"), "{text}");
 }
 
@@ -239,9 +220,7 @@ async fn zeros_after_the_end_are_unused_and_zeros_before_it_are_damage() {
 
 #[tokio::test]
 async fn a_mark_refuses_a_log_that_lost_entries_votes_or_truncations() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut log = open(&dir);
-    append(&mut log, entries(1, 0..10)).await;
+    let (dir, mut log) = log_with(10).await;
     let earlier = copy_of(&dir);
     log.save_vote(&vote(5)).await.unwrap();
     log.truncate_after(Some(log_id(1, 7))).await.unwrap();
@@ -265,20 +244,14 @@ async fn a_mark_refuses_a_log_that_lost_entries_votes_or_truncations() {
 }
 
 fn refused_behind(dir: &TempDir, mark: &LogMark) -> String {
-    match open_after(dir, mark) {
-        Ok(_) => panic!("a log that ends before the mark was opened"),
-        Err(e) => {
-            assert_eq!(e.kind(), io::ErrorKind::InvalidData);
-            e.to_string()
-        }
-    }
+    let error = open_after(dir, mark).map(drop).expect_err("a log that ends before the mark was opened");
+    assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
+    error.to_string()
 }
 
 #[tokio::test]
 async fn a_mark_accepts_a_log_that_was_truncated_or_purged_since() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut log = open(&dir);
-    append(&mut log, entries(1, 0..10)).await;
+    let (dir, mut log) = log_with(10).await;
     let mark = log.sync().await.unwrap();
     log.truncate_after(Some(log_id(1, 4))).await.unwrap();
     log.purge(log_id(1, 3)).await.unwrap();
@@ -295,20 +268,15 @@ async fn a_mark_accepts_a_log_that_was_truncated_or_purged_since() {
 async fn a_missing_file_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(&dir);
-    for index in 0..50 {
-        append(&mut log, vec![entry_of(1, index, 300)]).await;
-    }
+    append_singly(&mut log, 50, 300).await;
     let mark = log.sync().await.unwrap();
     drop(log);
     let all = files(&dir);
     assert!(all.len() > 4);
-    for (number, file) in all.iter().enumerate() {
+    for file in &all {
         let copy = copy_of(&dir);
         std::fs::remove_file(copy.path().join("log").join(file.file_name().unwrap())).unwrap();
-        match open_after(&copy, &mark) {
-            Ok(_) => panic!("the missing file {number} of {} was not detected", all.len()),
-            Err(e) => assert_eq!(e.kind(), io::ErrorKind::InvalidData, "{e}"),
-        }
+        refused_behind(&copy, &mark);
     }
 }
 
@@ -316,9 +284,7 @@ async fn a_missing_file_is_detected() {
 async fn damage_to_a_purged_file_does_no_harm() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(&dir);
-    for index in 0..100 {
-        append(&mut log, vec![entry_of(1, index, 300)]).await;
-    }
+    append_singly(&mut log, 100, 300).await;
     log.purge(log_id(1, 79)).await.unwrap();
     log.sync().await.unwrap();
     let needed = dir.path().join("log").join(&log.files()[0]);

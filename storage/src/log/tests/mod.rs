@@ -23,6 +23,8 @@ use crate::raft_types::{Deltas, Payload, log_id};
 
 type Synced = oneshot::Receiver<Result<(), io::Error>>;
 
+const SMALL: LogOptions = LogOptions { chunk_bytes: 4 << 10, cache_bytes: 1 << 10 };
+
 fn options() -> LogOptions {
     LogOptions { chunk_bytes: 32 << 10, cache_bytes: 1 << 20 }
 }
@@ -61,6 +63,30 @@ async fn append(log: &mut DeltaLog, entries: Vec<Entry>) {
     start(log, entries).await.await.unwrap().unwrap();
 }
 
+async fn append_singly(log: &mut DeltaLog, count: u64, bytes: usize) {
+    for index in 0..count {
+        append(log, vec![entry_of(1, index, bytes)]).await;
+    }
+}
+
+/// A new log with one batch of `count` entries.
+async fn log_with(count: u64) -> (TempDir, DeltaLog) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = open(&dir);
+    append(&mut log, entries(1, 0..count)).await;
+    (dir, log)
+}
+
+async fn uncached_log(count: u64) -> (TempDir, DeltaLog, Vec<Entry>) {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, _) = DeltaLog::open(dir.path(), &SMALL).unwrap();
+    let all: Vec<Entry> = (0..count).map(|index| entry_of(1, index, 200)).collect();
+    for some in all.chunks(10) {
+        append(&mut log, some.to_vec()).await;
+    }
+    (dir, log, all)
+}
+
 fn ids(log: &DeltaLog) -> Vec<(u64, u64)> {
     let Some((first, last)) = log.range() else {
         return Vec::new();
@@ -84,9 +110,7 @@ fn files(dir: &TempDir) -> Vec<PathBuf> {
 
 #[tokio::test]
 async fn sync_covers_all_earlier_writes_even_without_callbacks() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut log = open(&dir);
-    append(&mut log, entries(1, 0..10)).await;
+    let (dir, mut log) = log_with(10).await;
     log.truncate_after(Some(log_id(1, 4))).await.unwrap();
     log.save_committed(Some(log_id(1, 3))).await.unwrap();
     let written = log.inner.lock().written;
@@ -115,13 +139,7 @@ fn copy_of(dir: &TempDir) -> TempDir {
 
 #[tokio::test]
 async fn entries_evicted_from_the_cache_are_read_from_disk() {
-    let dir = tempfile::tempdir().unwrap();
-    let small = LogOptions { chunk_bytes: 4 << 10, cache_bytes: 1 << 10 };
-    let (mut log, _) = DeltaLog::open(dir.path(), &small).unwrap();
-    let all: Vec<Entry> = (0..200).map(|index| entry_of(1, index, 200)).collect();
-    for some in all.chunks(10) {
-        append(&mut log, some.to_vec()).await;
-    }
+    let (dir, log, all) = uncached_log(200).await;
     assert_eq!(log.read(0, 200).unwrap(), all);
     OpenOptions::new().write(true).open(&files(&dir)[0]).unwrap().set_len(0).unwrap();
     assert!(log.read(0, 200).is_err(), "everything came from the cache");
@@ -129,13 +147,7 @@ async fn entries_evicted_from_the_cache_are_read_from_disk() {
 
 #[tokio::test]
 async fn a_read_that_waits_for_the_disk_blocks_nothing_and_survives_a_purge() {
-    let dir = tempfile::tempdir().unwrap();
-    let small = LogOptions { chunk_bytes: 4 << 10, cache_bytes: 1 << 10 };
-    let (mut log, _) = DeltaLog::open(dir.path(), &small).unwrap();
-    let all: Vec<Entry> = (0..50).map(|index| entry_of(1, index, 200)).collect();
-    for some in all.chunks(10) {
-        append(&mut log, some.to_vec()).await;
-    }
+    let (dir, mut log, all) = uncached_log(50).await;
     // Opening a named pipe waits until it has a writer.
     let (pipe, file) = (dir.path().join("pipe"), files(&dir).remove(0));
     rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
@@ -165,8 +177,7 @@ async fn entries_that_replace_a_higher_term_can_be_read() {
     // With different amounts of data in the newest file.
     for replaced in 60..100 {
         let dir = tempfile::tempdir().unwrap();
-        let small = LogOptions { chunk_bytes: 4 << 10, cache_bytes: 1 << 10 };
-        let (mut log, _) = DeltaLog::open(dir.path(), &small).unwrap();
+        let (mut log, _) = DeltaLog::open(dir.path(), &SMALL).unwrap();
         append(&mut log, (0..10).map(|index| entry_of(1, index, 100)).collect()).await;
         append(&mut log, (10..replaced).map(|index| entry_of(2, index, 100)).collect()).await;
         log.truncate_after(Some(log_id(1, 9))).await.unwrap();
@@ -174,7 +185,7 @@ async fn entries_that_replace_a_higher_term_can_be_read() {
         append(&mut log, replacing.clone()).await;
         assert_eq!(log.read(10, 30).map_err(|e| e.to_string()), Ok(replacing.clone()), "{replaced}");
         drop(log);
-        let (log, _) = DeltaLog::open(dir.path(), &small).unwrap();
+        let (log, _) = DeltaLog::open(dir.path(), &SMALL).unwrap();
         assert_eq!(log.read(10, 30).map_err(|e| e.to_string()), Ok(replacing), "{replaced}, opened again");
     }
 }
@@ -187,9 +198,7 @@ async fn a_lower_limit_gives_space_back_and_loses_no_entry() {
         let dir = tempfile::tempdir().unwrap();
         let open = || DeltaLog::open(dir.path(), &LogOptions::default()).unwrap().0;
         let mut log = open();
-        for index in 0..count {
-            append(&mut log, vec![entry_of(1, index, 250 << 10)]).await;
-        }
+        append_singly(&mut log, count, 250 << 10).await;
         log.limit_files(MIB);
         log.sync().await.unwrap();
         drop(log);

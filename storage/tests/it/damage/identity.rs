@@ -27,10 +27,8 @@ pub(super) fn identity_cases() -> Tally {
                 tally.intact += 1;
             }
             Err(_) => {
-                let text = match node_disk::open(dir.path(), registry(), &options()) {
-                    Ok(_) => panic!("opened"),
-                    Err(e) => e.to_string(),
-                };
+                let text =
+                    node_disk::open(dir.path(), registry(), &options()).map(drop).unwrap_err().to_string();
                 assert!(text.contains("identity.json") || text.contains("format version"), "{text}");
                 let remedy = ["rejoin", "version of Quorate that created the directory"];
                 assert!(remedy.iter().any(|remedy| text.contains(remedy)), "{text}");

@@ -47,7 +47,9 @@ use quorate_storage::state_machine::StateMachine;
 use quorate_storage::store::SledStore;
 use tempfile::TempDir;
 
-use crate::support::{self, Rng, append, apply, create, entry, entry_of, identity, read_all, registry, used};
+use crate::support::{
+    self, Rng, append, apply, copy, create, entry, entry_of, identity, read_all, registry, used,
+};
 
 /// The name of the log mark, in a server's directory.
 const MARK: &str = "log-mark";
@@ -191,22 +193,6 @@ fn say(kind: &str, file: &Path, damage: &Damage) {
 fn scratch() -> TempDir {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { TempDir::new_in(memory).unwrap() } else { TempDir::new().unwrap() }
-}
-
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let to = to.join(entry.file_name());
-        let kind = entry.file_type().unwrap();
-        if kind.is_symlink() {
-            std::os::unix::fs::symlink(std::fs::read_link(entry.path()).unwrap(), to).unwrap();
-        } else if kind.is_dir() {
-            copy(&entry.path(), &to);
-        } else {
-            std::fs::copy(entry.path(), to).unwrap();
-        }
-    }
 }
 
 /// The non-empty files in `dir` and its subdirectories, sorted.

@@ -9,17 +9,14 @@ use std::ops::Bound::{Excluded, Included};
 use std::path::Path;
 
 use openraft::storage::{IOFlushed, RaftLogStorage as _, RaftStateMachine as _};
-use quorate_machine::SystemCommand;
-use quorate_machine::delta::{Command, SYSTEM_SERVICE, encode_entry};
-use quorate_machine::versions::{VERSION_3, Versions};
-use quorate_service::codec;
+use quorate_machine::versions::VERSION_3;
 use quorate_storage::node_disk::{self, NodeDisk};
 use quorate_storage::raft_types::{Deltas, Entry, Payload, SnapshotMeta, log_id};
 use quorate_storage::snapshot;
 use quorate_storage::state_machine::{SnapshotHandle, StateMachine};
 use serde::{Deserialize, Serialize};
 
-use crate::support::{self, Change, Model, Rng, registry};
+use crate::support::{self, Change, Model, Rng};
 
 const FLUSHED: u64 = 10;
 const LOGGED: u64 = 15;
@@ -87,10 +84,7 @@ impl Scenario {
         if index != self.finalizes() {
             return support::entry_of(1, index, &self.changes(index));
         }
-        let command =
-            SystemCommand::Finalize(Versions { cluster: VERSION_3, ..registry().versions().clone() });
-        let deltas = encode_entry(index, &[Command::sessionless(SYSTEM_SERVICE, codec::encode(&command))]);
-        Entry { log_id: log_id(1, index), payload: Payload::Normal(Deltas(deltas)) }
+        support::finalizing(index, VERSION_3)
     }
 
     /// Creates the directory that each case begins with.

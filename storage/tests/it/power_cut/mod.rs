@@ -17,7 +17,7 @@ mod rig;
 mod writer;
 
 use std::collections::BTreeMap;
-use std::io::{BufRead as _, BufReader, Read as _};
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -175,12 +175,7 @@ impl Run {
                 self.listen(&mut writer, Some(soon), |line| line == "ready");
             }
             Moment::Work | Moment::Quiet => {
-                let steps = 5 + self.rng.below(80);
-                let mut done = 0;
-                self.listen(&mut writer, None, |line| {
-                    done += u64::from(line.starts_with("op "));
-                    done > steps
-                });
+                self.await_steps(&mut writer, 80);
                 if moment == Moment::Quiet {
                     self.listen(&mut writer, None, |line| line == "quiet");
                 } else {
@@ -206,11 +201,7 @@ impl Run {
     /// They simulate a disk that loses synced data.
     fn kill_and_take_tails(&mut self) {
         let mut writer = self.start("work");
-        let (steps, mut done) = (5 + self.rng.below(40), 0);
-        self.listen(&mut writer, None, |line| {
-            done += u64::from(line.starts_with("op "));
-            done > steps
-        });
+        self.await_steps(&mut writer, 40);
         writer.kill();
         while let Ok(line) = writer.lines.recv() {
             self.hear(line);
@@ -229,10 +220,8 @@ impl Run {
             let taken = self.rng.below(length.min(4_000) + 1);
             std::fs::OpenOptions::new().write(true).open(newest).unwrap().set_len(length - taken).unwrap();
             let mut writer = self.start_in("check", &copy);
-            let mut last = String::new();
-            while let Ok(line) = writer.lines.recv_timeout(SILENCE) {
-                last = line;
-            }
+            let last =
+                std::iter::from_fn(|| writer.lines.recv_timeout(SILENCE).ok()).last().unwrap_or_default();
             match writer.child.wait().unwrap().code() {
                 // The writer has found all acknowledged writes.
                 Some(0) => self.count("tail taken: nothing missing"),
@@ -319,6 +308,12 @@ impl Run {
         }
     }
 
+    fn await_steps(&mut self, writer: &mut Writer, most: u64) {
+        for _ in 0..=5 + self.rng.below(most) {
+            self.listen(writer, None, |line| line.starts_with("op "));
+        }
+    }
+
     fn hear(&mut self, line: String) {
         if line.starts_with("base ") {
             self.journal.clear();
@@ -343,13 +338,7 @@ impl Writer {
     fn new(mut child: Child) -> Self {
         let (sender, lines) = channel();
         let out = BufReader::new(child.stdout.take().unwrap());
-        std::thread::spawn(move || {
-            for line in out.lines().map_while(Result::ok) {
-                if sender.send(line).is_err() {
-                    return;
-                }
-            }
-        });
+        std::thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
         Self { child, lines }
     }
 
@@ -359,11 +348,7 @@ impl Writer {
     }
 
     fn errors(&mut self) -> String {
-        let mut text = String::new();
-        if let Some(mut errors) = self.child.stderr.take() {
-            let _ = errors.read_to_string(&mut text);
-        }
-        text
+        self.child.stderr.take().and_then(|errors| std::io::read_to_string(errors).ok()).unwrap_or_default()
     }
 }
 

@@ -34,19 +34,6 @@ async fn creation_can_be_interrupted_at_any_step() {
     assert!(!whole.path().join("incomplete").exists());
 }
 
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let to = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &to);
-        } else {
-            std::fs::copy(entry.path(), to).unwrap();
-        }
-    }
-}
-
 #[tokio::test]
 async fn a_directory_with_other_files_is_not_used() {
     let dir = tempfile::tempdir().unwrap();
@@ -99,8 +86,7 @@ async fn a_server_whose_directory_lost_a_part_must_rejoin() {
     ];
     for (missing, remove) in remove {
         for flushed in [false, true] {
-            let dir = tempfile::tempdir().unwrap();
-            let (disk, mut machine) = server_with(dir.path(), 5).await;
+            let (dir, disk, mut machine) = server(5).await;
             if flushed {
                 machine.build_snapshot().await.unwrap();
             }
@@ -135,8 +121,7 @@ async fn a_lone_server_continues_if_its_tables_contain_the_lost_end_of_its_log()
     ];
     for damage in damages {
         for flushed in [true, false] {
-            let dir = tempfile::tempdir().unwrap();
-            let (disk, mut machine) = server_with(dir.path(), 25).await;
+            let (dir, disk, mut machine) = server(25).await;
             if flushed {
                 machine.build_snapshot().await.unwrap();
             }
@@ -295,8 +280,7 @@ fn open_once(dir: &Path) -> Result<NodeDisk, DiskError> {
 
 #[tokio::test]
 async fn a_directory_in_use_by_the_same_process_is_reported() {
-    let dir = tempfile::tempdir().unwrap();
-    let (_disk, _machine) = server_with(dir.path(), 5).await;
+    let (dir, _disk, _machine) = server(5).await;
     let error = refusal(open_once(dir.path()));
     assert!(matches!(error, DiskError::InUse(_)), "{error}");
 }

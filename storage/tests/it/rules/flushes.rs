@@ -4,8 +4,7 @@ use super::*;
 
 #[tokio::test]
 async fn a_restart_loads_the_last_flush_and_replays_the_log() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut disk, mut machine) = server_with(dir.path(), 50).await;
+    let (dir, mut disk, mut machine) = server(50).await;
     machine.build_snapshot().await.unwrap();
     append(&mut disk.log, (51..=80).map(|index| entry(1, index))).await;
     apply(&mut machine, (51..=80).map(|index| entry(1, index))).await;
@@ -24,8 +23,7 @@ async fn a_restart_loads_the_last_flush_and_replays_the_log() {
 
 #[tokio::test]
 async fn a_replay_applies_committed_entries_and_flushes_meanwhile() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut disk, mut machine) = server_with(dir.path(), 10).await;
+    let (dir, mut disk, mut machine) = server(10).await;
     machine.build_snapshot().await.unwrap();
     // 48 MiB: more than one read returns, and more than may stay dirty.
     let long = |index: u64| entry_of(1, index, &[(format!("long-{index}"), Some("x".repeat(1 << 20)))]);
@@ -54,8 +52,7 @@ async fn a_replay_applies_committed_entries_and_flushes_meanwhile() {
 
 #[tokio::test]
 async fn a_flush_syncs_the_log_first() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut disk, mut machine) = server_with(dir.path(), 20).await;
+    let (dir, mut disk, mut machine) = server(20).await;
     // Nobody waits for these writes, so they stay in memory until the next sync.
     let before = log_mark(dir.path());
     disk.log.truncate_after(Some(log_id(1, 20))).await.unwrap();
@@ -209,8 +206,7 @@ async fn openraft_never_purges_beyond_the_last_flush() {
 
 #[tokio::test]
 async fn a_log_purged_beyond_the_last_flush_is_refused() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut disk, mut machine) = server_with(dir.path(), 20).await;
+    let (dir, mut disk, mut machine) = server(20).await;
     machine.build_snapshot().await.unwrap();
     append(&mut disk.log, (21..=40).map(|index| entry(1, index))).await;
     disk.log.purge(log_id(1, 30)).await.unwrap();
@@ -223,8 +219,7 @@ async fn a_log_purged_beyond_the_last_flush_is_refused() {
 /// If an HTTP client disconnects, the future of its request is dropped.
 #[tokio::test]
 async fn a_flush_finishes_even_if_its_caller_is_dropped() {
-    let dir = tempfile::tempdir().unwrap();
-    let (disk, mut machine) = server_with(dir.path(), 20).await;
+    let (_dir, disk, mut machine) = server(20).await;
     assert!(disk.state.flush().now_or_never().is_none());
     assert_eq!(disk.state.flush().await.unwrap().applied, Some(log_id(1, 20)));
     apply(&mut machine, vec![entry(1, 21)]).await;
@@ -237,8 +232,7 @@ async fn a_flush_finishes_even_if_its_caller_is_dropped() {
 /// A second flush would write the same pages again, for the few rows that have changed meanwhile.
 #[tokio::test]
 async fn many_dirty_bytes_cause_only_one_flush() {
-    let dir = tempfile::tempdir().unwrap();
-    let (disk, mut machine) = server_with(dir.path(), 1).await;
+    let (_dir, disk, mut machine) = server(1).await;
     let long =
         |index: u64| entry_of(1, index, &[(format!("long-{index}"), Some("x".repeat(FLUSH_BYTES / 10)))]);
     apply(&mut machine, (2..=12).map(long)).await;
@@ -251,8 +245,7 @@ async fn many_dirty_bytes_cause_only_one_flush() {
 /// Committed entries cannot be rejected, so apply waits to keep memory bounded.
 #[tokio::test]
 async fn apply_waits_for_a_flush_while_too_many_bytes_are_dirty() {
-    let dir = tempfile::tempdir().unwrap();
-    let (disk, mut machine) = server_with(dir.path(), 1).await;
+    let (_dir, disk, mut machine) = server(1).await;
     let (more, room) = (FULL_BYTES + (16 << 20), 4 << 20);
     let long = |index: u64| entry_of(1, index, &[(format!("long-{index}"), Some("x".repeat(room)))]);
     let last = 1 + (more / room) as u64;

@@ -1,11 +1,7 @@
 //! Tests of the change to disk format 7, which follows the finalization of cluster version 3.
 
-use quorate_machine::SystemCommand;
-use quorate_machine::delta::{Command, SYSTEM_SERVICE, encode_entry};
-use quorate_machine::versions::{VERSION_3, Versions};
-use quorate_service::codec;
+use quorate_machine::versions::VERSION_3;
 use quorate_storage::presence::Presence;
-use quorate_storage::raft_types::{Deltas, Entry, Payload};
 
 use super::*;
 
@@ -17,9 +13,7 @@ fn format(dir: &Path) -> (u32, bool) {
 
 /// Finalizes `cluster` in the entry `index`, and flushes.
 async fn finalize(disk: &mut NodeDisk, machine: &mut StateMachine, index: u64, cluster: u32) {
-    let command = SystemCommand::Finalize(Versions { cluster, ..registry().versions().clone() });
-    let deltas = encode_entry(index, &[Command::sessionless(SYSTEM_SERVICE, codec::encode(&command))]);
-    let entries = [Entry { log_id: log_id(1, index), payload: Payload::Normal(Deltas(deltas)) }];
+    let entries = [support::finalizing(index, cluster)];
     append(&mut disk.log, entries.clone()).await;
     apply(machine, entries).await;
     disk.state.flush().await.unwrap();
@@ -27,8 +21,7 @@ async fn finalize(disk: &mut NodeDisk, machine: &mut StateMachine, index: u64, c
 
 #[tokio::test]
 async fn the_format_changes_only_after_version_3_is_finalized() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut disk, mut machine) = server_with(dir.path(), 40).await;
+    let (dir, mut disk, mut machine) = server(40).await;
     let mut presence = Presence::new(dir.path(), disk.state.clone()).unwrap();
     finalize(&mut disk, &mut machine, 41, VERSION_3 - 1).await;
     assert_eq!(format(dir.path()), (6, false));

@@ -33,8 +33,7 @@ pub(crate) fn beside_the_state(dir: &Path) -> Vec<String> {
 
 #[tokio::test]
 async fn an_install_syncs_the_log_first_including_truncations() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut disk, mut machine) = server_with(dir.path(), 20).await;
+    let (dir, mut disk, mut machine) = server(20).await;
     append(&mut disk.log, (21..=40).map(|index| entry(1, index))).await;
     let before = log_mark(dir.path());
     disk.log.truncate_after(Some(log_id(1, 20))).await.unwrap();
@@ -49,8 +48,7 @@ async fn an_install_syncs_the_log_first_including_truncations() {
 async fn a_crash_between_an_install_and_the_purge_is_harmless() {
     // The snapshot is ahead of the log, within it, and at its end.
     for (log_end, snapshot) in [(20, 35), (20, 12), (20, 20)] {
-        let dir = tempfile::tempdir().unwrap();
-        let (mut disk, mut machine) = server_with(dir.path(), 10).await;
+        let (dir, mut disk, mut machine) = server(10).await;
         append(&mut disk.log, (11..=log_end).map(|index| entry(1, index))).await;
         machine.build_snapshot().await.unwrap();
         install(&disk, &mut machine, snapshot).await.unwrap();
@@ -62,8 +60,7 @@ async fn a_crash_between_an_install_and_the_purge_is_harmless() {
 
 #[tokio::test]
 async fn leftovers_of_an_interrupted_install_are_removed() {
-    let dir = tempfile::tempdir().unwrap();
-    let (disk, mut machine) = server_with(dir.path(), 20).await;
+    let (dir, disk, mut machine) = server(20).await;
     machine.build_snapshot().await.unwrap();
     drop((disk, machine));
     let leftovers = ["state.new-7", "state-9"].map(|name| dir.path().join(name));
@@ -89,8 +86,7 @@ async fn leftovers_of_an_interrupted_install_are_removed() {
 
 #[tokio::test]
 async fn a_damaged_snapshot_is_refused_and_does_not_change_the_state() {
-    let dir = tempfile::tempdir().unwrap();
-    let (disk, mut machine) = server_with(dir.path(), 20).await;
+    let (dir, disk, mut machine) = server(20).await;
     let good = dir.path().join("good");
     snapshot_of(40, &good).await;
     let bytes = std::fs::read(&good).unwrap();
@@ -114,8 +110,7 @@ async fn a_damaged_snapshot_is_refused_and_does_not_change_the_state() {
 /// knowledge.
 #[tokio::test]
 async fn a_replaced_state_skips_the_entries_that_it_covers() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut disk, mut machine) = server_with(dir.path(), 20).await;
+    let (dir, mut disk, mut machine) = server(20).await;
     append(&mut disk.log, (21..=40).map(|index| entry(1, index))).await;
     let built = async |last| {
         let file = disk.state.incoming_file(1).unwrap();
@@ -163,12 +158,9 @@ async fn a_snapshot_that_cannot_be_written_leaves_no_file() {
 
 #[tokio::test]
 async fn snapshots_need_enough_free_space() {
-    let dir = tempfile::tempdir().unwrap();
-    let (disk, mut machine) = server_with(dir.path(), 20).await;
-    let size = {
-        disk.state.flush().await.unwrap();
-        snapshot::size(&*disk.state.store().unwrap()).unwrap()
-    };
+    let (dir, disk, mut machine) = server(20).await;
+    disk.state.flush().await.unwrap();
+    let size = snapshot::size(&*disk.state.store().unwrap()).unwrap();
     let free = node_disk::free_bytes(dir.path()).unwrap();
     assert!(size > 0 && free > 4 * GIB, "this test needs more free space: {free}");
     disk.state.keep_free(free + GIB);
@@ -198,8 +190,7 @@ pub(crate) fn copied(file: &Path, to: &Path) -> PathBuf {
 
 #[tokio::test]
 async fn a_snapshot_file_contains_the_last_flush_and_is_reused() {
-    let dir = tempfile::tempdir().unwrap();
-    let (disk, _machine) = server_with(dir.path(), 20).await;
+    let (_dir, disk, _machine) = server(20).await;
     let (file, meta) = disk.state.snapshot_file().await.unwrap();
     assert_eq!(snapshot::read_meta(&file).unwrap(), meta);
     assert_eq!((meta.applied, meta.hash), (Some(log_id(1, 20)), model_at(20).hash()));
@@ -227,8 +218,7 @@ async fn a_joining_server_with_an_empty_log_can_install_a_snapshot() {
 fn a_slow_install_is_no_loss_of_files() {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.max_blocking_threads(1).enable_all().build().unwrap().block_on(async {
-        let dir = tempfile::tempdir().unwrap();
-        let (disk, machine) = server_with(dir.path(), 1).await;
+        let (dir, disk, machine) = server(1).await;
         let mut presence = Presence::new(dir.path(), disk.state.clone()).unwrap();
         let (mut last, mut saw_the_switch) = (1, false);
         // An install can pass the switch before this task gets its turn.

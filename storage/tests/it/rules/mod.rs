@@ -25,11 +25,18 @@ use quorate_storage::store::{FlushMeta, SledStore};
 use tempfile::TempDir;
 
 use crate::support::{
-    self, append, apply, create, entry, entry_of, identity, info, model_at, open, options, read_all,
+    self, append, apply, copy, create, entry, entry_of, identity, info, model_at, open, options, read_all,
     registry, server_with, used,
 };
 
 const GIB: u64 = 1 << 30;
+
+/// Like [`server_with`], in a temporary directory.
+async fn server(entries: u64) -> (TempDir, NodeDisk, StateMachine) {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, machine) = server_with(dir.path(), entries).await;
+    (dir, disk, machine)
+}
 
 /// The log mark. Each sync of the log changes it.
 fn log_mark(dir: &Path) -> Vec<u8> {
@@ -51,16 +58,12 @@ async fn replay(disk: &NodeDisk) -> StateMachine {
 }
 
 fn refusal(result: Result<NodeDisk, DiskError>) -> DiskError {
-    match result {
-        Ok(_) => panic!("the directory was opened"),
-        Err(e) => e,
-    }
+    result.map(drop).expect_err("the directory was opened")
 }
 
 /// Writes a snapshot of a server that has applied the entries `1..=last` to the file `to`.
 async fn snapshot_of(last: u64, to: &Path) {
-    let dir = tempfile::tempdir().unwrap();
-    let (disk, _) = server_with(dir.path(), last).await;
+    let (_dir, disk, _) = server(last).await;
     let (file, meta) = disk.state.snapshot_file().await.unwrap();
     assert_eq!(meta.applied, Some(log_id(1, last)));
     std::fs::copy(file, to).unwrap();

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::type_config::TypeConfigExt as _;
-use quorate_machine::Registry;
-use quorate_machine::delta::{Command, encode_entry};
+use quorate_machine::delta::{Command, SYSTEM_SERVICE, encode_entry};
+use quorate_machine::versions::Versions;
+use quorate_machine::{Registry, SystemCommand};
 use quorate_service::codec;
 use quorate_service::tables::row_hash;
 use quorate_service::tables::{Table, Tables, View};
@@ -16,7 +17,8 @@ use quorate_service::{Context, QueryContext, Refusal, Service};
 use quorate_storage::identity::Identity;
 use quorate_storage::log::{DeltaLog, LogOptions};
 use quorate_storage::node_disk::{self, DiskError, NodeDisk};
-use quorate_storage::raft_types::{Deltas, Entry, LogId, NodeInfo, Payload, TypeConfig, log_id};
+pub(crate) use quorate_storage::raft_types::term_of;
+use quorate_storage::raft_types::{Deltas, Entry, NodeInfo, Payload, TypeConfig, log_id};
 use quorate_storage::state_machine::StateMachine;
 use serde::{Deserialize, Serialize};
 
@@ -126,6 +128,12 @@ pub(crate) fn entry_of(term: u64, index: u64, changes: &[Change]) -> Entry {
         .collect();
     let payload = Payload::Normal(Deltas(encode_entry(index, &commands)));
     Entry { log_id: log_id(term, index), payload }
+}
+
+pub(crate) fn finalizing(index: u64, cluster: u32) -> Entry {
+    let command = SystemCommand::Finalize(Versions { cluster, ..registry().versions().clone() });
+    let deltas = encode_entry(index, &[Command::sessionless(SYSTEM_SERVICE, codec::encode(&command))]);
+    Entry { log_id: log_id(1, index), payload: Payload::Normal(Deltas(deltas)) }
 }
 
 /// The expected contents of the tables.
@@ -247,11 +255,23 @@ pub(crate) fn model_at(last: u64) -> Model {
     model
 }
 
-pub(crate) fn term_of(id: &LogId) -> u64 {
-    quorate_storage::raft_types::term_of(id)
-}
-
 /// The length of a file's contents without the zeros at their end, which the log has not used yet.
 pub(crate) fn used(contents: &[u8]) -> usize {
     contents.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
+}
+
+pub(crate) fn copy(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap() {
+        let entry = entry.unwrap();
+        let to = to.join(entry.file_name());
+        let kind = entry.file_type().unwrap();
+        if kind.is_symlink() {
+            std::os::unix::fs::symlink(std::fs::read_link(entry.path()).unwrap(), to).unwrap();
+        } else if kind.is_dir() {
+            copy(&entry.path(), &to);
+        } else {
+            std::fs::copy(entry.path(), to).unwrap();
+        }
+    }
 }
