@@ -62,8 +62,8 @@ impl Config {
             sync_time: 0..=pick(rng, &[1, 3, 10, 30]),
             drift: pick(rng, &[0.0, 0.0, 0.001, 0.2]),
             jump: Duration::from_secs(pick(rng, &[0, 0, 0, 2, 600, 86_400])),
-            coordinates: rng.random_ratio(1, 3),
-            // Not drawn, so that it is easy to select these seeds.
+            // Not drawn, so that even a short search has such seeds, and it is easy to select them.
+            coordinates: seed.is_multiple_of(3),
             redis: seed % 5 == 3,
             quiet: false,
         }
