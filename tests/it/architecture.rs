@@ -53,8 +53,8 @@ const LAYERS: [Layer; 24] = [
     Layer { name: "server", below: &["backup", "ports", "services", "lua"], without: &["clap", "mlua"] },
     Layer { name: "program", below: &["agent", "server"], without: &[] },
     // The simulator, the harness, a test stub and an example.
-    Layer { name: "sim", below: &["agent", "server"], without: &[] },
     Layer { name: "harness", below: &["client"], without: &["openraft", "sled"] },
+    Layer { name: "sim", below: &["agent", "harness", "server"], without: &[] },
     Layer { name: "testkit", below: &[], without: &[] },
     Layer { name: "tickets", below: &["server"], without: &[] },
     Layer { name: "quorate", below: &["program"], without: &[] },

@@ -9,16 +9,12 @@
 //! - No value is written twice. So all reads of a value precede the write that replaces it. If any
 //!   order of these reads agrees with real time, the order of their calls does.
 
-#[allow(dead_code, unreachable_pub, reason = "it is a module of the harness's library")]
-#[path = "../../../harness/src/linearizable.rs"]
-mod model;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_client::ReadLevel;
+use quorate_harness::linearizable::{Action, Step, is_linearizable};
 
-use self::model::{Action, Step, is_linearizable};
 use crate::history::{History, Moment, Outcome, Read};
 use crate::journal::{Change, Id, Key};
 use crate::world::Broken;
