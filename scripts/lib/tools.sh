@@ -22,7 +22,7 @@ install_into() {
     fi
 }
 
-pip_install() { python3 -m pip install --quiet --target "$TOOLS/modules" --no-compile "${@/#/--requirement=}"; }
+pip_install() { python3 -m pip install --quiet --target "$TOOLS/modules" "${@/#/--requirement=}"; }
 npm_install() { install -D -m 644 -t "$TOOLS" "$1" && npm install --ignore-scripts --no-audit --prefix "$TOOLS"; }
 npm_ci() { npm ci --no-audit --prefix "$(dirname "$1")"; }
 npm_build() { npm run --prefix sdk/typescript build -- --noCheck; }

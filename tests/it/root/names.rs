@@ -8,6 +8,7 @@ use quorate_api::view::{Health, View};
 use quorate_harness::cli::run;
 use quorate_harness::dns::{Answers, Dns};
 use quorate_harness::{Cluster, Port, Setup, Signal, ensure, net, until};
+use quorate_ports::client::Client;
 use quorate_resolver::hosts;
 use serde::de::DeserializeOwned;
 
@@ -38,9 +39,15 @@ async fn start(answers: Answers, all_named: bool) -> (Cluster, Dns) {
 }
 
 /// Reads from a port of a machine, without DNS.
-async fn get(cluster: &Cluster, name: &str, port: &Port, path: &str) -> Result<String, String> {
+async fn get(
+    client: &Client,
+    cluster: &Cluster,
+    name: &str,
+    port: &Port,
+    path: &str,
+) -> Result<String, String> {
     let url = format!("https://{}:{}/{path}", cluster.net().host(cluster.machine(name)), port.number);
-    let request = caller(cluster.server("S1")).get(url).timeout(Duration::from_secs(2));
+    let request = client.get(url).timeout(Duration::from_secs(2));
     async { request.send().await?.text().await }.await.map_err(|error| format!("{error:?}"))
 }
 
@@ -50,15 +57,17 @@ fn parse<T: DeserializeOwned>(text: String) -> Result<T, String> {
 
 /// Waits until each node hears all detectors, and calls the cluster settled.
 async fn until_settled(cluster: &Cluster) {
+    let client = caller(cluster.server("S1"));
     // The first machine never moves, so at first its answers may predate a move.
     for name in ALL.into_iter().rev() {
         let node = cluster.server(name);
         until(&format!("{name} is settled"), async || {
             tokio::time::sleep(Duration::from_millis(100)).await;
-            let view: View = parse(get(cluster, name, &node.control[1], "v1/view").await?)?;
+            let view: View = parse(get(&client, cluster, name, &node.control[1], "v1/view").await?)?;
             let heard = view.members.iter().filter(|it| it.state == Health::Alive && !it.lfd_silent);
             ensure(heard.count() == ALL.len(), view)?;
-            let status: DetailedStatus = parse(get(cluster, name, &node.listen, "v1/cluster").await?)?;
+            let status: DetailedStatus =
+                parse(get(&client, cluster, name, &node.listen, "v1/cluster").await?)?;
             ensure(status.settled == Some(true), status)
         })
         .await;
@@ -93,7 +102,9 @@ fn a_dead_first_name_server_only_delays() {
         // The nodes that joined had to look up each other.
         for (name, other) in [("S2", "S3"), ("S3", "S2")] {
             let gfd = &cluster.server(name).control[1];
-            let metrics = until("the GFD answers", async || get(&cluster, name, gfd, "metrics").await).await;
+            let client = caller(cluster.server("S1"));
+            let metrics =
+                until("the GFD answers", async || get(&client, &cluster, name, gfd, "metrics").await).await;
             let never_dead = format!(r#"state_changes_total{{server="{other}",state="dead"}} 0"#);
             assert!(metrics.contains(&never_dead), "{metrics}");
         }

@@ -1,6 +1,7 @@
 //! Reads the state of a cluster, and waits for it to change.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::future::select_ok;
 use quorate_api::cluster::DetailedStatus;
@@ -111,11 +112,14 @@ impl Cluster {
 
     /// `GET /v1/cluster`, from the first server to answer that knows a primary.
     pub async fn cluster_status(&self) -> Result<DetailedStatus, String> {
-        let ask = |url| async move {
+        // A cancelled request closes its connection, and a TLS handshake for each poll is expensive.
+        let head_start = Duration::from_millis(if self.keys.is_some() { 500 } else { 0 });
+        let ask = |(turn, url): (u32, String)| async move {
+            tokio::time::sleep(head_start * turn).await;
             let status: DetailedStatus = self.http.typed(&format!("{url}/v1/cluster")).await?;
             ensure(status.primary.is_some(), &status).map(|()| status)
         };
-        Ok(select_ok(self.urls().into_iter().map(ask).map(Box::pin)).await?.0)
+        Ok(select_ok((0..).zip(self.urls()).map(ask).map(Box::pin)).await?.0)
     }
 
     /// The status of the manager of `dev`, or of the first node that runs.
