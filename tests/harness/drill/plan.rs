@@ -1,5 +1,6 @@
 //! The command line, and how much of it this machine can do.
 
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -69,7 +70,8 @@ impl Plan {
             for round in Schedule::new(plan.seed, plan.nodes, &plan.kinds).take(20) {
                 let faults =
                     round.faults.iter().map(|it| format!("{} {:?} {:?}", it.kind, it.severity, it.targets));
-                println!("{}", Vec::from_iter(faults).join(" + "));
+                // The reader may be `head`.
+                let _ = writeln!(io::stdout(), "{}", Vec::from_iter(faults).join(" + "));
             }
             std::process::exit(0);
         }

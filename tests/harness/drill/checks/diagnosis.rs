@@ -197,7 +197,9 @@ impl Diagnosis {
 
 /// Returns a healthy machine, or else one whose server still answers; `None` without symptoms.
 async fn observer(site: &Site, symptoms: &[(Symptom, String)]) -> Option<String> {
-    for name in site.healthy().into_iter().chain(site.cluster.names()).filter(|_| !symptoms.is_empty()) {
+    // A single cut link leads to the first machine, which then cannot see the faults at its other end.
+    for name in site.cluster.names().into_iter().chain(site.healthy()).rev().filter(|_| !symptoms.is_empty())
+    {
         let is_away = symptoms.contains(&(Symptom::Unreachable, name.clone()));
         if site.healthy().contains(&name) || !is_away && get::<OwnStatus>(site, &name, STATUS).await.is_ok() {
             return Some(name);
