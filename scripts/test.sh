@@ -54,6 +54,7 @@ case $* in
         prepare_extra
         queue units "more seeds" "${CARGO_TARGET_DIR:-target}/debug/quorate-sim" --seeds 5..14
         queue_linters
+        queue_dashboard
         repeat_with QUORATE_TEST_ALL_DAMAGE=1 units storage::damage::{table,log}_files quorate_storage::log::tests::damage::
         run_checks
         queue_builds

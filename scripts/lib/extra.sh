@@ -104,11 +104,15 @@ queue_builds() {
 
 with_server() { QUORATE_BIN=$(realpath "${CARGO_TARGET_DIR:-target}/debug/quorate") "$@"; }
 
+# Beside the clusters of other checks, the browser would get too little of the CPU.
+queue_dashboard() {
+    check clients npm-packages npm run --prefix server/dashboard check-built
+    check clients 'npm-packages chromium' with_server npm test --prefix server/dashboard
+}
+
 queue_clients() {
     check clients pip-packages with_server env -C sdk/python python3 -m pytest --quiet
     check clients npm-packages with_server npm test --prefix sdk/typescript
-    check clients npm-packages npm run --prefix server/dashboard check-built
-    check clients 'npm-packages chromium' with_server npm test --prefix server/dashboard
     export QUORATE_TEST_CLIENTS=rust
     if has pip-packages; then QUORATE_TEST_CLIENTS+=,python,python-asyncio; else skip 1 "it::clients:: for Python"; fi
     if has npm-packages; then QUORATE_TEST_CLIENTS+=,typescript; else skip 1 "it::clients:: for TypeScript"; fi

@@ -123,5 +123,9 @@ test("the log shows housekeeping only on request", async ({ page, cluster }) => 
     await expect(log).toContainText('name="tidy"');
     await expect(log).not.toContainText("session open");
     await button(page, "Housekeeping").click();
-    await expect(log).toContainText("session open");
+    // Ticks push a row out of the table within seconds, so each try opens a new session.
+    await expect(async () => {
+        await cluster.run("client", "add", "tidy", "1");
+        await expect(log).toContainText("session open", { timeout: 5_000 });
+    }).toPass();
 });
