@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use quorate_cluster::node::Node;
@@ -11,7 +11,7 @@ use quorate_storage::simulated::{DiskCopy, Fault, Part, SimDisk};
 use rand::RngExt as _;
 
 use crate::config::Config;
-use crate::world::{self, Host, Process, Rng, trace};
+use crate::world::{self, Host, Process, Rng, lock, trace};
 
 pub(crate) const PEER_PORT: u16 = 9000;
 pub(crate) const HTTP_PORT: u16 = 8000;
@@ -27,7 +27,8 @@ pub(crate) struct Cluster {
     pub(crate) machines: Vec<&'static Machine>,
     /// The replicas whose votes the manager must not take away: see [`Self::must_commit`].
     protected: Mutex<BTreeSet<NodeId>>,
-    standstills: Mutex<Vec<Range<Duration>>>,
+    /// The times in which a server's clock stood still.
+    pub(crate) standstills: Mutex<Vec<Range<Duration>>>,
 }
 
 impl Cluster {
@@ -35,12 +36,8 @@ impl Cluster {
     pub(crate) fn new(config: Config) -> &'static Self {
         let rng = &mut world::rng("machines");
         let machines = (1..=config.servers + config.spares).map(|n| Machine::new(n, &config, rng)).collect();
-        Box::leak(Box::new(Self {
-            config,
-            machines,
-            protected: Mutex::default(),
-            standstills: Mutex::default(),
-        }))
+        let (protected, standstills) = Default::default();
+        Box::leak(Box::new(Self { config, machines, protected, standstills }))
     }
 
     pub(crate) fn machine(&self, name: &str) -> Option<&'static Machine> {
@@ -68,33 +65,24 @@ impl Cluster {
         observer: impl Fn(&'static Machine, &Node) + Clone + Send + Sync + 'static,
     ) {
         for machine in &self.machines {
-            machine.state().observers.push(Box::new(observer.clone()));
+            lock(&machine.state).observers.push(Box::new(observer.clone()));
         }
-    }
-
-    /// The times in which a server's clock stood still.
-    pub(crate) fn standstills(&self) -> MutexGuard<'_, Vec<Range<Duration>>> {
-        self.standstills.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// From now on, expects each present replica to keep its vote.
     pub(crate) fn protect_votes(&self) {
-        *self.protected() =
+        *lock(&self.protected) =
             self.machines.iter().filter_map(|machine| Some(machine.replica()?.node_id())).collect();
     }
 
     /// Ends that expectation, because the operator asks for other voters.
     pub(crate) fn release_votes(&self) {
-        self.protected().clear();
-    }
-
-    fn protected(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.protected.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.protected).clear();
     }
 
     /// Whether `machine` has a protected replica that some server no longer counts as a voter.
     pub(crate) fn has_lost_vote(&self, machine: &Machine) -> bool {
-        let id = machine.replica().map(|node| node.node_id()).filter(|id| self.protected().contains(id));
+        let id = machine.replica().map(|node| node.node_id()).filter(|id| lock(&self.protected).contains(id));
         let mut sets =
             self.machines.iter().filter_map(|other| other.replica()).flat_map(|node| node.voter_sets());
         id.is_some_and(|id| sets.any(|voters| !voters.contains(&id)))
@@ -104,7 +92,7 @@ impl Cluster {
     /// suffices if they still have protected replicas, whatever the manager has done to the membership.
     pub(crate) fn must_commit(&self, machines: &[&Machine]) -> bool {
         let replicas = machines.iter().filter_map(|machine| machine.replica());
-        let protected = replicas.filter(|node| self.protected().contains(&node.node_id())).count();
+        let protected = replicas.filter(|node| lock(&self.protected).contains(&node.node_id())).count();
         2 * protected > self.machines.len() || self.is_quorum(machines)
     }
 
@@ -191,7 +179,7 @@ impl Machine {
         let server = self.host.spawn("server", main);
         if server.is_alive() {
             assert_eq!(self.server(), None, "{} starts a second server", self.name());
-            self.state().server = Some(server);
+            lock(&self.state).server = Some(server);
             server.on_exit(|| self.disk.kill());
         }
         server
@@ -202,9 +190,9 @@ impl Machine {
         if !Process::current().is_alive() {
             return;
         }
-        let observers = std::mem::take(&mut self.state().observers);
+        let observers = std::mem::take(&mut lock(&self.state).observers);
         observers.iter().for_each(|observer| observer(self, &node));
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         (state.observers, state.lost_disk) = (observers, state.reverted == Some(node.node_id()));
         // The destructors of a killed process must not run.
         std::mem::forget(state.node.replace((Process::current(), node)));
@@ -212,7 +200,7 @@ impl Machine {
 
     /// The server's process, also if it is paused or still starts.
     pub(crate) fn server(&self) -> Option<Process> {
-        self.state().server.filter(|server| server.is_alive())
+        lock(&self.state).server.filter(|server| server.is_alive())
     }
 
     /// The running node, also if it is paused.
@@ -222,13 +210,13 @@ impl Machine {
 
     /// Looks at the running node, with the clocks of its own process.
     pub(crate) fn inspect<R>(&self, look: impl FnOnce(&Node) -> R) -> Option<R> {
-        let (process, node) = self.state().node.clone().filter(|(process, _)| process.is_alive())?;
+        let (process, node) = lock(&self.state).node.clone().filter(|(process, _)| process.is_alive())?;
         Some(process.enter(|| look(&node)))
     }
 
     /// The last node that ran on the data that is now on the disk.
     fn replica(&self) -> Option<Node> {
-        let state = self.state();
+        let state = lock(&self.state);
         state.node.as_ref().filter(|_| !state.lost_disk).map(|(_, node)| node.clone())
     }
 
@@ -240,7 +228,7 @@ impl Machine {
     /// Kills the server, and returns the disk, so that the caller can wipe or damage it.
     pub(crate) fn lose_disk(&self) -> &SimDisk {
         self.server().into_iter().for_each(Process::kill);
-        self.state().lost_disk = true;
+        lock(&self.state).lost_disk = true;
         &self.disk
     }
 
@@ -248,12 +236,12 @@ impl Machine {
     /// but a primary can fence it at any later time. So the disk counts as lost until it rejoins.
     pub(crate) fn revert_disk(&self, copy: DiskCopy, node: NodeId) {
         self.lose_disk().restore(copy);
-        self.state().reverted = Some(node);
+        lock(&self.state).reverted = Some(node);
     }
 
     /// Whether the disk was wiped, damaged or reverted, and no sound node has started on it since.
     pub(crate) fn has_lost_disk(&self) -> bool {
-        self.state().lost_disk
+        lock(&self.state).lost_disk
     }
 
     /// Ends all faults of the disk, except for the loss of its data.
@@ -261,9 +249,5 @@ impl Machine {
         self.disk.heal();
         self.disk.set_sync_time(Part::Log, self.sync_time);
         self.disk.set_sync_time(Part::Tables, 4 * self.sync_time);
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,10 +4,15 @@
 //! writes were applied, how often, and at which revision. The checkers compare all replies, answers
 //! and events with it.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
+use std::time::Duration;
 
 use quorate_service::{Context, QueryContext, Refusal, Service, Table, Tables, View};
 use serde::{Deserialize, Serialize};
+
+use crate::world;
 
 /// The name of a register, and the topic of its events.
 pub(crate) type Key = u32;
@@ -18,6 +23,11 @@ pub(crate) type Id = usize;
 const REGISTERS: Table<Key, (Id, String)> = Table::new("registers");
 /// All changes, by revision.
 const CHANGES: Table<u64, Change> = Table::new("changes");
+
+thread_local! {
+    /// The true time at which the first server applied the end of each session.
+    pub(crate) static SESSION_ENDS: RefCell<BTreeMap<u64, Duration>> = RefCell::default();
+}
 
 /// The service `journal`.
 pub(crate) struct Journal;
@@ -86,6 +96,12 @@ impl Service for Journal {
         tables.put(&CHANGES, &context.revision(), &change);
         context.emit(key.to_string(), &change);
         Ok(change)
+    }
+
+    fn session_ended(&self, _: &mut Tables<'_>, context: &mut Context<'_>) {
+        if !world::is_zombie() {
+            SESSION_ENDS.with_borrow_mut(|ends| _ = ends.entry(context.session()).or_insert(world::now()));
+        }
     }
 
     fn query(&self, view: &View<'_>, _: &QueryContext, query: Query) -> Result<Answer, Refusal> {

@@ -91,7 +91,7 @@ pub(crate) struct Life {
 /// A request about a [`Life`] that was answered.
 #[derive(Debug, Clone)]
 pub(crate) struct Probe {
-    /// From the call to the reply.
+    /// From the call to the reply. For a session that is gone, the moment of its end.
     pub(crate) time: Range<Duration>,
     /// The revision of the answer, if the request was a read.
     pub(crate) revision: Option<u64>,

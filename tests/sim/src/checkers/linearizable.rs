@@ -78,13 +78,8 @@ fn operations(history: &History, reads: &[&Read]) -> BTreeMap<Key, Vec<Step<Stat
     }
     for Change { key, id, previous } in history.journal.iter().map(|entry| entry.change) {
         let count = counts.get(&(key, previous)).copied().unwrap_or(0);
-        add(
-            key,
-            history.writes[id].called,
-            first_replies.get(&id).copied(),
-            (previous, count),
-            (Some(id), 0),
-        );
+        let (called, returned) = (history.writes[id].called, first_replies.get(&id).copied());
+        add(key, called, returned, (previous, count), (Some(id), 0));
     }
     registers
 }

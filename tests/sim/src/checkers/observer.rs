@@ -1,7 +1,7 @@
 //! Looks into the running servers, and reports their elections, outages and hashes to the checkers.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quorate_client::Copies;
 use quorate_cluster::node::Node;
@@ -14,7 +14,7 @@ use super::hashes::Hashes;
 use super::primaries::Primaries;
 use super::uptime::{LOOK, Uptime};
 use crate::cluster::Cluster;
-use crate::world::{self, Broken, Process};
+use crate::world::{self, Broken, Process, lock};
 
 pub(crate) struct Observer {
     cluster: &'static Cluster,
@@ -42,7 +42,7 @@ impl Observer {
         let observer = Arc::new(Self { cluster, stride, checkers, elections: Notify::new() });
         let shared = Arc::clone(&observer);
         cluster.on_start(move |machine, node| {
-            shared.checkers().disks.nodes.push(node.clone());
+            lock(&shared.checkers).disks.nodes.push(node.clone());
             tokio::spawn(Arc::clone(&shared).follow_terms(machine.name(), node.clone()));
             tokio::spawn(Arc::clone(&shared).follow_state(machine.name(), node.clone()));
             if cluster.config.coordinates {
@@ -72,17 +72,17 @@ impl Observer {
     pub(crate) fn expect_copies(&self) -> impl FnOnce(u64, Option<Copies>) {
         let nodes = || self.cluster.machines.iter().filter_map(|machine| machine.node());
         let called = world::now();
-        nodes().for_each(|node| self.checkers().disks.note(&node));
+        nodes().for_each(|node| lock(&self.checkers).disks.note(&node));
         move |revision, copies| {
             let Some(copies) = copies else { return };
-            nodes().for_each(|node| self.checkers().disks.note(&node));
+            nodes().for_each(|node| lock(&self.checkers).disks.note(&node));
             self.report(|checkers| checkers.disks.check(called, revision, copies));
         }
     }
 
     /// How far the uptime may have advanced until now.
     pub(crate) fn uptime(&self) -> Uptime {
-        self.checkers().uptime.clone()
+        lock(&self.checkers).uptime.clone()
     }
 
     /// This runs in the server's process, so a server that is paused reports nothing.
@@ -90,7 +90,7 @@ impl Observer {
         loop {
             node.elected_after(0).await;
             if node.is_primary() {
-                self.checkers().uptime.note_primary(world::now());
+                lock(&self.checkers).uptime.note_primary(world::now());
             }
             sleep(LOOK).await;
         }
@@ -108,7 +108,7 @@ impl Observer {
     async fn follow_state(self: Arc<Self>, server: &'static str, node: Node) {
         let mut applied = node.state().applied();
         while applied.changed().await.is_ok() {
-            self.checkers().disks.note(&node);
+            lock(&self.checkers).disks.note(&node);
             if applied.borrow_and_update().revision.is_multiple_of(self.stride) {
                 self.note_hash(server, &node);
             }
@@ -125,13 +125,9 @@ impl Observer {
     fn report(&self, note: impl FnOnce(&mut Checkers) -> Result<(), Broken>) {
         // A process that dies runs on until the end of its step. What it does then has not happened.
         if Process::current().is_alive()
-            && let Err(broken) = note(&mut self.checkers())
+            && let Err(broken) = note(&mut lock(&self.checkers))
         {
             world::fail(broken);
         }
-    }
-
-    fn checkers(&self) -> MutexGuard<'_, Checkers> {
-        self.checkers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

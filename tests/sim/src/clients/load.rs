@@ -105,10 +105,7 @@ impl Load {
         if random_bool(mix.group) {
             client = client.group(*pick(&[Group::First, Group::Majority, Group::All]));
         }
-        if let Some(copies) = copies {
-            client = client.with_copies(copies);
-        }
-        client
+        if let Some(copies) = copies { client.with_copies(copies) } else { client }
     }
 }
 

@@ -15,6 +15,7 @@ mod repeater;
 mod watcher;
 
 use std::cell::{Cell, RefCell};
+use std::fmt::Display;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +35,7 @@ use crate::checkers::{self, Observer};
 use crate::cluster::Cluster;
 use crate::http;
 use crate::journal::{Entry, Journal, Query};
-use crate::world::{self, Broken, Host, Process, trace};
+use crate::world::{self, Broken, Host, Process, lock, trace};
 
 /// When each series of writes of [`Clients::commit`] begins, and its time limit for one write. The
 /// first soon replaces a write that is lost. The second sees the commits of a slow primary.
@@ -128,19 +129,14 @@ impl Clients {
         self.host.processes().into_iter().for_each(Process::kill);
         let journal = self.read_journal().await;
         history.borrow_mut().journal = journal;
-        history.borrow_mut().standstills.clone_from(&self.cluster.standstills());
+        history.borrow_mut().standstills.clone_from(&lock(&self.cluster.standstills));
         checkers::check(&history.borrow(), self.cluster.config.drift)?;
         if let Some(coordination) = &self.coordination {
             coordination.finish(&self.observer).await?;
         }
         checkers::leftovers::check(self.cluster).await?;
-        if catches_up(|| self.observer.compare_members()).await {
-            return Ok(());
-        }
-        Err(Broken::new(
-            "all replicas catch up",
-            format!("the members' revisions still differ after {CATCH_UP:?}"),
-        ))
+        let differ = || "the members' revisions still differ";
+        eventually("all replicas catch up", || self.observer.compare_members(), differ).await
     }
 
     async fn read_journal(&self) -> Vec<Entry> {
@@ -153,6 +149,16 @@ impl Clients {
             sleep(POLL).await;
         }
     }
+}
+
+/// Breaks `rule` unless `done` becomes true within [`CATCH_UP`].
+async fn eventually<D: Display>(
+    rule: &'static str,
+    done: impl Fn() -> bool,
+    why: impl Fn() -> D,
+) -> Result<(), Broken> {
+    let broken = || Broken::new(rule, format!("after {CATCH_UP:?}, {}", why()));
+    catches_up(done).await.then_some(()).ok_or_else(broken)
 }
 
 /// Returns whether `done` becomes true within [`CATCH_UP`].

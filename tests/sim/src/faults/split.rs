@@ -20,7 +20,7 @@ use super::strike::Strike;
 use crate::agent::Action;
 use crate::cluster::Machine;
 use crate::http;
-use crate::world::{self, Broken, pick};
+use crate::world::{self, Broken, lock, pick};
 
 /// The number of splits that are too short for an election, before the long one.
 const SHORT_SPLITS: usize = 3;
@@ -101,7 +101,7 @@ async fn split_once(strike: &mut Strike, longer: Duration, stops_clock: bool) ->
     }
     if stops_clock {
         primary.host.set_clock_rate(1.0);
-        cluster.standstills().push(begun..world::now());
+        lock(&cluster.standstills).push(begun..world::now());
     }
     strike.tell_end();
     Some(())

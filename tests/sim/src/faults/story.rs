@@ -1,12 +1,12 @@
 //! What the faults did, for the report of a failure.
 
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::world::{self, trace};
+use crate::world::{self, lock, trace};
 
 /// Not local to the simulation's thread, because the watchdog reports it if that thread hangs.
 static STORY: Mutex<Vec<Line>> = Mutex::new(Vec::new());
@@ -31,7 +31,7 @@ impl Line {
 pub(crate) fn tell(fault: Option<usize>, text: impl fmt::Display) {
     let line = Line::new(fault, text);
     trace!(fault, "=== {}", line.text);
-    let mut story = lines();
+    let mut story = lock(&STORY);
     match story.iter_mut().rfind(|earlier| earlier.fault == fault) {
         Some(beginning) if line.text == "ends" => beginning.until = Some(line.time),
         _ => story.push(line),
@@ -39,11 +39,7 @@ pub(crate) fn tell(fault: Option<usize>, text: impl fmt::Display) {
 }
 
 pub(crate) fn story() -> Vec<Line> {
-    lines().clone()
-}
-
-fn lines() -> MutexGuard<'static, Vec<Line>> {
-    STORY.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&STORY).clone()
 }
 
 impl fmt::Display for Line {

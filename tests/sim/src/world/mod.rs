@@ -15,9 +15,11 @@ mod time;
 mod trace;
 mod verdict;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub(crate) use self::host::Host;
 pub(crate) use self::marks::{mark, marks_reached, next_mark};
-pub(crate) use self::process::Process;
+pub(crate) use self::process::{Process, is_zombie};
 pub(crate) use self::random::{Rng, pick, rng};
 pub(crate) use self::system::cpu_time;
 pub(crate) use self::time::{now, stamp};
@@ -37,4 +39,9 @@ pub(crate) fn step() {
     time::advance_to(next.expect("a process runs"));
     net::deliver();
     process::run_due();
+}
+
+/// Ignores poison, because the panic has already failed the run.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

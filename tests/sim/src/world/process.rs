@@ -94,7 +94,7 @@ pub(super) fn run_due() {
 
 /// Whether the running process was killed in this step. It runs on until its tasks wait, and
 /// nothing that it does until then may have an effect.
-pub(super) fn is_zombie() -> bool {
+pub(crate) fn is_zombie() -> bool {
     CURRENT.get().is_some_and(|process| !process.is_alive())
 }
 

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use super::Coordination;
 use crate::http;
+use crate::journal::SESSION_ENDS;
 use crate::ledger::{Finding, Life, Probe};
 use crate::world::{self, trace};
 
@@ -82,7 +83,7 @@ impl Subject<'_> {
     async fn key(&self) -> Option<()> {
         let called = world::now();
         let key = self.set(Expiry::ttl(Duration::from_millis(self.ttl_ms))).await?;
-        self.note(called, Finding::Renewed);
+        self.note_renewal(called);
         self.follow(&key, Vec::new()).await;
         Some(())
     }
@@ -90,7 +91,7 @@ impl Subject<'_> {
     async fn lease(&self) -> Option<()> {
         let (called, create) = (world::now(), Command::CreateLease { ttl_ms: self.ttl_ms });
         let lease = self.client.service::<Locks>().call::<Leased>(&create).await.ok()?.lease;
-        self.note(called, Finding::Renewed);
+        self.note_renewal(called);
         let key = self.set(Expiry::lease(lease)).await?;
         self.follow(&key, vec![Command::RenewLease { lease }; random_range(0..3)]).await;
         Some(())
@@ -144,7 +145,7 @@ impl Subject<'_> {
         };
         let (called, open) = (world::now(), Open { name: None, ttl_ms: Some(self.ttl_ms) });
         let opened: Session = http.send(post("sessions")?.json(&open)).await.ok()?.json().await.ok()?;
-        self.note(called, Finding::Renewed);
+        self.note_renewal(called);
         let mut interval = Duration::from_millis(self.ttl_ms).mul_f64(random_range(0.7..1.0));
         loop {
             sleep(interval).await;
@@ -157,9 +158,12 @@ impl Subject<'_> {
             let Some(keep_alive) = command.or_else(|| post(&path)) else { continue };
             let called = world::now();
             match http.send(keep_alive).await.map(|response| response.status()) {
-                Ok(StatusCode::OK) => self.note(called, Finding::Renewed),
+                Ok(StatusCode::OK) => self.note_renewal(called),
                 Ok(StatusCode::GONE) => {
-                    self.note(called, Finding::Gone);
+                    // The request itself mostly comes after the TTL, too late to show an early end.
+                    let end = SESSION_ENDS.with_borrow(|ends| ends.get(&opened.session).copied());
+                    let time = end.map_or(called..world::now(), |end| end..end);
+                    self.record(Probe { time, revision: None, finding: Finding::Gone });
                     return Some(());
                 }
                 _ => continue,
@@ -168,9 +172,8 @@ impl Subject<'_> {
         }
     }
 
-    /// Records the reply to a command.
-    fn note(&self, called: Duration, finding: Finding) {
-        self.record(Probe { time: called..world::now(), revision: None, finding });
+    fn note_renewal(&self, called: Duration) {
+        self.record(Probe { time: called..world::now(), revision: None, finding: Finding::Renewed });
     }
 
     fn record(&self, probe: Probe) {

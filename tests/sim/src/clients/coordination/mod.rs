@@ -20,7 +20,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::recorder::Recorder;
-use super::{CATCH_UP, POLL, catches_up};
+use super::{POLL, catches_up, eventually};
 use crate::checkers::{self, Observer};
 use crate::cluster::Cluster;
 use crate::http;
@@ -77,18 +77,10 @@ impl Coordination {
     /// Lets the clients finish their work. All faults must have ended.
     pub(super) async fn stop(&self) -> Result<(), Broken> {
         self.is_ending.set(true);
-        if !catches_up(|| self.holders_have_ended.get()).await {
-            let detail = format!("a client still waits for a lock after {CATCH_UP:?}");
-            return Err(Broken::new("every waiter is served", detail));
-        }
-        if !catches_up(|| self.all_has_expired.get()).await {
-            let detail =
-                format!("after {CATCH_UP:?}, a client still follows {:?}", self.ledger.borrow().lives.last());
-            return Err(Broken::new("everything expires", detail));
-        }
-        if !catches_up(|| self.keys_have_expired.get()).await {
-            return Err(Broken::new("everything expires", format!("a key outlives its TTL by {CATCH_UP:?}")));
-        }
+        eventually("every waiter is served", || self.holders_have_ended.get(), || "one still waits").await?;
+        let follows = || format!("a client still follows {:?}", self.ledger.borrow().lives.last());
+        eventually("everything expires", || self.all_has_expired.get(), follows).await?;
+        eventually("everything expires", || self.keys_have_expired.get(), || "a key still exists").await?;
         // The watches may still lack the last events.
         let check = || checkers::key_events::check(&self.ledger.borrow());
         catches_up(|| check().is_ok()).await;
@@ -99,17 +91,11 @@ impl Coordination {
     pub(super) async fn finish(&self, observer: &Observer) -> Result<(), Broken> {
         // The event of this grant follows all events that the checkers need.
         let last = self.grant_once().await;
-        if !catches_up(|| self.ledger.borrow().grant(last).is_some()).await {
-            let detail = format!("the watch of the locks lacks grant {last} after {CATCH_UP:?}");
-            return Err(Broken::new("watches have no gap or double", detail));
-        }
+        let has_last = || self.ledger.borrow().grant(last).is_some();
+        eventually("watches have no gap or double", has_last, || format!("one lacks grant {last}")).await?;
         self.host.processes().into_iter().for_each(Process::kill);
-        checkers::check_ledger(
-            &self.ledger.borrow(),
-            &self.recorder.history.borrow(),
-            &observer.uptime(),
-            self.cluster.config.drift,
-        )
+        let (ledger, history) = (self.ledger.borrow(), self.recorder.history.borrow());
+        checkers::check_ledger(&ledger, &history, &observer.uptime(), self.cluster.config.drift)
     }
 
     /// Takes a lock that nobody else uses, and returns its token.

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use self::connection::{Command, Connection, Value, command};
 use super::mix::pick;
-use super::{CATCH_UP, POLL, catches_up};
+use super::{POLL, eventually};
 use crate::appends::{Appends, Attempt, Form, Id, Outcome, Read};
 use crate::checkers;
 use crate::cluster::Cluster;
@@ -71,14 +71,11 @@ impl RedisClients {
     /// Stops the clients, and checks what they saw. All faults must have ended.
     pub(super) async fn finish(&self) -> Result<(), Broken> {
         self.is_ending.set(true);
-        if !catches_up(|| self.ended.get() == CLIENTS).await {
+        let tries = || {
             let appends = self.appends.borrow();
-            let last = appends.describe(appends.forms.len() - 1);
-            return Err(Broken::new(
-                "every script is served",
-                format!("after {CATCH_UP:?}, a client tries {last}"),
-            ));
-        }
+            format!("a client tries {}", appends.describe(appends.forms.len() - 1))
+        };
+        eventually("every script is served", || self.ended.get() == CLIENTS, tries).await?;
         loop {
             if let Ok(Some(last)) = self.get(&mut Connection::open(self.cluster).await).await {
                 return checkers::check_redis(&self.appends.borrow(), &last.log);
