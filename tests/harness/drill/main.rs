@@ -92,7 +92,7 @@ fn conclude(mut site: Site, plan: &Plan) -> bool {
     site.cluster.kill9_all();
     let (record, dir) = (site.timeline.record(), site.cluster.dir().to_owned());
     let page = dir.with_file_name(format!("drill-{}.html", plan.seed));
-    report::write(&record, plan.nodes, &plan.command(), &plan.left_out, &page).expect("the report");
+    report::write(&record, plan.nodes, &plan.command(), &page).expect("the report");
     println!("Report: {}", page.display());
     let has_failed = !record.violations.is_empty();
     if has_failed {

@@ -35,22 +35,16 @@ pub(crate) struct Nemesis<'a> {
 impl<'a> Nemesis<'a> {
     pub(crate) fn new(site: &'a Site) -> Self {
         let (full, congested, is_passive, rotation) = Default::default();
-        Self {
-            site,
-            cluster: &site.cluster,
-            operator: Operator::new(site),
-            full,
-            congested,
-            is_passive,
-            rotation,
-        }
+        let (cluster, operator) = (&site.cluster, Operator::new(site));
+        Self { site, cluster, operator, full, congested, is_passive, rotation }
     }
 
     /// Keeps full disks full, and nodes running. Never returns.
     pub(crate) async fn tend(&self) {
+        let mut last = Duration::ZERO;
         loop {
             self.full.borrow().iter().for_each(|(name, left)| self.cluster.disk(name).leave(*left));
-            self.operator.restart_exited(|name| self.full.borrow().contains_key(name)).await;
+            self.operator.restart_exited(std::mem::replace(&mut last, self.site.timeline.now())).await;
             sleep(POLL).await;
         }
     }
@@ -58,21 +52,15 @@ impl<'a> Nemesis<'a> {
     /// The earliest time at which `round` can begin.
     pub(crate) fn due(&self, round: &Round) -> Duration {
         let rotates = round.faults.iter().any(|fault| fault.kind == Kind::RotateCa);
-        self.rotation
-            .get()
-            .filter(|_| rotates)
-            .unwrap_or_default()
-            .max(self.site.timeline.now() + round.quiet)
+        let rotation = self.rotation.get().filter(|_| rotates).unwrap_or_default();
+        rotation.max(self.site.timeline.now() + round.quiet)
     }
 
     /// Holds the round's faults at least until `check` returns, and then heals them.
     pub(crate) async fn play(&self, round: &Round, check: impl Future<Output = ()>) {
         let (timeline, names) = (&self.site.timeline, self.cluster.names());
-        let status = self
-            .cluster
-            .server("S1")
-            .until_status("there is a primary", |status| status.primary.is_some())
-            .await;
+        let first = self.cluster.server("S1");
+        let status = first.until_status("there is a primary", |status| status.primary.is_some()).await;
         let primary = names.iter().position(|name| status.primary.as_ref() == Some(name)).expect("a node");
         let mut spans = Vec::new();
         for &Fault { kind, severity, ref targets } in &round.faults {
@@ -136,12 +124,12 @@ impl<'a> Nemesis<'a> {
                 let both = machines.iter().fold(0, |bits, name| bits ^ number(name));
                 // XOR toggles between two ranges of addresses, or between those of two machines.
                 let change = severity.of([64, 64, both]);
-                fail(Trouble::Degraded, &|name| {
-                    cluster.net().readdress(cluster.machine(name), number(name) ^ change)
-                });
+                let readdress =
+                    |name: &str| cluster.net().readdress(cluster.machine(name), number(name) ^ change);
+                fail(Trouble::Away, &readdress);
             }
             Kind::Partition => {
-                let trouble = severity.of([Trouble::Degraded, Trouble::CutOff, Trouble::CutOff]);
+                let trouble = severity.of([Trouble::Degraded, Trouble::Away, Trouble::Away]);
                 fail(trouble, &|name| self.partition(span, name, true));
             }
             Kind::SlowLink => {
@@ -167,11 +155,11 @@ impl<'a> Nemesis<'a> {
                     process::kill(Signal::KILL, pid);
                 }
             }),
-            Kind::Kill => fail(Trouble::Down, &|name| cluster.kill9(operator.keep_down(name))),
-            Kind::Wipe => fail(Trouble::Down, &|name| cluster.wipe(operator.keep_down(name))),
-            Kind::Pause => fail(Trouble::Down, &|name| cluster.pause(operator.keep_down(name))),
+            Kind::Kill => fail(Trouble::Away, &|name| cluster.kill9(operator.keep_down(name))),
+            Kind::Wipe => fail(Trouble::Away, &|name| cluster.wipe(operator.keep_down(name))),
+            Kind::Pause => fail(Trouble::Away, &|name| cluster.pause(operator.keep_down(name))),
             Kind::PowerCut => {
-                fail(Trouble::Down, &|_| ());
+                fail(Trouble::Away, &|_| ());
                 cluster.power_off(&Vec::from_iter(machines.iter().map(|name| operator.keep_down(name))));
             }
             Kind::Reboot => {
@@ -214,10 +202,8 @@ impl<'a> Nemesis<'a> {
 
     /// Writes large values, so that the next flush needs new blocks. The other fault may prevent that.
     async fn burst(&self) {
-        let (client, text) = (
-            self.site.client().timeout(Duration::from_secs(3)).build().expect("a client"),
-            "x".repeat(250_000),
-        );
+        let client = self.site.client().timeout(Duration::from_secs(3)).build().expect("a client");
+        let text = "x".repeat(250_000);
         join_all((0..8).map(async |n| client.register(format!("burst/{n}")).set(&text).await)).await;
     }
 
@@ -226,11 +212,10 @@ impl<'a> Nemesis<'a> {
     }
 
     fn partition(&self, span: &Span, name: &str, cut: bool) {
-        let others = self.cluster.names().into_iter().filter(|other| !span.machines.contains(other));
-        for other in others.take(span.severity.of([1, usize::MAX, usize::MAX])) {
-            self.cluster.mute(&other, name, cut);
+        for other in span.far_ends(&self.cluster.names()) {
+            self.cluster.mute(other, name, cut);
             if span.severity != Severity::Medium {
-                self.cluster.mute(name, &other, cut);
+                self.cluster.mute(name, other, cut);
             }
         }
     }

@@ -25,13 +25,15 @@ impl<'a> Operator<'a> {
         Self { site, stopped: RefCell::default() }
     }
 
-    pub(crate) async fn restart_exited(&self, may_exit: impl Fn(&str) -> bool) {
+    /// `since` is the start of the last call, after which the nodes may have exited at any time.
+    pub(crate) async fn restart_exited(&self, since: Duration) {
         let Site { timeline, cluster, .. } = self.site;
         let should_run = |name: &String| !self.stopped.borrow().contains(name);
         for name in cluster.names().into_iter().filter(should_run) {
             let Some(status) = cluster.server(&name).ended() else { continue };
+            let may_exit = timeline.record().troubles(&name, since).contains(&Trouble::DiskFull);
             // After code 2, the unit would wait for a person.
-            if !may_exit(&name) || status.code() == Some(2) {
+            if !may_exit || status.code() == Some(2) {
                 timeline.violation("node exited", format!("{name} ended with {status}"));
             }
             cluster.kill9(&name);
@@ -50,7 +52,7 @@ impl<'a> Operator<'a> {
     pub(crate) async fn stop(&self, kind: Kind, name: &str) {
         let Site { timeline, cluster, .. } = self.site;
         let is_healthy = self.site.healthy().iter().any(|other| other == name);
-        timeline.failed(kind, self.keep_down(name), Trouble::Down);
+        timeline.failed(kind, self.keep_down(name), Trouble::Away);
         if cluster.server(name).runs() {
             let status = cluster.terminate(name).await;
             if is_healthy && !status.success() && !self.site.is_upgrading() {
@@ -93,10 +95,8 @@ impl<'a> Operator<'a> {
         let (http, url) = (self.site.http(), format!("{}/v1/status", self.site.cluster.url(name)));
         until(&format!("{name} votes again"), async || {
             let server = http.typed::<OwnStatus>(&url).await?.server;
-            ensure(
-                matches!(server.role, Some(Role::Primary | Role::Backup)) && server.ready == Some(true),
-                server,
-            )
+            let votes = matches!(server.role, Some(Role::Primary | Role::Backup));
+            ensure(votes && server.ready == Some(true), server)
         })
         .await;
     }

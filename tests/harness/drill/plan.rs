@@ -24,7 +24,7 @@ Exit codes: 0 no violation, 1 violations, 2 wrong arguments, 130 interrupted.";
 /// Runs secured nodes under a mixed load, injects random faults, and checks the guarantees. Without
 /// root, it runs on loopback, and leaves out the faults that need namespaces or disks.
 #[derive(Parser)]
-#[command(bin_name = "scripts/drill.sh", after_help = NOTES)]
+#[command(bin_name = "scripts/drill.sh", after_help = NOTES, args_override_self = true)]
 pub(crate) struct Plan {
     /// Begin new faults for this long
     #[arg(long, default_value = "10", value_parser = minutes)]

@@ -69,6 +69,10 @@ impl Kind {
         self >= Self::Kill
     }
 
+    fn may_end_servers(self) -> bool {
+        self == Self::FullDisk || self.stops_servers() && self != Self::Pause
+    }
+
     /// Whether both can hold at once, and be healed one after the other.
     fn goes_with(self, other: Self) -> bool {
         match (self.min(other), self.max(other)) {
@@ -116,13 +120,14 @@ pub(crate) struct Schedule {
     nodes: usize,
     kinds: Vec<Kind>,
     deck: Vec<Kind>,
+    drawn: usize,
 }
 
 impl Schedule {
     pub(crate) fn new(seed: u64, nodes: usize, kinds: &[Kind]) -> Self {
         // A cluster can be upgraded only once.
         let (deck, kinds) = kinds.iter().partition(|kind| **kind == Kind::Upgrade);
-        Self { random: StdRng::seed_from_u64(seed), nodes, kinds, deck }
+        Self { random: StdRng::seed_from_u64(seed), nodes, kinds, deck, drawn: 0 }
     }
 
     /// Draws a fault that strikes the first few of `machines`.
@@ -177,6 +182,9 @@ impl Iterator for Schedule {
         faults.sort_by_key(|fault| fault.kind);
         let [quiet, hold] =
             [2_000..5_000, 3_000..12_000].map(|ms| Duration::from_millis(self.random.random_range(ms)));
-        Some(Round { quiet, faults, hold })
+        // A restart hides a leak, so the last 40 of each 100 draws end no server.
+        faults.retain(|fault| self.drawn % 100 < 60 || !fault.kind.may_end_servers());
+        self.drawn += 1;
+        if faults.is_empty() { self.next() } else { Some(Round { quiet, faults, hold }) }
     }
 }

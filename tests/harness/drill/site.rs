@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::plan::Plan;
 use crate::schedule::Kind;
-use crate::timeline::Timeline;
+use crate::timeline::{Timeline, Trouble};
 
 /// Enough for the longest log, and for the free space below which the doctor warns.
 const DISK: u64 = 2 << 30;
@@ -35,6 +35,7 @@ impl Site {
         let cluster = Cluster::new(Setup { redis: true, ..Setup::nodes(plan.nodes) }).await;
         let (backups, upgrading) = (cluster.dir().join("backups"), plan.release.is_some().into());
         let (timeline, ca_changed) = (Timeline::start(), watch::Sender::new(()));
+        timeline.record().left_out.clone_from(&plan.left_out);
         Self { cluster, dns: None, timeline, backups, ca_changed, upgrading }
     }
 
@@ -98,14 +99,19 @@ impl Site {
         self.cluster.names().into_iter().filter(|name| !unhealthy.contains(name)).collect()
     }
 
-    pub(crate) async fn admin(&self, name: &str, line: &str) -> Run {
-        self.cluster.admin(name, line).await
+    pub(crate) fn reachable(&self) -> Vec<String> {
+        let (mut names, record) = (self.cluster.names(), self.timeline.record());
+        for away in record.failures_at(self.timeline.now()).filter(|it| it.trouble == Trouble::Away) {
+            names.retain(|name| *name != away.machine);
+        }
+        names
     }
 
     /// Repeats an administrator's command on the healthy machines until it succeeds.
     pub(crate) async fn must(&self, line: &str) -> Run {
         let mut machines = self.healthy().into_iter().cycle();
-        let attempt = async || self.admin(&machines.next().ok_or("no machine is healthy")?, line).await.ok();
+        let attempt =
+            async || self.cluster.admin(&machines.next().ok_or("all have failed")?, line).await.ok();
         until(&format!("`{line}` succeeds"), attempt).await
     }
 }

@@ -23,6 +23,14 @@ pub(crate) struct Span {
     pub(crate) end: Duration,
 }
 
+impl Span {
+    /// The machines at the other ends of the links that a partition cuts.
+    pub(crate) fn far_ends<'a>(&self, all: &'a [String]) -> Vec<&'a String> {
+        let others = all.iter().filter(|other| !self.machines.contains(other));
+        others.take(self.severity.of([1, all.len(), all.len()])).collect()
+    }
+}
+
 impl Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(format!("{} {}", self.kind, self.machines.join(" ")).trim_end())
@@ -32,10 +40,8 @@ impl Display for Span {
 /// Why a machine is not healthy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Trouble {
-    /// It is off, paused or wiped.
-    Down,
-    /// It serves clients, but cannot talk to the healthy machines.
-    CutOff,
+    /// It is off, paused, wiped, cut off, or not at its address in DNS.
+    Away,
     /// It has less than its reserve. Its server may have stopped.
     DiskFull,
     /// It is slow, restarts, or has lost some links. The cluster need not notice.
@@ -77,11 +83,17 @@ pub(crate) struct Record {
     pub(crate) violations: Vec<Violation>,
     /// The times in which the host did not run the drill.
     pub(crate) stalls: Vec<Range<Duration>>,
+    pub(crate) left_out: Vec<String>,
 }
 
 impl Record {
     pub(crate) fn failures_at(&self, at: Duration) -> impl Iterator<Item = &Failure> {
         self.failures.iter().filter(move |failure| (failure.begin..failure.end).contains(&at))
+    }
+
+    pub(crate) fn troubles(&self, machine: &str, since: Duration) -> Vec<Trouble> {
+        let own = self.failures.iter().filter(|it| it.machine == machine && it.end >= since);
+        own.map(|it| it.trouble).collect()
     }
 
     pub(crate) fn unhealthy_at(&self, at: Duration) -> BTreeSet<String> {
@@ -122,11 +134,8 @@ impl Timeline {
     }
 
     pub(crate) fn recovered(&self, cause: Kind, machine: &str) {
-        for failure in
-            self.record().failures.iter_mut().filter(|it| it.cause == cause && it.machine == machine)
-        {
-            failure.end = failure.end.min(self.now());
-        }
+        let is_over = |it: &&mut Failure| it.end == OPEN && it.cause == cause && it.machine == machine;
+        self.record().failures.iter_mut().filter(is_over).for_each(|it| it.end = self.now());
     }
 
     /// Ends the last span of this kind, and its failures.

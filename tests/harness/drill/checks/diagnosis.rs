@@ -11,10 +11,10 @@ use quorate_api::paths::{METRICS, STATUS};
 use quorate_api::status::OwnStatus;
 use quorate_harness::within;
 
-use super::{ANSWER_LIMIT, SETTLE_LIMIT, get};
+use super::{SETTLE_LIMIT, get};
 use crate::schedule::{Kind, Severity};
 use crate::site::Site;
-use crate::timeline::{OPEN, Trouble};
+use crate::timeline::OPEN;
 
 const NAMING_LIMIT: Duration = Duration::from_secs(20);
 
@@ -42,15 +42,15 @@ pub(super) struct Sight {
 
 impl Sight {
     async fn of(site: &Site, observer: &str) -> Result<Self, String> {
-        let run = site.admin(observer, "doctor --json").await;
+        let run = site.cluster.admin(observer, "doctor --json").await;
         // An error is JSON too.
         let found = serde_json::from_str(&run.stdout)
             .ok()
             .filter(|it: &Findings| it.findings.is_empty() == (run.code == 0));
         let findings = found.ok_or(format!("the doctor fails on {observer}: {}", run.text()))?.findings;
-        let scrapes = join_all(site.cluster.names().into_iter().map(async |name| {
+        let scrapes = join_all(site.reachable().into_iter().map(async |name| {
             let url = site.cluster.url(&name) + METRICS;
-            Some((name, tokio::time::timeout(ANSWER_LIMIT, site.http().ok(&url)).await.ok()?.ok()?))
+            Some((name, site.http().ok(&url).await.ok()?))
         }));
         let (status, scrapes) = tokio::join!(site.cluster.server(observer).status(), scrapes);
         let metrics = scrapes.into_iter().flatten().collect();
@@ -115,17 +115,15 @@ impl Sight {
     }
 
     fn require(&self, verdicts: [bool; 3], what: &str) -> Result<(), String> {
-        let wrong =
-            ["status", "doctor", "metrics"].into_iter().zip(verdicts).filter(|(_, is_right)| !is_right);
-        let wrong = Vec::from_iter(wrong.map(|(tool, _)| tool)).join(" and ");
+        let tools = ["status", "doctor", "metrics"].into_iter().zip(verdicts);
+        let wrong = Vec::from_iter(tools.filter(|(_, is_right)| !is_right).map(|(tool, _)| tool));
         if wrong.is_empty() {
             return Ok(());
         }
-        let findings =
-            self.findings.iter().map(|it| format!("\n{}: {} {:?}", it.code, it.title, it.evidence));
-        let (observer, missing, findings) =
-            (&self.observer, &self.status.missing, String::from_iter(findings));
-        Err(format!("{wrong} should show {what}. {observer} misses {missing:?}{findings}"))
+        let describe = |it: &Finding| format!("\n{}: {} {:?}", it.code, it.title, it.evidence);
+        let (wrong, findings) = (wrong.join(" and "), String::from_iter(self.findings.iter().map(describe)));
+        let Self { observer, status, .. } = self;
+        Err(format!("{wrong} should show {what}. {observer} misses {:?}{findings}", status.missing))
     }
 }
 
@@ -138,7 +136,7 @@ impl Diagnosis {
     pub(super) async fn names_faults(&self, site: &Site) -> Result<(), String> {
         within(NAMING_LIMIT, async || {
             let symptoms = self.symptoms(site);
-            let Some(observer) = observer(site, &symptoms).await else { return Ok(()) };
+            let Some(observer) = observer(site).await.filter(|_| !symptoms.is_empty()) else { return Ok(()) };
             let sight = Sight::of(site, &observer).await?;
             symptoms.iter().try_for_each(|(symptom, machine)| {
                 sight.require(sight.shows(*symptom, machine), &format!("{symptom:?} for {machine}"))
@@ -165,23 +163,29 @@ impl Diagnosis {
 
     /// One cause gives one finding, so a machine that has failed shows no milder symptom.
     fn symptoms(&self, site: &Site) -> Vec<(Symptom, String)> {
-        let (names, now, record) = (site.cluster.names(), site.timeline.now(), site.timeline.record());
+        let (names, reachable, record) = (site.cluster.names(), site.reachable(), site.timeline.record());
         let open = Vec::from_iter(record.spans.iter().filter(|span| span.end == OPEN));
-        let failed = |name: &String| {
-            let has =
-                |trouble| record.failures_at(now).any(|it| it.machine == *name && it.trouble == trouble);
-            let has_moved =
-                record.failures_at(now).any(|it| it.machine == *name && it.cause == Kind::DnsLate);
-            let is_away = has(Trouble::Down) || has(Trouble::CutOff) || has_moved;
-            is_away.then_some(Symptom::Unreachable).or(has(Trouble::DiskFull).then_some(Symptom::FullDisk))
+        let find = |kind, name: &String| open.iter().find(|it| it.kind == kind && it.machines.contains(name));
+        let failed = |name: &String| match (find(Kind::FullDisk, name), find(Kind::SlowLink, name)) {
+            _ if !reachable.contains(name) => Some(Symptom::Unreachable),
+            (Some(_), Some(link)) if link.severity == Severity::Harsh => Some(Symptom::BadLink),
+            (full, _) => full.map(|_| Symptom::FullDisk),
         };
         let mut symptoms =
             Vec::from_iter(names.iter().filter_map(|name| Some((failed(name)?, name.clone()))));
         // A disk is slow only if it gets writes, and a link or a name needs a working peer.
         let has_majority = symptoms.len() * 2 < names.len();
         for name in names.iter().filter(|name| has_majority && failed(name).is_none()) {
+            let has_bad_link = open.iter().any(|it| match (it.kind, it.severity) {
+                (Kind::Partition, Severity::Mild) => {
+                    it.machines.contains(name) || it.far_ends(&names) == [name]
+                }
+                (Kind::SlowLink, Severity::Harsh) => it.machines.contains(name),
+                _ => false,
+            });
             for span in open.iter().filter(|span| span.machines.is_empty() || span.machines.contains(name)) {
                 let symptom = match (span.kind, span.severity) {
+                    (Kind::SlowDisk | Kind::DnsSlow | Kind::DnsDown, _) if has_bad_link => Symptom::BadLink,
                     (Kind::SlowDisk, Severity::Harsh) => Symptom::HungDisk,
                     (Kind::SlowDisk, _) => Symptom::SlowDisk(self.last_clean.borrow().slow_syncs(name)),
                     (Kind::SlowLink | Kind::Partition, _) if open.len() == 1 => Symptom::BadLink,
@@ -195,13 +199,15 @@ impl Diagnosis {
     }
 }
 
-/// Returns a healthy machine, or else one whose server still answers; `None` without symptoms.
-async fn observer(site: &Site, symptoms: &[(Symptom, String)]) -> Option<String> {
+/// Returns a healthy machine, or else the one with the fewest faults whose server still answers.
+async fn observer(site: &Site) -> Option<String> {
+    let (mut names, now) = (site.reachable(), site.timeline.now());
     // A single cut link leads to the first machine, which then cannot see the faults at its other end.
-    for name in site.cluster.names().into_iter().chain(site.healthy()).rev().filter(|_| !symptoms.is_empty())
-    {
-        let is_away = symptoms.contains(&(Symptom::Unreachable, name.clone()));
-        if site.healthy().contains(&name) || !is_away && get::<OwnStatus>(site, &name, STATUS).await.is_ok() {
+    names.reverse();
+    let faults = |name: &str| site.timeline.record().failures_at(now).filter(|it| it.machine == name).count();
+    names.sort_by_key(|name| faults(name));
+    for name in names {
+        if site.healthy().contains(&name) || get::<OwnStatus>(site, &name, STATUS).await.is_ok() {
             return Some(name);
         }
     }

@@ -13,10 +13,9 @@ pub(super) struct Logs(BTreeMap<String, usize>);
 impl Logs {
     /// Returns the new lines that break a rule. They were written after `since`.
     pub(super) fn read(&mut self, site: &Site, since: Duration) -> Vec<(&'static str, String)> {
-        let (failures, mut found) = (site.timeline.record().failures.clone(), Vec::new());
+        let mut found = Vec::new();
         for name in site.cluster.names() {
-            let own = failures.iter().filter(|failure| failure.machine == name && failure.end >= since);
-            let troubles = Vec::from_iter(own.map(|failure| failure.trouble));
+            let troubles = site.timeline.record().troubles(&name, since);
             let read = self.0.entry(name.clone()).or_default();
             for line in site.cluster.server(&name).log().lines().skip(*read) {
                 found.extend(broken_rule(line, &troubles).map(|rule| (rule, format!("{name}: {line}"))));

@@ -51,10 +51,16 @@ impl Checks {
         Self::default()
     }
 
-    /// Checks what must hold at all times. Never returns.
+    /// Checks what must hold while the loads run. Never returns.
     pub(crate) async fn watch(&self, site: &Site) {
         loop {
-            self.poll(site).await;
+            let statuses = self.poll(site).await;
+            if liveness::is_stuck(&site.timeline.record(), site.cluster.names().len(), site.timeline.now()) {
+                let reason = |it: OwnStatus| Some(format!("\n{}: {}", it.server.name, it.reason?));
+                let mut detail = format!("{:?} have been healthy for {COMMIT_LIMIT:?}", site.healthy());
+                detail.extend(statuses.into_iter().filter_map(reason));
+                self.report(site, "no commit", detail);
+            }
         }
     }
 
@@ -119,17 +125,6 @@ impl Checks {
                     replicas::check_voters(&site.timeline.record(), &names, &status.membership.voters, asked);
                 self.judge(site, "voter removed", kept);
             }
-        }
-        if liveness::is_stuck(&site.timeline.record(), names.len(), site.timeline.now()) {
-            let reasons = statuses
-                .iter()
-                .filter_map(|it| Some(format!("\n{}: {}", it.server.name, it.reason.as_ref()?)));
-            let (healthy, reasons) = (site.healthy().join(" "), String::from_iter(reasons));
-            self.report(
-                site,
-                "no commit",
-                format!("{healthy} have been healthy for {COMMIT_LIMIT:?}{reasons}"),
-            );
         }
         statuses
     }

@@ -11,7 +11,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// These machines are down from second 10 to second 100.
 fn outage(machines: &[&str]) -> Record {
-    let (trouble, cause, begin, end) = (Trouble::Down, Kind::Kill, 10 * SECOND, 100 * SECOND);
+    let (trouble, cause, begin, end) = (Trouble::Away, Kind::Kill, 10 * SECOND, 100 * SECOND);
     let failures =
         machines.iter().map(|name| Failure { machine: name.to_string(), trouble, cause, begin, end });
     Record { failures: failures.collect(), ..Record::default() }
@@ -42,7 +42,7 @@ fn replicas_must_agree_and_keep_their_votes() {
 #[test]
 fn a_full_disk_explains_an_exit_but_no_damage() {
     assert_eq!(logs::broken_rule("server exited", &[Trouble::DiskFull]), None);
-    assert_eq!(logs::broken_rule("server exited", &[Trouble::CutOff]), Some("server ended"));
+    assert_eq!(logs::broken_rule("server exited", &[Trouble::Away]), Some("server ended"));
     assert_eq!(logs::broken_rule("state is damaged", &[Trouble::DiskFull]), Some("damaged files"));
 }
 

@@ -74,7 +74,9 @@ impl Loads {
         tasks.spawn(proxy::bind(Actor::new(site, &shared, "proxy", &[], Direct).await).await);
         for &(name, services, route, round) in LOADS {
             if let Some(need) = driver::missing(name).await {
-                site.timeline.say(format_args!("left out: the load {name}, which needs {need}"));
+                let part = format!("the load {name} (it needs {need})");
+                println!("Left out: {part}");
+                site.timeline.record().left_out.push(part);
                 continue;
             }
             names.insert(name);
@@ -117,10 +119,8 @@ impl Loads {
         self.shared.probe().check_at(revision, probe.value)?;
         keys::check_sum(&keys::accounts(restored).await.map_err(unread)?.data)?;
         for number in registers::COLD {
-            registers::check_cold(
-                number,
-                &registers::read_cold(restored, number).await.map_err(unread)?.data,
-            )?;
+            let read = registers::read_cold(restored, number).await.map_err(unread)?;
+            registers::check_cold(number, &read.data)?;
         }
         Ok(())
     }

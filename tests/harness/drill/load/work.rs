@@ -49,18 +49,9 @@ pub(super) async fn jobs(actor: &Actor) -> Verdict {
     let (jobs, queue) = (actor.client.jobs(), actor.key());
     let workers = ["worker-1", "worker-2"].map(|name| {
         let worker = Process::new(name, &actor.shared.dir);
-        worker.start(actor.command(&[
-            "jobs",
-            "work",
-            "--queue",
-            &queue,
-            "--name",
-            name,
-            "--",
-            "sh",
-            "-c",
-            "sleep 0.3; cat",
-        ]));
+        let mut command = actor.command(&["jobs", "work", "--queue", &queue, "--name", name, "--"]);
+        command.args(["sh", "-c", "sleep 0.3; cat"]);
+        worker.start(command);
         worker
     });
     let (mut submitted, mut purged) = (0, 0);

@@ -12,24 +12,19 @@ use crate::schedule::Kind;
 use crate::timeline::{Record, Span, Violation};
 
 /// `command` repeats the schedule.
-pub(crate) fn write(
-    record: &Record,
-    machines: usize,
-    command: &str,
-    left_out: &[String],
-    path: &Path,
-) -> std::io::Result<()> {
+pub(crate) fn write(record: &Record, machines: usize, command: &str, path: &Path) -> std::io::Result<()> {
     let kinds = BTreeSet::from_iter(record.spans.iter().map(|span| span.kind));
     let times = record.samples.iter().map(|it| it.end).chain(record.violations.iter().map(|it| it.at));
     let violations = record.violations.iter().map(|Violation { at, rule, detail }| {
         format!("<h2 class=red>At {at:.1?}: {rule}</h2><pre>{}</pre>\n", escape(detail))
     });
+    let left_out = record.left_out.join("; ");
     let page = format!(
         include_str!("page.html"),
         verdict = format_args!("{} faults, {} violations", record.spans.len(), record.violations.len()),
         colour = if record.violations.is_empty() { "green" } else { "red" },
         command = escape(command),
-        left_out = if left_out.is_empty() { "nothing".to_owned() } else { escape(&left_out.join("; ")) },
+        left_out = escape(if left_out.is_empty() { "nothing" } else { &left_out }),
         chart = chart::draw(record, &kinds, times.max().unwrap_or_default()),
         violations = String::from_iter(violations),
         pauses = String::from_iter(kinds.iter().map(|kind| pause_row(record, machines, *kind))),
