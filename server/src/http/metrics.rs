@@ -94,7 +94,8 @@ fn add_cluster(scrape: &mut Scrape, node: &Node, cluster: &DetailedStatus) {
     );
     scrape.add(
         "failures_tolerated",
-        "Voters that can fail at once before the cluster loses its majority; negative if it has lost it",
+        "Voters that can fail at once before the cluster loses its majority; negative if it has lost it. \
+         A voter with a full disk is no spare",
         ConstGauge::new(failures_tolerated(node, cluster)),
     );
     scrape.gauge("voters", "Members that vote", cluster.membership.voters.len() as u64);

@@ -203,6 +203,25 @@ async fn every_survivor_knows_how_many_more_failures_the_cluster_can_bear() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_voter_with_a_full_disk_is_no_spare() {
+    const RESERVE: u64 = 64 << 20;
+    let [primary, second, third] =
+        simulated::start(Blocking::Inline, |builder| builder.service(Counter).disk_reserve(RESERVE)).await;
+    let (full, roomy) = (RESERVE * 3 / 4, 16 * RESERVE);
+    for (server, free, tolerated, status) in [
+        (&second, full, 0.0, 200),
+        (&third, full, 0.0, 507),
+        (&second, roomy, 0.0, 200),
+        (&third, roomy, 1.0, 200),
+    ] {
+        server.disk.set_free(Some(free));
+        sleep(5 * SECOND).await;
+        assert_eq!(primary.add().await, status);
+        assert_eq!(primary.scrape().await.get(["failures_tolerated"]), [tolerated]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_series_of_a_peer_show_its_lag_and_end_with_its_membership() {
     let [primary, _second, third] = three().await;
     third.disk.set_hung(Part::Log, true);
