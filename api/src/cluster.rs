@@ -67,6 +67,9 @@ pub struct DetailedStatus {
     /// During joint consensus, the node ids of the old voters and those of the new ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub joint_voters: Vec<Vec<u64>>,
+    /// The members whose host names this server cannot look up in DNS, or not within a second.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unresolved: Vec<String>,
 }
 
 impl Deref for DetailedStatus {

@@ -419,6 +419,8 @@ export interface components {
             absent?: components["schemas"]["AbsentServer"][];
             /** @description During joint consensus, the node ids of the old voters and those of the new ones. */
             joint_voters?: number[][];
+            /** @description The members whose host names this server cannot look up in DNS, or not within a second. */
+            unresolved?: string[];
         };
         /** @description The URLs of a node's detectors and manager, such as `https://10.0.0.1:8201`. */
         Detectors: {

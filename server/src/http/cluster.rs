@@ -26,6 +26,7 @@ use quorate_machine::{BACKUP_SCHEDULE, Settings};
 use quorate_ports::input::{self, Nothing};
 use quorate_ports::views::read_view;
 use quorate_ports::{Caller, ErrorResponse};
+use quorate_resolver::{Resolver, host_of};
 use quorate_storage::identity::valid_name;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -120,6 +121,9 @@ pub(super) async fn detailed_status(app: &App) -> Result<DetailedStatus, NodeErr
     let only_waits = !status.awaited.is_empty() && status.awaited.iter().all(is_dead);
     let mut detailed = DetailedStatus::default();
     detailed.absent = absent_servers(app, &status)?;
+    let infos = status.members.iter().map(|member| &member.info);
+    let unresolved = infos.filter(|info| Resolver::system().failure(host_of(&info.peer)).is_some());
+    detailed.unresolved = unresolved.map(|info| info.name.clone()).collect();
     if status.joint {
         detailed.joint_voters = status.voter_sets.iter().cloned().map(Vec::from_iter).collect();
     }

@@ -16,7 +16,6 @@ use quorate_cluster::message::NodeStatus;
 use quorate_cluster::node::Node;
 use quorate_ports::input;
 use quorate_ports::metrics::Scrape;
-use quorate_resolver::{Resolver, host_of};
 use quorate_service::Service as _;
 use quorate_services::locks::{Locks, census};
 use quorate_storage::ram::Ram;
@@ -105,11 +104,10 @@ fn add_cluster(scrape: &mut Scrape, node: &Node, cluster: &DetailedStatus) {
         "Servers that have neither returned nor been retired, including those that the manager has replaced",
         cluster.absent.len() as u64,
     );
-    let hosts = cluster.servers.iter().filter_map(|member| member.peer.as_deref()).map(host_of);
     scrape.gauge(
         "unresolved_members",
         "Members whose names this server cannot look up in DNS, or not within a second",
-        hosts.filter_map(|host| Resolver::system().failure(host)).count() as u64,
+        cluster.unresolved.len() as u64,
     );
     let peers = node.peers();
     let peers = || peers.iter().map(|(name, peer)| ([("peer", name.clone())], peer));

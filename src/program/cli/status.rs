@@ -92,6 +92,9 @@ fn head(status: &DetailedStatus, node: Option<&Path>) -> Table {
     for server in &status.absent {
         head.add_row(["absent", &hint(&absent(server, status))]);
     }
+    if !status.unresolved.is_empty() {
+        head.add_row(["dns", &format!("look-ups fail or are slow for {}", names(&status.unresolved))]);
+    }
     if status.servers.iter().filter_map(|member| member.server.url.as_deref()).any(is_exposed) {
         head.add_row(["security", "not secured: anybody who can connect can read and change all data"]);
     }
@@ -103,7 +106,7 @@ fn head(status: &DetailedStatus, node: Option<&Path>) -> Table {
     if let Some(seen) = &status.view {
         head.add_row(["view", &view(seen, &status.servers)]);
     }
-    if status.settled == Some(false) {
+    if status.settled == Some(false) || !status.unresolved.is_empty() {
         head.add_row(["next", &hint("`quorate doctor` says what to do")]);
     }
     head
@@ -483,6 +486,17 @@ mod tests {
         let text = layout(&status(Value::Null), None, None);
         assert!(text.contains("S4") && !text.contains("cluster remove"), "that needs a primary: {text}");
         assert!(text.contains("unsettled: there is no primary\n"), "{text}");
+    }
+
+    #[test]
+    fn a_settled_status_names_the_members_that_do_not_resolve() {
+        for (unresolved, warns) in [(json!([]), false), (json!(["S3", "S2"]), true)] {
+            let status = serde_json::from_value(json!({"settled": true, "unresolved": unresolved})).unwrap();
+            let text = layout(&status, None, None);
+            for part in ["\ndns ", "S2 S3", "quorate doctor"] {
+                assert_eq!(text.contains(part), warns, "{part} in\n{text}");
+            }
+        }
     }
 
     #[test]
