@@ -35,6 +35,7 @@ impl PeerHandler {
 
     async fn answer(&self, from: NodeId, request: Request) -> Result<Reply> {
         let parts = &*self.node.parts;
+        parts.leadership.callers.note(from);
         // The check of a sender that is no member reads the state.
         if !(is_urgent(&request) && (is_open_to_removed(&request) || parts.core.may_be_member(from))) {
             standby::leave().await;

@@ -17,7 +17,7 @@ use super::consensus::follower::Follower;
 use super::consensus::hung_disk::HungDisk;
 use super::consensus::leadership::{self, Leadership};
 use super::consensus::low_disk::LowDisk;
-use super::consensus::watchdog;
+use super::consensus::{closed_port, watchdog};
 use super::directory::file_watch::{self, FileWatch};
 use super::directory::join::parse_cluster_id;
 use super::directory::open::{self, StartError};
@@ -303,6 +303,7 @@ impl Node {
         lifecycle.run("watching disk syncs", hung_disk.clone().watch_syncs());
         lifecycle.run("watching flushes", hung_disk.clone().watch_flushes());
         lifecycle.run("watching for a stuck primary", hung_disk.watch_writes());
+        lifecycle.run("watching for a closed port", closed_port::watch(core.clone(), leadership.clone()));
         let watchdog = watchdog::watch(core.clone(), lifecycle.clone(), state.clone(), leadership.clone());
         lifecycle.cover("watching for a stuck server", watchdog);
         lifecycle.run("measuring round trips", round_trips::watch(core.clone(), lanes.clone()));

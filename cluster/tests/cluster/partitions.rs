@@ -51,6 +51,24 @@ async fn a_partitioned_primary_acknowledges_no_write_and_answers_only_stale_read
     cluster.finish().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_primary_steps_down_if_a_quorum_cannot_connect_to_it() {
+    let (cluster, [old, first, second]) = Cluster::three_by_role().await;
+    cluster.net.refuse_dials(&first, &old);
+    throughout("one follower causes no election", Duration::from_secs(20), || {
+        cluster.node(&old).is_primary()
+    })
+    .await;
+
+    cluster.net.refuse_dials(&second, &old);
+    let new = cluster.primary_among(&[&first, &second]).await;
+    assert_eq!(Attempts::default().add(&cluster.node(&first), within(5000)).await, None);
+    throughout("the old primary stays out", Duration::from_secs(20), || cluster.node(&new).is_primary())
+        .await;
+    cluster.net.heal();
+    cluster.finish().await;
+}
+
 /// The remaining follower still gets heartbeats from the old leader.
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_a_majority_does_not_count_as_primary() {

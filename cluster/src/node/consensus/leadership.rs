@@ -16,6 +16,7 @@ use quorate_storage::raft_types::{NodeId, Vote, log_id};
 use quorate_storage::standby::{self, sleep, timeout};
 use tokio::time::Instant;
 
+use super::closed_port::Callers;
 use super::fencing::Fencing;
 use crate::error::{Code, NodeError};
 use crate::message::{Reply, Request};
@@ -45,6 +46,7 @@ pub(crate) struct Leadership {
     lanes: Arc<Lanes>,
     admission: Arc<Admission>,
     fencing: Arc<Fencing>,
+    pub(crate) callers: Callers,
 }
 
 impl Leadership {
@@ -55,7 +57,7 @@ impl Leadership {
         admission: Arc<Admission>,
         fencing: Arc<Fencing>,
     ) -> Self {
-        Self { core, lifecycle, lanes, admission, fencing }
+        Self { core, lifecycle, lanes, admission, fencing, callers: Callers::default() }
     }
 
     /// Transfers leadership to `name`, or to the best voter if the name is empty, and waits until
@@ -284,11 +286,16 @@ impl Leadership {
         able.into_iter().flatten().max_by_key(|id| (matched.get(id).copied(), !self.is_witness(*id)))
     }
 
+    /// Steps down because this server cannot write.
+    pub(crate) async fn give_way(&self, successor: NodeId) {
+        self.step_down(successor, "this server cannot write, but the others can").await;
+    }
+
     /// Gives up leadership in favour of `successor`. If that lacks entries, the others elect a server
     /// that has all committed ones.
-    pub(crate) async fn give_way(&self, successor: NodeId) {
+    pub(crate) async fn step_down(&self, successor: NodeId, reason: &str) {
         let to = self.core.name_of(successor);
-        tracing::warn!(to, reason = "this server cannot write, but the others can", "stepping down");
+        tracing::warn!(to, reason, "stepping down");
         match self.transfer_to(successor).await {
             Ok(()) => tracing::info!(to, "leadership transferred"),
             Err(error) => tracing::warn!(%error, "leadership transfer failed"),
