@@ -77,8 +77,11 @@ impl Claimant {
                     if let Some(claim) = self.claim.take() {
                         claim.lease.end();
                     }
-                    if self.options.lease.is_some() || self.is_overdue() {
+                    if self.options.lease.is_some() {
                         return Err(error);
+                    }
+                    if self.is_overdue() {
+                        return Ok(None);
                     }
                 }
                 // Another caller with the same lease has cancelled a later request.

@@ -305,6 +305,18 @@ async fn holders_and_observers_notice_a_forced_release() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_waiter_that_is_paused_beyond_its_wait_and_its_lease_gets_no_lock() {
+    let world = World::new();
+    let (client, options) = (world.client(), LockOptions::default().wait(5 * SECOND));
+    let lasting = LockOptions::default().ttl(600 * SECOND);
+    let _holder = world.client().lock_with("x", &lasting).await.unwrap().unwrap();
+    let waiter = tokio::spawn(async move { client.lock_with("x", &options).await });
+    sleep(SECOND).await;
+    tokio::time::advance(100 * SECOND).await;
+    assert!(waiter.await.unwrap().unwrap().is_none());
+}
+
+#[tokio::test(start_paused = true)]
 async fn locks_end_with_the_lease_that_their_caller_chose() {
     let world = World::new();
     let client = world.client();
