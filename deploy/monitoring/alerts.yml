@@ -29,8 +29,8 @@ groups:
         annotations:
           summary: The cluster {{ $labels.job }} stops if one more voter fails.
           description: >-
-            Start or replace the voters that are down, and stop no other server. `quorate cluster
-            status` names them.
+            Start or replace the voters that are down, free the disks that are full, and stop no other
+            server. `quorate cluster status` names them.
 
       - alert: QuorateUnsettled
         expr: max by (job) (quorate_settled) == 0

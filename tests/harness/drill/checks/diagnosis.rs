@@ -66,8 +66,8 @@ impl Sight {
         Some(syncs("count")? - syncs("bucket{le=\"0.05\"}")?)
     }
 
-    /// Returns whether status, doctor and metrics show the symptom. The status only covers members that
-    /// cannot work.
+    /// Returns whether status, doctor and metrics show the symptom. The status measures neither disks
+    /// nor links.
     pub(super) fn shows(&self, symptom: Symptom, machine: &str) -> [bool; 3] {
         let member = self.status.servers.iter().find(|member| member.name == machine);
         let is_unsettled = self.status.settled == Some(false);
@@ -97,7 +97,9 @@ impl Sight {
                 is_lost || found("timeouts"),
                 is_down || any_link("round_trip_seconds", |time| time > 0.03),
             ],
-            Symptom::Dns => [true, found("dns"), own("unresolved_members") > Some(0.0)],
+            Symptom::Dns => {
+                [!self.status.unresolved.is_empty(), found("dns"), own("unresolved_members") > Some(0.0)]
+            }
         }
     }
 
@@ -107,7 +109,9 @@ impl Sight {
         let health = [("ready", 1.0), ("settled", 1.0), ("failures_tolerated", tolerated)];
         let alarms = ["disk_low", "state_differs", "absent_servers", "unresolved_members"];
         [
-            self.status.settled == Some(true) && self.status.absent.is_empty(),
+            self.status.settled == Some(true)
+                && self.status.absent.is_empty()
+                && self.status.unresolved.is_empty(),
             self.findings.is_empty(),
             health.iter().all(|(series, value)| self.metric(machine, series) == Some(*value))
                 && alarms.iter().all(|series| self.metric(machine, series) <= Some(0.0)),
