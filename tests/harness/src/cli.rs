@@ -39,8 +39,7 @@ impl Run {
     /// Panics unless the exit code is `code`, and stderr contains `cause`.
     #[track_caller]
     pub fn fails(self, code: i32, cause: &str) -> Self {
-        assert!(self.stderr.contains(cause), "no {cause:?} in {self:?}");
-        self.expect(code)
+        self.complains(&[cause]).expect(code)
     }
 
     /// Panics unless stderr contains all `texts`.

@@ -67,10 +67,8 @@ impl Disk {
         let filler = self.filler();
         let length = || filler.metadata().expect("a file").len();
         if let lack @ 65_536.. = left.saturating_sub(self.free()) {
-            filler
-                .set_len(length().saturating_sub(lack))
-                .and_then(|()| filler.sync_all())
-                .expect("a shorter file");
+            filler.set_len(length().saturating_sub(lack)).expect("a shorter file");
+            filler.sync_all().expect("a commit");
         }
         let grow = |by| fallocate(&filler, FallocateFlags::empty(), length(), by);
         while self.free() > left && grow((self.free().saturating_sub(left) / 2).max(BLOCK)).is_ok() {}

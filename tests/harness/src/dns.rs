@@ -55,10 +55,8 @@ impl Dns {
     }
 
     pub fn set(&self, label: &str, address: &str) {
-        self.zone
-            .lock()
-            .expect("the zone")
-            .insert(label.to_lowercase(), address.parse().expect("an address"));
+        let address = address.parse().expect("an address");
+        self.zone.lock().expect("the zone").insert(label.to_lowercase(), address);
     }
 
     pub fn answer(&self, answers: Answers) {

@@ -111,8 +111,9 @@ fn command(client: &str) -> Command {
 /// A program that finds the checkout's Python packages, but not the tester's saved login.
 fn tool(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::from(cli::command(program));
-    let paths = std::env::join_paths(["sdk/python/src", "target/tools/modules"].map(|dir| root().join(dir)));
-    command.env("PYTHONPATH", paths.expect("paths without a colon"));
+    let own = ["sdk/python/src", "target/tools/modules"].map(|dir| root().join(dir).into_os_string());
+    let paths = Vec::from_iter(own.into_iter().chain(std::env::var_os("PYTHONPATH")));
+    command.env("PYTHONPATH", paths.join(OsStr::new(":")));
     command.env("XDG_CONFIG_HOME", root().join("target/no-config"));
     command
 }

@@ -61,10 +61,8 @@ impl Reply {
 
     /// The `code` of a problem; empty for other replies.
     pub fn code(&self) -> String {
-        serde_json::from_str::<Value>(&self.body)
-            .ok()
-            .and_then(|body| body["code"].as_str().map(str::to_owned))
-            .unwrap_or_default()
+        let body: Value = serde_json::from_str(&self.body).unwrap_or_default();
+        body["code"].as_str().unwrap_or_default().to_owned()
     }
 
     /// Whether a later attempt may succeed.
@@ -190,11 +188,22 @@ impl Http {
         }
     }
 
+    /// Sends a request. Fails the test if there is no response.
+    pub async fn raw(&self, request: &Request) -> Answer {
+        let mut builder = self.client.request(request.method.clone(), &request.url);
+        for (name, value) in &request.headers {
+            builder = builder.header(name, value);
+        }
+        let response = builder.body(request.body.clone()).send().await.expect("an answer");
+        let (status, headers) = (response.status().as_u16(), response.headers().clone());
+        let stream = headers.get("content-type").is_some_and(|kind| kind == "text/event-stream");
+        let body = if stream { String::new() } else { response.text().await.expect("a body") };
+        Answer { status, headers, body }
+    }
+
     async fn send(builder: reqwest::RequestBuilder) -> Result<Reply, NoReply> {
         let response = builder.send().await?;
-        let status = response.status().as_u16();
-        let body = response.text().await?;
-        Ok(Reply { status, body })
+        Ok(Reply { status: response.status().as_u16(), body: response.text().await? })
     }
 }
 
@@ -247,20 +256,5 @@ impl Answer {
 
     pub fn code(&self) -> String {
         Reply { status: self.status, body: self.body.clone() }.code()
-    }
-}
-
-impl Http {
-    /// Sends a request. Fails the test if there is no response.
-    pub async fn raw(&self, request: &Request) -> Answer {
-        let mut builder = self.client.request(request.method.clone(), &request.url);
-        for (name, value) in &request.headers {
-            builder = builder.header(name, value);
-        }
-        let response = builder.body(request.body.clone()).send().await.expect("an answer");
-        let (status, headers) = (response.status().as_u16(), response.headers().clone());
-        let stream = headers.get("content-type").is_some_and(|kind| kind == "text/event-stream");
-        let body = if stream { String::new() } else { response.text().await.expect("a body") };
-        Answer { status, headers, body }
     }
 }

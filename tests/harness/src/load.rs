@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, ClientBuilder, CounterReply, Error, ReadLevel, Reply};
 use tokio::task::JoinHandle;
 
-use crate::{Cluster, POLL};
+use crate::{Cluster, POLL, ensure};
 
 /// The clients continue at full speed for this many adds after [`Load::progress`], so that the next
 /// fault hits requests in flight. Then they slow down, which leaves the cores to other tests.
 const OVERRUN: u64 = 100;
+const CLIENT_FAILED: &str = "a client of the load has failed, see above";
 
 /// An acknowledged add.
 #[derive(Debug, Clone, Copy)]
@@ -67,6 +68,8 @@ pub type Acknowledged = BTreeMap<String, Vec<Added>>;
 pub struct Load {
     pace: Arc<Pace>,
     clients: Vec<JoinHandle<Acknowledged>>,
+    /// Half of the sessions stay open at the end, so that the hashes of the states cover sessions.
+    to_close: Vec<Client>,
 }
 
 #[derive(Debug, Default)]
@@ -77,35 +80,23 @@ struct Pace {
     longest_ms: AtomicU64,
 }
 
-struct Connection {
-    client: Client,
-    /// Whether to close the session at the end. Half of the sessions stay open, so that the hashes
-    /// of the states also cover sessions.
-    close: bool,
-}
-
 impl Load {
     /// Starts clients that have a session each.
     pub fn start(clients: usize, counters: &[&str], builder: &ClientBuilder) -> Self {
-        let connect = || builder.clone().build().expect("a client");
-        Self::with(clients, counters, |n| Connection { client: connect(), close: n.is_multiple_of(2) })
+        let clients = Vec::from_iter((0..clients).map(|_| builder.clone().build().expect("a client")));
+        let to_close = clients.iter().step_by(2).cloned().collect();
+        Self::with(clients, counters, to_close)
     }
 
     /// Starts clients that share one session and its connections, like the tasks of one program.
     pub fn share(clients: usize, counters: &[&str], builder: &ClientBuilder) -> Self {
-        let client = builder.clone().build().expect("a client");
-        Self::with(clients, counters, |_| Connection { client: client.clone(), close: false })
+        Self::with(vec![builder.clone().build().expect("a client"); clients], counters, Vec::new())
     }
 
-    fn with(clients: usize, counters: &[&str], connect: impl Fn(usize) -> Connection) -> Self {
-        let pace = Arc::default();
-        let clients = (0..clients)
-            .map(|n| {
-                let counters = counters.iter().map(ToString::to_string).collect();
-                tokio::spawn(add(n, counters, connect(n), Arc::clone(&pace)))
-            })
-            .collect();
-        Self { pace, clients }
+    fn with(clients: Vec<Client>, counters: &[&str], to_close: Vec<Client>) -> Self {
+        let (pace, counters) = (Arc::default(), Vec::from_iter(counters.iter().map(ToString::to_string)));
+        let start = |(n, client)| tokio::spawn(add(n, counters.clone(), client, Arc::clone(&pace)));
+        Self { clients: clients.into_iter().enumerate().map(start).collect(), pace, to_close }
     }
 
     /// Number of acknowledged adds so far.
@@ -122,16 +113,11 @@ impl Load {
     pub async fn progress(&self, cluster: &Cluster, more: u64) {
         let goal = self.count() + more;
         self.pace.goal.store(goal, Ordering::Relaxed);
-        cluster
-            .until(&format!("{more} more adds are acknowledged"), async || {
-                match self.clients.iter().find(|client| client.is_finished()) {
-                    // A client only ends early if it has failed. Its panic is on stderr.
-                    Some(_) => panic!("a client of the load has failed, see above"),
-                    None if self.count() >= goal => Ok(()),
-                    None => Err(format!("{} of {goal}", self.count())),
-                }
-            })
-            .await;
+        let probe = async || {
+            assert!(!self.clients.iter().any(JoinHandle::is_finished), "{CLIENT_FAILED}");
+            ensure(self.count() >= goal, (self.count(), goal))
+        };
+        cluster.until(&format!("{more} more adds are acknowledged"), probe).await;
     }
 
     /// Stops the clients, and panics unless each counter passes [`Ledger::check`]. Returns the
@@ -145,9 +131,12 @@ impl Load {
         self.pace.stop.store(true, Ordering::Relaxed);
         let mut all = Acknowledged::new();
         for client in self.clients {
-            for (name, added) in client.await.expect("a client of the load has failed, see above") {
+            for (name, added) in client.await.expect(CLIENT_FAILED) {
                 all.entry(name).or_default().extend(added);
             }
+        }
+        for client in self.to_close {
+            client.close().await.expect("the end of a session");
         }
         for (name, added) in &mut all {
             added.sort_by_key(|add| add.reply.revision);
@@ -159,9 +148,8 @@ impl Load {
     }
 }
 
-/// Adds until `stop` is set. Fails the test if an add is not acknowledged within the client's
-/// timeout.
-async fn add(client: usize, counters: Vec<String>, connection: Connection, pace: Arc<Pace>) -> Acknowledged {
+/// Adds until `stop` is set. Panics if an add is not acknowledged within the client's timeout.
+async fn add(client: usize, counters: Vec<String>, connection: Client, pace: Arc<Pace>) -> Acknowledged {
     let mut acknowledged = Acknowledged::new();
     // The amounts differ, so that a lost add and a repeated one cannot cancel each other out.
     for n in 1.. {
@@ -171,17 +159,13 @@ async fn add(client: usize, counters: Vec<String>, connection: Connection, pace:
         let name = &counters[(client + n) % counters.len()];
         let amount = (n * 100 + client) as i64;
         let begun = Instant::now();
-        let reply = connection.client.counter(name).add(amount).await;
+        let reply = connection.counter(name).add(amount).await;
         pace.longest_ms.fetch_max(begun.elapsed().as_millis() as u64, Ordering::Relaxed);
         let reply = reply.unwrap_or_else(|e| panic!("client {client}, add {n}: {e}"));
         acknowledged.entry(name.clone()).or_default().push(Added { amount, reply: reply.data });
         if pace.count.fetch_add(1, Ordering::Relaxed) > pace.goal.load(Ordering::Relaxed) + OVERRUN {
             tokio::time::sleep(POLL * 4).await;
         }
-    }
-    if connection.close {
-        let closed = connection.client.close().await;
-        closed.unwrap_or_else(|e| panic!("client {client} cannot close its session: {e}"));
     }
     acknowledged
 }

@@ -8,10 +8,8 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use tokio::signal::unix::{SignalKind, signal};
-
 use crate::family::{mark, read_proc};
-use crate::{Signal, cli, process, temp_dir};
+use crate::{Signal, cli, process, story, temp_dir};
 
 /// The last part of an address is the machine's number.
 const NET: &str = "10.0.0";
@@ -27,11 +25,8 @@ const UNSHARE: [&str; 7] =
 /// Runs a system tool. The error has its message.
 pub(crate) fn system(command: &mut Command) -> Result<(), String> {
     let output = command.output().map_err(|error| format!("{}: {error}", command.get_program().display()))?;
-    if output.status.success() {
-        Ok(())
-    } else {
-        Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
-    }
+    let message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    if output.status.success() { Ok(()) } else { Err(message) }
 }
 
 fn must(line: &str) {
@@ -61,21 +56,14 @@ pub fn isolate() {
         return;
     }
     let status = tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
-        let [mut interrupt, mut terminate] =
-            [SignalKind::interrupt(), SignalKind::terminate()].map(|kind| signal(kind).expect("a handler"));
         let mut unshare = tokio::process::Command::from(isolated()).args(env::args_os().skip(1)).spawn()?;
         tokio::select! {
             status = unshare.wait() => return status,
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
+            () = story::interrupted() => {}
         }
         let child = |pid| read_proc(pid, &format!("task/{pid}/children")).split(' ').next()?.parse().ok();
-        if !unshare
-            .id()
-            .and_then(child)
-            .and_then(child)
-            .is_some_and(|inner| process::kill(Signal::TERM, inner))
-        {
+        let inner = unshare.id().and_then(child).and_then(child);
+        if !inner.is_some_and(|inner| process::kill(Signal::TERM, inner)) {
             unshare.start_kill()?;
         }
         unshare.wait().await
@@ -162,11 +150,8 @@ impl Net {
     /// to an unused MAC address, so the sender gets no error.
     pub fn mute(&self, n: u8, to: u8, mute: bool) {
         let what = if mute { "replace" } else { "del" };
-        must(&format!(
-            "ip -n {} neigh {what} {} dev eth0 lladdr 02:00:00:00:00:00",
-            self.name(n),
-            self.host(to)
-        ));
+        let (name, host) = (self.name(n), self.host(to));
+        must(&format!("ip -n {name} neigh {what} {host} dev eth0 lladdr 02:00:00:00:00:00"));
     }
 
     /// Limits the link to machine `n` to `mbit` per second. Other traffic keeps a socket's buffer of

@@ -146,11 +146,8 @@ impl Process {
     pub fn tail(&self) -> String {
         let log = self.log();
         let lines: Vec<&str> = log.lines().collect();
-        format!(
-            "--- last lines of {}:\n{}\n",
-            self.name,
-            lines[lines.len().saturating_sub(TAIL)..].join("\n")
-        )
+        let last = lines[lines.len().saturating_sub(TAIL)..].join("\n");
+        format!("--- last lines of {}:\n{last}\n", self.name)
     }
 
     /// Waits until the process has printed `text` to stdout or stderr.

@@ -1,11 +1,11 @@
 //! A TCP proxy in front of a server. It can drop replies, or cut the clients off.
 
+use std::io;
 use std::pin::pin;
-use std::sync::Arc;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -16,10 +16,12 @@ use super::http::Reply;
 #[derive(Debug)]
 pub struct Proxy {
     port: u16,
-    plan: Arc<Mutex<Plan>>,
+    plan: SharedPlan,
     is_cut: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
+
+type SharedPlan = Arc<Mutex<Plan>>;
 
 /// The replies to drop.
 #[derive(Debug, Default)]
@@ -32,18 +34,12 @@ struct Plan {
     lost: u64,
 }
 
-/// What happens to a reply.
-enum Fate {
-    Pass,
-    Lose(Option<oneshot::Sender<Reply>>),
-}
-
 impl Proxy {
     /// Starts a proxy for the server at `target`. The server may start later.
     pub async fn start(target: String) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("the port").port();
-        let plan = Arc::new(Mutex::new(Plan::default()));
+        let plan = SharedPlan::default();
         let is_cut = watch::Sender::new(false);
         let task = tokio::spawn(accept(listener, target, Arc::clone(&plan), is_cut.subscribe()));
         Self { port, plan, is_cut, task }
@@ -93,23 +89,19 @@ impl Drop for Proxy {
 }
 
 impl Plan {
-    fn fate(&mut self) -> Fate {
+    /// Counts a reply, and decides whether to drop it.
+    fn drops(&mut self, reply: Reply) -> bool {
         self.replies += 1;
-        let next = self.next.take();
-        if next.is_some() || self.every.is_some_and(|n| self.replies.is_multiple_of(n)) {
-            self.lost += 1;
-            return Fate::Lose(next);
+        let is_lost = self.next.is_some() || self.every.is_some_and(|n| self.replies.is_multiple_of(n));
+        self.lost += u64::from(is_lost);
+        if let Some(receiver) = self.next.take() {
+            let _ = receiver.send(reply);
         }
-        Fate::Pass
+        is_lost
     }
 }
 
-async fn accept(
-    listener: TcpListener,
-    target: String,
-    plan: Arc<Mutex<Plan>>,
-    is_cut: watch::Receiver<bool>,
-) {
+async fn accept(listener: TcpListener, target: String, plan: SharedPlan, is_cut: watch::Receiver<bool>) {
     while let Ok((client, _)) = listener.accept().await {
         let (target, plan, mut is_cut) = (target.clone(), Arc::clone(&plan), is_cut.clone());
         tokio::spawn(async move {
@@ -125,77 +117,45 @@ async fn accept(
     }
 }
 
-async fn forward(client: TcpStream, target: String, plan: Arc<Mutex<Plan>>) {
+async fn forward(mut client: TcpStream, target: String, plan: SharedPlan) {
     // If the server is down, the client sees a closed connection instead of a refused one.
-    let Ok(server) = TcpStream::connect(target).await else { return };
+    let Ok(mut server) = TcpStream::connect(target).await else { return };
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
-    let (from_client, to_client) = client.into_split();
-    let (from_server, to_server) = server.into_split();
+    let (mut from_client, to_client) = client.split();
+    let (from_server, mut to_server) = server.split();
     // If one side closes its connection, both are closed.
     tokio::select! {
-        () = pass_requests(from_client, to_server) => {}
-        () = pass_replies(from_server, to_client, plan) => {}
+        _ = tokio::io::copy(&mut from_client, &mut to_server) => {}
+        _ = pass_replies(from_server, to_client, plan) => {}
     }
-}
-
-async fn pass_requests(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
-    let _ = tokio::io::copy(&mut from, &mut to).await;
 }
 
 /// Forwards whole replies, one at a time, and ends with the first one to drop. A reply without a
 /// length (a stream of events) is forwarded as it arrives.
-async fn pass_replies(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, plan: Arc<Mutex<Plan>>) {
-    let mut read = Vec::new();
+async fn pass_replies(from: ReadHalf<'_>, mut to: WriteHalf<'_>, plan: SharedPlan) -> io::Result<()> {
+    let mut from = BufReader::new(from);
     loop {
-        let length = match whole_reply(&read) {
-            Some(Framed::Whole { head, length, status }) => {
-                let fate = plan.lock().expect("the plan's lock").fate();
-                if let Fate::Lose(receiver) = fate {
-                    let body = String::from_utf8_lossy(&read[head..length]).into_owned();
-                    if let Some(receiver) = receiver {
-                        let _ = receiver.send(Reply { status, body });
-                    }
-                    return;
-                }
-                length
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            if from.read_line(&mut head).await? == 0 {
+                return Ok(());
             }
-            Some(Framed::Endless) => read.len(),
-            None => 0,
+        }
+        let Some((status, length)) = status_and_length(&head.to_ascii_lowercase()) else {
+            to.write_all(head.as_bytes()).await?;
+            return tokio::io::copy(&mut from, &mut to).await.map(drop);
         };
-        if length > 0 {
-            if to.write_all(&read[..length]).await.is_err() {
-                return;
-            }
-            if matches!(whole_reply(&read), Some(Framed::Endless)) {
-                let _ = tokio::io::copy(&mut from, &mut to).await;
-                return;
-            }
-            read.drain(..length);
-            continue;
+        let mut body = vec![0; length];
+        from.read_exact(&mut body).await?;
+        let reply = Reply { status, body: String::from_utf8_lossy(&body).into_owned() };
+        if plan.lock().expect("the plan's lock").drops(reply) {
+            return Ok(());
         }
-        if !matches!(from.read_buf(&mut read).await, Ok(1..)) {
-            return;
-        }
+        to.write_all(&[head.into_bytes(), body].concat()).await?;
     }
 }
 
-enum Framed {
-    Whole { head: usize, length: usize, status: u16 },
-    Endless,
-}
-
-/// Parses the first reply in `bytes`. Returns `None` until it is complete.
-fn whole_reply(bytes: &[u8]) -> Option<Framed> {
-    let head = bytes.windows(4).position(|window| window == b"\r\n\r\n")? + 4;
-    let text = String::from_utf8_lossy(&bytes[..head]).to_ascii_lowercase();
-    let status = text.split_whitespace().nth(1)?.parse().ok()?;
-    let length =
-        text.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse::<usize>().ok());
-    match length {
-        None => Some(Framed::Endless),
-        Some(length) if bytes.len() >= head + length => {
-            Some(Framed::Whole { head, length: head + length, status })
-        }
-        Some(_) => None,
-    }
+fn status_and_length(head: &str) -> Option<(u16, usize)> {
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length:"))?;
+    Some((head.split(' ').nth(1)?.parse().ok()?, length.trim().parse().ok()?))
 }

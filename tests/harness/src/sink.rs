@@ -1,7 +1,8 @@
 //! Destinations for the output of a process: a file, or a stream that accepts no data.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{PipeReader, PipeWriter, Write as _, pipe};
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -36,21 +37,15 @@ impl Sink {
 
     /// Opens stdout and stderr for a process. `log` is its log file.
     pub fn open(&self, log: &Path) -> (Stdio, Stdio) {
-        let twice = |file: File| (file.try_clone().expect("the file twice").into(), file.into());
-        match self {
-            Self::Log => twice(OpenOptions::new().create(true).append(true).open(log).expect("the log file")),
-            Self::File(path) => Self::Log.open(path),
-            Self::Fifo(path) => twice(OpenOptions::new().write(true).open(path).expect("the pipe")),
-            Self::Full => twice(OpenOptions::new().write(true).open("/dev/full").expect("/dev/full")),
-            Self::Closed => {
-                // The reader is dropped here, which closes the pipe.
-                let (_, writer) = pipe().expect("a pipe");
-                (writer.try_clone().expect("the pipe twice").into(), writer.into())
-            }
-            Self::Stuck(pipe) => {
-                let writer = || pipe.1.try_clone().expect("the pipe once more").into();
-                (writer(), writer())
-            }
-        }
+        let end = match self {
+            Self::Log => File::options().create(true).append(true).open(log).map(OwnedFd::from),
+            Self::File(path) => return Self::Log.open(path),
+            Self::Fifo(path) => File::options().write(true).open(path).map(OwnedFd::from),
+            Self::Full => File::options().write(true).open("/dev/full").map(OwnedFd::from),
+            Self::Closed => pipe().map(|(_reader, writer)| OwnedFd::from(writer)),
+            Self::Stuck(pipe) => pipe.1.try_clone().map(OwnedFd::from),
+        };
+        let end = end.unwrap_or_else(|error| panic!("cannot open {self:?}: {error}"));
+        (end.try_clone().expect("a second handle").into(), end.into())
     }
 }

@@ -49,6 +49,13 @@ pub fn usage(problem: impl Display) -> ! {
     std::process::exit(2)
 }
 
+/// Reads a variable, unless it is unset or empty. Any value but 1 to `most` is a [`usage`] error.
+pub fn number(variable: &str, most: u16) -> Option<u16> {
+    let text = std::env::var(variable).ok().filter(|text| !text.is_empty())?;
+    let number = text.parse::<u16>().ok().filter(|number| (1..=most).contains(number));
+    number.or_else(|| usage(format!("{variable} must be a number from 1 to {most}")))
+}
+
 /// Whether `QUORATE_TEST_QUICK` asks for the short form, as in CI.
 pub fn quick() -> bool {
     std::env::var_os("QUORATE_TEST_QUICK").is_some_and(|value| !value.is_empty())
@@ -66,14 +73,18 @@ pub fn run(scenario: impl Future<Output = ()>) -> ExitCode {
     })
 }
 
-async fn unless_interrupted(scenario: impl Future<Output = ()>) -> ExitCode {
-    let begun = Instant::now();
+/// Catches SIGINT and SIGTERM from its first poll on, and waits for one of them.
+pub async fn interrupted() {
     let [mut interrupt, mut terminate] =
         [SignalKind::interrupt(), SignalKind::terminate()].map(|kind| signal(kind).expect("a handler"));
+    tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
+}
+
+async fn unless_interrupted(scenario: impl Future<Output = ()>) -> ExitCode {
+    let begun = Instant::now();
     tokio::select! {
         biased;
-        _ = interrupt.recv() => ExitCode::from(130),
-        _ = terminate.recv() => ExitCode::from(130),
+        () = interrupted() => ExitCode::from(130),
         () = scenario => {
             println!("\n{} in {} s.", styled(GREEN, "Done"), begun.elapsed().as_secs());
             ExitCode::SUCCESS

@@ -16,9 +16,6 @@ impl Cluster {
             self.make_join_token().await;
         }
         names[1..].iter().for_each(|name| self.start_server(name));
-        for name in &names {
-            self.settle(name).await;
-        }
     }
 
     /// Creates the token with which bare servers join this secured cluster from now on.

@@ -44,10 +44,11 @@ impl Cluster {
 
     /// Starts the process with its old name, ports and directory. Does not wait until it is ready.
     pub fn start_server(&self, name: &str) {
+        let flags = Vec::from_iter(self.setup.flags.iter().map(String::as_str));
         match self.setup.shape {
             Shape::Bare => self.start_bare(name),
             Shape::Dev => self.server(name).start(self.command(&["dev", "start", name])),
-            Shape::Nodes => self.server(name).start(self.node_command(name)),
+            Shape::Nodes => self.server(name).start(self.server(name).node(&flags)),
         }
     }
 

@@ -91,8 +91,12 @@ impl Cluster {
     pub async fn launch(&mut self) {
         match self.setup.shape {
             Shape::Bare => self.launch_bare().await,
-            Shape::Dev => self.launch_dev().await,
             Shape::Nodes => self.launch_nodes().await,
+            // `quorate dev up` waits by itself.
+            Shape::Dev => return self.launch_dev().await,
+        }
+        for name in self.names() {
+            self.settle(&name).await;
         }
     }
 

@@ -24,9 +24,6 @@ impl Cluster {
         for name in &names[1..] {
             self.join(name, first).await;
         }
-        for name in &names {
-            self.settle(name).await;
-        }
     }
 
     /// Starts a new or wiped node, with a fresh token from the node `through`.
@@ -39,10 +36,6 @@ impl Cluster {
         let mut command = server.join_command(after("--join"), &token);
         command.args(["--host", &server.listen.host]).args(&self.setup.flags);
         server.start(command);
-    }
-
-    pub(super) fn node_command(&self, name: &str) -> Command {
-        self.server(name).node(&Vec::from_iter(self.setup.flags.iter().map(String::as_str)))
     }
 
     /// See [`Server::admin`].
@@ -85,14 +78,8 @@ impl Server {
     }
 
     pub fn join_command(&self, peers: &str, token: &Path) -> Command {
-        self.node_with_ports(&[
-            "--name",
-            &self.name,
-            "--join",
-            peers,
-            "--token-file",
-            &token.to_string_lossy(),
-        ])
+        let token = token.to_string_lossy();
+        self.node_with_ports(&["--name", &self.name, "--join", peers, "--token-file", &token])
     }
 
     /// Runs an administrator's command on the node, without a login. `line` is split at spaces.
@@ -114,9 +101,7 @@ impl Server {
     }
 
     pub async fn until_status(&self, what: &str, wanted: impl Fn(&DetailedStatus) -> bool) -> DetailedStatus {
-        until(what, async || {
-            self.status().await.and_then(|status| ensure(wanted(&status), &status).map(|()| status))
-        })
-        .await
+        let check = |status: DetailedStatus| ensure(wanted(&status), &status).map(|()| status);
+        until(what, async || check(self.status().await?)).await
     }
 }

@@ -74,10 +74,8 @@ impl Cluster {
     pub async fn until_purged(&self, name: &str, revision: u64) {
         let url = format!("{}/v1/log?limit=1", self.url(name));
         self.until(&format!("the log of {name} begins after revision {revision}"), async || {
-            match self.http.json(&url).await?["oldest"].as_u64() {
-                Some(oldest) if oldest > revision => Ok(()),
-                oldest => Err(format!("its oldest revision is {oldest:?}")),
-            }
+            let oldest = self.http.json(&url).await?["oldest"].as_u64();
+            ensure(oldest > Some(revision), oldest)
         })
         .await;
     }
@@ -130,11 +128,8 @@ impl Cluster {
     }
 
     pub async fn until_status(&self, what: &str, wanted: impl Fn(&DetailedStatus) -> bool) -> DetailedStatus {
-        self.until(what, async || {
-            let status = self.cluster_status().await?;
-            ensure(wanted(&status), &status).map(|()| status)
-        })
-        .await
+        let check = |status: DetailedStatus| ensure(wanted(&status), &status).map(|()| status);
+        self.until(what, async || check(self.cluster_status().await?)).await
     }
 
     /// Waits until no repair is left to do, and the cluster has its full redundancy.
