@@ -15,7 +15,6 @@
 # Exit codes: 0 done, 1 failed, 2 wrong arguments.
 set -euo pipefail
 
-# shellcheck source=scripts/lib/process.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib/process.sh"
 BUILD_PROFILE=quick
 

@@ -11,9 +11,7 @@
 # Run `cargo test --workspace --no-run` first: the checks use its program, or QUORATE_BIN, and its
 # compiled dependencies. Needs git and python3. Exit codes: 0 passed, 1 failed, 2 usage.
 set -euo pipefail
-# shellcheck source=scripts/lib/process.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib/process.sh"
-# shellcheck source=scripts/lib/releases.sh
 source "$ROOT/scripts/lib/releases.sh"
 
 export QUORATE_BIN=${QUORATE_BIN:-$TARGET/debug/quorate}

@@ -22,9 +22,7 @@
 set -euo pipefail
 [[ -z ${QUORATE_BIN:-} ]] || QUORATE_BIN=$(realpath -m "$QUORATE_BIN")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-# shellcheck source=scripts/lib/packages.sh
 source scripts/lib/packages.sh
-# shellcheck source=scripts/lib/share.sh
 source scripts/lib/share.sh
 
 step() { printf '\n== %s (after %s s)\n' "$*" "$SECONDS"; }

@@ -11,7 +11,6 @@
 # cargo, git and cargo-semver-checks. Exit codes: 0 compatible, 1 not compatible or failed, 2 usage.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-# shellcheck source=scripts/lib/releases.sh
 source scripts/lib/releases.sh
 
 readonly STABLE=(quorate-api quorate-client quorate-server quorate-service quorate-services quorate-testing)

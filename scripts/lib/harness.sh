@@ -6,16 +6,15 @@ source "$(dirname "${BASH_SOURCE[0]}")/process.sh"
 
 # example NAME: prints the path of an example. Builds it, unless QUORATE_TEST_PROGRAMS names its directory.
 example() {
-    [[ -n ${QUORATE_TEST_PROGRAMS:-} ]] ||
-        cargo build --workspace --locked --config "$ROOT/.cargo/config.toml" --manifest-path "$ROOT/Cargo.toml" \
-            --example "$1" >&2 || die "cargo failed to build $1; see its message above"
+    [[ -n ${QUORATE_TEST_PROGRAMS:-} ]] || cargo_build "$TARGET/debug/examples/$1" --workspace --example "$1"
     realpath "${QUORATE_TEST_PROGRAMS:-$TARGET/debug/examples}/$1"
 }
 
-# Exports the path of the test build that stands for the next release.
-next_version() {
-    QUORATE_TEST_NEXT_BIN=${QUORATE_TEST_NEXT_BIN:-$(example next_version)} || exit
-    export QUORATE_TEST_NEXT_BIN
+# cargo_test FLAG… -- FILTER…: runs tests. Cargo alone would pass if none had such a name.
+cargo_test() {
+    cd "$ROOT" || exit
+    [[ $(cargo test --workspace --locked "$@" --list) == *': test'* ]] || die "cargo has built no test for: $*"
+    cargo test --workspace --locked "$@"
 }
 
 # harness PROFILE PROGRAM ARGUMENT…: runs the program against QUORATE_BIN, or else a build with this profile.
@@ -25,5 +24,11 @@ harness() {
     [[ ! " $* " =~ \ (-h|--help)\  ]] || exec "$program" "${@:3}"
     BUILD_PROFILE=$1
     build_quorate
+    # Some runs start another example.
+    case "$2 ${3:-}${QUORATE_TEST_QUICK:+ quick}" in
+        'scenario doctor'* | 'scenario upgrade'*) [[ -n ${QUORATE_TEST_NEXT_BIN:-} ]] || example next_version >/dev/null ;;
+        'soak jobs quick') example workers >/dev/null ;;
+        'soak jobs') cargo_build "$TARGET/release/examples/workers" --release --example workers ;;
+    esac
     QUORATE_BIN=$(realpath "$BIN") exec "$program" "${@:3}"
 }

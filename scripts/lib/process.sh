@@ -22,21 +22,27 @@ usage() {
 # The profile of cargo for `build_quorate`. Scripts that measure nothing set it to `quick`.
 BUILD_PROFILE=release
 
-# build PROFILE: builds TARGET/PROFILE/quorate.
-build() {
-    local binary=$TARGET/$1/quorate flags=(--profile "$1" --locked --quiet)
-    # jemalloc would make this build half as long again.
-    [[ $1 != quick ]] || flags+=(--no-default-features --features scripts)
+# cargo_build FILE FLAG…: builds FILE. Without cargo, as under sudo, an existing file is enough.
+cargo_build() {
+    local binary=$1 hint=''
     if command -v cargo >/dev/null; then
         [[ -x $binary ]] || say "Building $binary; the first time, this takes some minutes." >&2
-        cargo build "${flags[@]}" --config "$ROOT/.cargo/config.toml" --manifest-path "$ROOT/Cargo.toml" --bin quorate >&2 ||
-            die "cargo failed to build quorate; see its message above"
+        cargo build --locked --quiet --config "$ROOT/.cargo/config.toml" --manifest-path "$ROOT/Cargo.toml" "${@:2}" >&2 ||
+            die "cargo failed to build ${binary##*/}; see its message above"
     elif [[ -x $binary ]]; then
         warn "cargo is not in the PATH: using the existing $binary"
     else
-        die "cargo is not in the PATH, and $binary does not exist: install Rust (https://rustup.rs)," \
-            "or set QUORATE_BIN to the path of a binary that has the command 'dev'"
+        [[ $binary != */quorate ]] || hint=", or set QUORATE_BIN to the path of a binary that has the command 'dev'"
+        die "cargo is not in the PATH, and $binary does not exist: install Rust (https://rustup.rs)$hint"
     fi
+}
+
+# build PROFILE: builds TARGET/PROFILE/quorate.
+build() {
+    local flags=(--profile "$1")
+    # jemalloc would make this build half as long again.
+    [[ $1 != quick ]] || flags+=(--no-default-features --features scripts)
+    cargo_build "$TARGET/$1/quorate" "${flags[@]}" --bin quorate
 }
 
 # Sets BIN to QUORATE_BIN, or builds the binary.

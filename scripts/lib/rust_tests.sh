@@ -2,7 +2,6 @@
 # Builds Rust tests, and queues each as a check with a process of its own. A test's name is its target
 # and its path, as in it::cli::counters or quorate_client::tests::locks::….
 
-# shellcheck source=scripts/lib/checks.sh
 source scripts/lib/checks.sh
 
 declare -A programs=() folders=()

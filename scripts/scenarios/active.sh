@@ -1,5 +1,4 @@
 #!/usr/bin/env bash
 # Kills servers of a cluster in active mode. See --help.
-# shellcheck source=scripts/lib/harness.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 harness quick scenario active "$@"

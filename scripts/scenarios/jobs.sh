@@ -1,5 +1,4 @@
 #!/usr/bin/env bash
 # Kills a worker and the primary in each phase of a resize of the ring. See --help.
-# shellcheck source=scripts/lib/harness.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 harness quick scenario jobs "$@"

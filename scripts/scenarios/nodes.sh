@@ -1,5 +1,4 @@
 #!/usr/bin/env bash
 # Follows the chapter "Deploying" on simulated machines, and causes faults. See --help.
-# shellcheck source=scripts/lib/harness.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 harness quick scenario nodes "$@"

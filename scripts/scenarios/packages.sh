@@ -9,9 +9,7 @@
 # Exit codes: 0 passed, 1 failed.
 set -euo pipefail
 
-# shellcheck source=scripts/lib/process.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/process.sh"
-# shellcheck source=scripts/lib/packages.sh
 source "$ROOT/scripts/lib/packages.sh"
 
 step() { say '' "$*"; }

@@ -1,5 +1,4 @@
 #!/usr/bin/env bash
 # Follows the chapter "Without nodes" on simulated machines, and replaces keys. See --help.
-# shellcheck source=scripts/lib/harness.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 harness quick scenario secured "$@"

@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Upgrades a cluster under load, from this build, a commit or a program. See --help.
-# shellcheck source=scripts/lib/harness.sh
+# Upgrades a cluster under load, from a commit, a program or each release. See --help.
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
-# shellcheck source=scripts/lib/releases.sh
 source "$ROOT/scripts/lib/releases.sh"
 set -e
-if [[ $# == 1 && $1 != -* && ! -f $1 ]]; then
+if [[ $# == 0 && -z ${QUORATE_BIN:-} ]]; then
+    for release in "${RELEASES[@]}"; do "$ROOT/scripts/scenarios/upgrade.sh" "$release"; done
+    exit
+elif [[ $# == 1 && $1 != -* && ! -f $1 ]]; then
     release=$(release_program "$1")
     set -- "$release"
 fi
 # Tests set QUORATE_BIN. They get no limit on pauses.
 [[ -z ${QUORATE_BIN:-} ]] || export QUORATE_TEST_QUICK=1
-[[ ${1:-} == -* ]] || next_version
 harness quick scenario upgrade "$@"

@@ -5,6 +5,7 @@
 # and restarted. Checks that each client shows every message once and in the same order, and that
 # all replicas are equal at the end. Takes several minutes. Needs cargo. Exit code 0: passed.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 
-QUORATE_CROWD=${1:-100x1000} cargo test --release --locked --test it chat::a_crowd -- --nocapture
+if [[ -n ${QUORATE_TEST_QUICK:-} ]]; then profile='test'; else profile=release; fi
+QUORATE_CROWD=${1:-100x1000} cargo_test --profile "$profile" --test it -- --nocapture chat::a_crowd

@@ -11,12 +11,12 @@
 #
 # Exit code 0: all clients passed.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 
 (($#)) || set -- rust python python-asyncio typescript
-export QUORATE_TEST_PROCESSES=8 QUORATE_TEST_ROUNDS=${QUORATE_TEST_ROUNDS:-10}
+export QUORATE_TEST_PROCESSES=${QUORATE_TEST_PROCESSES:-8} QUORATE_TEST_ROUNDS=${QUORATE_TEST_ROUNDS:-10}
 
-cargo build --locked --quiet --example driver
+example driver >/dev/null
 for client; do
-    QUORATE_TEST_CLIENTS=$client cargo test --locked --quiet --test it -- --ignored --nocapture clients::soak::
+    QUORATE_TEST_CLIENTS=$client cargo_test --quiet --test it -- --ignored --nocapture clients::soak::
 done

@@ -1,5 +1,4 @@
 #!/usr/bin/env bash
 # Tests that short stalls cause no membership change: jitter.sh [MINUTES]
-# shellcheck source=scripts/lib/harness.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 harness release soak jitter "$@"

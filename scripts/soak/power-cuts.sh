@@ -1,5 +1,4 @@
 #!/usr/bin/env bash
 # Tests that power cuts lose no data: power-cuts.sh [CUTS]
-# shellcheck source=scripts/lib/harness.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 soak=$(example soak) && exec "$soak" power-cuts "$@"

@@ -1,5 +1,4 @@
 #!/usr/bin/env bash
 # Measures how three servers recover: recovery.sh [failover [N] | restart | saturation [SECS]]
-# shellcheck source=scripts/lib/harness.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 harness release soak recovery "$@"

@@ -6,12 +6,13 @@
 #
 # Exit code 0: the lock never had two holders, and no update was lost.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 
 export QUORATE_TEST_KILLS=${1:-100}
 [[ $QUORATE_TEST_KILLS =~ ^[1-9][0-9]*$ ]] || { echo "usage: $0 [KILLS]" >&2 && exit 2; }
 
-PYTHONPATH=$(realpath -m "${CARGO_TARGET_DIR:-target}")/soak/redis-py
-export PYTHONPATH
-python3 -m pip install --quiet --upgrade --target "$PYTHONPATH" --constraint tests/it/redis/libraries/requirements.txt redis
-cargo test --locked --test it -- --ignored --nocapture a_lock_has_one_holder_while_primaries_are_killed
+modules=$(realpath -m "$TARGET/soak/redis-py")
+export PYTHONPATH=$modules${PYTHONPATH:+:$PYTHONPATH}
+[[ -n ${QUORATE_TEST_QUICK:-} ]] || python3 -m pip install --quiet --upgrade --target "$modules" \
+    --constraint "$ROOT/tests/it/redis/libraries/requirements.txt" redis
+cargo_test --test it -- --ignored --nocapture a_lock_has_one_holder_while_primaries_are_killed

@@ -1,5 +1,4 @@
 #!/usr/bin/env bash
 # Measures how fast the cluster detects and repairs a failure: repair.sh [ROUNDS [kill|pause]]
-# shellcheck source=scripts/lib/harness.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 harness release soak repair "$@"

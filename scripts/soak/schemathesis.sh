@@ -6,8 +6,9 @@
 # without and then with the headers for sessions, fences and copies. The default seed is random.
 # Needs the programs of tests/it/hostile/requirements.txt in the PATH. Exit code 0: no finding.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+source "$(dirname "${BASH_SOURCE[0]}")/../lib/harness.sh"
 
-export QUORATE_TEST_EXAMPLES=${1:-100} QUORATE_SEED=${2:-$RANDOM}
+[[ -n ${QUORATE_TEST_QUICK:-} ]] || export QUORATE_TEST_EXAMPLES=${1:-100}
+export QUORATE_SEED=${2:-$RANDOM}
 echo "seed $QUORATE_SEED"
-exec cargo test --test it -- --ignored --nocapture hostile::schemathesis::
+cargo_test --test it -- --ignored --nocapture hostile::schemathesis::

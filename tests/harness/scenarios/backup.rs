@@ -10,11 +10,11 @@ use quorate_harness::{Cluster, Load, Setup, ensure, ok, step};
 use crate::common::{bare, preload, verify};
 use crate::operator::{as_server, refused, sh};
 
-pub(crate) async fn run(rounds: usize) {
+pub(crate) async fn run(rounds: u16) {
     step!("Back up under load, from each server in turn");
     let cluster = Cluster::with(bare(3)).await;
     let load = Load::start(1, &["load"], &cluster.client());
-    for name in cluster.names().iter().cycle().take(rounds) {
+    for name in cluster.names().iter().cycle().take(rounds.into()) {
         load.progress(&cluster, 3).await;
         back_up_during_failover(&cluster, name).await;
     }

@@ -68,10 +68,8 @@ pub(crate) async fn run() {
         for fault in of_primaries {
             fail_primary(&cluster, *fault).await;
         }
-        ok!(
-            "round {round}: holders {of_holders:?}, primaries {of_primaries:?}; {} updates",
-            written(&cluster)
-        );
+        let updates = written(&cluster);
+        ok!("round {round}: holders {of_holders:?}, primaries {of_primaries:?}; {updates} updates");
     }
 
     step!("Check that no update is lost");

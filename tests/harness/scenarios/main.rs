@@ -18,7 +18,6 @@ mod secured;
 mod trading;
 mod upgrade;
 
-use std::num::NonZero;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -63,7 +62,7 @@ enum Scenario {
     /// It upgrades RELEASE to this build. If both have the same cluster version, it upgrades to a test
     /// build with higher versions.
     Upgrade {
-        /// A program; by default, this build. The script also takes a commit, and builds it once.
+        /// A program, or for the script a commit. By default QUORATE_BIN, or else each release in turn.
         #[arg(value_parser = existing)]
         release: Option<PathBuf>,
     },
@@ -94,7 +93,7 @@ fn main() -> ExitCode {
         Scenario::Locks => isolated(locks::run()),
         Scenario::Doctor => story::run(doctor::run()),
         Scenario::Certificate => story::run(certificate::run()),
-        Scenario::Backup => story::run(backup::run(rounds())),
+        Scenario::Backup => story::run(backup::run(story::number("QUORATE_ROUNDS", u16::MAX).unwrap_or(50))),
         Scenario::BackupS3 => story::run(backup_s3::run()),
         Scenario::Recovery => story::run(recovery::run()),
         Scenario::Upgrade { release } => story::run(upgrade::run(release.unwrap_or_else(program))),
@@ -118,9 +117,4 @@ fn isolated(scenario: impl Future<Output = ()>) -> ExitCode {
 
 fn existing(path: &str) -> std::io::Result<PathBuf> {
     std::fs::canonicalize(path)
-}
-
-fn rounds() -> usize {
-    let rounds = std::env::var("QUORATE_ROUNDS").map_or(Ok(50), |text| text.parse().map(NonZero::get));
-    rounds.unwrap_or_else(|_| story::usage("QUORATE_ROUNDS must be a number above 0"))
 }

@@ -97,7 +97,7 @@ async fn recovers(cluster: &Cluster, load: &Load, after: &str) {
 async fn hang(cluster: &Cluster, load: &Load) {
     step!("Let a server hang");
     let pids = || cluster.server("S2").family.pids();
-    let is_server = |pid: &u32| read_proc(*pid, "cmdline").contains("\0server\0");
+    let is_server = |pid: &u32| read_proc(*pid, "cmdline").split('\0').nth(1) == Some("server");
     let server = pids().into_iter().find(is_server).expect("a server");
     kill(Signal::STOP, server);
     load.progress(cluster, 15).await;

@@ -46,10 +46,8 @@ pub(crate) async fn run() {
     step!("Stop the traders, and compare their log files with the cluster's log");
     for trader in &traders {
         trader.stop(Signal::INT).await.expect(0);
-        ok!(
-            "{}",
-            cluster.run(&["exchange", "compare", &trader.name, "--quiet"]).await.expect(0).stdout.trim()
-        );
+        let compared = cluster.run(&["exchange", "compare", &trader.name, "--quiet"]).await.expect(0);
+        ok!("{}", compared.stdout.trim());
     }
     let (mut orders, mut next) = (Vec::new(), Some(0));
     while let Some(since) = next {

@@ -4,11 +4,13 @@ use std::path::{Path, PathBuf};
 
 use quorate_api::cluster::ClusterStatus;
 use quorate_api::status::Role;
-use quorate_harness::{Cluster, Load, Setup, cli, ensure, ok, program, step, story};
+use quorate_harness::{Cluster, Load, Process, Setup, cli, ensure, ok, program, step, story};
 use serde_json::json;
 
 use crate::common::{bare, compare_replicas, next_version, until_prints, verify, words};
 use crate::operator::{as_server, refused};
+
+const KEEP_ADDING: &str = r#"until [ -e stop ]; do "$0" client add 1; sleep 0.05; done"#;
 
 pub(crate) async fn run(old: PathBuf) {
     let to_test_build = cluster_version(&old) >= cluster_version(&program());
@@ -62,9 +64,8 @@ fn cluster_version(program: &Path) -> u32 {
 struct Rollout {
     cluster: Cluster,
     load: Load,
-    /// Its client must work at every stage. It has added `old_adds` times.
-    old: PathBuf,
-    old_adds: u64,
+    /// Adds all the time with the old program, and prints each reply.
+    old_client: Process,
     to_test_build: bool,
 }
 
@@ -74,19 +75,22 @@ impl Rollout {
         let setup = Setup { program: Some(old.into()), ..bare(3).env("QUORATE_LOG_KEEP", "0") };
         let mut cluster = Cluster::with(setup).await;
         let load = Load::start(1, &["load"], &cluster.client());
+        let mut adds = cluster.tool("sh");
+        adds.args(["-ec", KEEP_ADDING]).arg(old);
         cluster.add("S4");
         cluster.server_mut("S4").flags = words("--role witness");
         cluster.restart("S4").await;
         // The operator's commands come from this build.
         cluster.setup.program = None;
         cluster.set("checkpoint-interval", "1s").await;
-        Self { cluster, load, old: old.into(), old_adds: 0, to_test_build }
+        Self { cluster, load, old_client: Process::spawn("the old client", adds), to_test_build }
     }
 
-    async fn clients_continue(&mut self) {
-        self.old_adds += 1;
-        let added = cli::blocking(self.cluster.tool(&self.old).args(["client", "add", "1"]));
-        assert_eq!(added.expect(0).parse::<u64>(), self.old_adds);
+    async fn clients_continue(&self) {
+        let replies = || self.old_client.stdout().lines().count();
+        // The first of these adds may have begun before the fault.
+        let goal = replies() + 2;
+        self.cluster.until("the old client adds", async || ensure(replies() >= goal, goal)).await;
         self.load.progress(&self.cluster, 3).await;
     }
 
@@ -99,7 +103,7 @@ impl Rollout {
     }
 
     /// Kills a server while it is the primary.
-    async fn crash(&mut self, name: &str) {
+    async fn crash(&self, name: &str) {
         self.cluster.soon(&format!("cluster transfer {name}")).await;
         self.cluster.kill9(name);
         self.clients_continue().await;
@@ -148,13 +152,17 @@ impl Rollout {
         cluster.until_snapshot(name, before).await;
     }
 
-    async fn finalize(mut self, version: u32) -> Cluster {
+    async fn finalize(self, version: u32) -> Cluster {
         self.cluster.soon("cluster upgrade finalize").await;
         let finalized = format!("the cluster version is {version}");
         until_prints(&self.cluster, "cluster upgrade status", 0, &[&finalized]).await;
         self.cluster.until("the new command works", async || self.novelty().await).await;
         self.clients_continue().await;
-        let Self { cluster, load, .. } = self;
+        let Self { cluster, load, old_client, .. } = self;
+        std::fs::write(cluster.dir().join("stop"), "").expect("a file");
+        let replies = old_client.finish().await.expect(0).stdout;
+        let total: u64 = cluster.soon("client get").await.parse();
+        assert!(replies.lines().eq((1..=total).map(|n| n.to_string())), "not 1 to {total}:\n{replies}");
         // Tests share the machine, so their times mean nothing.
         assert!(story::quick() || load.longest_pause().as_secs() < 3, "a pause outlasted two elections");
         verify(load, &cluster).await;

@@ -1,53 +1,49 @@
 //! The adds per second of the Rust, Python and TypeScript clients.
 
-use std::time::Duration;
-
-use quorate_harness::{Cluster, Process, root, story, within};
-use serde_json::{Value, json};
+use quorate_harness::driver::{CLIENTS, Driver, Request, Settings};
+use quorate_harness::port::dev::PEER;
+use quorate_harness::{Cluster, Port, Setup, story};
 
 use crate::report::spread;
 
 const GOAL: u64 = 10_000;
-const CLIENTS: [&str; 4] = ["rust", "python", "python-asyncio", "typescript"];
+/// The most adds in one request to a driver, which has a time limit.
+const PORTION: u32 = 30_000;
 
-pub(crate) async fn run(rounds: u32, adds: u32) {
-    let (cluster, mut rates) = (&Cluster::start(3).await, Vec::new());
+pub(crate) async fn run(rounds: u32, adds: u32, base_port: Option<u16>) {
+    let mut cluster = Cluster::new(Setup { secured: false, ..Setup::bare(3) }).await;
+    if let Some(base) = base_port.map(Port::fixed) {
+        for n in 1..=3 {
+            let server = cluster.server_mut(&format!("S{n}"));
+            (server.listen, server.peer) = (base.plus(n), base.plus(PEER + n));
+        }
+    }
+    cluster.launch().await;
+    let mut results = Vec::from_iter(CLIENTS.split(',').map(|client| (client, Vec::new())));
     for _ in 0..rounds {
-        let bench = cluster.cli("bench --one-client --clients 64 --keys 1 --secs 2 --json").await.expect(0);
-        rates.push([
-            bench.json()["ops_per_sec"].as_f64().expect("a rate"),
-            drive(cluster, "python3", "driver.py", adds).await,
-            drive(cluster, "python3", "driver_asyncio.py", adds).await,
-            drive(cluster, "node", "driver.js", adds).await,
-        ]);
+        for (client, rates) in &mut results {
+            rates.push(adds_per_second(&cluster, client, adds).await as u64);
+        }
     }
     let mut slow = Vec::new();
-    for (column, client) in CLIENTS.iter().enumerate() {
-        let [lowest, median, highest] = spread(rates.iter().map(|round| round[column] as u64));
+    for (client, rates) in results {
+        let [lowest, median, highest] = spread(rates);
         println!("{client:15} {median:7} adds a second ({lowest} to {highest})");
-        if median < GOAL {
-            slow.push(client);
-        }
+        slow.extend((median < GOAL).then_some(client));
     }
     assert!(story::quick() || slow.is_empty(), "below {GOAL} adds a second: {slow:?}");
 }
 
-/// Returns the adds per second of a driver of the client tests.
-async fn drive(cluster: &Cluster, interpreter: &str, file: &str, adds: u32) -> f64 {
-    let settings =
-        json!({"servers": cluster.urls(), "name": "speed", "timeout_ms": 40_000, "session_ttl_ms": 60_000});
-    let modules =
-        format!("{}/sdk/python/src:{}", root().display(), std::env::var("PYTHONPATH").unwrap_or_default());
-    let mut command = cluster.tool(interpreter);
-    command.arg(root().join("tests/it/clients/drivers").join(file)).arg(settings.to_string());
-    command.env("PYTHONPATH", modules);
-    let driver = Process::spawn(file, command);
-    for count in [if story::quick() { 64 } else { 5_000 }, adds] {
-        driver.types(&json!({"op": "adds", "count": count, "in_flight": 64}).to_string());
+async fn adds_per_second(cluster: &Cluster, client: &str, adds: u32) -> f64 {
+    if client == "rust" {
+        let bench = cluster.cli("bench --one-client --clients 64 --keys 1 --secs 2 --json").await.expect(0);
+        return bench.json()["ops_per_sec"].as_f64().expect("a rate");
     }
-    driver.close_stdin();
-    let status = within(Duration::from_hours(1), async || driver.ended().ok_or("it runs".to_owned())).await;
-    assert!(status.expect(file).success(), "{file} has failed");
-    let reply: Value = driver.stdout().lines().last().and_then(|line| line.parse().ok()).expect("a reply");
-    f64::from(adds) / reply["ok"]["seconds"].as_f64().expect("the time of the adds")
+    let (mut driver, mut seconds) = (Driver::start(client, &Settings::at(cluster.url("S1"))), 0.0);
+    driver.adds(if story::quick() { 64 } else { 5_000 }, 64).await;
+    for done in (0..adds).step_by(PORTION as usize) {
+        let request = Request::Adds { count: PORTION.min(adds - done).into(), in_flight: 64 };
+        seconds += driver.value(request).await["seconds"].as_f64().expect("the time of the adds");
+    }
+    f64::from(adds) / seconds
 }

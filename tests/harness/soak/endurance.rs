@@ -34,13 +34,8 @@ pub(crate) async fn jitter(minutes: u32) {
             let (servers, control) =
                 tokio::join!(stall(cluster, &SERVERS, end), stall(cluster, &CONTROL, end));
             stalls = [stalls[0] + servers, stalls[1] + control];
-            let now = cluster.settled().await.status.membership.log_id;
-            assert_eq!(
-                now.as_ref(),
-                Some(&before),
-                "the membership has changed: {:?}",
-                cluster.manager().await
-            );
+            let now = cluster.settled().await.status.membership.log_id.expect("a log id");
+            assert_eq!(now, before, "the membership has changed: {:?}", cluster.manager().await);
             ok!("minute {passed}: {} stalls, {} adds", stalls[0] + stalls[1], load.count());
         }
     };
@@ -93,11 +88,8 @@ pub(crate) async fn replacements(times: usize) {
     let ids =
         Vec::from_iter(joins.filter_map(|line| line.split(' ').find(|word| word.starts_with("node_id="))));
     assert!(!ids.is_empty() && BTreeSet::from_iter(&ids).len() == ids.len(), "node ids must differ: {ids:?}");
-    record.note(format!(
-        "{} replacements; {} refused changes were decided again",
-        replaced(),
-        logged("not done")
-    ));
+    let refused = logged("not done");
+    record.note(format!("{} replacements; {refused} refused changes were decided again", replaced()));
     record.note(format!("node ids assigned: {}, all different", ids.len()));
     finish(cluster, load, record).await;
 }

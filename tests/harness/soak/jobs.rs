@@ -3,23 +3,15 @@
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_client::{Jobs, NewJob, WINDOW};
-use quorate_harness::{Cluster, Process, cli, ensure, example, ok, root, story, within};
+use quorate_harness::{Cluster, Process, cli, ensure, example, ok, story, within};
 
 use crate::report::{spread, target};
 
 const LEASE_MS: u64 = 2_000;
-const LONG: Duration = Duration::from_hours(1);
 
 pub(crate) async fn run(rounds: u32) {
-    let (count, pause, workers) = if story::quick() {
-        (50, "0", example("workers"))
-    } else {
-        println!("cargo build --release --example workers");
-        let mut cargo = cli::command("cargo");
-        cargo.current_dir(root()).args(["build", "--release", "--locked", "--example", "workers"]);
-        cli::run_within(LONG, cargo).await.expect(0);
-        (10_000, "8", target().join("release/examples/workers"))
-    };
+    let (count, pause) = if story::quick() { (50, "0") } else { (10_000, "8") };
+    let workers = if story::quick() { example("workers") } else { target().join("release/examples/workers") };
     let cluster = &Cluster::start(3).await;
     let jobs = &cluster.client().build().expect("a client").jobs();
     // For a job with a key, the ring must find a new owner.
@@ -29,9 +21,7 @@ pub(crate) async fn run(rounds: u32) {
             times.push(hand_over(cluster, jobs, &format!("{kind}{round}"), flags).await);
         }
         let [_, median, worst] = spread(times);
-        ok!(
-            "a {kind} job, from the kill to the next claim: median {median} ms, worst {worst} ms of {rounds}"
-        );
+        ok!("{rounds} {kind} jobs, from the kill to the next claim: median {median} ms, worst {worst} ms");
         assert!(story::quick() || worst <= LEASE_MS + 1_000, "the lease is only {LEASE_MS} ms");
     }
 
@@ -42,28 +32,22 @@ pub(crate) async fn run(rounds: u32) {
     let begun = Instant::now();
     let _workers = Vec::from_iter((1..=8).map(|n| work(cluster, "many", &format!("W{n}"), "cat")));
     let done = async || jobs.queue("many").await.expect("a reply").expect("the queue").jobs.done;
-    within(Duration::from_mins(10), async || ensure(done().await == count, "jobs are left"))
-        .await
-        .expect("all jobs end");
-    ok!(
-        "{count} jobs by 8 workers that run `cat`: {:.0} a second",
-        count as f64 / begun.elapsed().as_secs_f64()
-    );
+    let all_done = async || ensure(done().await == count, "jobs are left");
+    within(Duration::from_mins(10), all_done).await.expect("all jobs end");
+    let rate = count as f64 / begun.elapsed().as_secs_f64();
+    ok!("{count} jobs by 8 workers that run `cat`: {rate:.0} a second");
     for (source, count, pause) in [("a new queue", count, "0"), ("a queue on disk", 6 * count, pause)] {
         let mut command = cluster.tool(&workers);
         command.args([&count.to_string(), "16", pause]);
-        let result = cli::run_within(LONG, command).await.expect(0).stdout;
+        let result = cli::run_within(Duration::from_hours(1), command).await.expect(0).stdout;
         ok!("by 16 workers in one process, from {source}: {}", result.trim());
     }
 }
 
 /// Kills the worker of a job, and returns the milliseconds until another worker claims it.
 async fn hand_over(cluster: &Cluster, jobs: &Jobs, queue: &str, flags: &str) -> u64 {
-    let id = cluster
-        .cli(&format!("jobs submit --queue {queue} --attempts 1000 {flags} x"))
-        .await
-        .expect(0)
-        .parse();
+    let submit = format!("jobs submit --queue {queue} --attempts 1000 {flags} x");
+    let id = cluster.cli(&submit).await.expect(0).parse();
     let claimed_by = async |name| {
         let job = jobs.result(id).await.expect("a reply").data.job;
         job.claimed_ms.filter(|_| job.worker.as_deref() == Some(name)).ok_or(format!("{job:?}"))
@@ -75,10 +59,8 @@ async fn hand_over(cluster: &Cluster, jobs: &Jobs, queue: &str, flags: &str) -> 
     cluster.until("another worker joins", async || ensure(members().await == 2, other.tail())).await;
     let killed = UNIX_EPOCH.elapsed().expect("a clock").as_millis() as u64;
     victim.kill9();
-    cluster
-        .until("the other worker claims it", async || claimed_by("other").await)
-        .await
-        .saturating_sub(killed)
+    let claimed = cluster.until("the other worker claims it", async || claimed_by("other").await).await;
+    claimed.saturating_sub(killed)
 }
 
 fn work(cluster: &Cluster, queue: &str, name: &str, program: &str) -> Process {

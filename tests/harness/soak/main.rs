@@ -26,6 +26,7 @@ enum Soak {
     /// The clients take turns on three servers. A turn is a new process that makes 5,000 adds to warm
     /// up, and then ADDS that count. The Rust client runs in `quorate bench --one-client` for 2 s.
     /// Needs python3 with httpx, and node after `npm ci && npm run build` in sdk/typescript.
+    /// The servers listen on the ports after BASE_PORT, or else on free ones.
     ClientSpeed {
         #[arg(default_value = "5")]
         rounds: NonZeroU32,
@@ -82,7 +83,9 @@ enum Soak {
 
 fn main() -> ExitCode {
     match Soak::parse() {
-        Soak::ClientSpeed { rounds, adds } => story::run(client_speed::run(rounds.get(), adds.get())),
+        Soak::ClientSpeed { rounds, adds } => {
+            story::run(client_speed::run(rounds.get(), adds.get(), story::number("BASE_PORT", 64_000)))
+        }
         Soak::Idle { seconds } => story::run(idle::run(seconds.get())),
         Soak::Jitter { minutes } => story::run(endurance::jitter(minutes.get())),
         Soak::Jobs { rounds } => story::run(jobs::run(rounds.get())),
@@ -90,7 +93,7 @@ fn main() -> ExitCode {
             story::usage("power-cuts must run as root, because it mounts a file system")
         }
         Soak::PowerCuts { cuts } => story::run(power_cuts::run(cuts.get())),
-        Soak::Recovery { only } => story::run(recovery::run(only)),
+        Soak::Recovery { only } => story::run(recovery::run(only.unwrap_or(recovery::Measurement::All))),
         Soak::Repair { rounds, failure } => story::run(repair::run(rounds.get(), failure)),
         Soak::Replacements { times } => story::run(endurance::replacements(times.get() as usize)),
     }

@@ -12,7 +12,7 @@ pub(crate) const CONTROL: [&str; 6] = ["LFD1", "LFD2", "LFD3", "LFDW", "GFD", "R
 
 pub(crate) async fn start(servers: usize) -> Cluster {
     step!("Start {servers} servers, the witness, the detectors and the manager");
-    let cluster = Cluster::with(Setup::dev(servers)).await;
+    let cluster = Cluster::with(Setup { secured: false, ..Setup::dev(servers) }).await;
     cluster.settled().await;
     cluster
 }
@@ -46,10 +46,8 @@ pub(crate) struct Views {
 impl Views {
     pub(crate) async fn watch(cluster: &Cluster) -> Self {
         let server = cluster.server("S1");
-        let request = http::plain()
-            .build()
-            .expect("a client")
-            .get(server.url_of(&server.control[1]) + "/v1/view/watch");
+        let url = server.url_of(&server.control[1]) + "/v1/view/watch";
+        let request = http::plain().build().expect("a client").get(url);
         Self { stream: request.timeout(Duration::MAX).send().await.expect("the GFD"), unread: String::new() }
     }
 

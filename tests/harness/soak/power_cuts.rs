@@ -2,20 +2,21 @@
 
 use std::time::Duration;
 
-use quorate_harness::{cli, root};
+use quorate_harness::{cli, root, story};
 
 use crate::report::{Record, read};
 
-const BATCH: usize = 50;
-const TEST: &str = "test --workspace --test storage -- --ignored power_cut::root:: --nocapture";
+const TEST: &str = "test --workspace --locked --test storage -- --ignored power_cut::root:: --nocapture";
 
 pub(crate) async fn run(cuts: u32) {
+    // A shorter batch could miss some kinds of operations, which fails the test.
+    let size: usize = if story::quick() { 25 } else { 50 };
     let mut record = Record::begin("power-cuts");
     let file = record.file.with_file_name(format!("power-cuts-{}.log", record.commit));
-    for done in (read(&file).lines().count() * BATCH..cuts as usize).step_by(BATCH) {
+    for done in (read(&file).lines().count() * size..cuts as usize).step_by(size) {
         println!("power cuts at commit {}: {done} of {cuts}", record.commit);
         let mut cargo = cli::command("cargo");
-        cargo.current_dir(root()).args(TEST.split(' ')).env("QUORATE_CUTS", BATCH.to_string());
+        cargo.current_dir(root()).args(TEST.split(' ')).env("QUORATE_CUTS", size.to_string());
         cargo.envs(std::env::var("QUORATE_SEED").map(|seed| ("QUORATE_SEED", seed)));
         let run = cli::run_within(Duration::from_hours(2), cargo).await;
         assert!(run.code == 0, "{}\nThe disk's files are in target/tmp/power-cut-failed.", run.text());

@@ -18,27 +18,28 @@ pub(crate) enum Measurement {
     Restart,
     /// Overloads the cluster in three ways [default: 60 s each], and counts the elections
     Saturation { seconds: Option<NonZeroU32> },
+    /// Runs all three
+    All,
 }
 
-pub(crate) async fn run(only: Option<Measurement>) {
-    use Measurement::{Failover, Restart, Saturation};
+pub(crate) async fn run(wanted: Measurement) {
     let mut record = Record::begin("recovery");
-    let size = |given: Option<NonZeroU32>, default| {
-        given.map_or(if story::quick() { 1 } else { default }, u32::from)
-    };
-    let all = vec![Failover { times: None }, Restart, Saturation { seconds: None }];
-    for measurement in only.map_or(all, |only| vec![only]) {
-        let cluster = Cluster::start(3).await;
-        match measurement {
-            Failover { times } => failover(&cluster, size(times, 20), &mut record).await,
-            Restart => restart(&cluster, size(None, 1_000) * 1_000, &mut record).await,
-            Saturation { seconds } => saturation(&cluster, size(seconds, 60), &mut record).await,
+    let [kills, thousands, secs] = if story::quick() { [1; 3] } else { [20, 1_000, 60] };
+    match wanted {
+        Measurement::Failover { times } => failover(times.map_or(kills, u32::from), &mut record).await,
+        Measurement::Restart => restart(thousands * 1_000, &mut record).await,
+        Measurement::Saturation { seconds } => saturation(seconds.map_or(secs, u32::from), &mut record).await,
+        Measurement::All => {
+            failover(kills, &mut record).await;
+            restart(thousands * 1_000, &mut record).await;
+            saturation(secs, &mut record).await;
         }
     }
     record.finish();
 }
 
-async fn failover(cluster: &Cluster, times: u32, record: &mut Record) {
+async fn failover(times: u32, record: &mut Record) {
+    let cluster = Cluster::start(3).await;
     let mut all = Vec::new();
     for round in 1..=times {
         let (name, begun) = (cluster.primary().await, Instant::now());
@@ -51,32 +52,30 @@ async fn failover(cluster: &Cluster, times: u32, record: &mut Record) {
         cluster.restart(&name).await;
     }
     let [best, median, worst] = spread(all);
-    record.note(format!(
-        "failover, ms to the next add, of {times}: median {median}, best {best}, worst {worst}"
-    ));
+    record.note(format!("{times} failovers, ms to an add: median {median}, best {best}, worst {worst}"));
 }
 
-async fn restart(cluster: &Cluster, counters: u32, record: &mut Record) {
+async fn restart(counters: u32, record: &mut Record) {
+    let cluster = Cluster::start(3).await;
     let client = cluster.client().build().expect("a client");
     let set = |n| BatchCommand::new("counter", "set", json!({"name": format!("counter-{n:07}"), "value": 7}));
     for first in (0..counters).step_by(1_000) {
         client.batch(&Vec::from_iter((first..first + 1_000).map(set))).await.expect("a batch");
     }
     let name = cluster.backup().await;
-    for (signal, how) in [(Signal::KILL, "kill -9"), (Signal::KILL, "kill -9"), (Signal::TERM, "a shutdown")]
-    {
+    for (signal, how) in [(Signal::KILL, "SIGKILL"), (Signal::KILL, "SIGKILL"), (Signal::TERM, "SIGTERM")] {
         cluster.server(&name).stop(signal).await;
         let begun = Instant::now();
         cluster.restart(&name).await;
         let (ms, status) = (begun.elapsed().as_millis(), read_proc(cluster.server(&name).pid(), "status"));
         let peak = field(&status, "VmHWM");
-        record
-            .note(format!("restart after {how}, {counters} counters: ready in {ms} ms, peak memory {peak}"));
+        record.note(format!("{counters} counters, after {how}: ready in {ms} ms, peak memory {peak}"));
     }
     record.note(format!("all replicas are equal at revision {}", cluster.equal_hashes().await));
 }
 
-async fn saturation(cluster: &Cluster, seconds: u32, record: &mut Record) {
+async fn saturation(seconds: u32, record: &mut Record) {
+    let cluster = Cluster::start(3).await;
     let term = async || cluster.own_status("S1").await.expect("a status").server.term.expect("a term");
     for load in ["--clients 64", "--clients 256", "--clients 16 --batch 1000"] {
         let mut bench = cluster.command(&["bench", "--json", "--secs", &seconds.to_string()]);
@@ -85,8 +84,6 @@ async fn saturation(cluster: &Cluster, seconds: u32, record: &mut Record) {
         let result =
             cli::run_within(Duration::from_secs(u64::from(seconds) + 120), bench).await.expect(0).json();
         let (rate, errors, elections) = (&result["ops_per_sec"], &result["errors"], term().await - before);
-        record.note(format!(
-            "bench {load}, {seconds} s: {rate} adds/s, {errors} errors, {elections} elections"
-        ));
+        record.note(format!("{load}, {seconds} s: {rate} adds/s, {errors} errors, {elections} elections"));
     }
 }

@@ -58,7 +58,8 @@ async fn round(cluster: &Cluster, failure: Failure) -> [u128; 3] {
     until_repaired(cluster, |voters| voters.contains(&victim) == (failure == Failure::Kill)).await;
     let times = [view, add.expect("an add"), begun.elapsed()].map(|time| time.as_millis());
     println!("  {victim}: {times:?} ms");
-    cluster.resume(&victim);
+    // Its detector may have replaced the process.
+    kill(Signal::CONT, pid);
     until_repaired(cluster, |voters| voters.contains(&victim)).await;
     times
 }

@@ -32,11 +32,8 @@ impl Record {
         let commit = cli::blocking(cli::command("git").current_dir(root()).args(describe)).stdout;
         let dir = if story::quick() { ".".into() } else { target().join("soak") };
         fs::create_dir_all(&dir).expect("a directory for records");
-        Self {
-            commit: commit.trim().to_owned(),
-            file: dir.join(format!("{name}.md")),
-            results: String::new(),
-        }
+        let file = dir.join(format!("{name}.md"));
+        Self { commit: commit.trim().to_owned(), file, results: String::new() }
     }
 
     pub(crate) fn note(&mut self, result: String) {

@@ -51,10 +51,8 @@ async fn compose(arguments: &str) -> Run {
 
 impl Engine {
     pub(super) async fn new(binary: &Path) -> Self {
-        assert!(
-            !compose("config --services").await.stdout.contains("front"),
-            "it starts without its profile"
-        );
+        let by_default = compose("config --services").await.stdout;
+        assert!(!by_default.contains("front"), "the front end starts without its profile");
         let config = compose("--profile front config --format json").await.json();
         let services = BTreeMap::<String, Service>::deserialize(&config["services"]).expect("the services");
         let prepare = "mount -t tmpfs run /run; install -d -m 777 /run/home
