@@ -7,15 +7,15 @@ use quorate::client::{Client, ReadLevel};
 use quorate_api::authority::Step;
 use quorate_harness::cli::{self, Run, quorate, run, with_environment};
 use quorate_harness::http::{Keys, trusting};
-use quorate_harness::{Cluster, PATIENCE, Port, Server, Setup, Signal, until};
+use quorate_harness::{Cluster, PATIENCE, Port, Server, Setup, until};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
 
-use crate::support::bench;
 use crate::support::front::Front;
 use crate::support::watched::Watched;
+use crate::support::{bench, fake_server};
 
 #[tokio::test]
 async fn a_secured_cluster_serves_clients_with_a_token_and_survives_a_loss() {
@@ -75,26 +75,15 @@ async fn refused_clients_learn_the_cause(cluster: &Cluster) {
     let error = add(builder()).await.to_string();
     assert!(error.contains("unknown authority"), "without an authority, no server is trusted: {error}");
 
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("an address").to_string();
-    tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            let _ = stream.read(&mut [0; 1024]).await;
-            let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n").await;
-        }
-    });
+    let address = fake_server("HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n");
     let error = add(Client::builder().servers([address]).ca_pem(&keys.ca)).await.to_string();
     assert!(error.contains("does not use TLS"), "{error}");
 }
 
 /// Logs in, and then runs commands without further flags.
 async fn commands_work(cluster: &Cluster) {
-    let keys = cluster.keys.as_ref().expect("a secured cluster");
-    let dir = tempfile::tempdir().expect("a directory");
-    let path = |file: &str| dir.path().join(file).display().to_string();
-    let (ca, token, home) = (path("ca.pem"), path("token"), path(""));
-    std::fs::write(&ca, &keys.ca).expect("written");
-    std::fs::write(&token, &keys.token).expect("written");
+    let path = |file: &str| cluster.dir().join(file).display().to_string();
+    let (ca, token, home) = (path("ca.pem"), path("admin.token"), path(""));
     let url = cluster.url("S1");
     quorate(["login", &url, "--token-file", &token]).await.expect(2).complains(&["--yes"]);
     let user = [("XDG_CONFIG_HOME", home.as_str())];
@@ -107,8 +96,7 @@ async fn commands_work(cluster: &Cluster) {
         (&format!("chat --name ada --cursor {}", path("cursor")), ""),
         ("exchange catalog", "GameStart"),
     ] {
-        let run = with_environment(command.split(' '), &user).await.expect(0);
-        assert!(run.stdout.contains(printed) || run.stderr.contains(printed), "{run:?}");
+        with_environment(command.split(' '), &user).await.expect(0).says(printed);
     }
     let front = Front::start(cluster, &["--ca", &ca, "--token-file", &token]).await;
     cluster.http.ok(&format!("{}/stocks/GameStart", front.url)).await.expect("a stock");
@@ -121,52 +109,44 @@ async fn commands_work(cluster: &Cluster) {
 
 #[tokio::test]
 async fn a_token_for_one_queue_does_its_work_until_an_administrator_ends_what_it_holds() {
-    let cluster = Cluster::with(Setup { servers: 1, secured: true, ..Setup::default() }).await;
-    let keys = cluster.keys.as_ref().unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let (url, ca) = (cluster.url("S1"), dir.path().join("ca.pem").display().to_string());
-    std::fs::write(&ca, &keys.ca).unwrap();
-    let save = |name: &str, token: &str| {
-        let path = dir.path().join(name);
-        std::fs::write(&path, token).unwrap();
-        path.display().to_string()
-    };
+    let cluster = Cluster::with(Setup { secured: true, ..Setup::bare(1) }).await;
     let run = async |token_file: &str, line: &str| {
-        let user = [("QUORATE_SERVERS", &*url), ("QUORATE_CA", &ca), ("QUORATE_TOKEN_FILE", token_file)];
-        with_environment(line.split(' '), &user).await.expect(0).stdout
+        let mut command = cluster.command(&Vec::from_iter(line.split(' ')));
+        command.env("QUORATE_TOKEN_FILE", cluster.dir().join(token_file));
+        cli::run(command).await.expect(0).stdout
     };
-    let admin = save("admin", &keys.token);
-    let secret = run(&admin, "token create mail --allow jobs:mail*=write").await;
-    let mail = save("mail", &secret);
+    let (admin, mail) = ("admin.token", "mail.token");
+    let secret = run(admin, "token create mail --allow jobs:mail*=write").await;
+    std::fs::write(cluster.dir().join(mail), &secret).unwrap();
 
     let working = async {
         loop {
-            run(&mail, "jobs work --queue mail --name W1 --until-empty -- cat").await;
+            run(mail, "jobs work --queue mail --name W1 --until-empty -- cat").await;
         }
     };
-    run(&mail, "jobs submit --queue mail first").await;
+    run(mail, "jobs submit --queue mail first").await;
     tokio::select! {
-        result = run(&mail, "jobs submit --queue mail --wait 60s hello") => assert!(result.contains("hello"), "{result}"),
+        result = run(mail, "jobs submit --queue mail --wait 60s hello") => assert!(result.contains("hello"), "{result}"),
         () = working => {}
     }
 
-    let client = Client::builder().servers([url.clone()]).ca_pem(&keys.ca).token(&secret).build().unwrap();
+    let client = cluster.client().token(&secret).build().unwrap();
     client.jobs().purge("mail").await.unwrap();
-    assert!(run(&admin, "cluster sessions list --owner mail").await.contains(" mail "));
-    assert_ne!(run(&admin, "cluster sessions close --owner mail").await, "0\n");
+    assert!(run(admin, "cluster sessions list --owner mail").await.contains(" mail "));
+    assert_ne!(run(admin, "cluster sessions close --owner mail").await, "0\n");
 
-    let join = run(&admin, "token create --server --uses 7").await;
-    assert!(run(&admin, "token list").await.contains("uses left: 7, created by admin"));
+    let join = run(admin, "token create --server --uses 7").await;
+    assert!(run(admin, "token list").await.contains("uses left: 7, created by admin"));
     for token in [join, secret] {
-        assert_eq!(run(&admin, &format!("token revoke {}", token.trim())).await, "the token is revoked\n");
+        assert_eq!(run(admin, &format!("token revoke {}", token.trim())).await, "the token is revoked\n");
     }
-    let list = run(&admin, "token list").await;
+    let list = run(admin, "token list").await;
     assert!(!list.contains("uses left: 7") && !list.contains("mail"), "{list}");
 }
 
 #[tokio::test]
 async fn a_server_without_a_majority_writes_snapshots_but_does_not_show_its_log() {
-    let cluster = Cluster::with(Setup { servers: 2, secured: true, ..Setup::default() }).await;
+    let cluster = Cluster::with(Setup { secured: true, ..Setup::bare(2) }).await;
     cluster.kill9("S1");
     let url = format!("{}/v1/cluster/snapshot", cluster.url("S2"));
     let snapshot = cluster.http.post(&url, &json!({})).await.unwrap();
@@ -181,23 +161,14 @@ async fn a_server_without_a_majority_writes_snapshots_but_does_not_show_its_log(
 
 #[tokio::test]
 async fn detectors_and_managers_of_a_secured_cluster_use_its_certificates() {
-    let watched = Watched::start_secured().await;
-    let first = watched.until_state(0, "alive").await;
-    watched.signal(0, Signal::KILL);
-    until("the manager has the server launched again", async || {
-        let member = watched.member(0).await?;
-        let is_new = member["state"] == "alive" && member["incarnation"] != first["incarnation"];
-        if is_new { Ok(()) } else { Err(member.to_string()) }
-    })
-    .await;
-    let keys = Keys::read(&watched.servers[0].data);
+    let watched =
+        Watched::launch(Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await, &[], &[]).await;
+    watched.rm.start();
+    watched.kill_and_await_relaunch(0).await;
+    let keys = Keys::read(&watched.server(0).data);
     let stranger = trusting(&keys.ca).build().unwrap();
-    let [ca, admin] =
-        ["ca.pem", "admin.token"].map(|file| watched.servers[0].data.join(file).display().to_string());
-    let create = ["token", "create", "web", "--allow", "counter=write", "--ca", &ca, "--token-file", &admin];
     watched.until_ready(0).await;
-    let web =
-        with_environment(create, &[("QUORATE_SERVERS", &watched.servers[0].url())]).await.expect(0).stdout;
+    let web = watched.cluster.cli("token create web --allow counter=write").await.expect(0).stdout;
     for (url, open) in [(watched.lfds[0].url(), "lfd"), (watched.gfd.url(), "view"), (watched.rm.url(), "rm")]
     {
         let status = async |path: &str| {
@@ -247,14 +218,13 @@ async fn openssl_gets_only_tls_13_and_the_certificate_of_the_operator() {
         format!("--http-key={}/key.pem", dir.display()),
         format!("--redis-listen={}", redis.address()),
     ];
-    let cluster = Cluster::with(Setup { servers: 1, secured: true, flags, ..Setup::default() }).await;
+    let cluster = Cluster::with(Setup { secured: true, flags, ..Setup::bare(1) }).await;
     let server = cluster.server("S1");
     for port in [&server.listen, &server.peer, &redis] {
         let connect = format!("openssl s_client -brief -connect {}", port.address());
         let new = program(dir, &connect).await;
         assert!(new.stderr.contains("Protocol version: TLSv1.3"), "{new:?}");
-        let old = program(dir, &format!("{connect} -tls1_2")).await.expect(1);
-        assert!(old.stderr.contains("alert protocol version"), "{old:?}");
+        program(dir, &format!("{connect} -tls1_2")).await.fails(1, "alert protocol version");
     }
     // Strict clients accept the cluster's certificates, also with the earlier authority during a change.
     std::fs::copy(server.data.join("ca.pem"), dir.join("old.pem")).unwrap();
@@ -269,10 +239,7 @@ async fn openssl_gets_only_tls_13_and_the_certificate_of_the_operator() {
     let curl = format!("curl -fsS --noproxy * --cacert cert.pem {}/healthz", server.url());
     program(dir, &curl).await.expect(0);
     program(dir, issue).await.expect(0);
-    let renewed = async || match program(dir, &curl).await {
-        Run { code: 0, .. } => Ok(()),
-        failed => Err(failed.stderr),
-    };
+    let renewed = async || program(dir, &curl).await.ok();
     cluster.until("the server presents the renewed certificate", renewed).await;
     // Quorate's own client still gets the certificate of the cluster.
     cluster.client().build().unwrap().counter("hits").add(1).await.unwrap();
@@ -282,7 +249,7 @@ async fn openssl_gets_only_tls_13_and_the_certificate_of_the_operator() {
 async fn ten_thousand_half_open_connections_do_not_lock_out_clients_or_members() {
     let files = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files }).unwrap();
-    let cluster = Cluster::with(Setup { servers: 2, secured: true, ..Setup::default() }).await;
+    let cluster = Cluster::with(Setup { secured: true, ..Setup::bare(2) }).await;
     let server = cluster.server("S1");
     let mut open = Vec::new();
     for round in 0..files.map_or(10_000, |files| (files / 2).min(10_000)) / 100 {

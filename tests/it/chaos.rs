@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use crate::support::watched::Watched;
+use crate::support::watched::{THREE, Watched};
 use quorate_harness::{Signal, ensure, seed, until};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
-const THREE: [&str; 3] = ["S1", "S2", "S3"];
 const ROUNDS: usize = 6;
 
 /// Pauses a server. Some pauses look like jitter, others like the death of the server.
@@ -28,7 +27,7 @@ async fn kill(watched: &Watched, n: usize, wipe: bool) {
     watched.signal(n, Signal::KILL);
     if wipe {
         until("the server has ended", async || ensure(watched.pids(n).is_empty(), "it runs")).await;
-        std::fs::remove_dir_all(&watched.servers[n].data).expect("its directory");
+        std::fs::remove_dir_all(&watched.server(n).data).expect("its directory");
         watched.release(n).await;
     }
 }
@@ -41,7 +40,7 @@ fn ids(cluster: &Value) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_failures_neither_stop_the_service_nor_lose_or_repeat_commands() {
     let mut random = StdRng::seed_from_u64(seed());
-    let watched = Watched::start_managed(3, &[]).await;
+    let watched = Watched::start_managed(3).await;
     watched.second_rm.start();
     let mut before = ids(&watched.until_voters(&THREE).await);
     let load = watched.load();
@@ -64,23 +63,11 @@ async fn random_failures_neither_stop_the_service_nor_lose_or_repeat_commands() 
         role.kill9();
         role.start();
         let after = ids(&watched.until_voters(&THREE).await);
-        if wiped {
-            assert!(
-                after.iter().any(|id| id > before.iter().max().expect("three")),
-                "the wiped server must get a new node id"
-            );
-        }
+        let has_new_id = after.iter().max() > before.iter().max();
+        assert!(has_new_id || !wiped, "the wiped server must get a new node id");
         before.extend(after);
         until("further adds are acknowledged", async || ensure(load.count() > added, added)).await;
     }
-    load.verify_with(&watched.client()).await;
-    until("all servers have the same revision and state hash", async || {
-        let mut states = Vec::new();
-        for server in &watched.servers {
-            let status = watched.http.json(&format!("{}/v1/status", server.url())).await?;
-            states.push(json!([status["revision"], status["state_hash"]]));
-        }
-        if states.iter().all(|state| *state == states[0]) { Ok(()) } else { Err(format!("{states:?}")) }
-    })
-    .await;
+    load.verify(&watched.cluster).await;
+    watched.cluster.equal_hashes().await;
 }

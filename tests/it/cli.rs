@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::support::{BRIEF_TIMEOUT, bench};
+use crate::support::{BRIEF_TIMEOUT, bench, until_json};
 use quorate_harness::cli::{self, Run, quorate, with_environment};
 use quorate_harness::{Cluster, Port, Setup};
 use serde_json::{Value, json};
@@ -17,11 +17,6 @@ const UNKNOWN: i32 = 3;
 async fn client(cluster: &Cluster, words: &[&str]) -> Run {
     let servers = cluster.urls().join(",");
     quorate([&["client", "--servers", &servers], words].concat()).await
-}
-
-async fn cluster_command(cluster: &Cluster, words: &[&str]) -> Run {
-    let servers = cluster.urls().join(",");
-    quorate([&["cluster", "--servers", &servers], words].concat()).await
 }
 
 /// Checks that the command succeeds, prints `value`, and prints nothing to stderr.
@@ -144,18 +139,11 @@ async fn mistakes_in_the_command_line_are_usage_errors() {
 async fn a_refused_connection_is_a_certain_failure() {
     let port = Port::reserve();
     let url = format!("http://{}", port.address());
-    for words in [
-        &["client", "add", "1"][..],
-        &["client", "get"],
-        &["cluster", "status"],
-        &["cluster", "promote", "S1"],
-    ] {
-        let run = quorate([words, &["--servers", &url, "--timeout", "300ms"]].concat()).await.expect(FAILED);
-        assert_eq!(run.stdout, "", "{words:?}");
+    for line in ["client add 1", "client get", "cluster status", "cluster promote S1"] {
+        let run = quorate(format!("{line} --servers {url} --timeout 300ms").split(' ')).await.expect(FAILED);
+        assert_eq!(run.stdout, "", "{line}");
         // The cause, the address, and the next step.
-        for text in [&port.address()[..], "refused", "quorate dev up"] {
-            assert!(run.stderr.contains(text), "no {text:?} in {run:?}");
-        }
+        run.complains(&["refused", &port.address(), "quorate dev up"]);
     }
 }
 
@@ -163,7 +151,7 @@ async fn a_refused_connection_is_a_certain_failure() {
 /// command.
 #[tokio::test]
 async fn a_lost_reply_is_an_unknown_outcome() {
-    let mut cluster = Cluster::start(1).await;
+    let cluster = Cluster::start(1).await;
     let named = ["add", "1", "--session", "mine"];
     client(&cluster, &named).await.expect(DONE);
     cluster.pause("S1");
@@ -173,7 +161,7 @@ async fn a_lost_reply_is_an_unknown_outcome() {
     let (lost, read, change) = tokio::join!(
         client(&cluster, &add),
         client(&cluster, &["get", "--timeout", "700ms"]),
-        cluster_command(&cluster, &["set", "mode", "active", "--timeout", BRIEF_TIMEOUT]),
+        cluster.run(&["cluster", "set", "mode", "active", "--timeout", BRIEF_TIMEOUT]),
     );
     let lost = lost.expect(UNKNOWN);
     assert_eq!(lost.stdout, "");
@@ -185,7 +173,6 @@ async fn a_lost_reply_is_an_unknown_outcome() {
     cluster.wait_ready("S1").await;
     let value = client(&cluster, &["get"]).await.expect(DONE).stdout;
     assert!(["1\n", "2\n"].contains(&value.as_str()), "{value}");
-    cluster.server_mut("S1").kill9();
 }
 
 #[tokio::test]
@@ -220,11 +207,9 @@ async fn a_log_of_several_pages_is_printed_completely() {
         let deltas = page["deltas"].as_array().expect("deltas");
         deltas.iter().map(|delta| delta["revision"].as_u64().expect("a revision")).collect()
     };
-    let log = cluster_command(&cluster, &["log", "--from", "1", "--json"]).await;
-    let all = revisions(log.expect(DONE));
+    let all = revisions(cluster.cli("cluster log --from 1 --json").await.expect(DONE));
     assert!(all.len() >= 10 && all.iter().copied().eq(1..=all.len() as u64), "{all:?}");
-    let limit = (all.len() - 1).to_string();
-    let run = cluster_command(&cluster, &["log", "--from", "1", "--limit", &limit, "--json"]).await;
+    let run = cluster.cli(&format!("cluster log --from 1 --limit {} --json", all.len() - 1)).await;
     assert!(run.stderr.contains(&format!("--from {}", all.len())), "{}", run.stderr);
     assert_eq!(revisions(run), all[..all.len() - 1]);
 }
@@ -239,49 +224,35 @@ fn relative(path: &Path) -> PathBuf {
 #[tokio::test]
 async fn cluster_commands_show_the_state_and_write_a_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");
-    let place = relative(dir.path());
-    let cluster =
-        Cluster::with(Setup { servers: 1, places: [("S1".to_owned(), place)].into(), ..Setup::default() })
-            .await;
+    let places = [("S1".to_owned(), relative(dir.path()))].into();
+    let cluster = Cluster::with(Setup { places, ..Setup::bare(1) }).await;
     client(&cluster, &["add", "41", "--counter", "shown"]).await.expect(DONE);
-    let status = cluster_command(&cluster, &["status"]).await.expect(DONE).stdout;
+    let status = cluster.cli("cluster status").await.expect(DONE).stdout;
     for text in ["primary", "S1", "settled", &cluster.url("S1"), "revision"] {
         assert!(status.contains(text), "no {text:?} in {status}");
     }
-    let json = cluster_command(&cluster, &["status", "--json"]).await.expect(DONE).json();
+    let json = cluster.cli("cluster status --json").await.expect(DONE).json();
     // The cluster has one server. The default target size is three.
     assert_eq!((&json["primary"], &json["repaired"]), (&json!("S1"), &json!(true)), "{json}");
-    assert_eq!(
-        (&json["settled"], &json["missing"]),
-        (&json!(false), &json!(["1 of 3 servers vote"])),
-        "{json}"
-    );
-    let log = cluster_command(&cluster, &["log"]).await.expect(DONE).stdout;
+    assert!(json["settled"] == false && json["missing"] == json!(["1 of 3 servers vote"]), "{json}");
+    let log = cluster.cli("cluster log").await.expect(DONE).stdout;
     let line = log.lines().find(|line| line.contains("shown")).unwrap_or_else(|| panic!("no add in {log}"));
     assert!(line.contains("counter") && line.contains("\"amount\":41"), "{line}");
-    let logged = cluster_command(&cluster, &["log", "--json"]).await.expect(DONE).json();
+    let logged = cluster.cli("cluster log --json").await.expect(DONE).json();
     let deltas = logged["deltas"].as_array().expect("deltas");
     let add = deltas.iter().find(|delta| delta["service"] == "counter").expect("the add");
     assert_eq!(add["command"], json!({"add": {"name": "shown", "amount": 41}}));
     for key in ["revision", "time_ms", "session", "sequence"] {
         assert!(add[key].as_u64().is_some_and(|number| number > 0), "{key} in {add}");
     }
-    let from = add["revision"].to_string();
-    let page = cluster_command(&cluster, &["log", "--from", &from, "--limit", "1", "--json"])
-        .await
-        .expect(DONE)
-        .json();
-    assert_eq!(page["deltas"], json!([add]));
-    let snapshot = cluster_command(&cluster, &["snapshot"]).await.expect(DONE);
+    let page = cluster.cli(&format!("cluster log --from {} --limit 1 --json", add["revision"])).await;
+    assert_eq!(page.expect(DONE).json()["deltas"], json!([add]));
+    let snapshot = cluster.cli("cluster snapshot").await.expect(DONE);
     let file = Path::new(snapshot.stdout.trim_end());
     assert!(file.is_absolute(), "{snapshot:?}");
     assert!(std::fs::metadata(file).is_ok_and(|file| file.len() > 100), "{snapshot:?}");
-    assert_eq!(
-        cluster_command(&cluster, &["set", "mode", "active"]).await.expect(DONE).stdout,
-        "mode = active\n"
-    );
-    let unknown = cluster_command(&cluster, &["set", "colour", "red"]).await.expect(FAILED);
-    assert!(unknown.stderr.contains("colour") && unknown.stderr.contains("mode"), "{unknown:?}");
+    assert_eq!(cluster.cli("cluster set mode active").await.expect(DONE).stdout, "mode = active\n");
+    cluster.cli("cluster set colour red").await.expect(FAILED).complains(&["colour", "mode"]);
 }
 
 #[tokio::test]
@@ -293,13 +264,8 @@ async fn a_watch_prints_events_at_once_and_ends_with_its_reader() {
     let run = client(&cluster, &["watch", "--help"]).await.expect(DONE);
     assert!(run.stdout.contains("--from"), "{run:?}");
     // It is no error if the reader of the output ends: `quorate client … | head -1`.
-    let url = cluster.url("S1");
-    let script = format!(
-        "\"{0}\" client --servers {url} watch seen --from 0 | head -n 3",
-        env!("CARGO_BIN_EXE_quorate")
-    );
-    let mut command = cli::command("sh");
-    command.args(["-c", &script]);
+    let mut command = cluster.tool("sh");
+    command.args(["-c", r#""$0" client watch seen --from 0 | head -n 3"#]).arg(quorate_harness::program());
     // After the end of `head`, the watch ends when it prints the next line.
     let adding = async {
         loop {
@@ -324,15 +290,9 @@ async fn a_loop_without_any_server_stops_with_the_exit_code_of_its_outcome() {
     let words = ["loop", "--every", "10ms", "--timeout", BRIEF_TIMEOUT];
     let (ended, ()) = tokio::join!(client(&cluster, &words), async {
         let register = format!("{}/v1/register/get", cluster.url("S1"));
-        cluster
-            .until("the loop has written again", async || {
-                match cluster.http.json(&register).await?["text"].as_str() {
-                    // After the third write, the loop has printed the second.
-                    Some(text) if !matches!(text, "hello_world1" | "hello_world2") => Ok(()),
-                    text => Err(format!("{text:?}")),
-                }
-            })
-            .await;
+        // After the third write, the loop has printed the second.
+        let is_late = |text: &str| !matches!(text, "hello_world1" | "hello_world2");
+        until_json(&cluster, &register, |it| it["text"].as_str().is_some_and(is_late)).await;
         cluster.kill9("S1");
     });
     // The last command may have been on its way.
@@ -367,10 +327,8 @@ async fn a_bench_prints_one_object() {
     // `ops` must count adds, not requests.
     let report = bench(&["--clients", "1", "--batch", "100", "--keys", "1"]).await.json();
     assert_eq!(report["ops"].as_u64().expect("a number") % 100, 0, "{report}");
-    let sum = client(&cluster, &["list", "--prefix", "bench-", "--json"]).await.expect(DONE).json();
-    let sum: i64 =
-        sum["counters"].as_array().expect("rows").iter().filter_map(|row| row["value"].as_i64()).sum();
-    assert!(sum >= report["ops"].as_i64().expect("a number"), "{sum} is less than {report}");
+    let sum = bench::benched(&cluster.http, &servers).await as u64;
+    assert!(sum >= report["ops"].as_u64().expect("a number"), "{sum} is less than {report}");
 }
 
 #[tokio::test]
@@ -421,10 +379,7 @@ async fn help_version_and_completions_go_to_stdout() {
     }
     for shell in ["bash", "zsh", "fish"] {
         let script = quorate(["completions", shell]).await.expect(DONE).stdout;
-        assert!(
-            script.contains("quorate") && script.contains("promote"),
-            "completions for {shell}: {script}"
-        );
+        assert!(script.contains("quorate") && script.contains("promote"), "{shell}: {script}");
     }
     quorate(["completions", "abacus"]).await.expect(USAGE);
 }

@@ -3,13 +3,12 @@
 use std::time::{Duration, Instant};
 
 use crate::support::watched::Watched;
+use crate::support::{fake_server, greeting_server};
 use eventsource_stream::Eventsource as _;
 use futures_util::StreamExt as _;
 use quorate_harness::cli::quorate;
 use quorate_harness::{PATIENCE, Signal, ensure, until};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 #[tokio::test]
@@ -22,11 +21,11 @@ async fn a_killed_server_is_reported_dead_and_launched_once_on_command() {
     assert!(watched.pids(1).is_empty(), "the server must stay down until a command");
     // Send the same command twice, as two managers would.
     for _ in 0..2 {
-        assert_eq!(watched.launch(1, &dead["incarnation"]).await.status, 200);
+        assert_eq!(watched.relaunch(1, &dead["incarnation"]).await.status, 200);
     }
     let again = watched.until_state(1, "alive").await;
     assert!(again["incarnation"].as_u64() > dead["incarnation"].as_u64(), "{again}");
-    let late = watched.launch(1, &dead["incarnation"]).await;
+    let late = watched.relaunch(1, &dead["incarnation"]).await;
     assert_eq!(late.json()["done"], "nothing to do");
     assert_eq!(watched.pids(1).len(), 1);
     let lines = ["GFD: 0 members", "GFD: 3 members: S1, S2, S3", "GFD: 2 members: S1, S3"];
@@ -44,28 +43,17 @@ async fn a_killed_server_is_reported_dead_and_launched_once_on_command() {
 }
 
 #[tokio::test]
-async fn a_server_that_hangs_is_reported_dead_until_it_answers_again() {
-    let watched = Watched::start(2, &["--restart", "always"]).await;
-    let before = watched.member(1).await.expect("S2");
-    let pids = watched.pids(1);
-    watched.signal(1, Signal::STOP);
-    watched.until_state(1, "dead").await;
-    watched.signal(1, Signal::CONT);
-    let after = watched.until_state(1, "alive").await;
-    assert_eq!(after["incarnation"], before["incarnation"], "the server was not launched again");
-    assert_eq!(watched.pids(1), pids);
-}
-
-#[tokio::test]
 async fn a_server_survives_its_detector_and_is_adopted_by_the_next_one() {
     let mut watched = Watched::start(2, &["--restart", "always"]).await;
     // The GFD waits a quarter of its timeout for the server's own answer. A busy machine needs longer.
     watched.gfd.kill9();
+    let (pids, others) = (watched.pids(0), watched.pids(1));
     watched.gfd.words.extend(["--timeout", "4s"].map(str::to_owned));
     watched.gfd.start();
-    watched.until_state(0, "alive").await;
-    let before = watched.member(0).await.expect("S1");
-    let pids = watched.pids(0);
+    // The new GFD rebuilds its view.
+    watched.until_state(1, "alive").await;
+    let before = watched.until_state(0, "alive").await;
+    assert_eq!(watched.pids(1), others, "the servers keep running");
     let since = before["since_ms"].clone();
     watched.lfds[0].kill9();
     watched.until_member(0, "without a detector", |member| member["lfd_silent"] == true).await;
@@ -79,48 +67,29 @@ async fn a_server_survives_its_detector_and_is_adopted_by_the_next_one() {
     watched.until_relaunched(0, &before).await;
 }
 
-#[tokio::test]
-async fn a_restarted_global_detector_rebuilds_its_view() {
-    let watched = Watched::start(2, &[]).await;
-    watched.gfd.kill9();
-    let pids: Vec<_> = (0..2).map(|n| watched.pids(n)).collect();
-    watched.gfd.start();
-    for (n, before) in pids.iter().enumerate() {
-        watched.until_state(n, "alive").await;
-        assert_eq!(watched.pids(n), *before, "the servers keep running");
-    }
-}
-
-#[tokio::test]
-async fn a_detector_that_is_stopped_shuts_its_server_down() {
-    let watched = Watched::start(2, &["--restart", "always"]).await;
-    watched.until_ready(1).await;
-    assert_eq!(watched.lfds[1].stop(Signal::TERM).await.code, 0);
-    assert!(watched.pids(1).is_empty());
-    let log = watched.lfds[1].log();
-    assert!(log.contains("quorate_server::server: shutting down"), "{log}");
-    watched.until_state(1, "dead").await;
-}
-
 /// The test acts as the service manager: it starts and kills the server.
 #[tokio::test]
 async fn a_detector_that_only_adopts_never_starts_or_stops_its_server() {
-    let mut watched = Watched::start(1, &[]).await;
+    let mut watched = Watched::start(1, &["--restart", "always"]).await;
     watched.until_ready(0).await;
-    watched.lfds[0].stop(Signal::TERM).await;
+    // An ordinary detector shuts its server down.
+    watched.lfds[0].stop(Signal::TERM).await.expect(0).says("quorate_server::server: shutting down");
+    assert!(watched.pids(0).is_empty());
+    watched.until_state(0, "dead").await;
+    watched.lfds[0].words.retain(|word| word != "--restart" && word != "always");
     watched.lfds[0].words.insert(1, "--adopt-only".to_owned());
     watched.lfds[0].start();
     watched.lfds[0].until_says("waiting for the server to be started").await;
     assert!(watched.pids(0).is_empty());
 
-    watched.servers[0].serve("", &[]);
+    watched.server(0).serve("", &[]);
     let first = until_adopted(&watched).await;
-    watched.servers[0].kill9();
+    watched.server(0).kill9();
     watched.lfds[0].until_says("waiting for it to be started again").await;
     watched.until_state(0, "dead").await;
-    assert_eq!(watched.launch(0, &json!(first)).await.json()["done"], "nothing to do");
+    assert_eq!(watched.relaunch(0, &json!(first)).await.json()["done"], "nothing to do");
 
-    watched.servers[0].serve("", &[]);
+    watched.server(0).serve("", &[]);
     assert!(until_adopted(&watched).await > first);
     watched.until_state(0, "alive").await;
     for request in ["launch", "stop", "hold"] {
@@ -128,14 +97,14 @@ async fn a_detector_that_only_adopts_never_starts_or_stops_its_server() {
     }
     assert_eq!(watched.lfds[0].stop(Signal::TERM).await.code, 0);
     watched.until_ready(0).await;
-    assert!(watched.servers[0].ended().is_none(), "the server outlasts its detector");
+    assert!(watched.server(0).ended().is_none(), "the server outlasts its detector");
 }
 
 /// Waits until LFD1 reports the current process of S1 as alive. Returns its incarnation.
 async fn until_adopted(watched: &Watched) -> u64 {
     until("the detector has adopted the server", async || {
         let lfd = watched.lfd(0).await?;
-        let is_adopted = lfd["pid"] == watched.servers[0].pid() && lfd["server"]["state"] == "alive";
+        let is_adopted = lfd["pid"] == watched.server(0).pid() && lfd["server"]["state"] == "alive";
         lfd["server"]["incarnation"].as_u64().filter(|_| is_adopted).ok_or(lfd.to_string())
     })
     .await
@@ -148,7 +117,7 @@ async fn a_stopped_or_held_server_stays_down_until_it_is_launched_by_hand() {
     watched.signal(1, Signal::KILL);
     let dead = watched.until_state(1, "dead").await;
     assert_eq!(dead["held"], true);
-    assert_eq!(watched.launch(1, &dead["incarnation"]).await.status, 409);
+    assert_eq!(watched.relaunch(1, &dead["incarnation"]).await.status, 409);
     assert_eq!(watched.post_lfd(1, "launch", json!({})).await.status, 200);
     assert_eq!(watched.until_state(1, "alive").await["held"], false);
     assert_eq!(watched.post_lfd(1, "stop", json!({})).await.status, 200);
@@ -231,41 +200,40 @@ async fn a_second_detector_and_server_with_the_same_names_are_refused() {
     let mut watched = Watched::start(2, &["--restart", "always"]).await;
     watched.until_ready(1).await;
     let url = watched.lfds[0].url();
-    let is_first = async |watched: &Watched| {
-        let member = watched.member(0).await?;
-        let first = member["lfd_url"] == *url && member["state"] == "alive" && member["lfd_silent"] == false;
-        if first && member["replica"]["node_id"] == 1 { Ok(member) } else { Err(member.to_string()) }
+    let is_first = |it: &Value| {
+        let is_heard = it["state"] == "alive" && it["lfd_silent"] == false;
+        is_heard && it["lfd_url"] == *url && it["replica"]["node_id"] == 1
     };
-    until("the view contains the replica", async || is_first(&watched).await).await;
-    let copy = watched.add_copy(0);
+    watched.until_member(0, "the first replica", is_first).await;
+    let copy = watched.add_copy();
     watched.gfd.until_says("rejecting reports of a local fault detector").await;
     watched.lfds[copy].until_says("reports rejected by the global fault detector").await;
     // The primary also refuses the second server.
     watched.lfds[0].until_says("refused a second server with the same name or address").await;
     watched.lfds[copy].until_says("the cluster refuses to let S1 join").await;
-    let lfd = watched
-        .http
-        .json(&format!("{}/v1/lfd", watched.lfds[copy].url()))
-        .await
-        .expect("the copy's detector");
+    let lfd = watched.lfd(copy).await.expect("the copy's detector");
     assert!(lfd["refused"].as_str().is_some_and(|why| why.contains(&url)), "{lfd}");
-    is_first(&watched).await.expect("the view has not changed");
+    assert!(is_first(&watched.member(0).await.expect("S1")), "the view has changed");
     // A restarted GFD does not remember which server was first.
     watched.gfd.kill9();
     watched.gfd.start();
-    until("the view contains the first S1", async || is_first(&watched).await).await;
+    watched.until_member(0, "the first replica", is_first).await;
     // The first LFD keeps its place after a restart.
     watched.lfds[0].kill9();
     watched.lfds[0].start();
     watched.lfds[0].until_says("adopted running server").await;
-    until("the view contains the first S1", async || is_first(&watched).await).await;
+    watched.until_member(0, "the first replica", is_first).await;
 }
 
 #[tokio::test]
-async fn a_server_that_hangs_is_adopted() {
+async fn a_server_that_hangs_is_dead_until_it_answers_again_and_can_be_adopted() {
     let watched = Watched::start(2, &["--restart", "always"]).await;
     let before = watched.member(1).await.expect("S2");
     let pids = watched.pids(1);
+    watched.signal(1, Signal::STOP);
+    watched.until_state(1, "dead").await;
+    watched.signal(1, Signal::CONT);
+    assert_eq!(watched.until_state(1, "alive").await["incarnation"], before["incarnation"]);
     watched.lfds[1].kill9();
     watched.signal(1, Signal::STOP);
     watched.lfds[1].start();
@@ -281,12 +249,8 @@ async fn a_server_that_hangs_is_adopted() {
     watched.lfds[1].kill9();
     watched.signal(1, Signal::STOP);
     watched.lfds[1].start();
-    let hangs = "adopted server does not answer";
-    until("the server is adopted again", async || {
-        let log = watched.lfds[1].log();
-        if log.matches(hangs).count() == 2 { Ok(()) } else { Err(log) }
-    })
-    .await;
+    let adoptions = || watched.lfds[1].log().matches("adopted server does not answer").count();
+    until("the server is adopted again", async || ensure(adoptions() == 2, adoptions())).await;
     watched.signal(1, Signal::KILL);
     watched.until_relaunched(1, &before).await;
 }
@@ -294,7 +258,7 @@ async fn a_server_that_hangs_is_adopted() {
 #[tokio::test]
 async fn a_second_detector_for_the_same_directory_does_not_start() {
     let watched = Watched::start(1, &[]).await;
-    let data = watched.servers[0].data.display().to_string();
+    let data = watched.server(0).data.display().to_string();
     let words = ["lfd", "--name", "LFD9", "--listen", "127.0.0.1:0", "--gfd", "127.0.0.1:1", "--", "server"];
     let server = ["--name", "S1", "--data", &data, "--listen", "127.0.0.1:1", "--peer-listen", "127.0.0.1:2"];
     let run = quorate([&words[..], &server].concat()).await.expect(1);
@@ -302,52 +266,28 @@ async fn a_second_detector_for_the_same_directory_does_not_start() {
     watched.until_state(0, "alive").await;
 }
 
-/// Starts a program that sends `answer` to each client. Returns its address.
-async fn program(answer: &'static str) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("an address").to_string();
-    tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            tokio::spawn(async move {
-                if answer.starts_with("HTTP/") {
-                    // Read the request first, as a server does.
-                    let _ = stream.read(&mut [0; 1024]).await?;
-                }
-                stream.write_all(answer.as_bytes()).await?;
-                // Closing a connection with unread data could discard the answer.
-                stream.shutdown().await?;
-                while stream.read(&mut [0; 1024]).await? > 0 {}
-                Ok::<_, std::io::Error>(())
-            });
-        }
-    });
-    address
-}
-
 /// If another program answers at the address of `--gfd`, the manager exits and the LFD keeps
 /// running. Both name the program and the flag.
 #[tokio::test]
 async fn errors_say_which_program_answers_instead_of_the_gfd() {
-    let mut watched = Watched::start_with(&[], &[]).await;
+    let mut watched = Watched::start(1, &[]).await;
     watched.until_ready(0).await;
     let not_found = "HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
     let page =
         "HTTP/1.1 200 OK\r\ncontent-type: text/html\r\ncontent-length: 6\r\nconnection: close\r\n\r\n<html>";
     let others = [
-        (program(not_found).await, "a program that is not part of Quorate"),
-        (program(page).await, "a program that is not part of Quorate"),
-        (program("SSH-2.0-OpenSSH_9.9\r\n").await, "a program that does not speak HTTP"),
-        (watched.servers[0].peer.address(), "a server"),
+        (fake_server(not_found), "a program that is not part of Quorate"),
+        (fake_server(page), "a program that is not part of Quorate"),
+        (greeting_server("SSH-2.0-OpenSSH_9.9\r\n", ""), "a program that does not speak HTTP"),
+        (watched.server(0).peer.address(), "a server"),
     ];
-    let server = (watched.servers[0].listen.address(), "a server (S1)");
+    let server = (watched.server(0).listen.address(), "a server (S1)");
     let lfd = (watched.lfds[0].listen.address(), "a local fault detector (LFD1)");
     for (gfd, what) in others.iter().chain([&server, &lfd]) {
-        let run = quorate(["rm", "--listen", "127.0.0.1:0", "--gfd", gfd].to_vec()).await.expect(1);
         let text = format!("--gfd: {what} listens at {gfd}, not a global fault detector");
-        assert!(run.stderr.contains(&text), "no {text:?} in {run:?}");
-        let run = quorate(["rm", "explain", "--rm", gfd].to_vec()).await.expect(1);
+        quorate(["rm", "--listen", "127.0.0.1:0", "--gfd", gfd]).await.fails(1, &text);
         let text = format!("{what} listens at {gfd}, not a replication manager");
-        assert!(run.stderr.contains(&text), "no {text:?} in {run:?}");
+        quorate(["rm", "explain", "--rm", gfd]).await.fails(1, &text);
     }
     for (gfd, what) in others.iter().chain([&server]) {
         watched.lfds[0].kill9();
@@ -361,9 +301,6 @@ async fn errors_say_which_program_answers_instead_of_the_gfd() {
     watched.lfds[0].kill9();
     watched.lfds[0].family.kill();
     watched.lfds[0].start();
-    until("the status says why the view is missing", async || {
-        let cluster = watched.cluster().await?;
-        ensure(cluster["missing"].to_string().contains("a server (S1) listens at"), cluster)
-    })
-    .await;
+    let explains = |status: &Value| status["missing"].to_string().contains("a server (S1) listens at");
+    watched.until_status("the status says why the view is missing", explains).await;
 }

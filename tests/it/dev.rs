@@ -172,10 +172,8 @@ fn a_port_in_use_is_named_and_another_base_port_helps() {
     says(&user.dev("up --bare --redis", 1), &named);
     assert!(!base.plus(HTTP + 1).is_free(), "the cluster still runs");
     let second = User::new();
-    says(
-        &second.dev(&format!("up --base-port {}", base.number), 1),
-        &["of the cluster in", "QUORATE_DIR=", "down`"],
-    );
+    let refusal = second.dev(&format!("up --base-port {}", base.number), 1);
+    says(&refusal, &["of the cluster in", "QUORATE_DIR=", "down`"]);
 
     user.dev(&format!("up --bare --redis --base-port {}", other.number), 0);
     assert_eq!(ask(&other.plus(REDIS + 2), "INCR default"), ":6", "the cluster has moved with its data");

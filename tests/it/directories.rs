@@ -1,10 +1,11 @@
 //! Errors at start: names in use, unsuitable directories, and useless addresses.
 
+use std::fs::{remove_dir_all, remove_file, rename};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_harness::cli::{self, Run, quorate, quorate_command};
+use quorate_harness::cli::{self, Run, quorate};
 use quorate_harness::http::Http;
 use quorate_harness::{Cluster, Server, Signal, until};
 
@@ -16,8 +17,7 @@ async fn a_server_cannot_join_under_a_name_in_use() {
     let elsewhere = tempfile::tempdir().expect("a directory");
     let twin = Server::new("S2", elsewhere.path());
     let join = cluster.server("S1").peer.address();
-    let run = serve(&twin, &["--join", &join]).await.expect(1);
-    assert!(run.stderr.contains("refuses to let S2 join") && run.stderr.contains("another name"), "{run:?}");
+    serve(&twin, &["--join", &join]).await.expect(1).complains(&["refuses to let S2 join", "another name"]);
     // An invalid name is a usage error.
     let bad = Server::new("no/name", elsewhere.path());
     serve(&bad, &["--join", &join]).await.expect(2).complains(&["not a server's name"]);
@@ -59,7 +59,7 @@ async fn errors_about_a_directory_name_the_cause_and_the_remedy() {
     let init = || [&["cluster".to_owned(), "init".to_owned()][..], &server.identity()].concat();
     quorate(init()).await.expect(1).complains(&["not empty"]);
     assert_eq!(std::fs::read(server.data.join("thesis.tex")).expect("still there"), b"precious");
-    std::fs::remove_file(server.data.join("thesis.tex")).expect("removed");
+    remove_file(server.data.join("thesis.tex")).expect("removed");
     // `cluster init` works only once.
     quorate(init()).await.expect(0).complains(&["created a cluster with the server"]);
     let identity = std::fs::read(server.data.join("identity.json")).expect("an identity");
@@ -83,7 +83,7 @@ async fn errors_about_a_directory_name_the_cause_and_the_remedy() {
         ["entry 7 is here", "only copy", &format!("cp -a {path}"), "fenced.json", "quorate cluster log"];
     refuses_with(8, &server, &["--join", "127.0.0.1:1", "--rejoin"], &texts).await;
     assert!(fence.exists() && server.data.join("log").exists(), "the data stays where it is");
-    std::fs::remove_file(&fence).expect("removed");
+    remove_file(&fence).expect("removed");
     // The directory of another server.
     let mut other = Server::new("S2", dir.path());
     other.data = server.data.clone();
@@ -105,10 +105,10 @@ async fn errors_about_a_directory_name_the_cause_and_the_remedy() {
     // A part of the directory is missing.
     for part in ["log", "state", "log-mark"] {
         let (there, away) = (server.data.join(part), dir.path().join("away"));
-        std::fs::rename(&there, &away).expect("moved away");
+        rename(&there, &away).expect("moved away");
         let texts = ["part of the directory is lost", part, "--join 127.0.0.1:1 --rejoin"];
         refuses_with(4, &server, &["--join", "127.0.0.1:1"], &texts).await;
-        std::fs::rename(&away, &there).expect("moved back");
+        rename(&away, &there).expect("moved back");
     }
     // A changed `identity.json`.
     let text = String::from_utf8(identity.clone()).expect("JSON").replace("\"node_id\": 1", "\"node_id\": 2");
@@ -117,7 +117,7 @@ async fn errors_about_a_directory_name_the_cause_and_the_remedy() {
     refuses_with(6, &server, &[], &["identity.json is damaged", "rejoin"]).await;
     // Without `identity.json`, the owner of the log and the state is unknown. The directory is not
     // treated as empty.
-    std::fs::remove_file(server.data.join("identity.json")).expect("removed");
+    remove_file(server.data.join("identity.json")).expect("removed");
     for words in [&[][..], &["--join", "127.0.0.1:1"]] {
         refuses(&server, words, &[&path, "log, state", "identity.json is missing", "put it back", "--join"])
             .await;
@@ -139,45 +139,30 @@ async fn errors_about_a_directory_name_the_cause_and_the_remedy() {
 type Loss = (&'static str, fn(&Path) -> std::io::Result<()>, &'static str);
 
 const LOSSES: [Loss; 10] = [
-    ("the directory is deleted", |dir| std::fs::remove_dir_all(dir), "was deleted"),
-    (
-        "the directory is renamed",
-        |dir| std::fs::rename(dir, dir.with_extension("old")),
-        "was deleted or renamed",
-    ),
+    ("the directory is deleted", |dir| remove_dir_all(dir), "was deleted"),
+    ("the directory is renamed", |dir| rename(dir, dir.with_extension("old")), "was deleted or renamed"),
     ("the directory is replaced by a copy", replace_by_copy, "was replaced by another one"),
-    ("log/ is deleted", |dir| std::fs::remove_dir_all(dir.join("log")), "/log was deleted"),
-    ("a file of the log is deleted", |dir| std::fs::remove_file(first_of(&dir.join("log"), "0")?), ".wal"),
-    ("the log's mark is deleted", |dir| std::fs::remove_file(dir.join("log-mark")), "/log-mark was deleted"),
-    ("the tables are deleted", |dir| std::fs::remove_dir_all(dir.join("state").canonicalize()?), "/state"),
-    (
-        "the link to the tables is deleted",
-        |dir| std::fs::remove_file(dir.join("state")),
-        "/state was deleted",
-    ),
-    ("a slab is deleted", |dir| std::fs::remove_file(first_of(&dir.join("state/slabs"), "")?), "/slabs/"),
-    (
-        "identity.json is deleted",
-        |dir| std::fs::remove_file(dir.join("identity.json")),
-        "identity.json was deleted",
-    ),
+    ("log/ is deleted", |dir| remove_dir_all(dir.join("log")), "/log was deleted"),
+    ("a file of the log is deleted", |dir| remove_file(first_of(&dir.join("log"), "0")?), ".wal"),
+    ("the log's mark is deleted", |dir| remove_file(dir.join("log-mark")), "/log-mark was deleted"),
+    ("the tables are deleted", |dir| remove_dir_all(dir.join("state").canonicalize()?), "/state"),
+    ("the link to the tables is deleted", |dir| remove_file(dir.join("state")), "/state was deleted"),
+    ("a slab is deleted", |dir| remove_file(first_of(&dir.join("state/slabs"), "")?), "/slabs/"),
+    ("identity.json is deleted", |dir| remove_file(dir.join("identity.json")), "identity.json was deleted"),
 ];
 
 fn replace_by_copy(dir: &Path) -> std::io::Result<()> {
     let old = dir.with_extension("old");
-    std::fs::rename(dir, &old)?;
+    rename(dir, &old)?;
     let copied = cli::command("cp").arg("-a").args([&old, dir]).status()?;
     if copied.success() { Ok(()) } else { Err(std::io::Error::other("cp -a failed")) }
 }
 
 /// The first file in `dir` whose name begins with `prefix`.
 fn first_of(dir: &Path, prefix: &str) -> std::io::Result<PathBuf> {
-    let mut files: Vec<PathBuf> =
-        std::fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.path())).collect::<Result<_, _>>()?;
-    files.sort();
-    let named =
-        |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix));
-    files.into_iter().find(named).ok_or_else(|| std::io::ErrorKind::NotFound.into())
+    let files = std::fs::read_dir(dir)?.flatten();
+    let named = files.filter(|file| file.file_name().to_string_lossy().starts_with(prefix));
+    named.map(|file| file.path()).min().ok_or_else(|| std::io::ErrorKind::NotFound.into())
 }
 
 /// The files stay open after their deletion, so no write fails. The server must stop by itself,
@@ -186,12 +171,10 @@ fn first_of(dir: &Path, prefix: &str) -> std::io::Result<PathBuf> {
 async fn a_server_whose_files_are_deleted_stops_and_logs_the_cause() {
     let dir = tempfile::tempdir().expect("a directory");
     let http = Http::new();
-    let mut servers = Vec::new();
-    for (n, _) in LOSSES.iter().enumerate() {
-        let server = Server::new(&format!("S{n}"), dir.path());
+    let servers = Vec::from_iter((0..LOSSES.len()).map(|n| Server::new(&format!("S{n}"), dir.path())));
+    for server in &servers {
         server.init();
         server.serve("", &[]);
-        servers.push(server);
     }
     join_all(servers.iter().zip(LOSSES).map(|(server, loss)| check_loss(&http, server, loss))).await;
 }
@@ -214,10 +197,8 @@ async fn check_loss(http: &Http, server: &Server, (what, take, said): Loss) {
     .await;
     assert_eq!(status.code(), Some(7), "{what}: {}", server.tail());
     let log = server.tail();
-    assert!(
-        log.contains(said) && log.contains("has stopped acknowledging writes"),
-        "{what}: no {said:?} in {log}"
-    );
+    assert!(log.contains(said), "{what}: no {said:?} in {log}");
+    assert!(log.contains("has stopped acknowledging writes"), "{what}: {log}");
 }
 
 /// The files contain users' data, so they must be private. Messages give the full path, because
@@ -227,25 +208,18 @@ async fn a_servers_files_are_private_and_messages_give_full_paths() {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = tempfile::tempdir().expect("a directory");
     let mut server = Server::new("S1", dir.path());
-    let run = |words: Vec<String>| {
-        let mut command = quorate_command();
-        command.args(words).current_dir(dir.path());
-        cli::run(command)
-    };
     server.data = "S1".into();
-    let init = [&["cluster".to_owned(), "init".to_owned()][..], &server.identity()].concat();
     let full = dir.path().join("S1");
     for code in [0, 1] {
-        let run = run(init.clone()).await.expect(code);
-        assert!(run.stderr.contains(&full.display().to_string()), "{run:?}");
+        let mut init = server.command(&["cluster", "init"]);
+        init.args(server.identity()).current_dir(dir.path());
+        cli::run(init).await.expect(code).complains(&[&full.display().to_string()]);
     }
     server.data = full.clone();
     server.serve("", &[]);
     wait_alive(&server).await;
-    let http = Http::new();
-    http.post(&format!("{}/v1/cluster/snapshot", server.url()), &serde_json::json!({}))
-        .await
-        .expect("an answer");
+    let url = format!("{}/v1/cluster/snapshot", server.url());
+    Http::new().post(&url, &serde_json::json!({})).await.expect("an answer");
     let mut seen = 0;
     let mut left = vec![full];
     while let Some(path) = left.pop() {
@@ -256,9 +230,7 @@ async fn a_servers_files_are_private_and_messages_give_full_paths() {
         let mode = metadata.permissions().mode() & 0o777;
         assert_eq!(mode, if metadata.is_dir() { 0o700 } else { 0o600 }, "{}", path.display());
         if metadata.is_dir() {
-            left.extend(
-                std::fs::read_dir(&path).expect("a directory").map(|entry| entry.expect("an entry").path()),
-            );
+            left.extend(path.read_dir().expect("a directory").map(|entry| entry.expect("an entry").path()));
         }
         seen += 1;
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::client::{BatchCommand, Client, LocalRequest, ReadLevel};
-use quorate_harness::{Cluster, Setup, example};
+use quorate_harness::{Cluster, Setup, ensure, example, within};
 use quorate_server::axum::routing::post;
 use quorate_server::axum::{Extension, Router};
 use quorate_server::{LocalCall, Server};
@@ -12,8 +12,7 @@ use serde_json::json;
 
 #[tokio::test]
 async fn hooks_can_refuse_commands_and_see_their_results() {
-    let cluster =
-        Cluster::with(Setup { servers: 1, program: Some(example("guard")), ..Setup::default() }).await;
+    let cluster = Cluster::with(Setup { program: Some(example("guard")), ..Setup::bare(1) }).await;
     let client = cluster.client().build().expect("a client");
     client.counter("free").add(1).await.expect("an add to a counter that is not locked");
     let error = client.counter("locked-1").add(1).await.expect_err("an add to a locked counter");
@@ -27,11 +26,8 @@ async fn hooks_can_refuse_commands_and_see_their_results() {
         client.batch(&[add("free"), add("locked-2")]).await.expect_err("a batch with a locked counter");
     assert!(error.to_string().contains("locked-2 is locked"), "{error}");
     client.batch(&[add("free"), add("free")]).await.expect("a batch without a locked counter");
-    assert_eq!(
-        client.counter("free").get(ReadLevel::Linearizable).await.expect("its value").value,
-        3,
-        "a refused batch must not be applied in part"
-    );
+    let free = client.counter("free").get(ReadLevel::Linearizable).await.expect("its value");
+    assert_eq!(free.value, 3, "a refused batch must not be applied in part");
     client.counter("free").compare_and_set(7, 8).await.expect_err("the value is 3, not 7");
     let log = cluster.server("S1").log();
     for line in [
@@ -49,8 +45,7 @@ async fn hooks_can_refuse_commands_and_see_their_results() {
 /// that it would also refuse alone.
 #[tokio::test]
 async fn a_hook_does_not_refuse_commands_of_other_callers() {
-    let cluster =
-        Cluster::with(Setup { servers: 1, program: Some(example("guard")), ..Setup::default() }).await;
+    let cluster = Cluster::with(Setup { program: Some(example("guard")), ..Setup::bare(1) }).await;
     let client = cluster.client().build().expect("a client");
     let adds = (0..100).map(|n| {
         let name = if n % 4 == 0 { format!("locked-{n}") } else { format!("free-{n}") };
@@ -83,12 +78,7 @@ async fn a_group_call_returns_the_reply_of_each_embedded_server() {
     let first = first.start().await.expect("S1 starts");
     let witness = builder("W").witness(true).join([first.peer()]).bind().await.expect("free ports");
     let witness = witness.start().await.expect("W joins");
-    let ready = async {
-        while !witness.is_ready() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(patience, ready).await.expect("W becomes ready");
+    within(patience, async || ensure(witness.is_ready(), "not yet")).await.expect("W becomes ready");
 
     let client = Client::builder().servers([first.url()]).timeout(patience).build().expect("a client");
     let request = LocalRequest::new("POST", "/echo").json(&7).expect("JSON");

@@ -2,10 +2,11 @@
 
 use quorate_harness::cli::{Run, quorate};
 use quorate_harness::proxy::Proxy;
-use quorate_harness::{Cluster, Process, Signal, http};
+use quorate_harness::{Cluster, Process, Signal, ensure, http};
 use serde_json::{Value, json};
 
 use crate::support::front::Front;
+use crate::support::until_json;
 
 async fn exchange(cluster: &Cluster, words: &[&str]) -> Run {
     let servers = cluster.urls().join(",");
@@ -19,10 +20,7 @@ fn events(log: &str, event: &str) -> usize {
 }
 
 async fn until_logged(cluster: &Cluster, log: &str, event: &str, count: usize) {
-    let check = async || match events(log, event) {
-        found if found >= count => Ok(()),
-        found => Err(format!("it has {found}")),
-    };
+    let check = async || ensure(events(log, event) >= count, events(log, event));
     cluster.until(&format!("the log has {count} events `{event}`"), check).await;
 }
 
@@ -44,13 +42,8 @@ async fn the_front_end_caches_stocks_and_receives_their_changes() {
     // Another client places an order.
     let order = exchange(&cluster, &["order", "buy", "GameStart", "3", "--account", "ada"]).await.expect(0);
     assert_eq!(order.stdout, "0\n");
-    cluster
-        .until("the change is pushed", async || {
-            let (stock, cache) = (cluster.http.json(&stock).await?, cluster.http.json(&cache).await?);
-            let is_pushed = cache["pushes"].as_u64() > Some(0);
-            if stock["quantity"] == 97 && is_pushed { Ok(()) } else { Err(format!("{stock}, {cache}")) }
-        })
-        .await;
+    until_json(&cluster, &stock, |stock| stock["quantity"] == 97).await;
+    until_json(&cluster, &cache, |cache| cache["pushes"].as_u64() > Some(0)).await;
     let order = json!({"stock": "GameStart", "side": "buy", "quantity": 7, "client": "bob"});
     let client = http::plain().build().unwrap();
     let post = async |front: &Front, body: &Value| -> (u16, Value) {
@@ -58,11 +51,7 @@ async fn the_front_end_caches_stocks_and_receives_their_changes() {
         (answer.status().as_u16(), answer.json().await.unwrap())
     };
     let (status, ordered) = post(&front, &order).await;
-    assert_eq!(
-        (status, &ordered["number"], &ordered["price"]),
-        (200, &json!(1), &json!(10_000)),
-        "{ordered}"
-    );
+    assert!(status == 200 && ordered["number"] == 1 && ordered["price"] == 10_000, "{status}: {ordered}");
     let logged = cluster.http.json(&format!("{}/orders/1", front.url)).await.unwrap();
     assert_eq!((&logged["client"], &logged["quantity"]), (&json!("bob"), &json!(7)));
     for path in ["orders/1,99,0", "orders?numbers=1,99,0"] {
@@ -119,21 +108,19 @@ async fn the_front_end_caches_stocks_and_receives_their_changes() {
 async fn the_command_line_can_change_the_catalog() {
     let cluster = Cluster::start(1).await;
     let file = cluster.dir().join("stocks.toml").display().to_string();
-    std::fs::write(&file, "[[stocks]]\nname = 'TurtleCo'\nprice = 12.50\nquantity = 40\n").expect("a file");
-    assert_eq!(exchange(&cluster, &["load", &file]).await.expect(0).stdout, "1 stocks\n");
-    // A file has prices in the same unit as `add` and `reprice`.
-    for (price, cents) in [("13", 1300), ("\"0.5\"", 50), ("12.50", 1250)] {
+    let load = async |price: &str| {
         let stock = format!("[[stocks]]\nname = 'TurtleCo'\nprice = {price}\nquantity = 40\n");
         std::fs::write(&file, stock).expect("a file");
-        exchange(&cluster, &["load", &file]).await.expect(0);
+        exchange(&cluster, &["load", &file]).await
+    };
+    // A file has prices in the same unit as `add` and `reprice`.
+    for (price, cents) in [("13", 1300), ("\"0.5\"", 50), ("12.50", 1250)] {
+        assert_eq!(load(price).await.expect(0).stdout, "1 stocks\n");
         let turtle = exchange(&cluster, &["lookup", "TurtleCo", "--json"]).await.expect(0).json();
         assert_eq!(turtle["price"], json!(cents), "{price}");
     }
     for price in ["12.345", "-1", "true", "[1]", "1e300", "nan"] {
-        let stock = format!("[[stocks]]\nname = 'TurtleCo'\nprice = {price}\nquantity = 40\n");
-        std::fs::write(&file, stock).expect("a file");
-        let refused = exchange(&cluster, &["load", &file]).await.expect(2);
-        assert!(refused.stderr.contains("TurtleCo") && refused.stderr.contains("12.50"), "{refused:?}");
+        load(price).await.expect(2).complains(&["TurtleCo", "12.50"]);
     }
     // What Excel saves as "Unicode text".
     let sheet = cluster.dir().join("stocks.txt").display().to_string();

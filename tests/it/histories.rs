@@ -197,16 +197,13 @@ async fn histories_are_linearizable_while_servers_are_killed() {
     let cluster = Cluster::start(3).await;
     let recording = Recording::start(&cluster, &["linearizable", "lease"]).await;
     for _ in 0..2 {
-        recording.progress(&cluster).await;
-        let primary = cluster.primary().await;
-        cluster.kill9(&primary);
-        recording.progress(&cluster).await;
-        cluster.restart(&primary).await;
-        recording.progress(&cluster).await;
-        let backup = cluster.backup().await;
-        cluster.kill9(&backup);
-        recording.progress(&cluster).await;
-        cluster.restart(&backup).await;
+        for is_primary in [true, false] {
+            recording.progress(&cluster).await;
+            let victim = if is_primary { cluster.primary().await } else { cluster.backup().await };
+            cluster.kill9(&victim);
+            recording.progress(&cluster).await;
+            cluster.restart(&victim).await;
+        }
         recording.progress(&cluster).await;
         cluster.kill9_all();
         cluster.names().iter().for_each(|name| cluster.start_server(name));

@@ -4,63 +4,49 @@ use std::fs;
 
 use quorate_client::ReadLevel;
 use quorate_harness::cli::{Run, with_environment};
-use quorate_harness::{Cluster, until};
+use quorate_harness::{Cluster, ensure, until};
 use quorate_services::keys::{Expiry, Key, Operation};
 use serde_json::json;
 
-/// Runs `quorate GROUP --servers … WORDS`, where `line` is the group and the words.
-async fn run_with(cluster: &Cluster, line: &str, variables: &[(&str, &str)]) -> Run {
-    let (servers, mut words) = (cluster.urls().join(","), Vec::from_iter(line.split(' ')));
-    words.splice(1..1, ["--servers", servers.as_str()]);
-    with_environment(words, variables).await
-}
-
-async fn run(cluster: &Cluster, line: &str) -> Run {
-    run_with(cluster, line, &[]).await
+/// Runs a command with a fence in its environment.
+async fn fenced(cluster: &Cluster, line: &str, fence: &str) -> Run {
+    let url = cluster.url("S1");
+    with_environment(line.split(' '), &[("QUORATE_SERVERS", url.as_str()), ("QUORATE_FENCE", fence)]).await
 }
 
 async fn prints(cluster: &Cluster, line: &str, value: &str) {
-    assert_eq!(run(cluster, line).await.expect(0).stdout, format!("{value}\n"), "{line}");
+    assert_eq!(cluster.cli(line).await.expect(0).stdout, format!("{value}\n"), "{line}");
 }
 
 #[tokio::test]
 async fn keys_expire_and_a_watch_from_the_list_sees_it() {
     let cluster = Cluster::start(1).await;
     prints(&cluster, "client register set up --name services/a --ttl 1h", "up").await;
-    let list = run(&cluster, "client register list --prefix services/ --json").await.expect(0).json();
+    let list = cluster.cli("client register list --prefix services/ --json").await.expect(0).json();
     assert_eq!(list["registers"], json!([{"name": "services/a", "text": "up"}]));
     prints(&cluster, "client register set x --name other", "x").await;
     prints(&cluster, "client register expire 1ms --name services/a", "0.001s").await;
     let watch =
         format!("client watch --service register --prefix services/ --from {} --count 1", list["revision"]);
-    assert!(run(&cluster, &watch).await.expect(0).stdout.ends_with("\tservices/a\t\texpired\n"));
-    assert!(
-        run(&cluster, "client register ttl --name services/a")
-            .await
-            .expect(0)
-            .stderr
-            .contains("does not exist")
-    );
+    assert!(cluster.cli(&watch).await.expect(0).stdout.ends_with("\tservices/a\t\texpired\n"));
+    cluster.cli("client register ttl --name services/a").await.expect(0).complains(&["does not exist"]);
 
-    let position = run(&cluster, "client list --position").await.expect(0).stdout;
+    let position = cluster.cli("client list --position").await.expect(0).stdout;
     prints(&cluster, "client set empty 0", "0").await;
     prints(&cluster, "client delete empty", "0").await;
     let watch = format!("client watch --from {} --count 2", position.trim());
-    assert_eq!(run(&cluster, &watch).await.expect(0).stdout.matches("\tempty\t0\n").count(), 2);
+    assert_eq!(cluster.cli(&watch).await.expect(0).stdout.matches("\tempty\t0\n").count(), 2);
 
     prints(&cluster, "client set -5", "-5").await;
     prints(&cluster, "client minus 1 --min -6", "-6").await;
-    assert_eq!(run(&cluster, "client minus 1 --min -6 --json").await.expect(1).json()["current"], -6);
+    assert_eq!(cluster.cli("client minus 1 --min -6 --json").await.expect(1).json()["current"], -6);
     prints(&cluster, "client expire 1h", "3600s").await;
     prints(&cluster, "client persist", "none").await;
     prints(&cluster, "client expire default 1ms", "0.001s").await;
-    until("the counter has expired", async || match run(&cluster, "client get").await {
-        run if run.stdout == "0\n" => Ok(()),
-        run => Err(format!("{run:?}")),
-    })
-    .await;
+    let is_gone = async || ensure(cluster.cli("client get").await.stdout == "0\n", "not yet");
+    until("the counter has expired", is_gone).await;
     for line in ["add 1 --ttl 0s", "add 1 --ttl 1s --lease 5", "expire", "expire 5", "get --fence 5"] {
-        run(&cluster, &format!("client {line}")).await.expect(2);
+        cluster.cli(&format!("client {line}")).await.expect(2);
     }
 }
 
@@ -73,20 +59,18 @@ async fn a_text_that_looks_like_a_newer_flag_stays_a_text() {
     prints(&cluster, "client register append --lease", "5--lease").await;
     prints(&cluster, "client register ttl", "none").await;
     prints(&cluster, "client register set --ttl=1h x", "x").await;
-    assert!(run(&cluster, "client register ttl --json").await.json()["ttl_ms"].is_u64());
+    assert!(cluster.cli("client register ttl --json").await.json()["ttl_ms"].is_u64());
 }
 
 #[tokio::test]
 async fn the_fence_of_the_environment_applies_to_each_change_and_to_no_read() {
     let cluster = Cluster::start(1).await;
-    let stale = [("QUORATE_FENCE", "5")];
     for line in ["add 1", "add 1 --max 5", "register set x", "loop --count 1"] {
-        let run = run_with(&cluster, &format!("client {line}"), &stale).await.expect(1);
-        assert!(run.stderr.contains("fenced"), "{line}: {run:?}");
+        fenced(&cluster, &format!("client {line}"), "5").await.fails(1, "fenced");
     }
-    assert!(run(&cluster, "client register set x --fence 5").await.expect(1).stderr.contains("fenced"));
-    assert_eq!(run_with(&cluster, "client get", &stale).await.expect(0).stdout, "0\n");
-    run_with(&cluster, "client add 1", &[("QUORATE_FENCE", "soon")]).await.expect(2);
+    cluster.cli("client register set x --fence 5").await.fails(1, "fenced");
+    assert_eq!(fenced(&cluster, "client get", "5").await.expect(0).stdout, "0\n");
+    fenced(&cluster, "client add 1", "soon").await.expect(2);
 }
 
 #[tokio::test]
@@ -101,28 +85,25 @@ async fn a_binary_value_is_shown_as_such() {
     assert!(text.is_err_and(|error| error.is_refusal("binary")));
 
     let shown = r#"{"base64":"gP8A"}"#;
-    let get = run(&cluster, "client register get --name b").await.expect(0);
+    let get = cluster.cli("client register get --name b").await.expect(0);
     assert!(get.stdout == format!("{shown}\n") && get.stderr.contains("binary data"), "{get:?}");
-    let watch = run(&cluster, "client watch --service register --from 0 --count 1").await.expect(0);
+    let watch = cluster.cli("client watch --service register --from 0 --count 1").await.expect(0);
     assert!(watch.stdout.ends_with("\tb\t(3 bytes of binary data)\n"), "{watch:?}");
-    let cas = run(&cluster, "client register cas old new --name b").await.expect(1);
+    let cas = cluster.cli("client register cas old new --name b").await.expect(1);
     assert!(cas.stderr.contains("compare_failed") && !cas.stderr.contains("--absent"), "{cas:?}");
     for name in ["a", "c"] {
         client.register(name).set("text").await.expect("a set");
     }
-    let list = run(&cluster, "client register list").await.expect(0);
+    let list = cluster.cli("client register list").await.expect(0);
     assert_eq!(list.stdout, format!("a\ttext\nb\t{shown}\nc\ttext\n"));
 }
 
 #[tokio::test]
 async fn a_transaction_file_can_come_from_any_editor() {
     let cluster = Cluster::start(1).await;
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let (file, servers) = (dir.path().join("add.json"), cluster.urls().join(","));
     let transact = async |content: &[u8]| {
-        fs::write(&file, content).expect("a file");
-        let words = ["client", "--servers", &servers, "transaction", file.to_str().expect("UTF-8")];
-        with_environment(words, &[]).await
+        fs::write(cluster.dir().join("add.json"), content).expect("a file");
+        cluster.cli("client transaction add.json").await
     };
     let text = "\u{feff}{\"if\": [{\"at_most\": {\"counter\": \"grün\", \"value\": 2}}],\r\n \
                 \"then\": [{\"add\": {\"counter\": \"grün\", \"amount\": 1}}]}\r\n";
@@ -132,10 +113,8 @@ async fn a_transaction_file_can_come_from_any_editor() {
     }
     assert_eq!(transact(text.as_bytes()).await.expect(1).stdout, "else\n");
 
-    let misspelled =
-        transact(text.replace("\"amount\"", "\"amount\": 1, \"maxi\"").as_bytes()).await.expect(2);
-    let names = |part| misspelled.stderr.contains(part);
-    assert!(names("unknown field `maxi`") && names("at line 2"), "{misspelled:?}");
+    let misspelled = text.replace("\"amount\"", "\"amount\": 1, \"maxi\"");
+    transact(misspelled.as_bytes()).await.expect(2).complains(&["unknown field `maxi`", "at line 2"]);
     for (content, cause) in [
         ("", "it is empty"),
         ("// pay\n{}", "not plain JSON"),
@@ -151,10 +130,10 @@ async fn a_transaction_file_can_come_from_any_editor() {
 async fn a_take_waits_only_for_tokens_that_come_in_time() {
     let cluster = Cluster::start(1).await;
     prints(&cluster, "limit take daily --rate 1/d", "0").await;
-    let refused = run(&cluster, "limit take daily --rate 1/d --wait 1h --json").await.expect(1).json();
+    let refused = cluster.cli("limit take daily --rate 1/d --wait 1h --json").await.expect(1).json();
     assert!(refused["current"]["retry_after_ms"].as_u64() > Some(86_000_000), "{refused}");
     for _ in 0..3 {
         prints(&cluster, "limit take quick --rate 1/300ms --wait 30s", "0").await;
     }
-    run(&cluster, "limit take quick --rate 5/s --amount 6").await.expect(2);
+    cluster.cli("limit take quick --rate 5/s --amount 6").await.expect(2);
 }

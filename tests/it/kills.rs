@@ -30,7 +30,9 @@ async fn no_add_of_a_shared_client_is_lost_when_the_primary_is_killed() {
 async fn no_add_is_lost_when_servers_are_killed() {
     let cluster = Cluster::start(3).await;
     let load = Load::start(CLIENTS, &COUNTERS, &cluster.client());
-    for _ in 0..2 {
+    for mode in ["passive", "active"] {
+        load.progress(&cluster, SWING).await;
+        cluster.set("mode", mode).await;
         for is_primary in [true, false] {
             load.progress(&cluster, SWING).await;
             let victim = if is_primary { cluster.primary().await } else { cluster.backup().await };

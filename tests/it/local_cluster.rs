@@ -51,19 +51,19 @@ impl Script {
         self.output(line).expect(0).stdout
     }
 
+    /// Checks that the script succeeds, and that its stdout contains all `texts`.
+    fn prints(&self, line: &str, texts: &[&str]) {
+        let stdout = self.run(line);
+        assert!(texts.iter().all(|text| stdout.contains(text)), "not all of {texts:?} in\n{stdout}");
+    }
+
     fn node_id(&self, server: &str) -> String {
         let identity = self.dir.path().join("cluster").join(server).join("data/identity.json");
         let identity = std::fs::read_to_string(identity).expect("an identity");
         let identity: serde_json::Value = serde_json::from_str(&identity).expect("JSON");
         identity["node_id"].to_string()
     }
-}
 
-fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
-}
-
-impl Script {
     /// Kills a server, and waits until its LFD has launched it again. The script does not know the
     /// new pid.
     fn kill_and_wait_for_relaunch(&self, server: &str, port: u16) {
@@ -81,6 +81,10 @@ impl Script {
         let line = status.lines().find(|line| line.split_whitespace().next() == Some(name));
         line.unwrap_or_else(|| panic!("no {name} in\n{status}")).to_owned()
     }
+}
+
+fn is_free(port: u16) -> bool {
+    TcpListener::bind(("127.0.0.1", port)).is_ok()
 }
 
 /// Servers whose LFDs were killed. The script must find their processes, and not delete their data
@@ -109,20 +113,14 @@ fn check_orphans(script: &Script) {
 #[test]
 fn the_cluster_script_works() {
     let script = Script::new();
-    let demo = script.run("demo");
-    assert!(demo.contains("each acknowledged add is in it exactly once"), "{demo}");
-    assert!(demo.contains("all three replicas are at revision"), "{demo}");
-    assert!(demo.contains("without S2 the voters are S3 W"), "{demo}");
+    let once = "each acknowledged add is in it exactly once";
+    script.prints("demo", &[once, "all three replicas are at revision", "without S2 the voters are S3 W"]);
 
-    let up = script.run("up 3 --bare");
-    assert!(up.contains("Up: S1 S2 S3 are voters and ready"), "{up}");
+    script.prints("up 3 --bare", &["Up: S1 S2 S3 are voters and ready"]);
     assert_eq!(script.output("up 3 4").code, 2, "a mistake in the command line");
     script.run("kill S1");
     let taken = TcpListener::bind("127.0.0.1:8001").expect("S1's port is free");
-    let refused = script.output("start S1");
-    assert_eq!(refused.code, 1);
-    let text = refused.stderr;
-    assert!(text.contains("8001") && text.contains("in use"), "{text}");
+    script.output("start S1").expect(1).complains(&["8001", "in use"]);
     drop(taken);
     script.run("start S1");
     script.run("pause S2");
@@ -130,26 +128,16 @@ fn the_cluster_script_works() {
 
     let before = script.node_id("S3");
     script.run("wipe S3");
-    let refused = script.output("wipe S2");
-    let text = refused.stderr;
-    assert!(
-        text.contains("nothing was deleted") && text.contains("without S2 only S1 would have data"),
-        "{text}"
-    );
+    script.output("wipe S2").complains(&["nothing was deleted", "without S2 only S1 would have data"]);
     script.run("start S3");
     assert_ne!(script.node_id("S3"), before, "a wiped server joins with a new node id");
-    let status = script.run("status");
-    assert!(status.contains("voters    S1 S2 S3") && status.contains("learners  -"), "{status}");
-
-    let down = script.run("down");
-    assert!(down.contains("Their data is in"), "{down}");
+    script.prints("status", &["voters    S1 S2 S3", "learners  -"]);
+    script.prints("down", &["Their data is in"]);
 
     // Start the same servers again, now with detectors and a manager.
-    let up = script.run("up --mode passive");
-    assert!(up.contains("Up: S1 S2 S3"), "existing servers are resumed: {up}");
+    script.prints("up --mode passive", &["Up: S1 S2 S3"]);
     assert_eq!(script.output("up --bare").code, 1, "the servers already run with detectors");
-    let killed = script.run("kill S2");
-    assert!(killed.contains("the detectors restart it"), "{killed}");
+    script.prints("kill S2", &["the detectors restart it"]);
     script.run("kill S3 --stay");
     script.run("start S3");
     let before = script.node_id("S1");
@@ -158,8 +146,7 @@ fn the_cluster_script_works() {
     assert_ne!(script.node_id("S1"), before, "a wiped server joins with a new node id");
     script.run("kill GFD");
     script.run("kill S1 --stay");
-    let started = script.run("start S1");
-    assert!(started.contains("until GFD runs again"), "{started}");
+    script.prints("start S1", &["until GFD runs again"]);
     script.run("start GFD");
     for role in ["GFD", "RM", "LFD2"] {
         script.run(&format!("kill {role}"));
@@ -167,16 +154,10 @@ fn the_cluster_script_works() {
     }
     check_orphans(&script);
     // A killed LFD leaves its server running, and the next LFD adopts it.
-    let status = script.run("status");
-    for line in ["settings", "mode = passive", "RM", "sees: primary", "LFD2"] {
-        assert!(status.contains(line), "{line} is not in\n{status}");
-    }
-    assert!(
-        script.run("logs S2").contains("adopted running server"),
-        "a server and its detector share a log"
-    );
-    let down = script.run("down");
-    assert!(down.contains("Down: stopped 4 servers"), "{down}");
+    script.prints("status", &["settings", "mode = passive", "RM", "sees: primary", "LFD2"]);
+    // A server and its detector share a log.
+    script.prints("logs S2", &["adopted running server"]);
+    script.prints("down", &["Down: stopped 4 servers"]);
     // `down --clean` must also stop a server without an LFD.
     script.run("up");
     script.kill_and_wait_for_relaunch("S3", 8003);
@@ -192,8 +173,7 @@ fn check_wipes_without_a_primary(script: &Script) {
     script.run("wipe S3");
     for stop in ["kill S1", "down"] {
         script.run(stop);
-        let refused = script.output("wipe S2");
-        assert!(refused.stderr.contains("nothing was deleted"), "{stop}: {refused:?}");
+        script.output("wipe S2").complains(&["nothing was deleted"]);
     }
     script.run("down --clean");
 }

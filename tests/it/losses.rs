@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::support::end_of_log;
 use quorate_harness::cli::{self, quorate};
-use quorate_harness::http::{self, Numbered};
-use quorate_harness::{Cluster, Server, Signal, until};
+use quorate_harness::http::Numbered;
+use quorate_harness::{Cluster, Setup, Signal, until};
 use serde_json::{Value, json};
 
 /// With one backup down, only the primary and the other backup store each acknowledged add. If that
@@ -40,14 +40,9 @@ async fn a_backup_that_lost_acknowledged_entries_does_not_start_but_can_rejoin()
     let http = &cluster.http;
     let seen = http.json(&format!("{}/v1/cluster", cluster.url(&primary))).await.expect("the cluster");
     let leads = |server: &Value| server["role"] == "primary";
-    assert!(
-        seen["primary"].is_null() && !seen["servers"].as_array().expect("all").iter().any(leads),
-        "{seen}"
-    );
-    assert!(
-        http.ok(&format!("{}/readyz", cluster.url(&primary))).await.is_err(),
-        "the server must not be ready"
-    );
+    assert!(seen["primary"].is_null(), "{seen}");
+    assert!(!seen["servers"].as_array().expect("all").iter().any(leads), "{seen}");
+    http.ok(&format!("{}/readyz", cluster.url(&primary))).await.expect_err("the server is not ready");
     let run = quorate(["cluster", "status", "--servers", &cluster.url(&primary)]).await.expect(0);
     assert!(run.stdout.contains("none (term "), "{run:?}");
     let join = cluster.server(&primary).peer.address();
@@ -58,14 +53,8 @@ async fn a_backup_that_lost_acknowledged_entries_does_not_start_but_can_rejoin()
         let run = quorate(arguments.chain(["--join".to_owned(), join.clone()])).await.expect(4);
         let path = file.display().to_string();
         let command = format!("--join {join} --rejoin");
-        for text in ["may have been acknowledged", "does not start", "Lost: ", &command, &*path] {
-            assert!(run.stderr.contains(text), "cut from {length} to {to}: no {text:?} in {run:?}");
-        }
-        assert_eq!(
-            file.metadata().expect("its length").len(),
-            to,
-            "the server changed a log that it refused"
-        );
+        run.complains(&["may have been acknowledged", "does not start", "Lost: ", &command, &path]);
+        assert_eq!(file.metadata().expect("its length").len(), to, "the server changed a refused log");
         std::fs::write(&file, &whole).expect("the whole log again");
     }
     // The complete log is accepted, so the cuts were the only reason for the errors.
@@ -125,13 +114,9 @@ ssize_t pwrite64(int fd, const void *bytes, size_t length, off64_t offset) {
 async fn sigterm_ends_a_server_whose_disk_hangs_without_losing_data() {
     let dir = tempfile::tempdir().expect("a directory");
     let (library, hang) = hanging_syncs(dir.path());
-    let server = Server::new("S1", dir.path());
-    server.init();
-    let mut command = server.command(&["server"]);
-    command.args(server.identity()).env("LD_PRELOAD", library).env("HANG_FILE", &hang);
-    server.start(command);
-    let (http, url) = (http::Http::new(), server.url());
-    until("the server is ready", async || http.ok(&format!("{url}/readyz")).await).await;
+    let setup = Setup::bare(1).env("LD_PRELOAD", &library.to_string_lossy());
+    let cluster = Cluster::with(setup.env("HANG_FILE", &hang.to_string_lossy())).await;
+    let (server, http, url) = (cluster.server("S1"), cluster.http.clone(), cluster.url("S1"));
     let add = format!("{url}/v1/counter/add");
     let reply = http.post(&add, &json!({"name": "hits", "amount": 7})).await.expect("a reply");
     assert_eq!(reply.json()["value"], 7);
@@ -143,10 +128,8 @@ async fn sigterm_ends_a_server_whose_disk_hangs_without_losing_data() {
     server.stop(Signal::TERM).await.expect(1).says("the disk does not respond");
     waiting.await.expect("an end");
     std::fs::remove_file(&hang).expect("the file can be deleted");
-    server.serve("", &[]);
-    let http = http::Http::new();
-    let read = async || http.json(&format!("{url}/v1/counter/get?name=hits")).await;
+    cluster.start_server("S1");
+    let read = async || cluster.http.json(&format!("{url}/v1/counter/get?name=hits")).await;
     let value = until("the counter can be read", read).await["value"].as_i64().expect("a number");
     assert!((7..=8).contains(&value), "the first add was acknowledged, the second is unknown: {value}");
-    server.kill9();
 }

@@ -1,13 +1,11 @@
 //! The replication manager (RM) on real processes.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::support::watched::{Watched, strings};
+use crate::support::watched::{THREE, Watched, strings};
 use quorate_harness::cli::{self, quorate};
 use quorate_harness::{Signal, until};
 use serde_json::{Value, json};
-
-const THREE: [&str; 3] = ["S1", "S2", "S3"];
 
 fn node_id(cluster: &Value, name: &str) -> u64 {
     let servers = cluster["servers"].as_array().expect("servers");
@@ -18,7 +16,7 @@ fn node_id(cluster: &Value, name: &str) -> u64 {
 /// Adds 1 through the `n`th server, and returns the status. Retries while the server is unavailable,
 /// but only if the add was certainly not applied.
 async fn add(watched: &Watched, n: usize) -> u16 {
-    let url = format!("{}/v1/counter/add", watched.servers[n].url());
+    let url = format!("{}/v1/counter/add", watched.server(n).url());
     until("the server is available", async || {
         let reply = watched.http.post(&url, &json!({"amount": 1})).await.expect("an answer");
         let may_retry = reply.status == 503 && reply.json()["outcome"] == "not_applied";
@@ -29,37 +27,18 @@ async fn add(watched: &Watched, n: usize) -> u16 {
 
 /// Reads the counter through the `n`th server. Retries until a read succeeds.
 async fn counter(watched: &Watched, n: usize) -> Value {
-    let url = format!("{}/v1/counter/get", watched.servers[n].url());
+    let url = format!("{}/v1/counter/get", watched.server(n).url());
     let reply = until("the counter can be read", async || watched.http.json(&url).await).await;
     reply["value"].clone()
 }
 
-/// Fails if the membership changes within `time`.
-async fn check_unchanged(watched: &Watched, time: Duration) {
-    let before = until("a server reports the membership", async || watched.cluster().await).await;
-    let end = Instant::now() + time;
-    let mut reports = 0;
-    while Instant::now() < end {
-        if let Ok(now) = watched.cluster().await {
-            assert_eq!(now["membership"], before["membership"]);
-            reports += 1;
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    assert!(reports > 0, "no server reported the membership");
-}
-
 #[tokio::test]
 async fn the_manager_promotes_learners_and_keeps_a_restarted_server() {
-    let watched = Watched::start_managed(3, &[]).await;
+    let watched = Watched::start_managed(3).await;
     let cluster = watched.until_voters(&THREE).await;
     // The status omits the view if the GFD answers late.
-    until("the status shows the view", async || {
-        let now = watched.cluster().await?;
-        let view = now["view"]["members"].as_array().map(Vec::len);
-        if view == Some(3) { Ok(()) } else { Err(now.to_string()) }
-    })
-    .await;
+    let has_view = |now: &Value| now["view"]["members"].as_array().map(Vec::len) == Some(3);
+    watched.until_status("the status shows the view", has_view).await;
     // On a busy machine, a restart can take more than a second.
     watched.set("stabilization", "10s").await;
     for server in [1, 0] {
@@ -69,14 +48,9 @@ async fn the_manager_promotes_learners_and_keeps_a_restarted_server() {
             if last == Some("RM: 3 members: S1, S2, S3") { Ok(()) } else { Err(log) }
         })
         .await;
-        let before = watched.member(server).await.expect("the server in the view");
-        watched.signal(server, Signal::KILL);
-        watched.until_relaunched(server, &before).await;
+        watched.kill_and_await_relaunch(server).await;
         let now = watched.until_voters(&THREE).await;
-        assert_eq!(
-            now["membership"]["log_id"], cluster["membership"]["log_id"],
-            "the membership did not change"
-        );
+        assert_eq!(now["membership"]["log_id"], cluster["membership"]["log_id"], "the membership changed");
         assert_eq!(add(&watched, server).await, 200);
     }
     let lines = ["RM: 0 members", "RM: 3 members: S1, S2, S3", "RM: 2 members: S1, S3", "S2 is ready"];
@@ -92,7 +66,7 @@ async fn the_manager_promotes_learners_and_keeps_a_restarted_server() {
 /// number of voters.
 async fn until_absent(watched: &Watched, names: &[&str]) -> usize {
     until(&format!("{names:?} are absent"), async || {
-        let (cluster, manager) = (watched.cluster().await?, watched.manager().await?);
+        let (cluster, manager) = (watched.status().await?, watched.manager().await?);
         let absent = cluster["absent"].as_array().into_iter().flatten().map(|server| &server["name"]);
         match absent.eq(names) && cluster["repaired"] == true && manager["repaired"] == true {
             true => Ok(strings(&cluster["membership"]["voters"]).len()),
@@ -104,7 +78,7 @@ async fn until_absent(watched: &Watched, names: &[&str]) -> usize {
 
 #[tokio::test]
 async fn any_three_of_five_write_and_only_overdue_voters_are_removed() {
-    let watched = Watched::start_managed(5, &[]).await;
+    let watched = Watched::start_managed(5).await;
     watched.set("target-size", "5").await;
     let before = watched.until_voters(&["S1", "S2", "S3", "S4", "S5"]).await;
     watched.kill_and_hold(3).await;
@@ -124,7 +98,7 @@ async fn any_three_of_five_write_and_only_overdue_voters_are_removed() {
     watched.release(2).await;
     let after = watched.until_voters(&["S1", "S3", "S4", "S5"]).await;
     assert_eq!(node_id(&after, "S3"), node_id(&before, "S3"), "the server keeps its node id");
-    quorate(["cluster", "remove", "S2", "--servers", &watched.servers[0].url()]).await.expect(0);
+    quorate(["cluster", "remove", "S2", "--servers", &watched.server(0).url()]).await.expect(0);
     assert_eq!(until_absent(&watched, &[]).await, 4);
     // Five promotions, two removals and one return, without repetitions.
     let changes = watched.rm.log().matches("changing membership").count();
@@ -133,19 +107,14 @@ async fn any_three_of_five_write_and_only_overdue_voters_are_removed() {
 
 #[tokio::test]
 async fn no_server_is_removed_below_the_minimum() {
-    let watched = Watched::start_managed(3, &[]).await;
+    let watched = Watched::start_managed(3).await;
     watched.until_voters(&THREE).await;
     watched.set("remove-after", "1s").await;
     watched.kill_and_hold(2).await;
     assert_eq!(until_absent(&watched, &["S3"]).await, 3);
     watched.kill_and_hold(1).await;
-    until("the manager waits for a primary and reports S2 as held down", async || {
-        let shown = watched.manager().await?;
-        let waits = strings(&shown["waits"]).iter().any(|wait| wait.contains("primary"));
-        let held = strings(&shown["notes"]).iter().any(|note| note.contains("S2 is held down"));
-        if waits && held { Ok(()) } else { Err(shown.to_string()) }
-    })
-    .await;
+    let has = |list: &Value, text: &str| strings(list).iter().any(|item| item.contains(text));
+    watched.until_manager(|it| has(&it["waits"], "primary") && has(&it["notes"], "S2 is held down")).await;
     watched.release(1).await;
     assert_eq!(until_absent(&watched, &["S3"]).await, 3);
     assert_eq!(add(&watched, 1).await, 200);
@@ -155,7 +124,7 @@ async fn no_server_is_removed_below_the_minimum() {
 /// server and the witness, and back up to three servers.
 #[tokio::test]
 async fn with_a_witness_the_last_server_continues_until_the_others_return() {
-    let mut watched = Watched::start_managed(3, &[]).await;
+    let mut watched = Watched::start_managed(3).await;
     watched.add_witness().await;
     watched.until_voters(&THREE).await;
     watched.kill_and_hold(0).await;
@@ -175,42 +144,31 @@ async fn with_a_witness_the_last_server_continues_until_the_others_return() {
 
 #[tokio::test]
 async fn a_spare_takes_the_place_of_a_dead_voter_in_one_change() {
-    let watched = Watched::start_managed(4, &[]).await;
-    let before = until("three of the four servers are voters", async || {
-        let cluster = watched.cluster().await?;
-        let grown = strings(&cluster["membership"]["voters"]).len() == 3 && cluster["settled"] == true;
-        if grown { Ok(cluster) } else { Err(cluster.to_string()) }
-    })
-    .await;
+    let watched = Watched::start_managed(4).await;
+    let is_grown = |it: &Value| strings(&it["membership"]["voters"]).len() == 3 && it["settled"] == true;
+    let before = watched.until_status("three of the four servers are voters", is_grown).await;
     let voters = strings(&before["membership"]["voters"]);
     let primary = before["primary"].as_str().expect("a primary");
     let gone = voters.iter().find(|name| *name != primary).expect("a backup");
-    let n = watched.servers.iter().position(|server| server.name == *gone).expect("its index");
-    watched.kill_and_hold(n).await;
-    let mut wanted: Vec<&str> = ["S1", "S2", "S3", "S4"].into_iter().filter(|name| name != gone).collect();
-    wanted.sort_unstable();
+    watched.kill_and_hold((0..4).find(|n| watched.server(*n).name == *gone).expect("its index")).await;
+    let wanted: Vec<&str> = ["S1", "S2", "S3", "S4"].into_iter().filter(|name| name != gone).collect();
     watched.until_voters(&wanted).await;
     until_absent(&watched, &[gone]).await;
     let done = format!("done: replace {gone}");
-    until("the manager reports the replacement", async || {
-        let shown = watched.manager().await?;
-        let last = shown["last"].as_str().unwrap_or_default();
-        if last.starts_with(&done) { Ok(()) } else { Err(shown.to_string()) }
-    })
-    .await;
+    watched.until_manager(|it| it["last"].as_str().is_some_and(|last| last.starts_with(&done))).await;
 }
 
 /// A server's directory is replaced by an older copy without the last acknowledged entries. The
 /// server is fenced, joins as a new replica and becomes a voter, without manual steps.
 #[tokio::test]
 async fn a_server_that_lost_acknowledged_entries_rejoins_by_itself() {
-    let watched = Watched::start_managed(3, &[]).await;
+    let watched = Watched::start_managed(3).await;
     let before = watched.until_voters(&THREE).await;
     // Choose a backup. If the primary lost its log, the new primary would not know what the old one
     // had acknowledged.
-    let lost = (0..3).rev().find(|n| before["primary"] != *watched.servers[*n].name).expect("a backup");
-    let (name, data) = (watched.servers[lost].name.clone(), watched.servers[lost].data.clone());
-    let leads = (0..3).find(|n| before["primary"] == *watched.servers[*n].name).expect("the primary");
+    let lost = (0..3).rev().find(|n| before["primary"] != *watched.server(*n).name).expect("a backup");
+    let (name, data) = (watched.server(lost).name.clone(), watched.server(lost).data.clone());
+    let leads = (0..3).find(|n| before["primary"] == *watched.server(*n).name).expect("the primary");
     // The next steps stop servers briefly. The manager must not remove them.
     watched.set("stabilization", "10m").await;
     // Copy the disk while the server is stopped, as after a crash.
@@ -236,10 +194,8 @@ async fn a_server_that_lost_acknowledged_entries_rejoins_by_itself() {
     watched.release(lost).await;
     until_new_replica(&watched, &before, &name).await;
     let old_id = node_id(&before, &name);
-    assert!(
-        data.join(format!("set-aside/node-{old_id}/identity.json")).exists(),
-        "the old replica is set aside"
-    );
+    let kept = data.join(format!("set-aside/node-{old_id}"));
+    assert!(kept.join("identity.json").exists(), "the old replica is set aside");
     let told = |log: String, text: &str| assert!(log.contains(text), "no {text:?} in\n{log}");
     told(watched.lfds[leads].log(), "acknowledged log entries lost, fencing the server");
     told(watched.lfds[lost].log(), "lost log entries that it had acknowledged");
@@ -255,23 +211,21 @@ async fn a_server_that_lost_acknowledged_entries_rejoins_by_itself() {
 
 /// Waits until the server `name` is a voter with a new node id, and the cluster is settled.
 async fn until_new_replica(watched: &Watched, before: &Value, name: &str) -> Value {
-    until("the new replica is a voter", async || {
-        let cluster = watched.cluster().await?;
+    let is_new = |cluster: &Value| {
         let servers = cluster["servers"].as_array().map_or(0, Vec::len);
         let whole = servers == 3 && strings(&cluster["membership"]["voters"]).len() == 3;
-        let new = whole && cluster["settled"] == true && node_id(&cluster, name) != node_id(before, name);
-        if new { Ok(cluster) } else { Err(cluster.to_string()) }
-    })
-    .await
+        whole && cluster["settled"] == true && node_id(cluster, name) != node_id(before, name)
+    };
+    watched.until_status("the new replica is a voter", is_new).await
 }
 
 /// The server exits because its log is gone, and later does not start because its tables are damaged.
 /// Each time, it joins as a new replica.
 #[tokio::test]
 async fn a_server_whose_files_are_deleted_or_damaged_rejoins_by_itself() {
-    let watched = Watched::start_managed(3, &[]).await;
+    let watched = Watched::start_managed(3).await;
     let before = watched.until_voters(&THREE).await;
-    let (name, data) = (&watched.servers[2].name, &watched.servers[2].data);
+    let (name, data) = (&watched.server(2).name, &watched.server(2).data);
     std::fs::remove_dir_all(data.join("log")).expect("its log");
     until_new_replica(&watched, &before, name).await;
     let kept = data.join(format!("set-aside/node-{}", node_id(&before, name)));
@@ -279,7 +233,7 @@ async fn a_server_whose_files_are_deleted_or_damaged_rejoins_by_itself() {
     let log = watched.lfds[2].log();
     assert!(log.contains("exit status: 7") && log.contains("part of the directory is lost"), "{log}");
 
-    let before = watched.cluster().await.expect("the cluster");
+    let before = watched.status().await.expect("the cluster");
     watched.kill_and_hold(2).await;
     for part in ["state/slabs", "state/metadata"] {
         let files = std::fs::read_dir(data.join(part)).expect("the tables' files");
@@ -301,7 +255,7 @@ async fn a_server_with_the_only_copy_is_held_down() {
     let watched = Watched::start(1, &["--restart", "always"]).await;
     watched.until_ready(0).await;
     watched.kill_and_hold(0).await;
-    let data = &watched.servers[0].data;
+    let data = &watched.server(0).data;
     let fence = data.join("fenced.json");
     std::fs::write(&fence, r#"{"node_id":1,"cause":"entry 7 is here","only_copy":true}"#)
         .expect("the fence can be written");
@@ -320,24 +274,20 @@ async fn a_server_with_the_only_copy_is_held_down() {
 
 #[tokio::test]
 async fn without_a_view_and_in_a_dry_run_the_manager_changes_nothing() {
-    let mut watched = Watched::start_managed(3, &[]).await;
+    let mut watched = Watched::start_managed(3).await;
     watched.add_witness().await;
     watched.until_voters(&THREE).await;
     watched.gfd.kill9();
     watched.signal(2, Signal::KILL);
-    check_unchanged(&watched, Duration::from_secs(3)).await;
+    watched.check_unchanged(Duration::from_secs(3)).await;
     watched.rm.kill9();
     watched.rm.words.push("--dry-run".to_owned());
     watched.rm.start();
     watched.gfd.start();
     watched.until_state(2, "dead").await;
-    until("the manager reports what it would do", async || {
-        let shown = watched.manager().await?;
-        let next = shown["next"]["change"].as_str().unwrap_or_default().to_owned();
-        if next.starts_with("replace S3") { Ok(()) } else { Err(shown.to_string()) }
-    })
-    .await;
-    check_unchanged(&watched, Duration::from_secs(1)).await;
+    let replaces = |change: &str| change.starts_with("replace S3");
+    watched.until_manager(|it| it["next"]["change"].as_str().is_some_and(replaces)).await;
+    watched.check_unchanged(Duration::from_secs(1)).await;
     let text = quorate(["rm", "explain", "--rm", &watched.rm.listen.address()]).await.expect(0).stdout;
     assert!(text.contains("dry run") && text.contains("next: replace S3"), "{text}");
     assert!(watched.pids(2).is_empty(), "a dry run must not launch servers");
@@ -347,9 +297,9 @@ async fn without_a_view_and_in_a_dry_run_the_manager_changes_nothing() {
 /// current member has the same name.
 #[tokio::test]
 async fn the_disk_of_an_old_replica_can_be_put_back() {
-    let watched = Watched::start_managed(3, &[]).await;
+    let watched = Watched::start_managed(3).await;
     let before = watched.until_voters(&THREE).await;
-    let data = watched.servers[1].data.clone();
+    let data = watched.server(1).data.clone();
     let kept = data.with_extension("kept");
     watched.kill_and_hold(1).await;
     std::fs::rename(&data, &kept).expect("the disk is taken out");
@@ -362,22 +312,19 @@ async fn the_disk_of_an_old_replica_can_be_put_back() {
     watched.release(1).await;
     assert_eq!(node_id(&until_new_replica(&watched, &replaced, "S2").await, "S2"), old);
     assert_eq!(add(&watched, 1).await, 200);
-    assert!(
-        watched.rm.log().contains(&format!("node {old} is running under its name")),
-        "the manager logs the reason"
-    );
+    watched.rm.until_says(&format!("node {old} is running under its name")).await;
 }
 
 /// `settled` means that the cluster has its full redundancy, including the witness. Otherwise
 /// `missing` names what is missing.
 #[tokio::test]
 async fn a_cluster_without_its_witness_or_a_detector_is_not_settled() {
-    let mut watched = Watched::start_managed(3, &[]).await;
+    let mut watched = Watched::start_managed(3).await;
     watched.add_witness().await;
     watched.until_voters(&THREE).await;
     let until_missing = async |watched: &Watched, what: &str, missing: Option<&str>| {
         until(what, async || {
-            let (cluster, manager) = (watched.cluster().await?, watched.manager().await?);
+            let (cluster, manager) = (watched.status().await?, watched.manager().await?);
             let fits = |shown: &Value| match missing {
                 None => shown["settled"] == true && strings(&shown["missing"]).is_empty(),
                 Some(text) => {
@@ -398,10 +345,10 @@ async fn a_cluster_without_its_witness_or_a_detector_is_not_settled() {
     watched.kill_and_hold(3).await;
     until_missing(&watched, "the witness is reported as missing", Some("W (the witness) is not ready")).await;
     // Longer than the time after which the manager removes a dead server.
-    check_unchanged(&watched, Duration::from_secs(3)).await;
+    watched.check_unchanged(Duration::from_secs(3)).await;
     until_missing(&watched, "the witness is still reported as missing", Some("W (the witness) is not ready"))
         .await;
-    let urls = watched.servers[0].url();
+    let urls = watched.server(0).url();
     for words in [["cluster", "status", "--servers", &urls], ["rm", "explain", "--rm", &watched.rm.url()]] {
         let run = quorate(words.to_vec()).await.expect(0);
         assert!(run.stdout.contains("W (the witness) is not ready"), "{run:?}");

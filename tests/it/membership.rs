@@ -8,6 +8,8 @@ use quorate_harness::http::Reply;
 use quorate_harness::{Cluster, Port, Server, ensure};
 use serde_json::{Value, json};
 
+use crate::support::until_json;
+
 /// Runs `quorate cluster …` with `via` as the only server.
 async fn cluster_command(cluster: &Cluster, via: &str, words: &[&str]) -> Run {
     let url = cluster.url(via);
@@ -41,14 +43,9 @@ fn sorted(names: &Value) -> Vec<&str> {
 
 /// Waits until `via` reports exactly these voters and learners. Returns its membership.
 async fn until_members(cluster: &Cluster, via: &str, voters: &[&str], learners: &[&str]) -> Value {
-    let what = format!("{via} reports the voters {voters:?} and the learners {learners:?}");
-    cluster
-        .until(&what, async || {
-            let seen = overview(cluster, via).await?["membership"].clone();
-            let right = sorted(&seen["voters"]) == voters && sorted(&seen["learners"]) == learners;
-            if right { Ok(seen) } else { Err(seen.to_string()) }
-        })
-        .await
+    let is_right = |seen: &Value| sorted(&seen["voters"]) == voters && sorted(&seen["learners"]) == learners;
+    let url = format!("{}/v1/cluster", cluster.url(via));
+    until_json(cluster, &url, |it| is_right(&it["membership"])).await["membership"].take()
 }
 
 /// Starts the server and waits until the cluster reports it as a ready learner.
@@ -70,10 +67,7 @@ fn check_problem(reply: &Reply, status: u16, code: &str, text: &str) {
     assert_eq!((reply.status, reply.code().as_str()), (status, code), "{reply:?}");
     let problem = reply.json();
     assert_eq!(problem["outcome"], "not_applied", "{problem}");
-    assert!(
-        problem["detail"].as_str().is_some_and(|detail| detail.contains(text)),
-        "no {text:?} in {problem}"
-    );
+    assert!(problem["detail"].as_str().expect("a detail").contains(text), "no {text:?} in {problem}");
 }
 
 #[tokio::test]
@@ -102,20 +96,15 @@ async fn a_server_joins_is_promoted_removed_and_taken_back() {
     assert_eq!(moved.stdout, "S4\n");
     assert_eq!(cluster.primary().await, "S4");
     let demoted = cluster_command(&cluster, "S4", &["demote", "S4", "--json"]).await.expect(0).json();
-    assert_eq!(
-        (sorted(&demoted["voters"]), sorted(&demoted["learners"])),
-        (vec!["S1", "S2", "S3"], vec!["S4"])
-    );
+    assert_eq!(sorted(&demoted["voters"]), ["S1", "S2", "S3"]);
+    assert_eq!(sorted(&demoted["learners"]), ["S4"]);
     assert_ne!(cluster.primary().await, "S4");
     cluster.until_writable("S4").await;
     cluster_command(&cluster, "S2", &["promote", "S4"]).await.expect(0);
     cluster_command(&cluster, "S2", &["transfer", "S4"]).await.expect(0);
     let removed = cluster_command(&cluster, "S2", &["remove", "S4"]).await.expect(0);
-    assert_eq!(
-        (&*removed.stdout, &*removed.stderr),
-        ("S4 is removed\n", ""),
-        "no warning while three voters remain"
-    );
+    assert_eq!(removed.stdout, "S4 is removed\n");
+    assert_eq!(removed.stderr, "", "no warning while three voters remain");
     until_members(&cluster, "S1", &["S1", "S2", "S3"], &[]).await;
     cluster.until_writable("S1").await;
 
@@ -126,11 +115,8 @@ async fn a_server_joins_is_promoted_removed_and_taken_back() {
     // It gets the default election timeout, because the long one would hide an election here.
     cluster.server("S4").serve(&cluster.server("S1").peer.address(), &[]);
     until_removal_known(&cluster, "S4").await;
-    assert_eq!(
-        cluster.status("S1").await.expect("its status")["term"],
-        term,
-        "the removed server started an election"
-    );
+    let now = cluster.status("S1").await.expect("its status");
+    assert_eq!(now["term"], term, "the removed server started an election");
     let gone = change(&cluster, "S3", json!({"op": "promote", "name": "S9"})).await;
     check_problem(&gone, 404, "not_found", "there are:");
     cluster_command(&cluster, "S3", &["transfer", "S4"]).await.expect(1).complains(&["S4"]);
@@ -205,25 +191,15 @@ async fn a_wiped_server_replaces_its_old_replica_in_one_change() {
     let old = cluster.status(&name).await.expect("its status")["node_id"].as_u64().expect("a node id");
     cluster.wipe(&name);
     cluster.start_server(&name);
-    let joined = cluster
-        .until(&format!("{name} has joined again"), async || {
-            let overview = overview(&cluster, &primary).await?;
-            match overview["membership"]["learners"] == json!([name]) {
-                true => Ok(overview),
-                false => Err(overview["membership"].to_string()),
-            }
-        })
-        .await;
     // The old replica is still a voter, but is down. The new one is a learner.
-    assert_eq!(sorted(&joined["membership"]["voters"]), ["S1", "S2", "S3"]);
+    until_members(&cluster, &primary, &["S1", "S2", "S3"], &[&name]).await;
+    let joined = overview(&cluster, &primary).await.expect("the cluster");
     assert_eq!(joined["servers"].as_array().map(Vec::len), Some(4), "{joined}");
     // This is normal, so no server logs a conflict.
-    let log = cluster
-        .until("a primary logs the new replica", async || {
-            let log: String = cluster.names().iter().map(|name| cluster.server(name).log()).collect();
-            if log.contains("its server has joined as a new replica") { Ok(log) } else { Err(log) }
-        })
-        .await;
+    let logs = || cluster.names().iter().map(|name| cluster.server(name).log()).collect::<String>();
+    let is_logged = async || ensure(logs().contains("its server has joined as a new replica"), logs());
+    cluster.until("a primary logs the new replica", is_logged).await;
+    let log = logs();
     for alarm in ["refused a second server", "another server answers"] {
         assert!(!log.contains(alarm), "{alarm:?} in\n{log}");
     }
@@ -270,16 +246,13 @@ async fn all_servers_can_move_at_once() {
     for hinted in ["S1", "S2"] {
         cluster.kill9_all();
         for name in cluster.names() {
-            let moved = cluster.server_mut(&name);
-            (moved.listen, moved.peer) = (Port::reserve(), Port::reserve());
+            change_ports(&mut cluster, &name);
         }
         // Only one server gets addresses. The others learn them when it contacts them.
-        let others: Vec<String> = cluster.names().into_iter().filter(|name| name != hinted).collect();
-        for name in &others {
+        for name in cluster.names().iter().filter(|name| *name != hinted) {
             cluster.server(name).serve("", &[]);
         }
         cluster.start_server(hinted);
-        cluster.wait_all_ready().await;
         until_all_located(&cluster).await;
         let after = overview(&cluster, hinted).await.expect("the cluster");
         for name in cluster.names() {
@@ -291,7 +264,6 @@ async fn all_servers_can_move_at_once() {
     for name in cluster.names() {
         cluster.server(&name).serve("", &[]);
     }
-    cluster.wait_all_ready().await;
     until_all_located(&cluster).await;
     cluster.equal_hashes().await;
 }
@@ -315,24 +287,16 @@ async fn servers_that_find_no_member_report_what_they_look_for() {
     // A server of another cluster now uses the old address of S2.
     let elsewhere = tempfile::tempdir().expect("a directory");
     let mut stranger = Server::new("S2", elsewhere.path());
-    for name in cluster.names() {
-        let (moved, listen, peer) = (cluster.server_mut(&name), Port::reserve(), Port::reserve());
-        let was = (std::mem::replace(&mut moved.listen, listen), std::mem::replace(&mut moved.peer, peer));
-        if name == "S2" {
-            (stranger.listen, stranger.peer) = was;
-        }
-    }
+    let [_, ports, _] = ["S1", "S2", "S3"].map(|name| change_ports(&mut cluster, name));
+    (stranger.listen, stranger.peer) = ports;
     stranger.init();
     stranger.serve("", &[]);
     for name in cluster.names() {
         cluster.server(&name).serve("", &[]);
     }
-    let texts = |name: &str| -> Vec<String> {
-        let others = places.iter().filter(|(other, _)| *other != name).map(|(_, place)| place.clone());
-        others.chain(["--join".to_owned()]).collect()
-    };
     for name in cluster.names() {
-        let wanted = texts(&name);
+        let others = places.iter().filter(|(other, _)| **other != name).map(|(_, place)| place.clone());
+        let wanted: Vec<String> = others.chain(["--join".to_owned()]).collect();
         cluster
             .until(&format!("{name} reports which members it looks for"), async || {
                 let ready = cluster.http.get(&format!("{}/readyz", cluster.url(&name))).await?;
@@ -351,72 +315,38 @@ async fn servers_that_find_no_member_report_what_they_look_for() {
     // The advice helps: a server that is started with `--join` finds the others.
     cluster.kill9("S3");
     cluster.start_server("S3");
-    cluster.wait_all_ready().await;
     until_all_located(&cluster).await;
     cluster.until_own("S1", "seeks no members", |status| status["seeking"] == json!([])).await;
 }
 
-/// Waits until each server reports the current addresses of all servers.
+/// Waits until each server is ready, and reports the current addresses of all servers.
 async fn until_all_located(cluster: &Cluster) {
+    cluster.wait_all_ready().await;
     for name in cluster.names() {
-        until_located(cluster, &name).await;
+        let (url, peer) = (cluster.url(&name), cluster.server(&name).peer.address());
+        for via in cluster.names() {
+            until_seen(cluster, &name, &via, json!({"url": url, "peer": peer, "ready": true})).await;
+        }
     }
 }
 
-/// Waits until all servers report the current addresses of `name`.
-async fn until_located(cluster: &Cluster, name: &str) {
-    let (url, peer) = (cluster.url(name), cluster.server(name).peer.address());
-    for via in cluster.names() {
-        until_seen(cluster, name, &via, json!({"url": url, "peer": peer, "ready": true})).await;
-    }
+/// Gives a stopped server new ports. Returns its old ones.
+fn change_ports(cluster: &mut Cluster, name: &str) -> (Port, Port) {
+    let Server { listen, peer, .. } = cluster.server_mut(name);
+    (std::mem::replace(listen, Port::reserve()), std::mem::replace(peer, Port::reserve()))
 }
 
 /// Kills the servers, starts them at new addresses, and waits until all servers report these.
 async fn move_servers(cluster: &mut Cluster, names: &[&str]) {
     for name in names {
         cluster.kill9(name);
-        let moved = cluster.server_mut(name);
-        (moved.listen, moved.peer) = (Port::reserve(), Port::reserve());
+        change_ports(cluster, name);
     }
+    names.iter().for_each(|name| cluster.start_server(name));
+    until_all_located(cluster).await;
     for name in names {
-        cluster.start_server(name);
-    }
-    for name in names {
-        until_located(cluster, name).await;
         cluster.until_writable(name).await;
     }
-}
-
-/// A server of another cluster runs at an address of this one. Neither cluster accepts data from
-/// the other.
-#[tokio::test]
-async fn a_server_of_another_cluster_is_not_accepted_as_a_member() {
-    let cluster = Cluster::start(3).await;
-    let primary = cluster.primary().await;
-    let name = cluster.backup().await;
-    cluster.until_writable(&name).await;
-    let ours = cluster.status(&name).await.expect("its status");
-    cluster.wipe(&name);
-    cluster.server(&name).init();
-    cluster.start_server(&name);
-    cluster.wait_ready(&name).await;
-    let status = cluster.status(&name).await.expect("its status");
-    assert_ne!(status["cluster_id"], ours["cluster_id"]);
-    cluster.until_writable(&primary).await;
-    let seen = overview(&cluster, &primary).await.expect("the cluster");
-    assert_eq!(
-        server(&seen, &name).expect("our server")["state"],
-        "away",
-        "the status of the other cluster's server was accepted"
-    );
-    let status = cluster.status(&name).await.expect("its status");
-    // Revision 1 is what `cluster init` writes.
-    assert_eq!(status["revision"], 1, "the other cluster's server accepted our entries: {status}");
-    // The primary may have changed. The current one contacts the other cluster's server, and logs
-    // the mix-up.
-    let others = || cluster.names().into_iter().filter(|other| *other != name);
-    let logs = |other: String| cluster.server(&other).log().contains("two clusters' addresses are mixed up");
-    cluster.until("a primary logs the mix-up", async || ensure(others().any(logs), "no log has it")).await;
 }
 
 /// If a copied data directory could run on a second machine, one node id would have two votes.

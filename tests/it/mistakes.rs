@@ -1,13 +1,13 @@
 //! Error messages of the command line for common mistakes.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpListener;
+use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use quorate_harness::cli::{self, Run, quorate, quorate_command, with_environment};
-use quorate_harness::{Cluster, Port, Process, Signal, http};
+use quorate_harness::{Cluster, Port, Process, Signal, ensure, http};
 
 use crate::support::bench::benched;
+use crate::support::fake_server;
 
 const DONE: i32 = 0;
 const FAILED: i32 = 1;
@@ -15,9 +15,18 @@ const USAGE: i32 = 2;
 
 /// Checks that `run` printed all `texts` to stderr, and nothing to stdout.
 fn says(run: &Run, texts: &[&str]) {
-    assert_eq!(run.stdout, "");
-    for text in texts {
-        assert!(run.stderr.contains(text), "no {text:?} in {run:?}");
+    assert_eq!(run.clone().complains(texts).stdout, "");
+}
+
+/// Runs `quorate LINE --servers SERVERS`.
+async fn ask(servers: &str, line: &str) -> Run {
+    quorate(line.split(' ').chain(["--servers", servers])).await
+}
+
+/// With its default behaviour, each command would retry for longer than this function waits.
+async fn all_commands_fail_at_once(servers: &str, texts: &[&str]) {
+    for line in ["client get", "client add 1", "client watch", "cluster status"] {
+        says(&ask(servers, &format!("{line} --timeout 5m")).await.fails(FAILED, servers), texts);
     }
 }
 
@@ -44,41 +53,27 @@ async fn a_server_cannot_join_through_itself() {
 }
 
 #[tokio::test]
-async fn a_peer_port_in_servers_is_recognized() {
+async fn a_peer_port_is_recognized_and_wrong_addresses_in_a_list_are_skipped() {
     let cluster = Cluster::start(1).await;
     let peer = cluster.server("S1").peer.address();
-    let commands = [
-        &["client", "get", "--timeout", "5m"][..],
-        &["client", "add", "1", "--timeout", "5m"],
-        &["client", "watch", "--timeout", "5m"],
-        &["cluster", "status", "--timeout", "5m"],
-        &["bench"],
-    ];
-    // With its default behaviour, the command would retry for longer than this test waits.
-    for words in commands {
-        let run = quorate([words, &["--servers", &peer]].concat()).await.expect(FAILED);
-        says(&run, &[&peer, "this is a peer port", "--listen"]);
-    }
+    all_commands_fail_at_once(&peer, &["this is a peer port", "--listen"]).await;
+    says(&ask(&peer, "bench").await.expect(FAILED), &[&peer, "this is a peer port", "--listen"]);
     // A wrong address does not matter if another one is right.
-    let servers = format!("{peer},{}", cluster.url("S1"));
-    for (words, value) in
-        [(&["add", "1"][..], "1\n"), (&["watch", "--from", "0", "--count", "1"], "default\t1\n")]
-    {
-        let run = quorate([&["client"], words, &["--servers", &servers]].concat()).await.expect(DONE);
-        assert!(run.stdout.ends_with(value), "{run:?}");
+    let page = fake_server("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+    let [peer, page] = [peer, page].map(|wrong| format!("{wrong},{}", cluster.url("S1")));
+    for (servers, line, value) in [(&peer, "add 1", "1\n"), (&page, "add 1", "2\n"), (&page, "get", "2\n")] {
+        assert_eq!(ask(servers, &format!("client {line}")).await.expect(DONE).stdout, value);
     }
+    let run = ask(&peer, "client watch --from 0 --count 1").await.expect(DONE);
+    assert!(run.stdout.ends_with("default\t1\n"), "{run:?}");
 }
 
 /// Something that does not speak HTTP will never become a server, so the command does not retry.
 #[tokio::test]
 async fn an_address_without_http_fails_at_once() {
     let ssh = fake_server("SSH-2.0-OpenSSH_9.6\r\n");
-    for words in
-        [&["client", "get"][..], &["client", "add", "1"], &["client", "watch"], &["cluster", "status"]]
-    {
-        let run = quorate([words, &["--servers", &ssh, "--timeout", "5m"]].concat()).await.expect(FAILED);
-        says(&run, &[&ssh, "not HTTP", "next: set --servers to the HTTP address of a server"]);
-    }
+    all_commands_fail_at_once(&ssh, &["not HTTP", "next: set --servers to the HTTP address of a server"])
+        .await;
     says(&quorate(["bench", "--servers", &ssh]).await.expect(FAILED), &[&ssh, "not HTTP"]);
 }
 
@@ -115,51 +110,19 @@ async fn a_piped_console_reports_the_line_that_failed_and_stops_if_no_server_ans
     }
 }
 
-/// Starts a server that answers every request with `answer`. Returns its address.
-fn fake_server(answer: &'static str) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = listener.local_addr().expect("its address").to_string();
-    std::thread::spawn(move || {
-        for connection in listener.incoming() {
-            let mut connection = connection.expect("a connection");
-            // One read returns all of a small request. Write errors do not matter here.
-            let _ = connection.read(&mut [0; 4096]);
-            let _ = connection.write_all(answer.as_bytes());
-        }
-    });
-    address
-}
-
 #[tokio::test]
 async fn a_web_server_that_is_not_quorate_is_recognized() {
     let page = fake_server(
         "HTTP/1.1 404 Not Found\r\ncontent-length: 15\r\nconnection: close\r\n\r\n<!DOCTYPE html>",
     );
-    for words in [&["client", "get"][..], &["client", "watch"], &["cluster", "status"]] {
-        let run = quorate([words, &["--servers", &page]].concat()).await.expect(FAILED);
+    for line in ["client get", "client watch", "cluster status"] {
+        let run = ask(&page, line).await.expect(FAILED);
         says(&run, &[&page, "not part of Quorate"]);
         assert!(!run.stderr.contains("DOCTYPE"), "{run:?}");
     }
     let json = fake_server("HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{}");
-    for words in [
-        &["client", "get"][..],
-        &["client", "watch", "--from", "1", "--timeout", "300ms"],
-        &["cluster", "status"],
-    ] {
-        let run = quorate([words, &["--servers", &json]].concat()).await.expect(FAILED);
-        says(&run, &[&json, "this is a Quorate server"]);
-    }
-}
-
-/// A wrong address does not matter if another one is right.
-#[tokio::test]
-async fn a_foreign_web_server_in_the_list_is_skipped() {
-    let cluster = Cluster::start(1).await;
-    let page = fake_server("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-    let servers = format!("{page},{}", cluster.url("S1"));
-    for words in [&["client", "add", "1"][..], &["client", "get"]] {
-        let run = quorate([words, &["--servers", &servers]].concat()).await.expect(DONE);
-        assert_eq!(run.stdout, "1\n", "{run:?}");
+    for line in ["client get", "client watch --from 1 --timeout 300ms", "cluster status"] {
+        says(&ask(&json, line).await.expect(FAILED), &[&json, "this is a Quorate server"]);
     }
 }
 
@@ -169,11 +132,7 @@ async fn a_command_whose_output_fails_after_it_was_applied_exits_with_3() {
     let cluster = Cluster::start(1).await;
     let command = |words: &[&str]| {
         let full = std::fs::OpenOptions::new().write(true).open("/dev/full").expect("/dev/full");
-        quorate_command()
-            .args([words, &["--servers", &cluster.url("S1")]].concat())
-            .stdout(full)
-            .output()
-            .expect("it runs")
+        cluster.command(words).stdout(full).output().expect("it runs")
     };
     for words in [&["client", "add", "1"][..], &["cluster", "set", "target-size", "1"]] {
         let run = command(words);
@@ -275,21 +234,14 @@ async fn an_unknown_flag_gets_a_tip_only_if_one_helps() {
 #[tokio::test]
 async fn a_watch_can_select_a_counter_but_not_a_future_revision() {
     let cluster = Cluster::start(1).await;
-    let url = cluster.url("S1");
-    let client =
-        async |words: &[&str]| quorate([&["client", "--servers", &url], words].concat()).await.expect(DONE);
     for counter in ["other", "seen", "other", "seen"] {
-        client(&["add", "1", "--counter", counter]).await;
+        cluster.cli(&format!("client add 1 --counter {counter}")).await.expect(DONE);
     }
-    let run = client(&["watch", "--counter", "seen", "--from", "0", "--count", "2"]).await;
+    let run = cluster.cli("client watch --counter seen --from 0 --count 2").await.expect(DONE);
     assert!(run.stdout.lines().count() == 2 && !run.stdout.contains("other"), "{run:?}");
     assert_eq!(run.stderr, "");
-    let revision = client(&["get", "--json"]).await.json()["revision"].as_u64().expect("a revision");
-    let ahead = (revision + 1_000).to_string();
-    let run = quorate(["client", "--servers", &url, "watch", "--from", &ahead]).await.expect(FAILED);
-    for text in [format!("after revision {ahead}"), "the cluster is only at revision".to_owned()] {
-        assert!(run.stderr.contains(&text), "no {text:?} in {run:?}");
-    }
+    let run = cluster.cli("client watch --from 9000").await.expect(FAILED);
+    run.complains(&["after revision 9000", "the cluster is only at revision"]);
 }
 
 #[tokio::test]
@@ -301,9 +253,7 @@ async fn the_log_shows_the_newest_commands_unless_from_is_given() {
         let body = serde_json::json!({"name": "n", "value": number});
         cluster.http.post(&format!("{url}/v1/counter/set"), &body).await.expect("a reply");
     }
-    let log = async |words: &[&str]| {
-        quorate([&["cluster", "log", "--servers", &url], words].concat()).await.expect(DONE)
-    };
+    let log = async |words: &[&str]| cluster.run(&[&["cluster", "log"], words].concat()).await.expect(DONE);
     let run = log(&["--limit", "2"]).await;
     let lines: Vec<&str> = run.stdout.lines().skip(1).collect();
     assert!(lines.len() == 2 && lines[0].contains(":4}") && lines[1].contains(":5}"), "{run:?}");
@@ -328,12 +278,8 @@ async fn interrupted_bench(cluster: &Cluster, words: &[&str]) -> Run {
     let bench = Process::quorate("the bench", &[&load[..], words].concat());
     // Up to four adds may be uncounted: one for each client of this bench and of the previous one.
     // So a fifth add proves that this bench has counted one.
-    cluster
-        .until("the bench has counted an add", async || match benched(&cluster.http, &url).await {
-            now if now > before + 4 => Ok(()),
-            now => Err(format!("from {before} to {now}: {}", bench.stderr())),
-        })
-        .await;
+    let has_counted = async || ensure(benched(&cluster.http, &url).await > before + 4, bench.stderr());
+    cluster.until("the bench has counted an add", has_counted).await;
     tokio::time::sleep(Duration::from_millis(600)).await;
     bench.stop(Signal::INT).await
 }
@@ -375,20 +321,11 @@ async fn a_bench_reports_why_it_waits_and_rejects_wrong_flags() {
 /// Otherwise a misspelt variable would have no effect, and nobody would notice.
 #[tokio::test]
 async fn a_misspelt_variable_causes_a_warning_with_the_nearest_name() {
-    let run = with_environment(
-        ["cluster", "init", "--name", "S1", "--data", "/proc/none"],
-        &[
-            ("QUORATE_LISTEM", "127.0.0.1:1"),
-            ("QUORATE_JOB", "7"),
-            ("QUORATE_SEED", "1"),
-            ("QUORATE_COLOUR", "red"),
-        ],
-    );
-    let run = run.await.expect(USAGE);
-    for text in ["QUORATE_LISTEM has no effect; did you mean QUORATE_LISTEN?", "QUORATE_COLOUR has no effect"]
-    {
-        assert!(run.stderr.contains(text), "no {text:?} in {run:?}");
-    }
+    let variables =
+        ["QUORATE_LISTEM", "QUORATE_JOB", "QUORATE_SEED", "QUORATE_COLOUR"].map(|name| (name, "7"));
+    let run = with_environment("cluster init --name S1 --data /proc/none".split(' '), &variables).await;
+    let hint = "QUORATE_LISTEM has no effect; did you mean QUORATE_LISTEN?";
+    let run = run.expect(USAGE).complains(&[hint, "QUORATE_COLOUR has no effect"]);
     assert!(!run.stderr.contains("QUORATE_JOB") && !run.stderr.contains("QUORATE_SEED"), "{run:?}");
 }
 

@@ -1,35 +1,27 @@
-//! Passive mode, in which only the primary serves clients, and changes of the mode under load.
+//! Passive mode, in which only the primary serves clients. `kills.rs` changes the mode under load.
 
-use quorate_harness::{Cluster, Load, ensure};
+use quorate_harness::{Cluster, ensure};
 use serde_json::json;
 
-const CLIENTS: usize = 6;
-const COUNTERS: [&str; 2] = ["hits", "stock"];
-const SWING: u64 = 100;
-
-async fn set_mode(cluster: &Cluster, mode: &str) {
-    let set = cluster
-        .until("a primary answers", async || {
-            let url = format!("{}/v1/cluster/settings", cluster.url(&cluster.primary().await));
-            cluster.http.post(&url, &json!({ "mode": mode })).await?.if_final()
-        })
-        .await;
+/// Sets the mode, and waits until the answer to a stale read shows that `backup` knows it.
+pub(crate) async fn set_mode(cluster: &Cluster, mode: &str, backup: &str) {
+    let set = async || {
+        let url = format!("{}/v1/cluster/settings", cluster.url(&cluster.primary().await));
+        cluster.http.post(&url, &json!({ "mode": mode })).await?.if_final()
+    };
+    let set = cluster.until("a primary answers", set).await;
     assert_eq!((set.status, &set.json()["settings"]["mode"]), (200, &json!(mode)));
-}
-
-/// Waits until `name` accepts or refuses stale reads, which shows that it knows the mode.
-async fn until_serves(cluster: &Cluster, name: &str, serves: bool) {
-    let url = format!("{}/v1/counter/get?read=stale", cluster.url(name));
-    let probe = async || ensure((cluster.http.get(&url).await?.status == 200) == serves, &url);
-    cluster.until(&format!("{name} serves: {serves}"), probe).await;
+    let url = format!("{}/v1/counter/get?read=stale", cluster.url(backup));
+    let status = if mode == "active" { 200 } else { 421 };
+    let probe = async || ensure(cluster.http.get(&url).await?.status == status, &url);
+    cluster.until(&format!("{backup} answers {status}"), probe).await;
 }
 
 #[tokio::test]
 async fn a_follower_describes_the_api_without_a_majority() {
     let cluster = Cluster::steady().await;
     let survivor = cluster.backup().await;
-    set_mode(&cluster, "passive").await;
-    until_serves(&cluster, &survivor, false).await;
+    set_mode(&cluster, "passive", &survivor).await;
     cluster.names().iter().filter(|name| **name != survivor).for_each(|name| cluster.kill9(name));
     let api = cluster.http.json(&format!("{}/v1/openapi.json", cluster.url(&survivor))).await.expect("JSON");
     assert_eq!(api["paths"]["/v1/counter/add"]["post"]["x-permission"], "counter=write");
@@ -41,8 +33,7 @@ async fn in_passive_mode_a_backup_redirects_clients_to_the_primary() {
     let (primary, backup) = (cluster.primary().await, cluster.backup().await);
     let url = cluster.url(&backup);
     let session = cluster.http.session(&url, 60_000).await;
-    set_mode(&cluster, "passive").await;
-    until_serves(&cluster, &backup, false).await;
+    set_mode(&cluster, "passive", &backup).await;
 
     let posts = [
         ("/v1/counter/add", json!({"amount": 1})),
@@ -76,24 +67,5 @@ async fn in_passive_mode_a_backup_redirects_clients_to_the_primary() {
     cluster.restart(&backup).await;
     let reply = cluster.http.get(&format!("{url}/v1/counter/get?read=stale")).await.expect("an answer");
     assert_eq!(reply.status, 421);
-    set_mode(&cluster, "active").await;
-    until_serves(&cluster, &backup, true).await;
-}
-
-#[tokio::test]
-async fn no_add_is_lost_when_the_mode_changes_and_primaries_are_killed() {
-    let cluster = Cluster::start(3).await;
-    let load = Load::start(CLIENTS, &COUNTERS, &cluster.client());
-    for mode in ["passive", "active", "passive"] {
-        load.progress(&cluster, SWING).await;
-        set_mode(&cluster, mode).await;
-        load.progress(&cluster, SWING).await;
-        let primary = cluster.primary().await;
-        cluster.kill9(&primary);
-        load.progress(&cluster, SWING).await;
-        cluster.restart(&primary).await;
-        assert_ne!(cluster.primary().await, primary, "the old primary returns as a backup");
-    }
-    load.verify(&cluster).await;
-    cluster.equal_hashes().await;
+    set_mode(&cluster, "active", &backup).await;
 }

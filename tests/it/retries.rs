@@ -91,28 +91,25 @@ async fn a_retry_gets_the_first_reply_after_a_restart_of_all_servers() {
 
     // The first restart reads the log. The second one reads the flushed state, because SIGTERM
     // flushes.
-    cluster.kill9_all();
-    for restart in ["after kill -9", "after SIGTERM"] {
+    let restart = async || {
         cluster.restart_all().await;
-        for (request, lost) in [(&add, &added), (&compare, &refused)] {
-            assert_same_reply(&cluster, request, lost).await;
-        }
+        assert_same_reply(&cluster, &add, &added).await;
+        assert_same_reply(&cluster, &compare, &refused).await;
         assert_value(&cluster, 77).await;
-        cluster.equal_hashes().await;
-        if restart == "after kill -9" {
-            for name in cluster.names() {
-                let status = cluster.terminate(&name).await;
-                assert!(status.success(), "{name} ended with {status}");
-            }
-        }
-    }
+        cluster.equal_hashes().await
+    };
+    cluster.kill9_all();
+    let before = restart().await;
+    let ends = join_all(cluster.names().iter().map(|name| cluster.terminate(name))).await;
+    assert!(ends.iter().all(|status| status.success()), "{ends:?}");
+    assert!(restart().await >= before, "revision {before} is lost");
+    assert_eq!(cluster.send(&primary, &Numbered::add(session, 4, NAME, 1)).await.json()["value"], 78);
 }
 
 /// A server that got the state by a snapshot, not from the log, also knows the reply.
 #[tokio::test]
 async fn a_retry_gets_the_first_reply_from_a_server_that_installed_a_snapshot() {
-    let flags = ["--log-keep", "10"].map(str::to_owned).to_vec();
-    let cluster = Cluster::with(Setup { flags, ..proxied() }.steady()).await;
+    let cluster = Cluster::with(proxied().flags(&["--log-keep", "10"]).steady()).await;
     cluster.flush_often().await;
     let primary = cluster.primary().await;
     let down = cluster.backup().await;
@@ -124,11 +121,17 @@ async fn a_retry_gets_the_first_reply_from_a_server_that_installed_a_snapshot() 
 
     let load = Load::start(8, &["filler"], &cluster.client());
     cluster.until_purged(&primary, revision).await;
-    load.verify(&cluster).await;
     let before = cluster.snapshots(&down);
     cluster.restart(&down).await;
     cluster.until_snapshot(&down, before).await;
+    // The server's own log also begins later, so it cannot have caught up from the log.
     cluster.until_purged(&down, revision).await;
+    // The snapshot has arrived during writes, and is durable at once.
+    cluster.kill9(&down);
+    cluster.restart(&down).await;
+    load.progress(&cluster, 100).await;
+    load.verify(&cluster).await;
+    cluster.equal_hashes().await;
     let transfer = json!({"to": down});
     let url = format!("{}/v1/cluster/transfer", cluster.url(&primary));
     let reply = cluster.http.post(&url, &transfer).await.expect("an answer to a transfer");

@@ -63,7 +63,7 @@ async fn a_stopping_server_answers_all_accepted_requests() {
 }
 
 #[tokio::test]
-async fn a_stopping_server_flushes_all_applied_commands() {
+async fn a_stopping_server_ends_its_watches_and_flushes_all_applied_commands() {
     let cluster = Cluster::start(1).await;
     let url = format!("{}/v1/counter/add", cluster.url("S1"));
     for n in 0..200 {
@@ -72,22 +72,14 @@ async fn a_stopping_server_flushes_all_applied_commands() {
         assert_eq!(reply.status, 200, "{reply:?}");
     }
     let before = cluster.status("S1").await.expect("its status");
+    // Unless a watch ends, the server must break its connection in the middle of the response.
+    let mut watch = cluster.http.stream(&format!("{}/v1/watch", cluster.url("S1")), None).await.unwrap();
     assert_eq!(cluster.terminate("S1").await.code(), Some(0));
+    while watch.chunk().await.expect("the response ends properly").is_some() {}
     cluster.restart("S1").await;
     let after = cluster.status("S1").await.expect("its status");
     assert_eq!(after["flushed"], before["revision"], "no command is left to replay");
     assert_eq!(after["state_hash"], before["state_hash"]);
-}
-
-/// A watch must end when its server stops. Otherwise the server would have to break the connection
-/// in the middle of the response.
-#[tokio::test]
-async fn open_watches_do_not_delay_the_shutdown() {
-    let cluster = Cluster::start(1).await;
-    let mut watch =
-        cluster.http.stream(&format!("{}/v1/watch", cluster.url("S1")), None).await.expect("a watch");
-    assert_eq!(cluster.terminate("S1").await.code(), Some(0));
-    while watch.chunk().await.expect("the response ends properly").is_some() {}
 }
 
 /// A server that is still joining has nothing to hand over.

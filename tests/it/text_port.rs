@@ -1,33 +1,24 @@
 //! The text port, the transcript, and requests to all servers at once.
 
-use std::time::{Duration, Instant};
-
 use quorate_harness::cli::{Run, quorate};
-use quorate_harness::{Cluster, PATIENCE, Setup};
+use quorate_harness::{Cluster, Setup};
 use regex::Regex;
-use serde_json::json;
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+
+use crate::support::wire::Connection;
 
 async fn cluster() -> Cluster {
-    let flags = ["--transcript", "--text-listen", "127.0.0.1:0"].map(str::to_owned).to_vec();
-    Cluster::with(Setup { flags, ..Setup::default() }).await
+    Cluster::with(Setup::default().flags(&["--transcript", "--text-listen", "127.0.0.1:0"])).await
 }
 
 /// A connection to the text port, as with `nc`.
-struct Nc(BufReader<TcpStream>);
+struct Nc(Connection);
 
 impl Nc {
     /// Connects to the text port of a server. The port is in the server's log.
     async fn to(cluster: &Cluster, name: &str) -> Self {
         let line = cluster.until_logged(name, "text port started").await;
-        let port = line.rsplit("127.0.0.1:").next().and_then(|rest| {
-            let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
-            digits.parse::<u16>().ok()
-        });
-        let stream = TcpStream::connect(("127.0.0.1", port.expect("a port"))).await.expect("a connection");
-        Self(BufReader::new(stream))
+        let address = Regex::new(r"127\.0\.0\.1:\d+").expect("a pattern").find_iter(&line).last();
+        Self(Connection::open(address.expect("an address").as_str()).await.expect("a connection"))
     }
 
     async fn say(&mut self, line: &str) -> String {
@@ -36,24 +27,15 @@ impl Nc {
 
     /// Sends `text` as it is, and returns the next answer.
     async fn send(&mut self, text: &str) -> String {
-        self.0.write_all(text.as_bytes()).await.expect("the server reads the line");
-        let mut answer = String::new();
-        timeout(PATIENCE, self.0.read_line(&mut answer)).await.expect("an answer in time").expect("a line");
-        answer.trim_end().to_owned()
+        self.0.send(text.as_bytes()).await.expect("the server reads the line");
+        self.0.line().await.expect("an answer")
     }
 }
 
 /// Waits until a line of the server's output meets the condition, and returns it.
 async fn line_of(cluster: &Cluster, name: &str, wanted: impl Fn(&str) -> bool) -> String {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        let log = cluster.server(name).log();
-        if let Some(line) = log.lines().find(|line| wanted(line)) {
-            return line.to_owned();
-        }
-        assert!(Instant::now() < deadline, "{name} did not print the expected line:\n{log}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let find = || cluster.server(name).log().lines().find(|line| wanted(line)).map(str::to_owned);
+    cluster.until("the line is printed", async || find().ok_or_else(|| cluster.server(name).tail())).await
 }
 
 #[tokio::test]
@@ -121,9 +103,7 @@ async fn the_text_port_refuses_invalid_requests() {
 async fn the_transcript_shows_requests_states_roles_and_checkpoints() {
     let cluster = cluster().await;
     let primary = cluster.primary().await;
-    let settings = format!("{}/v1/cluster/settings", cluster.url(&primary));
-    let set = cluster.http.post(&settings, &json!({ "checkpoint-interval": "1" })).await.expect("an answer");
-    assert_eq!(set.status, 200);
+    cluster.set("checkpoint-interval", "1").await;
     let mut nc = Nc::to(&cluster, &primary).await;
     nc.say(&format!("<C1, {primary}, 7, add 7, request>")).await;
     nc.say(&format!("<C1, {primary}, 8, add 5, request>")).await;
@@ -138,16 +118,11 @@ async fn the_transcript_shows_requests_states_roles_and_checkpoints() {
     line_of(&cluster, &primary, |line| line.ends_with(&format!("[active] [primary] {primary}"))).await;
     let backup = cluster.backup().await;
     line_of(&cluster, &backup, |line| line == format!("{backup} is ready")).await;
-    let sent = line_of(&cluster, &primary, |line| {
-        line.contains("[checkpoint 1] [")
-            && line.ends_with(&format!("{primary} sending checkpoint to {backup}"))
-    })
-    .await;
-    let received = line_of(&cluster, &backup, |line| {
-        line.contains("[checkpoint 1] [")
-            && line.ends_with(&format!("{backup} receives checkpoint from {primary}"))
-    })
-    .await;
+    let checkpoint = async |name: &str, end: String| {
+        line_of(&cluster, name, |line| line.contains("[checkpoint 1] [") && line.ends_with(&end)).await
+    };
+    let sent = checkpoint(&primary, format!("{primary} sending checkpoint to {backup}")).await;
+    let received = checkpoint(&backup, format!("{backup} receives checkpoint from {primary}")).await;
     let hash = |line: &str| line.split(['[', ']']).nth(5).map(str::to_owned);
     assert_eq!(hash(&sent), hash(&received));
     assert_eq!(hash(&sent).expect("a hash").len(), 32);
@@ -157,38 +132,32 @@ async fn the_transcript_shows_requests_states_roles_and_checkpoints() {
 async fn a_command_to_all_servers_is_applied_once_and_the_first_reply_wins() {
     let cluster = cluster().await;
     let servers = cluster.urls().join(",");
-    let all = ["client", "--servers", &servers, "--fanout", "all", "--session", "C1"];
-    let run =
-        |more: &[&'static str]| quorate(all.iter().copied().chain(more.iter().copied()).collect::<Vec<_>>());
-    let told = run(&["--verbose", "--transcript", "add", "5"]).await.expect(0);
+    let run = async |session: &str, line: &str| {
+        quorate(format!("client --servers {servers} --fanout all --session {session} {line}").split(' '))
+            .await
+    };
+    let mut told = run("C1", "--verbose --transcript add 5").await.expect(0);
     let lines: Vec<&str> = told.stdout.lines().collect();
     for name in cluster.names() {
-        assert!(
-            lines.iter().any(|line| line.ends_with(&format!("Sent <C1, {name}, 1, request>"))),
-            "{told:?}"
-        );
+        assert!(told.stdout.contains(&format!("Sent <C1, {name}, 1, request>\n")), "{told:?}");
     }
     assert_eq!(lines.iter().filter(|line| line.contains("Received <C1, ")).count(), 1, "{told:?}");
     assert_eq!(lines.last(), Some(&"5"));
     // The client waits only a second for the duplicates, and a stalled disk can delay them for
     // longer. So if one is missing, try again with a command that changes nothing.
     let duplicates = |told: &Run| told.stderr.matches("to request 1 discarded").count();
-    let mut told = told;
     for session in ["C2", "C3", "C4", "C5"] {
         if duplicates(&told) >= 2 {
             break;
         }
-        let words = ["client", "--servers", &servers, "--fanout", "all", "--session", session];
-        told = quorate([&words[..], &["--verbose", "--transcript", "add", "0"]].concat()).await.expect(0);
+        told = run(session, "--verbose --transcript add 0").await.expect(0);
     }
     assert_eq!(duplicates(&told), 2, "{told:?}");
     // A server that hangs does not delay the command.
     let backup = cluster.backup().await;
     cluster.pause(&backup);
-    assert_eq!(run(&["add", "2"]).await.expect(0).stdout, "7\n");
+    assert_eq!(run("C1", "add 2").await.expect(0).stdout, "7\n");
     cluster.resume(&backup);
-    assert_eq!(run(&["get"]).await.expect(0).stdout, "7\n");
-    let off =
-        quorate(["client", "--servers", &servers, "--fanout", "all", "--session", "off", "add", "1"]).await;
-    off.expect(2);
+    assert_eq!(run("C1", "get").await.expect(0).stdout, "7\n");
+    run("off", "add 1").await.expect(2);
 }

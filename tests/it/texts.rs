@@ -40,11 +40,8 @@ impl User {
     }
 
     fn enter(&self, mut command: Command) -> Command {
-        command
-            .current_dir(self.home().join("work"))
-            .env("HOME", self.home())
-            .env("XDG_STATE_HOME", self.home());
-        command.env_remove("XDG_CONFIG_HOME");
+        command.current_dir(self.home().join("work")).env_remove("XDG_CONFIG_HOME");
+        command.env("HOME", self.home()).env("XDG_STATE_HOME", self.home());
         command
     }
 
@@ -61,7 +58,7 @@ impl User {
 }
 
 fn plain() -> Setup {
-    Setup { servers: 1, secured: false, ..Setup::default() }
+    Setup { secured: false, ..Setup::bare(1) }
 }
 
 #[tokio::test]
@@ -108,10 +105,7 @@ async fn a_file_that_is_not_text_or_has_no_end_gets_an_error_with_the_cause() {
         for (file, cause) in
             [("~/latin1", "line 2 is not valid UTF-8"), ("/dev/zero", "limit of 1048576 bytes")]
         {
-            user.run(&format!("{line} {file} --servers http://127.0.0.1:1"))
-                .await
-                .expect(2)
-                .complains(&[cause]);
+            user.run(&format!("{line} {file} --servers http://127.0.0.1:1")).await.fails(2, cause);
         }
     }
 }
@@ -160,11 +154,8 @@ async fn a_tilde_is_the_home_directory_and_a_printed_command_can_be_pasted() {
 
     let login = said.split('`').find(|part| part.starts_with("quorate login")).expect("a command");
     let mut shell = user.enter(cli::command("bash"));
-    shell.args([
-        "-c",
-        &format!("quorate() {{ cmp \"$4\" \"$0/ca.pem\" && cmp \"$6\" \"$0/admin.token\"; }}; {login}"),
-    ]);
-    shell.arg(&server.data);
+    let compare = r#"quorate() { cmp "$4" "$0/ca.pem" && cmp "$6" "$0/admin.token"; }"#;
+    shell.arg("-c").arg(format!("{compare}; {login}")).arg(&server.data);
     run(shell).await.expect(0);
 
     // An earlier version has created a directory named `~`.
@@ -179,15 +170,9 @@ async fn whole_prices_get_a_warning_unless_they_are_cents() {
     let load = async |price: &str, flags: &str| {
         server.forget();
         user.save("s.toml", format!("[[stocks]]\nname = 'A'\nprice = {price}\nquantity = 4"));
-        let said =
-            user.run(&format!("exchange load ~/s.toml --servers {}{flags}", server.url())).await.stderr;
-        (
-            server
-                .seen("/exchange/load")
-                .pop()
-                .map_or(Value::Null, |seen| seen.body["stocks"][0]["price"].clone()),
-            said,
-        )
+        let run = user.run(&format!("exchange load ~/s.toml --servers {}{flags}", server.url())).await;
+        let sent = server.seen("/exchange/load").pop();
+        (sent.map_or(Value::Null, |seen| seen.body["stocks"][0]["price"].clone()), run.stderr)
     };
     let (price, said) = load("1250", "").await;
     assert!(price == 125_000 && said.contains("means 1250.00") && said.contains("--cents"), "{price} {said}");

@@ -35,7 +35,6 @@ async fn threads_start_under_load_and_a_shutdown_loses_no_command_on_them() {
 #[tokio::test]
 async fn the_number_of_threads_has_limits() {
     for count in ["0", "257", "many"] {
-        let run = quorate(["server", "--threads", count]).await.expect(2);
-        assert!(run.stderr.contains("--threads") && run.stderr.contains("256"), "{run:?}");
+        quorate(["server", "--threads", count]).await.expect(2).complains(&["--threads", "256"]);
     }
 }

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use eventsource_stream::Eventsource as _;
 use futures_util::{Stream, StreamExt as _};
-use quorate::client::{Client, Position, Watch};
+use quorate::client::{Position, Watch};
 use quorate_harness::load::Acknowledged;
 use quorate_harness::{Cluster, Load, PATIENCE};
 use serde_json::json;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
+
+use crate::support::until_applied;
 
 const CLIENTS: usize = 6;
 const COUNTERS: [&str; 2] = ["hits", "stock"];
@@ -31,16 +32,9 @@ fn expected(acknowledged: &Acknowledged) -> Vec<Seen> {
 
 #[track_caller]
 fn assert_same(seen: &[Seen], expected: &[Seen], whose: &str) {
-    let mismatch = seen.iter().zip(expected).position(|(seen, expected)| seen != expected);
-    let at = mismatch.unwrap_or(seen.len().min(expected.len()));
-    assert!(
-        mismatch.is_none() && seen.len() == expected.len(),
-        "{whose} received {} of {} events; the first difference is at {at}: received {:?}, expected {:?}",
-        seen.len(),
-        expected.len(),
-        seen.get(at),
-        expected.get(at)
-    );
+    for at in 0..seen.len().max(expected.len()) {
+        assert_eq!(seen.get(at), expected.get(at), "event {at} of {whose}");
+    }
 }
 
 /// Reads events until one has the topic `end`.
@@ -56,43 +50,6 @@ async fn collect(mut watch: Watch, end: &'static str) -> Vec<Seen> {
     }
 }
 
-/// Each server is killed once, so every watch loses its server at least once. Finally, the primary
-/// is killed.
-#[tokio::test]
-async fn a_watch_of_the_client_library_misses_and_repeats_no_event() {
-    let cluster = Cluster::start(3).await;
-    let urls = cluster.urls();
-    let watches: Vec<JoinHandle<Vec<Seen>>> = (0..3)
-        .map(|first| {
-            // Each client begins with another server.
-            let servers = urls.iter().cycle().skip(first).take(3).cloned();
-            let client: Client =
-                Client::builder().servers(servers).timeout(PATIENCE).build().expect("a client");
-            tokio::spawn(collect(client.watch("counter", &[], Some(Position::after(0))), "end"))
-        })
-        .collect();
-    let load = Load::start(CLIENTS, &COUNTERS, &cluster.client());
-    for name in cluster.names() {
-        load.progress(&cluster, SWING).await;
-        cluster.kill9(&name);
-        load.progress(&cluster, SWING).await;
-        cluster.restart(&name).await;
-    }
-    let primary = cluster.primary().await;
-    cluster.kill9(&primary);
-    load.progress(&cluster, SWING).await;
-    cluster.restart(&primary).await;
-
-    let expected = expected(&load.verify(&cluster).await);
-    let client = cluster.client().build().expect("a client");
-    client.counter("end").add(1).await.expect("the last event");
-    for (number, watch) in watches.into_iter().enumerate() {
-        let seen = watch.await.expect("a watch has failed, see above");
-        assert_same(&seen, &expected, &format!("watch {number}"));
-    }
-    cluster.equal_hashes().await;
-}
-
 type Events = Pin<Box<dyn Stream<Item = eventsource_stream::Event>>>;
 
 /// Opens a stream of events on `server`, after the event with this id. The stream ends with the
@@ -100,16 +57,10 @@ type Events = Pin<Box<dyn Stream<Item = eventsource_stream::Event>>>;
 async fn stream(cluster: &Cluster, server: &str, last_event_id: Option<&str>) -> Events {
     let from = if last_event_id.is_none() { "&from=0" } else { "" };
     let url = format!("{}/v1/watch?service=counter{from}", cluster.url(server));
-    let response = cluster
-        .until(&format!("{server} streams events"), async || cluster.http.stream(&url, last_event_id).await)
-        .await;
-    Box::pin(
-        response
-            .bytes_stream()
-            .eventsource()
-            .take_while(|event| std::future::ready(event.is_ok()))
-            .filter_map(|event| std::future::ready(event.ok().filter(|event| !event.id.is_empty()))),
-    )
+    let open = async || cluster.http.stream(&url, last_event_id).await;
+    let events = cluster.until(&format!("{server} streams events"), open).await.bytes_stream().eventsource();
+    let events = events.take_while(|event| std::future::ready(event.is_ok()));
+    Box::pin(events.filter_map(|event| std::future::ready(event.ok().filter(|event| !event.id.is_empty()))))
 }
 
 fn seen(event: &eventsource_stream::Event) -> Seen {
@@ -119,11 +70,19 @@ fn seen(event: &eventsource_stream::Event) -> Seen {
     (position.revision, event.event.clone(), data["value"].as_i64().expect("a value"))
 }
 
-/// A plain client does not filter repeated events. It only sends the id of its last event when it
-/// connects again. So this test shows that the servers neither skip nor repeat events.
+/// Each server is killed once, so every watch loses its server, and one kill hits the primary.
+///
+/// Unlike the library, a plain client does not filter repeated events. It only sends the id of its
+/// last event when it connects again. So it shows that the servers neither skip nor repeat events.
 #[tokio::test]
-async fn servers_continue_a_watch_exactly_after_the_given_event() {
+async fn watches_miss_and_repeat_no_event_while_servers_are_killed() {
     let cluster = Cluster::start(3).await;
+    let watches = [0, 1, 2].map(|first| {
+        // Each client of the library begins with another server.
+        let servers = cluster.urls().into_iter().cycle().skip(first).take(3);
+        let client = cluster.client().servers(servers).build().expect("a client");
+        tokio::spawn(collect(client.watch("counter", &[], Some(Position::after(0))), "end"))
+    });
     let load = Load::start(CLIENTS, &COUNTERS, &cluster.client());
     let mut all = Vec::new();
     let mut last: Option<String> = None;
@@ -140,6 +99,7 @@ async fn servers_continue_a_watch_exactly_after_the_given_event() {
             all.push(seen(&event));
             last = Some(event.id);
         }
+        load.progress(&cluster, SWING).await;
         cluster.restart(&name).await;
     }
     let expected = expected(&load.verify(&cluster).await);
@@ -153,6 +113,10 @@ async fn servers_continue_a_watch_exactly_after_the_given_event() {
     // No further events follow.
     let more = timeout(Duration::from_millis(300), events.next()).await;
     assert!(more.is_err(), "one event too many: {more:?}");
+    cluster.client().build().expect("a client").counter("end").add(1).await.expect("the last event");
+    for watch in watches {
+        assert_same(&watch.await.expect("a watch has failed, see above"), &expected, "the library");
+    }
     cluster.equal_hashes().await;
 }
 
@@ -189,19 +153,12 @@ async fn a_watch_can_begin_after_a_revision_that_this_server_has_not_reached() {
 #[tokio::test]
 async fn a_watch_of_a_quiet_topic_keeps_its_place() {
     let cluster = Cluster::start(3).await;
-    let url = cluster.url(&cluster.primary().await);
-    let post = async |path: &str, body: &serde_json::Value| {
-        let applied = async || match cluster.http.post(&format!("{url}{path}"), body).await {
-            Ok(reply) if reply.status == 200 => Ok(reply),
-            other => Err(format!("{other:?}")),
-        };
-        cluster.until("a command is applied", applied).await
-    };
-    let added = post("/v1/counter/add", &json!({"name": "quiet", "amount": 1})).await;
-    let revision = added.json()["revision"].as_u64().expect("a revision");
+    let primary = cluster.primary().await;
+    let added = until_applied(&cluster, &primary, "counter/add", json!({"name": "quiet", "amount": 1})).await;
+    let revision = added["revision"].as_u64().expect("a revision");
     let batch = json!(vec![json!({"counter": {"add": {"name": "busy", "amount": 1}}}); 1_000]);
     for _ in 0..18 {
-        post("/v1/batch", &batch).await;
+        until_applied(&cluster, &primary, "batch", batch.clone()).await;
     }
     cluster.equal_hashes().await;
     let mut watches = Vec::new();

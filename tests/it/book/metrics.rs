@@ -26,7 +26,7 @@ async fn the_metrics_reference_is_current() {
     let described = Regex::new(r"# HELP \S+ (.*)\.\n# TYPE (\S+) (\S+)").expect("a pattern");
     let mut sections = Vec::new();
     for (role, url) in [
-        ("Server", watched.servers[0].url()),
+        ("Server", watched.server(0).url()),
         ("Local fault detector (LFD)", watched.lfds[0].url()),
         ("Global fault detector (GFD)", watched.gfd.url()),
         ("Manager", watched.rm.url()),

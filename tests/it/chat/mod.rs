@@ -7,6 +7,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use futures_util::future::try_join_all;
 use quorate::client::{Chat, ChatEvent, Client};
 use quorate_harness::cli::Run;
 use quorate_harness::{Cluster, Process, ensure};
@@ -95,24 +96,18 @@ async fn a_crowd_chats_while_primaries_are_killed() {
         chats.push((client, chat));
     }
     let count = clients * messages;
-    let listeners: Vec<_> = chats
-        .iter()
-        .enumerate()
-        .map(|(at, (_, chat))| tokio::spawn(listen(chat.clone(), count, at == 0)))
-        .collect();
     let said = Arc::new(AtomicUsize::new(0));
-    let talkers: Vec<_> = chats
-        .iter()
-        .map(|(_, chat)| {
-            let (chat, said) = (chat.clone(), Arc::clone(&said));
-            tokio::spawn(async move {
-                for number in 0..messages {
-                    chat.say(None, &format!("{}-{number}", chat.name())).await.expect("said");
-                    said.fetch_add(1, Ordering::Relaxed);
-                }
-            })
-        })
-        .collect();
+    let (mut listeners, mut talkers) = (Vec::new(), Vec::new());
+    for (at, (_, chat)) in chats.iter().enumerate() {
+        listeners.push(tokio::spawn(listen(chat.clone(), count, at == 0)));
+        let (chat, said) = (chat.clone(), Arc::clone(&said));
+        talkers.push(tokio::spawn(async move {
+            for number in 0..messages {
+                chat.say(None, &format!("{}-{number}", chat.name())).await.expect("said");
+                said.fetch_add(1, Ordering::Relaxed);
+            }
+        }));
+    }
     let mut deaths = 0;
     while said.load(Ordering::Relaxed) < count {
         // Kill the primary about five times.
@@ -125,22 +120,13 @@ async fn a_crowd_chats_while_primaries_are_killed() {
         cluster.restart(&primary).await;
         deaths += 1;
     }
-    for talker in talkers {
-        talker.await.expect("a talker that said everything");
-    }
-    let mut first: Option<(u64, Vec<String>)> = None;
-    for listener in listeners {
-        let shown = listener.await.expect("a listener that was shown everything");
-        match &first {
-            None => first = Some(shown),
-            Some((hash, _)) => {
-                assert_eq!(shown.0, *hash, "two clients received different messages, or another order")
-            }
-        }
-    }
+    try_join_all(talkers).await.expect("talkers that said everything");
+    let shown = try_join_all(listeners).await.expect("listeners that were shown everything");
+    let (first, texts) = &shown[0];
+    assert!(shown.iter().all(|(hash, _)| hash == first), "clients received other messages, or another order");
     // All messages arrived, and those of each client in the order in which it sent them.
     let mut next = vec![0; clients];
-    for text in first.expect("a listener").1 {
+    for text in texts {
         let (name, number) = text.split_once('-').expect("NAME-NUMBER");
         let at: usize = name[1..].parse().expect("c and a number");
         assert_eq!(number, next[at].to_string(), "{name}");

@@ -7,22 +7,13 @@ use serde_json::{Value, json};
 
 use super::driver::{ADD, BRIEF_MS, Drivers, Outcome, Request, Settings, ok, refused};
 use super::state::until_counted;
+use crate::support::{until_applied, until_json};
 
 /// The TTL of a session or a lock that must expire. It outlasts the stalls of a busy machine.
 const TTL_MS: u64 = 5_000;
 
 async fn proxied(servers: usize) -> Cluster {
     Cluster::with(Setup { servers, proxied: true, ..Setup::default() }).await
-}
-
-/// Repeats a command at S1 itself until it succeeds.
-async fn until_applied(cluster: &Cluster, command: &str, body: Value) -> Value {
-    let url = format!("{}/v1/{command}", cluster.url("S1"));
-    let applied = async || match cluster.http.post(&url, &body).await? {
-        reply if reply.status == 200 => Ok(reply.json()),
-        reply => Err(format!("{reply:?}")),
-    };
-    cluster.until(&format!("{command} {body} is applied"), applied).await
 }
 
 #[tokio::test]
@@ -56,7 +47,7 @@ async fn a_lost_reply_is_fetched_again_and_the_command_counts_once() {
 
     // A refusal is a reply too, so the outcome is known.
     for driver in &mut drivers.all {
-        until_applied(&cluster, "counter/set", json!({"name": driver.name, "value": i64::MAX})).await;
+        until_applied(&cluster, "S1", "counter/set", json!({"name": driver.name, "value": i64::MAX})).await;
         loop {
             let lost = proxy.lose_next();
             assert_eq!(driver.call(ADD).await, refused("overflow"), "{}: {}", driver.name, driver.said);
@@ -98,12 +89,7 @@ async fn a_command_whose_session_expired_is_not_repeated_in_a_new_one() {
     until_counted(&cluster, &drivers.names(), 2).await;
     proxy.cut();
     let sessions = format!("{}/v1/cluster/sessions", cluster.url("S1"));
-    cluster
-        .until("all sessions have expired", async || {
-            let page = cluster.http.json(&sessions).await?;
-            if page["open"] == 0 { Ok(()) } else { Err(page.to_string()) }
-        })
-        .await;
+    until_json(&cluster, &sessions, |page| page["open"] == 0).await;
     proxy.heal();
     drivers.expect("the add that outlived its session", Outcome::Unknown).await;
     drivers.assert_counters(&cluster, 2).await;
@@ -126,13 +112,9 @@ async fn a_holder_that_is_cut_off_knows_first_that_its_lock_is_lost_and_is_fence
     proxy.cut();
     let successors = drivers.all.iter_mut().zip(tokens).map(async |(driver, token)| {
         let acquire = json!({"name": driver.name, "ttl_ms": 600_000});
-        let successor = until_applied(&cluster, "locks/acquire", acquire).await["token"].take();
-        assert_eq!(
-            driver.value(Request::IsLost).await,
-            true,
-            "{} and its successor both hold it",
-            driver.name
-        );
+        let successor = until_applied(&cluster, "S1", "locks/acquire", acquire).await["token"].take();
+        let is_lost = driver.value(Request::IsLost).await;
+        assert_eq!(is_lost, true, "{} and its successor both hold it", driver.name);
         assert!(token.as_u64().expect("a token") < successor.as_u64().expect("a token"));
         json!({"name": driver.name, "token": successor})
     });
@@ -145,7 +127,7 @@ async fn a_holder_that_is_cut_off_knows_first_that_its_lock_is_lost_and_is_fence
     drivers.check(Request::Release, ok(Value::Null)).await;
     drivers.assert_counters(&cluster, 1).await;
     for successor in successors {
-        let released = until_applied(&cluster, "locks/release", successor).await;
+        let released = until_applied(&cluster, "S1", "locks/release", successor).await;
         assert_eq!(released["ended"], true, "the old holder has ended its successor's grant");
     }
 

@@ -49,7 +49,7 @@ async fn a_rebuilt_cluster_refuses_the_clients_of_the_old_one() {
 #[tokio::test]
 #[ignore = "needs the Python and TypeScript clients"]
 async fn a_revoked_token_is_refused_and_ends_a_watch() {
-    let cluster = Cluster::with(Setup { servers: 1, secured: true, ..Setup::default() }).await;
+    let cluster = Cluster::with(Setup { secured: true, ..Setup::bare(1) }).await;
     let (url, data) = (cluster.url("S1"), &cluster.server("S1").data);
     let [ca, admin_token] = ["ca.pem", "admin.token"].map(|file| data.join(file).display().to_string());
     let create = ["token", "create", "app", "--allow", "counter=write", "--timeout", "40s"];

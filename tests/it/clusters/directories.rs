@@ -7,16 +7,15 @@ use crate::support::watched::Watched;
 
 #[tokio::test]
 async fn a_client_finds_the_servers_and_sees_them_leave_and_join() {
-    let watched = Watched::start_managed(1, &[]).await;
+    let watched = Watched::start_managed(1).await;
     watched.until_ready(0).await;
-    let (gfd, rm, server) = (watched.gfd.url(), watched.rm.url(), watched.servers[0].url());
+    let (gfd, rm, server) = (watched.gfd.url(), watched.rm.url(), watched.server(0).url());
     let lfd = watched.lfds[0].url();
     for (servers, sum) in [(&gfd, "1\n"), (&rm, "2\n"), (&format!("{lfd},{server}"), "3\n")] {
         let add = ["client", "add", "1", "--servers", servers, "--to", "S1", "--timeout", "30s"];
         assert_eq!(quorate(add).await.expect(0).stdout, sum);
     }
-    let alone = quorate(["client", "add", "1", "--servers", &lfd]).await.expect(1);
-    assert!(alone.stderr.contains("local fault detector listens here"), "{alone:?}");
+    quorate(["client", "add", "1", "--servers", &lfd]).await.fails(1, "local fault detector listens here");
     let bench = ["bench", "--clients", "2", "--warmup", "0", "--secs", "0", "--clean", "--keys", "1"];
     quorate(bench.into_iter().chain(["--servers", &gfd])).await.expect(0);
 

@@ -4,30 +4,23 @@
 use std::time::Duration;
 
 use quorate::client::{Client, Group, NewJob, Position, ReadLevel};
-use quorate_harness::http::Http;
-use quorate_harness::{Cluster, PATIENCE, Process, Setup};
+use quorate_harness::{Cluster, PATIENCE, Process, ensure};
 use serde_json::json;
 
 use super::counter;
 use crate::support::bench::benched;
+use crate::support::{until_answers, until_applied, until_json};
 
 /// Waits until the value of `now` has grown.
 async fn grows(cluster: &Cluster, what: &str, mut now: impl AsyncFnMut() -> usize) {
     let before = now().await;
-    cluster
-        .until(&format!("{what} makes progress"), async || {
-            let now = now().await;
-            if now > before + 2 { Ok(()) } else { Err(format!("from {before} to {now}")) }
-        })
-        .await;
+    cluster.until(&format!("{what} makes progress"), async || ensure(now().await > before + 2, before)).await;
 }
 
-/// Whether the trader has placed orders since number `since`.
-async fn traded(http: &Http, url: &str, since: u64) -> Result<(), String> {
+/// Waits until the trader has placed orders since number `since`.
+async fn until_traded(cluster: &Cluster, url: &str, since: u64) {
     let orders = format!("{url}/v1/exchange/orders?client=trader&since={since}&limit=10&read=stale");
-    let page = http.json(&orders).await?;
-    let some = page["orders"].as_array().is_some_and(|orders| orders.len() > 2);
-    if some { Ok(()) } else { Err(page.to_string()) }
+    until_json(cluster, &orders, |page| page["orders"][2].is_object()).await;
 }
 
 #[tokio::test]
@@ -61,7 +54,7 @@ async fn every_command_continues_when_the_only_server_it_was_given_dies() {
     all.until_says("all3").await;
     worker.until_says("joined as member").await;
     front.until_says("listens on ").await;
-    cluster.until("the trader has placed orders", async || traded(&cluster.http, &other_url, 0).await).await;
+    until_traded(&cluster, &other_url, 0).await;
     chat.until_says("/help lists the commands").await;
     console.types("add 1 --counter console");
     console.until_says("1\n").await;
@@ -77,12 +70,7 @@ async fn every_command_continues_when_the_only_server_it_was_given_dies() {
         said.split("listens on ").nth(1).and_then(|rest| rest.lines().next()).expect("its address");
     let stock = format!("{front_url}/stocks/GameStart");
     cluster.until("the front end answers", async || cluster.http.ok(&stock).await.map(drop)).await;
-    cluster
-        .until("the bench has added something", async || match benched(&cluster.http, &other_url).await {
-            0 => Err("nothing yet".to_owned()),
-            _ => Ok(()),
-        })
-        .await;
+    grows(&cluster, "bench", async || benched(&cluster.http, &other_url).await).await;
 
     cluster.kill9(&first);
     let lines = |client: &Process| client.stdout().lines().count();
@@ -90,15 +78,8 @@ async fn every_command_continues_when_the_only_server_it_was_given_dies() {
     grows(&cluster, "loop --fanout all", async || lines(&all)).await;
     grows(&cluster, "bench", async || benched(&cluster.http, &other_url).await).await;
     let marker = json!({"stock": "GameStart", "side": "sell", "quantity": 1, "client": "marker"});
-    let since = cluster
-        .until("an order is accepted", async || {
-            let reply = cluster.http.post(&format!("{other_url}/v1/exchange/order"), &marker).await?;
-            reply.json()["number"].as_u64().ok_or_else(|| format!("{reply:?}"))
-        })
-        .await;
-    cluster
-        .until("the trader has placed more orders", async || traded(&cluster.http, &other_url, since).await)
-        .await;
+    let marker = until_applied(&cluster, &other, "exchange/order", marker).await;
+    until_traded(&cluster, &other_url, marker["number"].as_u64().expect("a number")).await;
     client.counter("seen").set(777).await.expect("a reply");
     watching.until_says("seen\t777").await;
     let job = NewJob { queue: "q".to_owned(), payload: "echoed".to_owned(), ..NewJob::default() };
@@ -107,12 +88,7 @@ async fn every_command_continues_when_the_only_server_it_was_given_dies() {
     assert_eq!(done.result.as_deref(), Some("echoed"));
     cluster.until("the front end still answers", async || cluster.http.ok(&stock).await.map(drop)).await;
     let order = json!({"stock": "GameStart", "side": "sell", "quantity": 1, "client": "front"});
-    cluster
-        .until("the front end accepts orders", async || {
-            let reply = cluster.http.post(&format!("{front_url}/orders"), &order).await?;
-            if reply.status == 200 { Ok(()) } else { Err(format!("{reply:?}")) }
-        })
-        .await;
+    until_answers(&cluster, 200, &format!("{front_url}/orders"), order).await;
     chat.types("anybody here?");
     chat.until_says("ada: anybody here?").await;
     console.types("add 41 --counter console");
@@ -165,21 +141,14 @@ async fn one_address_is_enough_in_passive_mode() {
 /// given one.
 #[tokio::test]
 async fn an_unreachable_advertised_address_does_no_harm() {
-    let setup = Setup::bare(1);
-    let mut cluster = Cluster::with(setup).await;
+    let mut cluster = Cluster::start(1).await;
     cluster.kill9("S1");
     // No process listens at this address, as with port forwarding.
     cluster.server_mut("S1").advertise = Some("http://127.0.0.1:9".to_owned());
     cluster.restart("S1").await;
-    let http = Http::new();
-    cluster
-        .until("the new address is known", async || {
-            let status = http.json(&format!("{}/v1/cluster", cluster.url("S1"))).await?;
-            if status["servers"][0]["url"] == "http://127.0.0.1:9" { Ok(()) } else { Err(status.to_string()) }
-        })
-        .await;
-    let client = Client::builder().servers([cluster.url("S1")]).timeout(Duration::from_secs(10)).build();
-    let client = client.expect("a client");
+    let status = format!("{}/v1/cluster", cluster.url("S1"));
+    until_json(&cluster, &status, |it| it["servers"][0]["url"] == "http://127.0.0.1:9").await;
+    let client = cluster.client().timeout(Duration::from_secs(10)).build().expect("a client");
     let mut watch = client.watch("counter", &["far"], Some(Position::after(0)));
     for mode in ["active", "passive"] {
         client.set_setting("mode", &json!(mode)).await.expect("the setting");

@@ -7,6 +7,7 @@ use quorate_harness::{Cluster, Process};
 use serde_json::{Value, json};
 
 use super::{counter, id_of};
+use crate::support::until_json;
 
 /// Replaces the cluster, which has one server, by a new one at the same address.
 async fn replace(cluster: &Cluster) {
@@ -53,13 +54,7 @@ async fn clients_of_a_replaced_cluster_stop_and_change_nothing() {
     let stock = format!("{front_url}/stocks/GameStart");
     cluster.until("the front end answers", async || cluster.http.ok(&stock).await.map(drop)).await;
     // A trader that starts late would only know the new cluster.
-    let orders = format!("{url}/v1/exchange/orders");
-    cluster
-        .until("the trader has placed an order", async || {
-            let page = cluster.http.json(&orders).await?;
-            if page["orders"][0].is_object() { Ok(()) } else { Err(page.to_string()) }
-        })
-        .await;
+    until_json(&cluster, &format!("{url}/v1/exchange/orders"), |page| page["orders"][0].is_object()).await;
 
     replace(&cluster).await;
     let new_id = id_of(&cluster).await;

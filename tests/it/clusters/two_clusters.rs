@@ -1,11 +1,11 @@
 //! Servers of two clusters in one list of servers, or at the addresses of one membership.
 
 use quorate_harness::cli::quorate;
-use quorate_harness::{Cluster, Process};
+use quorate_harness::{Cluster, Process, ensure};
 use serde_json::Value;
 
 use super::{counter, id_of};
-use crate::support::{BRIEF_TIMEOUT, bench};
+use crate::support::{BRIEF_TIMEOUT, bench, until_json};
 
 #[tokio::test]
 async fn a_client_with_servers_of_two_clusters_uses_only_the_first_cluster() {
@@ -40,8 +40,7 @@ async fn a_client_with_servers_of_two_clusters_uses_only_the_first_cluster() {
     assert_eq!((run.stdout.as_str(), counter(&b.urls(), "default").await), ("1\n", 1));
     bench::measure(&["--servers", &nobody, "--clients", "2", "--secs", "0.5", "--warmup", "0"]).await;
     // The first address is a peer port. Its error does not decide which cluster the client uses.
-    a.start_server("S1");
-    a.wait_ready("S1").await;
+    a.restart("S1").await;
     let peer_port = format!("http://{},{}", a.server("S1").peer.address(), b.url("S1"));
     let add = ["client", "--servers", &peer_port, "--timeout", "20s", "--counter", "peer", "add", "1"];
     assert_eq!(quorate(add).await.expect(0).stdout, "1\n");
@@ -55,31 +54,27 @@ async fn a_member_with_the_data_of_another_cluster_is_reported() {
     let id = id_of(&cluster).await;
     cluster.wipe(&gone);
     cluster.server(&gone).init();
-    cluster.server(&gone).serve("", &[]);
-    cluster.wait_ready(&gone).await;
-    let status = cluster.http.json(&format!("{}/v1/cluster", cluster.url(&gone))).await.expect("its status");
+    cluster.restart(&gone).await;
+    cluster.until_writable(&primary).await;
+    let status = cluster.status(&gone).await.expect("its status");
     assert_ne!(status["cluster_id"], *id);
+    // Revision 1 is what `cluster init` writes.
+    assert_eq!(status["revision"], 1, "the other cluster's server accepted our entries: {status}");
+    let is_explained = |server: &Value| {
+        let reason = server["reason"].as_str().unwrap_or_default();
+        server["name"] == *gone && server["state"] == "away" && reason.contains("another cluster")
+    };
     let url = format!("{}/v1/cluster", cluster.url(&primary));
-    cluster
-        .until("the status gives the reason", async || {
-            let status = cluster.http.json(&url).await?;
-            let servers = status["servers"].as_array().ok_or("no servers")?;
-            let server = servers.iter().find(|server| server["name"] == *gone).ok_or("it is not a member")?;
-            let reason = server["reason"].as_str().unwrap_or_default();
-            let named = server["state"] == "away" && reason.contains("another cluster");
-            if named { Ok(()) } else { Err(server.to_string()) }
-        })
-        .await;
-    let log = || cluster.server(&primary).log();
-    cluster
-        .until("the primary's log gives the reason", async || {
-            let log = log();
-            let line = log
-                .lines()
-                .find(|line| line.contains(&format!("name={gone}")) && line.contains("another cluster"));
-            line.map(drop).ok_or_else(|| log.clone())
-        })
-        .await;
+    until_json(&cluster, &url, |it| it["servers"].as_array().expect("all").iter().any(is_explained)).await;
+    // The primary may have changed.
+    let others = || cluster.names().into_iter().filter(|name| *name != gone);
+    let is_logged = async || {
+        let log: String = others().map(|name| cluster.server(&name).log()).collect();
+        let names_it =
+            |line: &str| line.contains(&format!("name={gone}")) && line.contains("another cluster");
+        ensure(log.lines().any(names_it) && log.contains("two clusters' addresses are mixed up"), &log)
+    };
+    cluster.until("a primary logs the reason", is_logged).await;
     let shown = quorate(["cluster", "status", "--servers", &cluster.url(&primary)]).await.expect(0).stdout;
     assert!(shown.contains(&format!("{gone}: ")) && shown.contains("another cluster"), "{shown}");
 }

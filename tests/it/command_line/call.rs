@@ -86,10 +86,8 @@ async fn built_in_services_explain_their_fields_and_mistakes() {
     let cluster = Cluster::start(1).await;
     assert!(prints(&cluster, "query").await.contains("counter   Signed 64-bit numbers by name.\n"));
     let listed = prints(&cluster, "call exchange").await;
-    assert!(
-        listed.starts_with("order stock=TEXT side=buy|sell quantity=INTEGER [client=TEXT]\n  Buys"),
-        "{listed}"
-    );
+    let order = "order stock=TEXT side=buy|sell quantity=INTEGER [client=TEXT]\n  Buys";
+    assert!(listed.starts_with(order), "{listed}");
     prints(&cluster, "call quorate-keys set counter=404 value=7").await;
     run(&cluster, "call counter add -", br#"{"name": "404", "amount": 1}"#).await.expect(0);
     let leader = prints(&cluster, "query locks leader name=a wait_ms=50").await;

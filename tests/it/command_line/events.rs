@@ -6,20 +6,18 @@ use quorate_api::events::{ClusterEvent, EventKind};
 use quorate_harness::cli::quorate;
 use quorate_harness::{Cluster, Process, Signal};
 use quorate_testkit::{Act, Stub, problem};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{prints, run};
+use crate::support::until_json;
 
 /// Waits until `server` lists an event of this kind about `about`. Returns its list.
 async fn until_lists(cluster: &Cluster, server: &str, kind: EventKind, about: &str) -> Vec<ClusterEvent> {
     let url = format!("{}/v1/cluster/events", cluster.url(server));
-    let probe = async || {
-        let answer = cluster.http.json(&url).await?;
-        let events: Vec<ClusterEvent> = serde_json::from_value(answer["events"].clone()).expect("events");
-        let is_listed = events.iter().any(|event| event.kind == kind && event.server == about);
-        if is_listed { Ok(events) } else { Err(answer.to_string()) }
-    };
-    cluster.until(&format!("{server} lists {about} as {}", kind.as_str()), probe).await
+    let events =
+        |it: &Value| -> Vec<ClusterEvent> { serde_json::from_value(it["events"].clone()).expect("events") };
+    let is_listed = |it: &Value| events(it).iter().any(|event| event.kind == kind && event.server == about);
+    events(&until_json(cluster, &url, is_listed).await)
 }
 
 #[tokio::test]
@@ -65,12 +63,8 @@ async fn backups_are_listed_without_their_destination() {
     std::fs::write(dir.path().join("file"), "").expect("a file");
     run(&cluster, &format!("backup create {}/file/private", dir.path().display()), b"").await.expect(1);
     let listed = run(&cluster, "cluster events --limit 2 --json", b"").await.expect(0);
-    let kinds = listed.json()["events"]
-        .as_array()
-        .expect("a list")
-        .iter()
-        .map(|event| event["kind"].clone())
-        .collect::<Vec<_>>();
+    let events = listed.json()["events"].take();
+    let kinds = Vec::from_iter(events.as_array().expect("a list").iter().map(|event| event["kind"].clone()));
     assert_eq!(kinds, ["backup_done", "backup_failed"]);
     assert!(!listed.stdout.contains("private"), "{listed:?}");
 }

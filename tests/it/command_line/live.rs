@@ -123,7 +123,6 @@ async fn both_fail_if_waiting_cannot_help() {
     let refusing = Stub::start(|_| problem(403, "forbidden", "not_applied")).await;
     for [command, flag] in [["log", "--follow"], ["status", "--watch"]] {
         quorate(["cluster", command, flag, "--servers", &nobody(), "--timeout", "100ms"]).await.expect(1);
-        let run = quorate(["cluster", command, flag, "--servers", &refusing.url()]).await.expect(1);
-        assert!(run.stderr.contains("forbidden"), "{run:?}");
+        quorate(["cluster", command, flag, "--servers", &refusing.url()]).await.fails(1, "forbidden");
     }
 }

@@ -9,7 +9,7 @@ mod live;
 use std::io::{Seek as _, Write as _};
 
 use quorate_harness::cli::{Run, quorate_command, run_with_stdin};
-use quorate_harness::{Cluster, Process, Signal};
+use quorate_harness::{Cluster, Process, Signal, ensure};
 use serde_json::json;
 
 use crate::support::bench::benched;
@@ -106,18 +106,11 @@ async fn an_interrupted_bench_removes_only_its_own_data() {
         let line =
             format!("bench --servers {url} --clean --clients 4 --keys 50 --secs 600 --warmup 600 {load}");
         let bench = Process::quorate("bench", &Vec::from_iter(line.split(' ')));
-        let has_begun = async || match benched(&cluster.http, &url).await + accounts().await {
-            0..4 => Err(bench.stderr()),
-            _ => Ok(()),
-        };
+        let has_begun = async || ensure(benched(&cluster.http, &url).await + accounts().await >= 4, load);
         cluster.until("the load has begun", has_begun).await;
-        let ended = bench.stop(Signal::INT).await.expect(1);
-        assert!(ended.stderr.contains("removed ") && ended.stderr.contains("kept 3 others"), "{ended:?}");
-        assert_eq!(
-            prints(&cluster, "client list").await,
-            "bench-50\t0\nbench-7\t0\nbench-press\t0\n",
-            "{load}"
-        );
+        bench.stop(Signal::INT).await.expect(1).complains(&["removed ", "kept 3 others"]);
+        let left = prints(&cluster, "client list").await;
+        assert_eq!(left, "bench-50\t0\nbench-7\t0\nbench-press\t0\n", "{load}");
         assert_eq!(accounts().await, 0, "{load}");
     }
     let only = run(&cluster, "bench --secs 0 --clean --keys 10", b"").await.expect(0);

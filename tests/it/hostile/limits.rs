@@ -6,14 +6,15 @@ use std::time::{Duration, Instant};
 
 use quorate_cluster::message::Request;
 use quorate_cluster::transport::frame::{Kind, Route};
-use quorate_harness::Cluster;
-use quorate_harness::cli::{self, run};
+use quorate_harness::cli::run;
+use quorate_harness::{Cluster, Server, ensure};
 use quorate_service::codec;
 use serde_json::json;
 use tokio::task::JoinSet;
 
 use super::{add, check_problem, check_serves, frame, get};
 use crate::support::wire::{self, Connection};
+use crate::support::with_open_files;
 
 #[tokio::test]
 async fn requests_that_are_not_http_are_refused() {
@@ -123,11 +124,8 @@ async fn bodies_that_never_end_do_not_fill_the_memory() {
 #[ignore = "needs 7,000 open files"]
 async fn idle_connections_block_neither_clients_nor_the_shutdown() {
     wire::need_open_files(7_000);
-    let mut cluster = Cluster::start(1).await;
     // With this limit, the server accepts about 4,000 connections on any machine.
-    cluster.kill9("S1");
-    cluster.server_mut("S1").limit_files(6_000);
-    cluster.restart("S1").await;
+    let cluster = with_open_files(1, 6_000).await;
     check_serves(&cluster).await;
     let server = cluster.server("S1");
     let before = wire::memory(server.pid());
@@ -183,13 +181,18 @@ async fn a_client_that_reads_no_responses_is_disconnected() {
         client.send(b"GET /v1/register/list HTTP/1.1\r\nhost: localhost\r\n\r\n").await.expect("sent");
     }
     // The test reads nothing, so it only notices the closed connection when it can no longer send.
-    cluster
-        .until("the server closes the connection", async || match client.send(b"\r\n").await {
-            Ok(()) => Err("the connection is still open".to_owned()),
-            Err(_) => Ok(()),
-        })
-        .await;
+    let is_closed = async || ensure(client.send(b"\r\n").await.is_err(), "it is open");
+    cluster.until("the server closes the connection", is_closed).await;
     check_serves(&cluster).await;
+}
+
+/// Opens idle connections to both ports of a server, `count` to each.
+async fn occupy(server: &Server, count: usize) -> Vec<Connection> {
+    let mut open = Vec::new();
+    for port in [&server.listen, &server.peer].repeat(count) {
+        open.push(Connection::open(&port.address()).await.expect("a connection"));
+    }
+    open
 }
 
 /// With a low limit on open files, a server accepts fewer connections, so that it can still open
@@ -197,16 +200,8 @@ async fn a_client_that_reads_no_responses_is_disconnected() {
 #[tokio::test]
 async fn a_server_works_with_a_low_limit_on_open_files() {
     wire::need_open_files(1_024);
-    let mut cluster = Cluster::start(1).await;
-    assert_eq!(cluster.terminate("S1").await.code(), Some(0));
-    cluster.server_mut("S1").limit_files(400);
-    cluster.restart("S1").await;
-    let server = cluster.server("S1");
-    let mut open = Vec::new();
-    for n in 0..800 {
-        let address = if n % 2 == 0 { server.listen.address() } else { server.peer.address() };
-        open.push(Connection::open(&address).await.expect("a connection"));
-    }
+    let cluster = with_open_files(1, 400).await;
+    let open = occupy(cluster.server("S1"), 400).await;
     check_serves(&cluster).await;
     // Writing a snapshot opens files.
     let snapshot = cluster.http.post(&format!("{}/v1/cluster/snapshot", cluster.url("S1")), &json!({})).await;
@@ -225,8 +220,7 @@ async fn a_limit_on_open_files_that_is_too_low_is_an_error() {
     assert_eq!(cluster.ended("S1").await.code(), Some(1));
     let dir = cluster.server("S1").data.with_file_name("S9");
     let addresses = ["--listen", "127.0.0.1:1", "--peer-listen", "127.0.0.1:2"];
-    let mut init = cli::command("sh");
-    init.args(["-c", "ulimit -n 64 && exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_quorate"), "cluster", "init"]);
+    let mut init = cluster.server("S1").command(&["cluster", "init"]);
     init.args(["--name", "S9", "--data"]).arg(&dir).args(addresses);
     let init = run(init).await.expect(1);
     for text in [cluster.server("S1").log(), init.stderr] {
@@ -260,12 +254,7 @@ async fn flood(address: String, refused: Arc<AtomicUsize>) {
 /// each server logs one line per period, and clients are served afterwards.
 #[tokio::test]
 async fn refused_clients_do_not_keep_a_peer_from_catching_up() {
-    let mut cluster = Cluster::start(3).await;
-    for name in cluster.names() {
-        cluster.kill9(&name);
-        cluster.server_mut(&name).limit_files(150);
-        cluster.restart(&name).await;
-    }
+    let cluster = with_open_files(3, 150).await;
     let late = cluster.backup().await;
     cluster.kill9(&late);
     // The entries that the stopped server will miss.
@@ -298,12 +287,8 @@ async fn refused_clients_do_not_keep_a_peer_from_catching_up() {
         (0..40).for_each(|_| drop(clients.spawn(flood(address.clone(), Arc::clone(&count)))));
         refused.push((name, count));
     }
-    cluster
-        .until("each server has refused 100 connections", async || {
-            let few = refused.iter().find(|(_, count)| count.load(Ordering::Relaxed) < 100);
-            few.map_or(Ok(()), |few| Err(format!("{few:?}")))
-        })
-        .await;
+    let are_many = || refused.iter().all(|(_, count)| count.load(Ordering::Relaxed) >= 100);
+    cluster.until("each server has refused 100 connections", async || ensure(are_many(), &refused)).await;
     cluster.restart(&late).await;
     clients.shutdown().await;
     let periods = begun.elapsed().as_secs() as usize / 30 + 1;
@@ -324,27 +309,17 @@ async fn refused_clients_do_not_keep_a_peer_from_catching_up() {
 /// catching up. The server logs the low limit.
 #[tokio::test]
 async fn idle_connections_do_not_keep_a_peer_from_catching_up() {
-    let mut cluster = Cluster::start(3).await;
-    let primary = cluster.primary().await;
-    for name in cluster.names() {
-        cluster.kill9(&name);
-        cluster.server_mut(&name).limit_files(150);
-        cluster.restart(&name).await;
-    }
+    let cluster = with_open_files(3, 150).await;
     let late = cluster.backup().await;
     cluster.kill9(&late);
     let mut open = Vec::new();
     for name in cluster.running() {
         let line = cluster.until_logged(&name, "this process may open 150 files").await;
         assert!(line.contains("ulimit -n"), "{line}");
-        let server = cluster.server(&name);
-        for n in 0..60 {
-            let address = if n % 2 == 0 { server.listen.address() } else { server.peer.address() };
-            open.push(Connection::open(&address).await.expect("a connection"));
-        }
+        open.extend(occupy(cluster.server(&name), 30).await);
     }
     cluster.restart(&late).await;
-    cluster.wait_ready(&primary).await;
+    cluster.wait_all_ready().await;
     drop(open);
     cluster.equal_hashes().await;
 }

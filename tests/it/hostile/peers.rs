@@ -72,28 +72,18 @@ async fn the_peer_port_rejects_invalid_and_foreign_frames() {
     let remove = Request::Members(MembersRequest::new(MemberOp::Remove, "S3".to_owned()));
     let mut over = question();
     over.push(0);
+    let (other, unset) = (Route { to: node + 70, ..route }, Route { to: 0, ..route });
+    let huge = vec![1, 6, 253, 0, 0, 0, 0, 0, 0, 0, 16];
     let refusals: Vec<(&str, BytesMut, &str)> = vec![
         ("a request of another cluster", frame(stranger, Kind::Request, question()), "clusters"),
         ("a request without a cluster", frame(nobody, Kind::Request, question()), "cluster"),
         ("a change without a cluster", frame(nobody, Kind::Request, codec::encode(&remove)), "cluster"),
-        (
-            "a request to another node",
-            frame(Route { to: node + 70, ..route }, Kind::Request, question()),
-            "node",
-        ),
-        (
-            "an ordered request to another node",
-            frame(Route { to: 0, ..route }, Kind::Ordered, codec::encode(&remove)),
-            "node",
-        ),
+        ("a request to another node", frame(other, Kind::Request, question()), "node"),
+        ("an ordered request to another node", frame(unset, Kind::Ordered, codec::encode(&remove)), "node"),
         ("no content", frame(route, Kind::Request, Vec::new()), "malformed"),
         ("content of another version", frame(route, Kind::Request, vec![9, 9, 9]), "malformed"),
         ("an unknown request", frame(route, Kind::Request, vec![1, 200]), "malformed"),
-        (
-            "a length in the content that is too large",
-            frame(route, Kind::Request, vec![1, 6, 253, 0, 0, 0, 0, 0, 0, 0, 16]),
-            "malformed",
-        ),
+        ("a length in the content that is too large", frame(route, Kind::Request, huge), "malformed"),
         ("data after the request", frame(route, Kind::Request, over), "malformed"),
     ];
     for (what, bytes, expected) in refusals {

@@ -3,9 +3,7 @@
 use quorate_harness::Cluster;
 use serde_json::json;
 
-use super::{
-    add, bad, check_all, check_problem, check_serves, counter, get, malformed, post, post_with, session,
-};
+use super::{add, bad, check_all, check_serves, counter, get, malformed, post, post_with, session};
 use crate::support::wire;
 
 const LAST_SEQUENCE: u64 = (1 << 53) - 1;
@@ -68,14 +66,10 @@ async fn malformed_queries_sessions_and_watches_are_refused() {
     let long = format!("/v1/counter/get?name={}", "n".repeat(40_000));
     let many = format!("/v1/counter/get?{}", "a=b&".repeat(10_000));
     let named = format!(r#"{{"name":"{}"}}"#, "n".repeat(257));
-    let last_event = |id: &[u8]| {
-        [
-            b"GET /v1/watch HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nlast-event-id: ",
-            id,
-            b"\r\n\r\n",
-        ]
-        .concat()
-    };
+    let last_event = b"GET /v1/watch HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nlast-event-id: ";
+    let numbered =
+        |id: &str, n: &str| session(&format!("quorate-session: {id}\r\nquorate-sequence: {n}\r\n"));
+    let expired = |what, request: Vec<u8>| bad(what, request, 410, "session_expired");
     let requests = vec![
         bad("an unknown query", get("/v1/counter/explain"), 404, "not_found"),
         bad("an unknown service", get("/v1/oracle/get"), 404, "unknown_service"),
@@ -93,39 +87,23 @@ async fn malformed_queries_sessions_and_watches_are_refused() {
         malformed("an age without stale", get("/v1/counter/get?max_age_ms=5")),
         malformed("an age too large", get("/v1/counter/get?read=stale&max_age_ms=99999999999999999999")),
         malformed("half a session", session("quorate-session: 1\r\n")),
-        malformed(
-            "a session that is not a number",
-            session("quorate-session: one\r\nquorate-sequence: 1\r\n"),
-        ),
-        malformed("session 0", session("quorate-session: 0\r\nquorate-sequence: 1\r\n")),
-        malformed("sequence -1", session("quorate-session: 1\r\nquorate-sequence: -1\r\n")),
-        malformed("over a u64", session("quorate-session: 18446744073709551616\r\nquorate-sequence: 1\r\n")),
-        malformed("bytes in a header", session("quorate-session: \u{ff}\r\nquorate-sequence: 1\r\n")),
-        malformed(
-            "acked too far",
-            session("quorate-session: 1\r\nquorate-sequence: 1\r\nquorate-acked: 1\r\n"),
-        ),
-        bad(
-            "no such session",
-            session("quorate-session: 99\r\nquorate-sequence: 1\r\n"),
-            410,
-            "session_expired",
-        ),
+        malformed("a session that is not a number", numbered("one", "1")),
+        malformed("session 0", numbered("0", "1")),
+        malformed("sequence -1", numbered("1", "-1")),
+        malformed("over a u64", numbered("18446744073709551616", "1")),
+        malformed("bytes in a header", numbered("\u{ff}", "1")),
+        malformed("acked too far", numbered("1", "1\r\nquorate-acked: 1")),
+        expired("no such session", numbered("99", "1")),
         malformed("a session with an empty name", post("/v1/sessions", r#"{"name":""}"#)),
         malformed("a session with a name that is too long", post("/v1/sessions", named)),
         malformed("a negative time to live", post("/v1/sessions", r#"{"ttl_ms":-1}"#)),
         malformed("an unknown field", post("/v1/sessions", r#"{"colour":1}"#)),
-        bad(
-            "a keepalive of an unknown session",
-            post("/v1/sessions/7/keepalive", ""),
-            410,
-            "session_expired",
-        ),
+        expired("a keepalive of an unknown session", post("/v1/sessions/7/keepalive", "")),
         malformed("a keepalive of session x", post("/v1/sessions/x/keepalive", "")),
         malformed("an invalid position", get("/v1/watch?from=x")),
         malformed("half a position", get("/v1/watch?from=1.")),
         malformed("a watch's unknown parameter", get("/v1/watch?colour=red")),
-        malformed("a Last-Event-ID of bytes", last_event(b"\xff\xfe")),
+        malformed("a Last-Event-ID of bytes", [&last_event[..], &b"\xff\xfe\r\n\r\n"[..]].concat()),
         malformed("a log from x", get("/v1/log?from=x")),
         malformed("a log's unknown parameter", get("/v1/log?colour=red")),
     ];
@@ -141,20 +119,10 @@ async fn malformed_queries_sessions_and_watches_are_refused() {
     assert_eq!(wire::exchange(&address, &session(&last)).await.expect("an answer").status, 200);
     let kept = wire::exchange(&address, &post(&format!("/v1/sessions/{id}/keepalive"), "")).await;
     assert_eq!(kept.expect("an answer").json()["next_sequence"], LAST_SEQUENCE + 1);
-    let two = post_with(
-        "/v1/batch",
-        &last,
-        r#"[{"counter":{"add":{"amount":1}}},{"counter":{"add":{"amount":1}}}]"#,
-    );
-    check_problem(
-        "a batch past the last sequence",
-        &wire::exchange(&address, &two).await.unwrap(),
-        400,
-        "bad_request",
-    );
-    let watch = get("/v1/watch?from=18446744073709551615.4294967295");
-    let answer = wire::exchange(&address, &watch).await.expect("an answer");
-    check_problem("a watch from the future", &answer, 400, "bad_request");
+    let two = r#"[{"counter":{"add":{"amount":1}}},{"counter":{"add":{"amount":1}}}]"#;
+    let batch = malformed("a batch past the last sequence", post_with("/v1/batch", &last, two));
+    let watch = malformed("a watch from the future", get("/v1/watch?from=18446744073709551615.4294967295"));
+    check_all(&cluster, vec![batch, watch]).await;
     check_serves(&cluster).await;
 }
 
@@ -164,6 +132,7 @@ async fn malformed_batches_and_changes_are_refused() {
     let batch = |body: &str| post("/v1/batch", body);
     let change = |body: &str| post("/v1/cluster/members", body);
     let item = r#"{"counter":{"add":{"amount":1}}}"#;
+    let second = |body: &str| batch(&format!("[{item},{body}]"));
     let too_many = format!("[{}]", vec![item; 4097].join(","));
     // A million items. Parsed, each would take more memory than its text.
     let million = format!("[{}]", vec![r#"{"a":1}"#; (1 << 20) - 1].join(","));
@@ -174,17 +143,9 @@ async fn malformed_batches_and_changes_are_refused() {
         malformed("a list of numbers", batch("[1,2]")),
         malformed("an item without a service", batch("[{}]")),
         malformed("an item with two services", batch(r#"[{"counter":{},"register":{}}]"#)),
-        malformed(
-            "one bad item among good ones",
-            batch(&format!("[{item},{{\"counter\":{{\"add\":{{}}}}}}]")),
-        ),
+        malformed("one bad item among good ones", second(r#"{"counter":{"add":{}}}"#)),
         bad("an unknown service", batch(r#"[{"oracle":{"ask":{}}}]"#), 404, "unknown_service"),
-        bad(
-            "an unknown service in a later item",
-            batch(&format!(r#"[{item},{{"oracle":{{}}}}]"#)),
-            404,
-            "unknown_service",
-        ),
+        bad("an unknown service in a later item", second(r#"{"oracle":{}}"#), 404, "unknown_service"),
         bad("an unknown command", batch(r#"[{"counter":{"explode":{}}}]"#), 404, "not_found"),
         bad("too many items", batch(&too_many), 413, "too_large"),
         bad("far too many items", batch(&million), 413, "too_large"),
@@ -195,12 +156,7 @@ async fn malformed_batches_and_changes_are_refused() {
         bad("an unknown server", change(r#"{"op":"promote","name":"nobody"}"#), 404, "not_found"),
         malformed("an invalid log id", change(r#"{"op":"promote","name":"S1","if_membership":"x"}"#)),
         bad("the only voter", change(r#"{"op":"remove","name":"S1"}"#), 409, "refused"),
-        bad(
-            "a transfer to an unknown server",
-            post("/v1/cluster/transfer", r#"{"to":"nobody"}"#),
-            404,
-            "not_found",
-        ),
+        bad("a transfer to nobody", post("/v1/cluster/transfer", r#"{"to":"nobody"}"#), 404, "not_found"),
         malformed("settings as a list", post("/v1/cluster/settings", "[]")),
         malformed("an unknown setting", post("/v1/cluster/settings", r#"{"colour":"red"}"#)),
     ];
@@ -214,20 +170,10 @@ async fn unusual_names_are_stored_unchanged() {
     let cluster = Cluster::start(1).await;
     let url = cluster.url("S1");
     let longest = "n".repeat(256);
-    let names = [
-        "ü/☃",
-        " ",
-        "a b",
-        "%00",
-        "a&b=c?d#e",
-        "\"'\\",
-        "..",
-        "../../etc/passwd",
-        "\u{10ffff}",
-        "日本",
-        &longest,
-    ];
-    for name in names {
+    let special = [" ", "a b", "%00", "a&b=c?d#e", "\"'\\", "..", "../../etc/passwd"];
+    let mut names =
+        Vec::from_iter(special.into_iter().chain(["ü/☃", "\u{10ffff}", "日本", longest.as_str()]));
+    for name in &names {
         let body = json!({"name": name, "amount": 7});
         let added = cluster.http.post(&format!("{url}/v1/counter/add"), &body).await.expect("an answer");
         assert_eq!(added.status, 200, "{name:?}: {added:?}");
@@ -236,9 +182,8 @@ async fn unusual_names_are_stored_unchanged() {
         assert_eq!(got.expect("the counter")["value"], 7, "{name:?}");
     }
     let list = cluster.http.json(&format!("{url}/v1/counter/list")).await.expect("a list");
-    let mut sorted = names.to_vec();
-    sorted.sort_unstable();
+    names.sort_unstable();
     let listed: Vec<&str> =
         list["counters"].as_array().expect("rows").iter().filter_map(|row| row["name"].as_str()).collect();
-    assert_eq!(listed, sorted);
+    assert_eq!(listed, names);
 }

@@ -6,7 +6,7 @@ use quorate_harness::{Cluster, Port, Setup, until};
 use serde_json::{Value, json};
 
 use super::{check_all, check_problem, check_serves, counter, get, malformed, post, post_with};
-use crate::support::watched::{Role, Watched};
+use crate::support::watched::Watched;
 use crate::support::wire;
 
 const ITEM: &str = r#"{"counter":{"add":{"amount":1}}}"#;
@@ -99,23 +99,18 @@ async fn a_server_carries_out_no_part_of_a_malformed_request() {
         ("two acknowledgements", &[session, sequence, acked, acked]),
         ("a misspelt session", &[("Quorate-Sesion", id), ("Quorate-Sequnce", 2)]),
         ("an unknown header", &[session, sequence, ("Quorate-Timeout", 5)]),
+        ("a session without a sequence", &[session]),
+        ("a sequence without a session", &[sequence]),
     ] {
         requests.push(malformed(what, command(names)));
         requests.push(malformed(what, batch(names)));
     }
-    requests.push(malformed(
-        "a header twice on a query",
-        get_with("/v1/counter/get", "quorate-session: 1\r\nquorate-session: 1\r\n", ""),
-    ));
+    let twice = get_with("/v1/counter/get", &headers(&[session, session]), "");
+    requests.push(malformed("a header twice on a query", twice));
     // Session headers belong to commands. They would not make these requests safe to repeat.
     for header in [session, sequence, acked] {
         let request = post_with("/v1/cluster/backups", &headers(&[header]), r#"{"to":"/nowhere"}"#);
         requests.push(malformed(header.0, request));
-    }
-    let lone = [("a session without a sequence", session), ("a sequence without a session", sequence)];
-    for (what, header) in lone {
-        requests.push(malformed(what, command(&[header])));
-        requests.push(malformed(what, batch(&[header])));
     }
     for path in [
         "/v1/log?limit=-1",
@@ -146,6 +141,9 @@ async fn a_server_carries_out_no_part_of_a_malformed_request() {
         requests.push(malformed("a body of a GET", get_with(path, "", "{}")));
     }
     let keep = format!("/v1/sessions/{id}/keepalive");
+    let items = |items: &[&str]| post("/v1/batch", format!("[{}]", items.join(",")));
+    let stock = |stock: &str| post("/v1/exchange/load", format!(r#"{{"stocks":[{stock}]}}"#));
+    let token = |body: &str| post("/v1/cluster/tokens", body);
     for (what, request) in [
         ("a session as a list", post("/v1/sessions", r#"["ada",5000]"#)),
         ("a session's name twice", post("/v1/sessions", r#"{"name":"a","name":"b"}"#)),
@@ -158,39 +156,18 @@ async fn a_server_carries_out_no_part_of_a_malformed_request() {
         ("a batch with parameters", post("/v1/batch?x=1", format!("[{ITEM}]"))),
         ("data after a batch", post("/v1/batch", format!("[{ITEM}][{ITEM}]"))),
         ("a batch item by position", post("/v1/batch", r#"[{"counter":{"add":["default",1]}}]"#)),
-        (
-            "an item of another service by position",
-            post("/v1/batch", format!(r#"[{ITEM},{{"register":{{"set":["default","x"]}}}}]"#)),
-        ),
-        (
-            "an item's service twice",
-            post("/v1/batch", r#"[{"counter":{"add":{"amount":1}},"counter":{"add":{"amount":1}}}]"#),
-        ),
-        (
-            "an item's command twice",
-            post("/v1/batch", r#"[{"counter":{"add":{"amount":1},"add":{"amount":1}}}]"#),
-        ),
-        (
-            "an unknown field in an item",
-            post("/v1/batch", format!(r#"[{ITEM},{{"counter":{{"add":{{"amount":1,"x":1}}}}}}]"#)),
-        ),
-        ("a stock by position", post("/v1/exchange/load", r#"{"stocks":[["NoCo",100,1]]}"#)),
-        (
-            "an unknown field of a nested object",
-            post("/v1/exchange/load", r#"{"stocks":[{"name":"NoCo","price":1,"quantity":1,"x":1}]}"#),
-        ),
+        ("an item of another service by position", items(&[ITEM, r#"{"register":{"set":["default","x"]}}"#])),
+        ("a service twice", items(&[r#"{"counter":{"add":{"amount":1}},"counter":{"add":{"amount":1}}}"#])),
+        ("an item's command twice", items(&[r#"{"counter":{"add":{"amount":1},"add":{"amount":1}}}"#])),
+        ("an unknown field in an item", items(&[ITEM, r#"{"counter":{"add":{"amount":1,"x":1}}}"#])),
+        ("a stock by position", stock(r#"["NoCo",100,1]"#)),
+        ("an unknown field of a nested object", stock(r#"{"name":"NoCo","price":1,"quantity":1,"x":1}"#)),
         ("a snapshot with a body", post("/v1/cluster/snapshot", r#"{"to":"/tmp"}"#)),
         ("a snapshot with parameters", post("/v1/cluster/snapshot?to=x", "")),
         ("settings with parameters", post("/v1/cluster/settings?mode=passive", r#"{"mode":"passive"}"#)),
-        (
-            "a change of a token with an unknown field",
-            post("/v1/cluster/tokens", r#"{"revoke":{"name":"ada","x":1}}"#),
-        ),
+        ("a change of a token with an unknown field", token(r#"{"revoke":{"name":"ada","x":1}}"#)),
         ("an unknown step of a replacement", post("/v1/cluster/authority", r#"{"replace":"now"}"#)),
-        (
-            "a token whose hash is too short",
-            post("/v1/cluster/tokens", r#"{"rotate":{"name":"ada","hash":"00"}}"#),
-        ),
+        ("a token whose hash is too short", token(r#"{"rotate":{"name":"ada","hash":"00"}}"#)),
         ("two positions of a watch", get_with("/v1/watch", "last-event-id: 1\r\nlast-event-id: 2\r\n", "")),
         ("a bad position beside a good one", get_with("/v1/watch?from=x", "last-event-id: 1\r\n", "")),
     ] {
@@ -243,9 +220,8 @@ async fn sessions_refuse_batches_like_single_commands() {
 
 #[tokio::test]
 async fn detectors_and_the_manager_carry_out_no_part_of_a_malformed_request() {
-    let watched = Watched::start_managed(1, &[]).await;
-    let address = |role: &Role| role.url().trim_start_matches("http://").to_owned();
-    let (lfd, gfd, rm) = (address(&watched.lfds[0]), address(&watched.gfd), address(&watched.rm));
+    let watched = Watched::start_managed(1).await;
+    let [lfd, gfd, rm] = [&watched.lfds[0], &watched.gfd, &watched.rm].map(|role| role.listen.address());
     until("the manager answers", async || watched.manager().await).await;
     let report = |change: &dyn Fn(&mut Value)| {
         let mut report = json!({
@@ -256,26 +232,21 @@ async fn detectors_and_the_manager_carry_out_no_part_of_a_malformed_request() {
         post("/v1/report", report.to_string())
     };
     let whole = report(&|_| {});
+    let form = "content-type: application/x-www-form-urlencoded\r\n";
+    let session = "quorate-session: 1\r\nquorate-sequence: 1\r\n";
+    let list = r#"["LFD9","http://127.0.0.1:1",[1,0],"S9","http://127.0.0.1:1","alive",1,false]"#;
     let cases = [
         (&lfd, "a launch with an unknown field", post("/v1/launch", r#"{"incarnation":1}"#)),
         (&lfd, "a launch with a repeated field", post("/v1/launch", r#"{"after":1,"after":2}"#)),
         (&lfd, "a launch as a list", post("/v1/launch", "[1]")),
-        (
-            &lfd,
-            "a launch as a form",
-            post_with("/v1/launch", "content-type: application/x-www-form-urlencoded\r\n", "after=1"),
-        ),
+        (&lfd, "a launch as a form", post_with("/v1/launch", form, "after=1")),
         (&lfd, "data after a launch", post("/v1/launch", r#"{"after":1} x"#)),
         (&lfd, "a launch with parameters", post("/v1/launch?after=1", "")),
         (&lfd, "a stop with a body", post("/v1/stop", r#"{"after":1}"#)),
         (&lfd, "a stop with parameters", post("/v1/stop?name=S2", "")),
         (&lfd, "a hold with a body", post("/v1/hold", r#"{"for":"1h"}"#)),
         (&lfd, "a hold that is not JSON", post("/v1/hold", "now")),
-        (
-            &lfd,
-            "a hold in a session",
-            post_with("/v1/hold", "quorate-session: 1\r\nquorate-sequence: 1\r\n", ""),
-        ),
+        (&lfd, "a hold in a session", post_with("/v1/hold", session, "")),
         (&lfd, "a heartbeat without a number", get("/v1/heartbeat?from=GFD")),
         (&lfd, "a heartbeat that a web page could send", get("/v1/heartbeat?from=GFD&number=1")),
         (&lfd, "a heartbeat with two numbers", get("/v1/heartbeat?from=GFD&number=1&number=2")),
@@ -292,14 +263,7 @@ async fn detectors_and_the_manager_carry_out_no_part_of_a_malformed_request() {
         (&gfd, "an empty name", report(&|report| report["name"] = json!(""))),
         (&gfd, "a name with a control sequence", report(&|report| report["lfd"] = json!("\u{1b}[2J"))),
         (&gfd, "a negative incarnation", report(&|report| report["incarnation"] = json!(-1))),
-        (
-            &gfd,
-            "a report as a list",
-            post(
-                "/v1/report",
-                r#"["LFD9","http://127.0.0.1:1",[1,0],"S9","http://127.0.0.1:1","alive",1,false]"#,
-            ),
-        ),
+        (&gfd, "a report as a list", post("/v1/report", list)),
         (&rm, "the manager's status with a body", get_with("/v1/rm", "", "{}")),
     ];
     let pid = watched.http.json(&format!("http://{lfd}/v1/lfd")).await.expect("the detector")["pid"].clone();
@@ -311,13 +275,9 @@ async fn detectors_and_the_manager_carry_out_no_part_of_a_malformed_request() {
         let answer = wire::exchange(address, &get("/healthz?x=1")).await.expect("an answer");
         assert_eq!(answer.status, 200, "a probe ignores parameters: {answer:?}");
     }
-    let shown = watched.http.json(&format!("http://{lfd}/v1/lfd")).await.expect("the detector");
-    assert_eq!(
-        (&shown["pid"], &shown["server"]["held"]),
-        (&pid, &json!(false)),
-        "the server was stopped or held"
-    );
-    let view = watched.http.json(&format!("http://{gfd}/v1/view")).await.expect("the view");
+    let shown = watched.lfd(0).await.expect("the detector");
+    assert!(shown["pid"] == pid && shown["server"]["held"] == false, "it was stopped or held: {shown}");
+    let view = watched.view().await.expect("the view");
     let members = view["members"].as_array().expect("a list").iter();
     let names: Vec<_> = members.map(|member| (&member["name"], &member["lfd"])).collect();
     assert_eq!(names, [(&json!("S1"), &json!("LFD1"))], "{view}");
@@ -339,15 +299,8 @@ async fn the_text_port_refuses_malformed_commands() {
     };
     assert!(say("set kept").await.ends_with(", kept, reply>"));
     assert!(say("add 5").await.ends_with(", 5, reply>"));
-    for body in [
-        "add 99999999999999999999",
-        "add",
-        "ADD one",
-        "add 1 2",
-        " add 1.5",
-        "minus 9223372036854775809",
-        "SET",
-    ] {
+    let too_large = ["add 99999999999999999999", "minus 9223372036854775809"];
+    for body in too_large.into_iter().chain(["add", "ADD one", "add 1 2", " add 1.5", "SET"]) {
         let answer = say(body).await;
         assert!(answer.ends_with(", refused>"), "{body:?}: {answer}");
     }

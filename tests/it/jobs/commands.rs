@@ -92,14 +92,12 @@ async fn a_worker_stops_the_command_when_it_loses_the_job() {
     cluster
         .until("the job is done", async || {
             worker.signal(Signal::HUP);
-            match state(id).await {
-                Ok((State::Done, 1)) => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
+            let now = state(id).await;
+            ensure(matches!(now, Ok((State::Done, 1))), now)
         })
         .await;
     // If the worker were killed before it has left, the next one would wait for its lease.
-    ring(&cluster, &client, "q", "the worker has left", |ring| ring.workers.is_empty()).await;
+    ring(&cluster, "q", "the worker has left", |ring| ring.workers.is_empty()).await;
     let id = submit().await;
 
     // The cluster is down for longer than the lease.
@@ -156,17 +154,16 @@ async fn the_output_and_errors_of_a_command_are_recorded() {
     // worker exits with 1.
     let second = submit(&cluster, &["--attempts", "2", "--backoff", "10ms"], "x").await;
     assert_eq!(number(&second), number(&first) + 1);
-    work(&cluster, &[], &["sh", "-c", "echo no route >&2; exit 7"])
-        .await
-        .fails(1, "0 jobs done, 1 dead letter");
+    let failing = ["sh", "-c", "echo no route >&2; exit 7"];
+    work(&cluster, &[], &failing).await.fails(1, "0 jobs done, 1 dead letter");
     jobs(&cluster, &["result", &second]).await.fails(1, "its state is dead: exit status: 7: no route");
-    let dead = jobs(&cluster, &["dead", "--json"]).await.expect(0).json();
+    let dead = cluster.cli("jobs dead --json").await.expect(0).json();
     assert_eq!((&dead["jobs"][0]["id"], &dead["jobs"][0]["attempts"]), (&json!(number(&second)), &json!(2)));
-    assert_eq!(jobs(&cluster, &["retry", "--dead", "q"]).await.expect(0).stdout, "1\n");
+    assert_eq!(cluster.cli("jobs retry --dead q").await.expect(0).stdout, "1\n");
     work(&cluster, &[], &["cat"]).await.expect(0);
     assert_eq!(jobs(&cluster, &["result", &second]).await.expect(0).stdout, "x\n");
     // `status` shows the earlier failure as past; `list` does not show it.
-    assert!(!jobs(&cluster, &["list", "--queue", "q"]).await.expect(0).stdout.contains("no route"));
+    assert!(!cluster.cli("jobs list --queue q").await.expect(0).stdout.contains("no route"));
     let status = jobs(&cluster, &["status", &second]).await.expect(0).stdout;
     assert!(status.contains("last error exit status: 7"), "{status}");
 
@@ -185,12 +182,9 @@ async fn the_output_and_errors_of_a_command_are_recorded() {
     let id = submit(&cluster, &[], "x").await;
     let script = "echo begun >$QUORATE_PROGRESS; echo half >>$QUORATE_PROGRESS; while kill -0 $PPID; do sleep 0.1; done";
     let worker = start_worker(&cluster, "q", "W1", "2s", &["sh", "-c", script]);
-    cluster
-        .until("the progress is shown", async || {
-            let job = jobs(&cluster, &["status", &id, "--json"]).await.expect(0).json();
-            if job["progress"] == "half" { Ok(()) } else { Err(job.to_string()) }
-        })
-        .await;
+    let progress =
+        async || jobs(&cluster, &["status", &id, "--json"]).await.expect(0).json()["progress"].take();
+    cluster.until("the progress is shown", async || ensure(progress().await == "half", &id)).await;
     jobs(&cluster, &["cancel", &id]).await.expect(0);
     drop(worker);
 
@@ -234,37 +228,26 @@ async fn exit_codes_report_the_state_of_a_job() {
     for words in [vec!["result", &id], vec!["result", &id, "--wait", "10ms"]] {
         jobs(&cluster, &words).await.fails(3, "has not ended; its state is ready");
     }
-    let open = jobs(&cluster, &["submit", "--queue", "q", "--wait", "10ms", "y"]).await.expect(3);
+    let open = cluster.cli("jobs submit --queue q --wait 10ms y").await.expect(3);
     let second = (number(&id) + 1).to_string();
     assert!(open.stderr.contains(&format!("job {second} has not ended; its state is ready")), "{open:?}");
     assert_eq!(jobs(&cluster, &["cancel", &second]).await.expect(0).stdout, "cancelled\n");
-    jobs(&cluster, &["result", &second, "--wait", "10s"])
-        .await
-        .fails(1, "has no result; its state is cancelled");
+    let cancelled = jobs(&cluster, &["result", &second, "--wait", "10s"]).await;
+    cancelled.fails(1, "has no result; its state is cancelled");
 
     // A misspelt queue must not look like an empty one.
-    for words in [
-        &["list", "--queue", "p"][..],
-        &["dead", "--queue", "p"],
-        &["retry", "--dead", "p"],
-        &["ring", "--queue", "p"],
-    ] {
-        let refused = jobs(&cluster, words).await.expect(1);
-        for text in ["there is no queue p", "`quorate jobs queues`"] {
-            assert!(refused.stderr.contains(text), "no {text:?} in {refused:?}");
-        }
-        assert_eq!(refused.stdout, "");
+    for line in ["jobs list --queue p", "jobs dead --queue p", "jobs retry --dead p", "jobs ring --queue p"] {
+        let refused = cluster.cli(line).await.fails(1, "there is no queue p");
+        assert_eq!(refused.complains(&["`quorate jobs queues`"]).stdout, "");
     }
-    jobs(&cluster, &["result", "999"]).await.expect(1);
+    cluster.cli("jobs result 999").await.expect(1);
     jobs(&cluster, &["cancel", &second]).await.expect(1);
-    jobs(&cluster, &["submit", "--queue", "a:b", "x"]).await.fails(1, "bad_name");
-    jobs(&cluster, &["submit", "--attempts", "-1", "x"])
-        .await
-        .fails(2, "`-1` is not a whole number from 1 to 1000");
+    cluster.cli("jobs submit --queue a:b x").await.fails(1, "bad_name");
+    cluster.cli("jobs submit --attempts -1 x").await.fails(2, "`-1` is not a whole number from 1 to 1000");
 
     // `--copies` applies to changes, but not to workers.
-    jobs(&cluster, &["submit", "--copies", "2", "x"]).await.fails(1, "bad_request");
-    jobs(&cluster, &["queues", "--copies", "all"]).await.expect(2);
+    cluster.cli("jobs submit --copies 2 x").await.fails(1, "bad_request");
+    cluster.cli("jobs queues --copies all").await.expect(2);
     work(&cluster, &["--copies", "all"], &["cat"]).await.fails(2, "a worker does not take --copies");
 
     // With `--json`, each answer is one line of JSON.
@@ -275,19 +258,12 @@ async fn exit_codes_report_the_state_of_a_job() {
     let events: Vec<_> = output.iter().filter_map(|event| event["event"].as_str()).collect();
     assert_eq!(events, ["joined", "begun", "ended"], "{output:?}");
     assert_eq!((&output[2]["job"], &output[2]["state"]), (&json!(number(&id)), &json!("done")));
-    let retried = jobs(&cluster, &["retry", "--dead", "q", "--json"]).await.expect(0).json();
+    let retried = cluster.cli("jobs retry --dead q --json").await.expect(0).json();
     assert_eq!(retried, json!({"jobs": 0}));
     let typed = format!("a\n{}\nb\n", "x".repeat(70_000));
     let output = lines(submit_lines(&cluster, &["--queue", "q", "--json"], &typed).await.expect(1));
-    let codes: Vec<_> = output.iter().map(|line| (&line["id"], &line["refused"]["refusal"])).collect();
-    assert_eq!(
-        codes,
-        [
-            (&json!(number(&id) + 2), &Value::Null),
-            (&Value::Null, &json!("too_large")),
-            (&json!(number(&id) + 3), &Value::Null),
-        ]
-    );
+    let codes: Value = output.iter().map(|line| json!([line["id"], line["refused"]["refusal"]])).collect();
+    assert_eq!(codes, json!([[number(&id) + 2, null], [null, "too_large"], [number(&id) + 3, null]]));
 }
 
 /// `cancel --queue` and `purge --all` clear a whole queue, after a confirmation.
@@ -297,54 +273,40 @@ async fn a_whole_queue_can_be_cleared_after_a_confirmation() {
     let lines: String = (0..2_500).map(|n| format!("{n}\n")).collect();
     let fill = async |queue: &str| submit_lines(&cluster, &["--queue", queue], &lines).await.expect(0);
     let counts = async |queue: &str| {
-        let queues = jobs(&cluster, &["queues", "--json"]).await.expect(0).json();
+        let queues = cluster.cli("jobs queues --json").await.expect(0).json();
         let rows = queues["queues"].as_array().expect("rows").clone();
         rows.into_iter().find(|row| row["name"] == queue).map(|row| row["jobs"].clone())
     };
     fill("mails").await;
-    jobs(&cluster, &["submit", "--queue", "mails", "--delay", "1h", "later"]).await.expect(0);
+    cluster.cli("jobs submit --queue mails --delay 1h later").await.expect(0);
     // stdin is no terminal, so the command cannot ask for confirmation, and needs `--yes`.
-    for words in [
-        &["cancel", "--queue", "mails"][..],
-        &["purge", "mails", "--all"],
-        &["purge", "--queue", "mails", "--all"],
-    ] {
-        let refused = jobs(&cluster, words).await.expect(2);
-        for text in ["2501 jobs of mails", "2500 ready", "1 delayed", "--yes"] {
-            assert!(refused.stderr.contains(text), "no {text:?} in {refused:?}");
-        }
+    for line in ["jobs cancel --queue mails", "jobs purge mails --all", "jobs purge --queue mails --all"] {
+        let texts = ["2501 jobs of mails", "2500 ready", "1 delayed", "--yes"];
+        cluster.cli(line).await.expect(2).complains(&texts);
     }
     assert_eq!(counts("mails").await.expect("the queue")["ready"], json!(2_500), "nothing was done");
-    jobs(&cluster, &["cancel", "--yes", "17"]).await.expect(2);
-    jobs(&cluster, &["purge", "mails", "--yes"]).await.expect(2);
-    jobs(&cluster, &["purge", "mails", "--queue", "mails"]).await.expect(2);
-    jobs(&cluster, &["purge"]).await.expect(2);
-    for words in [
-        &["cancel", "--queue", "none", "--yes"][..],
-        &["purge", "--queue", "none", "--all", "--yes"],
-        &["purge", "none"],
-    ] {
-        jobs(&cluster, words).await.fails(1, "`quorate jobs queues` lists the queues");
+    cluster.cli("jobs cancel --yes 17").await.expect(2);
+    cluster.cli("jobs purge mails --yes").await.expect(2);
+    cluster.cli("jobs purge mails --queue mails").await.expect(2);
+    cluster.cli("jobs purge").await.expect(2);
+    for line in ["jobs cancel --queue none --yes", "jobs purge --queue none --all --yes", "jobs purge none"] {
+        cluster.cli(line).await.fails(1, "`quorate jobs queues` lists the queues");
     }
 
-    let delayed =
-        jobs(&cluster, &["cancel", "--queue", "mails", "--state", "delayed", "--yes"]).await.expect(0);
+    let delayed = cluster.cli("jobs cancel --queue mails --state delayed --yes").await.expect(0);
     assert_eq!(delayed.stdout, "1\n");
-    let all = jobs(&cluster, &["cancel", "--queue", "mails", "--yes"]).await.expect(0);
+    let all = cluster.cli("jobs cancel --queue mails --yes").await.expect(0);
     assert_eq!(all.stdout, "2500\n");
     let left = counts("mails").await.expect("the queue");
     assert_eq!((&left["ready"], &left["cancelled"]), (&json!(0), &json!(2_501)), "{left}");
-    assert_eq!(
-        jobs(&cluster, &["cancel", "--queue", "mails"]).await.expect(0).stdout,
-        "0\n",
-        "an empty queue needs no confirmation"
-    );
+    let none = cluster.cli("jobs cancel --queue mails").await.expect(0);
+    assert_eq!(none.stdout, "0\n", "an empty queue needs no confirmation");
 
     fill("lists").await;
-    let purged = jobs(&cluster, &["purge", "--queue", "lists", "--all", "--yes"]).await.expect(0);
+    let purged = cluster.cli("jobs purge --queue lists --all --yes").await.expect(0);
     assert!(purged.stderr.contains("cancelled 2500 jobs"), "{purged:?}");
     assert_eq!(purged.stdout, "2500\n");
     // The server deletes the jobs in several steps, but hides the queue at once.
     assert_eq!(counts("lists").await, None);
-    jobs(&cluster, &["list", "--queue", "lists"]).await.expect(1);
+    cluster.cli("jobs list --queue lists").await.expect(1);
 }

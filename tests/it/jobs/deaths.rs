@@ -49,9 +49,8 @@ async fn done_in_order(client: Client, from: u64, count: usize) -> Vec<u64> {
 
 /// Kills the only worker while it has a job. A kill at a random time may come between two jobs.
 async fn lose_a_worker_during_a_job(cluster: &Cluster) {
-    let client = client(cluster);
     let worker = start_worker(cluster, "work", "lost", "2s", &STAY);
-    ring(cluster, &client, "work", "it has a job", |ring| ring.workers.iter().any(|w| w.job.is_some())).await;
+    ring(cluster, "work", "it has a job", |ring| ring.workers.iter().any(|w| w.job.is_some())).await;
     worker.kill9();
 }
 
@@ -117,7 +116,7 @@ async fn jobs_are_done_once_while_servers_and_workers_die() {
             1 => {
                 // Stop a worker for longer than its lease, and terminate another one.
                 workers[&worker].signal(Signal::STOP);
-                ring(&cluster, &client, "work", "the stopped worker is evicted", |ring| {
+                ring(&cluster, "work", "the stopped worker is evicted", |ring| {
                     ring.workers.iter().all(|member| member.name != format!("W{worker}"))
                 })
                 .await;
@@ -137,10 +136,8 @@ async fn jobs_are_done_once_while_servers_and_workers_die() {
         cluster.kill9(name);
         cluster.restart(name).await;
     }
-    let order = tokio::time::timeout(Duration::from_secs(120), watched)
-        .await
-        .expect("all jobs done in time")
-        .unwrap();
+    let order =
+        tokio::time::timeout(Duration::from_secs(120), watched).await.expect("all jobs done").unwrap();
     drop(workers);
     check_record(&client, count, &order).await;
     cluster.equal_hashes().await;
@@ -173,8 +170,5 @@ async fn check_record(client: &Client, count: usize, order: &[u64]) {
     }
     assert_eq!(keys.len(), KEYS);
     let attempts: u32 = by_id.values().map(|job| job.attempts).sum();
-    assert!(
-        attempts as usize > count,
-        "no worker was lost during a job, so the test has not tested anything"
-    );
+    assert!(attempts as usize > count, "no worker was lost during a job, so the test shows nothing");
 }

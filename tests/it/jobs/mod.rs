@@ -7,7 +7,7 @@ mod workers;
 
 use quorate::client::{Client, RingView};
 use quorate_harness::cli::{Run, quorate};
-use quorate_harness::{Cluster, Process};
+use quorate_harness::{Cluster, Process, ensure};
 
 /// A command that runs until its worker is gone, even if the worker was killed.
 const STAY: [&str; 3] = ["sh", "-c", "while kill -0 $PPID; do sleep 0.1; done"];
@@ -29,17 +29,12 @@ fn client(cluster: &Cluster) -> Client {
     cluster.client().build().expect("a client")
 }
 
-async fn ring(
-    cluster: &Cluster,
-    client: &Client,
-    queue: &str,
-    what: &str,
-    wanted: impl Fn(&RingView) -> bool,
-) -> RingView {
-    cluster
-        .until(what, async || {
-            let ring = client.jobs().ring(queue).await.map_err(|error| error.to_string())?.data;
-            if wanted(&ring) { Ok(ring) } else { Err(format!("{ring:?}")) }
-        })
-        .await
+/// Waits until the ring of a queue is as wanted.
+pub(crate) async fn ring(cluster: &Cluster, queue: &str, what: &str, wanted: impl Fn(&RingView) -> bool) {
+    let client = client(cluster);
+    let probe = async || {
+        let ring = client.jobs().ring(queue).await.map_err(|error| error.to_string())?.data;
+        ensure(wanted(&ring), ring)
+    };
+    cluster.until(what, probe).await;
 }

@@ -6,7 +6,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use quorate::client::{Client, NewJob, Stop, Task};
-use quorate_harness::{Cluster, Signal};
+use quorate_harness::{Cluster, Signal, ensure};
 use tokio::sync::watch;
 
 use super::{LONG_LEASE, client, jobs, start_worker};
@@ -47,11 +47,8 @@ async fn in_a_command(cluster: &Cluster, client: &Client) {
     let command = ["sh", "-c", COUNT, "count", file.to_str().expect("a path in UTF-8")];
     let steps_are = async |last: u32| {
         let expected: String = (1..=last).map(|step| format!("{step}\n")).collect();
-        let look = async || match fs::read_to_string(&file).unwrap_or_default() {
-            steps if steps == expected => Ok(()),
-            steps => Err(steps),
-        };
-        cluster.until("each step is done once", look).await;
+        let steps = || fs::read_to_string(&file).unwrap_or_default();
+        cluster.until("each step is done once", async || ensure(steps() == expected, steps())).await;
     };
     let id = submit(client, "commands", 3).await;
     let first = start_worker(cluster, "commands", "W1", LONG_LEASE, &command);

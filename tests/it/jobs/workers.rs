@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use quorate::client::{NewJob, Stop, Tally, WorkerEvent};
 use quorate::services::jobs::State;
-use quorate_harness::cli::quorate_command;
-use quorate_harness::{Cluster, Process};
+use quorate_harness::{Cluster, Process, ensure};
 use tokio::sync::{mpsc, watch};
 
 use super::client;
@@ -100,10 +99,8 @@ async fn two_workers_of_one_client_cannot_share_a_name() {
 async fn the_directory_of_a_killed_worker_is_deleted_by_the_next_worker() {
     let cluster = Cluster::start(1).await;
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let servers = cluster.urls().join(",");
     let start = |name: &str| {
-        let mut worker = quorate_command();
-        worker.args(["jobs", "work", "--queue", "q", "--name", name, "--servers", &servers, "--", "cat"]);
+        let mut worker = cluster.command(&["jobs", "work", "--queue", "q", "--name", name, "--", "cat"]);
         worker.env("TMPDIR", dir.path());
         Process::spawn(name, worker)
     };
@@ -123,16 +120,9 @@ async fn the_directory_of_a_killed_worker_is_deleted_by_the_next_worker() {
     assert_eq!(left(), dead, "a killed worker cannot delete its directory");
     let _second = start("W2");
     // Until W2 has locked its directory, another worker may delete it.
-    super::ring(&cluster, &client(&cluster), "q", "W2 has joined", |ring| {
-        ring.workers.iter().any(|worker| worker.name == "W2")
-    })
-    .await;
-    let second = cluster
-        .until("the directory of the killed worker is deleted", async || {
-            let now = left();
-            if now.len() == 1 && now != dead { Ok(now) } else { Err(format!("{now:?}")) }
-        })
-        .await;
+    super::ring(&cluster, "q", "W2 has joined", |ring| ring.workers.iter().any(|it| it.name == "W2")).await;
+    cluster.until("the old directory is deleted", async || ensure(!left().contains(&dead[0]), left())).await;
+    let second = until("only the new directory", 1).await;
     let _third = start("W3");
     let both = until("a second directory", 2).await;
     assert!(both.contains(&second[0]), "the directory of a running worker was deleted");

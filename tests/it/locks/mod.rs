@@ -4,7 +4,7 @@ mod processes;
 mod upgrade;
 
 use quorate_harness::cli::{Run, quorate, quorate_command, run};
-use quorate_harness::{Cluster, Process, Signal};
+use quorate_harness::{Cluster, Process, Signal, ensure};
 use serde_json::json;
 
 const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
@@ -14,11 +14,8 @@ const HOLD: &str = "echo running; read line";
 /// Returns the words of `quorate LINE --servers URL`, followed by `-- sh -c SCRIPT` if there is a script.
 fn words(cluster: &Cluster, line: &str, script: Option<&str>) -> Vec<String> {
     let (url, script) = (cluster.url("S1"), script.map(|script| ["--", "sh", "-c", script]));
-    line.split(' ')
-        .chain(["--servers", url.as_str()])
-        .chain(script.into_iter().flatten())
-        .map(str::to_owned)
-        .collect()
+    let words = line.split(' ').chain(["--servers", url.as_str()]).chain(script.into_iter().flatten());
+    words.map(str::to_owned).collect()
 }
 
 async fn run_script(cluster: &Cluster, line: &str, script: &str) -> Run {
@@ -40,10 +37,8 @@ async fn holder(cluster: &Cluster, line: &str, script: &str) -> Process {
 
 /// Waits until `lock show x` prints `text`.
 async fn until_shown(cluster: &Cluster, text: &str) {
-    let probe = async || match cluster.cli("lock show x").await {
-        run if run.stdout.contains(text) => Ok(()),
-        run => Err(format!("{run:?}")),
-    };
+    let shows = |run: Run| ensure(run.stdout.contains(text), run);
+    let probe = async || shows(cluster.cli("lock show x").await);
     cluster.until(&format!("the lock shows {text:?}"), probe).await;
 }
 

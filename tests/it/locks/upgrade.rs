@@ -81,8 +81,7 @@ async fn a_users_service_named_locks_keeps_its_rows_and_its_url() {
     let (server, client) = start(&data, new).await;
     assert_eq!(take(&client).await, 2);
     let run = ["lock", "run", "x", "--servers", server.url(), "--", "true"];
-    let early = quorate(run).await.expect(1);
-    assert!(early.stderr.contains("upgrade finalize"), "{early:?}");
+    quorate(run).await.fails(1, "upgrade finalize");
     until("the upgrade is finalized", async || {
         client.finalize_upgrade().await.map_err(|error| error.to_string())
     })

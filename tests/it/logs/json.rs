@@ -72,6 +72,5 @@ async fn a_wrong_setting_is_reported_as_json() {
         assert_eq!([&warning["level"], &error["level"]], ["WARN", "ERROR"]);
         assert!(error["message"].as_str().is_some_and(|text| text.contains("no\n\"file\"")), "{error}");
     }
-    let refused = quorate(["gfd", "--log-format", "xml"]).await.expect(2);
-    assert!(refused.stderr.contains("expected text or json"), "{refused:?}");
+    quorate(["gfd", "--log-format", "xml"]).await.fails(2, "expected text or json");
 }

@@ -3,7 +3,7 @@
 use std::fs::OpenOptions;
 
 use quorate_harness::sink::Sink;
-use quorate_harness::{Cluster, Process, Setup, cli};
+use quorate_harness::{Cluster, Process, Setup, cli, ensure};
 use serde_json::json;
 
 use super::lost;
@@ -25,10 +25,7 @@ async fn a_new_reader_of_the_log_learns_how_many_lines_are_missing() {
                 cluster.http.post(&settings, &json!({ "mode": mode })).await?;
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             }
-            match lost(&cluster, &url).await? {
-                0..3 => Err("not yet".to_owned()),
-                _ => Ok(()),
-            }
+            lost(&cluster, &url).await.and_then(|lines| ensure(lines >= 3, lines))
         })
         .await;
     let mut cat = cli::command("cat");

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use quorate::client::NewJob;
 use quorate::services::jobs::State;
 use quorate_harness::sink::Sink;
-use quorate_harness::{Cluster, Port, Process, Signal};
+use quorate_harness::{Cluster, PATIENCE, Port, Process, Signal, ensure};
 
 use super::lost;
 
@@ -27,12 +27,9 @@ async fn the_front_end_and_workers_run_without_a_working_output() {
         let stock = format!("{url}/stocks/GameStart");
         cluster.until("the front end answers", async || cluster.http.json(&stock).await).await;
         let losing = !matches!(sink, Sink::Stuck(_));
-        cluster
-            .until("the front end counts lost lines", async || match lost(&cluster, &url).await? {
-                lost if (lost > 0) == losing => Ok(()),
-                lost => Err(format!("{lost} lines")),
-            })
-            .await;
+        let counts =
+            async || lost(&cluster, &url).await.and_then(|lines| ensure((lines > 0) == losing, lines));
+        cluster.until("the front end counts lost lines", counts).await;
         // More than any buffer holds, on both streams.
         let noise = "yes 0123456789 | head -c 8000000 >&2; echo done";
         let words =
@@ -45,22 +42,11 @@ async fn the_front_end_and_workers_run_without_a_working_output() {
             jobs.push(client.jobs().submit(&new).await.expect("a job").id);
         }
         for job in jobs {
-            cluster
-                .until("the job is done", async || {
-                    let result = client.jobs().result(job).await.map_err(|error| error.to_string())?;
-                    match (result.job.state, result.result.as_deref()) {
-                        (State::Done, Some("done\n")) => Ok(()),
-                        other => Err(format!("{other:?}")),
-                    }
-                })
-                .await;
+            let job =
+                tokio::time::timeout(PATIENCE, client.jobs().wait(job)).await.expect("its end").unwrap();
+            assert_eq!((job.job.state, job.result.as_deref()), (State::Done, Some("done\n")));
         }
-        cluster
-            .until("both workers have joined", async || {
-                let ring = client.jobs().ring(queue).await.map_err(|e| e.to_string())?.data;
-                if ring.workers.len() == 2 { Ok(()) } else { Err(format!("{ring:?}")) }
-            })
-            .await;
+        crate::jobs::ring(&cluster, queue, "both workers have joined", |ring| ring.workers.len() == 2).await;
         for program in workers.into_iter().chain([front]) {
             assert_eq!(program.stop(Signal::TERM).await.code, 0, "{queue}");
         }

@@ -2,10 +2,12 @@
 //! mode, and SIGTERM.
 
 use quorate_harness::sink::Sink;
-use quorate_harness::{Cluster, Setup, ensure};
+use quorate_harness::{Cluster, Setup};
 use serde_json::json;
 
 use super::lost;
+use crate::passive::set_mode;
+use crate::support::until_applied;
 
 #[tokio::test]
 async fn servers_work_if_their_output_is_closed() {
@@ -17,17 +19,9 @@ async fn servers_work_if_their_output_is_stuck() {
     check_servers(Sink::stuck()).await;
 }
 
-async fn add(cluster: &Cluster, name: &str) -> Result<i64, String> {
-    let url = format!("{}/v1/counter/add", cluster.url(name));
-    let reply = cluster.http.post(&url, &json!({"amount": 1})).await?;
-    let value = reply.json()["value"].as_i64();
-    value.filter(|_| reply.status == 200).ok_or_else(|| format!("{reply:?}"))
-}
-
-async fn until_stale_reads_give(cluster: &Cluster, name: &str, status: u16) {
-    let url = format!("{}/v1/counter/get?read=stale", cluster.url(name));
-    let probe = async || ensure(cluster.http.get(&url).await?.status == status, &url);
-    cluster.until(&format!("{name} answers {status}"), probe).await;
+async fn add(cluster: &Cluster, name: &str) -> i64 {
+    let reply = until_applied(cluster, name, "counter/add", json!({"amount": 1})).await;
+    reply["value"].as_i64().expect("a value")
 }
 
 async fn check_servers(sink: Sink) {
@@ -40,7 +34,7 @@ async fn check_servers(sink: Sink) {
     cluster.kill9(&backup);
     let mut value = 0;
     for _ in 0..50 {
-        value = cluster.until("a write is done", async || add(&cluster, &primary).await).await;
+        value = add(&cluster, &primary).await;
     }
     cluster.until_purged(&primary, 20).await;
     // First restart the backup with its old disk, then with an empty one. That changes the
@@ -51,15 +45,12 @@ async fn check_servers(sink: Sink) {
     cluster.settle(&backup).await;
     // Every server must learn the new mode.
     let backup = cluster.backup().await;
-    cluster.set("mode", "passive").await;
-    until_stale_reads_give(&cluster, &backup, 421).await;
-    cluster.set("mode", "active").await;
-    until_stale_reads_give(&cluster, &backup, 200).await;
+    set_mode(&cluster, "passive", &backup).await;
+    set_mode(&cluster, "active", &backup).await;
     // Kill the primary, so that leadership moves.
     let primary = cluster.primary().await;
     cluster.kill9(&primary);
-    let next = cluster.until("another server accepts writes", async || add(&cluster, &backup).await).await;
-    assert_eq!(next, value + 1, "a command was lost or repeated");
+    assert_eq!(add(&cluster, &backup).await, value + 1, "a command was lost or repeated");
     cluster.restart(&primary).await;
     cluster.equal_hashes().await;
     for name in cluster.names() {

@@ -20,7 +20,7 @@ async fn until_reports(watched: &Watched, role: &Role, wanted: &[(&str, f64)]) {
 
 #[tokio::test]
 async fn a_promotion_a_relaunch_and_a_hold_show_in_the_metrics() {
-    let watched = Watched::start_managed(3, &[]).await;
+    let watched = Watched::start_managed(3).await;
     watched.until_voters(&["S1", "S2", "S3"]).await;
     let promoted = r#"quorate_rm_changes_total{change="promote",outcome="done"}"#;
     let seeing = [("quorate_rm_acting", 1.0), ("quorate_rm_sees_view", 1.0), ("quorate_rm_settled", 1.0)];

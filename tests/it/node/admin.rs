@@ -10,8 +10,6 @@ use quorate_harness::cli::run;
 use quorate_harness::{Cluster, Port, Setup, Signal, until};
 use rustix::process::geteuid;
 
-use super::fails;
-
 const NOBODY: u32 = 65_534;
 const HOUR_MS: u64 = 3_600_000;
 
@@ -34,10 +32,8 @@ async fn the_keys_of_a_node_replace_a_login_but_no_explicit_setting() {
     assert!((before..=now_ms()).contains(&(first["expires_ms"].as_u64().unwrap() - HOUR_MS)), "{first}");
     node.admin(&format!("token revoke {}", first["name"].as_str().unwrap())).await.expect(0);
     let printed = node.admin("node token --uses 2").await.expect(0).stdout;
-    assert!(
-        printed.ends_with(&format!(" node --join {} --token-file -\n", node.peer.address())),
-        "{printed}"
-    );
+    let join = format!(" node --join {} --token-file -\n", node.peer.address());
+    assert!(printed.ends_with(&join), "{printed}");
     let left = node.admin("token list --json").await.expect(0).json()["join_tokens"].take();
     assert!(left.as_array().unwrap().len() == 1 && left[0]["uses"] == 2, "{left}");
 
@@ -45,12 +41,12 @@ async fn the_keys_of_a_node_replace_a_login_but_no_explicit_setting() {
     let token = node.data.with_file_name("reader.token");
     fs::write(&token, node.admin("token create reader --allow *=read").await.expect(0).stdout).unwrap();
     let (ca, token) = (format!("--ca {data}/ca.pem"), format!("--token-file {}", token.display()));
-    fails(node.admin(&format!("cluster status --servers {url} {ca}")).await, 1, "token");
-    fails(node.admin(&format!("token list --servers {url} {ca} {token}")).await, 1, "lacks the permission");
+    node.admin(&format!("cluster status --servers {url} {ca}")).await.fails(1, "token");
+    node.admin(&format!("token list --servers {url} {ca} {token}")).await.fails(1, "lacks the permission");
     let closed = Port::reserve().address();
-    fails(node.admin(&format!("cluster status --servers {closed} --timeout 100ms")).await, 1, &closed);
+    node.admin(&format!("cluster status --servers {closed} --timeout 100ms")).await.fails(1, &closed);
     node.admin(&format!("login {url} {ca} {token}")).await.expect(0);
-    fails(node.admin("token list").await, 1, "lacks the permission");
+    node.admin("token list").await.fails(1, "lacks the permission");
     node.admin(&format!("token list --data {data}")).await.expect(0);
     node.admin(&format!("token list --data {data} --servers {url}")).await.expect(0);
 
@@ -61,13 +57,13 @@ async fn the_keys_of_a_node_replace_a_login_but_no_explicit_setting() {
     fs::write(&writer, node.admin(&create).await.expect(0).stdout).unwrap();
     for (port, sum) in node.control[1..].iter().zip(["1\n", "2\n"]) {
         let add = format!("client add 1 --servers {} {ca} --timeout 30s", port.address());
-        fails(node.admin(&add).await, 1, "token");
+        node.admin(&add).await.fails(1, "token");
         let add = format!("{add} --token-file {} --to S1 --copies all", writer.display());
         assert_eq!(node.admin(&add).await.expect(0).stdout, sum);
     }
 
-    fails(node.admin(&format!("doctor --data {data} {token}")).await, 2, "leave out one");
-    fails(node.admin(&format!("doctor --data {data}/log")).await, 2, "not the data directory of a node");
+    node.admin(&format!("doctor --data {data} {token}")).await.fails(2, "leave out one");
+    node.admin(&format!("doctor --data {data}/log")).await.fails(2, "not the data directory of a node");
 }
 
 #[tokio::test]
@@ -94,7 +90,7 @@ async fn a_machine_whose_server_was_removed_still_shows_the_status() {
     let findings = second.admin("doctor --json").await.expect(1).stdout;
     assert!(findings.contains("no_backup"), "{findings}");
     for change in ["node token", "cluster set mode active", "token revoke admin"] {
-        fails(second.admin(change).await, 1, "Run the command on another node");
+        second.admin(change).await.fails(1, "Run the command on another node");
     }
 }
 
@@ -114,7 +110,7 @@ async fn another_user_is_told_to_log_in() {
         if geteuid().is_root() {
             command.uid(NOBODY).gid(NOBODY);
         }
-        fails(run(command).await, 1, "Run the command with sudo, or log in");
+        run(command).await.fails(1, "Run the command with sudo, or log in");
     }
     fs::set_permissions(&data, fs::Permissions::from_mode(0o700)).unwrap();
 }

@@ -9,17 +9,11 @@ mod start;
 use quorate_api::cluster::{DetailedStatus, MemberStatus};
 use quorate_api::manager::ManagerStatus;
 use quorate_api::view::Viewed;
-use quorate_harness::cli::Run;
 use quorate_harness::{Server, ensure, until};
 use quorate_ports::client::Client;
 use quorate_tls::Keyring;
 
 pub(crate) const ALL: [&str; 3] = ["S1", "S2", "S3"];
-
-#[track_caller]
-fn fails(run: Run, code: i32, text: &str) {
-    assert!(run.code == code && run.stderr.contains(text), "not {code} with {text:?}: {run:?}");
-}
 
 fn member<'a>(status: &'a DetailedStatus, name: &str) -> Option<&'a MemberStatus> {
     status.servers.iter().find(|member| member.server.name == name)

@@ -5,10 +5,10 @@ use std::os::unix::net::UnixDatagram;
 
 use quorate_api::status::Role;
 use quorate_harness::cli::{self, run};
-use quorate_harness::{Cluster, Server, Setup, Signal, example, until};
+use quorate_harness::{Cluster, Server, Setup, Signal, ensure, example, until};
 use serde_json::json;
 
-use super::{ALL, caller, fails, member, viewed};
+use super::{ALL, caller, member, viewed};
 
 #[tokio::test]
 async fn mistakes_are_named_and_create_no_cluster() {
@@ -16,35 +16,35 @@ async fn mistakes_are_named_and_create_no_cluster() {
     let machine = cluster.server("S1");
     let own = machine.peer.address();
     let node = async |words: &[&str]| run(machine.node_with_ports(words)).await;
-    fails(node(&[]).await, 2, "there is no node in");
-    fails(node(&["--host", "127.0.0.1"]).await, 2, "there is no node in");
-    fails(node(&["--host", "0.0.0.0"]).await, 2, "other machines cannot connect to 0.0.0.0");
-    fails(node(&["--join", "http://a"]).await, 2, "is not a HOST or HOST:PORT");
-    fails(node(&["--join", &own, "--name", "a b"]).await, 2, "is not a node's name");
-    fails(node(&["--join", &own, "--token-file", "-"]).await, 2, "cannot read a token from stdin");
-    fails(node(&["--join", &own, "--bind", "0.0.0.0"]).await, 2, "--token-file is missing");
+    node(&[]).await.fails(2, "there is no node in");
+    node(&["--host", "127.0.0.1"]).await.fails(2, "there is no node in");
+    node(&["--host", "0.0.0.0"]).await.fails(2, "other machines cannot connect to 0.0.0.0");
+    node(&["--join", "http://a"]).await.fails(2, "is not a HOST or HOST:PORT");
+    node(&["--join", &own, "--name", "a b"]).await.fails(2, "is not a node's name");
+    node(&["--join", &own, "--token-file", "-"]).await.fails(2, "cannot read a token from stdin");
+    node(&["--join", &own, "--bind", "0.0.0.0"]).await.fails(2, "--token-file is missing");
     assert!(!machine.data.exists());
-    fails(node(&["--join", &own]).await, 2, "only this node's own address");
+    node(&["--join", &own]).await.fails(2, "only this node's own address");
 
     let taken = std::net::TcpListener::bind(machine.control[1].address()).expect("a reserved port");
-    fails(machine.init_node().await, 1, "the port is in use");
+    machine.init_node().await.fails(1, "the port is in use");
     drop(taken);
     assert!(!machine.data.join("identity.json").exists());
 
     machine.init_node().await.expect(0);
     let identity = fs::read(machine.data.join("identity.json")).expect("a cluster");
-    fails(machine.init_node().await, 1, "already holds S1 of cluster");
-    fails(node(&["--name", "S2"]).await, 2, "belongs to the node S1, not to S2");
-    fails(node(&["--witness"]).await, 2, "a server keeps its role");
+    machine.init_node().await.fails(1, "already holds S1 of cluster");
+    node(&["--name", "S2"]).await.fails(2, "belongs to the node S1, not to S2");
+    node(&["--witness"]).await.fails(2, "a server keeps its role");
     // An address for documentation, which no machine has. The node only tries to listen on it.
-    fails(node(&["--host", "192.0.2.1"]).await, 1, "192.0.2.1 is not an address of this machine");
+    node(&["--host", "192.0.2.1"]).await.fails(1, "192.0.2.1 is not an address of this machine");
     fs::write(machine.data.join("node/settings.json"), "{").expect("a file");
-    fails(node(&[]).await, 2, "To write it again, start the node with --host");
+    node(&[]).await.fails(2, "To write it again, start the node with --host");
     node(&["--host", "127.0.0.1", "--no-start"]).await.expect(0);
     assert_eq!(fs::read(machine.data.join("identity.json")).expect("the cluster"), identity);
 
     let _taken = std::net::TcpListener::bind(machine.peer.address()).expect("a reserved port");
-    fails(node(&[]).await, 1, "the server cannot start");
+    node(&[]).await.fails(1, "the server cannot start");
 }
 
 #[tokio::test]
@@ -72,13 +72,10 @@ async fn the_printed_command_joins_after_a_refusal_and_an_interruption_and_can_b
     let (authority, _) = token.rsplit_once('.').expect("three parts");
     let wrong = second.data.with_file_name("wrong.token");
     fs::write(&wrong, format!("{authority}.{}", "A".repeat(43))).expect("a file");
-    fails(run(second.join_command(&first.peer.address(), &wrong)).await, 1, "`quorate node token`");
+    run(second.join_command(&first.peer.address(), &wrong)).await.fails(1, "`quorate node token`");
     foreign.init_node().await.expect(0);
-    fails(
-        run(second.join_command(&first.peer.address(), &foreign.join_token())).await,
-        1,
-        "the token does not fit the server at",
-    );
+    let join = second.join_command(&first.peer.address(), &foreign.join_token());
+    run(join).await.fails(1, "the token does not fit the server at");
 
     // Somebody has run `init` on a machine that was to join.
     until("the join command is refused there", async || {
@@ -100,7 +97,7 @@ async fn the_printed_command_joins_after_a_refusal_and_an_interruption_and_can_b
                 && viewed(status, "S2").is_some_and(|it| !it.lfd_silent)
         })
         .await;
-    fails(run(second.node(&[])).await, 1, "another node already runs in");
+    run(second.node(&[])).await.fails(1, "another node already runs in");
 }
 
 #[tokio::test]
@@ -152,23 +149,20 @@ async fn a_node_adopts_holds_and_stops_its_server_and_notifies_systemd() {
 
     let server = machine.server_pid().expect("the server runs");
     machine.stop(Signal::KILL).await;
-    let mut command = machine.node(&[]);
-    command.env("NOTIFY_SOCKET", &path);
-    machine.start(command);
-    notified("READY=1").await;
+    let restart = async || {
+        let mut command = machine.node(&[]);
+        command.env("NOTIFY_SOCKET", &path);
+        machine.start(command);
+        notified("READY=1").await;
+    };
+    restart().await;
     assert_eq!(machine.server_pid(), Some(server), "the new node has adopted it");
 
     let stopped = caller(machine).post(lfd("stop")).json(&json!({})).send().await;
     assert_eq!(stopped.expect("an answer").status(), 200);
-    until("the server has ended", async || {
-        machine.server_pid().map_or(Ok(()), |pid| Err(format!("{pid:?}")))
-    })
-    .await;
+    until("the server has ended", async || ensure(machine.server_pid().is_none(), "it runs")).await;
     machine.stop(Signal::TERM).await.expect(0);
-    let mut command = machine.node(&[]);
-    command.env("NOTIFY_SOCKET", &path);
-    machine.start(command);
-    notified("READY=1").await;
+    restart().await;
     assert_eq!(machine.server_pid(), None, "it is still held down");
 
     let launched = caller(machine).post(lfd("launch")).json(&json!({})).send().await;

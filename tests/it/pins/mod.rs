@@ -104,7 +104,7 @@ impl goldenscript::Runner for Runner {
             }
             "detectors" => {
                 let watched = self.runtime.block_on(async {
-                    let watched = Watched::start_managed(1, &[]).await;
+                    let watched = Watched::start_managed(1).await;
                     until("the manager answers", async || watched.manager().await).await;
                     watched
                 });
@@ -178,7 +178,7 @@ impl Runner {
             ("GFD", Some(watched)) => watched.gfd.url(),
             ("LFD1", Some(watched)) => watched.lfds[0].url(),
             ("RM", Some(watched)) => watched.rm.url(),
-            (_, Some(watched)) => watched.servers[0].url(),
+            (_, Some(watched)) => watched.server(0).url(),
         }
     }
 

@@ -55,15 +55,6 @@ async fn count_through(cluster: &Cluster, servers: &[String], key: &str, fault: 
     tokio::join!(join_all(clients), faults);
 }
 
-/// Waits until `server` follows another primary than `old`.
-async fn until_replaced(cluster: &Cluster, server: &str, old: &str) {
-    let probe = async || match cluster.status(server).await?["primary"].as_str() {
-        Some(primary) if primary != old => Ok(()),
-        other => Err(format!("{other:?}")),
-    };
-    cluster.until("there is a new primary", probe).await;
-}
-
 fn others(cluster: &Cluster, name: &str) -> Vec<String> {
     cluster.names().into_iter().filter(|other| other != name).collect()
 }
@@ -74,7 +65,8 @@ async fn writes_count_once_and_in_order_while_the_primary_is_paused_or_killed() 
     let primary = cluster.primary().await;
     count_through(&cluster, &cluster.names(), "paused", async {
         cluster.pause(&primary);
-        until_replaced(&cluster, &others(&cluster, &primary)[0], &primary).await;
+        let is_replaced = |it: &serde_json::Value| it["primary"].as_str().is_some_and(|new| new != primary);
+        cluster.until_own(&others(&cluster, &primary)[0], "has a new primary", is_replaced).await;
         cluster.resume(&primary);
     })
     .await;

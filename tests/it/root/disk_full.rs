@@ -10,6 +10,8 @@ use quorate_harness::sink::Sink;
 use quorate_harness::{Cluster, Load, Setup, ensure};
 use serde_json::{Value, json};
 
+use crate::support::{until_answers, until_applied};
+
 const MIB: u64 = 1 << 20;
 /// Large enough for the files of a server, which are small in these tests, and for the filler.
 const DISK: u64 = 192 * MIB;
@@ -19,19 +21,6 @@ const RESERVE: u64 = 64 * MIB;
 pub(super) fn on(disk: &Disk, servers: usize, reserve: u64) -> Setup {
     let places = [("S1".to_owned(), disk.path())].into();
     Setup { places, ..Setup::bare(servers) }.flags(&["--disk-reserve", &reserve.to_string()])
-}
-
-/// Repeats a request until it succeeds.
-pub(super) async fn post(cluster: &Cluster, name: &str, path: &str, body: Value) -> Value {
-    until_answers(cluster, 200, &format!("{}/v1/{path}", cluster.url(name)), body).await
-}
-
-async fn until_answers(cluster: &Cluster, status: u16, url: &str, body: Value) -> Value {
-    let attempt = async || {
-        let reply = cluster.http.post(url, &body).await?;
-        ensure(reply.status == status, &reply).map(|()| reply.json())
-    };
-    cluster.until(&format!("{url} answers {status}"), attempt).await
 }
 
 fn one() -> Value {
@@ -54,14 +43,13 @@ fn large(numbers: std::ops::Range<usize>) -> Value {
 
 /// Waits until `name` refuses writes with `disk_full`.
 async fn until_refused(cluster: &Cluster, name: &str) {
-    check_problem(
-        &until_answers(cluster, 507, &format!("{}/v1/counter/add", cluster.url(name)), one()).await,
-    );
+    let url = format!("{}/v1/counter/add", cluster.url(name));
+    check_problem(&until_answers(cluster, 507, &url, one()).await);
 }
 
 /// Waits until `name` accepts writes. Returns the value of the counter.
 async fn accepted(cluster: &Cluster, name: &str) -> i64 {
-    post(cluster, name, "counter/add", one()).await["value"].as_i64().expect("a value")
+    until_applied(cluster, name, "counter/add", one()).await["value"].as_i64().expect("a value")
 }
 
 fn check_problem(problem: &Value) {
@@ -145,10 +133,9 @@ async fn leadership_moves_to_a_server_with_space() {
         assert_eq!(cluster.status("S1").await.expect("its status")["disk_low"], true);
         disk.empty();
         let value = accepted(&cluster, "S3").await;
-        assert!(
-            cluster.until("S1 has caught up", async || get(&cluster, "S1", "linearizable").await).await
-                >= value
-        );
+        let found =
+            cluster.until("S1 has caught up", async || get(&cluster, "S1", "linearizable").await).await;
+        assert!(found >= value);
     }
     load.verify(&cluster).await;
     cluster.equal_hashes().await;
@@ -216,7 +203,7 @@ async fn a_snapshot_that_does_not_fit_waits_for_space() {
     cluster.kill9("S1");
     let (registers, value) = (120, accepted(&cluster, "S2").await);
     for n in 0..registers {
-        post(&cluster, "S2", "batch", large(n..n + 1)).await;
+        until_applied(&cluster, "S2", "batch", large(n..n + 1)).await;
     }
     for name in ["S2", "S3"] {
         cluster.until_purged(name, value as u64 + 20).await;
@@ -250,7 +237,7 @@ async fn a_snapshot_that_does_not_fit_waits_for_space() {
     assert_eq!(snapshot_files(&cluster), [] as [String; 0]);
     assert_eq!(accepted(&cluster, "S1").await, value + 1);
     disk.empty();
-    post(&cluster, "S1", "cluster/snapshot", json!({})).await;
+    until_applied(&cluster, "S1", "cluster/snapshot", json!({})).await;
     cluster.equal_hashes().await;
 }
 
@@ -272,7 +259,7 @@ async fn a_failed_write_of_the_tables_stops_the_server_without_losing_data() {
     let value = accepted(&cluster, "S1").await;
     disk.fill(0);
     // Four at a time, because a part of a single one might still fit.
-    post(&cluster, "S1", "batch", large(0..4)).await;
+    until_applied(&cluster, "S1", "batch", large(0..4)).await;
     let status = cluster.ended("S1").await;
     assert_eq!(status.code(), Some(5), "the exit code for a full disk");
     let said = cluster.server("S1").tail();
@@ -281,11 +268,8 @@ async fn a_failed_write_of_the_tables_stops_the_server_without_losing_data() {
     cluster.restart("S1").await;
     assert_eq!(accepted(&cluster, "S1").await, value + 1);
     let url = format!("{}/v1/register/get?name=r3", cluster.url("S1"));
-    assert_eq!(
-        cluster.http.json(&url).await.expect("a register")["text"].as_str().map(str::len),
-        Some(250 << 10)
-    );
-    cluster.kill9("S1");
+    let register = cluster.http.json(&url).await.expect("a register");
+    assert_eq!(register["text"].as_str().map(str::len), Some(250 << 10));
 }
 
 fn snapshot_files(cluster: &Cluster) -> Vec<String> {
@@ -303,7 +287,7 @@ async fn a_disk_that_fills_during_a_backup_loses_nothing() {
     let before = accepted(&cluster, "S1").await;
     let first = client.create_backup(&to).await.expect("a backup").data.backup;
     for batch in 0..5 {
-        post(&cluster, "S1", "batch", large(batch * 10..(batch + 1) * 10)).await;
+        until_applied(&cluster, "S1", "batch", large(batch * 10..(batch + 1) * 10)).await;
     }
     client.snapshot().await.expect("a flush");
 
@@ -347,11 +331,9 @@ async fn the_doctor_finds_a_disk_with_few_inodes() {
     for number in 500..free {
         std::fs::File::create(disk.path().join(number.to_string())).unwrap();
     }
+    let reports = |findings: String| ensure(findings.contains("inodes are free"), findings);
     cluster
-        .until("the doctor reports the inodes", async || {
-            let findings = cluster.cli("doctor").await.stdout;
-            if findings.contains("inodes are free") { Ok(()) } else { Err(findings) }
-        })
+        .until("the doctor reports the inodes", async || reports(cluster.cli("doctor").await.stdout))
         .await;
 }
 

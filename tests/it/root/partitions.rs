@@ -7,15 +7,11 @@
 use std::time::{Duration, Instant};
 
 use quorate_harness::net::{self, Net};
-use quorate_harness::{Load, ensure, until};
+use quorate_harness::{Cluster, Load, Setup, ensure, until};
 
-use crate::support::watched::Watched;
+use crate::support::watched::{GFD, THREE, Watched};
 
 const SERVERS: usize = 3;
-const THREE: [&str; 3] = ["S1", "S2", "S3"];
-/// The machine of the GFD. The witness also has its own machine.
-const GFD: u8 = 9;
-const MACHINES: u8 = 9;
 
 #[test]
 #[ignore = "needs root, for namespaces"]
@@ -24,22 +20,24 @@ fn partitions_lose_no_adds_and_remove_no_working_server() {
 }
 
 async fn in_namespaces() {
-    let net = Net::new(MACHINES);
-    let mut watched = Watched::start_on(&net, SERVERS, GFD).await;
-    watched.add_witness_on(&net, SERVERS as u8 + 1).await;
+    let mut cluster = Cluster::new(Setup { secured: false, ..Setup::bare(SERVERS) }).await;
+    cluster.net = Some(Net::new(GFD));
+    cluster.use_namespaces();
+    let mut watched = Watched::launch(cluster, &[], &[]).await;
+    watched.add_witness().await;
     watched.set("stabilization", "1s").await;
     watched.rm.start();
     watched.until_voters(&THREE).await;
-    let load = watched.load();
+    let (net, load) = (watched.cluster.net(), watched.load());
 
-    a_wrong_view_removes_no_server(&net, &watched).await;
+    a_wrong_view_removes_no_server(net, &watched).await;
 
     let rounds = std::env::var("QUORATE_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
     let mut times = Vec::new();
     for _ in 0..rounds {
-        times.push(cut_the_primary_off(&net, &watched, &load).await);
+        times.push(cut_the_primary_off(net, &watched, &load).await);
     }
-    load.verify_with(&watched.client()).await;
+    load.verify(&watched.cluster).await;
     report(&times);
 }
 
@@ -52,12 +50,7 @@ async fn a_wrong_view_removes_no_server(net: &Net, watched: &Watched) {
     for n in 0..SERVERS {
         watched.until_state(n, "dead").await;
     }
-    let end = Instant::now() + Duration::from_secs(5);
-    while Instant::now() < end {
-        let now = until("a server reports the membership", async || watched.cluster().await).await;
-        assert_eq!(now["membership"]["log_id"], before["membership"]["log_id"], "the membership has changed");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    watched.check_unchanged(Duration::from_secs(5)).await;
     for machine in 1..=SERVERS as u8 {
         net.mute(GFD, machine, false);
     }
@@ -96,10 +89,7 @@ async fn cut_the_primary_off(net: &Net, watched: &Watched, load: &Load) -> [u64;
     net.link(n as u8 + 1, true);
     let after = watched.until_voters(&THREE).await;
     let term = |cluster: &serde_json::Value| cluster["term"].as_u64().expect("a term");
-    assert!(
-        term(&after) <= term(&without) + 1,
-        "the returning server caused elections: {without} and {after}"
-    );
+    assert!(term(&after) <= term(&without) + 1, "the return caused elections: {without} and {after}");
     [view, add, settled]
 }
 

@@ -1,16 +1,17 @@
 //! The tables on a small disk: a flush that finds it full, and the space of deleted values.
 
-use quorate_harness::Cluster;
 use quorate_harness::disk::Disk;
+use quorate_harness::{Cluster, ensure};
 use serde_json::json;
 
-use super::disk_full::{on, post};
+use super::disk_full::on;
+use crate::support::until_applied;
 
 const MIB: u64 = 1 << 20;
 
 async fn set(cluster: &Cluster, texts: impl Iterator<Item = (usize, String)>) {
     let set = |(number, text)| json!({"register": {"set": {"name": format!("r{number:03}"), "text": text}}});
-    post(cluster, "S1", "batch", texts.map(set).collect()).await;
+    until_applied(cluster, "S1", "batch", texts.map(set).collect()).await;
 }
 
 async fn check(cluster: &Cluster, texts: impl Iterator<Item = (usize, String)>) {
@@ -22,7 +23,7 @@ async fn check(cluster: &Cluster, texts: impl Iterator<Item = (usize, String)>) 
 }
 
 async fn flush(cluster: &Cluster) {
-    post(cluster, "S1", "cluster/snapshot", json!({})).await;
+    until_applied(cluster, "S1", "cluster/snapshot", json!({})).await;
 }
 
 /// The first value of the last flush fits into freed space, and so does sled's page. The others do not.
@@ -73,11 +74,8 @@ async fn the_space_of_scattered_values_returns_to_a_nearly_full_disk() {
     disk.fill(4 * MIB);
     cluster.restart("S1").await;
     let file = cluster.server("S1").data.join("state/values");
-    let has_shrunk = async || match file.metadata().unwrap().len() {
-        length if length < 3 * MIB => Ok(()),
-        length => Err(format!("{length} bytes")),
-    };
-    cluster.until("the file of values shrinks", has_shrunk).await;
+    let length = || file.metadata().unwrap().len();
+    cluster.until("the file of values shrinks", async || ensure(length() < 3 * MIB, length())).await;
     cluster.kill9("S1");
     cluster.restart("S1").await;
     check(&cluster, (0..400).step_by(20).map(text)).await;

@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_harness::cli::{Run, quorate, run};
+use quorate_harness::cli::{self, Run, quorate, run};
 use quorate_harness::{Cluster, Port, Process, until};
 use tempfile::TempDir;
 
@@ -89,10 +89,8 @@ async fn the_service_user_opens_what_root_has_created_or_restored() {
     for data in [&shared, &below] {
         run(machine.command(0, &["cluster", "restore", snapshot.trim(), "--tls"], data)).await.expect(0);
         let _server = machine.serve(data).await;
-        assert_eq!(
-            machine.ask(&["client", "add", "1", "--timeout", "30s"], data).await.expect(0).stdout,
-            "6\n"
-        );
+        let added = machine.ask(&["client", "add", "1", "--timeout", "30s"], data).await.expect(0);
+        assert_eq!(added.stdout, "6\n");
     }
     assert_eq!(shared.metadata().expect("the volume").mode() & 0o7777, 0o2770);
     assert_eq!(first.join("lost+found").metadata().expect("it stays").uid(), 0);
@@ -104,12 +102,7 @@ async fn a_recovery_by_root_keeps_the_owner_of_the_files() {
     let cluster = Cluster::start(2).await;
     cluster.kill9_all();
     let data = cluster.server("S1").data.display().to_string();
-    let tool = |words: &[&str]| {
-        let mut command = Command::new(words[0]);
-        command.args(&words[1..]);
-        run(command)
-    };
-    tool(&["chown", "-hR", &SERVICE.to_string(), &data]).await.expect(0);
+    cli::blocking(cli::command("chown").args(["-hR", &SERVICE.to_string(), &data])).expect(0);
     quorate(["recover", "apply", "--data", &data, "--destroyed", "S2", "--accept-loss"]).await.expect(0);
-    assert_eq!(tool(&["find", &data, "-uid", "0"]).await.expect(0).stdout, "");
+    assert_eq!(cli::blocking(cli::command("find").arg(&data).args(["-uid", "0"])).expect(0).stdout, "");
 }

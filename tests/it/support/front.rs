@@ -15,13 +15,11 @@ impl Front {
     /// Starts the process and waits until it answers.
     pub(crate) async fn start(cluster: &Cluster, flags: &[&str]) -> Self {
         let port = Port::reserve();
-        let (listen, servers) = (port.address(), cluster.urls().join(","));
-        let words = [&["exchange", "front", "--listen", &listen, "--servers", &servers], flags].concat();
-        let front = Self {
-            _process: Process::quorate("front", &words),
-            url: format!("http://{listen}"),
-            _port: port,
-        };
+        let listen = port.address();
+        let words = [&["exchange", "front", "--listen", &listen], flags].concat();
+        let process =
+            Process::quorate("front", &[&words[..], &["--servers", &cluster.urls().join(",")]].concat());
+        let front = Self { _process: process, url: format!("http://{listen}"), _port: port };
         let health = format!("{}/healthz", front.url);
         cluster.until("the front end answers", async || cluster.http.ok(&health).await).await;
         front

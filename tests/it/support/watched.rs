@@ -1,18 +1,18 @@
-//! Detectors and managers as separate processes, each with a command line that a test can change.
+//! A bare cluster under separate detectors and managers, whose command lines a test can change.
 
-use std::fs;
 use std::ops::Deref;
-use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use quorate::client::{Client, ClientBuilder};
-use quorate_harness::http::{Http, Keys, Reply};
-use quorate_harness::net::Net;
+use quorate_harness::http::{Http, Reply};
 use quorate_harness::process::kill;
-use quorate_harness::sink::Sink;
-use quorate_harness::{Load, PATIENCE, Server, Signal, ensure, temp_dir, until};
+use quorate_harness::{Cluster, Load, Server, Setup, Signal, ensure, until};
 use serde_json::{Value, json};
-use tempfile::TempDir;
+
+use super::until_json;
+
+pub(crate) const THREE: [&str; 3] = ["S1", "S2", "S3"];
+/// The machine of the GFD, if the cluster has a network. Managers run in the namespace of the test.
+pub(crate) const GFD: u8 = 9;
 
 /// A detector or a manager. It uses only the port `listen` of its [`Server`].
 #[derive(Debug)]
@@ -22,8 +22,13 @@ pub(crate) struct Role {
 }
 
 impl Role {
-    fn new(name: &str, dir: &Path, place: Option<(&Net, u8)>, command: &str) -> Self {
-        let host = placed(name, dir, place);
+    fn new(cluster: &Cluster, name: &str, machine: Option<u8>, command: &str) -> Self {
+        let mut host = Server::new(name, cluster.dir());
+        (host.sink, host.secured) = (cluster.setup.sink.clone(), cluster.setup.secured);
+        if let Some((net, machine)) = cluster.net.as_ref().zip(machine) {
+            host.move_to(net.host(machine));
+            host.wrapper = net.wrapper(machine);
+        }
         Self { words: words(&[command, "--listen", &host.listen.address()]), host }
     }
 
@@ -40,16 +45,6 @@ impl Deref for Role {
     }
 }
 
-/// A server on loopback, or on a machine of a network.
-fn placed(name: &str, dir: &Path, place: Option<(&Net, u8)>) -> Server {
-    let mut server = Server::new(name, dir);
-    if let Some((net, machine)) = place {
-        server.move_to(net.host(machine));
-        server.wrapper = net.wrapper(machine);
-    }
-    server
-}
-
 /// Servers S1, S2, … with their detectors LFD1, LFD2, … and a GFD. The managers are not started.
 #[derive(Debug)]
 pub(crate) struct Watched {
@@ -59,178 +54,139 @@ pub(crate) struct Watched {
     /// The second manager.
     pub(crate) second_rm: Role,
     pub(crate) lfds: Vec<Role>,
-    pub(crate) servers: Vec<Server>,
     pub(crate) http: Http,
-    dir: TempDir,
+    /// Its servers are children of the LFDs, so it cannot start or kill them.
+    pub(crate) cluster: Cluster,
 }
 
 impl Watched {
-    /// Starts `n` servers, and waits until the GFD reports all of them as alive. The LFDs get
-    /// `flags`.
+    /// Starts `n` servers. The LFDs get `flags`.
     pub(crate) async fn start(n: usize, flags: &[&str]) -> Self {
-        Self::start_in(n, flags, None, Sink::Log, [&[], &[]], false).await
+        Self::launch(Cluster::new(Setup { secured: false, ..Setup::bare(n) }).await, flags, &[]).await
     }
 
-    /// Starts `n` servers. All processes print transcripts to `sink`.
-    pub(crate) async fn start_printing(n: usize, sink: Sink) -> Self {
-        Self::start_in(n, &["--transcript"], None, sink, [&[], &[]], false).await
-    }
-
-    /// Starts one server. All processes get the flags `all`, and the server also gets the flags
-    /// `server`.
-    pub(crate) async fn start_with(all: &[&str], server: &[&str]) -> Self {
-        Self::start_in(1, &[], None, Sink::Log, [all, server], false).await
-    }
-
-    /// Starts the servers on machines 1 to `n` of `net`, and the GFD on machine `gfd`. A manager
-    /// would run in the namespace of the test.
-    pub(crate) async fn start_on(net: &Net, n: usize, gfd: u8) -> Self {
-        Self::start_in(n, &[], Some((net, gfd)), Sink::Log, [&[], &[]], false).await
-    }
-
-    /// Starts one server of a secured cluster with its detectors and a manager. Requests of the test
-    /// come from the administrator.
-    pub(crate) async fn start_secured() -> Self {
-        let watched = Self::start_in(1, &[], None, Sink::Log, [&[], &[]], true).await;
-        watched.rm.start();
-        watched
-    }
-
-    async fn start_in(
-        n: usize,
-        flags: &[&str],
-        net: Option<(&Net, u8)>,
-        sink: Sink,
-        [all, server_flags]: [&[&str]; 2],
-        secured: bool,
-    ) -> Self {
-        let dir = temp_dir("watched-");
-        let path = &dir.path().to_owned();
-        let mut gfd = Role::new("GFD", path, net, "gfd");
-        gfd.words.extend(words(&[&["--transcript"], all].concat()));
-        gfd.words.extend(net.map(|_| "--insecure".to_owned()));
+    /// Launches a new cluster, and waits until the GFD reports its servers as alive. The LFDs get
+    /// `flags`, and every process gets `all`.
+    pub(crate) async fn launch(mut cluster: Cluster, flags: &[&str], all: &[&str]) -> Self {
+        let mut shared = words(all);
+        cluster.server("S1").init();
+        if cluster.setup.secured {
+            cluster.use_keys_of("S1");
+            shared.extend(words(&["--identity", &cluster.server("S1").data.display().to_string()]));
+        }
+        let mut gfd = Role::new(&cluster, "GFD", Some(GFD), "gfd");
+        gfd.words.extend([words(&["--transcript"]), shared.clone()].concat());
+        gfd.words.extend(cluster.net.as_ref().map(|_| "--insecure".to_owned()));
+        gfd.start();
         let [rm, second_rm] = ["RM", "RM2"].map(|name| {
-            let mut rm = Role::new(name, path, None, "rm");
-            rm.words.extend(words(&[&["--gfd", &gfd.listen.address()], all].concat()));
+            let mut rm = Role::new(&cluster, name, None, "rm");
+            rm.words.extend([words(&["--gfd", &gfd.listen.address()]), shared.clone()].concat());
             rm
         });
-        let mut watched = Self { gfd, rm, second_rm, lfds: vec![], servers: vec![], http: Http::new(), dir };
-        let flags = [flags, all, &["--", "server"], all, server_flags].concat();
-        for machine in (1..).take(n) {
-            watched.add(&format!("S{machine}"), path, net.map(|(net, _)| (net, machine)), &flags, 0);
+        let mut watched = Self { gfd, rm, second_rm, lfds: vec![], http: cluster.http.clone(), cluster };
+        for name in watched.cluster.names() {
+            watched.start_lfd(&name, &[flags, all, &["--", "server"], all].concat());
         }
-        watched.servers.iter_mut().for_each(|server| server.secured = secured);
-        watched.servers[0].init();
-        let roles = watched.lfds.iter_mut().chain([&mut watched.gfd, &mut watched.rm]);
-        roles.for_each(|role| (role.host.sink, role.host.secured) = (sink.clone(), secured));
-        if secured {
-            let data = &watched.servers[0].data;
-            watched.http = Http::with_keys(&Keys::read(data));
-            for role in [&mut watched.gfd, &mut watched.rm] {
-                role.words.extend(words(&["--identity", &data.display().to_string()]));
-            }
-        }
-        watched.gfd.start();
-        watched.lfds.iter().for_each(Role::start);
-        for n in 0..watched.servers.len() {
+        for n in 0..watched.lfds.len() {
             watched.until_state(n, "alive").await;
         }
         watched
     }
 
-    /// Adds a server that joins through the server with the index `via`, and returns its LFD. `flags`
-    /// are those of the LFD, then `-- server`, then those of the server.
-    fn add(
-        &mut self,
-        name: &str,
-        dir: &Path,
-        place: Option<(&Net, u8)>,
-        flags: &[&str],
-        via: usize,
-    ) -> &Role {
-        let server = placed(name, dir, place);
-        let join = self.servers.get(via).unwrap_or(&server).peer.address();
-        let mut lfd = Role::new(&format!("LFD{}", name.trim_start_matches('S')), dir, place, "lfd");
-        let own = words(&["--name", &lfd.name, "--gfd", &self.gfd.listen.address()]);
-        lfd.words.extend([own, words(flags), words(&["--join", &join]), server.identity()].concat());
-        self.servers.push(server);
+    /// `flags` are those of the LFD, then `-- server`, then those of the server. It joins through S1.
+    fn start_lfd(&mut self, name: &str, flags: &[&str]) {
+        let (cluster, server) = (&self.cluster, self.cluster.server(name));
+        let lfd_of = |server: &str| format!("LFD{}", server.trim_start_matches('S'));
+        let mut lfd = Role::new(cluster, &lfd_of(name), Some(cluster.machine(name)), "lfd");
+        let own = words(&["--name", &lfd_of(&server.name), "--gfd", &self.gfd.listen.address()]);
+        let join = words(&["--join", &self.server(0).peer.address()]);
+        lfd.words.extend([own, words(flags), cluster.setup.flags.clone(), join, server.identity()].concat());
+        lfd.start();
         self.lfds.push(lfd);
-        &self.lfds[self.lfds.len() - 1]
     }
 
-    /// Starts `n` servers and a manager with `flags`. The stabilization time is only one second.
-    pub(crate) async fn start_managed(n: usize, flags: &[&str]) -> Self {
-        let mut watched = Self::start(n, &[]).await;
+    /// The server of the `n`th LFD.
+    pub(crate) fn server(&self, n: usize) -> &Server {
+        self.cluster.server(&self.cluster.names()[n])
+    }
+
+    /// Starts `n` servers and a manager. The stabilization time is only one second.
+    pub(crate) async fn start_managed(n: usize) -> Self {
+        let watched = Self::start(n, &[]).await;
         watched.set("stabilization", "1s").await;
-        watched.rm.words.extend(words(flags));
         watched.rm.start();
         watched
     }
 
     /// Adds a witness W with its own LFD.
     pub(crate) async fn add_witness(&mut self) {
-        self.add_witness_in(None).await;
+        self.cluster.add("W");
+        if self.cluster.net.is_some() {
+            self.cluster.use_namespaces();
+        }
+        self.start_lfd("W", &["--", "server", "--role", "witness"]);
+        self.until_state(self.lfds.len() - 1, "alive").await;
     }
 
-    /// Adds a witness W with its own LFD on a machine of `net`.
-    pub(crate) async fn add_witness_on(&mut self, net: &Net, machine: u8) {
-        self.add_witness_in(Some((net, machine))).await;
-    }
-
-    async fn add_witness_in(&mut self, place: Option<(&Net, u8)>) {
-        let path = self.dir.path().to_owned();
-        self.add("W", &path, place, &["--", "server", "--role", "witness"], 0).start();
-        self.until_state(self.servers.len() - 1, "alive").await;
-    }
-
-    /// Adds a second LFD and a second server with the names of the `n`th ones, like a machine with
-    /// a copied configuration. Returns their index.
-    pub(crate) fn add_copy(&mut self, n: usize) -> usize {
-        let path = self.dir.path().join("copy");
-        fs::create_dir_all(&path).expect("a directory");
-        let name = self.servers[n].name.clone();
-        // Join through the first server of that name, because a server cannot join through itself.
-        self.add(&name, &path, None, &["--restart", "always", "--", "server"], n).start();
-        self.servers.len() - 1
+    /// Adds a second LFD1 and S1, like a machine with a copied configuration. Returns their index.
+    pub(crate) fn add_copy(&mut self) -> usize {
+        self.cluster.add("copy");
+        self.cluster.server_mut("copy").name = "S1".to_owned();
+        self.start_lfd("copy", &["--restart", "always", "--", "server"]);
+        self.lfds.len() - 1
     }
 
     /// Changes a cluster setting through S1.
     pub(crate) async fn set(&self, name: &str, value: &str) {
         self.until_ready(0).await;
-        let url = format!("{}/v1/cluster/settings", self.servers[0].url());
+        let url = format!("{}/v1/cluster/settings", self.server(0).url());
         let set = self.http.post(&url, &json!({ name: value })).await.expect("an answer of S1");
         assert_eq!(set.status, 200, "{set:?}");
     }
 
-    /// Returns the status of the cluster from the first server that knows a primary.
-    pub(crate) async fn cluster(&self) -> Result<Value, String> {
-        let mut last = "no server answers".to_owned();
-        for server in &self.servers {
-            match self.http.json(&format!("{}/v1/cluster", server.url())).await {
-                Ok(cluster) if cluster["primary"].is_string() => return Ok(cluster),
-                Ok(cluster) => last = cluster.to_string(),
-                Err(error) => last = error,
+    /// Returns the status of the cluster from the first server that knows a primary. It asks them in
+    /// order, so that a server that lags cannot contradict the previous answer.
+    pub(crate) async fn status(&self) -> Result<Value, String> {
+        let mut last = String::new();
+        for url in self.cluster.urls() {
+            match self.http.json(&format!("{url}/v1/cluster")).await {
+                Ok(status) if status["primary"].is_string() => return Ok(status),
+                other => last = format!("{other:?}"),
             }
         }
         Err(last)
     }
 
+    pub(crate) async fn until_status(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+        until(what, async || self.status().await.and_then(|it| ensure(wanted(&it), &it).map(|()| it))).await
+    }
+
     /// Waits until exactly these servers are ready voters and the cluster is repaired. Returns its
     /// status.
     pub(crate) async fn until_voters(&self, names: &[&str]) -> Value {
-        until(&format!("the voters are {names:?}"), async || {
-            let cluster = self.cluster().await?;
+        self.until_status(&format!("the voters are {names:?}"), |cluster| {
             let mut voters = strings(&cluster["membership"]["voters"]);
             voters.sort();
             let mut servers = cluster["servers"].as_array().into_iter().flatten();
             let are_ready = servers.all(|server| server["voter"] == false || server["ready"] == true);
-            if voters == names && are_ready && cluster["repaired"] == true {
-                Ok(cluster)
-            } else {
-                Err(cluster.to_string())
-            }
+            voters == names && are_ready && cluster["repaired"] == true
         })
         .await
+    }
+
+    /// Fails if the membership changes within `time`.
+    pub(crate) async fn check_unchanged(&self, time: Duration) {
+        let membership =
+            async || self.until_status("there is a primary", |_| true).await["membership"].take();
+        let (before, end) = (membership().await, Instant::now() + time);
+        while Instant::now() < end {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            assert_eq!(membership().await, before);
+        }
+    }
+
+    pub(crate) async fn until_manager(&self, wanted: impl Fn(&Value) -> bool) {
+        until_json(&self.cluster, &format!("{}/v1/rm", self.rm.url()), wanted).await;
     }
 
     /// Returns the status of the manager.
@@ -255,29 +211,17 @@ impl Watched {
         assert_eq!(self.post_lfd(n, "launch", json!({})).await.status, 200);
     }
 
-    fn builder(&self) -> ClientBuilder {
-        let urls = self.servers.iter().filter(|server| server.name != "W").map(Server::url);
-        Client::builder().servers(urls).timeout(PATIENCE).attempt_timeout(Duration::from_millis(300))
-    }
-
-    pub(crate) fn client(&self) -> Client {
-        self.builder().build().expect("a client")
-    }
-
     /// Starts a client that adds to the counter `hits`.
     pub(crate) fn load(&self) -> Load {
-        Load::start(1, &["hits"], &self.builder())
+        let client = self.cluster.client().servers(THREE.map(|name| self.cluster.url(name)));
+        Load::start(1, &["hits"], &client.attempt_timeout(Duration::from_millis(300)))
     }
 
     /// Waits until `role` has printed each of these lines.
     pub(crate) async fn until_printed(&self, role: &Role, lines: &[&str]) {
         for &line in lines {
-            until(&format!("{} has printed {line:?}", role.name), async || {
-                let log = role.log();
-                let is_printed = log.lines().any(|written| written == line);
-                if is_printed { Ok(()) } else { Err(log) }
-            })
-            .await;
+            let is_printed = async || ensure(role.log().lines().any(|it| it == line), role.tail());
+            until(&format!("{} has printed {line:?}", role.name), is_printed).await;
         }
     }
 
@@ -289,7 +233,7 @@ impl Watched {
     /// Returns the `n`th server's entry in the view.
     pub(crate) async fn member(&self, n: usize) -> Result<Value, String> {
         let view = self.view().await?;
-        let name = &self.servers[n].name;
+        let name = &self.server(n).name;
         let members = view["members"].as_array().ok_or("no members")?;
         let member = members.iter().find(|member| member["name"] == **name);
         member.cloned().ok_or_else(|| format!("{name} is not in {view}"))
@@ -300,10 +244,17 @@ impl Watched {
         self.until_member(n, state, |member| member["state"] == state).await
     }
 
-    /// Waits until the `n`th server is alive with another incarnation than in the entry `before`.
+    /// Kills the `n`th server, and waits until it is alive with a later incarnation.
+    pub(crate) async fn kill_and_await_relaunch(&self, n: usize) {
+        let before = self.until_state(n, "alive").await;
+        self.signal(n, Signal::KILL);
+        self.until_relaunched(n, &before).await;
+    }
+
+    /// Waits until the `n`th server is alive with a later incarnation than in the entry `before`.
     pub(crate) async fn until_relaunched(&self, n: usize, before: &Value) {
-        let is_new = |now: &Value| now["state"] == "alive" && now["incarnation"] != before["incarnation"];
-        self.until_member(n, "launched again", is_new).await;
+        let is_new = |now: &Value| now["incarnation"].as_u64() > before["incarnation"].as_u64();
+        self.until_member(n, "launched again", |now| now["state"] == "alive" && is_new(now)).await;
     }
 
     pub(crate) async fn until_member(&self, n: usize, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
@@ -313,8 +264,7 @@ impl Watched {
 
     /// Waits until the `n`th server has caught up and knows a primary.
     pub(crate) async fn until_ready(&self, n: usize) {
-        let url = format!("{}/readyz", self.servers[n].url());
-        until(&format!("S{} is ready", n + 1), async || self.http.ok(&url).await).await;
+        self.cluster.wait_ready(&self.server(n).name).await;
     }
 
     /// Sends a `POST` to the LFD of the `n`th server.
@@ -325,13 +275,13 @@ impl Watched {
 
     /// Tells the LFD to launch the `n`th server, provided that incarnation `after` was its last
     /// one.
-    pub(crate) async fn launch(&self, n: usize, after: &Value) -> Reply {
+    pub(crate) async fn relaunch(&self, n: usize, after: &Value) -> Reply {
         self.post_lfd(n, "launch", json!({ "after": after })).await
     }
 
     /// The process ids of the `n`th server: one, or none while it is down.
     pub(crate) fn pids(&self, n: usize) -> Vec<u32> {
-        self.servers[n].server_pids()
+        self.server(n).server_pids()
     }
 
     /// Sends a signal to the `n`th server's process.

@@ -81,13 +81,7 @@ impl Connection {
 
     /// Reads a line, without the line break.
     pub(crate) async fn line(&mut self) -> io::Result<String> {
-        let mut bytes = Vec::new();
-        while bytes.last() != Some(&b'\n') {
-            if timeout(PATIENCE, self.stream.read_buf(&mut bytes)).await?? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        }
-        Ok(String::from_utf8_lossy(&bytes).trim_end().to_owned())
+        Ok(self.read_until("\n").await?.trim_end().to_owned())
     }
 
     /// Reads until the received data contains `text`. Returns all of it.
@@ -106,13 +100,7 @@ impl Connection {
 
     /// Reads the head of a response whose body does not end.
     pub(crate) async fn head(&mut self) -> io::Result<String> {
-        let mut bytes = Vec::new();
-        while !bytes.windows(4).any(|end| end == b"\r\n\r\n") {
-            if timeout(PATIENCE, self.stream.read_buf(&mut bytes)).await?? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        }
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
+        self.read_until("\r\n\r\n").await
     }
 }
 

@@ -201,7 +201,7 @@ async fn pages_in_chromium_have_no_effect_unless_their_origin_is_allowed() {
     tokio::spawn(serve(named, page, None, done));
 
     let pid = roles.watched.pids(0);
-    let settings = roles.watched.cluster().await.expect("the cluster")["settings"].clone();
+    let settings = roles.watched.status().await.expect("the cluster")["settings"].clone();
     let _chromium = Chromium::open(&foreign_url);
     let mut next = async || {
         timeout(PATIENCE * 3, seen.recv()).await.expect("the page reports in time").expect("a report")
@@ -219,7 +219,7 @@ async fn pages_in_chromium_have_no_effect_unless_their_origin_is_allowed() {
     roles.check_unchanged().await;
     assert_eq!(roles.counter("%3D").await, 0, "a page's request was carried out");
     assert_eq!(roles.counter("default").await, 0, "a line in a page's request was carried out");
-    assert_eq!(roles.watched.cluster().await.expect("the cluster")["settings"], settings);
+    assert_eq!(roles.watched.status().await.expect("the cluster")["settings"], settings);
     assert_eq!(roles.watched.pids(0), pid, "the server was stopped");
 
     let rebound = next().await;

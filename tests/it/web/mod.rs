@@ -7,8 +7,9 @@ mod places;
 mod requests;
 
 use quorate_harness::http::Request;
-use quorate_harness::{Port, Process, cli, until};
+use quorate_harness::{Cluster, Port, Setup, until};
 
+use crate::support::front::Front;
 use crate::support::watched::Watched;
 
 /// A process of each kind: a server with its detectors, a manager, and the front end of the
@@ -16,23 +17,18 @@ use crate::support::watched::Watched;
 struct Roles {
     watched: Watched,
     text: Port,
-    front_port: Port,
-    _front: Process,
+    front: Front,
 }
 
 impl Roles {
     /// Starts all processes with these flags.
     async fn start(flags: &[&str]) -> Self {
         let text = Port::reserve();
-        let watched = Watched::start_with(flags, &["--text-listen", &text.address()]).await;
+        let setup = Setup { secured: false, ..Setup::bare(1) }.flags(&["--text-listen", &text.address()]);
+        let watched = Watched::launch(Cluster::new(setup).await, &[], flags).await;
         watched.rm.start();
         watched.until_ready(0).await;
-        let front_port = Port::reserve();
-        let server = watched.servers[0].url();
-        let mut command = cli::quorate_command();
-        command.args(["exchange", "--servers", &server, "front", "--listen", &front_port.address()]);
-        command.args(flags);
-        let roles = Self { watched, text, front_port, _front: Process::spawn("front", command) };
+        let roles = Self { front: Front::start(&watched.cluster, flags).await, watched, text };
         for (role, address) in roles.http_ports() {
             let request = Request::new("GET", &format!("http://{address}/healthz"));
             let names_cluster = async || {
@@ -49,11 +45,11 @@ impl Roles {
     fn http_ports(&self) -> Vec<(&'static str, String)> {
         let address = |url: String| url.strip_prefix("http://").unwrap_or_default().to_owned();
         vec![
-            ("server", address(self.watched.servers[0].url())),
+            ("server", address(self.watched.server(0).url())),
             ("LFD", address(self.watched.lfds[0].url())),
             ("GFD", address(self.watched.gfd.url())),
             ("RM", address(self.watched.rm.url())),
-            ("front", self.front_port.address()),
+            ("front", address(self.front.url.clone())),
         ]
     }
 
@@ -69,15 +65,12 @@ impl Roles {
         assert_eq!(view["members"].as_array().map(Vec::len), Some(1), "{view}");
         assert_eq!(view["members"][0]["held"], false, "{view}");
         let orders = format!("http://{}/v1/exchange/orders", self.address("server"));
-        assert_eq!(
-            self.watched.http.json(&orders).await.expect("the orders")["orders"],
-            serde_json::json!([])
-        );
+        assert_eq!(self.watched.http.json(&orders).await.expect("orders")["orders"], serde_json::json!([]));
     }
 
     /// Reads a counter.
     async fn counter(&self, name: &str) -> i64 {
-        let url = format!("{}/v1/counter/get?name={name}", self.watched.servers[0].url());
+        let url = format!("{}/v1/counter/get?name={name}", self.watched.server(0).url());
         self.watched.http.json(&url).await.expect("a counter")["value"].as_i64().expect("a number")
     }
 }

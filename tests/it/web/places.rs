@@ -2,12 +2,13 @@
 
 use std::fs;
 
-use quorate_harness::{Cluster, Setup, Signal, until};
+use quorate_harness::{Cluster, Setup, until};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::json;
 
 use super::Roles;
 use crate::support::wire::{self, Connection};
+use crate::support::with_open_files;
 
 /// More connections than any port of a detector accepts.
 const MANY: usize = 400;
@@ -43,14 +44,7 @@ async fn idle_connections_lock_no_client_out() {
         assert_eq!(answer, Ok("ok\n".to_owned()), "{role}");
     }
     // The detectors still work: a killed server is noticed and launched again.
-    let before = roles.watched.member(0).await.expect("S1");
-    roles.watched.signal(0, Signal::KILL);
-    until("S1 was launched again", async || {
-        let member = roles.watched.member(0).await?;
-        let again = member["incarnation"].as_u64() > before["incarnation"].as_u64();
-        if again && member["state"] == "alive" { Ok(()) } else { Err(member.to_string()) }
-    })
-    .await;
+    roles.watched.kill_and_await_relaunch(0).await;
 
     // Clients that watch the view, and so never release their connections.
     let gfd = roles.address("GFD");
@@ -69,11 +63,7 @@ async fn idle_connections_lock_no_client_out() {
     // A new manager and a new LFD must still get a connection.
     roles.watched.rm.kill9();
     roles.watched.rm.start();
-    until("the new manager knows the view", async || {
-        let seen = roles.watched.manager().await?;
-        if seen["view"]["S1"] == "alive" { Ok(()) } else { Err(seen.to_string()) }
-    })
-    .await;
+    roles.watched.until_manager(|manager| manager["view"]["S1"] == "alive").await;
     let report = json!({"lfd": "LFD9", "lfd_url": "http://127.0.0.1:1", "order": [1, 1], "name": "S9",
                         "url": "http://127.0.0.1:1", "state": "alive", "incarnation": 1, "held": false});
     let url = format!("{}/v1/report", roles.watched.gfd.url());
@@ -84,13 +74,8 @@ async fn idle_connections_lock_no_client_out() {
 /// but still answers health and status requests, because its detector needs them.
 #[tokio::test]
 async fn a_server_out_of_connections_refuses_clients_but_answers_its_detector() {
-    let mut cluster = Cluster::start(1).await;
-    assert_eq!(cluster.terminate("S1").await.code(), Some(0));
-    cluster.server_mut("S1").limit_files(400);
-    cluster.restart("S1").await;
-    let server = cluster.server("S1");
-    let url = cluster.url("S1");
-    let address = server.listen.address();
+    let cluster = with_open_files(1, 400).await;
+    let address = cluster.server("S1").listen.address();
     let mut slow = Vec::new();
     let open = async || {
         let mut client = Connection::open(&address).await.expect("a connection");
@@ -120,17 +105,14 @@ async fn a_server_out_of_connections_refuses_clients_but_answers_its_detector() 
         assert_eq!(answer.status, 200, "{path}: {answer:?}");
     }
     drop(slow);
-    until("the server accepts clients again", async || {
-        cluster.http.ok(&format!("{url}/v1/counter/get")).await
-    })
-    .await;
+    let url = format!("{}/v1/counter/get", cluster.url("S1"));
+    until("the server accepts clients again", async || cluster.http.ok(&url).await).await;
 }
 
 /// A failed accept is retried, but logged only once.
 #[tokio::test]
 async fn a_repeated_failure_is_logged_once() {
-    let flags = ["--text-listen", "127.0.0.1:0"].map(str::to_owned).to_vec();
-    let cluster = Cluster::with(Setup { servers: 1, flags, ..Setup::default() }).await;
+    let cluster = Cluster::with(Setup::bare(1).flags(&["--text-listen", "127.0.0.1:0"])).await;
     let server = cluster.server("S1");
     let pid = Pid::from_raw(server.pid() as i32).expect("a pid");
     let limit = |limit: Rlimit| prlimit(Some(pid), Resource::Nofile, limit).expect("the server's limit");
@@ -142,16 +124,13 @@ async fn a_repeated_failure_is_logged_once() {
     let _peers = open_idle(&server.peer.address(), 5).await;
     // Each listener retries 20 times per second.
     let line = |what: &'static str| server.log().lines().filter(|line| line.contains(what)).count();
-    let count = async |what| {
-        until(what, async || if line(what) > 0 { Ok(()) } else { Err("not yet".to_owned()) }).await;
-    };
     let http = r#"port="http" made_room"#;
-    count(http).await;
-    count(r#"port="peer" made_room"#).await;
+    server.until_says(http).await;
+    server.until_says(r#"port="peer" made_room"#).await;
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     assert_eq!(line(http), 1, "{}", server.log());
     assert_eq!(line(r#"port="peer" made_room"#), 1, "{}", server.log());
     limit(before);
-    count("accepting connections again").await;
+    server.until_says("accepting connections again").await;
     cluster.wait_ready("S1").await;
 }

@@ -54,6 +54,7 @@ async fn every_port_checks_the_host_and_the_origin() {
         let host = format!("host: {address}\r\n");
         let own = format!("origin: http://{address}\r\n");
         let port = address.rsplit(':').next().unwrap();
+        let (evil, same) = (format!("evil.example:{port}"), "sec-fetch-site: same-origin\r\n");
         let mut refused: Vec<(String, u16, &str)> = vec![
             (format!("{host}origin: http://evil.example\r\n"), 403, "foreign_origin"),
             (format!("{host}origin: null\r\n"), 403, "foreign_origin"),
@@ -67,18 +68,10 @@ async fn every_port_checks_the_host_and_the_origin() {
             (format!("{host}sec-fetch-site: x\r\n"), 403, "foreign_origin"),
             (format!("{host}{own}sec-fetch-site: cross-site\r\n"), 403, "foreign_origin"),
             (format!("{host}sec-fetch-site: none\r\nsec-fetch-site: cross-site\r\n"), 403, "foreign_origin"),
-            (
-                format!("{host}sec-fetch-site: same-origin\r\norigin: http://evil.example\r\n"),
-                403,
-                "foreign_origin",
-            ),
+            (format!("{host}{same}origin: http://evil.example\r\n"), 403, "foreign_origin"),
             ("host: evil.example\r\n".to_owned(), 421, "wrong_host"),
-            (
-                format!("host: evil.example:{port}\r\norigin: http://evil.example:{port}\r\n"),
-                421,
-                "wrong_host",
-            ),
-            (format!("host: evil.example:{port}\r\nsec-fetch-site: same-origin\r\n"), 421, "wrong_host"),
+            (format!("host: {evil}\r\norigin: http://{evil}\r\n"), 421, "wrong_host"),
+            (format!("host: {evil}\r\n{same}"), 421, "wrong_host"),
             ("host: 127.0.0.1.evil.example\r\n".to_owned(), 421, "wrong_host"),
             (String::new(), 400, "bad_request"),
             ("host: \r\n".to_owned(), 400, "bad_request"),
@@ -141,16 +134,13 @@ async fn every_port_checks_the_host_and_the_origin() {
         // Requests that hyper refuses by itself.
         let long = format!("GET /{} HTTP/1.1\r\n{host}\r\n", "x".repeat(70_000));
         let many: String = (0..200).map(|n| format!("h{n}: v\r\n")).collect();
+        let endless = format!("GET /healthz HTTP/1.1\r\n{host}h: {}", "v".repeat(600_000));
         for (what, bytes, status) in [
             ("not HTTP", b"\x16\x03\x01\x02\x00\x01\x00\r\n\r\n".to_vec(), 400),
             ("a bad header", format!("GET /healthz HTTP/1.1\r\n{host}a b: c\r\n\r\n").into_bytes(), 400),
             ("a long path", long.into_bytes(), 414),
             ("many headers", format!("GET /healthz HTTP/1.1\r\n{host}{many}\r\n").into_bytes(), 431),
-            (
-                "a long header",
-                [format!("GET /healthz HTTP/1.1\r\n{host}h: ").as_bytes(), &[b'v'; 600_000]].concat(),
-                431,
-            ),
+            ("a long header", endless.into_bytes(), 431),
         ] {
             check_problem(&format!("{role}: {what}"), &ask(&address, &bytes).await, status, "bad_request");
         }
@@ -168,7 +158,7 @@ async fn every_port_checks_the_host_and_the_origin() {
 #[tokio::test]
 async fn every_port_sends_its_cluster_id_and_refuses_another_one() {
     let roles = Roles::start(&[]).await;
-    let id = roles.watched.cluster().await.expect("the cluster")["cluster_id"].clone();
+    let id = roles.watched.status().await.expect("the cluster")["cluster_id"].clone();
     let id = id.as_str().expect("an id");
     let other = "0123456789abcdef0123456789abcdef";
     for (role, address) in roles.http_ports() {
@@ -197,20 +187,17 @@ async fn until_closed(address: &str, bytes: &[u8]) -> String {
     stream.write_all(bytes).await.expect("sent");
     let mut answer = Vec::new();
     let closed = timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
-    assert!(
-        closed.is_ok(),
-        "{address} does not close the connection after {:?}",
-        String::from_utf8_lossy(bytes)
-    );
+    assert!(closed.is_ok(), "{address} does not close the connection after {}", bytes.escape_ascii());
     String::from_utf8_lossy(&answer).into_owned()
 }
 
 #[tokio::test]
 async fn the_text_port_and_the_peer_port_close_foreign_connections_at_once() {
     let roles = Roles::start(&[]).await;
-    let (text, peer) = (roles.text.address(), roles.watched.servers[0].peer.address());
+    let (text, peer) = (roles.text.address(), roles.watched.server(0).peer.address());
     let smuggled = "<x, S1, 1, add 777, request>\n";
     let http = format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {}\r\n\r\n{smuggled}", smuggled.len());
+    let tls = b"\x16\x03\x01\x00\xf8\x01\x00\x00\xf4";
     for bytes in [
         http.as_bytes(),
         format!("GET / HTTP/1.1\n{smuggled}").as_bytes(),
@@ -218,37 +205,26 @@ async fn the_text_port_and_the_peer_port_close_foreign_connections_at_once() {
         format!("<x, S1, 1>\n{smuggled}").as_bytes(),
         format!("\r\n\r\n hello\n{smuggled}").as_bytes(),
         b"G",
-        b"\x16\x03\x01\x00\xf8\x01\x00\x00\xf4",
+        tls,
         b"\x00",
         b"\xff\xfe",
     ] {
         let answer = until_closed(&text, bytes).await;
         assert_eq!(answer.lines().count(), 1, "{answer}");
-        assert!(
-            answer.starts_with("<-, S1, 0, this is not a request") && answer.ends_with(", refused>\n"),
-            "{answer}"
-        );
+        assert!(answer.starts_with("<-, S1, 0, this is not a request"), "{answer}");
+        assert!(answer.ends_with(", refused>\n"), "{answer}");
     }
-    let long = "x".repeat(5_000);
+    let (long, too_long) = ("x".repeat(5_000), "a line has at most 4096 bytes");
     for (bytes, reason) in [
         ([b"<x, S1, 1, set \xff, request>\n", smuggled.as_bytes()].concat(), "the line is not UTF-8"),
-        (
-            format!("<x, S1, 1, set {long}, request>\n{smuggled}").into_bytes(),
-            "a line has at most 4096 bytes",
-        ),
-        (format!("<{long}").into_bytes(), "a line has at most 4096 bytes"),
+        (format!("<x, S1, 1, set {long}, request>\n{smuggled}").into_bytes(), too_long),
+        (format!("<{long}").into_bytes(), too_long),
     ] {
         let answer = until_closed(&text, &bytes).await;
         assert_eq!(answer.lines().count(), 1, "{answer}");
         assert!(answer.starts_with(&format!("<-, S1, 0, {reason}")), "{answer}");
     }
-    for bytes in [
-        http.as_bytes(),
-        smuggled.as_bytes(),
-        b"\x16\x03\x01\x00\xf8\x01\x00\x00\xf4",
-        b"GET ",
-        b"\xff\xff\xff\xff",
-    ] {
+    for bytes in [http.as_bytes(), smuggled.as_bytes(), tls, b"GET ", b"\xff\xff\xff\xff"] {
         let answer = until_closed(&peer, bytes).await;
         let explained = answer.starts_with("HTTP/1.1 400 ") && !answer.contains("quorate-cluster");
         assert!(answer.is_empty() || explained, "{answer}");
