@@ -214,7 +214,11 @@ impl<'a> Outage<'a> {
             Fault::CutOff => {
                 let member = facts.servers().find(|server| server.name == name);
                 let peer = member.and_then(|server| server.peer.as_ref()?.rsplit_once(':'));
-                return Vec::from_iter(peer.map(|(host, port)| {
+                // The doctor collects the checkups through the client port.
+                let silent = member.filter(|_| facts.silent.iter().any(|silence| silence.server == name));
+                let client =
+                    silent.and_then(|server| server.url.as_ref()?.split('/').nth(2)?.rsplit_once(':'));
+                return Vec::from_iter(client.into_iter().chain(peer).map(|(host, port)| {
                     let [host, port] = [host.trim_matches(['[', ']']), port].map(shell::quote);
                     format!("nc -vz -w 2 {host} {port}  # on the machines other than {name}")
                 }));

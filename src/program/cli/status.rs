@@ -194,8 +194,17 @@ fn primary(status: &ClusterStatus) -> String {
             let away = servers.any(|server| server.name == *name && server.state == Some(ServerState::Away));
             format!("{name}{term}{}", if away { ", which does not answer" } else { "" })
         }
-        None => format!("none{term}: writes wait for a majority of the voters"),
+        None => match unheard_primary(status) {
+            Some(name) => format!("{}, which does not reach the queried server", cell(name)),
+            None => format!("none{term}: writes wait for a majority of the voters"),
+        },
     }
+}
+
+/// A server behind a closed peer port knows no primary, but can still ask the members for their roles.
+fn unheard_primary(status: &ClusterStatus) -> Option<&str> {
+    let mut servers = status.servers.iter().filter(|_| status.primary.is_none());
+    servers.find(|it| it.role == Some(Role::Primary) && it.ready == Some(true)).map(|it| &*it.name)
 }
 
 /// Returns whether the cluster is settled, and what is missing. [`reasons`] explains why servers
@@ -209,7 +218,9 @@ fn state(status: &DetailedStatus) -> String {
             if status.membership.joint {
                 why.push("a membership change is not finished".to_owned());
             }
-            if status.primary.is_none() {
+            if unheard_primary(status).is_some() {
+                why.push("the queried server is cut off; check its peer port".to_owned());
+            } else if status.primary.is_none() {
                 // Without a primary, no server is ready.
                 why.push("there is no primary".to_owned());
             } else if status.missing.is_empty() {
@@ -496,6 +507,17 @@ mod tests {
             for part in ["\ndns ", "S2 S3", "quorate doctor"] {
                 assert_eq!(text.contains(part), warns, "{part} in\n{text}");
             }
+        }
+    }
+
+    #[test]
+    fn a_server_that_hears_no_primary_reports_no_outage_while_one_works() {
+        for ready in [true, false] {
+            let servers = json!([{"name": "S3", "role": "primary", "ready": ready}]);
+            let status = serde_json::from_value(json!({"settled": false, "servers": servers})).unwrap();
+            let text = layout(&status, None, None);
+            let parts = ["S3, which does not reach", "peer port", "writes wait", "there is no primary"];
+            assert_eq!(parts.map(|part| text.contains(part)), [ready, ready, !ready, !ready], "{text}");
         }
     }
 

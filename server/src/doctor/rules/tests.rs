@@ -327,6 +327,15 @@ fn only_a_server_that_answers_nobody_may_be_removed() {
 }
 
 #[test]
+fn a_member_without_a_checkup_gets_a_test_of_its_client_port() {
+    let advice = text(|facts| {
+        facts.silent.push(Silence { server: "S2".to_owned(), evidence: "no measurements".to_owned() });
+        facts.cluster.servers[1].server.url = Some("https://db2:8001".to_owned());
+    });
+    assert!(advice.contains("nc -vz -w 2 db2 8001"), "{advice}");
+}
+
+#[test]
 fn only_a_final_verdict_brings_the_advice_to_empty_directories() {
     let advises = |hashes: [Option<&str>; 3], no_majority_at| {
         let text = text(|facts| {
