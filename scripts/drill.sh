@@ -6,6 +6,7 @@ source "$ROOT/scripts/lib/releases.sh"
 # This rejects wrong flags before the servers are built.
 drill=$(example drill) && faults=$("$drill" --list "$@") || exit
 [[ ! " $* " =~ \ (-h|--help|--list)\  ]] || exec "$drill" "$@"
+[[ -z ${QUORATE_BIN:-} || -x $QUORATE_BIN ]] || usage "QUORATE_BIN=$QUORATE_BIN is not an executable file"
 if [[ $faults == upgrade* && ! -v QUORATE_OLD_BIN ]] && git -C "$ROOT" cat-file -e "${RELEASES[0]}" 2>/dev/null; then
     QUORATE_OLD_BIN=$(release_program "${RELEASES[0]}")
     export QUORATE_OLD_BIN=${QUORATE_OLD_BIN:?the last release has failed to build}

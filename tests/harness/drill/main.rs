@@ -18,8 +18,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use quorate_harness::{cli, program};
-use tokio::signal::unix::{SignalKind, signal};
+use quorate_harness::{cli, story};
 use tokio::time::sleep;
 
 use self::nemesis::Nemesis;
@@ -40,17 +39,15 @@ fn main() -> ExitCode {
         let _ = panicked.send(panic.payload_as_str().unwrap_or_default().to_owned());
     }));
     let is_interrupted = runtime.block_on(async {
-        let [mut interrupt, mut terminate] =
-            [SignalKind::interrupt(), SignalKind::terminate()].map(|kind| signal(kind).expect("a handler"));
         tokio::select! {
             biased;
-            _ = interrupt.recv() => true,
-            _ = terminate.recv() => true,
+            () = story::interrupted() => true,
             _ = AssertUnwindSafe(drill(&mut site, &plan)).catch_unwind() => false,
         }
     });
     panics.try_iter().for_each(|text| site.timeline.violation("step failed", text));
     runtime.shutdown_timeout(Duration::from_secs(1));
+    site.timeline.record().is_interrupted = is_interrupted;
     let has_failed = conclude(site, &plan);
     ExitCode::from(if is_interrupted { 130 } else { u8::from(has_failed) })
 }
@@ -91,7 +88,7 @@ async fn drill(site: &mut Site, plan: &Plan) {
 fn conclude(mut site: Site, plan: &Plan) -> bool {
     site.cluster.kill9_all();
     let (record, dir) = (site.timeline.record(), site.cluster.dir().to_owned());
-    let page = dir.with_file_name(format!("drill-{}.html", plan.seed));
+    let page = dir.with_extension("html");
     report::write(&record, plan.nodes, &plan.command(), &page).expect("the report");
     println!("Report: {}", page.display());
     let has_failed = !record.violations.is_empty();
@@ -101,8 +98,8 @@ fn conclude(mut site: Site, plan: &Plan) -> bool {
             cli::blocking(cli::command("cp").arg("-a").args([&site.cluster.server(name).data, &dir]));
         }
         println!("Logs and data: {}", dir.display());
-        println!("Repeat: QUORATE_BIN={} {}", program().display(), plan.command());
+        println!("Repeat: {}", plan.command());
     }
-    println!("{} faults, {} violations", record.spans.len(), record.violations.len());
+    println!("{}", report::verdict(&record));
     has_failed
 }

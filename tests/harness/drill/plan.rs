@@ -1,14 +1,14 @@
 //! The command line, and how much of it this machine can do.
 
 use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Parser, ValueEnum as _};
 use quorate_harness::disk::Disk;
-use quorate_harness::net;
 use quorate_harness::story::usage;
+use quorate_harness::{cli, net, program};
 
 use crate::schedule::{Kind, Schedule};
 
@@ -38,7 +38,8 @@ pub(crate) struct Plan {
     /// Draw only these faults
     #[arg(long = "only", value_name = "FAULT,…", value_delimiter = ',')]
     pub(crate) kinds: Vec<Kind>,
-    /// Print the first 20 rounds that root would get, and exit. Machine 0 is the primary
+    /// Print the first 20 rounds that root would get, and exit: each fault, its severity, and its
+    /// machines. They are counted from the primary, which is 0
     #[arg(long)]
     list: bool,
     #[arg(skip)]
@@ -60,6 +61,15 @@ fn list(kinds: &[Kind]) -> String {
     Vec::from_iter(kinds.iter().map(Kind::to_string)).join(",")
 }
 
+/// Returns the full path of the binary that `variable` names. Exits unless that is Quorate.
+fn checked(variable: &str, path: &Path) -> PathBuf {
+    let path = path.canonicalize().unwrap_or_else(|error| usage(format!("{variable}: {error}")));
+    if !cli::command(&path).arg("--version").output().is_ok_and(|it| it.stdout.starts_with(b"quorate")) {
+        usage(format!("{variable}: {} is not Quorate", path.display()));
+    }
+    path
+}
+
 impl Plan {
     /// As root, this returns in new namespaces.
     pub(crate) fn from_arguments() -> Self {
@@ -75,6 +85,8 @@ impl Plan {
             }
             std::process::exit(0);
         }
+        tempfile::tempfile().unwrap_or_else(|error| usage(format!("TMPDIR: {error}")));
+        checked("QUORATE_BIN", &program());
         let network = net::available().inspect(|()| net::isolate());
         let disks = network.clone().and_then(|()| Disk::try_new(8 << 20));
         plan.has_network =
@@ -85,9 +97,7 @@ impl Plan {
                 .filter(|path| !path.is_empty())
                 .ok_or(format!("{RELEASE} is not set"));
             let path = plan.require("the last release", path, |kind| kind == Kind::Upgrade);
-            plan.release = path.map(|path| {
-                std::fs::canonicalize(path).unwrap_or_else(|error| usage(format!("{RELEASE}: {error}")))
-            });
+            plan.release = path.map(|path| checked(RELEASE, path.as_ref()));
         }
         plan.left_out.iter().for_each(|part| println!("Left out: {part}"));
         if plan.kinds.is_empty() {
@@ -115,6 +125,9 @@ impl Plan {
         let Self { minutes, seed, nodes, kinds, .. } = self;
         let only =
             if kinds == Kind::value_variants() { String::new() } else { format!(" --only {}", list(kinds)) };
-        format!("scripts/drill.sh --minutes {minutes} --seed {seed} --nodes {nodes}{only}")
+        let set = |name, path: &Path| format!("{name}='{}' ", path.to_string_lossy().replace('\'', r"'\''"));
+        let new = set("QUORATE_BIN", &program());
+        let old = String::from_iter(self.release.as_ref().map(|path| set(RELEASE, path)));
+        format!("{new}{old}scripts/drill.sh --minutes {minutes} --seed {seed} --nodes {nodes}{only}")
     }
 }

@@ -84,6 +84,7 @@ pub(crate) struct Record {
     /// The times in which the host did not run the drill.
     pub(crate) stalls: Vec<Range<Duration>>,
     pub(crate) left_out: Vec<String>,
+    pub(crate) is_interrupted: bool,
 }
 
 impl Record {

@@ -147,6 +147,8 @@ impl Driver {
         let settings = Settings { name: format!("{}{client}", settings.name), ..settings.clone() };
         let mut command = command(client);
         command.arg(serde_json::to_string(&settings).expect("JSON"));
+        // Ctrl-C must not reach it. It ends with its input.
+        command.process_group(0);
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn();
         let mut child = child.unwrap_or_else(|error| panic!("cannot start the driver of {client}: {error}"));
         Self {

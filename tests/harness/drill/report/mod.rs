@@ -11,6 +11,11 @@ use crate::load::PROBE;
 use crate::schedule::Kind;
 use crate::timeline::{Record, Span, Violation};
 
+pub(crate) fn verdict(record: &Record) -> String {
+    let interrupted = if record.is_interrupted { "Interrupted after " } else { "" };
+    format!("{interrupted}{} faults, {} violations", record.spans.len(), record.violations.len())
+}
+
 /// `command` repeats the schedule.
 pub(crate) fn write(record: &Record, machines: usize, command: &str, path: &Path) -> std::io::Result<()> {
     let kinds = BTreeSet::from_iter(record.spans.iter().map(|span| span.kind));
@@ -21,8 +26,8 @@ pub(crate) fn write(record: &Record, machines: usize, command: &str, path: &Path
     let left_out = record.left_out.join("; ");
     let page = format!(
         include_str!("page.html"),
-        verdict = format_args!("{} faults, {} violations", record.spans.len(), record.violations.len()),
-        colour = if record.violations.is_empty() { "green" } else { "red" },
+        verdict = verdict(record),
+        colour = if record.violations.is_empty() && !record.is_interrupted { "green" } else { "red" },
         command = escape(command),
         left_out = escape(if left_out.is_empty() { "nothing" } else { &left_out }),
         chart = chart::draw(record, &kinds, times.max().unwrap_or_default()),
