@@ -5,10 +5,8 @@
 //! ping each other every second, so such a primary notices that it gets no requests.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
-
-use quorate_storage::raft_types::NodeId;
 
 use super::leadership::Leadership;
 use crate::node::shared::core::Core;
@@ -17,20 +15,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// A dead voter delays the pings by up to three intervals. The watch counts intervals instead of time,
 /// so that a pause of this server does not look like silence.
 const SILENT_INTERVALS: usize = 5;
-
-/// The peers that have sent a request since the last look.
-#[derive(Default)]
-pub(crate) struct Callers(Mutex<BTreeSet<NodeId>>);
-
-impl Callers {
-    pub(crate) fn note(&self, id: NodeId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
-    }
-
-    fn take(&self) -> BTreeSet<NodeId> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-}
 
 pub(crate) async fn watch(core: Arc<Core>, leadership: Arc<Leadership>) {
     'watch: loop {

@@ -16,7 +16,7 @@ use quorate_storage::raft_types::{NodeId, Vote, log_id};
 use quorate_storage::standby::{self, sleep, timeout};
 use tokio::time::Instant;
 
-use super::closed_port::Callers;
+use super::callers::Callers;
 use super::fencing::Fencing;
 use crate::error::{Code, NodeError};
 use crate::message::{Reply, Request};

@@ -9,8 +9,10 @@
 //! | `low_disk` | learns which voters are short of disk space; moves leadership to one with room | – |
 //! | `hung_disk` | moves leadership away from a primary that cannot write | – |
 //! | `closed_port` | moves leadership away from a primary to which the others cannot connect | – |
+//! | `callers` | notes which peers send requests, for `closed_port` | – |
 //! | `watchdog` | notices a command, query or hook that does not return | – |
 
+pub(super) mod callers;
 pub(super) mod closed_port;
 pub(super) mod fencing;
 pub(super) mod follower;
