@@ -24,7 +24,7 @@ async fn a_server_cannot_join_under_a_name_in_use() {
     let url = cluster.url("S3");
     let seen = cluster.http.json(&format!("{url}/v1/cluster")).await.expect("the cluster");
     assert_eq!(seen["servers"].as_array().map(Vec::len), Some(3), "{seen}");
-    quorate(["client", "add", "1", "--servers", &cluster.url("S2")]).await.expect(0);
+    quorate(["client", "add", "1", "--timeout", "30s", "--servers", &cluster.url("S2")]).await.expect(0);
 }
 
 /// Runs a server that is expected to exit by itself.

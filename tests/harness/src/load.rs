@@ -13,6 +13,7 @@ use crate::{Cluster, POLL, ensure};
 /// The clients continue at full speed for this many adds after [`Load::progress`], so that the next
 /// fault hits requests in flight. Then they slow down, which leaves the cores to other tests.
 const OVERRUN: u64 = 100;
+const STEP: u64 = 100;
 const CLIENT_FAILED: &str = "a client of the load has failed, see above";
 
 /// An acknowledged add.
@@ -113,11 +114,15 @@ impl Load {
     pub async fn progress(&self, cluster: &Cluster, more: u64) {
         let goal = self.count() + more;
         self.pace.goal.store(goal, Ordering::Relaxed);
-        let probe = async || {
-            assert!(!self.clients.iter().any(JoinHandle::is_finished), "{CLIENT_FAILED}");
-            ensure(self.count() >= goal, (self.count(), goal))
-        };
-        cluster.until(&format!("{more} more adds are acknowledged"), probe).await;
+        // Each step has its own time limit, so that a large goal does not measure the machine's speed.
+        while self.count() < goal {
+            let next = goal.min(self.count() + STEP);
+            let probe = async || {
+                assert!(!self.clients.iter().any(JoinHandle::is_finished), "{CLIENT_FAILED}");
+                ensure(self.count() >= next, (self.count(), goal))
+            };
+            cluster.until(&format!("{more} more adds are acknowledged"), probe).await;
+        }
     }
 
     /// Stops the clients, and panics unless each counter passes [`Ledger::check`]. Returns the
