@@ -82,7 +82,9 @@ async fn three_hashes(setup: Setup, gfd: &Port, manager: &Port) {
     until_prints(cluster, &format!("rm explain --rm {}", manager.address()), 0, &["state hashes differ"])
         .await;
     finds(cluster, &["[hashes_differ]", "none has a majority"]).await;
-    assert_eq!(cluster.repaired().await.membership.voters, cluster.names());
+    let mut voters = cluster.repaired().await.status.membership.voters;
+    voters.sort();
+    assert_eq!(voters, cluster.names());
 }
 
 async fn backups() {
