@@ -4,6 +4,9 @@
 //! In a session, the header `Quorate-Sequence` has the number of the first command, and the others
 //! have the next ones. Or it lists the numbers of all commands, as [`Sequences`]: then each command
 //! is handled like a request of its own, and its error does not affect the others.
+//!
+//! With `Quorate-Atomic: true`, a batch has one sequence, and applies all its commands or none. If one
+//! is refused, the response is that error, with the fields of [`FailedCommand`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -87,6 +90,77 @@ impl<C> Fenced<C> {
     /// Creates an item of a batch.
     pub fn new(command: C, fence: Option<u64>) -> Self {
         Self { command, fence }
+    }
+}
+
+/// The key that marks an item as part of an atomic batch. A server refuses the batch if the header
+/// `Quorate-Atomic` is missing, and so does a server that does not know atomic batches.
+pub const ATOMIC_KEY: &str = "Quorate-Atomic";
+/// Maximum number of commands in an atomic batch.
+pub const MAX_ATOMIC_COMMANDS: usize = 1024;
+
+/// Like [`Fenced`], with any number of fences, and with the mark of an atomic batch.
+///
+/// ```
+/// use quorate_api::batch::{Command, Item};
+/// use serde_json::json;
+///
+/// let add = Command::new("counter", "add", json!({}));
+/// assert_eq!(json!(Item::new(&add, &[5])), json!({"counter": {"add": {}}, "Quorate-Fence": 5}));
+/// assert_eq!(
+///     json!(Item::new(&add, &[5, 9]).atomic()),
+///     json!({"counter": {"add": {}}, "Quorate-Fence": [5, 9], "Quorate-Atomic": true})
+/// );
+/// ```
+#[derive(Debug, Clone, Copy, Serialize)]
+pub struct Item<'a, C> {
+    #[serde(flatten)]
+    command: C,
+    #[serde(rename = "Quorate-Fence", skip_serializing_if = "<[u64]>::is_empty")]
+    #[serde(serialize_with = "number_or_list")]
+    fences: &'a [u64],
+    #[serde(rename = "Quorate-Atomic", skip_serializing_if = "std::ops::Not::not")]
+    is_atomic: bool,
+}
+
+impl<'a, C> Item<'a, C> {
+    /// Creates an item that is applied only while all `fences` are held.
+    pub fn new(command: C, fences: &'a [u64]) -> Self {
+        Self { command, fences, is_atomic: false }
+    }
+
+    /// Adds [`ATOMIC_KEY`]. One such item is enough for a batch.
+    #[must_use]
+    pub fn atomic(self) -> Self {
+        Self { is_atomic: true, ..self }
+    }
+}
+
+/// Writes a single fence as a number, because release 0.3.0 reads no lists.
+fn number_or_list<S: Serializer>(fences: &[u64], serializer: S) -> Result<S::Ok, S::Error> {
+    match fences {
+        [token] => token.serialize(serializer),
+        _ => fences.serialize(serializer),
+    }
+}
+
+/// The command that made an atomic batch fail. The error has these fields beside its own.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct FailedCommand {
+    /// The position of the command that made an atomic batch fail, from 0.
+    pub index: usize,
+    /// The service of the command that made an atomic batch fail, as the request names it.
+    pub service: String,
+    /// The name of the command that made an atomic batch fail.
+    pub command: String,
+}
+
+impl FailedCommand {
+    /// Names the command at `index` of a batch.
+    pub fn new(index: usize, service: impl Into<String>, command: impl Into<String>) -> Self {
+        Self { index, service: service.into(), command: command.into() }
     }
 }
 

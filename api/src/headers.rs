@@ -10,9 +10,11 @@ pub const ACKED: &str = "quorate-acked";
 /// `Quorate-Copies`: in a request, the [`Copies`](crate::copies::Copies) that its reply waits for.
 /// In that reply, the number of servers that are known to have the command on disk.
 pub const COPIES: &str = "quorate-copies";
-/// `Quorate-Fence`: a fencing token. The command, or each command of the batch, is applied only if
-/// the grant with this token is still held.
+/// `Quorate-Fence`: a fencing token, or several with commas between them. The command, or each command
+/// of the batch, is applied only if all these grants are still held.
 pub const FENCE: &str = "quorate-fence";
+/// `Quorate-Atomic`: with `true`, a batch applies all its commands or none.
+pub const ATOMIC: &str = "quorate-atomic";
 /// `Quorate-Cluster`: the cluster's id. Every response has it. A request with another id is
 /// refused.
 pub const CLUSTER: &str = "quorate-cluster";

@@ -46,7 +46,8 @@ pub struct LoggedDelta {
     /// The command's number in the session; 0 or absent without a session.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sequence: Option<u64>,
-    /// The name of the service; `session`, `system` or `access` for the machine's own commands.
+    /// The name of the service; `session`, `system` or `access` for the machine's own commands, and
+    /// `batch` for an atomic batch, whose command is `{"atomic":[…]}` with its items.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub service: String,
     /// The command, as `{"add":{…}}`; absent if the server does not know it.
@@ -83,9 +84,12 @@ pub struct DetailedDelta {
     /// The fields that every server sends.
     #[serde(flatten)]
     pub delta: LoggedDelta,
-    /// The fencing token that the command carried.
+    /// The fencing token that the command carried, or the highest of several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<u64>,
+    /// All fencing tokens, if the command carried more than one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fences: Vec<u64>,
 }
 
 impl Deref for DetailedDelta {
