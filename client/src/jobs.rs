@@ -5,8 +5,9 @@ use std::time::Duration;
 use quorate_api::problem::code;
 use quorate_services::jobs::{
     self as service, Command, DEFAULT_ATTEMPTS, DEFAULT_BACKOFF_MS, DEFAULT_PRIORITY, DEFAULT_QUEUE,
-    JobEvent, JobRow, MemberRow, Phase, QueueRow, State,
+    JobEvent, JobRow, MemberRow, Phase, QueueRow, QueueStatus, State,
 };
+use quorate_services::queues::{self, Paused};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -156,7 +157,7 @@ pub struct RingView {
 
 #[derive(Debug, Deserialize)]
 struct Queues {
-    queues: Vec<QueueRow>,
+    queues: Vec<QueueStatus>,
     next: Option<String>,
 }
 
@@ -197,6 +198,30 @@ impl Jobs {
     /// Refused with `queue_full`, or if a name, a number or a size is invalid.
     pub async fn submit(&self, job: &NewJob) -> Result<Reply<Submitted>> {
         self.service().call(&job.command()).await
+    }
+
+    /// Submits a job, unless the key `unique` is taken in its queue. The reply then has the number of the
+    /// first job, even if that has ended.
+    ///
+    /// The key lasts for `unique_for`. With `None`, it lasts for 24 hours, or until the job has ended if
+    /// that is later. Needs cluster version 4.
+    ///
+    /// # Errors
+    /// As [`Jobs::submit`].
+    pub async fn submit_unique(
+        &self,
+        job: &NewJob,
+        unique: &str,
+        unique_for: Option<Duration>,
+    ) -> Result<Reply<queues::Submitted>> {
+        let mut submit = queues::Submit::new(&job.queue, &job.payload, unique);
+        submit.key.clone_from(&job.key);
+        submit.priority = job.priority.unwrap_or(DEFAULT_PRIORITY);
+        submit.delay_ms = millis(job.delay);
+        submit.attempts = job.attempts.unwrap_or(DEFAULT_ATTEMPTS);
+        submit.backoff_ms = job.backoff.map_or(DEFAULT_BACKOFF_MS, millis);
+        submit.unique_for_ms = unique_for.map(millis);
+        self.client.service::<queues::Queues>().call(&queues::Command::Submit(submit)).await
     }
 
     /// Submits up to [`WINDOW`](super::WINDOW) jobs as one log entry. Returns a number or a refusal
@@ -269,6 +294,14 @@ impl Jobs {
     /// # Errors
     /// As any query.
     pub async fn queues(&self) -> Result<Vec<QueueRow>> {
+        Ok(self.queue_statuses().await?.into_iter().map(|status| status.queue).collect())
+    }
+
+    /// Like [`Jobs::queues`], and also shows which queues are paused.
+    ///
+    /// # Errors
+    /// As any query.
+    pub async fn queue_statuses(&self) -> Result<Vec<QueueStatus>> {
         let (mut all, mut after) = (Vec::new(), None);
         loop {
             let mut params = vec![("limit", "1000")];
@@ -292,7 +325,26 @@ impl Jobs {
         let params = [("prefix", name), ("limit", "1")];
         let page: Reply<Queues> =
             self.client.query("jobs", "queues", &params, ReadLevel::Linearizable).await?;
-        Ok(page.data.queues.into_iter().find(|queue| queue.name == name))
+        Ok(page.data.queues.into_iter().map(|status| status.queue).find(|queue| queue.name == name))
+    }
+
+    /// Keeps the jobs of a queue from starting, and creates the queue if there is none. Running jobs
+    /// continue. Needs cluster version 4.
+    ///
+    /// # Errors
+    /// Refused with `bad_name` or `too_many_queues`.
+    pub async fn pause(&self, queue: &str) -> Result<Reply<Paused>> {
+        let pause = queues::Command::Pause { queue: queue.to_owned() };
+        self.client.service::<queues::Queues>().call(&pause).await
+    }
+
+    /// Lets the jobs of a paused queue start again.
+    ///
+    /// # Errors
+    /// Refused with `unknown_queue`.
+    pub async fn resume(&self, queue: &str) -> Result<Reply<Paused>> {
+        let resume = queues::Command::Resume { queue: queue.to_owned() };
+        self.client.service::<queues::Queues>().call(&resume).await
     }
 
     /// Reads the workers of a queue, and the slots that each of them owns.
@@ -313,7 +365,7 @@ impl Jobs {
     }
 
     /// Deletes the jobs of a queue that are done or cancelled, and the queue itself if it is then
-    /// empty.
+    /// empty and not paused.
     ///
     /// # Errors
     /// Refused with `unknown_queue`.

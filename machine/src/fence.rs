@@ -1,4 +1,4 @@
-//! Fences: a command with a fencing token is applied only while that grant of a lock is held.
+//! Fences: a command with a fencing token is applied only while a lock or a job holds that token.
 //!
 //! The machine checks the fence after the session. So a retry gets its first reply, even if the grant
 //! has ended since.
@@ -10,15 +10,21 @@ use crate::Machine;
 
 /// The service that grants locks.
 pub const LOCKS_SERVICE: &str = "quorate-locks";
+/// The services that issue fencing tokens, from one sequence. A cluster may lack either.
+const ISSUERS: [&str; 2] = [LOCKS_SERVICE, "jobs"];
 
 /// The key of the refusal. The text is not part of the state.
 const FENCED: &str = "fenced.not_held";
 
 impl Machine {
-    /// Whether the grant with this token is held. Without the service for locks, none is.
+    /// Whether the grant of a lock, or an attempt at a job, holds this token.
     pub(super) fn holds_fence(&self, rows: &dyn Rows, token: u64) -> Result<bool, Damage> {
-        let Some(locks) = self.registry.get(LOCKS_SERVICE) else { return Ok(false) };
-        self.reader(rows).view(LOCKS_SERVICE, |view| locks.holds_fence(view, token))
+        for issuer in ISSUERS.into_iter().filter_map(|name| self.registry.get(name)) {
+            if self.reader(rows).view(issuer.name(), |view| issuer.holds_fence(view, token))? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
@@ -28,7 +34,7 @@ pub(super) fn refusal(token: u64) -> Refusal {
 
 pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
     (key == FENCED).then_some(
-        "no lock is held with the fencing token {token}, so nothing was changed. Acquire the lock again, \
-         and read again what it protects",
+        "no lock or job is held with the fencing token {token}, so nothing was changed. Acquire the lock \
+         again and reread what it protects, or leave the job to its next attempt",
     )
 }

@@ -1,7 +1,9 @@
 //! The services that ship with Quorate.
 
 use quorate_machine::Registry;
-use quorate_services::{chat, counter, exchange, jobs, keys, keyspace, limits, locks, redis, register};
+use quorate_services::{
+    chat, counter, exchange, jobs, keys, keyspace, limits, locks, queues, redis, register,
+};
 
 /// Returns a registry with all of them.
 ///
@@ -18,4 +20,5 @@ pub fn built_in_services() -> Registry {
         .with(keys::Keys)
         .with(limits::Limits)
         .with(keyspace::Store)
+        .with(queues::Queues)
 }

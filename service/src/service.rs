@@ -204,8 +204,8 @@ pub trait Service: Send + Sync + 'static {
         false
     }
 
-    /// Whether the grant with this fencing token is held. The machine asks only the service for
-    /// locks.
+    /// Whether the grant with this fencing token is held. The machine asks only the services for
+    /// locks and for jobs.
     #[doc(hidden)]
     fn holds_fence(&self, _tables: &View<'_>, _token: u64) -> bool {
         false

@@ -19,17 +19,20 @@ pub mod keys;
 pub mod keyspace;
 pub mod limits;
 pub mod locks;
+pub mod queues;
 pub mod redis;
 pub mod register;
 
 mod blocks;
 mod expiry;
 mod index;
+mod leased;
 mod letters;
 mod names;
 #[cfg(feature = "schemas")]
 mod schemas;
 mod strings;
+mod tokens;
 
 #[cfg(test)]
 mod tests;

@@ -119,6 +119,20 @@ pub struct JobRow {
     pub error: Option<String>,
 }
 
+/// The answer to the query `status`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct JobStatus {
+    /// The job.
+    #[serde(flatten)]
+    pub job: JobRow,
+    /// True while `token` is valid as a fence: the job runs, and was claimed with cluster version 4 or
+    /// later. Otherwise absent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fence: bool,
+}
+
 /// A queue in the answer to the query `queues`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
@@ -131,6 +145,19 @@ pub struct QueueRow {
     pub workers: u32,
     /// The phase of the queue's ring.
     pub phase: Phase,
+}
+
+/// A queue in the answer to the query `queues`, and whether it is paused.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema), schemars(rename = "QueueRow"))]
+#[non_exhaustive]
+pub struct QueueStatus {
+    /// The queue.
+    #[serde(flatten)]
+    pub queue: QueueRow,
+    /// Whether its jobs are kept from starting.
+    #[serde(default)]
+    pub paused: bool,
 }
 
 /// A worker in the answer to the query `ring`.
@@ -167,7 +194,7 @@ pub struct MemberRow {
 #[serde(untagged)]
 pub enum Answer {
     /// Answers [`super::Query::Status`].
-    Status(JobRow),
+    Status(#[cfg_attr(feature = "schemas", schemars(with = "JobStatus"))] JobRow),
     /// Answers [`super::Query::Result`].
     Result {
         /// The job.
@@ -188,6 +215,7 @@ pub enum Answer {
     /// Answers [`super::Query::Queues`].
     Queues {
         /// One page of queues.
+        #[cfg_attr(feature = "schemas", schemars(with = "Vec<QueueStatus>"))]
         queues: Vec<QueueRow>,
         /// The name to pass as `after` for the next page; null on the last page.
         next: Option<String>,
@@ -231,7 +259,8 @@ pub enum Answer {
 pub struct ReadyEvent {
     /// Job id.
     pub job: u64,
-    /// The slot of the job's key. Only the slot's owner can claim the job. Null: any worker can.
+    /// The slot of the job's key. Only the slot's owner can claim the job. Null: the job has no key,
+    /// or the queue was resumed, so every worker should try.
     pub slot: Option<u32>,
 }
 

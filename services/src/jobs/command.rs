@@ -83,7 +83,7 @@ pub enum Command {
         #[serde(default)]
         progress: String,
     },
-    /// Completes a job.
+    /// Completes a job. A repeat succeeds, but in an atomic batch it is refused with `already_done`.
     Complete {
         /// Job id.
         id: u64,
@@ -130,7 +130,7 @@ pub enum Command {
         id: u64,
     },
     /// Deletes the done and cancelled jobs of a queue, a batch at a time. Then deletes the queue,
-    /// if it has no other jobs and no workers.
+    /// if it has no other jobs and no workers, and is not paused.
     Purge {
         /// Queue name.
         #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = MAX_NAME_BYTES)))]
@@ -138,19 +138,19 @@ pub enum Command {
     },
 }
 
-fn default_queue() -> String {
+pub(crate) fn default_queue() -> String {
     DEFAULT_QUEUE.to_owned()
 }
 
-fn default_priority() -> u8 {
+pub(crate) fn default_priority() -> u8 {
     DEFAULT_PRIORITY
 }
 
-fn default_attempts() -> u32 {
+pub(crate) fn default_attempts() -> u32 {
     DEFAULT_ATTEMPTS
 }
 
-fn default_backoff() -> u64 {
+pub(crate) fn default_backoff() -> u64 {
     DEFAULT_BACKOFF_MS
 }
 

@@ -4,22 +4,21 @@ use quorate_service::{Context, Refusal, Table, Tables};
 use serde::{Deserialize, Serialize};
 
 use super::ring::slot_of;
-use super::stored::{DROPS, Front, Job, KeyLine, LINES, MEMBERS, NOBODY, Queue, first};
+use super::stored::{DROPS, Front, Job, KeyLine, LINES, MEMBERS, NOBODY, Queue, SERVICE, first, is_paused};
 use super::{
-    JobEvent, MAX_ATTEMPTS, MAX_BACKOFF_MS, MAX_DELAY_MS, MAX_ERROR_BYTES, MAX_OPEN, MAX_PAYLOAD_BYTES,
-    MAX_PRIORITY, MAX_QUEUES, MAX_RESULT_BYTES, PURGED_BYTES, ReadyEvent, Reply, State, check_queue, cut,
-    names, unknown_job, unknown_queue,
+    JobEvent, MAX_BACKOFF_MS, MAX_ERROR_BYTES, MAX_OPEN, MAX_QUEUES, MAX_RESULT_BYTES, PURGED_BYTES,
+    ReadyEvent, Reply, State, check_queue, cut, unknown_job, unknown_queue,
 };
 
-pub(super) const JOBS: Table<u64, Job> = Table::new("jobs");
-pub(super) const PAYLOADS: Table<u64, String> = Table::new("payloads");
-pub(super) const RESULTS: Table<u64, String> = Table::new("results");
-pub(super) const QUEUES: Table<String, Queue> = Table::new("queues");
+pub(super) const JOBS: Table<u64, Job> = Table::of(SERVICE, "jobs");
+pub(super) const PAYLOADS: Table<u64, String> = Table::of(SERVICE, "payloads");
+pub(super) const RESULTS: Table<u64, String> = Table::of(SERVICE, "results");
+pub(super) const QUEUES: Table<String, Queue> = Table::of(SERVICE, "queues");
 /// The keys of each queue that have jobs: queue, key.
-const HEADS: Table<(String, String), KeyLine> = Table::new("heads");
+const HEADS: Table<(String, String), KeyLine> = Table::of(SERVICE, "heads");
 /// Queues with a purge in progress.
-pub(super) const PURGES: Table<String, ()> = Table::new("purges");
-pub(super) const STATE: Table<(), Global> = Table::new("state");
+pub(super) const PURGES: Table<String, ()> = Table::of(SERVICE, "purges");
+pub(super) const STATE: Table<(), Global> = Table::of(SERVICE, "state");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Global {
@@ -51,6 +50,11 @@ impl<'x, 't, 'c> Desk<'x, 't, 'c> {
         self.tables.put(&QUEUES, &self.name, &self.queue);
     }
 
+    /// Whether a purge deletes the queue too. A pause must outlast it.
+    fn is_unused(&self) -> bool {
+        self.queue.is_idle() && !is_paused(self.tables, &self.name)
+    }
+
     /// Moves a job from its current state to `state`.
     pub(super) fn set_state(&mut self, id: u64, job: &mut Job, state: State) {
         self.unplace(id, job);
@@ -59,7 +63,7 @@ impl<'x, 't, 'c> Desk<'x, 't, 'c> {
         self.enter(id, job, state);
     }
 
-    fn enter(&mut self, id: u64, job: &mut Job, state: State) {
+    pub(super) fn enter(&mut self, id: u64, job: &mut Job, state: State) {
         job.state = state;
         *self.queue.counts.of(state) += 1;
         if matches!(state, State::Done | State::Cancelled | State::Dead) {
@@ -69,16 +73,16 @@ impl<'x, 't, 'c> Desk<'x, 't, 'c> {
         self.tables.put(&JOBS, &id, job);
         if state == State::Ready {
             let slot = job.key.as_deref().map(slot_of);
-            self.context.emit_packed(format!("ready:{}", self.name), &ReadyEvent { job: id, slot });
+            self.context.emit_for(SERVICE, format!("ready:{}", self.name), &ReadyEvent { job: id, slot });
         } else {
             let worker = (!job.worker.is_empty()).then(|| job.worker.clone());
-            self.context.emit_packed(&self.name, &JobEvent { job: id, state, worker });
+            self.context.emit_for(SERVICE, &self.name, &JobEvent { job: id, state, worker });
         }
     }
 
     /// The state of a job that is about to enter its queue. The job becomes the head of its key if
     /// there is none.
-    fn first_state(&mut self, id: u64, job: &Job) -> State {
+    pub(super) fn first_state(&mut self, id: u64, job: &Job) -> State {
         if let Some(key) = &job.key {
             let key = (self.name.clone(), key.clone());
             match self.tables.get(&HEADS, &key) {
@@ -148,61 +152,6 @@ impl<'x, 't, 'c> Desk<'x, 't, 'c> {
     }
 }
 
-pub(super) fn submit(
-    tables: &mut Tables<'_>,
-    context: &mut Context<'_>,
-    mut job: Job,
-    payload: &String,
-) -> Result<Reply, Refusal> {
-    check_queue(&job.queue)?;
-    job.key.as_deref().map_or(Ok(()), names::check)?;
-    if payload.len() > MAX_PAYLOAD_BYTES {
-        return Err(Refusal::of("too_large.payload")
-            .with("bytes", payload.len())
-            .with("max", MAX_PAYLOAD_BYTES)
-            .with_status(413));
-    }
-    if job.priority > MAX_PRIORITY {
-        return Err(Refusal::of("bad_priority")
-            .with("priority", job.priority)
-            .with("max", MAX_PRIORITY)
-            .with_status(400));
-    }
-    if !(1..=MAX_ATTEMPTS).contains(&job.most_attempts) {
-        return Err(Refusal::of("bad_attempts")
-            .with("attempts", job.most_attempts)
-            .with("max", MAX_ATTEMPTS)
-            .with_status(400));
-    }
-    let delay = job.due_ms - job.submitted_ms;
-    if delay > MAX_DELAY_MS {
-        return Err(Refusal::of("bad_delay").with("delay", delay).with("max", MAX_DELAY_MS).with_status(400));
-    }
-    if job.backoff_ms > MAX_BACKOFF_MS {
-        return Err(Refusal::of("bad_backoff")
-            .with("backoff", job.backoff_ms)
-            .with("max", MAX_BACKOFF_MS)
-            .with_status(400));
-    }
-    ensure_queue(tables, &job.queue)?;
-    let mut desk = Desk::open(tables, context, &job.queue);
-    if desk.queue.counts.open() >= MAX_OPEN {
-        return Err(Refusal::of("queue_full.submit")
-            .with("queue", &job.queue)
-            .with("max", MAX_OPEN)
-            .with_status(429));
-    }
-    let mut all = desk.tables.get(&STATE, &()).unwrap_or_default();
-    all.jobs += 1;
-    let id = desk.context.id(all.jobs);
-    desk.tables.put(&STATE, &(), &all);
-    desk.tables.put_new(&PAYLOADS, &id, payload);
-    let state = desk.first_state(id, &job);
-    desk.enter(id, &mut job, state);
-    desk.close();
-    Ok(Reply::Submitted { id, state })
-}
-
 /// Counts the queue if it is new. Refuses it if there are too many.
 pub(super) fn ensure_queue(tables: &mut Tables<'_>, name: &str) -> Result<(), Refusal> {
     if tables.get(&QUEUES, &name.to_owned()).is_some() {
@@ -261,6 +210,10 @@ pub(super) fn complete(
     }
     // A repeated request. Tokens are unique, so it is the same completion.
     if let Some(job) = tables.get(&JOBS, &id).filter(|job| job.state == State::Done && job.token == token) {
+        // The other commands of the batch must not apply a second time.
+        if context.is_atomic() {
+            return Err(Refusal::of("already_done").with("job", id));
+        }
         return Ok(Reply::Job { id, state: job.state, due_ms: job.due_ms });
     }
     let mut job = held(tables, id, token)?;
@@ -325,7 +278,7 @@ fn cancel_running(
     let member = tables.get(&MEMBERS, &job.member).filter(|member| member.token == job.token);
     let mut desk = Desk::open(tables, context, &job.queue);
     let event = JobEvent { job: id, state: State::Cancelled, worker: Some(job.worker.clone()) };
-    desk.context.emit_packed(format!("cancelled:{}", desk.name), &event);
+    desk.context.emit_for(SERVICE, format!("cancelled:{}", desk.name), &event);
     match (member, job.key.clone()) {
         (Some(mut member), Some(key)) => {
             desk.set_state(id, &mut job, State::Cancelled);
@@ -356,7 +309,7 @@ pub(super) fn purge(
     // An earlier purge that is still in progress has counted its jobs already.
     let pending = desk.queue.dropped < desk.queue.purged;
     let since = if pending { desk.queue.ended - desk.queue.purged } else { desk.queue.kept };
-    let (jobs, gone) = (desk.queue.kept.min(since), desk.queue.is_idle());
+    let (jobs, gone) = (desk.queue.kept.min(since), desk.is_unused());
     desk.queue.purged = desk.queue.ended;
     desk.tables.put(&PURGES, &desk.name, &());
     desk.close();
@@ -380,7 +333,7 @@ pub(super) fn continue_purge(tables: &mut Tables<'_>, context: &mut Context<'_>,
         return desk.close();
     }
     desk.tables.remove(&PURGES, &desk.name);
-    if desk.queue.kept > 0 || !desk.queue.is_idle() {
+    if desk.queue.kept > 0 || !desk.is_unused() {
         return desk.close();
     }
     desk.tables.remove(&QUEUES, &desk.name);

@@ -6,17 +6,17 @@ use quorate_service::{Context, Millis, Readable, Refusal, Table, Tables};
 
 use super::desk::{Desk, JOBS, PAYLOADS, ensure_queue};
 use super::ring::{Slots, assign};
-use super::stored::{Job, MEMBERS, Member, NOBODY, Ring};
+use super::stored::{Job, MEMBERS, Member, NOBODY, Ring, SERVICE, is_paused};
 use super::{
     Claim, MAX_LEASE_MS, MAX_MEMBERS, MAX_NAME_BYTES, MAX_PROGRESS_BYTES, MIN_LEASE_MS, Phase, Reply,
-    RingEvent, Standing, State, check_queue, cut, names,
+    RingEvent, Standing, State, check_queue, cut, names, tokens,
 };
 
 /// The next check of each lease: uptime, member. A heartbeat does not move the row. Instead, a
 /// check that finds the lease extended moves it to the new end.
-pub(super) const EXPIRIES: Table<(u64, u64), ()> = Table::new("expiries");
+pub(super) const EXPIRIES: Table<(u64, u64), ()> = Table::of(SERVICE, "expiries");
 /// A queue's members by name.
-const NAMES: Table<(String, String), u64> = Table::new("names");
+const NAMES: Table<(String, String), u64> = Table::of(SERVICE, "names");
 
 /// From this cluster version on, a claim keeps the progress of earlier attempts.
 const KEEPS_PROGRESS: u32 = 3;
@@ -91,8 +91,11 @@ impl Desk<'_, '_, '_> {
     fn emit_ring_event(&mut self, worker: Option<&str>, what: &str) {
         let Ring { epoch, phase, pending, .. } = self.queue.ring;
         let (worker, what) = (worker.map(str::to_owned), what.to_owned());
-        self.context
-            .emit_packed(format!("ring:{}", self.name), &RingEvent { epoch, phase, pending, worker, what });
+        self.context.emit_for(
+            SERVICE,
+            format!("ring:{}", self.name),
+            &RingEvent { epoch, phase, pending, worker, what },
+        );
     }
 
     /// Moves the ring to the next phase, and further while no member has to acknowledge.
@@ -313,11 +316,13 @@ pub(super) fn claim(tables: &mut Tables<'_>, context: &mut Context<'_>, id: u64)
     let freed = member.cancelled.is_some();
     desk.release_key(&mut member, 0);
     let job = match member.job {
+        0 if is_paused(desk.tables, &member.queue) => None,
         0 => {
             let picked = desk.pick(&usable(&desk.queue.ring, &member), member.cursor);
             let job = picked.and_then(|(job, cursor)| Some((job, desk.tables.get(&JOBS, &job)?, cursor)));
             job.map(|(number, mut job, cursor)| {
-                (member.job, member.token, member.cursor) = (number, desk.context.new_id(), cursor);
+                let token = tokens::begin_attempt(desk.tables, desk.context);
+                (member.job, member.token, member.cursor) = (number, token, cursor);
                 job.worker.clone_from(&member.name);
                 (job.member, job.token) = (id, member.token);
                 job.attempts += 1;

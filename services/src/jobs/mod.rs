@@ -3,6 +3,7 @@
 //! - A worker claims a job and gets a fencing token with it. The worker keeps the job until it
 //!   reports success or failure, or until its lease ends by the uptime. Each claim has a larger
 //!   token than all claims before it, and only the token of the last claim can complete the job.
+//!   From cluster version 4, that token is also a fence for any command, as the token of a lock is.
 //! - A job's work runs **at least once**: if its worker is lost half way, another worker starts
 //!   again, and can read the job's last progress. Its completion is recorded **exactly once**.
 //! - After a failed attempt, the job waits. The pause doubles each time. After the last attempt the
@@ -16,18 +17,21 @@
 //!   owner are served throughout.
 //! - A restore ends all memberships, so no token of the old cluster can complete a job.
 //! - Events: `ready:QUEUE` announces a job that can be claimed, `QUEUE` any other change of a job,
-//!   `cancelled:QUEUE` a job that was cancelled while a worker had it, and `ring:QUEUE` a change of
-//!   the ring.
+//!   `cancelled:QUEUE` a job that was cancelled while a worker had it, `ring:QUEUE` a change of the
+//!   ring, and `paused:QUEUE` a pause or its end (see [`crate::queues`]).
 
 mod answer;
 mod command;
 mod desk;
 mod members;
+mod oldest;
+pub(crate) mod pause;
 mod places;
 mod query;
 mod refusals;
 mod ring;
 mod stored;
+mod submission;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +40,7 @@ use std::ops::{Bound, ControlFlow};
 use quorate_service::{
     Context, Lookup, Millis, Names, QueryContext, Readable, Refusal, Service, Table, Tables, View,
 };
+use serde::Serialize;
 
 pub use self::answer::*;
 pub use self::command::*;
@@ -43,9 +48,11 @@ use self::desk::{Desk, Global, JOBS, PURGES, STATE};
 use self::members::EXPIRIES;
 use self::places::DELAYED;
 pub use self::ring::{SLOTS, slot_of};
+use self::stored::MEMBERS;
 pub use self::stored::{Counts, Phase, State};
-use self::stored::{Job, MEMBERS};
+pub(crate) use self::submission::Submission;
 use super::names::{self, Listing};
+use super::tokens;
 
 /// Maximum number of jobs that one tick makes ready, and of leases that it checks. The next tick
 /// continues with the rest.
@@ -60,7 +67,7 @@ const PURGED_BYTES: usize = 1 << 20;
 pub struct Jobs;
 
 impl Service for Jobs {
-    const NAME: &'static str = "jobs";
+    const NAME: &'static str = stored::SERVICE;
     const HAS_ALL_API_SCHEMAS: bool = cfg!(feature = "schemas");
     type Command = Command;
     type Reply = Reply;
@@ -75,28 +82,8 @@ impl Service for Jobs {
     ) -> Result<Reply, Refusal> {
         match command {
             Command::Submit { queue, payload, key, priority, delay_ms, attempts, backoff_ms } => {
-                let now = context.time();
-                let job = Job {
-                    queue,
-                    key,
-                    priority,
-                    state: State::Ready,
-                    attempts: 0,
-                    most_attempts: attempts,
-                    backoff_ms,
-                    submitted_ms: now,
-                    due_ms: now.saturating_add(delay_ms),
-                    claimed_ms: 0,
-                    ended_ms: 0,
-                    worker: String::new(),
-                    member: 0,
-                    token: 0,
-                    progress: String::new(),
-                    error: String::new(),
-                    place: 0,
-                    failed: 0,
-                };
-                desk::submit(tables, context, job, &payload)
+                let job = Submission { queue, payload, key, priority, delay_ms, attempts, backoff_ms };
+                job.submit(tables, context).map(|(id, state)| Reply::Submitted { id, state })
             }
             Command::Join { queue, worker, lease_ms, run } => {
                 members::join(tables, context, &queue, worker, (lease_ms, run))
@@ -126,6 +113,15 @@ impl Service for Jobs {
             Query::Ring { queue } => query::ring(view, context, queue),
             Query::Owner { queue, key } => query::owner(view, queue, &key),
         }
+    }
+
+    fn http_answer(
+        &self,
+        view: &View<'_>,
+        context: &QueryContext,
+        query: Query,
+    ) -> Result<impl Serialize, Refusal> {
+        Ok(query::for_http(view, self.query(view, context, query)?))
     }
 
     #[cfg(feature = "schemas")]
@@ -224,6 +220,13 @@ impl Service for Jobs {
 
     fn restored(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
         members::end_all(tables, context);
+        if tokens::is_shared(context) {
+            tokens::skip_to_clock(tables, context);
+        }
+    }
+
+    fn holds_fence(&self, view: &View<'_>, token: u64) -> bool {
+        tokens::is_job_fence(view, token)
     }
 
     fn next_deadline(&self, view: &View<'_>) -> Option<u64> {
@@ -260,6 +263,13 @@ impl Service for Jobs {
             tables.put(&STATE, &(), &Global { delayed: at_delayed, expiries: at_expiries, ..now });
         }
     }
+}
+
+/// Whether a job runs, or will run without a `retry`.
+pub(crate) fn is_unfinished(tables: &impl Readable, id: u64) -> bool {
+    tables
+        .get(&JOBS, &id)
+        .is_some_and(|job| !matches!(job.state, State::Done | State::Dead | State::Cancelled))
 }
 
 fn queue_of_job(view: &View<'_>, context: &Context<'_>, id: u64) -> Lookup {
@@ -323,7 +333,7 @@ fn cut(mut text: String, most: usize) -> String {
     text
 }
 
-fn check_queue(name: &str) -> Result<(), Refusal> {
+pub(crate) fn check_queue(name: &str) -> Result<(), Refusal> {
     names::check_plain("queue", name, MAX_NAME_BYTES)
 }
 

@@ -4,23 +4,23 @@ use quorate_service::Table;
 
 use super::desk::{Desk, JOBS, PAYLOADS, RESULTS};
 use super::ring::{Slots, slot_of};
-use super::stored::{DROPS, Front, Job, LEVELS, LINES, first};
-use super::{KEPT, MAX_PRIORITY, SLOTS, State};
+use super::stored::{DROPS, Front, Job, LEVELS, LINES, SERVICE, first};
+use super::{KEPT, MAX_PRIORITY, SLOTS, State, tokens};
 
 /// Dead letters: queue, job.
-pub(super) const DEAD: Table<(String, u64), ()> = Table::new("dead");
+pub(super) const DEAD: Table<(String, u64), ()> = Table::of(SERVICE, "dead");
 /// Delayed jobs: due time, job.
-pub(super) const DELAYED: Table<(u64, u64), ()> = Table::new("delayed");
+pub(super) const DELAYED: Table<(u64, u64), ()> = Table::of(SERVICE, "delayed");
 /// Ready jobs without a key: queue, level, job. See [`level`].
-const READY: Table<(String, (u64, u64)), ()> = Table::new("ready");
+const READY: Table<(String, (u64, u64)), ()> = Table::of(SERVICE, "ready");
 /// Key of [`KEYED`]: queue, level, slot, job.
 type Keyed = (String, (u64, (u64, u64)));
 /// Ready jobs with a key.
-const KEYED: Table<Keyed, ()> = Table::new("keyed");
+const KEYED: Table<Keyed, ()> = Table::of(SERVICE, "keyed");
 /// The slots of a queue and level that have a row in [`KEYED`].
-const LEVEL_SLOTS: Table<(String, u64), Slots> = Table::new("level_slots");
+const LEVEL_SLOTS: Table<(String, u64), Slots> = Table::of(SERVICE, "level_slots");
 /// Done and cancelled jobs, by queue and place. The lowest place is dropped first.
-const ENDED: Table<(String, u64), u64> = Table::new("ended");
+const ENDED: Table<(String, u64), u64> = Table::of(SERVICE, "ended");
 
 impl Desk<'_, '_, '_> {
     /// Adds the job to the table of its state.
@@ -39,6 +39,7 @@ impl Desk<'_, '_, '_> {
             (State::Ready, Some(key)) => {
                 let (level, slot) = (level(job), slot_of(key));
                 self.tables.put(&KEYED, &(queue.clone(), (level, (u64::from(slot), id))), &());
+                self.update_oldest(level, slot, |oldest| Some(oldest.unwrap_or(id).min(id)));
                 let mut slots = self.level_slots(level);
                 if !slots.has(slot) {
                     slots.add(slot);
@@ -76,7 +77,9 @@ impl Desk<'_, '_, '_> {
             (State::Ready, Some(key)) => {
                 let (level, slot) = (level(job), slot_of(key));
                 self.tables.remove(&KEYED, &(queue.clone(), (level, (u64::from(slot), id))));
-                if self.keyed(level, slot).is_none() {
+                let oldest = self.keyed(level, slot);
+                self.update_oldest(level, slot, |_| oldest);
+                if oldest.is_none() {
                     let mut slots = self.level_slots(level);
                     slots.remove(slot);
                     if slots.is_empty() {
@@ -92,16 +95,17 @@ impl Desk<'_, '_, '_> {
                 self.tables.count_down("a queue's number of kept jobs", &mut self.queue.kept, 1);
             }
             (State::Dead, _) => self.tables.remove(&DEAD, &(queue, id)),
-            (State::Running | State::Waiting, _) => {}
+            (State::Running, _) => tokens::end_attempt(self.tables, job.token),
+            (State::Waiting, None) => {}
         }
     }
 
-    fn level_slots(&self, level: u64) -> Slots {
+    pub(super) fn level_slots(&self, level: u64) -> Slots {
         self.tables.get(&LEVEL_SLOTS, &(self.name.clone(), level)).unwrap_or_default()
     }
 
     /// The oldest ready job of a slot.
-    fn keyed(&self, level: u64, slot: u32) -> Option<u64> {
+    pub(super) fn keyed(&self, level: u64, slot: u32) -> Option<u64> {
         let bound = |id| (self.name.clone(), (level, (u64::from(slot), id)));
         first(self.tables, &KEYED, (&bound(0), &bound(u64::MAX))).map(|(_, (_, (_, id)))| id)
     }
@@ -120,12 +124,15 @@ impl Desk<'_, '_, '_> {
     }
 
     /// Picks the next job for the owner of `slots`: the highest priority first, with or without a
-    /// key, then the oldest job. The search for keyed jobs starts at slot `cursor`. Returns the job
-    /// and the cursor for the next search.
+    /// key, then the oldest job. Before cluster version 4, the search for keyed jobs takes the first
+    /// slot from `cursor` instead. Returns the job and the cursor for the next search.
     pub(super) fn pick(&mut self, slots: &Slots, cursor: u32) -> Option<(u64, u32)> {
         (0..=u64::from(MAX_PRIORITY)).find_map(|level| {
             let keyed = if self.queue.levels & (1 << level) == 0 {
                 None
+            } else if self.starts_oldest_first() {
+                let ready = self.level_slots(level).and(slots);
+                self.oldest_of(level, &ready).map(|id| (id, cursor))
             } else {
                 let slot = self.level_slots(level).and(slots).first_from(cursor);
                 slot.and_then(|slot| Some((self.keyed(level, slot)?, (slot + 1) % SLOTS)))

@@ -3,21 +3,44 @@
 use std::ops::{Bound, ControlFlow};
 
 use quorate_service::{QueryContext, Readable, Refusal, Timed as _, View};
+use serde::Serialize;
 
 use super::desk::{JOBS, PAYLOADS, QUEUES, RESULTS};
 use super::members::{is_asked, members, time_at};
 use super::places::DEAD;
 use super::ring::slot_of;
-use super::stored::{Job, MEMBERS, Member, Queue};
+use super::stored::{Job, MEMBERS, Member, Queue, is_paused};
 use super::{
-    Answer, JobRow, Listing, MemberRow, Phase, QueueRow, SLOTS, State, check_queue, names, unknown_job,
-    unknown_queue,
+    Answer, JobRow, JobStatus, Listing, MemberRow, Phase, QueueRow, QueueStatus, SLOTS, State, check_queue,
+    names, tokens, unknown_job, unknown_queue,
 };
 
 /// Maximum number of jobs in one answer.
 pub(super) const MAX_ROWS: u32 = 1_000;
 /// Maximum number of jobs read for one answer.
 const MAX_SCAN: usize = 10_000;
+
+/// An [`Answer`] with the fields that its released types cannot gain.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(super) enum HttpAnswer {
+    Status(JobStatus),
+    Queues { queues: Vec<QueueStatus>, next: Option<String> },
+    Other(Answer),
+}
+
+pub(super) fn for_http(view: &View<'_>, answer: Answer) -> HttpAnswer {
+    match answer {
+        Answer::Status(job) => {
+            HttpAnswer::Status(JobStatus { fence: tokens::is_job_fence(view, job.token), job })
+        }
+        Answer::Queues { queues, next } => {
+            let status = |queue: QueueRow| QueueStatus { paused: is_paused(view, &queue.name), queue };
+            HttpAnswer::Queues { queues: queues.into_iter().map(status).collect(), next }
+        }
+        other => HttpAnswer::Other(other),
+    }
+}
 
 fn row(id: u64, job: Job) -> JobRow {
     let time = |time: u64| (time != 0).then_some(time);
@@ -102,13 +125,15 @@ pub(super) fn queues(view: &View<'_>, listing: &Listing) -> Result<Answer, Refus
         workers: queue.members,
         phase: queue.ring.phase,
     };
-    let shown = page.rows.into_iter().filter(|(_, queue)| !queue.is_being_deleted());
+    let shown = page.rows.into_iter().filter(|(name, queue)| !queue.is_being_deleted(view, name));
     Ok(Answer::Queues { queues: shown.map(row).collect(), next: page.next })
 }
 
-fn queue(view: &impl Readable, name: &String) -> Result<Queue, Refusal> {
+pub(super) fn queue(view: &impl Readable, name: &String) -> Result<Queue, Refusal> {
     check_queue(name)?;
-    view.get(&QUEUES, name).filter(|queue| !queue.is_being_deleted()).ok_or_else(|| unknown_queue(name))
+    view.get(&QUEUES, name)
+        .filter(|queue| !queue.is_being_deleted(view, name))
+        .ok_or_else(|| unknown_queue(name))
 }
 
 pub(super) fn ring(view: &View<'_>, context: &QueryContext, name: String) -> Result<Answer, Refusal> {

@@ -20,6 +20,8 @@ const WORDS: usize = SLOTS as usize / 64;
 pub(super) struct Slots([u64; WORDS]);
 
 impl Slots {
+    pub(super) const ALL: Self = Self([u64::MAX; WORDS]);
+
     pub(super) fn has(&self, slot: u32) -> bool {
         self.0[slot as usize / 64] & (1 << (slot % 64)) != 0
     }

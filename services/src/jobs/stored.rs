@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::MAX_PRIORITY;
 use super::ring::Slots;
 
+/// Tables and events name their owner, because the service `queues` uses them too.
+pub(super) const SERVICE: &str = "jobs";
+
 /// Number of priorities.
 pub(super) const LEVELS: usize = MAX_PRIORITY as usize + 1;
 
@@ -152,9 +155,10 @@ impl Queue {
         self.counts.open() == 0 && self.members == 0
     }
 
-    /// Whether the purge in progress will also delete the queue. A new job or worker prevents that.
-    pub(super) fn is_being_deleted(&self) -> bool {
-        self.is_idle() && self.dropped < self.purged && self.purged == self.ended
+    /// Whether the purge in progress will also delete the queue. A new job, a worker or a pause
+    /// prevents that.
+    pub(super) fn is_being_deleted(&self, view: &impl Readable, name: &String) -> bool {
+        self.is_idle() && self.dropped < self.purged && self.purged == self.ended && !is_paused(view, name)
     }
 }
 
@@ -274,19 +278,25 @@ pub(super) struct Member {
     /// The slots that it owns once the resize is complete.
     pub(super) next: Slots,
     /// The slot at which its next search for keyed jobs begins, so that all its slots get their
-    /// turn.
+    /// turn. Unused from cluster version 4.
     pub(super) cursor: u32,
     /// The `run` number that the worker sent when it joined.
     pub(super) run: u64,
 }
 
 /// The workers of all queues.
-pub(super) const MEMBERS: Table<u64, Member> = Table::new("members");
+pub(super) const MEMBERS: Table<u64, Member> = Table::of(SERVICE, "members");
 /// Jobs that wait behind the head of their key: queue, key, job.
-pub(super) const LINES: Table<(String, (String, u64)), ()> = Table::new("lines");
+pub(super) const LINES: Table<(String, (String, u64)), ()> = Table::of(SERVICE, "lines");
+/// The queues in which no attempt begins.
+pub(super) const PAUSED: Table<String, ()> = Table::of(SERVICE, "paused");
 /// Maximum number of places dropped for each job that ends. It is above 1 because a retried job
 /// leaves an empty place.
 pub(super) const DROPS: u64 = 2;
+
+pub(super) fn is_paused(view: &impl Readable, queue: &String) -> bool {
+    view.get(&PAUSED, queue).is_some()
+}
 
 /// The first key of a range. Both bounds are included.
 pub(super) fn first<K: Key>(view: &impl Readable, table: &Table<K, ()>, (from, to): (&K, &K)) -> Option<K> {

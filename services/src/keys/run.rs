@@ -94,7 +94,7 @@ fn holds(tables: &Tables<'_>, condition: &Condition, used: &mut Used) -> Result<
         Condition::Deadline(Keyed { key, fields }) => {
             used.read(tables, key)?.summary(tables).deadline == fields.value
         }
-        Condition::Held { token } => locks::is_held(tables, *token),
+        Condition::Held { token } => locks::is_held(tables, *token) || tokens::is_job_fence(tables, *token),
     })
 }
 

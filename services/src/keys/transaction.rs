@@ -117,9 +117,9 @@ pub enum Condition {
     Absent(Key),
     /// A read of the key would return this `deadline`. Null: the key has no TTL.
     Deadline(Keyed<Operand<Option<Millis>>>),
-    /// The grant of a lock is still held.
+    /// A lock or a job still holds a fencing token.
     Held {
-        /// The fencing token of the grant.
+        /// The fencing token.
         token: u64,
     },
 }

@@ -1,14 +1,25 @@
 //! Claims: how they join the queue of a lock, are granted, and end.
 
-use quorate_service::{Context, Millis, Refusal, Tables, Timed};
+use quorate_service::{Context, Extended, Millis, Refusal, Tables, Timed, principals};
 
-use super::command::{Acquire, DEFAULT_TTL_MS, Reply, SHARED};
+use super::command::{Acquire, COLLECT_MS, DEFAULT_TTL_MS, Reply, SHARED};
 use super::events::{Cause, Event, claim_topic};
 use super::leases;
 use super::stored::{
-    self, CLAIMS, Claim, GRANTED, GRANTS, Grant, LEASE_CLAIMS, LEASES, LOCKS, Lease, Lock, State, UNSERVED,
+    self, CLAIMS, Claim, GRANTS, Grant, LEASE_CLAIMS, LEASES, LOCKS, Lease, Lock, State, UNSERVED,
     WAIT_DEADLINES,
 };
+
+/// A grant after a shorter wait needs no collecting, so the hand-over of a busy lock takes one command.
+/// This counts on the logged time, which includes outages.
+const SHORT_WAIT_MS: Millis = 250;
+
+/// Whether a client has agreed to collect its grant.
+#[derive(Clone, Copy)]
+pub(super) enum Delivery {
+    Direct,
+    Collected,
+}
 
 /// The grant with this token, unless it has ended.
 pub(super) fn live_grant(tables: &impl Timed, token: u64) -> Option<Grant> {
@@ -20,19 +31,10 @@ pub(crate) fn is_held(tables: &impl Timed, token: u64) -> bool {
     live_grant(tables, token).is_some()
 }
 
-/// Raises the next token to the wall-clock time in microseconds, after a restore. No cluster grants a
-/// million locks a second. So this passes the tokens of the old cluster, however old the backup is,
-/// and those of an earlier restore. If the clock is behind, the jump of the ids remains.
-pub(super) fn skip_tokens(tables: &mut Tables<'_>, context: &Context<'_>) {
-    let by_clock = context.time().saturating_mul(1_000).saturating_sub(context.id(0));
-    let granted = tables.get(&GRANTED, &()).unwrap_or(0);
-    tables.put(&GRANTED, &(), &granted.max(by_clock));
-}
-
 /// Whether a claim is held or still waits. Otherwise it has ended, and only its rows are left.
-pub(super) fn is_live(tables: &impl Timed, claim: &Claim) -> bool {
-    let is_late = matches!(claim.state, State::Waiting { deadline } if tables.has_passed(deadline));
-    !is_late && leases::live(tables, claim.lease).is_some()
+pub(super) fn is_live(tables: &impl Extended, claim: &Claim) -> bool {
+    let has_left = |deadline| tables.has_passed(deadline) || principals::has_ended(tables, claim.owner);
+    !claim.state.waits_until().is_some_and(has_left) && leases::live(tables, claim.lease).is_some()
 }
 
 /// One command or tick at work.
@@ -51,7 +53,7 @@ impl Change<'_, '_, '_> {
         true
     }
 
-    pub(super) fn acquire(&mut self, acquire: Acquire) -> Result<Reply, Refusal> {
+    pub(super) fn acquire(&mut self, acquire: Acquire, delivery: Delivery) -> Result<Reply, Refusal> {
         let Acquire { name, lease, ttl_ms, request, permits, value, wait_ms } = acquire;
         let has_lease = lease.is_some();
         let (lease, row) = match lease {
@@ -65,9 +67,9 @@ impl Change<'_, '_, '_> {
             Some((_, claim)) if (claim.permits, &claim.value) != (permits, &value) => {
                 return Err(Refusal::of("claim_exists").with("lease", lease).with("name", name));
             }
-            Some((_, claim)) => {
+            Some((id, claim)) => {
                 leases::renew(self.tables, lease, row);
-                return Ok(Reply::Claim { lease, token: claim.state.token() });
+                return Ok(Reply::Claim { lease, token: self.deliver(name, id, claim) });
             }
         }
         if request < row.first_request {
@@ -89,8 +91,11 @@ impl Change<'_, '_, '_> {
         leases::change_usage(self.tables, row.owner, |_, usage| usage.claims += 1);
         let (id, deadline) = (self.context.new_id(), self.tables.uptime() + wait_ms);
         self.tables.put(&LEASE_CLAIMS, &(lease, (name.clone(), request)), &id);
-        let mut claim =
-            Claim { lease, owner: row.owner, request, permits, value, state: State::Waiting { deadline } };
+        let state = match delivery {
+            Delivery::Direct => State::Waiting { deadline },
+            Delivery::Collected => State::Enqueued { deadline, since: self.context.time() },
+        };
+        let mut claim = Claim { lease, owner: row.owner, request, permits, value, state };
         if is_free {
             self.grant(&name, &mut lock, id, &mut claim);
         } else {
@@ -100,6 +105,23 @@ impl Change<'_, '_, '_> {
         self.tables.put(&LOCKS, &name, &lock);
         self.tables.put_new(&CLAIMS, &(name, id), &claim);
         Ok(Reply::Claim { lease, token: claim.state.token() })
+    }
+
+    pub(super) fn collect(&mut self, name: String, lease: u64, request: u64) -> Result<Reply, Refusal> {
+        let row = leases::own(self.tables, self.context, lease)?;
+        leases::renew(self.tables, lease, row);
+        let found = stored::find_claim(&*self.tables, &name, lease, request);
+        Ok(Reply::Claim { lease, token: found.and_then(|(id, claim)| self.deliver(name, id, claim)) })
+    }
+
+    /// Returns the token of a claim for a reply to its client. From now on, an offer cannot expire.
+    fn deliver(&mut self, name: String, id: u64, mut claim: Claim) -> Option<u64> {
+        if let State::Offered { deadline, token } = claim.state {
+            claim.state = State::Held { token };
+            self.tables.remove(&WAIT_DEADLINES, &(deadline, id));
+            self.tables.put(&CLAIMS, &(name, id), &claim);
+        }
+        claim.state.token()
     }
 
     /// Returns whether the grant was held.
@@ -157,7 +179,8 @@ impl Change<'_, '_, '_> {
     pub(super) fn serve(&mut self, name: &String, mut lock: Lock) {
         while lock.waiting > 0 && !lock.is_full() {
             let first = stored::waiters(&*self.tables, name, &lock, 1).pop();
-            let Some((id, mut claim @ Claim { state: State::Waiting { deadline }, .. })) = first else {
+            let deadline = first.as_ref().and_then(|(_, claim)| claim.state.waits_until());
+            let Some(((id, mut claim), deadline)) = first.zip(deadline) else {
                 return self.tables.check(false, "the waiters of a lock follow its holders");
             };
             lock.served = id - 1;
@@ -189,13 +212,18 @@ impl Change<'_, '_, '_> {
     fn grant(&mut self, name: &str, lock: &mut Lock, id: u64, claim: &mut Claim) {
         self.tables.check(lock.admits(claim.permits), "the grants of a lock do not conflict");
         self.tables.check(id > lock.served, "claims are granted in the order of their arrival");
-        let granted = self.tables.get(&GRANTED, &()).unwrap_or(0) + 1;
-        self.tables.put(&GRANTED, &(), &granted);
-        let (token, lease) = (self.context.id(granted), claim.lease);
+        let (token, lease) = (tokens::next(self.tables, self.context), claim.lease);
         *lock = Lock { permits: claim.permits, held: lock.held + 1, served: id, ..*lock };
         self.context.emit_packed(name, &Event::Granted { name, token, lease, value: &claim.value });
         self.tables.put_new(&GRANTS, &token, &Grant { name: name.to_owned(), claim: id, lease });
-        claim.state = State::Held { token };
+        claim.state = match claim.state {
+            State::Enqueued { since, .. } if self.context.time() >= since + SHORT_WAIT_MS => {
+                let deadline = self.tables.uptime() + COLLECT_MS;
+                self.tables.put(&WAIT_DEADLINES, &(deadline, id), &name.to_owned());
+                State::Offered { deadline, token }
+            }
+            _ => State::Held { token },
+        };
     }
 
     fn dequeue(&mut self, lock: &mut Lock, id: u64, deadline: Millis) {
@@ -205,9 +233,14 @@ impl Change<'_, '_, '_> {
 
     /// Removes the rows of a claim.
     fn remove(&mut self, name: &str, lock: &mut Lock, id: u64, claim: &Claim, cause: Cause) {
+        if let State::Offered { deadline, .. } = claim.state {
+            self.tables.remove(&WAIT_DEADLINES, &(deadline, id));
+        }
         match claim.state {
-            State::Waiting { deadline } => self.dequeue(lock, id, deadline),
-            State::Held { token } => {
+            State::Waiting { deadline } | State::Enqueued { deadline, .. } => {
+                self.dequeue(lock, id, deadline)
+            }
+            State::Held { token } | State::Offered { token, .. } => {
                 self.tables.count_down("the number of a lock's holders", &mut lock.held, 1);
                 self.tables.remove(&GRANTS, &token);
                 self.context.emit_packed(name, &Event::Released { name, token, lease: claim.lease, cause });

@@ -1,9 +1,11 @@
 //! Leases, and locks that belong to them.
 //!
-//! - A *lease* lives until the uptime reaches its deadline, or its owner revokes it. It never lives
+//! - A *lease* lives until the uptime reaches its deadline, or it is revoked. It never lives
 //!   again, and its id is never reused. Its rows go later, a bounded number at a time.
 //! - A *claim* is a lease's request for a lock. It waits, or it has been *granted* with a fencing
 //!   token. It ends with its lease.
+//! - If its client has agreed, a grant is first *offered*, and ends unless the client collects it. The
+//!   client gets no token until then, so it never works under a grant that can end this way.
 //! - A claim states the lock's number of *permits*: how many claims may hold it together. Only claims
 //!   with the same number do. So one lock is a mutex (1), a semaphore (N), or a reader-writer lock
 //!   (1 and [`SHARED`]). An election is a mutex whose holder has a value.
@@ -20,21 +22,27 @@ mod command;
 mod events;
 mod expiry;
 mod leases;
+mod lists;
+mod orphans;
 mod query;
 mod refusals;
 mod stored;
 
 use quorate_service::{Context, Millis, Names, Need, QueryContext, Refusal, Service, Tables, View};
 
-pub use self::answer::{Answer, ClaimState, Holder, LockRow, LockState, Waiter};
+pub use self::answer::{
+    Answer, ClaimState, Holder, LeaseKeys, LeaseLock, LeaseLocks, LeaseRow, LeaseRows, LockRow, LockState,
+    Waiter,
+};
 pub(crate) use self::claims::is_held;
-pub use self::command::{Acquire, Command, DEFAULT_TTL_MS, MAX_WAIT_MS, Reply, SHARED};
+pub use self::command::{Acquire, COLLECT_MS, Command, DEFAULT_TTL_MS, MAX_WAIT_MS, Reply, SHARED};
 pub(crate) use self::leases::{attach, ended_leases, forget_ended, lease_deadline};
+pub use self::lists::LeaseListing;
 pub use self::query::Query;
 pub(crate) use self::refusals::refusal_text;
 
-use self::claims::Change;
-use crate::names;
+use self::claims::{Change, Delivery};
+use crate::{names, tokens};
 
 /// Maximum number of other claims that one command grants or removes. Ticks do the rest.
 const STEPS_PER_COMMAND: usize = 128;
@@ -70,8 +78,17 @@ impl Service for Locks {
                 leases::renew(change.tables, lease, row);
                 Ok(Reply::Lease { lease, ttl_ms: row.ttl })
             }
-            Command::RevokeLease { lease } => Ok(Reply::Ended { ended: expiry::revoke(&mut change, lease)? }),
-            Command::Acquire(acquire) => change.acquire(acquire),
+            Command::RevokeLease { lease } => {
+                let live = leases::own_if_live(change.tables, change.context, lease)?;
+                Ok(Reply::Ended { ended: expiry::revoke(&mut change, lease, live) })
+            }
+            Command::ForceRevoke { lease } => {
+                let live = leases::live(&*change.tables, lease);
+                Ok(Reply::Ended { ended: expiry::revoke(&mut change, lease, live) })
+            }
+            Command::Acquire(acquire) => change.acquire(acquire, Delivery::Direct),
+            Command::Enqueue(acquire) => change.acquire(acquire, Delivery::Collected),
+            Command::Collect { name, lease, request } => change.collect(name, lease, request),
             Command::Release { name, token } => Ok(Reply::Ended { ended: change.release(&name, token)? }),
             Command::Cancel { name, lease, request } => {
                 Ok(Reply::Ended { ended: change.cancel(&name, lease, request)? })
@@ -90,8 +107,8 @@ impl Service for Locks {
             "Leases, and the locks, semaphores and elections that belong to them.",
         )
         .reply_to(&["create_lease", "renew_lease"], "Lease")
-        .reply_to(&["acquire"], "Claim")
-        .reply_to(&["revoke_lease", "release", "cancel"], "Ended")
+        .reply_to(&["acquire", "enqueue", "collect"], "Claim")
+        .reply_to(&["revoke_lease", "force_revoke", "release", "cancel"], "Ended")
         .reply_to(&["force_release"], "Forced")
         .answer_to(&["claim"], "Claim")
         .answer_to(&["held"], "Held")
@@ -99,6 +116,9 @@ impl Service for Locks {
         .answer_to(&["show"], "Show")
         .answer_to(&["list"], "List")
         .answer_to(&["lease"], "Lease")
+        .answer_to(&["leases"], "Leases")
+        .answer_to(&["lease_locks"], "LeaseLocks")
+        .answer_to(&["lease_counters", "lease_registers"], "LeaseKeys")
     }
 
     fn refusal_text(&self, key: &str) -> Option<&'static str> {
@@ -115,7 +135,7 @@ impl Service for Locks {
 
     fn restored(&self, tables: &mut Tables<'_>, context: &mut Context<'_>) {
         expiry::end_all(tables, context);
-        claims::skip_tokens(tables, context);
+        tokens::skip_to_clock(tables, context);
     }
 
     fn holds_fence(&self, view: &View<'_>, token: u64) -> bool {
@@ -129,15 +149,32 @@ impl Service for Locks {
 
     fn command_needs(&self, command: &Command, need: &mut dyn FnMut(Need<'_>)) {
         let names = self.command_names(command);
-        need(match command {
-            Command::ForceRelease { .. } => Need::admin(Self::NAME, names),
-            _ => Need::write(Self::NAME, names),
-        });
+        match command {
+            Command::ForceRelease { .. } => need(Need::admin(Self::NAME, names)),
+            // No lock has this name, and the audit records it.
+            Command::ForceRevoke { lease } => {
+                need(Need::admin(Self::NAME, Names::Prefix(&events::lease_topic(*lease))));
+            }
+            _ => need(Need::write(Self::NAME, names)),
+        }
+    }
+
+    fn query_needs(&self, query: &Query, need: &mut dyn FnMut(Need<'_>)) {
+        let service = match query {
+            Query::LeaseCounters(_) => "counter",
+            Query::LeaseRegisters(_) => "register",
+            _ => Self::NAME,
+        };
+        need(Need::read(service, self.query_names(query)));
     }
 
     fn query_names<'a>(&self, query: &'a Query) -> Names<'a> {
         match query {
             Query::List(listing) => Names::Prefix(&listing.prefix),
+            Query::Leases { .. } => Names::All,
+            Query::LeaseLocks(listing) | Query::LeaseCounters(listing) | Query::LeaseRegisters(listing) => {
+                Names::Prefix(&listing.prefix)
+            }
             _ => query.name().map_or(Names::Any, Names::Prefix),
         }
     }

@@ -9,7 +9,9 @@ use super::claims::{is_live, live_grant};
 use super::command::check_name;
 use super::events::claim_topic;
 use super::leases::{self, lease_deadline};
+use super::lists::{LeaseListing, all_leases};
 use super::stored::{self, Claim, LOCKS, Lock};
+use crate::leased::{COUNTER_TAG, REGISTER_TAG};
 use crate::names::{self, Listing};
 
 /// Maximum number of holders, and of waiters, that a query reads.
@@ -35,11 +37,11 @@ pub enum Query {
         #[serde(default)]
         wait_ms: Millis,
     },
-    /// Returns whether a grant is still held.
+    /// Returns whether a lock or a job still holds a fencing token.
     Held {
-        /// The fencing token of the grant.
+        /// The fencing token.
         token: u64,
-        /// How long to wait while it is held.
+        /// How long to wait while it is held. For a job, the wait ends after at most a second.
         #[serde(default)]
         wait_ms: Millis,
     },
@@ -68,6 +70,22 @@ pub enum Query {
         /// The id of the lease.
         lease: u64,
     },
+    /// Lists the leases of all principals, oldest first.
+    Leases {
+        /// Return only leases after this one. Pass the `next` of a page to get the following page.
+        #[serde(default)]
+        after: Option<u64>,
+        /// Maximum number of results, from 1 to 1,000.
+        #[serde(default = "names::default_rows")]
+        #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = names::MAX_ROWS)))]
+        limit: u32,
+    },
+    /// Lists the locks that a lease holds or awaits.
+    LeaseLocks(LeaseListing),
+    /// Lists the counters that end with a lease.
+    LeaseCounters(LeaseListing),
+    /// Lists the registers that end with a lease.
+    LeaseRegisters(LeaseListing),
 }
 
 impl Query {
@@ -75,7 +93,13 @@ impl Query {
     pub(super) fn name(&self) -> Option<&str> {
         match self {
             Self::Claim { name, .. } | Self::Leader { name, .. } | Self::Show { name } => Some(name),
-            Self::Held { .. } | Self::List(_) | Self::Lease { .. } => None,
+            Self::Held { .. }
+            | Self::List(_)
+            | Self::Lease { .. }
+            | Self::Leases { .. }
+            | Self::LeaseLocks(_)
+            | Self::LeaseCounters(_)
+            | Self::LeaseRegisters(_) => None,
         }
     }
 
@@ -83,6 +107,11 @@ impl Query {
         self.name().map_or(Ok(()), check_name)?;
         Ok(match self {
             Self::Claim { name, lease, request, wait_ms } => claim(view, &name, lease, request, wait_ms),
+            Self::Held { token, wait_ms } if crate::tokens::is_job_fence(view, token) => {
+                // No event of this service announces the end of a job, so the caller must ask again.
+                view.wait_for("$job", wait_ms.min(1_000));
+                Answer::Held { held: true }
+            }
             Self::Held { token, wait_ms } => {
                 let grant = live_grant(view, token);
                 if let Some(grant) = &grant {
@@ -109,6 +138,10 @@ impl Query {
                 let row = leases::live(view, lease).ok_or_else(|| leases::ended(lease))?;
                 Answer::Lease { lease, ttl_ms: row.ttl, remaining_ms: view.remaining(row.deadline) }
             }
+            Self::Leases { after, limit } => Answer::Leases(all_leases(view, after, limit)?),
+            Self::LeaseLocks(listing) => Answer::LeaseLocks(listing.locks(view)?),
+            Self::LeaseCounters(listing) => Answer::LeaseKeys(listing.keys(view, COUNTER_TAG)?),
+            Self::LeaseRegisters(listing) => Answer::LeaseKeys(listing.keys(view, REGISTER_TAG)?),
         })
     }
 }
@@ -116,12 +149,11 @@ impl Query {
 fn claim(view: &View<'_>, name: &str, lease: u64, request: u64, wait: Millis) -> Answer {
     let found = stored::find_claim(view, name, lease, request).filter(|(_, claim)| is_live(view, claim));
     let Some((id, claim)) = found else { return Answer::Claim { state: ClaimState::Ended, token: None } };
-    let token = claim.state.token();
-    if token.is_some() {
-        return Answer::Claim { state: ClaimState::Held, token };
+    let (state, token) = claim.state.shown();
+    if state == ClaimState::Waiting {
+        view.wait_for(claim_topic(id), wait);
     }
-    view.wait_for(claim_topic(id), wait);
-    Answer::Claim { state: ClaimState::Waiting, token }
+    Answer::Claim { state, token }
 }
 
 fn show(view: &View<'_>, name: String) -> LockState {

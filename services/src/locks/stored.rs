@@ -12,6 +12,8 @@ use quorate_service::{Key, Millis, Readable, Table};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::answer::ClaimState;
+
 pub(super) const SERVICE: &str = "quorate-locks";
 
 // The services of keys use these three too.
@@ -29,7 +31,7 @@ pub(super) const LOCKS: Table<String, Lock> = Table::new("locks");
 pub(super) const CLAIMS: Table<(String, u64), Claim> = Table::new("claims");
 /// The ids of the claims by lease, lock and request.
 pub(super) const LEASE_CLAIMS: Table<(u64, (String, u64)), u64> = Table::new("lease_claims");
-/// The lock of each waiter, by its deadline and id.
+/// The lock of each waiter and each offer, by its deadline and id.
 pub(super) const WAIT_DEADLINES: Table<(Millis, u64), String> = Table::new("wait_deadlines");
 /// No lease check and no waiter's deadline is before this uptime. Scans begin here, because they would
 /// otherwise pass every removed row that is not flushed yet.
@@ -39,8 +41,6 @@ pub(super) const SWEPT: Table<(), Millis> = Table::new("swept");
 pub(super) const SWEPT_CLAIMS: Table<u64, (String, u64)> = Table::new("claims_cursor");
 /// Locks with more waiters to grant or to remove than one command or tick could handle.
 pub(super) const UNSERVED: Table<String, ()> = Table::new("unserved");
-/// The last token, without the base of the ids.
-pub(super) const GRANTED: Table<(), u64> = Table::new("granted");
 /// What each owner has.
 pub(super) const USAGE: Table<Owner, Usage> = Table::new("usage");
 
@@ -101,15 +101,47 @@ pub(super) struct Claim {
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) enum State {
-    Waiting { deadline: Millis },
-    Held { token: u64 },
+    Waiting {
+        deadline: Millis,
+    },
+    Held {
+        token: u64,
+    },
+    /// It has waited since this logged time, and its client has agreed to collect the grant.
+    Enqueued {
+        deadline: Millis,
+        since: Millis,
+    },
+    /// It holds the lock, but its client has not got the token. So a tick can end it at the deadline.
+    Offered {
+        deadline: Millis,
+        token: u64,
+    },
 }
 
 impl State {
+    /// The token of the grant, also if that is only offered.
     pub(super) fn token(self) -> Option<u64> {
         match self {
-            Self::Waiting { .. } => None,
-            Self::Held { token } => Some(token),
+            Self::Waiting { .. } | Self::Enqueued { .. } => None,
+            Self::Held { token } | Self::Offered { token, .. } => Some(token),
+        }
+    }
+
+    /// The uptime at which a waiter gives up.
+    pub(super) fn waits_until(self) -> Option<Millis> {
+        match self {
+            Self::Waiting { deadline } | Self::Enqueued { deadline, .. } => Some(deadline),
+            Self::Held { .. } | Self::Offered { .. } => None,
+        }
+    }
+
+    /// The state and the token that the claim's client may see.
+    pub(super) fn shown(self) -> (ClaimState, Option<u64>) {
+        match self {
+            Self::Waiting { .. } | Self::Enqueued { .. } => (ClaimState::Waiting, None),
+            Self::Offered { .. } => (ClaimState::Offered, None),
+            Self::Held { token } => (ClaimState::Held, Some(token)),
         }
     }
 }
@@ -176,4 +208,20 @@ pub(super) fn find_claim(
 ) -> Option<(u64, Claim)> {
     let id = tables.get(&LEASE_CLAIMS, &(lease, (name.to_owned(), request)))?;
     Some((id, tables.get(&CLAIMS, &(name.to_owned(), id))?))
+}
+
+/// The first `most` claims of a lease from a lock and a request on, with the names of their locks.
+pub(super) fn claims_of(
+    tables: &impl Readable,
+    lease: u64,
+    first: (String, u64),
+    most: usize,
+) -> Vec<(String, Claim)> {
+    let (from, to) = ((lease, first), (lease + 1, Default::default()));
+    let ids = rows(tables, &LEASE_CLAIMS, (Bound::Included(&from), Bound::Excluded(&to)), most);
+    let claims = ids.into_iter().filter_map(|((_, (name, _)), id)| {
+        let key = (name, id);
+        tables.get(&CLAIMS, &key).map(|claim| (key.0, claim))
+    });
+    claims.collect()
 }

@@ -61,7 +61,7 @@ fn an_outage_takes_no_lock_and_no_place_in_the_queue() {
     cluster.advance(1_000);
     cluster.send(&Command::RenewLease { lease }).unwrap();
     assert_eq!(cluster.send(&release(token)), Ok(Reply::Ended { ended: true }));
-    assert_eq!(cluster.token("x", waiter), Some(token + 1));
+    assert!(cluster.token("x", waiter) > Some(token));
 }
 
 /// etcd#11456, etcd#9921. No tick has removed the expired lease yet.
@@ -75,7 +75,8 @@ fn a_lock_is_never_granted_to_an_expired_lease() {
     cluster.time = 1_000;
     assert_eq!(cluster.acquire(claim("y", expired)).unwrap_err(), "lease_ended");
     cluster.send(&release(token)).unwrap();
-    assert_eq!([expired, live].map(|lease| cluster.token("x", lease)), [None, Some(token + 1)]);
+    assert_eq!(cluster.token("x", expired), None);
+    assert!(cluster.token("x", live) > Some(token));
 }
 
 /// etcd PR 20590
@@ -132,9 +133,10 @@ fn a_grant_belongs_to_one_lease() {
     assert_eq!(cluster.acquire(claim("x", new)), Ok(None));
     assert_eq!([old, new].map(|lease| cluster.token("x", lease)), [Some(token), None]);
     cluster.advance(10_000);
-    assert_eq!([old, new].map(|lease| cluster.token("x", lease)), [None, Some(token + 1)]);
+    let next = cluster.token("x", new).unwrap();
+    assert!(next > token && cluster.token("x", old).is_none());
     assert_eq!(cluster.send(&release(token)), Ok(Reply::Ended { ended: false }));
-    assert_eq!([token, token + 1].map(|token| cluster.writes_with(token)), [false, true]);
+    assert_eq!([token, next].map(|token| cluster.writes_with(token)), [false, true]);
 }
 
 /// CURATOR-202
@@ -196,7 +198,7 @@ fn an_acquire_after_the_end_of_its_wait_queues_again_also_before_the_tick() {
         assert_eq!(cluster.acquire(Acquire { wait_ms: 1_000, ..claim("x", lease) }), Ok(None));
     }
     cluster.send(&release(token)).unwrap();
-    assert_eq!(cluster.token("x", lease), Some(token + 1));
+    assert!(cluster.token("x", lease) > Some(token));
 }
 
 #[test]
@@ -212,11 +214,12 @@ fn ticks_finish_a_release_and_a_revocation_with_many_claims() {
     assert_eq!(counted(&cluster), 128);
     cluster.settle();
     assert_eq!(counted(&cluster), 500);
-    assert!(cluster.writes_with(token + 500), "each grant has its own token");
+    let last = cluster.token("x", lease).unwrap() + 499;
+    assert!(cluster.writes_with(last), "each grant has its own token");
 
     cluster.send(&Command::RevokeLease { lease }).unwrap();
     assert_eq!(counted(&cluster), 500 - 128);
-    assert!(!cluster.writes_with(token + 500), "all grants end at once");
+    assert!(!cluster.writes_with(last), "all grants end at once");
     cluster.advance(10_000);
     cluster.assert_is_empty();
 }

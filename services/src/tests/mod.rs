@@ -31,7 +31,8 @@ use crate::{chat, counter, exchange, jobs, limits, locks, redis, register};
 fn registry() -> Registry {
     let numbers = Registry::new().with(counter::Counter).with(register::Register);
     let first = numbers.with(exchange::Exchange).with(chat::Chat).with(jobs::Jobs).with(redis::Redis);
-    first.with(locks::Locks).with(crate::keys::Keys).with(limits::Limits).with(crate::keyspace::Store)
+    let coordination = first.with(locks::Locks).with(crate::keys::Keys).with(limits::Limits);
+    coordination.with(crate::keyspace::Store).with(crate::queues::Queues)
 }
 
 fn system(command: SystemCommand) -> Command {

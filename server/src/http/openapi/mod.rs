@@ -15,6 +15,7 @@ use quorate_machine::registry::{OperationDescription, ServiceDescription};
 use quorate_service::Service as _;
 use quorate_services::keys::Keys;
 use quorate_services::locks::Locks;
+use quorate_services::queues::Queues;
 use serde_json::{Map, Value, json};
 
 use self::schemas::Schemas;
@@ -163,13 +164,16 @@ fn service_operation(
 /// needs than the usual ones (`Service::command_needs`).
 fn service_permission(service: &str, name: &str, is_command: bool) -> String {
     let level = match (service, name) {
-        (Locks::NAME, "force_release") => "admin",
+        (Locks::NAME, "force_release" | "force_revoke") => "admin",
+        (Locks::NAME, "lease_counters") => return "counter=read".to_owned(),
+        (Locks::NAME, "lease_registers") => return "register=read".to_owned(),
         (Keys::NAME, "get") => "read",
         _ if is_command => "write",
         _ => "read",
     };
     match service {
         Keys::NAME => format!("counter={level} or register={level}"),
+        Queues::NAME => format!("jobs={level}"),
         _ => format!("{service}={level}"),
     }
 }

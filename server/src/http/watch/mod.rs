@@ -29,6 +29,7 @@ use quorate_service::tables::Damage;
 use quorate_service::{Event, Names, Service as _};
 use quorate_services::keys::Keys;
 use quorate_services::keyspace::Store;
+use quorate_services::queues::Queues;
 use schemars::{Schema, SchemaGenerator, json_schema};
 use tokio::time::Instant;
 
@@ -175,10 +176,14 @@ pub(super) async fn watch(
     app.pipeline.read_point(&caller, ReadLevel::Stale { max_age: None }).await?;
     if let Some(service) = &mut params.filter.service {
         *service = find_service(&app.node, service)?.name().to_owned();
-        if service == Keys::NAME || service == Store::NAME {
+        let instead = match service.as_str() {
+            Keys::NAME | Store::NAME => Some("counter or register"),
+            Queues::NAME => Some("jobs"),
+            _ => None,
+        };
+        if let Some(instead) = instead {
             let name = app.node.state().registry().short_name(service);
-            let text =
-                format!("the service {name} has no events of its own; watch the service counter or register");
+            let text = format!("the service {name} has no events of its own; watch the service {instead}");
             return Err(ErrorResponse::bad_request(text));
         }
     }

@@ -23,6 +23,7 @@ use super::delivery::DeliveryFlags;
 use super::output::{CliError, Exit, Output, Printed};
 use crate::config::{self, Config};
 use quorate_services::jobs::{DEFAULT_QUEUE, JobRow, State};
+use quorate_services::queues::Paused;
 
 const EXAMPLE: &str = "\
 Examples:
@@ -177,6 +178,21 @@ enum Request {
         #[arg(long, requires = "all")]
         yes: bool,
     },
+    /// Keep the jobs of a queue from starting
+    #[command(after_help = "Example:\n  quorate jobs pause --queue mails\n\n\
+                      Running jobs continue, and the queue still accepts new ones.")]
+    Pause {
+        /// Name of the queue [default: default]
+        #[arg(long, value_parser = config::name)]
+        queue: Option<String>,
+    },
+    /// Let the jobs of a paused queue start again
+    #[command(after_help = "Example:\n  quorate jobs resume --queue mails")]
+    Resume {
+        /// Name of the queue [default: default]
+        #[arg(long, value_parser = config::name)]
+        queue: Option<String>,
+    },
     /// List the queues, with the number of jobs in each state
     #[command(after_help = "Example:\n  quorate jobs queues\n\n\
                       Done and cancelled jobs count even after they are deleted.")]
@@ -261,7 +277,10 @@ pub(crate) fn run(arguments: JobsArgs, config: &Config) -> Result<Exit, CliError
 
 impl Request {
     fn changes(&self) -> bool {
-        matches!(self, Self::Submit(_) | Self::Cancel { .. } | Self::Retry { .. } | Self::Purge { .. })
+        !matches!(
+            self,
+            Self::Status { .. } | Self::List(_) | Self::Result { .. } | Self::Dead { .. } | Self::Queues
+        )
     }
 
     /// Applies the configured queue to the commands that otherwise list the jobs of all queues.
@@ -306,11 +325,17 @@ async fn perform(
         Request::Retry { id, dead: None } => {
             return changed(jobs.retry(id.unwrap_or_default()).await, output);
         }
+        Request::Pause { queue: named } => {
+            return paused(jobs.pause(named.as_deref().unwrap_or(queue)).await, output);
+        }
+        Request::Resume { queue: named } => {
+            return paused(jobs.resume(named.as_deref().unwrap_or(queue)).await, output);
+        }
         Request::Status { id } => {
             jobs.result(id).await.map(|job| Printed::new(describe(&job), json!(*job).to_string()))
         }
         Request::Queues => jobs
-            .queues()
+            .queue_statuses()
             .await
             .map(|queues| Printed::new(queue_table(&queues), json!({ "queues": queues }).to_string())),
         Request::Dead { queue } => all_dead(&jobs, queue.as_deref()).await.map(|dead| {
@@ -356,6 +381,19 @@ fn done(printed: &Printed, output: Output) -> Result<Exit, CliError> {
 fn changed(reply: Result<Reply<JobState>, Error>, output: Output) -> Result<Exit, CliError> {
     match reply {
         Ok(reply) => done(&Printed::new(word(reply.state), reply.body), output),
+        Err(error) => refused(error, output),
+    }
+}
+
+fn paused(reply: Result<Reply<Paused>, Error>, output: Output) -> Result<Exit, CliError> {
+    match reply {
+        Ok(reply) => {
+            if reply.created {
+                Output::note(&format!("the queue did not exist, and was created{QUEUES_HINT}"));
+            }
+            let word = if reply.paused { "paused" } else { "resumed" };
+            done(&Printed::new(word.to_owned(), reply.body), output)
+        }
         Err(error) => refused(error, output),
     }
 }

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::cli::status;
 use crate::cli::terminal::cell;
-use quorate_services::jobs::{JobRow, QueueRow, State};
+use quorate_services::jobs::{JobRow, QueueStatus, State};
 
 /// Returns the name of a state, as in the API.
 pub(super) fn word(state: State) -> String {
@@ -50,8 +50,9 @@ pub(super) fn job_table(jobs: &[JobRow]) -> String {
     status::trimmed(&table)
 }
 
-pub(super) fn queue_table(queues: &[QueueRow]) -> String {
-    let mut table = status::table(&[
+/// The last column appears only if a queue is paused.
+pub(super) fn queue_table(queues: &[QueueStatus]) -> String {
+    let mut titles = vec![
         "queue",
         "workers",
         "ready",
@@ -62,14 +63,16 @@ pub(super) fn queue_table(queues: &[QueueRow]) -> String {
         "dead",
         "cancelled",
         "ring",
-    ]);
-    for queue in queues {
+    ];
+    titles.extend(queues.iter().any(|queue| queue.paused).then_some("state"));
+    let mut table = status::table(&titles);
+    for QueueStatus { queue, paused, .. } in queues {
         let jobs = queue.jobs;
         let counts =
             [jobs.ready, jobs.running, jobs.waiting, jobs.delayed, jobs.done, jobs.dead, jobs.cancelled];
         let row = [cell(&queue.name), queue.workers.to_string()].into_iter();
-        table
-            .add_row(row.chain(counts.map(|count| count.to_string())).chain([queue.phase.name().to_owned()]));
+        let words = [queue.phase.name()].into_iter().chain(paused.then_some("paused"));
+        table.add_row(row.chain(counts.map(|count| count.to_string())).chain(words.map(str::to_owned)));
     }
     status::trimmed(&table)
 }

@@ -16,11 +16,13 @@ use crate::cli::lines::{self, Typed, announce_stdin};
 use crate::cli::output::{CliError, Exit, Output, Printed};
 use crate::config;
 use quorate_services::jobs::{MAX_BACKOFF_MS, MAX_PAYLOAD_BYTES};
+use quorate_services::queues::MAX_UNIQUE_MS;
 
 const EXAMPLE: &str = "\
 Examples:
   quorate jobs submit --queue mails 'to: ada'
   quorate jobs submit --queue mails --key customer-17 --delay 10m --attempts 3 'to: bob'
+  quorate jobs submit --queue reports --unique report-2030-01-31 2030-01-31
   seq 1 1000 | quorate jobs submit --queue numbers --lines
   quorate jobs submit --queue mails --wait 30s < letter.txt
 
@@ -61,8 +63,16 @@ pub(super) struct SubmitArgs {
     /// [default: 1s]
     #[arg(long, value_name = "TIME", value_parser = backoff)]
     backoff: Option<Duration>,
+    /// Submit no second job with this key to the queue: a repeat prints the first job's number
+    /// [default: none]
+    #[arg(long, value_name = "KEY", value_parser = config::name)]
+    unique: Option<String>,
+    /// With --unique: how long the key lasts, 1ms to 3650d [default: 24h, or until the job has ended if
+    /// that is later]
+    #[arg(long, value_name = "TIME", requires = "unique", value_parser = unique_for)]
+    unique_for: Option<Duration>,
     /// Submit each line of stdin as a job, without surrounding blanks. Skips blank lines
-    #[arg(long, conflicts_with_all = ["payload", "wait"])]
+    #[arg(long, conflicts_with_all = ["payload", "wait", "unique", "unique_for"])]
     lines: bool,
     /// Wait up to this time for the job to end, and print its result [default: do not wait]
     #[arg(long, value_name = "TIME", value_parser = config::timeout)]
@@ -71,6 +81,10 @@ pub(super) struct SubmitArgs {
 
 fn backoff(text: &str) -> Result<Duration, String> {
     span::parse_in(text, &(Duration::ZERO..=Duration::from_millis(MAX_BACKOFF_MS)))
+}
+
+fn unique_for(text: &str) -> Result<Duration, String> {
+    span::parse_in(text, &(Duration::from_millis(1)..=Duration::from_millis(MAX_UNIQUE_MS)))
 }
 
 pub(super) async fn run(
@@ -86,20 +100,26 @@ pub(super) async fn run(
         Some(payload) => payload.clone(),
         None => stdin()?,
     };
-    let submitted = match client.jobs().submit(&new_job(&arguments, queue, payload)).await {
+    let (jobs, job) = (client.jobs(), new_job(&arguments, queue, payload));
+    // A repeat gets no note on stderr, because cron would mail it.
+    let submitted = match &arguments.unique {
+        Some(key) => jobs.submit_unique(&job, key, arguments.unique_for).await.map(|it| (it.id, it.body)),
+        None => jobs.submit(&job).await.map(|it| (it.id, it.body)),
+    };
+    let (id, body) = match submitted {
         Ok(submitted) => submitted,
         Err(error) => return refused(error, output),
     };
     let Some(wait) = arguments.wait else {
-        return done(&Printed::new(submitted.id.to_string(), submitted.body), output);
+        return done(&Printed::new(id.to_string(), body), output);
     };
-    Output::note(&format!("job {}", submitted.id));
+    Output::note(&format!("job {id}"));
     // From here on, the exit code must not be 1, because a script might then submit the job again.
-    match result::find(client, submitted.id, Some(wait)).await {
+    match result::find(client, id, Some(wait)).await {
         Ok(job) => result::show(&job, output, |error| CliError::unseen(&error)),
         Err(error) => Err(CliError::new(
             Exit::Unknown,
-            format!("job {} was submitted, but its result is unknown: {error}", submitted.id),
+            format!("job {id} was submitted, but its result is unknown: {error}"),
         )),
     }
 }

@@ -1,0 +1,65 @@
+//! Pauses and resumes a queue, for the service `queues`.
+
+use quorate_service::{Context, Refusal, Tables};
+use serde::{Deserialize, Serialize};
+
+use super::desk::{Desk, ensure_queue};
+use super::ring::Slots;
+use super::stored::{PAUSED, SERVICE, is_paused};
+use super::{ReadyEvent, check_queue, query};
+
+/// The reply to `pause` and `resume`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Paused {
+    /// Whether the queue is paused now.
+    pub paused: bool,
+    /// False if the queue was in that state already.
+    pub changed: bool,
+    /// Whether the pause has created the queue.
+    pub created: bool,
+}
+
+/// The event on `paused:QUEUE`.
+#[derive(Serialize)]
+struct PausedEvent {
+    paused: bool,
+}
+
+pub(crate) fn pause(
+    tables: &mut Tables<'_>,
+    context: &mut Context<'_>,
+    name: &String,
+) -> Result<Paused, Refusal> {
+    check_queue(name)?;
+    let created = query::queue(tables, name).is_err();
+    let changed = !is_paused(tables, name);
+    if changed {
+        ensure_queue(tables, name)?;
+        Desk::open(tables, context, name).close();
+        tables.put(&PAUSED, name, &());
+        context.emit_for(SERVICE, format!("paused:{name}"), &PausedEvent { paused: true });
+    }
+    Ok(Paused { paused: true, changed, created })
+}
+
+pub(crate) fn resume(
+    tables: &mut Tables<'_>,
+    context: &mut Context<'_>,
+    name: &String,
+) -> Result<Paused, Refusal> {
+    query::queue(tables, name)?;
+    let changed = is_paused(tables, name);
+    if changed {
+        tables.remove(&PAUSED, name);
+        context.emit_for(SERVICE, format!("paused:{name}"), &PausedEvent { paused: false });
+        let mut desk = Desk::open(tables, context, name);
+        // An event without a slot wakes every worker, also one of a release that knows no pauses.
+        if let Some((job, _)) = desk.pick(&Slots::ALL, 0) {
+            desk.context.emit_for(SERVICE, format!("ready:{name}"), &ReadyEvent { job, slot: None });
+        }
+        desk.close();
+    }
+    Ok(Paused { paused: false, changed, created: false })
+}
