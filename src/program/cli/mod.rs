@@ -25,6 +25,7 @@ mod dev;
 mod doctor;
 mod exchange;
 mod executable;
+mod fences;
 mod flag_texts;
 mod flags;
 mod founding;
@@ -55,6 +56,7 @@ mod sessions;
 mod single;
 mod source;
 mod status;
+mod supervisor;
 mod terminal;
 #[cfg(test)]
 mod tests;
@@ -255,8 +257,8 @@ impl Command {
 /// Runs the command line, and returns the exit code of the process. `--version` prints `commit`.
 pub fn run(arguments: Vec<OsString>, services: Services, commit: &str) -> ExitCode {
     COMMIT.get_or_init(|| commit.to_owned());
-    if arguments == [lock::watchdog::NAME] {
-        return lock::watchdog::run();
+    if arguments == [supervisor::watchdog::NAME] {
+        return supervisor::watchdog::run();
     }
     let cli = match parse(arguments) {
         Ok(cli) => cli,

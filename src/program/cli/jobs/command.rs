@@ -1,30 +1,25 @@
 //! Runs the command for a job. Its stdin is the payload, and its stdout is the result.
 
-use std::ffi::OsString;
 use std::future::pending;
 use std::io;
 use std::pin::pin;
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::maybe_done;
-use quorate_client::{Attempt, Failed, Task};
+use quorate_client::{Attempt, Client, Failed, Task};
 use quorate_ports::outlet;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::Errno;
-use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
+use quorate_services::jobs::MAX_RESULT_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::process::{Child, Command};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
+use super::completion::CompletionFile;
 use super::progress::ProgressFile;
 use super::scratch::Scratch;
-use quorate_agent::process::children::{self, Own};
-use quorate_services::jobs::MAX_RESULT_BYTES;
+use crate::cli::fences::Fences;
+use crate::cli::supervisor::{Ended, Mode, Supervisor, Work};
 
-/// Maximum time to wait for a killed command to exit.
-const DYING: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
 /// Maximum time to wait for the command's pipes to close. Processes that it left in other sessions
 /// may hold them open.
 const PIPES: Duration = Duration::from_secs(1);
@@ -32,147 +27,88 @@ const PIPES: Duration = Duration::from_secs(1);
 const ERROR_TAIL: usize = 500;
 
 /// The command to run for each job.
-#[derive(Clone)]
 pub(super) struct Program {
-    pub(super) words: Vec<OsString>,
-    pub(super) timeout: Option<Duration>,
+    pub(super) work: Work,
     /// Exit codes that make a job a dead letter at once.
     pub(super) dead_on: Vec<i32>,
-    /// The directory of the progress files.
-    pub(super) scratch: Arc<Scratch>,
+    pub(super) scratch: Scratch,
+    /// The worker's client, which knows the cluster that grants the jobs' fences.
+    pub(super) client: Client,
+    /// The fences that the worker has inherited.
+    pub(super) fences: Fences,
 }
 
-/// The process group of a command. Dropping this kills all its processes.
-struct Group {
-    child: Child,
-    _own: Own,
-}
-
-impl Group {
-    /// Returns the pid of the command, until its exit status is collected.
-    fn pid(&self) -> Option<Pid> {
-        self.child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw)
-    }
-
-    fn kill(&self) {
-        if let Some(pid) = self.pid() {
-            // Fails if no process is left.
-            let _ = kill_process_group(pid, Signal::KILL);
-        }
-    }
-
-    /// Waits until the command exits. Then kills the processes that it left behind, because they
-    /// would keep its pipes open.
-    async fn ended(&mut self) -> io::Result<ExitStatus> {
-        let pid = self.pid().ok_or(io::ErrorKind::NotFound)?;
-        let watched = pidfd_open(pid, PidfdFlags::empty())?;
-        // Waits for the exit without collecting the status, so that the system does not reuse the
-        // pid before `kill`.
-        let ended = tokio::task::spawn_blocking(move || {
-            let mut watched = [PollFd::new(&watched, PollFlags::IN)];
-            while poll(&mut watched, None) == Err(Errno::INTR) {}
-        });
-        ended.await.map_err(io::Error::other)?;
-        self.kill();
-        self.child.wait().await
-    }
-}
-
-impl Drop for Group {
-    /// Kills the group, and waits briefly until the command has exited, because the worker then
-    /// releases the job.
-    fn drop(&mut self) {
-        self.kill();
-        if let Some(pid) = self.pid()
-            && let Ok(watched) = pidfd_open(pid, PidfdFlags::empty())
-        {
-            // A process that takes longer hangs in the kernel.
-            let _ = poll(&mut [PollFd::new(&watched, PollFlags::IN)], Some(&DYING));
-        }
-    }
+/// How a command has ended, with the beginning of its stdout and the end of its stderr.
+struct Captured {
+    ended: Ended,
+    stdout: Vec<u8>,
+    stderr: Vec<u8>,
 }
 
 impl Program {
     /// Runs the command for a job. Returns its result, or the reason why the attempt failed.
-    pub(super) async fn run(self, task: Task) -> Attempt {
-        let Some((program, arguments)) = self.words.split_first() else {
-            return Err("no command given".into());
-        };
+    pub(super) async fn run(self: Arc<Self>, task: Task) -> Attempt {
         let claim = &task.claim;
-        // Declared before `group`, so that it is dropped after the command has ended.
         let progress = ProgressFile::new(self.scratch.path(), &task)?;
-        let mut command = Command::new(program);
-        command
-            .args(arguments)
-            .env("QUORATE_JOB", claim.id.to_string())
-            .env("QUORATE_ATTEMPT", claim.attempt.to_string())
-            .env("QUORATE_TOKEN", claim.token.to_string())
-            .env("QUORATE_KEY", claim.key.as_deref().unwrap_or_default())
-            .env("QUORATE_PROGRESS", progress.path())
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .process_group(0);
-        let (child, own) = children::spawn(&mut command)
-            .map_err(|error| format!("cannot run {}: {error}", program.display()))?;
-        let mut group = Group { child, _own: own };
-        let limit = async {
-            match self.timeout {
-                Some(timeout) => sleep(timeout).await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            result = self.talk(&mut group, &claim.payload) => result,
-            () = progress.follow() => Err("cannot read the progress file".into()),
-            () = limit => {
-                Err(format!("the command took longer than {:?}", self.timeout.unwrap_or_default()).into())
-            }
-        }
-    }
+        let completion = CompletionFile::new(self.scratch.path(), claim.token);
+        let mut variables = vec![
+            ("QUORATE_PROGRESS", progress.path().as_os_str().to_owned()),
+            ("QUORATE_ON_COMPLETE", completion.path().into()),
+            ("QUORATE_JOB", claim.id.to_string().into()),
+            ("QUORATE_ATTEMPT", claim.attempt.to_string().into()),
+            ("QUORATE_TOKEN", claim.token.to_string().into()),
+            ("QUORATE_KEY", claim.key.as_deref().unwrap_or_default().into()),
+        ];
+        let fences = self.fences.under_job(self.client.cluster_id().as_deref(), task.fence());
+        variables.extend(fences.into_iter().map(|(name, value)| (name, value.into())));
 
-    async fn talk(&self, group: &mut Group, payload: &str) -> Attempt {
-        let child = &mut group.child;
-        let (Some(mut stdin), Some(stdout), Some(stderr)) =
-            (child.stdin.take(), child.stdout.take(), child.stderr.take())
-        else {
-            return Err("the command has no pipes".into());
+        let cannot_run = |error: io::Error| format!("cannot run the command: {error}");
+        let supervisor = Supervisor::new(&self.work, Mode::Piped, variables).map_err(cannot_run)?;
+        let Captured { ended, stdout, stderr } = tokio::select! {
+            captured = capture(supervisor, &task) => captured.map_err(cannot_run)?,
+            () = progress.follow() => return Err("cannot read the progress file".into()),
         };
-        let feed = async move {
-            // The command need not read all of its stdin. Only its exit code counts.
-            let _ = stdin.write_all(payload.as_bytes()).await;
-        };
-        let (mut result, mut error) = (Vec::new(), Vec::new());
-        let (status, read) = {
-            let talk = async {
-                let ((), read, ()) =
-                    tokio::join!(feed, read_result(stdout, &mut result), read_error(stderr, &mut error));
-                read
-            };
-            let mut talk = pin!(maybe_done(talk));
-            let status = tokio::select! {
-                status = group.ended() => status,
-                () = async { (&mut talk).await; pending().await } => Err(io::ErrorKind::NotFound.into()),
-            };
-            let _ = timeout(PIPES, &mut talk).await;
-            (status, talk.take_output().unwrap_or(Ok(())))
-        };
-        let status = status.map_err(|error| format!("cannot wait for the command: {error}"))?;
-        if !status.success() {
-            let cause = cause(&status, &String::from_utf8_lossy(&error));
-            let last = status.code().is_some_and(|code| self.dead_on.contains(&code));
-            return Err(Failed { cause, last });
+        match ended {
+            Ended::Exited(status) if status.success() => {
+                completion.commands()?.into_iter().for_each(|command| task.on_complete(command));
+                Ok(String::from_utf8_lossy(&stdout).into_owned())
+            }
+            Ended::Exited(status) => Err(Failed {
+                cause: cause(&status, &String::from_utf8_lossy(&stderr)),
+                last: status.code().is_some_and(|code| self.dead_on.contains(&code)),
+            }),
+            Ended::TimedOut => {
+                Err(format!("the command took longer than {:?}", self.work.timeout.unwrap_or_default())
+                    .into())
+            }
+            Ended::WatchdogDied => Err("the command's watchdog process was killed".into()),
+            Ended::Lost => {
+                // An outage must not cost an attempt.
+                task.abandon();
+                Err("the worker has lost the job".into())
+            }
         }
-        read.map_err(|error| format!("cannot read the command's output: {error}"))?;
-        if result.len() > MAX_RESULT_BYTES {
-            return Err(format!(
-                "the command's output exceeds {MAX_RESULT_BYTES} bytes; store it elsewhere and print its \
-                 address"
-            )
-            .into());
-        }
-        String::from_utf8(result).map_err(|_| "the command's output is not UTF-8".into())
     }
+}
+
+/// Runs the command, feeds it the payload, and reads its output.
+async fn capture(mut supervisor: Supervisor<'_>, task: &Task) -> io::Result<Captured> {
+    let (mut input, output, errors) = supervisor.pipes().ok_or(io::ErrorKind::BrokenPipe)?;
+    let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+    let ended = {
+        let feed = async move { input.write_all(task.claim.payload.as_bytes()).await };
+        let mut talk = pin!(maybe_done(async {
+            // Only the exit code counts. For example, the command need not read all of its stdin.
+            let _ = tokio::join!(feed, read_result(output, &mut stdout), read_error(errors, &mut stderr));
+        }));
+        let ended = tokio::select! {
+            ended = supervisor.run(|| task.remaining(), task.lost(), None) => ended?,
+            never = async { (&mut talk).await; pending::<Ended>().await } => never,
+        };
+        let _ = timeout(PIPES, talk).await;
+        ended
+    };
+    Ok(Captured { ended, stdout, stderr })
 }
 
 /// Describes why a command failed. The first line has the exit status and the last line of stderr.
@@ -186,8 +122,8 @@ fn cause(status: &ExitStatus, stderr: &str) -> String {
     }
 }
 
-/// Reads the result, and one byte more if it is too long. Discards the rest, so that the command
-/// does not block.
+/// Reads the result, and one byte more if it is too long, so that the worker marks it as truncated.
+/// Discards the rest, so that the command does not block.
 async fn read_result(stdout: impl AsyncRead + Unpin, result: &mut Vec<u8>) -> io::Result<()> {
     let mut stdout = stdout.take(MAX_RESULT_BYTES as u64 + 1);
     stdout.read_to_end(result).await?;

@@ -2,6 +2,7 @@
 
 mod clear;
 mod command;
+mod completion;
 mod progress;
 mod result;
 mod ring;
@@ -45,14 +46,17 @@ Example:
   quorate jobs work --queue mails --name W1 -- ./send-mail
 
 The worker runs the command once for each attempt. The command gets the job's payload on stdin, and
-its stdout is the result; both are UTF-8, up to 64 KiB. An exit code other than 0 means that the
-attempt failed. The command has these environment variables:
-  QUORATE_JOB       number of the job
-  QUORATE_KEY       key of the job, or nothing
-  QUORATE_ATTEMPT   number of the attempt, from 1
-  QUORATE_TOKEN     fencing token, larger for each attempt
-  QUORATE_PROGRESS  path of a file; `status` and `ring` show the last line that you write to it.
-                    The file begins with the last line of earlier attempts, if there is one
+its stdout is the result, which is stored as UTF-8 and cut at 64 KiB. An exit code other than 0
+means that the attempt failed. The command has these environment variables:
+  QUORATE_JOB          number of the job
+  QUORATE_KEY          key of the job, or nothing
+  QUORATE_ATTEMPT      number of the attempt, from 1
+  QUORATE_TOKEN        fencing token, larger for each attempt
+  QUORATE_FENCES       fences of the job and of enclosing locks, which `quorate` sends with changes
+  QUORATE_PROGRESS     path of a file; `status` and `ring` show the last line that you write to it.
+                       The file begins with the last line of earlier attempts, if there is one
+  QUORATE_ON_COMPLETE  path of a file; append items of a batch to it, one JSON line each. They are
+                       applied exactly once, when the job becomes done
 
 After SIGTERM or Ctrl-C, the worker finishes its job and exits. After a second one, it stops the
 command and returns the job to the queue.";
@@ -263,7 +267,7 @@ pub(crate) fn run(arguments: JobsArgs, config: &Config) -> Result<Exit, CliError
     match arguments.action {
         Action::Work(arguments) => {
             let name: String = config.require("name", arguments.name.clone(), config::parsed)?;
-            background_runtime()?.block_on(work::run(&client, (&queue, &name), arguments, connection.json))
+            background_runtime()?.block_on(work::run(&client, (&queue, &name), arguments, &connection))
         }
         Action::Ring(arguments) => runtime()?.block_on(ring::show(&client, &queue, &arguments, output)),
         Action::Request(request) => runtime()?.block_on(async {

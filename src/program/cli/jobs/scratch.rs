@@ -1,4 +1,4 @@
-//! The temporary directory of a worker, for the progress files of its commands.
+//! The temporary directory of a worker, for the files through which its commands report.
 //!
 //! A worker locks its directory, and the lock ends with its process. So a directory without a lock
 //! is left over from a killed worker, and the next worker deletes it.

@@ -14,7 +14,9 @@ use tokio::sync::watch;
 use super::command::Program;
 use super::scratch::Scratch;
 use super::show::{counted, word};
+use crate::cli::connect::Connection;
 use crate::cli::output::{CliError, Exit, Output};
+use crate::cli::supervisor::{self, Work};
 use crate::config;
 use quorate_agent::process::signals::{Received, Signals};
 use quorate_services::jobs::{MAX_LEASE_MS, MIN_LEASE_MS, SLOTS};
@@ -35,6 +37,9 @@ pub(super) struct WorkArgs {
     /// Time limit for an attempt. One that takes longer fails [default: none]
     #[arg(long, value_name = "TIME", value_parser = config::timeout)]
     job_timeout: Option<Duration>,
+    /// How long to wait for processes that outlive the command before ending them, 0s to 24h
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = supervisor::linger)]
+    linger: Duration,
     /// Exit codes, 1 to 255, after which the job becomes a dead letter without further attempts
     /// [default: none]
     #[arg(long, value_name = "CODE,…", value_delimiter = ',', value_parser = config::whole(1_i32..=255))]
@@ -60,7 +65,7 @@ pub(super) async fn run(
     client: &Client,
     (queue, name): (&str, &str),
     arguments: WorkArgs,
-    as_json: bool,
+    connection: &Connection,
 ) -> Result<Exit, CliError> {
     crate::cli::executable::check(&arguments.command)?;
     let scratch = Scratch::make(&std::env::temp_dir()).map_err(|error| {
@@ -70,27 +75,35 @@ pub(super) async fn run(
     })?;
     // A terminal or a pipe that blocks must not delay the worker's heartbeats.
     outlet::never_wait();
-    let program = Program {
-        words: arguments.command,
-        timeout: arguments.job_timeout,
+    let lease = arguments.lease.unwrap_or(DEFAULT_LEASE);
+    let program = Arc::new(Program {
+        work: Work {
+            words: arguments.command,
+            ttl: lease,
+            linger: arguments.linger,
+            timeout: arguments.job_timeout,
+        },
         dead_on: arguments.dead_on,
-        scratch: Arc::new(scratch),
-    };
+        scratch,
+        client: client.clone(),
+        fences: connection.fences.clone(),
+    });
     let worker = client
         .worker(arguments.queue.as_deref().unwrap_or(queue), name)
-        .lease(arguments.lease.unwrap_or(DEFAULT_LEASE))
+        .lease(lease)
+        .stop_grace(supervisor::TIME_TO_END)
         .until_empty(arguments.until_empty);
     let (stop, stopped) = watch::channel(Stop::No);
     let signals = listen(stop)?;
-    let report = |event: WorkerEvent| match as_json {
+    let report = |event: WorkerEvent| match connection.json {
         true => outlet::stdout().write(format!("{}\n", as_line(&event)).into_bytes()),
         false => describe(&event, arguments.quiet).iter().for_each(|text| Output::note(text)),
     };
     let ended = tokio::select! {
-        ended = worker.run(|task| program.clone().run(task), stopped, report) => ended,
+        ended = worker.run(|task| Arc::clone(&program).run(task), stopped, report) => ended,
         () = signals => Ok(Tally::default()),
     };
-    let tally = ended?;
+    let tally = ended.map_err(|error| CliError { exit: Exit::Failed, ..error.into() })?;
     super::super::connect::close(client).await;
     let dead = match tally.dead {
         0 => String::new(),
@@ -106,8 +119,7 @@ pub(super) async fn run(
 /// closes.
 fn listen(stop: watch::Sender<Stop>) -> Result<impl Future<Output = ()>, CliError> {
     let failed = |error| CliError::failed(format!("cannot listen for signals: {error}"));
-    // Without a handler for SIGHUP, closing the terminal would kill the worker but not its command,
-    // and another worker would start the job again.
+    // Without a handler for SIGHUP, closing the terminal would interrupt the job.
     let mut signals = Signals::listen().map_err(failed)?;
     Ok(async move {
         // `run` drops this future when the worker has stopped.

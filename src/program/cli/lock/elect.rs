@@ -12,6 +12,7 @@ use serde_json::json;
 use super::hold;
 use crate::cli::connect::{ConnectFlags, runtime};
 use crate::cli::output::{CliError, Exit, Output, Printed};
+use crate::cli::supervisor::{self, Work};
 use crate::cli::terminal;
 use crate::config::{self, Config};
 
@@ -39,8 +40,11 @@ pub(crate) struct ElectArgs {
     /// How long the leadership outlives a leader that has died, 1s to 24h
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = hold::ttl, requires = "value")]
     ttl: Duration,
+    /// How long to wait for processes that outlive the command before ending them, 0s to 24h
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = supervisor::linger, requires = "value")]
+    linger: Duration,
     /// Print the leader now, and again after each change
-    #[arg(long, conflicts_with_all = ["value", "ttl", "command"])]
+    #[arg(long, conflicts_with_all = ["value", "ttl", "linger", "command"])]
     watch: bool,
     /// Command to run as the leader, with its arguments
     #[arg(last = true, value_name = "COMMAND", requires = "value")]
@@ -57,10 +61,11 @@ fn value(text: &str) -> Result<String, String> {
 }
 
 pub(crate) fn run(arguments: ElectArgs, config: &Config) -> Result<Exit, CliError> {
-    let ElectArgs { name, value, ttl, watch, command, connect } = arguments;
+    let ElectArgs { name, value, ttl, linger, watch, command, connect } = arguments;
     if let Some(value) = value {
         let options = LockOptions::default().value(value);
-        return hold::run(connect, config, &hold::Plan { name, options, ttl, command });
+        let work = Work { words: command, ttl, linger, timeout: None };
+        return hold::run(connect, config, &hold::Plan { name, options, work });
     }
     let connection = connect.resolve(config)?;
     let (election, output) = (connection.builder().build()?.election(name), connection.output());
@@ -87,7 +92,7 @@ async fn show(election: &Election, output: Output) -> Result<Exit, CliError> {
 
 /// Prints each leader, until the reader closes stdout.
 async fn follow(election: &Election, output: Output) -> Result<Exit, CliError> {
-    let mut leader = election.leader().await?;
+    let mut leader = election.await_leader().await?;
     while output.reply(&printed(leader.as_ref()))? {
         leader = election.next_leader(leader.as_ref()).await?;
     }

@@ -3,18 +3,18 @@
 use std::ffi::OsString;
 use std::future::pending;
 use std::io::{self, IsTerminal as _};
+use std::os::unix::process::ExitStatusExt as _;
 use std::time::Duration;
 
 use quorate_client::{Client, Error, LockGuard, LockOptions};
 use quorate_machine::span;
-use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use super::signals::{Signals, exit_code};
-use super::supervisor::{self, Ended};
-use crate::cli::connect::{ConnectFlags, close, runtime};
+use crate::cli::connect::{ConnectFlags, Connection, close, runtime};
 use crate::cli::executable;
 use crate::cli::output::{CliError, Exit, Output};
+use crate::cli::supervisor::signals::{Signals, die_interrupted, exit_code};
+use crate::cli::supervisor::{Ended, Mode, Supervisor, Work};
 use crate::config::Config;
 
 /// How long the wait for the lock lasts before a user at a terminal gets a note.
@@ -27,8 +27,7 @@ pub(super) struct Plan {
     pub(super) name: String,
     /// The options other than the TTL.
     pub(super) options: LockOptions,
-    pub(super) ttl: Duration,
-    pub(super) command: Vec<OsString>,
+    pub(super) work: Work,
 }
 
 /// Parses `--ttl`.
@@ -37,24 +36,36 @@ pub(super) fn ttl(text: &str) -> Result<Duration, String> {
 }
 
 pub(super) fn run(connect: ConnectFlags, config: &Config, plan: &Plan) -> Result<Exit, CliError> {
-    let mut command = Command::new(executable::check(&plan.command)?);
+    executable::check(&plan.work.words)?;
     // The fencing token is valid only in the cluster that grants it.
-    command.args(plan.command.iter().skip(1)).envs(connect.variables());
+    let variables = connect.variables().collect();
     let connection = connect.resolve(config)?;
     let client = connection.builder().build()?;
     // A stderr that blocks must not delay a renewal or a signal.
     // The guard's warning would only repeat this program's error.
     crate::cli::role_log("warn,quorate_client::locks::guard=error")?;
     runtime()?.block_on(async {
-        let result = hold(&client, plan, command, connection.output()).await;
+        let mut signals = Signals::new().map_err(|error| cannot_run(&error))?;
+        let result = hold(&client, &connection, plan, variables, &mut signals).await;
         close(&client).await;
+        if signals.is_interrupted(result.as_ref().map_or_else(|error| error.exit, |exit| *exit).code()) {
+            if let Err(error) = &result {
+                Output::error(&error.message);
+            }
+            die_interrupted();
+        }
         result
     })
 }
 
-async fn hold(client: &Client, plan: &Plan, command: Command, output: Output) -> Result<Exit, CliError> {
-    let (name, options) = (&plan.name, plan.options.clone().ttl(plan.ttl));
-    let mut signals = Signals::new().map_err(|error| cannot_run(&error))?;
+async fn hold(
+    client: &Client,
+    connection: &Connection,
+    plan: &Plan,
+    mut variables: Vec<(&str, OsString)>,
+    signals: &mut Signals,
+) -> Result<Exit, CliError> {
+    let (name, options) = (&plan.name, plan.options.clone().ttl(plan.work.ttl));
     let mut interrupt = None;
     let give_up = async {
         tokio::select! {
@@ -68,12 +79,16 @@ async fn hold(client: &Client, plan: &Plan, command: Command, output: Output) ->
             if let Ok(Some(guard)) = granted {
                 release(guard).await;
             }
-            Ok(Exit::Other(exit_code(signal.as_raw())))
+            Ok(Exit::Other(exit_code(signal)))
         }
-        (Ok(Some(guard)), None) => run_under(guard, plan, command, signals).await,
+        (Ok(Some(guard)), None) => {
+            let fences = connection.fences.under_lock(client.cluster_id().as_deref(), guard.token());
+            variables.extend(fences.into_iter().map(|(name, value)| (name, value.into())));
+            run_under(guard, plan, variables, signals).await
+        }
         (Ok(None), None) => Err(CliError::new(Exit::NoLock, format!("the lock {name:?} is not free"))),
         (Err(error), None) => {
-            output.refusal(&error)?;
+            connection.output().refusal(&error)?;
             Err(not_granted(name, &error))
         }
     }
@@ -82,29 +97,35 @@ async fn hold(client: &Client, plan: &Plan, command: Command, output: Output) ->
 async fn run_under(
     guard: LockGuard,
     plan: &Plan,
-    mut command: Command,
-    signals: Signals,
+    variables: Vec<(&str, OsString)>,
+    signals: &mut Signals,
 ) -> Result<Exit, CliError> {
-    command.env("QUORATE_FENCE", guard.token().to_string());
-    match supervisor::run(&guard, plan.ttl, command, signals).await {
-        Ok(Ended::Exited(code)) => {
+    let ended = match Supervisor::new(&plan.work, Mode::inherited(), variables) {
+        Ok(supervisor) => supervisor.run(|| guard.remaining(), guard.lost(), Some(signals)).await,
+        Err(error) => Err(error),
+    };
+    let (exit, cause) = match ended {
+        Ok(Ended::Exited(status)) => {
+            let code = status.signal().map_or(status.code().unwrap_or_default() as u8, exit_code);
             if release(guard).await {
                 return Ok(Exit::Other(code));
             }
             let text = format!("lost the lock {:?} before the command exited with code {code}", plan.name);
-            Err(CliError::new(Exit::NoLock, text))
+            return Err(CliError::new(Exit::NoLock, text));
         }
-        Ok(Ended::Lost(loss)) => {
-            // If this fails, the lease expires.
-            let _ = timeout(LAST_RELEASE, guard.release()).await;
-            let text = format!("lost the lock {:?}, so the command was ended: {loss}", plan.name);
-            Err(CliError::new(Exit::NoLock, text))
-        }
+        Ok(Ended::WatchdogDied) => (Exit::NoLock, "the watchdog process was killed".to_owned()),
+        Ok(Ended::Lost | Ended::TimedOut) => match guard.error() {
+            Some(error) => (Exit::Failed, error.to_string()),
+            None => (Exit::NoLock, "it could not be renewed in time, or was released by force".to_owned()),
+        },
         Err(error) => {
             release(guard).await;
-            Err(cannot_run(&error))
+            return Err(cannot_run(&error));
         }
-    }
+    };
+    // If this fails, the lease expires.
+    let _ = timeout(LAST_RELEASE, guard.release()).await;
+    Err(CliError::new(exit, format!("lost the lock {:?}, so the command was ended: {cause}", plan.name)))
 }
 
 /// Says at a terminal why nothing happens. Never returns.
@@ -127,8 +148,7 @@ async fn release(guard: LockGuard) -> bool {
 
 /// The exit code 75 invites a later attempt, so a refusal does not get it.
 fn not_granted(name: &str, error: &Error) -> CliError {
-    let exit =
-        if error.refused().is_some() || error.is_wrong_cluster() { Exit::Failed } else { Exit::NoLock };
+    let exit = if error.refused().is_some() || error.is_lasting() { Exit::Failed } else { Exit::NoLock };
     CliError::new(exit, format!("cannot get the lock {name:?}: {error}"))
 }
 

@@ -1,14 +1,10 @@
 //! `quorate lock`, `elect` and `lease`: run a command under a lock, and manage locks and leases.
 
 pub(super) mod elect;
-mod group;
 mod hold;
 mod inspect;
 pub(super) mod lease;
 mod request;
-mod signals;
-mod supervisor;
-pub(super) mod watchdog;
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -19,6 +15,7 @@ use quorate_services::locks::SHARED;
 
 use super::connect::ConnectFlags;
 use super::output::{CliError, Exit};
+use super::supervisor::{self, Work};
 use crate::config::{self, Config};
 use crate::node::addresses::machine_name;
 
@@ -37,11 +34,12 @@ The command gets its fencing token in QUORATE_FENCE, which `quorate client` uses
 alone excludes nobody: the resource must check the token. The command also gets --servers, --ca and
 --token-file, as variables.
 
-If the lock cannot be renewed, the command's process group gets SIGTERM and then SIGKILL, before the
-lock can pass on. It gets SIGKILL if `lock run` is killed, or is paused for too long.
+The lock is held until the command's other processes have ended too, except for daemons. If the lock
+cannot be renewed, or `lock run` is killed or paused, all of them get SIGTERM and then SIGKILL,
+before the lock can pass on.
 
 Exit codes: that of the command, or 128 plus the number of the signal that ended it; 75 if the lock
-was not granted, or was lost.";
+was not granted, or was lost; 1 after an error that lasts, such as a revoked token.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -75,6 +73,9 @@ struct RunArgs {
     /// How long the lock outlives a holder that has died, 1s to 24h
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = hold::ttl)]
     ttl: Duration,
+    /// How long to wait for processes that outlive the command before ending them, 0s to 24h
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = supervisor::linger)]
+    linger: Duration,
     /// Give up after this time [default: wait without a limit]
     #[arg(long, value_name = "TIME", value_parser = config::duration)]
     wait: Option<Duration>,
@@ -93,7 +94,8 @@ impl RunArgs {
             .wait(if self.only_try { Duration::ZERO } else { self.wait.unwrap_or(Duration::MAX) })
             // For `lock show`.
             .value(format!("{}:{}", machine_name(), std::process::id()));
-        hold::Plan { name: self.name, options, ttl: self.ttl, command: self.command }
+        let work = Work { words: self.command, ttl: self.ttl, linger: self.linger, timeout: None };
+        hold::Plan { name: self.name, options, work }
     }
 }
 

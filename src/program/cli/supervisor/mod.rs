@@ -1,0 +1,194 @@
+//! Runs the command of `lock run`, `elect` or `jobs work`, and ends all its processes before the lock
+//! or the job can pass on.
+//!
+//! This process is the *holder*: it renews a lease. Its child, the [`watchdog`], starts the command
+//! and ends it. Each renewal postpones the watchdog's *deadline*, which is shortly before the end of
+//! the client's timer. So the command also ends in time if the holder is paused or killed. If the
+//! watchdog is killed, the holder inherits the processes, and kills them.
+
+mod protocol;
+pub(super) mod signals;
+mod tree;
+pub(super) mod watchdog;
+
+use std::ffi::OsString;
+use std::future::pending;
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::pin::pin;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use nix::sys::signal::{SigSet, Signal, kill};
+use nix::unistd::Pid;
+use quorate_agent::process::children::{self, Own};
+use quorate_machine::span;
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::process::{getpid, set_child_subreaper};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::UnixStream;
+use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
+use tokio::time::sleep;
+
+pub(super) use self::protocol::Mode;
+use self::protocol::{CHANNEL, CLOCK_CHECK, Order, Outcome, Report, Start, encode, now};
+use self::signals::Signals;
+use self::tree::DYING;
+use super::output::Output;
+
+/// Maximum time between SIGTERM and SIGKILL.
+const MAX_GRACE: Duration = Duration::from_secs(10);
+/// An upper bound on the time from the loss of a lease until [`Supervisor::run`] returns.
+pub(super) const TIME_TO_END: Duration = MAX_GRACE.saturating_add(DYING.saturating_mul(5));
+
+/// Parses `--linger`.
+pub(super) fn linger(text: &str) -> Result<Duration, String> {
+    span::parse_in(text, &(Duration::ZERO..=Duration::from_secs(24 * 60 * 60)))
+}
+
+/// A command, and its time limits.
+pub(super) struct Work {
+    pub(super) words: Vec<OsString>,
+    /// The TTL of the lease under which it runs.
+    pub(super) ttl: Duration,
+    /// How long other processes may continue after the command has exited.
+    pub(super) linger: Duration,
+    /// The limit for the command and the lingering together.
+    pub(super) timeout: Option<Duration>,
+}
+
+/// Why a command no longer runs.
+pub(super) enum Ended {
+    /// It ended by itself, or by a signal that somebody else sent.
+    Exited(ExitStatus),
+    TimedOut,
+    /// The lease was lost, or could not be renewed in time.
+    Lost,
+    WatchdogDied,
+}
+
+/// The holder's handle on a watchdog. If it is dropped, the watchdog ends the command.
+///
+/// A process has one at a time, because it cannot tell the orphans of two watchdogs apart.
+pub(super) struct Supervisor<'a> {
+    work: &'a Work,
+    mode: Mode,
+    watchdog: Child,
+    pid: Pid,
+    _own: Own,
+    channel: BufReader<UnixStream>,
+}
+
+impl<'a> Supervisor<'a> {
+    /// Starts the watchdog. The command inherits its open files and its `variables`.
+    pub(super) fn new(work: &'a Work, mode: Mode, variables: Vec<(&str, OsString)>) -> io::Result<Self> {
+        let (channel, theirs) = std::os::unix::net::UnixStream::pair()?;
+        channel.set_nonblocking(true)?;
+        let channel = BufReader::new(UnixStream::from_std(channel)?);
+        // This path also works after an upgrade has replaced the program's file.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0(watchdog::NAME).envs(variables).env(CHANNEL, theirs.as_raw_fd().to_string());
+        if mode != Mode::Terminal {
+            command.process_group(0);
+        }
+        if mode == Mode::Piped {
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        }
+        #[expect(unsafe_code, reason = "std cannot pass a further file or a signal mask to a child")]
+        // SAFETY: the closure only makes system calls, and allocates nothing.
+        unsafe {
+            command.pre_exec(move || {
+                SigSet::all().thread_block()?;
+                Ok(fcntl_setfd(&theirs, FdFlags::empty())?)
+            })
+        };
+        let (watchdog, own) = children::spawn(&mut command).map_err(|error| {
+            io::Error::other(format!("its watchdog, /proc/self/exe, does not start: {error}"))
+        })?;
+        let pid = Pid::from_raw(watchdog.id().ok_or(io::ErrorKind::NotFound)?.cast_signed());
+        Ok(Self { work, mode, watchdog, pid, _own: own, channel })
+    }
+
+    /// Takes the pipes of a command in [`Mode::Piped`].
+    pub(super) fn pipes(&mut self) -> Option<(ChildStdin, ChildStdout, ChildStderr)> {
+        Some((self.watchdog.stdin.take()?, self.watchdog.stdout.take()?, self.watchdog.stderr.take()?))
+    }
+
+    /// Runs the command, forwards `signals` to it, and returns when its processes have ended.
+    /// `remaining` reads the lease's timer, and `lost` completes if the command must end before that.
+    ///
+    /// # Errors
+    /// If the command cannot start.
+    pub(super) async fn run(
+        mut self,
+        remaining: impl Fn() -> Duration,
+        lost: impl Future<Output = ()>,
+        signals: Option<&mut Signals>,
+    ) -> io::Result<Ended> {
+        set_child_subreaper(Some(getpid()))?;
+        let report = self.follow(remaining, lost, signals).await;
+        if report.is_none() {
+            let watchdog = self.pid;
+            tokio::task::spawn_blocking(move || tree::kill_orphans_of(watchdog)).await?;
+        }
+        // In this order, init inherits the command's daemons, and reaps them.
+        set_child_subreaper(None)?;
+        // This only fails if the watchdog has ended.
+        let _ = self.watchdog.kill().await;
+
+        let Some(Report { outcome, warnings }) = report else { return Ok(Ended::WatchdogDied) };
+        warnings.iter().for_each(|warning| Output::note(warning));
+        match outcome {
+            Outcome::Exited(status) => Ok(Ended::Exited(ExitStatus::from_raw(status))),
+            Outcome::TimedOut => Ok(Ended::TimedOut),
+            Outcome::Lost => Ok(Ended::Lost),
+            Outcome::NotStarted(cause) => Err(io::Error::other(cause)),
+        }
+    }
+
+    /// Sends orders until the watchdog reports. Returns `None` if it dies before that.
+    async fn follow(
+        &mut self,
+        remaining: impl Fn() -> Duration,
+        lost: impl Future<Output = ()>,
+        mut signals: Option<&mut Signals>,
+    ) -> Option<Report> {
+        let Work { ref words, ttl, linger, timeout } = *self.work;
+        let (grace, margin) = (MAX_GRACE.min(ttl / 5), DYING.min(ttl / 20));
+        // In this order, a pause between the two readings makes the deadline earlier, never later.
+        let deadline = move || now().saturating_add(remaining().saturating_sub(margin));
+        let start =
+            Start { words: words.clone(), mode: self.mode, deadline: deadline(), grace, linger, timeout };
+        self.send(encode(&start)).await;
+
+        let (mut lost, mut line) = (pin!(lost.fuse()), Vec::new());
+        loop {
+            let signal = async {
+                match &mut signals {
+                    Some(signals) => signals.next().await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                _ = self.channel.read_until(b'\n', &mut line) => return serde_json::from_slice(&line).ok(),
+                () = &mut lost => self.send(encode(&Order::End)).await,
+                received = signal => {
+                    let order = Order::Signal { number: received.signal as i32, to_group: received.to_group };
+                    self.send(encode(&order)).await;
+                }
+                () = sleep(margin.min(CLOCK_CHECK)) => {}
+            }
+            let order = Order::Postpone(deadline());
+            self.send(encode(&order)).await;
+        }
+    }
+
+    /// Errors mean that the watchdog has died, which the next read shows.
+    async fn send(&mut self, line: Vec<u8>) {
+        // A watchdog that somebody has paused would protect nothing.
+        let _ = kill(self.pid, Signal::SIGCONT);
+        let _ = self.channel.write_all(&line).await;
+    }
+}

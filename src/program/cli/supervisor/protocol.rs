@@ -1,0 +1,84 @@
+//! The messages between a holder and its watchdog: lines of JSON on a socket pair.
+//!
+//! The holder sends [`Start`], and then [`Order`]s. The watchdog answers with one [`Report`]. Both
+//! run the same executable, so the format needs no version.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::time::Duration;
+
+use nix::time::ClockId;
+use serde::{Deserialize, Serialize};
+
+/// The variable with the number of the watchdog's socket.
+pub(super) const CHANNEL: &str = "QUORATE_WATCHDOG_FD";
+/// The longest sleep between two readings of the clock, because a sleep does not count a suspend.
+pub(super) const CLOCK_CHECK: Duration = Duration::from_millis(250);
+
+/// The clock of deadlines. It is the same in all processes, and counts a suspend. Without a clock,
+/// every deadline has passed.
+pub(super) fn now() -> Duration {
+    ClockId::CLOCK_BOOTTIME.now().map_or(Duration::MAX, Duration::from)
+}
+
+/// What a command shares with the holder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Mode {
+    /// The standard streams and the process group. To the terminal and the shell, both are one job.
+    Terminal,
+    /// The standard streams. A signal for the holder's group reaches the command once, as forwarded.
+    Streams,
+    /// Nothing: its standard streams are pipes to the holder.
+    Piped,
+}
+
+impl Mode {
+    /// The mode for a command that takes the place of this process.
+    pub(crate) fn inherited() -> Self {
+        if File::open("/dev/tty").is_ok() { Self::Terminal } else { Self::Streams }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Start {
+    pub(super) words: Vec<OsString>,
+    pub(super) mode: Mode,
+    /// When all processes get SIGKILL, by [`now`].
+    pub(super) deadline: Duration,
+    /// The time between SIGTERM and SIGKILL.
+    pub(super) grace: Duration,
+    pub(super) linger: Duration,
+    pub(super) timeout: Option<Duration>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Order {
+    /// Move the deadline to this time, if that is later.
+    Postpone(Duration),
+    /// Forward a signal. With `to_group`, the holder's process group already has it.
+    Signal { number: i32, to_group: bool },
+    /// End all processes, because the lease is lost.
+    End,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Report {
+    pub(super) outcome: Outcome,
+    /// Lines for stderr.
+    pub(super) warnings: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Outcome {
+    /// The status, as `waitpid` returns it.
+    Exited(i32),
+    TimedOut,
+    Lost,
+    NotStarted(String),
+}
+
+pub(super) fn encode(message: &impl Serialize) -> Vec<u8> {
+    let mut line = serde_json::to_vec(message).expect("JSON can express each message");
+    line.push(b'\n');
+    line
+}

@@ -1,0 +1,163 @@
+//! Finds the descendants of this process in `/proc`.
+//!
+//! A subreaper inherits the orphans of its descendants. So none leaves its tree, whatever it does to
+//! its process group, its session or its environment.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, waitpid};
+use nix::unistd::Pid;
+
+/// Maximum time for killed processes to end. One that takes longer hangs in the kernel.
+pub(super) const DYING: Duration = Duration::from_secs(1);
+/// The shortest pause between two searches.
+pub(super) const RESCAN: Duration = Duration::from_millis(5);
+/// Maximum number of processes that a message names.
+const NAMED: usize = 20;
+
+pub(super) struct Process {
+    pub(super) pid: Pid,
+    name: String,
+    /// The start time in clock ticks.
+    start: u64,
+    is_zombie: bool,
+}
+
+impl Process {
+    /// Parses `/proc/PID/stat`. Also returns the pid of the parent.
+    fn parse(stat: &str) -> Option<(Self, Pid)> {
+        // The name may contain anything.
+        let (pid, rest) = stat.split_once(" (")?;
+        let (name, rest) = rest.rsplit_once(") ")?;
+        let fields: Vec<&str> = rest.split(' ').collect();
+        let (state, parent, threads) = (*fields.first()?, fields.get(1)?, *fields.get(17)?);
+        let process = Self {
+            pid: parse_pid(pid)?,
+            name: name.to_owned(),
+            start: fields.get(19)?.parse().ok()?,
+            // The state is that of the first thread.
+            is_zombie: state == "Z" && threads == "1",
+        };
+        Some((process, parse_pid(parent)?))
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        // This fails if the process has ended, or belongs to another user.
+        let _ = kill(self.pid, signal);
+    }
+}
+
+fn parse_pid(text: &str) -> Option<Pid> {
+    text.parse().ok().map(Pid::from_raw)
+}
+
+fn read(pid: Pid, file: &str) -> Option<String> {
+    Some(String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}")).ok()?).into_owned())
+}
+
+/// The pids of a process, from the pid namespace of `/proc` down to its own.
+fn aliases(pid: Pid) -> Vec<Pid> {
+    let status = read(pid, "status").unwrap_or_default();
+    let pids = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
+    pids.unwrap_or_default().split_whitespace().filter_map(parse_pid).collect()
+}
+
+/// Returns the descendants, parents first. If `wanted` rejects a process, its subtree is left out.
+///
+/// Children count until they are reaped. So a process that forks and exits during the search cannot
+/// make the tree look empty.
+pub(super) fn descendants(wanted: impl Fn(&Process) -> bool) -> Vec<Process> {
+    let Some(root) = fs::read_link("/proc/self").ok().and_then(|pid| parse_pid(pid.to_str()?)) else {
+        return Vec::new();
+    };
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| parse_pid(entry.file_name().to_str()?));
+    let mut children = BTreeMap::<Pid, Vec<Process>>::new();
+    for (process, parent) in pids.filter_map(|pid| Process::parse(&read(pid, "stat")?)) {
+        children.entry(parent).or_default().push(process);
+    }
+    // After `unshare --pid`, `/proc` may still show the pids of an outer namespace.
+    let depth = aliases(root).len().saturating_sub(1);
+    let local = |pid| if depth == 0 { Some(pid) } else { aliases(pid).get(depth).copied() };
+
+    let (mut found, mut parents) = (Vec::new(), vec![root]);
+    while let Some(parent) = parents.pop() {
+        for process in children.remove(&parent).unwrap_or_default() {
+            let listed = process.pid;
+            let Some(pid) = local(listed) else { continue };
+            let process = Process { pid, ..process };
+            if (parent == root || !process.is_zombie) && wanted(&process) {
+                parents.push(listed);
+                found.push(process);
+            }
+        }
+    }
+    found
+}
+
+/// Kills the processes that `find` returns, until there are none. Returns those that do not end.
+pub(super) fn kill_all(mut find: impl FnMut() -> Vec<Process>) -> Vec<Process> {
+    let (mut left, began) = (find(), Instant::now());
+    while !left.is_empty() {
+        let is_last_round = began.elapsed() >= DYING;
+        left.iter().for_each(|process| process.signal(Signal::SIGKILL));
+        sleep(RESCAN);
+        for process in &left {
+            // This fails unless it is a child.
+            let _ = waitpid(process.pid, Some(WaitPidFlag::WNOHANG));
+        }
+        left = find();
+        if is_last_round {
+            break;
+        }
+    }
+    left
+}
+
+/// Kills the former descendants of a child that is dying, and is not reaped yet. Older processes are
+/// spared: a shell may have started them before it executed this program.
+pub(super) fn kill_orphans_of(child: Pid) {
+    let Some(dead) = descendants(|process| process.pid == child).pop() else { return };
+    kill_all(|| {
+        let mut found = descendants(|process| (process.start, process.pid) >= (dead.start, child));
+        found.retain(|process| process.pid != child);
+        found
+    });
+}
+
+/// Lists processes for a message. It shows no arguments, because they may hold secrets.
+pub(super) fn names(processes: &[Process]) -> String {
+    let name = |process: &Process| format!("{} (pid {})", process.name.escape_debug(), process.pid);
+    let mut names = Vec::from_iter(processes.iter().take(NAMED).map(name));
+    if processes.len() > NAMED {
+        names.push(format!("and {} more", processes.len() - NAMED));
+    }
+    names.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(name: &str, state: char, threads: u32) -> (Process, Pid) {
+        Process::parse(&format!("7 ({name}) {state} 5 7 2 0 -1 0 0 0 0 0 0 0 0 0 20 0 {threads} 0 99 0"))
+            .unwrap()
+    }
+
+    #[test]
+    fn a_name_cannot_hide_a_process() {
+        let (process, parent) = parse("a) Z 1 (\n", 'S', 1);
+        assert_eq!((parent.as_raw(), process.start, process.is_zombie), (5, 99, false));
+        assert_eq!(names(&[process]), r"a) Z 1 (\n (pid 7)");
+    }
+
+    #[test]
+    fn a_process_lives_as_long_as_any_of_its_threads() {
+        assert!(parse("a", 'Z', 1).0.is_zombie);
+        assert!(!parse("a", 'Z', 2).0.is_zombie);
+    }
+}

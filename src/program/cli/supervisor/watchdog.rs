@@ -1,0 +1,319 @@
+//! The process between the holder and the command. It starts the command, and ends its processes.
+//!
+//! It is their subreaper, so it finds all of them, even after the holder's death. It blocks all
+//! signals, and has a process group of its own. While the command runs, it waits for nothing but
+//! `poll`: not for the holder, the network or stderr.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::os::fd::{FromRawFd as _, RawFd};
+use std::os::unix::net::UnixStream;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use nix::libc::SI_KERNEL;
+use nix::sys::signal::{SigSet, Signal, kill, killpg};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::unistd::{Pid, getpgid, getpgrp, getppid, getsid, setsid};
+use quorate_agent::process::search_path;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::process::{
+    WaitOptions, WaitStatus, getpid, set_child_subreaper, set_parent_process_death_signal, wait,
+};
+use tokio::process::Command;
+
+use super::protocol::{CHANNEL, CLOCK_CHECK, Mode, Order, Outcome, Report, Start, encode, now};
+use super::signals::{Action, ENDING, FORWARDED, set_action};
+use super::tree::{self, Process, RESCAN};
+use crate::cli::output::Output;
+
+/// The program is a watchdog if this is its whole command line.
+pub(crate) const NAME: &str = "quorate-watchdog";
+
+/// The whole life of the watchdog's process.
+pub(crate) fn run() -> ExitCode {
+    if serve().is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn serve() -> io::Result<()> {
+    let socket = inherited_socket()?;
+    let (mut orders, mut line) = (BufReader::new(&socket), Vec::new());
+    orders.read_until(b'\n', &mut line)?;
+    let start: Start = serde_json::from_slice(&line)?;
+    // Without a reader, SIGPIPE would end a command that cleans up after the holder's death.
+    let _readers =
+        (start.mode == Mode::Piped).then(|| ["/proc/self/fd/1", "/proc/self/fd/2"].map(File::open));
+
+    socket.set_nonblocking(true)?;
+    let only = |outcome| Report { outcome, warnings: Vec::new() };
+    let report = if now() >= start.deadline.saturating_sub(start.grace) {
+        only(Outcome::Lost)
+    } else {
+        match Watchdog::start(start, orders) {
+            Ok(watchdog) => watchdog.supervise(),
+            Err(error) => only(Outcome::NotStarted(error.to_string())),
+        }
+    };
+    socket.set_nonblocking(false)?;
+    if (&socket).write_all(&encode(&report)).is_err() {
+        report.warnings.iter().for_each(|warning| Output::note(warning));
+    }
+    // The holder ends this process when it would no longer inherit the command's daemons.
+    io::copy(&mut &socket, &mut io::sink()).map(drop)
+}
+
+fn inherited_socket() -> io::Result<UnixStream> {
+    let number = std::env::var(CHANNEL).ok().and_then(|number| number.parse::<RawFd>().ok());
+    let number = number.filter(|number| *number > 2).ok_or(io::ErrorKind::InvalidInput)?;
+    #[expect(unsafe_code, reason = "std has no other way to take an inherited file")]
+    // SAFETY: the holder has left this descriptor open, and nothing else in this process knows it.
+    let socket = unsafe { UnixStream::from_raw_fd(number) };
+    fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
+    Ok(socket)
+}
+
+fn spawn(start: &Start) -> io::Result<Pid> {
+    let (program, arguments) = start.words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut command = Command::new(program);
+    search_path::restore_for(command.args(arguments).env_remove(CHANNEL));
+    if start.mode != Mode::Terminal {
+        command.process_group(0);
+    }
+    #[expect(unsafe_code, reason = "std cannot set a child's signal mask or its parent-death signal")]
+    // SAFETY: the closure only makes system calls, and allocates nothing.
+    unsafe {
+        command.pre_exec(|| {
+            // In case the holder and the watchdog are killed together.
+            set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
+            Ok(SigSet::empty().thread_set_mask()?)
+        })
+    };
+    match command.as_std_mut().spawn() {
+        Ok(child) => Ok(Pid::from_raw(child.id().cast_signed())),
+        Err(error) => Err(io::Error::other(format!("{}: {error}", program.display()))),
+    }
+}
+
+struct Watchdog<'a> {
+    /// The holder's first message, with the latest deadline.
+    terms: Start,
+    /// `None` once the holder is gone.
+    orders: Option<BufReader<&'a UnixStream>>,
+    /// The part of the next order that has arrived.
+    line: Vec<u8>,
+    signals: SignalFd,
+    holder: Pid,
+    /// The process group and the session in which this process began.
+    group: Pid,
+    session: Pid,
+    command: Pid,
+    /// Set when the command is reaped. From then on, its pid may belong to another process.
+    status: Option<WaitStatus>,
+    /// Whether the lease is lost, or its grace period has begun. A later renewal does not reset this.
+    is_lost: bool,
+    /// The [`ENDING`] signal that has ended the command, or has arrived after its end.
+    interrupt: Option<Signal>,
+}
+
+impl<'a> Watchdog<'a> {
+    fn start(terms: Start, orders: BufReader<&'a UnixStream>) -> io::Result<Self> {
+        set_child_subreaper(Some(getpid()))?;
+        // If the holder's parent ignores SIGCHLD, the kernel would discard the exit status.
+        set_action(Signal::SIGCHLD, Action::Default)?;
+        let wanted = SigSet::from_iter(ENDING.into_iter().chain(FORWARDED).chain([Signal::SIGCHLD]));
+        let signals = SignalFd::with_flags(&wanted, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
+        let (holder, group, session) = (getppid(), getpgrp(), getsid(None)?);
+        let command = spawn(&terms)?;
+        if terms.mode == Mode::Terminal {
+            // In another group of the session, this process would look like a shell to the kernel.
+            // Ctrl-Z would then stop a job that nobody can continue. Only a group's leader fails here.
+            let _ = setsid();
+        }
+        Ok(Self {
+            terms,
+            orders: Some(orders),
+            line: Vec::new(),
+            signals,
+            holder,
+            group,
+            session,
+            command,
+            status: None,
+            is_lost: false,
+            interrupt: None,
+        })
+    }
+
+    /// Waits for the command, lets its other processes linger, and ends those that are left.
+    fn supervise(mut self) -> Report {
+        let limit = now().saturating_add(self.terms.timeout.unwrap_or(Duration::MAX));
+        // `poll` does not see the orders that were read together with the first message.
+        self.read_orders();
+        while self.status.is_none() && !self.is_lost && now() < limit {
+            self.step(limit);
+        }
+        let Some(status) = self.status else {
+            let outcome = if self.is_lost { Outcome::Lost } else { Outcome::TimedOut };
+            return Report { outcome, warnings: self.end(Scope::All, "the command's processes") };
+        };
+        let limit = limit.min(now().saturating_add(self.terms.linger));
+        let has_finished = self.empties(Scope::Session, |this| {
+            if this.is_lost || this.interrupt.is_some() { Duration::ZERO } else { limit }
+        });
+        let (outcome, scope) = match self.interrupt {
+            _ if !has_finished && self.is_lost => (Outcome::Lost, Scope::All),
+            // Interrupted work is no success. A signal's number is the status of a process that it ended.
+            Some(signal) if !has_finished => (Outcome::Exited(signal as i32), Scope::All),
+            _ if status.exited() => (Outcome::Exited(status.as_raw()), Scope::Session),
+            _ => (Outcome::Exited(status.as_raw()), Scope::All),
+        };
+        Report { outcome, warnings: self.end(scope, "processes that outlived the command") }
+    }
+
+    /// Sends SIGTERM, and SIGKILL after the grace period. Returns warnings that name the processes.
+    fn end(&mut self, scope: Scope, what: &str) -> Vec<String> {
+        let left = self.left(scope);
+        if left.is_empty() {
+            return Vec::new();
+        }
+        // A process that is stopped must continue in order to end.
+        for signal in [Signal::SIGTERM, Signal::SIGCONT] {
+            left.iter().for_each(|process| process.signal(signal));
+        }
+        let mut warnings = vec![format!("quorate: warning: ended {what}: {}", tree::names(&left))];
+        let limit = now().saturating_add(self.terms.grace);
+        if !self.empties(scope, |this| limit.min(this.terms.deadline)) {
+            let survivors = tree::kill_all(|| self.left(scope));
+            if !survivors.is_empty() {
+                warnings.push(format!(
+                    "quorate: warning: these processes still run, because they belong to another user or \
+                     hang in the kernel: {}",
+                    tree::names(&survivors)
+                ));
+            }
+        }
+        warnings
+    }
+
+    /// Waits until no process is left. Returns false if that has not happened by the time `limit`.
+    fn empties(&mut self, scope: Scope, limit: impl Fn(&Self) -> Duration) -> bool {
+        // No signal reports that a process has left the session.
+        let mut pause = RESCAN;
+        while !self.left(scope).is_empty() {
+            if now() >= limit(self) {
+                return false;
+            }
+            self.step(limit(self).min(now().saturating_add(pause)));
+            pause = CLOCK_CHECK.min(pause * 2);
+        }
+        true
+    }
+
+    fn left(&mut self, scope: Scope) -> Vec<Process> {
+        // Most commands leave nothing behind, and so cost no search.
+        let mut left = if self.reap() { tree::descendants(|_| true) } else { Vec::new() };
+        left.retain(|process| scope == Scope::All || getsid(Some(process.pid)) == Ok(self.session));
+        left
+    }
+
+    /// Reaps the children that have ended. Returns whether there are others.
+    fn reap(&mut self) -> bool {
+        loop {
+            match wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) => {
+                    if self.status.is_none() && pid.as_raw_nonzero().get() == self.command.as_raw() {
+                        let by = status.terminating_signal();
+                        self.interrupt = ENDING.into_iter().find(|signal| by == Some(*signal as i32));
+                        self.status = Some(status);
+                    }
+                }
+                Ok(None) => return true,
+                Err(_) => return false,
+            }
+        }
+    }
+
+    /// Waits for an event, at most until the time `limit`, and handles all that have happened.
+    fn step(&mut self, limit: Duration) {
+        let limit = if self.is_lost { limit } else { limit.min(self.grace_begins()) };
+        let pause = Timespec::try_from(limit.saturating_sub(now()).min(CLOCK_CHECK)).unwrap_or_default();
+        let mut sources = vec![PollFd::new(&self.signals, PollFlags::IN)];
+        sources.extend(self.orders.iter().map(|orders| PollFd::new(orders.get_ref(), PollFlags::IN)));
+        // An error only ends the wait early.
+        let _ = poll(&mut sources, Some(&pause));
+
+        // The orders are read after the clock, because this process may be the one that is late.
+        let time = now();
+        self.read_orders();
+        self.is_lost |= time >= self.grace_begins();
+        self.read_signals();
+        self.reap();
+    }
+
+    fn grace_begins(&self) -> Duration {
+        self.terms.deadline.saturating_sub(self.terms.grace)
+    }
+
+    fn read_orders(&mut self) {
+        while let Some(orders) = &mut self.orders {
+            let read = orders.read_until(b'\n', &mut self.line);
+            if read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+                return;
+            }
+            match serde_json::from_slice(&std::mem::take(&mut self.line)) {
+                Ok(Order::Postpone(deadline)) => self.terms.deadline = self.terms.deadline.max(deadline),
+                Ok(Order::Signal { number, to_group }) => {
+                    if let Ok(signal) = Signal::try_from(number) {
+                        self.forward(signal, to_group);
+                    }
+                }
+                Ok(Order::End) => self.is_lost = true,
+                Err(_) => (self.orders, self.is_lost) = (None, true),
+            }
+        }
+    }
+
+    /// Drops the signals of strangers: a service manager signals the holder and the command, too.
+    fn read_signals(&mut self) {
+        while let Ok(Some(info)) = self.signals.read_signal() {
+            let sender = Pid::from_raw(info.ssi_pid.cast_signed());
+            let is_ours = || tree::descendants(|_| true).iter().any(|process| process.pid == sender);
+            match Signal::try_from(info.ssi_signo.cast_signed()) {
+                Ok(Signal::SIGCHLD) | Err(_) => {}
+                // The terminal sent it while the command was starting.
+                Ok(signal) if info.ssi_code == SI_KERNEL => self.forward(signal, false),
+                // `kill $PPID` means the holder.
+                Ok(signal) if is_ours() && getppid() == self.holder => _ = kill(self.holder, signal),
+                Ok(_) => {}
+            }
+        }
+    }
+
+    /// Sends a signal to the command's process group, without the processes of the holder's caller.
+    fn forward(&mut self, signal: Signal, to_group: bool) {
+        let is_ending = ENDING.contains(&signal);
+        if self.status.is_some() {
+            self.interrupt = self.interrupt.or(is_ending.then_some(signal));
+            return;
+        }
+        let Ok(group) = getpgid(Some(self.command)) else { return };
+        let signals = std::iter::once(signal).chain(is_ending.then_some(Signal::SIGCONT));
+        if group == self.command {
+            // This fails if all its processes belong to another user.
+            signals.for_each(|signal| _ = killpg(group, signal));
+        } else if !to_group || group != self.group {
+            // The search ends at the watchdog of a nested holder, which forwards the signal itself.
+            let members = tree::descendants(|process| getpgid(Some(process.pid)) == Ok(group));
+            signals.for_each(|signal| members.iter().for_each(|process| process.signal(signal)));
+        }
+    }
+}
+
+/// Which descendants must end.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    All,
+    /// All but daemons, which have left the session.
+    Session,
+}
