@@ -35,6 +35,8 @@ pub(crate) struct Config {
     pub(crate) coordinates: bool,
     /// Whether the servers have a Redis port, and clients use it.
     pub(crate) redis: bool,
+    /// Whether the servers have job queues, and clients use one.
+    pub(crate) jobs: bool,
     /// A light load and no faults, to measure the simulator's speed.
     pub(crate) quiet: bool,
 }
@@ -65,6 +67,7 @@ impl Config {
             // Not drawn, so that even a short search has such seeds, and it is easy to select them.
             coordinates: seed.is_multiple_of(3),
             redis: seed % 5 == 3,
+            jobs: seed.is_multiple_of(4),
             quiet: false,
         }
     }
@@ -85,6 +88,7 @@ impl Config {
             jump: Duration::ZERO,
             coordinates: false,
             redis: false,
+            jobs: false,
             quiet: true,
         }
     }
@@ -100,6 +104,7 @@ impl fmt::Display for Config {
             "servers {servers}{witness}, spares {spares}, {mode}, heartbeat {heartbeat:?}, log-keep {log_keep}"
         )?;
         f.write_str(if self.coordinates { ", with locks" } else { "" })?;
+        f.write_str(if self.jobs { ", with jobs" } else { "" })?;
         f.write_str(if self.redis { ", with Redis clients" } else { "" })
     }
 }

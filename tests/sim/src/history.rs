@@ -1,6 +1,6 @@
 //! What the clients have asked and seen in one run. The clients write it, and the checkers read it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
@@ -10,6 +10,9 @@ use serde::Deserialize;
 
 use crate::journal::{Entry, Id, Key};
 use crate::world;
+
+/// The counter to which each atomic batch adds 1.
+pub(crate) const ATOMIC_COUNTER: &str = "batches";
 
 /// A point in true time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -129,8 +132,12 @@ impl Watch {
 pub(crate) struct History {
     /// In the order of their calls.
     pub(crate) writes: Vec<Write>,
-    /// The fencing token of each write that has one.
+    /// The fencing token of each write under a lock.
     pub(crate) fences: BTreeMap<Id, u64>,
+    /// The writes that are part of an atomic batch.
+    pub(crate) atomic: BTreeSet<Id>,
+    /// The revision and the value of each event of [`ATOMIC_COUNTER`].
+    pub(crate) atomic_counts: Vec<(u64, i64)>,
     pub(crate) reads: Vec<Read>,
     pub(crate) watches: Vec<Watch>,
     /// The cluster's journal, ordered by revision. It is read after all clients have stopped.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 use std::time::Duration;
 
-use quorate_service::{Context, QueryContext, Refusal, Service, Table, Tables, View};
+use quorate_service::{Context, Millis, QueryContext, Refusal, Service, Table, Tables, View};
 use serde::{Deserialize, Serialize};
 
 use crate::world;
@@ -27,6 +27,8 @@ const CHANGES: Table<u64, Change> = Table::new("changes");
 thread_local! {
     /// The true time at which the first server applied the end of each session.
     pub(crate) static SESSION_ENDS: RefCell<BTreeMap<u64, Duration>> = RefCell::default();
+    /// The uptime at which each write was applied.
+    pub(crate) static UPTIMES: RefCell<BTreeMap<Id, Millis>> = RefCell::default();
 }
 
 /// The service `journal`.
@@ -95,6 +97,9 @@ impl Service for Journal {
         tables.put(&REGISTERS, &key, &(id, padding));
         tables.put(&CHANGES, &context.revision(), &change);
         context.emit(key.to_string(), &change);
+        if !world::is_zombie() {
+            UPTIMES.with_borrow_mut(|uptimes| uptimes.insert(id, context.uptime()));
+        }
         Ok(change)
     }
 

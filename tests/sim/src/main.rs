@@ -22,6 +22,7 @@ mod server;
 mod sometimes;
 #[cfg(test)]
 mod tests;
+mod worklog;
 mod world;
 
 /// The allocator of the program `quorate`. A run is slower with that of glibc.

@@ -11,10 +11,12 @@ use quorate_cluster::clock::SystemClock;
 use quorate_cluster::node::{JoinError, StartError};
 use quorate_server::{Bound, Builder, FailureKind, Handle, Host, Server, ServerError};
 use quorate_services::counter::Counter;
+use quorate_services::jobs::Jobs;
 use quorate_services::keys::Keys;
 use quorate_services::keyspace::Store;
 use quorate_services::limits::Limits;
 use quorate_services::locks::Locks;
+use quorate_services::queues::Queues;
 use quorate_services::redis::Redis;
 use quorate_services::register::Register;
 use tokio::sync::Notify;
@@ -132,6 +134,9 @@ fn configure(cluster: &Cluster, machine: &Machine, launch: Launch) -> Builder {
     }
     if cluster.config.redis {
         builder = builder.service(Redis).service(Store);
+    }
+    if cluster.config.jobs {
+        builder = builder.service(Jobs).service(Queues);
     }
     match launch.gfd {
         Some(url) => builder.detector(url),

@@ -1,5 +1,5 @@
-//! When everything has expired, no row is left: none of a key, lease, lock, limit or session, and none
-//! in their indexes. The check lists what may stay, so it also covers a new table.
+//! When everything has expired, no row is left: none of a key, lease, lock, limit, job or session, and
+//! none in their indexes. The check lists what may stay, so it also covers a new table.
 
 use std::ops::Bound::Unbounded;
 use std::time::Duration;
@@ -9,13 +9,14 @@ use reqwest::{Method, Request};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, Machine};
+use crate::history::ATOMIC_COUNTER;
 use crate::http;
 use crate::ledger::ACCOUNTS;
 use crate::world::{self, Broken};
 
 const LASTING_NAMESPACES: [&str; 3] = ["event", "journal", "system"];
 /// Like the accounts, these keys outlast the run.
-const REDIS_KEYS: [&str; 2] = ["log", "count"];
+const LASTING_KEYS: [&str; 3] = ["log", "count", ATOMIC_COUNTER];
 /// A session with a longer TTL is closed, because waiting for it would double the cost of a seed.
 const LONGEST_TTL_MS: u64 = 2_000;
 const LIMIT: Duration = Duration::from_secs(30);
@@ -63,5 +64,5 @@ fn may_stay(row: &str) -> bool {
     let [namespace, _table, key] = Vec::from_iter(row.splitn(3, '\0'))[..] else { return false };
     LASTING_NAMESPACES.contains(&namespace)
         || key.is_empty()
-        || ACCOUNTS.iter().chain(&REDIS_KEYS).any(|name| key.ends_with(name))
+        || ACCOUNTS.iter().chain(&LASTING_KEYS).any(|name| key.ends_with(name))
 }

@@ -2,9 +2,10 @@
 //!
 //! `copies`, `hashes`, `primaries` and `uptime` get reports from the servers while they run, through
 //! [`Observer`]. `live_majority` and `settled` judge the detectors and the manager, and `leftovers` the
-//! final rows. The others read the [`History`], the [`Ledger`] or the
-//! [`Appends`](crate::appends::Appends) at the end.
+//! final rows. The others read the [`History`], the [`Ledger`], the
+//! [`Worklog`](crate::worklog::Worklog) or the [`Appends`](crate::appends::Appends) at the end.
 
+mod atomic;
 mod copies;
 mod durable;
 mod exactly_once;
@@ -12,6 +13,7 @@ mod exclusion;
 mod expiry;
 mod fences;
 mod hashes;
+mod jobs;
 pub(crate) mod key_events;
 pub(crate) mod leftovers;
 mod linearizable;
@@ -28,6 +30,7 @@ mod transfers;
 mod uptime;
 mod watches;
 
+pub(crate) use self::jobs::check as check_jobs;
 pub(crate) use self::observer::Observer;
 pub(crate) use self::redis::check as check_redis;
 use self::uptime::Uptime;
@@ -41,6 +44,7 @@ pub(crate) fn check(history: &History, drift: f64) -> Result<(), Broken> {
     exactly_once::check(history)?;
     durable::check(history)?;
     not_applied::check(history)?;
+    atomic::check(history)?;
     linearizable::check(history, drift)?;
     stale_reads::check(history, drift)?;
     watches::check(history)

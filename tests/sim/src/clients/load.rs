@@ -11,6 +11,7 @@ use rand::{random_bool, random_range};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::atomic::Batch;
 use super::mix::{Mix, Operation, pick};
 use super::recorder::Recorder;
 use super::repeater::Repeater;
@@ -78,6 +79,9 @@ impl Load {
             }
             Operation::Read => recorder.read(&self.client(), mix.key(), *pick(&mix.levels)).await,
             Operation::Batch => _ = self.checked(copies, recorder.batch(&writer, random_range(1..20))).await,
+            Operation::Atomic => {
+                _ = self.checked(copies, Batch::begin(recorder, None).send(recorder, &writer)).await
+            }
             Operation::Burst => _ = join_all((0..random_range(10..16)).map(|_| write())).await,
             Operation::Repeat => self.repeater.attempt(recorder, &self.observer, copies).await,
         }

@@ -16,6 +16,8 @@ pub(super) enum Operation {
     Read,
     /// Several writes in one request.
     Batch,
+    /// A write in an [atomic batch](super::atomic).
+    Atomic,
     /// So many writes at once that the client combines them.
     Burst,
     /// One attempt of the [`Repeater`](super::repeater::Repeater).
@@ -58,9 +60,13 @@ pub(super) struct Mix {
 impl Mix {
     pub(super) fn draw(rng: &mut Rng) -> Self {
         let mut operations = [[Operation::Write; 8].as_slice(), &[Operation::Read; 2]].concat();
-        for (operation, most) in
-            [(Operation::Read, 16), (Operation::Repeat, 8), (Operation::Batch, 2), (Operation::Burst, 1)]
-        {
+        for (operation, most) in [
+            (Operation::Read, 16),
+            (Operation::Repeat, 8),
+            (Operation::Batch, 2),
+            (Operation::Atomic, 6),
+            (Operation::Burst, 1),
+        ] {
             if rng.random_bool(0.6) {
                 operations.extend(vec![operation; rng.random_range(1..=most)]);
             }

@@ -2,11 +2,13 @@
 //!
 //! `mix` says what they do in this seed. `load` starts the writes and reads, which `recorder` sends
 //! through the Rust client. `repeater` repeats writes on purpose, and `watcher` follows the events.
-//! `auditor` reads from the servers that lag behind. In some seeds, the clients of `coordination` or
-//! `redis` run beside them.
+//! `auditor` reads from the servers that lag behind. `atomic` puts writes into atomic batches. In some
+//! seeds, the clients of `coordination`, `jobs` or `redis` run beside them.
 
+mod atomic;
 mod auditor;
 mod coordination;
+mod jobs;
 mod load;
 mod mix;
 mod recorder;
@@ -23,11 +25,13 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::join;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use quorate_client::{Client, ReadLevel, SessionMode};
+use quorate_client::{Client, Event, Position, ReadLevel, SessionMode};
+use rand::seq::SliceRandom as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use self::coordination::Coordination;
+use self::jobs::JobClients;
 use self::mix::Mix;
 use self::recorder::Recorder;
 use self::redis::RedisClients;
@@ -54,6 +58,7 @@ pub(crate) struct Clients {
     observer: Arc<Observer>,
     load: Cell<Option<Process>>,
     coordination: Option<Rc<Coordination>>,
+    jobs: Option<Rc<JobClients>>,
     redis: Option<Rc<RedisClients>>,
 }
 
@@ -61,7 +66,7 @@ impl Clients {
     /// Call this before the first server starts, so that all servers are observed.
     pub(crate) fn new(cluster: &'static Cluster) -> Self {
         let mut mix = if cluster.config.quiet { Mix::light() } else { Mix::draw(&mut world::rng("clients")) };
-        if cluster.config.coordinates || cluster.config.redis {
+        if cluster.config.coordinates || cluster.config.jobs || cluster.config.redis {
             // So that these seeds cost about as much as the others.
             mix.pause *= 3;
         }
@@ -75,6 +80,7 @@ impl Clients {
                 .config
                 .coordinates
                 .then(|| Coordination::new(cluster, Rc::clone(&recorder))),
+            jobs: cluster.config.jobs.then(|| JobClients::new(cluster, Rc::clone(&recorder))),
             redis: cluster.config.redis.then(|| RedisClients::new(cluster)),
             recorder,
             observer: Observer::start(cluster),
@@ -90,6 +96,7 @@ impl Clients {
             self.host.spawn("watcher", watcher::run(self.cluster, Rc::clone(&self.recorder)));
         }
         self.coordination.iter().for_each(Coordination::start);
+        self.jobs.iter().for_each(JobClients::start);
         self.redis.iter().for_each(RedisClients::start);
     }
 
@@ -119,6 +126,10 @@ impl Clients {
         if let Some(redis) = &self.redis {
             redis.finish().await?;
         }
+        if let Some(jobs) = &self.jobs {
+            jobs.stop().await?;
+        }
+        atomic::record_counts(&self.recorder, &impatient_client(self.cluster)).await;
         let history = &self.recorder.history;
         // If a watch does not catch up, its checker names the missing event.
         catches_up(|| {
@@ -134,6 +145,7 @@ impl Clients {
         if let Some(coordination) = &self.coordination {
             coordination.finish(&self.observer).await?;
         }
+        self.jobs.as_deref().map_or(Ok(()), JobClients::finish)?;
         checkers::leftovers::check(self.cluster).await?;
         let differ = || "the members' revisions still differ";
         eventually("all replicas catch up", || self.observer.compare_members(), differ).await
@@ -149,6 +161,39 @@ impl Clients {
             sleep(POLL).await;
         }
     }
+}
+
+/// Creates a client for the current process, with its own order of the servers.
+fn impatient_client(cluster: &Cluster) -> Client {
+    let mut urls = cluster.urls();
+    urls.shuffle(&mut rand::rng());
+    let builder = Client::builder().servers(urls).timeout(Duration::from_secs(2));
+    http::client(builder.attempt_timeout(Duration::from_millis(500)))
+}
+
+/// Repeats `attempt` until it succeeds. Only the limit of the whole run ends this.
+async fn insist<T>(attempt: impl AsyncFn() -> Option<T>) -> T {
+    loop {
+        if let Some(success) = attempt().await {
+            return success;
+        }
+        sleep(POLL).await;
+    }
+}
+
+/// Reads all events of `topics`, up to the first one of `revision`, which must have one.
+async fn events_until(client: &Client, service: &str, topics: &[&str], revision: u64) -> Vec<Event> {
+    let (mut watch, mut events) = (client.watch(service, topics, Some(Position::after(0))), Vec::new());
+    while events.last().is_none_or(|last: &Event| last.position.revision < revision) {
+        match watch.next().await {
+            Ok(event) => events.push(event),
+            Err(error) => {
+                trace!("the events of {service} cannot be read: {error}");
+                sleep(POLL).await;
+            }
+        }
+    }
+    events
 }
 
 /// Breaks `rule` unless `done` becomes true within [`CATCH_UP`].

@@ -49,7 +49,12 @@ impl Recorder {
     pub(super) async fn write(&self, client: &Client) -> Option<Entry> {
         let (id, command) = self.begin();
         self.history.borrow_mut().fences.extend(client.fence().map(|token| (id, token)));
-        let reply = client.service::<Journal>().call(&command).await.map(|reply: Reply<Entry>| reply.data);
+        self.send(client, id, &command).await
+    }
+
+    /// Like [`Self::write`], for a write from [`Self::begin`].
+    pub(super) async fn send(&self, client: &Client, id: Id, command: &Command) -> Option<Entry> {
+        let reply = client.service::<Journal>().call(command).await.map(|reply: Reply<Entry>| reply.data);
         self.end(id, reply.as_ref().map_or_else(failed, |reply| Outcome::Applied(*reply)));
         reply.ok()
     }
@@ -92,7 +97,7 @@ impl Recorder {
 }
 
 /// What an error of the Rust client says about a write.
-fn failed(error: &Error) -> Outcome {
+pub(super) fn failed(error: &Error) -> Outcome {
     trace!("a write fails: {error}");
     match error {
         _ if error.is_fenced() => Outcome::NotApplied,

@@ -15,15 +15,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_client::{Client, LockOptions};
-use rand::seq::SliceRandom as _;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::recorder::Recorder;
-use super::{POLL, catches_up, eventually};
+use super::{POLL, catches_up, eventually, impatient_client};
 use crate::checkers::{self, Observer};
 use crate::cluster::Cluster;
-use crate::http;
 use crate::ledger::Ledger;
 use crate::world::{Broken, Host, Process, trace};
 
@@ -110,12 +108,8 @@ impl Coordination {
         }
     }
 
-    /// Creates a client for the current process, with its own order of the servers.
     fn client(&self) -> Client {
-        let mut urls = self.cluster.urls();
-        urls.shuffle(&mut rand::rng());
-        let builder = Client::builder().servers(urls).timeout(Duration::from_secs(2));
-        http::client(builder.attempt_timeout(Duration::from_millis(500)))
+        impatient_client(self.cluster)
     }
 
     /// Sleeps for a random time below `most`. Returns whether the client should begin more work.
