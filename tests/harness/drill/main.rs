@@ -55,7 +55,7 @@ fn main() -> ExitCode {
 async fn drill(site: &mut Site, plan: &Plan) {
     site.launch(plan).await;
     let site = &*site;
-    let loads = load::Loads::start(site).await;
+    let mut loads = load::Loads::start(site, plan.jobs).await;
     let checks = checks::Checks::start(site);
     let (nemesis, end) = (Nemesis::new(site), site.timeline.now() + plan.length());
     site.timeline.say(format!("the load runs; the logs are in {}", site.cluster.dir().display()));
@@ -63,7 +63,7 @@ async fn drill(site: &mut Site, plan: &Plan) {
     let rounds = async {
         for round in Schedule::new(plan.seed, plan.nodes, &plan.kinds) {
             let due = nemesis.due(&round);
-            if due > end && !site.is_upgrading() {
+            if due > end && !site.is_upgrading() && !loads.await_jobs() {
                 break;
             }
             sleep_until(due).await;
@@ -74,6 +74,10 @@ async fn drill(site: &mut Site, plan: &Plan) {
             loads.after(site).await;
         }
         sleep_until(end).await;
+        // With `--only upgrade`, the schedule ends first.
+        while loads.await_jobs() {
+            loads.after(site).await;
+        }
     };
     tokio::select! {
         () = rounds => {}

@@ -29,6 +29,9 @@ pub(crate) struct Plan {
     /// Begin new faults for this long
     #[arg(long, default_value = "10", value_parser = minutes)]
     minutes: f64,
+    /// Begin new faults until exactly this many jobs have each added 1 with their completion
+    #[arg(long, value_name = "N", conflicts_with = "minutes", value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
+    pub(crate) jobs: Option<u64>,
     /// The seed of the schedule [default: random]
     #[arg(long, value_name = "N", default_value_t = rand::random::<u32>().into(), hide_default_value = true)]
     pub(crate) seed: u64,
@@ -116,18 +119,20 @@ impl Plan {
         found.ok()
     }
 
+    /// The least time for which new faults begin.
     pub(crate) fn length(&self) -> Duration {
-        Duration::from_secs_f64(self.minutes * 60.0)
+        if self.jobs.is_some() { Duration::ZERO } else { Duration::from_secs_f64(self.minutes * 60.0) }
     }
 
     /// The command that repeats the schedule, also on a machine that could run more faults.
     pub(crate) fn command(&self) -> String {
-        let Self { minutes, seed, nodes, kinds, .. } = self;
+        let Self { minutes, jobs, seed, nodes, kinds, .. } = self;
+        let length = jobs.map_or_else(|| format!("--minutes {minutes}"), |jobs| format!("--jobs {jobs}"));
         let only =
             if kinds == Kind::value_variants() { String::new() } else { format!(" --only {}", list(kinds)) };
         let set = |name, path: &Path| format!("{name}='{}' ", path.to_string_lossy().replace('\'', r"'\''"));
         let new = set("QUORATE_BIN", &program());
         let old = String::from_iter(self.release.as_ref().map(|path| set(RELEASE, path)));
-        format!("{new}{old}scripts/drill.sh --minutes {minutes} --seed {seed} --nodes {nodes}{only}")
+        format!("{new}{old}scripts/drill.sh {length} --seed {seed} --nodes {nodes}{only}")
     }
 }

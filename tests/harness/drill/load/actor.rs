@@ -6,6 +6,7 @@ use std::io::Write as _;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use quorate_harness::{Port, story};
 use tokio::sync::watch;
 
 use super::probe::Probe;
-use super::{PROBE, Round, Route, Verdict};
+use super::{GUARANTEES, PROBE, Round, Route, Verdict};
 use crate::site::Site;
 use crate::timeline::Timeline;
 
@@ -35,6 +36,16 @@ pub(super) struct Endpoint {
     pub(super) redis: String,
 }
 
+/// The progress of the jobs that add 1 with their completion, over all rounds.
+#[derive(Default)]
+pub(super) struct JobCount {
+    /// The value of `--jobs`.
+    pub(super) wanted: Option<u64>,
+    /// The last number of jobs at which the counter was exact.
+    pub(super) counted: AtomicU64,
+    pub(super) worker_faults: AtomicU64,
+}
+
 pub(super) struct Shared {
     pub(super) timeline: Timeline,
     pub(super) dir: PathBuf,
@@ -42,12 +53,13 @@ pub(super) struct Shared {
     pub(super) proxy: Port,
     /// Each running load holds a receiver.
     pub(super) stop: watch::Sender<bool>,
+    pub(super) jobs: JobCount,
     probe: Mutex<Probe>,
     log: File,
 }
 
 impl Shared {
-    pub(super) fn new(site: &Site) -> Self {
+    pub(super) fn new(site: &Site, jobs: Option<u64>) -> Self {
         let endpoint = |name: String| {
             let server = site.cluster.server(&name);
             let redis = server.redis.as_ref().expect("a Redis port").address();
@@ -59,6 +71,7 @@ impl Shared {
             servers: site.cluster.names().into_iter().map(endpoint).collect(),
             proxy: Port::reserve(),
             stop: watch::Sender::new(false),
+            jobs: JobCount { wanted: jobs, ..JobCount::default() },
             probe: Mutex::default(),
             log: File::create(site.cluster.dir().join("loads.log")).expect("a log"),
         }
@@ -81,7 +94,7 @@ impl Access {
         fs::read_to_string(&self.ca).expect("the CA's file")
     }
 
-    fn client(&self) -> Client {
+    pub(super) fn client(&self) -> Client {
         let builder = Client::builder().servers(&self.urls).ca_pem(self.ca_pem()).token(&self.token);
         builder.timeout(TIMEOUT).attempt_timeout(self.first_attempt).build().expect("a client")
     }
@@ -130,9 +143,7 @@ impl Actor {
                 self.log(&evidence);
                 violations += 1;
                 if violations <= MAX_VIOLATIONS {
-                    self.shared
-                        .timeline
-                        .violation("clients get their guarantees", format!("{}: {evidence}", self.key()));
+                    self.shared.timeline.violation(GUARANTEES, format!("{}: {evidence}", self.key()));
                 }
                 pause(1_000).await;
             }

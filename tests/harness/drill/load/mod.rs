@@ -5,30 +5,37 @@
 
 mod actor;
 mod adds;
+mod completions;
 mod keys;
 mod probe;
 mod proxy;
 mod redis;
 mod registers;
+mod unique;
 mod work;
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate_client::Client;
-use quorate_harness::{driver, ensure, within};
+use quorate_harness::{driver, ensure, until, within};
 use tokio::task::JoinSet;
 
 use self::Route::{Direct, Proxied};
-use self::actor::{Actor, Shared};
+use self::actor::{Actor, JobCount, Shared};
 use crate::site::Site;
 
 /// The load whose samples show when the cluster commits.
 pub(crate) const PROBE: &str = "probe";
 /// How long a load may stall in a settled cluster.
 const RECOVERY: Duration = Duration::from_secs(45);
+/// The rules that a load can break.
+const GUARANTEES: &str = "clients get their guarantees";
+const PROGRESS: &str = "loads make progress";
 
 type Verdict<T = ()> = Result<T, String>;
 type Round = fn(&Actor) -> BoxFuture<'_, Verdict>;
@@ -39,8 +46,10 @@ enum Route {
     Proxied,
 }
 
-/// The name of each load, the services in which its token may write `NAME*`, and its round.
-const LOADS: &[(&str, &[&str], Route, Round)] = &[
+/// The name of a load, the services in which its token may write `NAME*`, and its round.
+type Load = (&'static str, &'static [&'static str], Route, Round);
+
+const LOADS: &[Load] = &[
     (PROBE, &["counter"], Direct, |actor| Box::pin(adds::probe(actor))),
     ("adds", &["counter"], Direct, |actor| Box::pin(adds::concurrent::<8>(actor))),
     ("proxied-adds", &["counter"], Proxied, |actor| Box::pin(adds::concurrent::<2>(actor))),
@@ -60,35 +69,72 @@ const LOADS: &[(&str, &[&str], Route, Round)] = &[
     ("jobs", &["jobs"], Direct, |actor| Box::pin(work::jobs(actor))),
 ];
 
+/// These need cluster version 4, so they begin after an upgrade.
+const NEWER_LOADS: &[Load] = &[
+    (completions::NAME, &["jobs", "counter"], Direct, |actor| Box::pin(completions::run(actor))),
+    ("unique", &["jobs"], Direct, |actor| Box::pin(unique::run(actor))),
+];
+
 pub(crate) struct Loads {
     shared: Arc<Shared>,
     names: BTreeSet<&'static str>,
-    _tasks: JoinSet<()>,
+    /// The loads that wait for the end of an upgrade.
+    postponed: Option<&'static [Load]>,
+    tasks: JoinSet<()>,
 }
 
 impl Loads {
-    /// Returns when every load works.
-    pub(crate) async fn start(site: &Site) -> Self {
-        let (shared, mut names, mut tasks) = (Arc::new(Shared::new(site)), BTreeSet::new(), JoinSet::new());
+    /// Returns when every load works. `jobs` is the value of `--jobs`.
+    pub(crate) async fn start(site: &Site, jobs: Option<u64>) -> Self {
+        let (shared, mut tasks) = (Arc::new(Shared::new(site, jobs)), JoinSet::new());
         registers::fill(&site.client().build().expect("a client")).await;
         tasks.spawn(proxy::bind(Actor::new(site, &shared, "proxy", &[], Direct).await).await);
-        for &(name, services, route, round) in LOADS {
-            if let Some(need) = driver::missing(name).await {
-                let part = format!("the load {name} (it needs {need})");
-                println!("Left out: {part}");
-                site.timeline.record().left_out.push(part);
-                continue;
-            }
-            names.insert(name);
-            tasks.spawn(Actor::new(site, &shared, name, services, route).await.repeat(round));
+        let mut loads = Self { shared, names: BTreeSet::new(), postponed: Some(NEWER_LOADS), tasks };
+        for load in LOADS {
+            loads.add(site, load, driver::missing(load.0).await).await;
         }
-        let loads = Self { shared, names, _tasks: tasks };
         loads.after(site).await;
         loads
     }
 
+    /// Starts a load, unless something that it needs is `missing`.
+    async fn add(
+        &mut self,
+        site: &Site,
+        &(name, services, route, round): &Load,
+        missing: Option<impl Display>,
+    ) {
+        if let Some(need) = missing {
+            let part = format!("the load {name} (it needs {need})");
+            println!("Left out: {part}");
+            site.timeline.record().left_out.push(part);
+            return;
+        }
+        self.names.insert(name);
+        self.tasks.spawn(Actor::new(site, &self.shared, name, services, route).await.repeat(round));
+    }
+
+    async fn add_postponed(&mut self, site: &Site) {
+        let Some(loads) = self.postponed.take_if(|_| !site.is_upgrading()) else { return };
+        let client = site.client().build().expect("a client");
+        let read = async || client.version().await.map_err(|error| error.to_string());
+        let is_old = until("the cluster reports its version", read).await.version < 4;
+        assert!(!is_old || self.shared.jobs.wanted.is_none(), "--jobs needs cluster version 4");
+        for load in loads {
+            self.add(site, load, is_old.then_some("cluster version 4")).await;
+        }
+    }
+
+    /// Whether the drill must go on for `--jobs`. After a load has failed, they might never end.
+    pub(crate) fn await_jobs(&self) -> bool {
+        let Shared { jobs, timeline, .. } = &*self.shared;
+        jobs.wanted.is_some_and(|wanted| jobs.counted.load(Relaxed) < wanted)
+            && !timeline.record().violations.iter().any(|it| [GUARANTEES, PROGRESS].contains(&it.rule))
+    }
+
     /// Waits until each load has succeeded with an operation that begins from now on.
-    pub(crate) async fn after(&self, site: &Site) {
+    pub(crate) async fn after(&mut self, site: &Site) {
+        self.add_postponed(site).await;
         let (since, mut stalled) = (site.timeline.now(), self.names.clone());
         let progress = within(RECOVERY, async || {
             for sample in site.timeline.record().samples.iter().rev().take_while(|sample| sample.end > since)
@@ -100,7 +146,7 @@ impl Loads {
             ensure(stalled.is_empty(), &stalled)
         });
         if let Err(stalled) = progress.await {
-            site.timeline.violation("loads make progress", format_args!("{stalled} stall; see loads.log"));
+            site.timeline.violation(PROGRESS, format_args!("{stalled} stall; see loads.log"));
         }
     }
 
@@ -108,7 +154,12 @@ impl Loads {
     pub(crate) async fn finish(&self, site: &Site) {
         self.shared.stop.send_replace(true);
         if tokio::time::timeout(RECOVERY, self.shared.stop.closed()).await.is_err() {
-            site.timeline.violation("loads make progress", "a last round does not end; see loads.log");
+            site.timeline.violation(PROGRESS, "a last round does not end; see loads.log");
+        }
+        let JobCount { counted, worker_faults, .. } = &self.shared.jobs;
+        if let (jobs @ 1.., faults) = (counted.load(Relaxed), worker_faults.load(Relaxed)) {
+            site.timeline
+                .say(format!("{jobs} jobs have added exactly {jobs}; kills and pauses of workers: {faults}"));
         }
     }
 
