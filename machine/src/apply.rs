@@ -1,5 +1,7 @@
 //! Applies a committed entry, delta by delta.
 
+mod enclosed;
+
 use quorate_service::codec;
 use quorate_service::tables::{Damage, Rows, Tables};
 use quorate_service::{Context, Moment, POSTPONED, Refusal};
@@ -11,12 +13,13 @@ use super::replies::{self, Admission};
 use super::sessions::{self, SessionCommand, SessionReply};
 use super::system::{self, SystemCommand, SystemReply};
 use super::uptime::Clocks;
-use super::versions::{FIRST_RELEASE, ServiceVersion, VERSION_3};
+use super::versions::{FIRST_RELEASE, ServiceVersion, VERSION_3, VERSION_4};
 use super::{ApplyError, ErasedService, Machine, Registry, checkpoints, events, fence, state_size};
 use crate::delta::{
-    ACCESS_SERVICE, Delta, DeltaResult, EntryReader, MAX_DELTAS_PER_ENTRY, Outcome, SESSION_SERVICE,
+    ACCESS_SERVICE, BATCH_SERVICE, Delta, DeltaResult, EncodedReply, EntryReader, MAX_DELTAS_PER_ENTRY, Outcome, SESSION_SERVICE,
     SYSTEM_SERVICE,
 };
+use crate::envelope::{self, Part};
 
 /// What a delta's service stands for. Most deltas have the service of the one before them, so they
 /// share the look-up.
@@ -30,12 +33,20 @@ struct Resolved<'a> {
     seed: u64,
 }
 
+impl Resolved<'_> {
+    /// Whether an encoded command is newer than the cluster's version.
+    fn lacks(&self, body: &[u8]) -> bool {
+        self.finalized.is_none_or(|finalized| finalized.lacks(body))
+    }
+}
+
 /// What executes a command.
 #[derive(Debug, Clone, Copy)]
 enum Target {
     Session,
     System,
     Access,
+    Envelope,
     /// The service at this place in the registry, and the version as which it has to behave.
     Service {
         place: usize,
@@ -43,6 +54,9 @@ enum Target {
     },
     Unknown,
 }
+
+/// A service's reply or refusal. A refusal is large, so it is boxed before it is passed on.
+type Verdict = Result<EncodedReply, Box<Refusal>>;
 
 impl Machine {
     /// Applies a committed log entry, encoded by [`encode_entry`](crate::delta::encode_entry).
@@ -92,9 +106,9 @@ impl Machine {
                 last.filter(|last| last.name == delta.service && !matches!(last.target, Target::System));
             let service = last.insert(same.unwrap_or_else(|| self.resolve(delta.service)));
             self.revision += 1;
-            outcomes.push(match service.finalized.is_none_or(|finalized| finalized.lacks(delta.body)) {
+            outcomes.push(match service.lacks(delta.body) {
                 true => Outcome { revision: self.revision, result: too_new(&delta) },
-                false => self.apply_delta(rows, &delta, service.target, service.seed)?,
+                false => self.apply_delta(rows, &delta, service.target, service.seed, step)?,
             });
         }
         self.close_session(rows)?;
@@ -109,6 +123,7 @@ impl Machine {
             SESSION_SERVICE => Target::Session,
             SYSTEM_SERVICE => Target::System,
             ACCESS_SERVICE => Target::Access,
+            BATCH_SERVICE => Target::Envelope,
             name => {
                 self.registry.place_of(name).zip(finalized).map_or(Target::Unknown, |(place, finalized)| {
                     Target::Service {
@@ -127,6 +142,7 @@ impl Machine {
         delta: &Delta<'_>,
         target: Target,
         seed: u64,
+        step: &dyn Fn(),
     ) -> Result<Outcome, ApplyError> {
         let principal = delta.author.principal;
         if principal != 0 && delta.author.checked != self.permissions {
@@ -144,7 +160,7 @@ impl Machine {
             return Ok(Outcome { revision: self.revision, result: DeltaResult::SessionExpired });
         }
         if !uses_session || delta.sequence == 0 {
-            let result = self.run(rows, delta, target)?;
+            let result = self.run(rows, delta, target, step)?;
             return Ok(Outcome { revision: self.revision, result });
         }
         let identity = match target {
@@ -157,22 +173,21 @@ impl Machine {
         intact(tables)?;
         match admission.map_err(ApplyError::Replies)? {
             Admission::Answer(mut outcome) => {
-                if let (DeltaResult::Refused(refusal), Target::Service { place, .. }) =
-                    (&mut outcome.result, target)
-                {
-                    let service = self.registry.at(place);
-                    let own = |key: &str| state_size::refusal_text(key).or_else(|| fence::refusal_text(key));
-                    let text = |key: &str| own(key).or_else(|| service.refusal_text(key));
+                if let DeltaResult::Refused(refusal) = &mut outcome.result {
+                    let service = self.refusing_service(delta, target, refusal);
+                    let text = |key: &str| refusal_text(key).or_else(|| service?.refusal_text(key));
                     **refusal = refusal.clone().rendered(text);
                 }
                 Ok(outcome)
             }
             Admission::Apply => {
-                let outcome = Outcome { revision: self.revision, result: self.run(rows, delta, target)? };
-                let is_transient = match (&outcome.result, target) {
-                    (DeltaResult::Refused(refusal), Target::Service { place, .. }) => {
-                        refusal.code == POSTPONED || self.registry.at(place).is_transient(refusal)
+                let outcome = Outcome { revision: self.revision, result: self.run(rows, delta, target, step)? };
+                let is_transient = match &outcome.result {
+                    DeltaResult::Refused(refusal) => {
+                        let service = self.refusing_service(delta, target, refusal);
+                        refusal.code == POSTPONED || service.is_some_and(|service| service.is_transient(refusal))
                     }
+                    DeltaResult::Unsupported(_) => true,
                     _ => false,
                 };
                 if !is_transient {
@@ -181,6 +196,15 @@ impl Machine {
                 Ok(outcome)
             }
         }
+    }
+
+    /// The service that knows the text of a delta's refusal, unless the machine itself does.
+    fn refusing_service(&self, delta: &Delta<'_>, target: Target, refusal: &Refusal) -> Option<&dyn ErasedService> {
+        let place = match target {
+            Target::Service { place, .. } => place,
+            _ => self.registry.place_of(enclosed::refusing_service(delta, refusal)?)?,
+        };
+        Some(self.registry.at(place))
     }
 
     /// Writes changed sessions to their rows.
@@ -204,6 +228,7 @@ impl Machine {
         rows: &mut dyn Rows,
         delta: &Delta<'_>,
         target: Target,
+        step: &dyn Fn(),
     ) -> Result<DeltaResult, ApplyError> {
         if let Some(token) = delta.fence
             && !self.holds_fence(rows, token)?
@@ -272,7 +297,8 @@ impl Machine {
                 let result = self.change_access(rows, |tables| access::apply(tables, command, &at))?;
                 Ok(encoded(result))
             }
-            Target::Service { place, version } => self.run_service(rows, delta, place, version),
+            Target::Service { place, version } => self.run_service(rows, call_for(delta, place, version)),
+            Target::Envelope => self.run_envelope(rows, delta, step),
             Target::Unknown => Err(unsupported(delta)),
         }
     }
@@ -307,41 +333,42 @@ impl Machine {
 
     pub(super) fn access_at(&self, principal: u64) -> access::At {
         let is_version_3 = self.versions.cluster >= VERSION_3;
-        access::At { revision: self.revision, time: self.time(), principal, is_version_3 }
+        let is_version_4 = self.versions.cluster >= VERSION_4;
+        access::At { revision: self.revision, time: self.time(), principal, is_version_3, is_version_4 }
     }
 
-    fn run_service(
-        &mut self,
-        rows: &mut dyn Rows,
-        delta: &Delta<'_>,
-        place: usize,
-        version: u32,
-    ) -> Result<DeltaResult, ApplyError> {
-        let (spender, mut spent) = ((place, delta.author.principal), 0);
-        if self.budget.postpones(spender) {
+    /// Runs a command that is not part of an atomic batch, if the entry's budget allows it.
+    #[inline]
+    fn run_service(&mut self, rows: &mut dyn Rows, call: Call<'_>) -> Result<DeltaResult, ApplyError> {
+        if self.budget.postpones(call.spender()) {
             return Ok(DeltaResult::Refused(budget::refusal().into()));
         }
-        let apply = |service: &dyn ErasedService, tables: &mut Tables<'_>, context: &mut Context<'_>| {
-            let result = service.apply(tables, context, delta.body).ok()?;
-            spent = context.spent();
-            // A refusal is large, so it is boxed before the result is passed on.
-            Some(result.map_or_else(|refusal| DeltaResult::Refused(refusal.into()), DeltaResult::Reply))
-        };
-        let principal = Some(delta.author.principal).filter(|principal| *principal != 0);
-        let call = Call { place, version, session: delta.session, principal, command: Some(delta.body) };
-        let result = self.call(rows, call, apply)?.unwrap_or_else(|full| Some(DeltaResult::Refused(full)));
-        self.budget.spend(spender, spent);
+        let result = self.run_command(rows, call)?;
         if self.emitted.is_much() {
             self.store_events(rows)?;
         }
-        result.ok_or_else(|| unsupported(delta))
+        Ok(result.map_or_else(DeltaResult::Refused, DeltaResult::Reply))
+    }
+
+    /// Runs a command, and charges its work to the entry's budget.
+    #[inline]
+    fn run_command(&mut self, rows: &mut dyn Rows, call: Call<'_>) -> Result<Verdict, ApplyError> {
+        let mut spent = 0;
+        let apply = |service: &dyn ErasedService, tables: &mut Tables<'_>, context: &mut Context<'_>| {
+            let result = service.apply(tables, context, call.command?).ok()?;
+            spent = context.spent();
+            Some(result.map_err(Box::new))
+        };
+        let result = self.call(rows, call, apply)?.unwrap_or_else(|full| Some(Err(full)));
+        self.budget.spend(call.spender(), spent);
+        result.ok_or_else(|| ApplyError::Unsupported(self.registry.at(call.place).name().to_owned()))
     }
 
     /// The revision, clocks and id base of the current delta.
     pub(super) fn moment(&self, service_version: u32, principal: Option<u64>) -> Moment {
-        let Self { revision, clocks: Clocks { time, uptime }, id_base, .. } = *self;
+        let Self { revision, clocks: Clocks { time, uptime }, id_base, extra_ids, .. } = *self;
         let cluster_version = self.versions.cluster;
-        Moment { revision, time, uptime, id_base, cluster_version, service_version, principal }
+        Moment { revision, time, uptime, id_base, extra_ids, is_atomic: false, cluster_version, service_version, principal }
     }
 
     /// The version as which a service has to behave; `None` if it must not run yet.
@@ -358,8 +385,8 @@ impl Machine {
     ) -> Result<(), ApplyError> {
         for place in 0..self.registry.iter().count() {
             let Some(version) = self.version_of(self.registry.at(place)) else { continue };
-            let called =
-                self.call(rows, Call { place, version, session, principal: None, command: None }, &call)?;
+            let upkeep = Call { place, version, session, principal: None, command: None, is_atomic: false };
+            let called = self.call(rows, upkeep, &call)?;
             debug_assert!(called.is_ok(), "only commands are refused");
         }
         Ok(())
@@ -392,6 +419,17 @@ impl Machine {
     }
 }
 
+/// The call that runs a delta's command in the service at `place`.
+fn call_for<'a>(delta: &Delta<'a>, place: usize, version: u32) -> Call<'a> {
+    let principal = Some(delta.author.principal).filter(|principal| *principal != 0);
+    Call { place, version, session: delta.session, principal, command: Some(delta.body), is_atomic: false }
+}
+
+/// The texts of the refusals that the machine gives to commands of services.
+fn refusal_text(key: &str) -> Option<&'static str> {
+    state_size::refusal_text(key).or_else(|| fence::refusal_text(key)).or_else(|| enclosed::refusal_text(key))
+}
+
 fn encoded<R: serde::Serialize>(result: Result<R, Refusal>) -> DeltaResult {
     match result {
         Ok(reply) => DeltaResult::Reply(codec::encode(&reply)[..].into()),
@@ -418,7 +456,7 @@ pub fn supports(registry: &Registry, service: &str, body: &[u8]) -> bool {
         SESSION_SERVICE => codec::decode::<SessionCommand>(body).is_ok(),
         SYSTEM_SERVICE => codec::decode::<SystemCommand>(body).is_ok(),
         ACCESS_SERVICE => codec::decode::<AccessCommand>(body).is_ok(),
-        name => registry.get(name).is_some_and(|service| service.knows(body)),
+        name => all_services(registry, name, body, |service, body| service.knows(body)),
     }
 }
 
@@ -430,7 +468,7 @@ pub fn passes_overload(registry: &Registry, service: &str, body: &[u8]) -> bool 
             matches!(codec::decode(body), Ok(SessionCommand::KeepAlive { .. } | SessionCommand::Close { .. }))
         }
         SYSTEM_SERVICE => matches!(codec::decode(body), Ok(SystemCommand::Tick)),
-        name => registry.get(name).is_some_and(|service| service.passes_overload(body)),
+        name => all_services(registry, name, body, |service, body| service.passes_overload(body)),
     }
 }
 
@@ -440,10 +478,17 @@ pub fn passes_low_disk(registry: &Registry, service: &str, body: &[u8]) -> bool 
     match service {
         SESSION_SERVICE | ACCESS_SERVICE => true,
         SYSTEM_SERVICE => !matches!(codec::decode(body), Ok(SystemCommand::Finalize(_))),
-        name => registry.get(name).is_some_and(|service| {
+        name => all_services(registry, name, body, |service, body| {
             service.frees_space(body) || service.runs_when_full(body) || service.passes_overload(body)
         }),
     }
+}
+
+/// Whether a command, or each one in its envelope, is for a registered service and passes `test`.
+fn all_services(registry: &Registry, service: &str, body: &[u8], test: impl Fn(&dyn ErasedService, &[u8]) -> bool) -> bool {
+    envelope::all_parts(service, body, |Part { service, body }| {
+        registry.get(service).is_some_and(|service| test(&**service, body))
+    })
 }
 
 fn intact(tables: Tables<'_>) -> Result<(), Damage> {

@@ -56,6 +56,8 @@ mod context;
 #[doc(hidden)]
 pub mod events;
 mod needs;
+#[doc(hidden)]
+pub mod principals;
 mod refusal;
 mod schemas;
 mod service;

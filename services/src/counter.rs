@@ -181,7 +181,7 @@ struct Changed<'a> {
 }
 
 impl Content for i64 {
-    const TAG: char = 'c';
+    const TAG: char = crate::leased::COUNTER_TAG;
     const TABLE: Table<String, Self> = Table::of(Counter::NAME, TABLE);
 
     fn encode(&self, record: &mut Vec<u8>) {

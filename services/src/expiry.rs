@@ -13,17 +13,13 @@ use quorate_service::codec::{self, CodecError};
 use quorate_service::{Context, Extended, Millis, Refusal, Table, Tables, Timed, View};
 use serde::{Deserialize, Serialize};
 
-use super::index::{Deadlines, Index};
+use super::index::Deadlines;
+pub(super) use super::leased::{LEASED, SERVICE};
 use super::locks;
 use super::names::{self, Listed, Listing, Page};
 
-/// The service that owns the indexes, and whose ticks remove expired rows.
-pub(super) const SERVICE: &str = "quorate-keys";
-
-/// Keys by their deadline. The names in both indexes begin with [`Content::TAG`].
+/// Keys by their deadline. As in [`LEASED`], the names begin with [`Content::TAG`].
 pub(super) const DEADLINES: Deadlines = Deadlines::of(SERVICE);
-/// Keys by their lease.
-pub(super) const LEASED: Index = Index::of(SERVICE, "leased", "leased_cursor");
 
 /// The tag of the extension that contains the [`End`].
 const END: u32 = 1;

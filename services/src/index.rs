@@ -7,6 +7,8 @@ use std::ops::{Bound, ControlFlow, Range};
 
 use quorate_service::{Context, Millis, Readable, Table, Tables, Timed as _};
 
+use crate::names;
+
 /// The work of one sweep, in bytes that it reads.
 pub(super) const SWEEP_BUDGET: usize = 4 << 20;
 /// Removing a row takes as long as reading this many bytes.
@@ -41,6 +43,28 @@ impl Index {
 
     pub(super) fn remove(&self, tables: &mut Tables<'_>, number: u64, name: String) {
         tables.remove(&self.entries, &(number, name));
+    }
+
+    /// The first `most` names under a number that begin with `prefix`, and follow `after`.
+    pub(super) fn names(
+        &self,
+        tables: &impl Readable,
+        number: u64,
+        prefix: String,
+        after: Option<String>,
+        most: usize,
+    ) -> Vec<String> {
+        let (first, after, end) =
+            ((number, prefix), after.map(|after| (number, after)), (number + 1, String::new()));
+        let mut found = Vec::new();
+        tables.range(&self.entries, names::bounds(&first, after.as_ref(), Some(&end)), |(_, name), ()| {
+            if found.len() == most || !name.starts_with(&first.1) {
+                return ControlFlow::Break(());
+            }
+            found.push(name);
+            ControlFlow::Continue(())
+        });
+        found
     }
 
     /// Calls `remove` for the entries within `numbers`, until `budget` is spent. `remove` must remove

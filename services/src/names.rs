@@ -92,19 +92,22 @@ pub struct Listing {
     pub limit: u32,
 }
 
-fn default_rows() -> u32 {
+pub(super) fn default_rows() -> u32 {
     DEFAULT_ROWS
 }
 
 impl Listing {
     pub(super) fn check(&self) -> Result<(), Refusal> {
-        if (1..=MAX_ROWS).contains(&self.limit) {
-            return Ok(());
-        }
-        let detail =
-            format!("the limit is {}; use 1 to {MAX_ROWS}, and `after` to get the next ones", self.limit);
-        Err(Refusal::new("bad_limit", detail).with_status(400))
+        check_limit(self.limit)
     }
+}
+
+pub(super) fn check_limit(limit: u32) -> Result<(), Refusal> {
+    if (1..=MAX_ROWS).contains(&limit) {
+        return Ok(());
+    }
+    let detail = format!("the limit is {limit}; use 1 to {MAX_ROWS}, and `after` to get the next ones");
+    Err(Refusal::new("bad_limit", detail).with_status(400))
 }
 
 /// One page of a list, ordered by the bytes of the names.

@@ -243,7 +243,7 @@ impl Data {
 }
 
 impl Content for Data {
-    const TAG: char = 'r';
+    const TAG: char = crate::leased::REGISTER_TAG;
     const TABLE: Table<String, Self> = Table::of(Register::NAME, TABLE);
 
     fn encode(&self, record: &mut Vec<u8>) {

@@ -18,7 +18,7 @@ mod join_tokens;
 use std::ops::{Bound, ControlFlow};
 
 use quorate_service::tables::{Key, Table, Tables, View};
-use quorate_service::{Millis, Readable, Refusal};
+use quorate_service::{Millis, Readable, Refusal, principals};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -51,7 +51,7 @@ const AUTHORITY: Table<(), Authority> = Table::new("authority");
 /// The revision of the permissions: that of the last command that ended a token.
 const CHANGED: Table<(), u64> = Table::new("changed");
 const TOKENS: Table<Hash, Token> = Table::new("tokens");
-const PRINCIPALS: Table<u64, Row> = Table::new("principals");
+const PRINCIPALS: Table<u64, Row> = principals::table();
 /// The principal of each name.
 const NAMES: Table<String, u64> = Table::new("names");
 /// The names of the last principals that have ended.
@@ -269,6 +269,7 @@ pub(super) struct At {
     pub(super) principal: u64,
     /// Whether the cluster has finalized version 3.
     pub(super) is_version_3: bool,
+    pub(super) is_version_4: bool,
 }
 
 /// Applies a command.
@@ -486,6 +487,9 @@ fn end(tables: &mut Tables<'_>, hash: Hash, at: &At) -> Option<String> {
             tables.remove(&PRINCIPALS, &id);
             tables.remove(&NAMES, &row.name);
             tables.put(&CHANGED, &(), &at.revision);
+            if at.is_version_4 {
+                tables.put(&principals::LAST_END, &(), &at.revision);
+            }
             keep_name(tables, id, &row.name);
             Some(row.name)
         }

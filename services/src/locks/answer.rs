@@ -44,6 +44,12 @@ pub enum Answer {
         /// The uptime that is left until it expires.
         remaining_ms: Millis,
     },
+    /// One page of leases.
+    Leases(LeaseRows),
+    /// One page of the claims of a lease.
+    LeaseLocks(LeaseLocks),
+    /// One page of the counters, or of the registers, of a lease.
+    LeaseKeys(LeaseKeys),
 }
 
 /// The state of a claim.
@@ -58,6 +64,8 @@ pub enum ClaimState {
     Held,
     /// It has ended, or was never made.
     Ended,
+    /// It is its turn, and its client must collect the grant. Only `enqueue` makes such claims.
+    Offered,
 }
 
 /// A lock in a list. Its counts can include claims that have just expired.
@@ -122,4 +130,67 @@ pub struct Waiter {
     pub value: String,
     /// The uptime that is left until its lease expires.
     pub remaining_ms: Millis,
+}
+
+/// A page of leases. It omits those that have just ended, so it can be short although more follow.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct LeaseRows {
+    /// The leases, oldest first.
+    pub leases: Vec<LeaseRow>,
+    /// The id to pass as `after` for the next page; null on the last page.
+    pub next: Option<u64>,
+}
+
+/// A lease in a list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct LeaseRow {
+    /// The id of the lease.
+    pub lease: u64,
+    /// How long it lives after each renewal.
+    pub ttl_ms: Millis,
+    /// The uptime that is left until it expires.
+    pub remaining_ms: Millis,
+    /// The revision at which its access token was created; null if the cluster is not secured.
+    pub owner: Option<u64>,
+}
+
+/// A page of the claims of a lease.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct LeaseLocks {
+    /// The claims, ordered by lock and request.
+    pub locks: Vec<LeaseLock>,
+    /// The text to pass as `after` for the next page; null on the last page.
+    pub next: Option<String>,
+}
+
+/// A lock that a lease holds or awaits.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct LeaseLock {
+    /// Lock name.
+    pub name: String,
+    /// The `request` with which the claim was made.
+    pub request: u64,
+    /// Whether the claim waits, or the lock is offered or held.
+    pub state: ClaimState,
+    /// The fencing token, while it is held.
+    pub token: Option<u64>,
+}
+
+/// A page of the counters, or of the registers, that end with a lease.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct LeaseKeys {
+    /// The names, in order.
+    pub names: Vec<String>,
+    /// The name to pass as `after` for the next page; null on the last page.
+    pub next: Option<String>,
 }

@@ -11,6 +11,8 @@ pub const DEFAULT_TTL_MS: Millis = 10_000;
 pub const SHARED: u32 = 4_096;
 /// The longest time for which a claim can wait: 365 days.
 pub const MAX_WAIT_MS: Millis = 365 * MAX_TTL_MS;
+/// The uptime within which a client must collect a grant that was offered to it.
+pub const COLLECT_MS: Millis = 3_000;
 
 const MIN_TTL_MS: Millis = 1_000;
 const MAX_TTL_MS: Millis = 24 * 60 * 60 * 1_000;
@@ -71,6 +73,27 @@ pub enum Command {
         #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]")))]
         name: String,
     },
+    /// Like `acquire`, for a client that agrees to collect its grant. After a wait of 250 ms or more, the
+    /// lock is only offered to the claim. Without a `collect`, it passes on after 3 s.
+    Enqueue(Acquire),
+    /// Accepts the lock that was offered to a claim, and renews its lease. The token is null if the claim
+    /// waits or has ended.
+    Collect {
+        /// Lock name.
+        #[cfg_attr(feature = "schemas", schemars(length(min = 1, max = names::MAX_NAME_BYTES), pattern(r"^[^$]")))]
+        name: String,
+        /// The lease of the claim.
+        lease: u64,
+        /// The `request` with which the claim was made.
+        #[serde(default)]
+        #[cfg_attr(feature = "schemas", schemars(range(max = MAX_REQUEST)))]
+        request: u64,
+    },
+    /// Ends a lease of any principal, with its claims and keys. Needs the permission `admin`.
+    ForceRevoke {
+        /// The id of the lease.
+        lease: u64,
+    },
 }
 
 /// Makes a claim on a lock, and renews its lease. Name, lease and request identify the claim. If it
@@ -129,7 +152,7 @@ pub enum Reply {
         /// How long it lives from this command on.
         ttl_ms: Millis,
     },
-    /// Replies to [`Command::Acquire`].
+    /// Replies to an acquire, an enqueue or a collect.
     Claim {
         /// The lease of the claim.
         lease: u64,
@@ -177,8 +200,13 @@ impl Command {
     /// The lock that the command concerns.
     pub(super) fn name(&self) -> Option<&str> {
         match self {
-            Self::CreateLease { .. } | Self::RenewLease { .. } | Self::RevokeLease { .. } => None,
+            Self::CreateLease { .. }
+            | Self::RenewLease { .. }
+            | Self::RevokeLease { .. }
+            | Self::ForceRevoke { .. } => None,
             Self::Acquire(Acquire { name, .. })
+            | Self::Enqueue(Acquire { name, .. })
+            | Self::Collect { name, .. }
             | Self::Release { name, .. }
             | Self::Cancel { name, .. }
             | Self::ForceRelease { name } => Some(name),
@@ -187,7 +215,7 @@ impl Command {
 
     /// Whether the command asks for something new, instead of keeping or ending what a client has.
     pub(super) fn takes_more(&self) -> bool {
-        matches!(self, Self::CreateLease { .. } | Self::Acquire(_))
+        matches!(self, Self::CreateLease { .. } | Self::Acquire(_) | Self::Enqueue(_))
     }
 
     /// Refuses fields that are beyond their limits.
@@ -195,8 +223,8 @@ impl Command {
         self.name().map_or(Ok(()), check_name)?;
         match self {
             Self::CreateLease { ttl_ms } => check_ttl(*ttl_ms),
-            Self::Acquire(acquire) => acquire.check(),
-            Self::Cancel { request, .. } => check_request(*request),
+            Self::Acquire(acquire) | Self::Enqueue(acquire) => acquire.check(),
+            Self::Cancel { request, .. } | Self::Collect { request, .. } => check_request(*request),
             _ => Ok(()),
         }
     }

@@ -7,15 +7,15 @@
 
 use std::ops::Bound;
 
-use quorate_service::{Context, Millis, Readable, Refusal, Table, Tables, Timed, View};
+use quorate_service::{Context, Millis, Readable, Table, Tables, Timed, View};
 use serde::de::DeserializeOwned;
 
 use super::claims::Change;
 use super::events::{Cause, Event, lease_topic};
-use super::leases;
 use super::stored::{
     self, LEASE_CHECKS, LEASE_CLAIMS, LEASES, Lease, SWEPT, SWEPT_CLAIMS, UNSERVED, WAIT_DEADLINES,
 };
+use super::{leases, orphans};
 use crate::index::takes_turns;
 
 /// The steps of one tick for each of its three kinds of work, so that none starves another.
@@ -24,13 +24,14 @@ const STEPS_PER_TICK: usize = 256;
 const MIN_TURN: usize = 4;
 
 pub(super) fn next_deadline(view: &View<'_>) -> Option<Millis> {
-    if !stored::keys(view, &UNSERVED, 1).is_empty() {
+    if !stored::keys(view, &UNSERVED, 1).is_empty() || orphans::is_due(view) {
         return Some(0);
     }
     earliest(&due(view, &LEASE_CHECKS, Millis::MAX, 1), &due(view, &WAIT_DEADLINES, Millis::MAX, 1))
 }
 
 pub(super) fn tick(tables: &mut Tables<'_>, context: &mut Context<'_>) {
+    orphans::revoke(tables);
     let checks = due(&*tables, &LEASE_CHECKS, tables.uptime(), STEPS_PER_TICK);
     let waiters = due(&*tables, &WAIT_DEADLINES, tables.uptime(), STEPS_PER_TICK);
     if let Some(earliest) = earliest(&checks, &waiters) {
@@ -44,7 +45,7 @@ pub(super) fn tick(tables: &mut Tables<'_>, context: &mut Context<'_>) {
     });
 
     in_turns(&mut change, waiters, |change, ((_, id), name)| {
-        // It still waits, or is gone: a waiter whose deadline has passed is never granted.
+        // It is a waiter or an offer, or is gone. A waiter whose deadline has passed is never granted.
         if change.step() {
             change.end(&name, id, Cause::Expired);
         }
@@ -88,12 +89,12 @@ fn earliest(checks: &Due<()>, waiters: &Due<String>) -> Option<Millis> {
     firsts.into_iter().flatten().map(|(uptime, _)| *uptime).min()
 }
 
-/// Ends a lease of the command's principal. Returns whether it was live.
-pub(super) fn revoke(change: &mut Change<'_, '_, '_>, id: u64) -> Result<bool, Refusal> {
-    let Some(lease) = leases::own_if_live(change.tables, change.context, id)? else { return Ok(false) };
+/// Ends a lease if it is `live`. Returns whether it was.
+pub(super) fn revoke(change: &mut Change<'_, '_, '_>, id: u64, live: Option<Lease>) -> bool {
+    let Some(lease) = live else { return false };
     leases::revoke(change.tables, id, lease);
     sweep(change, id);
-    Ok(true)
+    true
 }
 
 /// Ends all leases, after a restore: the old cluster may have passed their locks on.

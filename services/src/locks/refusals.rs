@@ -22,7 +22,10 @@ pub(crate) fn refusal_text(key: &str) -> Option<&'static str> {
              new lease"
         }
         "locked" => "the lock {name:?} is not free (held: {held}, waiting: {waiting}); retry, or wait for it",
-        "not_owner" => "lease {lease} belongs to another access token: nothing was done. Use your own lease",
+        "not_owner" => {
+            "lease {lease} belongs to another access token: nothing was done. Use your own lease; an \
+             administrator can end any with force_revoke"
+        }
         "too_large.lock_value" => "the value takes {bytes} bytes; use at most {max}",
         "too_many_claims" => {
             "this caller already holds or awaits {max} locks, which is the limit; release some first"
