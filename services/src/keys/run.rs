@@ -13,7 +13,7 @@ use super::outcome::{Outcome, Transacted};
 use super::transaction::{Condition, OnError, Transaction};
 use super::value::Value;
 use crate::expiry::End;
-use crate::{locks, register};
+use crate::{locks, register, tokens};
 
 /// Maximum size of the stored values that one transaction reads, in bytes. Each condition and each
 /// operation reads its key. This bounds the time of a delta.

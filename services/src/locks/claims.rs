@@ -9,6 +9,7 @@ use super::stored::{
     self, CLAIMS, Claim, GRANTS, Grant, LEASE_CLAIMS, LEASES, LOCKS, Lease, Lock, State, UNSERVED,
     WAIT_DEADLINES,
 };
+use crate::tokens;
 
 /// A grant after a shorter wait needs no collecting, so the hand-over of a busy lock takes one command.
 /// This counts on the logged time, which includes outages.

@@ -248,6 +248,18 @@ fn a_full_bucket_has_no_row() {
 }
 
 #[test]
+fn ticks_remove_the_unique_keys_of_jobs_in_bounded_steps() {
+    let mut cluster = Cluster::new();
+    for n in 0..600 {
+        let job = json!({"queue": format!("q{}", n % 4), "payload": "", "unique": n.to_string(), "unique_for_ms": 5});
+        cluster.post("queues/submit", job).unwrap();
+    }
+    cluster.now = 5;
+    assert_eq!(cluster.drain("quorate-queues", "unique"), [88, 0]);
+    assert!(cluster.rows("quorate-queues", "deadlines").is_empty());
+}
+
+#[test]
 fn a_bucket_gives_its_burst_and_then_its_rate() {
     let mut cluster = Cluster::new();
     let mut taken = 0;
@@ -283,5 +295,7 @@ fn a_transaction_needs_the_permissions_for_all_its_keys() {
     check("keys/transaction", transaction, &needs);
     check("keys/transaction", json!({}), &[Need::read("counter", Names::Any)]);
     check("keys/expire", json!({"register": "a", "ttl_ms": 1}), &[Need::write("register", a)]);
+    check("queues/submit", json!({"queue": "a", "payload": "", "unique": "b"}), &[Need::write("jobs", a)]);
+    check("queues/pause", json!({"queue": "a"}), &[Need::write("jobs", a)]);
     check("limits/take", json!({"name": "a", "rate": 1, "per_ms": 1}), &[Need::write("quorate-limits", a)]);
 }

@@ -3,6 +3,7 @@
 mod batches;
 mod chat_model;
 mod exchange_model;
+mod job_fences;
 mod jobs_model;
 mod keys;
 mod keys_model;

@@ -3,6 +3,7 @@
 mod commands;
 mod deaths;
 mod progress;
+mod queues;
 mod workers;
 
 use quorate::client::{Client, RingView};

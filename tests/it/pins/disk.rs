@@ -81,10 +81,20 @@ const COORDINATION: &str = r#"
 1 keys/set {"counter":"brief","value":1,"ttl_ms":1000}
 1 limits/take {"name":"api","rate":1,"per_ms":1000}
 130 locks/acquire {"name":"x","permits":4096,"ttl_ms":600000,"wait_ms":600000}
-1 locks/release {"name":"x","token":1}
+1 locks/release {"name":"x","token":2}
 1 locks/cancel {"name":"y","lease":1,"request":2}
 1 locks/force_release {"name":"y"}
 1 locks/revoke_lease {"lease":1}
+"#;
+
+/// Like [`COORDINATION`], for what cluster version 4 adds to jobs.
+const QUEUES: &str = r#"
+1 queues/submit {"queue":"q","payload":"p","key":"k","priority":1,"attempts":2,"backoff_ms":3,"unique":"u","unique_for_ms":4}
+1 queues/submit {"queue":"q","payload":"p","unique":"v"}
+1 jobs/join {"queue":"q","worker":"W1","lease_ms":600000}
+1 jobs/claim {"member":3}
+1 queues/pause {"queue":"q"}
+1 queues/resume {"queue":"q"}
 "#;
 
 /// Like [`COORDINATION`], for the keys of Redis. The crate `quorate-redis` pins the bytes of all calls.
@@ -322,6 +332,11 @@ fn the_bytes_of_locks_keys_and_limits_never_change() {
     let last = [Command::sessionless(SESSION_SERVICE, codec::encode(&open)), system(SystemCommand::Tick)];
     let entries = COORDINATION.lines().skip(1).map(parse).chain(last.map(|command| vec![command]));
     check("coordination", &applied_with_new_tables(entries));
+}
+
+#[test]
+fn the_bytes_of_unique_jobs_and_pauses_never_change() {
+    check("queues", &applied_with_new_tables(QUEUES.lines().skip(1).map(parse)));
 }
 
 #[test]

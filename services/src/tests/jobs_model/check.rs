@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use quorate_service::Service as _;
 use serde_json::Value;
 
 use super::{Model, SLOTS, State};
+use crate::jobs::Jobs;
 
 impl Model {
     pub(super) fn check(&self) {
@@ -13,6 +15,12 @@ impl Model {
             assert_eq!(row["state"], serde_json::json!(job.state), "job {id}: {row}, expected {job:?}");
             assert_eq!(row["attempts"], job.attempts, "{row}");
             assert!(job.completions <= 1, "job {id} was completed twice");
+            assert_eq!(row["fence"] == true, job.state == State::Running, "{row}");
+        }
+        for token in &self.tokens {
+            let runs = self.jobs.values().any(|job| job.state == State::Running && job.token == *token);
+            let is_fence = self.replicas.reader().view(Jobs::NAME, |view| Jobs.holds_fence(view, *token));
+            assert_eq!(is_fence, Ok(runs), "token {token}");
         }
         let Ok(ring) = self.replicas.query("jobs", "ring", "queue=q") else { return };
         let ring: Value = serde_json::from_str(&ring).unwrap();
@@ -22,7 +30,9 @@ impl Model {
         let asked = workers.iter().filter(|worker| worker["asked"] == true).count();
         assert_eq!(ring["pending"], asked, "{ring}");
         assert_eq!(ring["phase"] == 0, asked == 0, "a phase ends when it waits for no worker: {ring}");
-        let counts = &self.ask("queues", "")["queues"][0]["jobs"];
+        let queue = &self.ask("queues", "")["queues"][0];
+        assert_eq!(queue["paused"], self.paused);
+        let counts = &queue["jobs"];
         for state in [
             State::Waiting,
             State::Delayed,

@@ -1,11 +1,13 @@
 //! Checks jobs against a model that is a plain list of jobs. After each step, both must have the
 //! same states and give the same refusals. Jobs with the same key run one at a time and in order,
 //! and no job has two workers. Each slot of the ring has at most one owner, even when workers join,
-//! leave or miss their leases.
+//! leave or miss their leases. A token is a fence exactly while its attempt runs.
 
 mod check;
+mod queues;
 mod rules;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::collection::vec;
@@ -33,6 +35,9 @@ enum Step {
         delay: u64,
         attempts: u32,
     },
+    /// The key, and for how many milliseconds it is unique.
+    SubmitUnique(usize, u64),
+    SetPaused(bool),
     Join(usize),
     Leave(usize),
     Claim(usize),
@@ -53,6 +58,8 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => (prop::option::of(0..KEYS.len()), 4u8..6, prop_oneof![3 => Just(0u64), 1 => 1u64..300], 1u32..4)
             .prop_map(|(key, priority, delay, attempts)| Step::Submit { key, priority, delay, attempts }),
+        2 => (0..KEYS.len(), 1u64..900).prop_map(|(key, time)| Step::SubmitUnique(key, time)),
+        1 => prop::bool::weighted(0.3).prop_map(Step::SetPaused),
         2 => worker().prop_map(Step::Join),
         1 => worker().prop_map(Step::Leave),
         8 => worker().prop_map(Step::Claim),
@@ -101,6 +108,11 @@ struct Model {
     time: u64,
     jobs: BTreeMap<u64, Job>,
     members: BTreeMap<&'static str, Member>,
+    /// The job and the end of each unique key.
+    unique: BTreeMap<&'static str, (u64, u64)>,
+    paused: bool,
+    /// The tokens of all attempts, oldest first.
+    tokens: Vec<u64>,
 }
 
 impl Model {
@@ -111,6 +123,9 @@ impl Model {
             jobs: BTreeMap::new(),
             members: BTreeMap::new(),
             cancelled: BTreeMap::new(),
+            unique: BTreeMap::new(),
+            paused: false,
+            tokens: Vec::new(),
         }
     }
 
@@ -136,6 +151,8 @@ impl Model {
             Step::Submit { key, priority, delay, attempts } => {
                 self.submit(key.map(|key| KEYS[key]), priority, delay, attempts)
             }
+            Step::SubmitUnique(key, time) => self.submit_unique(KEYS[key], time),
+            Step::SetPaused(paused) => self.set_paused(paused),
             Step::Join(at) => {
                 let worker = WORKERS[at];
                 let join = Command::Join {
@@ -215,6 +232,11 @@ impl Model {
             backoff_ms: BACKOFF,
         };
         let Ok(Reply::Submitted { id, state }) = self.send(&submit) else { panic!("the submission failed") };
+        self.add_job(id, key, priority, delay, attempts);
+        assert_eq!(state, self.jobs[&id].state);
+    }
+
+    fn add_job(&mut self, id: u64, key: Option<&'static str>, priority: u8, delay: u64, attempts: u32) {
         assert_eq!(id, self.jobs.len() as u64 + 1, "numbers have no gap");
         let job = Job {
             key,
@@ -231,7 +253,6 @@ impl Model {
         };
         self.jobs.insert(id, job);
         self.enqueue(id);
-        assert_eq!(state, self.jobs[&id].state);
     }
 
     /// The jobs that the worker may claim: all without a key, and those whose keys it owns.
@@ -244,7 +265,7 @@ impl Model {
                 owner["worker"] == worker && (phase != 2 || owner["next"] == worker)
             })
             .collect();
-        let ready = self.jobs.iter().filter(|(_, job)| job.state == State::Ready);
+        let ready = self.jobs.iter().filter(|(_, job)| job.state == State::Ready && !self.paused);
         let mine = ready.filter(|(_, job)| job.key.is_none_or(|key| owned.contains(key)));
         mine.map(|(id, job)| (*id, job.clone())).collect()
     }
@@ -262,22 +283,11 @@ impl Model {
             (None, None) => assert!(allowed.is_empty(), "{worker} got no job, but may claim {allowed:?}"),
             (None, Some(held)) => panic!("{worker} holds job {held}, but did not get it again"),
             (Some(claim), None) => {
-                let found = allowed.iter().find(|(id, _)| *id == claim.id);
-                let (_, found) =
-                    found.unwrap_or_else(|| panic!("{worker} got {claim:?}, but may only claim {allowed:?}"));
-                let highest = allowed.iter().map(|(_, job)| job.priority).max();
-                assert_eq!(Some(found.priority), highest, "the highest priority goes first: {allowed:?}");
-                let oldest =
-                    allowed.iter().find(|(_, job)| job.key.is_none() && job.priority == found.priority);
-                if found.key.is_none() {
-                    assert_eq!(
-                        oldest.map(|(id, _)| *id),
-                        Some(claim.id),
-                        "of the jobs without a key, the oldest goes first"
-                    );
-                }
+                let next = allowed.iter().min_by_key(|(id, job)| (Reverse(job.priority), *id));
+                assert_eq!(next.map(|(id, _)| *id), Some(claim.id), "by priority, then by age: {allowed:?}");
                 let job = self.jobs.get_mut(&claim.id).unwrap();
-                assert!(claim.token > job.token, "tokens grow");
+                assert!(Some(&claim.token) > self.tokens.last(), "tokens grow");
+                self.tokens.push(claim.token);
                 job.attempts += 1;
                 assert_eq!((claim.attempt, claim.key.as_deref()), (job.attempts, job.key));
                 (job.state, job.token, job.worker) = (State::Running, claim.token, Some(worker));
@@ -403,6 +413,7 @@ impl Model {
     /// All workers behave well. Whatever happened before, every job must end.
     fn drain(&mut self) {
         self.step(&Step::Join(0));
+        self.step(&Step::SetPaused(false));
         for _ in 0..400 {
             for (at, worker) in WORKERS.into_iter().enumerate() {
                 self.step(&Step::Acknowledge(at));

@@ -47,10 +47,11 @@ export function JobsPage() {
     const name: Column<Queue> = {
         title: "Queue",
         kind: "text",
-        cell: ({ name }) => (
+        cell: ({ name, paused }) => (<>
             <button type="button" class="queue" aria-pressed={name === chosen} onClick={() => choose(name)}>
                 {visible(name)}
             </button>
+{paused && <> <Badge tone="warn">paused</Badge></>}</>
         ),
     };
     const hint = (
