@@ -2,16 +2,17 @@
 //
 // Each server has a lane with a few requests in flight. Further commands wait, and leave together when
 // one of those ends. So batches grow with the load, and no timer delays them. Only an attempt is
-// combined: each command keeps its own number, fence, time limit, retries and error.
+// combined: each command keeps its own number, fences, time limit, retries and error.
 //
 // Invariant: a caller that gives up leaves the lane before it settles its number. So `acked` is below
 // all numbers of the request that carries it.
 
+import { fenceField } from "./atomic.js";
 import { type Attempt, judge, silence, stranger } from "./attempt.js";
 import type { Problem } from "./errors.js";
 import type { Http, HttpRequest, Limit } from "./http.js";
 import { platform } from "./platform.js";
-import type { Session } from "./session.js";
+import type { Numbered, Session } from "./session.js";
 import { after, msUntil, onAbort } from "./time.js";
 
 /** The number of requests that a lane has in flight. */
@@ -19,14 +20,12 @@ const REQUESTS_MAX = 2;
 /** The maximum length of the commands in a batch. In UTF-8, that is well below a server's limit. */
 const BATCH_MAX = 1 << 20;
 
-export interface Command {
-    session: Session;
-    sequence: number;
+export interface Command extends Numbered {
     service: string;
     name: string;
     /** The fields, as JSON. */
     body: string;
-    fence: number | undefined;
+    fences: readonly number[];
 }
 
 interface Waiting {
@@ -43,33 +42,33 @@ export function servicePath(service: string, name: string): string {
 }
 
 /** The request for one command. */
-export function single({ session, sequence, service, name, body, fence }: Command): HttpRequest {
+export function single({ session, sequence, service, name, body, fences }: Command): HttpRequest {
     const [path, headers] = [servicePath(service, name), numbers(session, String(sequence))];
-    if (fence === undefined) return { method: "POST", path, body, headers };
+    if (fences.length === 0) return { method: "POST", path, body, headers };
     // With `?fenced`, the server refuses the command if a proxy has dropped the header.
     return {
         method: "POST",
         path: `${path}?fenced`,
         body,
-        headers: { ...headers, "quorate-fence": `${fence}` },
+        headers: { ...headers, "quorate-fence": fences.join() },
     };
 }
 
 /** The request for several commands of one session, in the order of their numbers. */
 function combined(session: Session, commands: Command[]): HttpRequest {
     const ranges: [number, number][] = [];
-    const items = commands.map(({ sequence, service, name, body, fence }) => {
+    const items = commands.map(({ sequence, service, name, body, fences }) => {
         const last = ranges.at(-1);
         if (last?.[1] === sequence - 1) last[1] = sequence;
         else ranges.push([sequence, sequence]);
-        const fenced = fence === undefined ? "" : `,"Quorate-Fence":${fence}`;
-        return `{${JSON.stringify(service)}:{${JSON.stringify(name)}:${body}}${fenced}}`;
+        return `{${JSON.stringify(service)}:{${JSON.stringify(name)}:${body}}${fenceField(fences)}}`;
     });
     const headers = numbers(session, ranges.map((range) => range.join("-")).join());
     return { method: "POST", path: "/v1/batch", body: `[${items.join()}]`, headers };
 }
 
-function numbers({ id, acked }: Session, sequence: string): Record<string, string> {
+/** The headers that place a request in its session. */
+export function numbers({ id, acked }: Session, sequence: string): Record<string, string> {
     return { "quorate-session": `${id}`, "quorate-sequence": sequence, "quorate-acked": `${acked}` };
 }
 

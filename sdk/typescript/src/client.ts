@@ -1,18 +1,22 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
+import { acquire, type LockOptions } from "./acquire.js";
+import { type BatchCommand, toItem } from "./atomic.js";
 import { type CallOptions, Connection, type ReadOptions } from "./connection.js";
 import { LockElection } from "./election.js";
 import { Http, type Params, withParams } from "./http.js";
 import { type Fields, type Json, toJson } from "./json.js";
 import { Counter, exact, Register, type Transaction, type TransactionReply } from "./keys.js";
 import { Lease, type LeaseOptions } from "./lease.js";
+import { Leases } from "./leases.js";
 import { Limit, type Rate } from "./limit.js";
-import { acquire, HeldLock, type LockOptions } from "./lock.js";
+import { HeldLock } from "./lock.js";
 import { type Fetch, platform } from "./platform.js";
 import { Queue } from "./queue.js";
 import { parseServer, Servers } from "./servers.js";
 import { Sessions } from "./session.js";
 import { checkUnits, duration } from "./time.js";
+import { Token } from "./token.js";
 import { Transport } from "./transport.js";
 import { type TopicOptions, watch, type WatchEvent } from "./watch.js";
 import { work } from "./worker.js";
@@ -21,10 +25,13 @@ import { work } from "./worker.js";
 const DEFAULT_SERVERS = ["127.0.0.1:8001", "127.0.0.1:8002", "127.0.0.1:8003"];
 /** After this silence, `request` probes whether its server is slow or hangs. */
 const PROBE_AFTER_MS = 500;
+const FENCES_MAX = 16;
 
 export interface ClientOptions {
     /** The token for a secured cluster. It is sent only over TLS, or to this machine. */
     token?: string | undefined;
+    /** On Node, instead of `token`: its file. The client reads it again when the token is refused. */
+    tokenFile?: string | undefined;
     /** On Node: the certificate authority (CA) to trust, as PEM or as the path of a file. */
     ca?: string | undefined;
     /** The time limit of a call, with all its retries. By default, 5 s. */
@@ -54,7 +61,7 @@ export type Election = LockElection<Lock>;
 /** A client of one cluster. It retries each call on all servers, and each command counts once. */
 export class Client {
     readonly #connection: Connection;
-    #fence: number | undefined;
+    #fences: readonly number[] = [];
 
     /**
      * Creates a client, which connects with its first call. One address that answers is enough. On Node,
@@ -102,8 +109,13 @@ export class Client {
         return this.call("quorate-keys", "transaction", exact(transaction), options);
     }
 
+    /** Applies up to 1,024 commands of any services, all or none, and returns their replies. */
+    async atomic<T extends unknown[] = Reply[]>(commands: readonly BatchCommand[], options?: CallOptions): Promise<T> {
+        return this.#connection.atomic(commands.map(toItem), { ...options, fences: this.#fences });
+    }
+
     limit(name: string, rate: Rate): Limit {
-        return new Limit(this, name, rate);
+        return new Limit(this, this.#connection, name, rate);
     }
 
     /** Waits for a lock, also through an outage. Locks are not reentrant. */
@@ -121,17 +133,26 @@ export class Client {
         return Lease.create(this.#connection, options);
     }
 
-    /** Returns a handle on this client whose commands are applied only while this grant is held. */
-    fenced(token: number): Client {
-        if (!Number.isSafeInteger(token) || token < 0)
-            throw new RangeError(`${token} is not a fencing token`);
+    get leases(): Leases {
+        return new Leases(this);
+    }
+
+    /**
+     * Returns a handle on this client whose commands are applied only while all these locks or jobs are held.
+     * They replace the fences of this handle.
+     */
+    fenced(token: number, ...more: number[]): Client {
+        const fences = [...new Set([token, ...more])];
+        for (const fence of fences)
+            if (!Number.isSafeInteger(fence) || fence < 0) throw new RangeError(`${fence} is not a fencing token`);
+        if (fences.length > FENCES_MAX) throw new RangeError(`a client can have at most ${FENCES_MAX} fences`);
         const client = new Client(this.#connection);
-        client.#fence = token;
+        client.#fences = fences;
         return client;
     }
 
     queue(name: string): Queue {
-        const worker = { connection: this.#connection, fence: this.#fence, queue: name };
+        const worker = { connection: this.#connection, fences: this.#fences, queue: name };
         return new Queue(this, name, (handler, options) => work({ ...worker, handler }, options));
     }
 
@@ -142,7 +163,7 @@ export class Client {
         fields: Fields = {},
         options?: CallOptions,
     ): Promise<T> {
-        return this.#connection.command(service, command, fields, { ...options, fence: this.#fence });
+        return this.#connection.command(service, command, fields, { ...options, fences: this.#fences });
     }
 
     /** Sends a query to any service. */
@@ -169,7 +190,7 @@ export class Client {
         if (!path.startsWith("/")) throw new TypeError("the path of a request must begin with /");
         if (method === "GET" && options.body !== undefined)
             throw new TypeError("a GET has params, not a body");
-        if (method !== "GET" && this.#fence !== undefined)
+        if (method !== "GET" && this.#fences.length > 0)
             throw new TypeError("a request cannot be fenced; use call(), or a client without a fence");
         const body = options.body === undefined ? undefined : toJson(options.body);
         const request = { method, path: withParams(path, options.params), body, probeMs: PROBE_AFTER_MS };
@@ -203,7 +224,9 @@ function connect(servers: string | readonly string[] | undefined, options: Clien
             "expected new Client(servers, options), with an address, a list of them, or undefined",
         );
     const addresses = (given ?? []) as string[];
-    const settings = platform.connect({ servers: addresses, token: options.token?.trim(), ca: options.ca });
+    const { token, tokenFile, ca } = options;
+    if (token !== undefined && tokenFile !== undefined) throw new TypeError("set token or tokenFile, not both");
+    const settings = platform.connect({ servers: addresses, token: token?.trim(), tokenFile, ca });
     const origins = (settings.servers.length > 0 ? settings.servers : DEFAULT_SERVERS).map((address) =>
         // With a CA, every address uses TLS.
         settings.ca === undefined
@@ -213,7 +236,7 @@ function connect(servers: string | readonly string[] | undefined, options: Clien
     const own = options.fetch;
     const http = new Http(
         own ? (url, init) => own(url, init) : settings.fetch,
-        settings.token,
+        new Token(settings.token, settings.rereadToken),
         options.cluster,
     );
     const transport = new Transport(http, new Servers(origins, settings.token !== undefined));

@@ -1,12 +1,14 @@
 // What a client and its fenced handles share: commands, queries, and the end of both.
 
-import { type Command, Lane, servicePath, single } from "./batch.js";
+import { atomicRequest } from "./atomic.js";
+import type { Attempt } from "./attempt.js";
+import { Lane, numbers, servicePath, single } from "./batch.js";
 import { notApplied, QuorateError, RefusedError } from "./errors.js";
-import { type Params, withParams } from "./http.js";
+import { type Limit, type Params, withParams } from "./http.js";
 import { type Fields, toJson } from "./json.js";
 import { platform } from "./platform.js";
 import { Semaphore } from "./semaphore.js";
-import type { Sessions } from "./session.js";
+import type { Numbered, Sessions } from "./session.js";
 import { checkUnits, duration, type Patience, sleep } from "./time.js";
 import type { Transport } from "./transport.js";
 
@@ -18,6 +20,8 @@ const LONG_POLL_MAX_MS = 60_000;
 const SHORT_POLL_MS = 250;
 /** The pause after a request has failed for now. Most have taken their time limit already. */
 export const RETRY_PAUSE_MS = 50;
+/** The pause after a refusal that may pass, which comes at once. */
+const REFUSAL_PAUSE_MS = 250;
 
 export interface CallOptions {
     /** Ends the call. A command that may have been applied then fails with `OutcomeUnknownError`. */
@@ -32,6 +36,13 @@ export interface ReadOptions extends CallOptions {
     /** With `read: "stale"`: the maximum age of the answer. */
     maxAgeMs?: number | undefined;
 }
+
+interface CommandOptions extends CallOptions {
+    /** The tokens of the grants that must all be held. */
+    fences?: readonly number[];
+}
+
+type Send = (numbered: Numbered, server: string, limit: Limit) => Promise<Attempt<unknown>>;
 
 /** Sends the commands and queries of services. */
 export interface Caller {
@@ -75,25 +86,33 @@ export class Connection {
         service: string,
         name: string,
         fields: Fields,
-        options: CallOptions & { fence?: number | undefined; urgent?: boolean } = {},
+        options: CommandOptions & { urgent?: boolean } = {},
     ): Promise<T> {
         checkNames(service, name);
         const body = toJson(fields);
         if (!body.startsWith("{")) throw new TypeError("the fields of a command must be an object");
-        const command = { service, name, body, fence: options.fence };
-        const reply = this.#inSession(command, this.begin(options), options.urgent ?? false);
-        this.#commands.add(reply);
-        try {
-            return (await reply) as T;
-        } finally {
-            this.#commands.delete(reply);
-        }
+        const { fences = [], urgent } = options;
+        return this.#track(options, ({ session, sequence }, server, limit) => {
+            const command = { session, sequence, service, name, body, fences };
+            return urgent
+                ? this.transport.http.json(server, single(command), limit)
+                : this.#lane(server).attempt(command, limit);
+        });
     }
 
-    /** Sends a renewal or a release of `locks`. It is idempotent, and waits behind no other request. */
-    async urgent(name: string, fields: Fields, options?: CallOptions): Promise<void> {
+    /** Sends an atomic batch of commands in JSON. It has one number in the session, and its own request. */
+    atomic<T>(items: readonly string[], options: CommandOptions): Promise<T> {
+        const request = atomicRequest(items, options.fences ?? []);
+        return this.#track(options, ({ session, sequence }, server, limit) => {
+            const headers = { ...request.headers, ...numbers(session, String(sequence)) };
+            return this.transport.http.json(server, { ...request, headers }, limit);
+        });
+    }
+
+    /** Sends an idempotent command of `locks`, such as a renewal. It waits behind no other request. */
+    async urgent<T>(name: string, fields: Fields, options?: CallOptions): Promise<T> {
         const request = { method: "POST", path: servicePath("quorate-locks", name), body: toJson(fields) };
-        await this.transport.json(request, { ...this.begin(options), effect: "once" });
+        return this.transport.json<T>(request, { ...this.begin(options), effect: "once" });
     }
 
     async query<T>(service: string, name: string, params: Params, options: ReadOptions = {}): Promise<T> {
@@ -133,11 +152,15 @@ export class Connection {
         }
     }
 
-    /** Whether a call may succeed later. If no server has ever replied, the addresses are probably wrong. */
+    /** Whether a call may succeed later. */
     isTemporary(error: unknown): error is QuorateError {
-        const isOpen = this.transport.http.hasConnected && !this.transport.isClosed;
-        if (!isOpen || !(error instanceof QuorateError)) return false;
-        return !(error instanceof RefusedError) && error.code !== "wrong_cluster";
+        const { http, isClosed } = this.transport;
+        if (isClosed || !(error instanceof QuorateError)) return false;
+        if (error.code === "unauthenticated") return http.token.mayChange;
+        // If TLS has never worked, the CA or the address is wrong.
+        if (error.code === "untrusted") return http.hasConnected;
+        if (error instanceof RefusedError) return error.refusal === "too_many_sessions";
+        return error.code !== "wrong_cluster";
     }
 
     /** Repeats `call` through an outage, until the deadline. */
@@ -148,8 +171,8 @@ export class Connection {
             } catch (error) {
                 signal?.throwIfAborted();
                 if (!this.isTemporary(error) || performance.now() >= deadline) throw error;
+                await sleep(pauseAfter(error), signal);
             }
-            await sleep(RETRY_PAUSE_MS, signal);
         }
     }
 
@@ -173,22 +196,40 @@ export class Connection {
         await this.#sessions.close(performance.now() + this.timeoutMs);
     }
 
-    async #inSession(fields: Omit<Command, "session" | "sequence">, patience: Patience, isUrgent: boolean) {
-        const command = { ...fields, ...(await this.#sessions.take(patience)) };
+    /** Runs a command for which `close` waits. */
+    async #track<T>(options: CallOptions, send: Send): Promise<T> {
+        const reply = this.#inSession(this.begin(options), send);
+        this.#commands.add(reply);
         try {
-            return await this.transport.send({
-                ...patience,
-                effect: "once",
-                attempt: async (server, limit) => {
-                    const attempt = await (isUrgent
-                        ? this.transport.http.json(server, single(command), limit)
-                        : this.#lane(server).attempt(command, limit));
-                    if (attempt.kind === "session") command.session.isLost = true;
-                    return attempt;
-                },
-            });
+            return (await reply) as T;
         } finally {
-            command.session.settle(command.sequence);
+            this.#commands.delete(reply);
+        }
+    }
+
+    async #inSession(patience: Patience, send: Send): Promise<unknown> {
+        for (;;) {
+            const numbered = await this.#sessions.take(patience);
+            const { session, sequence } = numbered;
+            let mayBeApplied = false;
+            try {
+                return await this.transport.send({
+                    ...patience,
+                    effect: "once",
+                    attempt: async (server, limit) => {
+                        const attempt = await send(numbered, server, limit);
+                        if (attempt.kind === "session") session.isLost = true;
+                        else if (attempt.kind !== "reply") mayBeApplied ||= attempt.mayBeApplied;
+                        return attempt;
+                    },
+                });
+            } catch (error) {
+                // A command that only its new token has kept out of the session moves to a new one.
+                const hasExpired = error instanceof QuorateError && error.code === "session_expired";
+                if (!hasExpired || !session.isOfEarlierToken || mayBeApplied) throw error;
+            } finally {
+                session.settle(sequence);
+            }
         }
     }
 
@@ -197,6 +238,11 @@ export class Connection {
         this.#lanes.set(server, lane);
         return lane;
     }
+}
+
+/** How long to wait before a call is repeated after a temporary error. */
+export function pauseAfter(error: unknown): number {
+    return error instanceof RefusedError ? REFUSAL_PAUSE_MS : RETRY_PAUSE_MS;
 }
 
 /** Rejects the names that would lead to another route, where a session does not make retries safe. */

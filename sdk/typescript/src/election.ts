@@ -1,5 +1,5 @@
+import type { LockOptions } from "./acquire.js";
 import type { CallOptions, Connection } from "./connection.js";
-import type { LockOptions } from "./lock.js";
 import type { Replies } from "./schema.js";
 import { follow } from "./time.js";
 
@@ -46,7 +46,8 @@ export class LockElection<Lock> {
         const { signal } = stop;
         const unfollow = follow(stop, options.signal, connection.closing);
         try {
-            let known = await this.leader({ signal });
+            const patience = { deadline: Infinity, signal };
+            let known = await connection.persist(patience, () => this.leader({ signal }));
             yield known;
             const poll = () =>
                 connection.longPoll<Answer>(
@@ -56,7 +57,7 @@ export class LockElection<Lock> {
                     signal,
                 );
             for (;;) {
-                const leader = leaderOf(await connection.persist({ deadline: Infinity, signal }, poll));
+                const leader = leaderOf(await connection.persist(patience, poll));
                 if (leader?.token !== known?.token) yield (known = leader);
             }
         } catch (error) {

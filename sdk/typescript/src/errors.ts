@@ -6,6 +6,8 @@ import type { components } from "./schema.js";
 /** The body of an error response. The client adds codes of its own, such as `unreachable`. */
 export type Problem = Omit<components["schemas"]["Problem"], "code"> & { code: string };
 
+const LASTING_CODES = ["wrong_cluster", "forbidden", "unauthenticated"];
+
 /** A call has failed. The subclass says whether it may have changed something. */
 export abstract class QuorateError extends Error {
     /** The kind of the problem, such as `refused`, `no_primary` or `unreachable`. */
@@ -22,6 +24,11 @@ export abstract class QuorateError extends Error {
         this.status = status;
         this.problem = problem;
     }
+
+    /** Whether the call fails until the client gets another cluster, permission or token. */
+    get isLasting(): boolean {
+        return LASTING_CODES.includes(this.code);
+    }
 }
 
 /** The cluster has refused the call. Nothing has changed. */
@@ -31,6 +38,10 @@ export class RefusedError extends QuorateError {
     readonly refusal: string | undefined = this.problem.refusal ?? undefined;
     /** The value that caused the refusal, if the service reports one. */
     readonly current = this.problem.current as Json | undefined;
+    /** In an atomic batch: the position of the refused command, from 0, with its service and its name. */
+    readonly index: number | undefined = this.problem.index ?? undefined;
+    readonly service: string | undefined = this.problem.service ?? undefined;
+    readonly command: string | undefined = this.problem.command ?? undefined;
 
     /** After the refusal `rate_limited`: the time until the bucket has enough tokens. */
     get retryAfterMs(): number | undefined {
@@ -65,6 +76,11 @@ export function refused(refusal: string, detail: string): RefusedError {
 
 export function notApplied(code: string, detail: string): NotAppliedError {
     return new NotAppliedError({ code, detail, outcome: "not_applied" });
+}
+
+/** The error of a command whose effect, if it had one, ends by itself. */
+export function withoutEffect({ problem, status }: OutcomeUnknownError): NotAppliedError {
+    return new NotAppliedError({ ...problem, outcome: "not_applied" }, status);
 }
 
 /** Catches the failure of a request that is only a courtesy. Bugs still surface. */

@@ -7,7 +7,8 @@ import { type Attempt, type Failure, judge, silence, stranger } from "./attempt.
 import type { Problem } from "./errors.js";
 import { type Int, parseJson } from "./json.js";
 import { ConnectError, type Fetch } from "./platform.js";
-import { after, follow } from "./time.js";
+import { after, follow, msUntil } from "./time.js";
+import type { Token } from "./token.js";
 
 /** The maximum length of a reply. Those of servers are much shorter. */
 const REPLY_MAX = 64 << 20;
@@ -41,6 +42,8 @@ export interface Stream {
     controller: AbortController;
 }
 
+type Read<T> = (response: Response, controller: AbortController) => Attempt<T> | Promise<Attempt<T>>;
+
 export function withParams(path: string, params: Params = {}): string {
     const pairs = Object.entries(params).flatMap(([name, value]) =>
         [value ?? []].flat().map((part) => `${encodeURIComponent(name)}=${encodeURIComponent(String(part))}`),
@@ -52,21 +55,16 @@ export class Http {
     clusterId: string | undefined;
     /** Whether a server of the cluster has ever replied. */
     hasConnected = false;
+    readonly token: Token;
     readonly #fetch: Fetch;
-    readonly #token: string | undefined;
     readonly #probes = new Map<string, Promise<boolean>>();
     #probeMs = PROBE_MS.min;
 
-    constructor(fetch: Fetch, token: string | undefined, clusterId: string | undefined) {
-        // The error of `fetch` for a malformed header would repeat the token.
-        if (token !== undefined && !/^[!-~]+$/.test(token))
-            throw new TypeError(
-                "the token is malformed; expected one word, as `quorate token create` prints",
-            );
+    constructor(fetch: Fetch, token: Token, clusterId: string | undefined) {
         if (clusterId !== undefined && !CLUSTER_ID.test(clusterId))
             throw new TypeError("cluster must be 32 hexadecimal digits, as `quorate cluster status` shows");
         this.#fetch = fetch;
-        this.#token = token;
+        this.token = token;
         this.clusterId = clusterId?.toLowerCase();
     }
 
@@ -116,7 +114,7 @@ export class Http {
     async #probe(server: string): Promise<boolean> {
         const [ms, began] = [this.#probeMs, performance.now()];
         const request = { method: "GET", path: "/healthz" };
-        const { kind } = await this.#attempt(server, request, { ms }, async (response) => ({
+        const { kind } = await this.#send(server, request, { ms }, async (response) => ({
             kind: "reply",
             value: await readJson(response),
         }));
@@ -126,15 +124,28 @@ export class Http {
         return kind === "reply" || kind === "busy" || kind === "refused";
     }
 
-    async #attempt<T>(
+    /** Sends a request, and once more if its token is refused and there is a newer one. */
+    async #attempt<T>(server: string, request: HttpRequest, limit: Limit, read: Read<T>): Promise<Attempt<T>> {
+        const deadline = performance.now() + limit.ms;
+        for (let isFirst = true; ; isFirst = false) {
+            const { generation } = this.token;
+            const attempt = await this.#send(server, request, { ...limit, ms: msUntil(deadline) }, read);
+            // Other routes need no token.
+            if (attempt.kind === "reply" && request.path.startsWith("/v1/")) this.token.noteAcceptance();
+            if (attempt.kind !== "refused" || attempt.problem.code !== "unauthenticated") return attempt;
+            if (!this.token.noteRefusal(generation) || !isFirst || attempt.mayBeApplied) return attempt;
+        }
+    }
+
+    async #send<T>(
         server: string,
         { method, path, body, headers: extra, probeMs }: HttpRequest,
         limit: Limit,
-        read: (response: Response, controller: AbortController) => Attempt<T> | Promise<Attempt<T>>,
+        read: Read<T>,
     ): Promise<Attempt<T>> {
         const headers = { ...extra };
         if (body !== undefined) headers["content-type"] = "application/json";
-        if (this.#token) headers["authorization"] = `Bearer ${this.#token}`;
+        if (this.token.value) headers["authorization"] = `Bearer ${this.token.value}`;
         if (this.clusterId) headers["quorate-cluster"] = this.clusterId;
         const controller = new AbortController();
         const cancels = [after(limit.ms, () => controller.abort()), follow(controller, limit.signal)];

@@ -3,6 +3,8 @@
 export { Client } from "./client.js";
 export { NotAppliedError, OutcomeUnknownError, QuorateError, RefusedError } from "./errors.js";
 
+export type { LockOptions } from "./acquire.js";
+export type { BatchCommand } from "./atomic.js";
 export type { ClientOptions, Election, Lock, Reply, RequestOptions } from "./client.js";
 export type { CallOptions, ReadOptions } from "./connection.js";
 export type { CampaignOptions, Leader } from "./election.js";
@@ -21,8 +23,8 @@ export type {
     WriteOptions,
 } from "./keys.js";
 export type { Lease, LeaseOptions } from "./lease.js";
+export type { LeasePage, LeaseRecord, Leases, ListOptions, ShowOptions } from "./leases.js";
 export type { Limit, Rate, TakeOptions } from "./limit.js";
-export type { LockOptions } from "./lock.js";
 export type { JobRecord, Queue, SubmitOptions } from "./queue.js";
 export type { TopicOptions, WatchEvent, WatchOptions } from "./watch.js";
 export type { WorkOptions } from "./worker.js";

@@ -1,9 +1,14 @@
 // One attempt at a job: the run of the user's handler.
 
+import { type BatchCommand, toItem } from "./atomic.js";
+import { toJson } from "./json.js";
 import type { components } from "./schema.js";
 
 const PROGRESS_MAX_BYTES = 128;
 const ERROR_MAX_BYTES = 1_024;
+const RESULT_MAX_BYTES = 64 << 10;
+/** Ends a result that was cut. */
+export const TRUNCATED = "\n[truncated]";
 
 /** A job that this worker has claimed. */
 export interface Job {
@@ -14,15 +19,22 @@ export interface Job {
     readonly attempt: number;
     /** Grows with each claim, so that a resource can reject an earlier attempt. */
     readonly token: number;
+    /** The token, for `client.fenced`. It is `null` if the job was claimed before cluster version 4. */
+    readonly fence: number | null;
     /** What earlier attempts have reported as their progress. */
     readonly lastProgress: string | null;
     /** Aborts when the worker has lost the job. What the handler then returns does not count. */
     readonly signal: AbortSignal;
     /** Reports progress with the next heartbeat. The text is cut to 128 bytes. */
     progress(text: string): void;
+    /**
+     * Attaches commands to the completion. They are applied exactly once, when the job becomes done. If one
+     * is refused, none is applied, and this attempt fails.
+     */
+    onComplete(...commands: BatchCommand[]): void;
 }
 
-/** Executes a job. It returns the job's result, or throws to fail this attempt. */
+/** Executes a job. It returns the job's result, which is cut to 64 KiB, or throws to fail this attempt. */
 export type JobHandler = (job: Job) => string | void | Promise<string | void>;
 
 export class JobRun {
@@ -31,18 +43,25 @@ export class JobRun {
     outcome: { result: string } | { error: string } | undefined;
     /** The progress that the cluster has not recorded yet. */
     progress = "";
+    /** The commands that the handler has attached to the completion, as JSON. */
+    readonly attached: string[] = [];
     readonly #lost = new AbortController();
 
     constructor(
         readonly claim: components["schemas"]["jobs.Claim"],
-        lastProgress: string,
+        status: { progress: string; fence?: boolean },
         handler: JobHandler,
     ) {
         this.ended = this.#run(handler, {
             ...claim,
-            lastProgress: lastProgress || null,
+            fence: status.fence ? claim.token : null,
+            lastProgress: status.progress || null,
             signal: this.#lost.signal,
             progress: (text) => void (this.progress = cut(text, PROGRESS_MAX_BYTES)),
+            onComplete: (...commands) => {
+                if (this.outcome) throw new Error(`cannot attach commands to job ${claim.id}: its handler has ended`);
+                this.attached.push(...commands.map(toItem));
+            },
         });
     }
 
@@ -65,17 +84,37 @@ export class JobRun {
         // The handler may close the client at once, so its worker must know this run first.
         await Promise.resolve();
         try {
-            const result = (await handler(job)) ?? "";
-            if (typeof result !== "string")
-                throw new TypeError("the handler must return a string, or nothing");
-            this.outcome = { result };
+            this.outcome = { result: fit(toText(await handler(job))) };
         } catch (error) {
             this.fail(error);
         }
     }
 }
 
-/** Cuts a text between two characters. */
+/** Plain JavaScript can return anything. The work has succeeded, so this never throws. */
+function toText(result: unknown): string {
+    if (result === undefined || result === null) return "";
+    if (typeof result === "string") return result;
+    if (result instanceof Uint8Array) return decoder().decode(result.subarray(0, RESULT_MAX_BYTES + 1));
+    try {
+        return toJson(result);
+    } catch {
+        return `[not serializable: ${typeof result}]`;
+    }
+}
+
+function fit(result: string): string {
+    const kept = cut(result, RESULT_MAX_BYTES);
+    return kept.length === result.length ? kept : cut(kept, RESULT_MAX_BYTES - TRUNCATED.length) + TRUNCATED;
+}
+
+/** Cuts a text between two characters. A lone surrogate becomes U+FFFD. */
 function cut(text: string, bytes: number): string {
-    return new TextDecoder().decode(new TextEncoder().encode(text).subarray(0, bytes), { stream: true });
+    const encoded = new TextEncoder().encode(text.slice(0, bytes));
+    return decoder().decode(encoded.subarray(0, bytes), { stream: true });
+}
+
+/** A decoder that keeps a byte order mark. */
+function decoder() {
+    return new TextDecoder("utf-8", { ignoreBOM: true });
 }

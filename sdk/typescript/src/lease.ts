@@ -5,8 +5,8 @@
 // The timer counts from before the first attempt of the last command that renewed the lease, because
 // the cluster may have applied any of its attempts. So it ends before the lease does.
 
-import { type CallOptions, type Connection, RETRY_PAUSE_MS } from "./connection.js";
-import { NotAppliedError, OutcomeUnknownError } from "./errors.js";
+import { type CallOptions, type Connection, pauseAfter } from "./connection.js";
+import { OutcomeUnknownError, withoutEffect } from "./errors.js";
 import type { Replies } from "./schema.js";
 import { countDown, sleep, Stopwatch, unref } from "./time.js";
 
@@ -27,6 +27,8 @@ export class Lease {
     readonly ttlMs: number;
     /** @internal How often a renewal has succeeded only after the timer had ended. */
     lapses = 0;
+    /** @internal Why the last renewal has failed, if it has. */
+    failure: unknown;
     readonly #connection: Connection;
     readonly #ended = new AbortController();
     /** Aborts when the renewals end, for whatever reason. */
@@ -44,7 +46,7 @@ export class Lease {
                 if (!(error instanceof OutcomeUnknownError)) throw error;
                 // A lease that nobody knows has no effect, and expires.
                 options.signal?.throwIfAborted();
-                throw new NotAppliedError({ ...error.problem, outcome: "not_applied" }, error.status);
+                throw withoutEffect(error);
             });
         connection.closing.throwIfAborted();
         return new Lease(connection, created.lease, created.ttl_ms, began);
@@ -102,6 +104,7 @@ export class Lease {
     /** @internal Records a command that has renewed the lease. `began` was started before it was sent. */
     noteRenewal(began: Stopwatch): void {
         if (this.remainingMs === 0) this.lapses++;
+        this.failure = undefined;
         if (began.elapsedMs < this.#sinceRenewal.elapsedMs) this.#sinceRenewal = began;
     }
 
@@ -120,11 +123,12 @@ export class Lease {
                 await this.renew(signal);
             } catch (error) {
                 if (signal.aborted) return;
+                this.failure = error;
                 if (!this.#connection.isTemporary(error)) {
                     this.stop();
                     this.#ended.abort(error);
                 }
-                await sleep(RETRY_PAUSE_MS, signal);
+                await sleep(pauseAfter(error), signal);
             }
         }
     }

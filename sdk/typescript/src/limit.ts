@@ -1,5 +1,5 @@
-import type { Caller, CallOptions } from "./connection.js";
-import { RefusedError } from "./errors.js";
+import { type Caller, type CallOptions, type Connection, pauseAfter } from "./connection.js";
+import { isRefusal } from "./errors.js";
 import type { Replies } from "./schema.js";
 import { duration, msUntil, sleep } from "./time.js";
 
@@ -12,19 +12,21 @@ export interface Rate {
 }
 
 export interface TakeOptions extends CallOptions {
-    /** How long to wait for the tokens. By default, not at all. Callers that wait form no queue. */
+    /** How long to wait for the tokens, also through an outage. By default, not at all. There is no queue. */
     waitMs?: number | undefined;
 }
 
 /** A rate limit: a token bucket that all clients share. */
 export class Limit {
     readonly #client: Caller;
+    readonly #connection: Connection;
     readonly #rate: Rate;
     readonly name: string;
 
     /** @internal */
-    constructor(client: Caller, name: string, rate: Rate) {
+    constructor(client: Caller, connection: Connection, name: string, rate: Rate) {
         this.#client = client;
+        this.#connection = connection;
         this.#rate = rate;
         this.name = name;
     }
@@ -44,10 +46,21 @@ export class Limit {
                 );
                 return taken.remaining;
             } catch (error) {
-                const pauseMs = error instanceof RefusedError ? error.retryAfterMs : undefined;
+                const pauseMs = this.#pauseAfter(error);
                 if (pauseMs === undefined || pauseMs > msUntil(deadline)) throw error;
                 await sleep(pauseMs, options.signal);
             }
         }
+    }
+
+    /** Fills the bucket. */
+    async reset(options?: CallOptions): Promise<void> {
+        await this.#client.call("quorate-limits", "reset", { name: this.name }, options);
+    }
+
+    /** The time until another take may succeed. One with an unknown outcome can only have wasted tokens. */
+    #pauseAfter(error: unknown): number | undefined {
+        if (isRefusal(error, "rate_limited")) return error.retryAfterMs;
+        return this.#connection.isTemporary(error) ? pauseAfter(error) : undefined;
     }
 }

@@ -1,113 +1,16 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
-// Locks: how the client gets one, and how it notices the loss.
-//
-// Each lock has a lease of its own. So one revocation takes back a claim, whether it waits, is held, or
-// is still in flight. A repeated acquire finds the claim of an earlier one, so a waiter keeps its place
-// through an outage.
+// A lock that is held, and how the client notices its loss.
 
+import type { Grant } from "./acquire.js";
 import type { CallOptions, Connection } from "./connection.js";
-import { ignoreFailure, isRefusal, refused } from "./errors.js";
-import { Lease } from "./lease.js";
+import { ignoreFailure, QuorateError } from "./errors.js";
+import type { Lease } from "./lease.js";
 import type { Replies } from "./schema.js";
-import { checkUnits, countDown, duration, follow, msUntil, onAbort, sleep, Stopwatch } from "./time.js";
+import { countDown, onAbort, sleep } from "./time.js";
 
-const SHARED_PERMITS = 4_096;
-const WAIT_MAX_MS = 365 * 24 * 3_600_000;
 /** How long a lock is held before the client begins to watch for a forced release. */
 const WATCH_DELAY_MS = 1_000;
-
-export interface LockOptions {
-    /** How long the lock outlives a holder that has died: 1 s to 24 h, by default 10 s. */
-    ttlMs?: number | undefined;
-    /** How long to wait before the refusal `locked`. By default, for ever. With 0, it only tries. */
-    waitMs?: number | undefined;
-    /** For a semaphore: how many may hold the lock together, up to 4,096. All state the same number. */
-    permits?: number | undefined;
-    /** Instead of `permits`: takes the lock as a reader. */
-    shared?: boolean | undefined;
-    /** A text of at most 1 KiB that others can read, such as the holder's address. */
-    value?: string | undefined;
-    /** Ends the wait. It has no effect on a lock that is held. */
-    signal?: AbortSignal | undefined;
-}
-
-interface Grant {
-    name: string;
-    token: number;
-    lease: Lease;
-}
-
-/** Waits for a lock. */
-export async function acquire(connection: Connection, name: string, options: LockOptions): Promise<Grant> {
-    checkUnits(options);
-    if (options.shared && options.permits !== undefined)
-        throw new TypeError("set shared or permits, not both");
-    const deadline = performance.now() + duration("waitMs", options.waitMs ?? Infinity);
-    const stop = new AbortController();
-    const patience = { deadline, signal: stop.signal };
-    const unfollow = follow(stop, options.signal, connection.closing);
-    try {
-        for (;;) {
-            const create = () => Lease.create(connection, { ttlMs: options.ttlMs, signal: stop.signal });
-            const lease = await connection.persist(patience, create);
-            try {
-                const token = await connection.persist(patience, () =>
-                    claim(connection, name, lease, { ...options, ...patience }),
-                );
-                stop.signal.throwIfAborted();
-                return { name, token, lease };
-            } catch (error) {
-                await lease.abandon();
-                // After a pause of this program, it joins the queue again with a new lease.
-                if (!isRefusal(error, "lease_ended") || msUntil(deadline) === 0) throw error;
-            }
-        }
-    } finally {
-        unfollow();
-    }
-}
-
-/** Makes the claim of a lease, and waits for its turn. Returns the fencing token. */
-async function claim(
-    connection: Connection,
-    name: string,
-    lease: Lease,
-    { deadline, signal, shared, permits, value }: LockOptions & { deadline: number; signal: AbortSignal },
-): Promise<number> {
-    const fields = { name, lease: lease.id, permits: shared ? SHARED_PERMITS : permits, value };
-    for (;;) {
-        const [began, wait_ms] = [new Stopwatch(), Math.ceil(Math.min(msUntil(deadline), WAIT_MAX_MS))];
-        type Made = Replies["locks_acquire"];
-        let { token } = await connection.command<Made>(
-            "quorate-locks",
-            "acquire",
-            { ...fields, wait_ms },
-            { signal },
-        );
-        lease.noteRenewal(began);
-        for (let state = "waiting"; token === null && state === "waiting";) {
-            // A lease read saves a round to the followers. A grant can end right after any answer.
-            const params = { name, lease: lease.id, read: "lease" };
-            const waitMs = Math.min(msUntil(deadline), lease.ttlMs);
-            ({ state, token } = await connection.longPoll<Replies["locks_claim"]>(
-                "claim",
-                params,
-                waitMs,
-                signal,
-            ));
-            if (token === null && msUntil(deadline) === 0)
-                throw refused("locked", `the lock ${JSON.stringify(name)} was not free within waitMs`);
-        }
-        if (token === null) continue;
-        // After a pause or an outage, the grant is only good if the lease still lives.
-        while (lease.remainingMs < lease.ttlMs / 2) {
-            lease.signal.throwIfAborted();
-            await lease.renew(signal);
-        }
-        return token;
-    }
-}
 
 /**
  * A lock that this client holds. A lock alone excludes nobody, because its holder can be paused until
@@ -148,6 +51,12 @@ export class HeldLock<Client> {
         return this.#lost.signal;
     }
 
+    /** The lasting error that has ended the hold, if one has. */
+    get error(): QuorateError | undefined {
+        const cause = (this.signal.reason as Error | undefined)?.cause;
+        return cause instanceof QuorateError && cause.isLasting ? cause : undefined;
+    }
+
     /** How long the lock stays held without a renewal. Once this is 0, it stays 0. */
     get remainingMs(): number {
         return this.#over.signal.aborted || this.#lease.lapses !== this.#lapses ? 0 : this.#lease.remainingMs;
@@ -175,7 +84,7 @@ export class HeldLock<Client> {
     }
 
     #checkTimer(): void {
-        if (this.remainingMs === 0) this.#lose("its lease could not be renewed in time");
+        if (this.remainingMs === 0) this.#lose("its lease could not be renewed in time", this.#lease.failure);
     }
 
     #lose(why: string, cause?: unknown): void {
@@ -183,7 +92,8 @@ export class HeldLock<Client> {
         this.#over.abort();
         // The cluster may still keep the lock, as after an outage.
         this.#released = this.#lease.abandon();
-        this.#lost.abort(new Error(`the lock ${JSON.stringify(this.name)} is lost: ${why}`, { cause }));
+        const detail = cause instanceof QuorateError && cause.isLasting ? cause.message : why;
+        this.#lost.abort(new Error(`the lock ${JSON.stringify(this.name)} is lost: ${detail}`, { cause }));
     }
 
     async #watchGrant(): Promise<void> {
@@ -193,9 +103,14 @@ export class HeldLock<Client> {
             if (signal.aborted) return;
             const answer = await this.#connection
                 .longPoll<Replies["locks_held"]>("held", { token: this.token }, this.#lease.ttlMs, signal)
-                // A failure says nothing about the grant. If it lasts, the timer ends.
-                .catch(() => undefined);
+                .catch((error: unknown) => this.#checkAccess(error));
             if (answer?.held === false) this.#lose("the cluster has ended its grant");
         }
+    }
+
+    /** Other failures of the watch say nothing about the grant. Only a renewal shows if that is forbidden. */
+    #checkAccess(error: unknown): undefined {
+        const isShutOut = error instanceof QuorateError && error.isLasting && error.code !== "forbidden";
+        if (isShutOut && !this.#connection.isTemporary(error)) this.#lose("the cluster refuses this client", error);
     }
 }

@@ -1,6 +1,7 @@
 // What differs between browsers and Node. Only src/node/ imports Node's modules.
 
 import { Semaphore } from "./semaphore.js";
+import type { Reread } from "./token.js";
 
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
 
@@ -9,6 +10,9 @@ export interface Settings {
     /** Empty for the default servers. */
     servers: string[];
     token?: string | undefined;
+    tokenFile?: string | undefined;
+    /** Set if the token is from a file that can change. */
+    rereadToken?: Reread | undefined;
     ca?: string | undefined;
 }
 
@@ -43,6 +47,8 @@ export const platform: Platform = {
     connect(settings) {
         if (settings.ca !== undefined)
             throw new TypeError("the option ca needs Node; in a browser, add the CA to its trust store");
+        if (settings.tokenFile !== undefined)
+            throw new TypeError("the option tokenFile needs Node; in a browser, use token");
         return { ...settings, fetch: (url, init) => fetch(url, init) };
     },
     // Not a timer: a hidden tab runs those only once a second.

@@ -13,6 +13,10 @@ export interface SubmitOptions extends CallOptions {
     attempts?: number | undefined;
     /** The pause after the first failed attempt. It doubles with each further one. */
     backoffMs?: number | undefined;
+    /** While the queue remembers this key, a repeat adds no job, and returns the id of the first. */
+    unique?: string | undefined;
+    /** How long it remembers `unique`. By default, for 24 h, and at least until the job has ended. */
+    uniqueForMs?: number | undefined;
 }
 
 /** A job with its payload and result. The fields are the HTTP API's. */
@@ -38,8 +42,21 @@ export class Queue {
     /** Adds a job, and returns its id. */
     async submit(payload: string, options: SubmitOptions = {}): Promise<number> {
         const { key, priority, attempts, delayMs: delay_ms, backoffMs: backoff_ms } = options;
-        const fields = { queue: this.name, payload, key, priority, attempts, delay_ms, backoff_ms };
-        return (await this.#client.call<Replies["jobs_submit"]>("jobs", "submit", fields, options)).id;
+        const { unique, uniqueForMs: unique_for_ms } = options;
+        if (unique === undefined && unique_for_ms !== undefined) throw new TypeError("uniqueForMs needs unique");
+        const job = { queue: this.name, payload, key, priority, attempts, delay_ms, backoff_ms };
+        const service = unique === undefined ? "jobs" : "quorate-queues";
+        const fields = { ...job, unique, unique_for_ms };
+        return (await this.#client.call<Replies["jobs_submit" | "queues_submit"]>(service, "submit", fields, options)).id;
+    }
+
+    /** Stops the start of jobs. Those that run can finish, and the queue still accepts new ones. */
+    async pause(options?: CallOptions): Promise<void> {
+        await this.#client.call("quorate-queues", "pause", { queue: this.name }, options);
+    }
+
+    async resume(options?: CallOptions): Promise<void> {
+        await this.#client.call("quorate-queues", "resume", { queue: this.name }, options);
     }
 
     job(id: number, options?: ReadOptions): Promise<JobRecord> {

@@ -19,6 +19,12 @@ const SLACK_MS = 50;
 
 type Opened = components["schemas"]["Session"];
 
+/** The place of a command in a session. */
+export interface Numbered {
+    session: Session;
+    sequence: number;
+}
+
 export class Session {
     readonly id: number;
     acked = 0;
@@ -28,6 +34,7 @@ export class Session {
     readonly #window = new Semaphore(WINDOW);
     /** The settled numbers above `acked`. */
     readonly #settled = new Set<number>();
+    readonly #tokenGeneration: number;
     #next = 1;
     #sinceRenewal = new Stopwatch();
 
@@ -35,7 +42,13 @@ export class Session {
         this.#transport = transport;
         this.id = id;
         this.#ttlMs = ttlMs;
+        this.#tokenGeneration = transport.http.token.generation;
         keepAlive(new WeakRef(this), ttlMs / 3);
+    }
+
+    /** Whether an earlier token has opened the session. Unless that was rotated, the new one cannot use it. */
+    get isOfEarlierToken(): boolean {
+        return this.#tokenGeneration !== this.#transport.http.token.generation;
     }
 
     /** Whether the session may expire before a command arrives, as after a suspend. */
@@ -99,7 +112,7 @@ export class Sessions {
     }
 
     /** Returns a number for a command. If this fails, the command was not sent. */
-    async take(patience: Patience): Promise<{ session: Session; sequence: number }> {
+    async take(patience: Patience): Promise<Numbered> {
         for (;;) {
             let session = this.#current;
             if (!session || session.isLost || session.isInDoubt) session = await this.#awaitSession(patience);

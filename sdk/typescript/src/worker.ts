@@ -4,9 +4,10 @@
 // Invariant: a member sends one command at a time. Each names the job that the member has, and the
 // cluster takes a job away from a member that does not name it.
 
+import { toItem } from "./atomic.js";
 import type { Connection } from "./connection.js";
 import { ignoreFailure, isRefusal, type QuorateError, RefusedError } from "./errors.js";
-import { type JobHandler, JobRun } from "./job.js";
+import { type JobHandler, JobRun, TRUNCATED } from "./job.js";
 import type { Fields } from "./json.js";
 import type { components, Replies } from "./schema.js";
 import { countDown, duration, follow, msUntil, onAbort, sleep, Stopwatch, within } from "./time.js";
@@ -19,6 +20,7 @@ const HEARTBEAT_MAX_MS = 5_000;
 const PAUSE_MS = 200;
 /** How long a handler gets to end after its job was lost, if nothing else can happen meanwhile. */
 const GRACE_MS = 2_000;
+const CLIENT_REFUSALS = ["wrong_cluster", "unauthenticated", "too_many_sessions"];
 
 type Standing = components["schemas"]["jobs.Standing"];
 
@@ -37,7 +39,7 @@ export interface WorkOptions {
 
 interface Worker extends WorkOptions {
     connection: Connection;
-    fence: number | undefined;
+    fences: readonly number[];
     queue: string;
     handler: JobHandler;
     leaseMs: number;
@@ -75,16 +77,33 @@ async function run(worker: Worker): Promise<void> {
             if (error === worker.connection.closing.reason) return;
             const mayJoin = isRefusal(error, "unknown_member") || isRefusal(error, "worker_exists");
             if (!mayJoin && !worker.connection.isTemporary(error)) throw error;
+            // If no server has ever replied, the addresses are probably wrong.
+            if (error.status === 0 && !worker.connection.transport.http.hasConnected) throw error;
             worker.onError?.(error);
             await sleep(PAUSE_MS, worker.signal);
         }
     }
 }
 
-function command<T>({ connection, fence, leaseMs }: Worker, name: string, fields: Fields): Promise<T> {
-    // Half of the lease leaves time for a second try.
-    const timeoutMs = name === "join" ? undefined : Math.min(connection.timeoutMs, leaseMs / 2);
-    return connection.command("jobs", name, fields, { fence, timeoutMs, urgent: name === "heartbeat" });
+/** Half of the lease leaves time for a second try. */
+function timeLimit({ connection, leaseMs }: Worker): number {
+    return Math.min(connection.timeoutMs, leaseMs / 2);
+}
+
+function command<T>(worker: Worker, name: string, fields: Fields): Promise<T> {
+    const { connection, fences } = worker;
+    const timeoutMs = name === "join" ? undefined : timeLimit(worker);
+    return connection.command("jobs", name, fields, { fences, timeoutMs, urgent: name === "heartbeat" });
+}
+
+/** Whether the cluster has refused one request, and may still serve the others of this client. */
+function isOfRequest(error: unknown): error is RefusedError {
+    return error instanceof RefusedError && !CLIENT_REFUSALS.includes(error.refusal ?? error.code);
+}
+
+/** Whether a completion may pass without its result: a proxy, a hook or a full state can refuse that. */
+function mayBeForResult({ status, refusal, problem }: RefusedError): boolean {
+    return status === 413 || refusal === "state_full" || Boolean(problem.hook);
 }
 
 /** A worker from its join until it leaves, or the cluster evicts it. */
@@ -205,7 +224,7 @@ class Member {
         const status = await connection
             .query<Replies["jobs_status"]>("jobs", "status", { id: claim.id })
             .catch((error: unknown) => {
-                if (!(error instanceof RefusedError) || error.code === "wrong_cluster") throw error;
+                if (!isOfRequest(error)) throw error;
                 // An embedded server may forbid the query.
                 return error.refusal ? undefined : { state: "running", token: claim.token, progress: "" };
             });
@@ -213,7 +232,7 @@ class Member {
         this.#mayHaveJobs = true;
         if (status?.state !== "running" || status.token !== claim.token) return;
         if (signal.aborted || remainingMs() <= 0) return;
-        const [job, ended] = [new JobRun(claim, status.progress, handler), new AbortController()];
+        const [job, ended] = [new JobRun(claim, status, handler), new AbortController()];
         this.#job = job;
         void countDown(remainingMs, ended.signal).then(() => job.lose("its lease could not be renewed"));
         void job.ended.then(() => {
@@ -228,17 +247,33 @@ class Member {
         if (!isComplete && job.progress) return this.#heartbeat();
         const fields = { id: job.claim.id, token: job.claim.token, ...outcome };
         try {
-            if (!job.isLost) await command(this.#worker, isComplete ? "complete" : "fail", fields);
+            if (isComplete) await this.#complete(fields, job.attached);
+            else if (!job.isLost) await command(this.#worker, "fail", fields);
         } catch (error) {
-            if (!(error instanceof RefusedError)) throw error;
-            // A result that cannot be stored fails the attempt.
-            const isUnfit = ["too_large", "bad_request"].includes(error.refusal ?? error.code);
-            if (isComplete && isUnfit) return job.fail(error);
+            if (!isOfRequest(error)) throw error;
+            if (isComplete && mayBeForResult(error) && !["", TRUNCATED].includes(outcome.result)) {
+                job.outcome = { result: TRUNCATED };
+                return;
+            }
+            const isStale = error.index === 0 && error.refusal !== undefined;
+            if (isComplete && job.attached.length > 0 && !isStale) return job.fail(error);
             if (!error.refusal) throw error;
             this.#worker.onError?.(error);
         }
         this.#job = undefined;
         this.#mayHaveJobs = true;
+    }
+
+    async #complete(complete: Fields, attached: readonly string[]): Promise<void> {
+        if (attached.length === 0) return command(this.#worker, "complete", complete);
+        const { connection, fences } = this.#worker;
+        const items = [toItem({ jobs: { complete } }), ...attached];
+        try {
+            await connection.atomic(items, { fences, timeoutMs: timeLimit(this.#worker) });
+        } catch (error) {
+            // An earlier try has applied the batch, and its reply was lost.
+            if (!isRefusal(error, "already_done") || error.index !== 0) throw error;
+        }
     }
 
     async #isEmpty(): Promise<boolean> {

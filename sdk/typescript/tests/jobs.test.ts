@@ -1,5 +1,6 @@
 import { expect, test } from "vitest";
-import { aborted, connect, hang, intercept } from "./support.js";
+import type { BatchCommand, Job } from "../src/index.js";
+import { aborted, add, connect, hang, intercept } from "./support.js";
 
 const LONG = { leaseMs: 60_000 };
 
@@ -34,12 +35,32 @@ test("a failed attempt leaves its progress to the next one", async () => {
     expect(await queue.job(id)).toMatchObject({ state: "done", attempts: 2, result: "€".repeat(42) });
 });
 
-test("a result that cannot be stored fails the attempt", async () => {
+test("every result fits", async () => {
     const queue = connect().queue("unfit");
-    const results = ["x".repeat(100_000), "\ud800", {} as string];
-    const ids = await Promise.all(results.map((_, at) => queue.submit(`${at}`, { attempts: 1 })));
-    await queue.work((job) => results[Number(job.payload)], { ...LONG, untilEmpty: true });
-    for (const id of ids) expect((await queue.job(id)).state).toBe("dead");
+    const cycle: unknown[] = [];
+    cycle.push(cycle);
+    const cases: [unknown, string][] = [
+        ["\0".repeat(65_536), "\0".repeat(65_536)],
+        ["x".repeat(65_537), `${"x".repeat(65_524)}\n[truncated]`],
+        [`x${"😀".repeat(20_000)}`, `x${"😀".repeat(16_380)}\n[truncated]`],
+        ["\ufeff\ud800", "\ufeff\ufffd"],
+        [Uint8Array.of(97, 0xff), "a\ufffd"],
+        [{ sent: 1n }, '{"sent":1}'],
+        [cycle, "[not serializable: object]"],
+        [Symbol(), "[not serializable: symbol]"],
+    ];
+    const ids = await Promise.all(cases.map((_, at) => queue.submit(`${at}`, { attempts: 1 })));
+    await queue.work((job) => cases[Number(job.payload)]?.[0] as string, { ...LONG, untilEmpty: true });
+    const jobs = await Promise.all(ids.map((id) => queue.job(id)));
+    expect(jobs).toMatchObject(cases.map(([, result]) => ({ state: "done", result })));
+});
+
+test("a result that a proxy refuses leaves only its mark", async () => {
+    const proxy = intercept(({ body }) => (body?.length > 1_000 ? new Response("", { status: 413 }) : undefined));
+    const queue = connect(proxy).queue("proxied");
+    const id = await queue.submit("", { attempts: 1 });
+    await queue.work(() => "x".repeat(2_000), { ...LONG, untilEmpty: true });
+    expect(await queue.job(id)).toMatchObject({ state: "done", result: "\n[truncated]" });
 });
 
 test("a cancelled job aborts its handler, whose result does not count", async () => {
@@ -93,4 +114,89 @@ test("a worker that the cluster refuses fails", async () => {
         .queue("refused")
         .work(() => {}, { leaseMs: 1 });
     await expect(working).rejects.toMatchObject({ refusal: "bad_lease" });
+});
+
+test("attached commands count once, through failed attempts and a lost session", async () => {
+    let losses = 1;
+    const { fetch: lossy } = intercept(undefined, async (url, init) => {
+        const response = await fetch(url, init);
+        if (!url.endsWith("/v1/batch") || !response.ok || losses-- <= 0) return response;
+        return Response.json({ code: "session_expired", detail: "" }, { status: 410 });
+    });
+    const client = connect({ fetch: lossy });
+    const id = await client.queue("attached").submit("", { backoffMs: 1 });
+    const problems: unknown[] = [];
+    await client.queue("attached").work(
+        (job) => {
+            job.onComplete(add("attached"));
+            if (job.attempt === 1) throw new Error("not yet");
+        },
+        { ...LONG, untilEmpty: true, onError: ({ code }) => problems.push(code) },
+    );
+    expect(problems).toEqual(["session_expired"]);
+    expect(await client.queue("attached").job(id)).toMatchObject({ state: "done", attempts: 2 });
+    expect(await client.counter("attached").get()).toBe(1n);
+});
+
+test.each<[string, (job: Job) => BatchCommand[]]>([
+    ["refused", () => [{ "quorate-keys": { minus: { counter: "unattached", amount: 5, min: 0 } } }]],
+    ["already_done", ({ id }) => [{ jobs: { cancel: { id } } }]],
+    ["malformed", () => [{ counter: { add: { amount: "many" } } }]],
+    ["unknown", () => [{ absent: { add: {} } }]],
+    ["too_many", () => Array<BatchCommand>(1_024).fill(add("unattached"))],
+])("attached commands fail the attempt: %s", async (name, commands) => {
+    const client = connect();
+    const queue = client.queue(`unattached-${name}`);
+    const id = await queue.submit("", { attempts: 1 });
+    await queue.work((job) => job.onComplete(add("unattached"), ...commands(job)), { ...LONG, untilEmpty: true });
+    expect(await queue.job(id)).toMatchObject({ state: "dead", error: expect.stringMatching(/./) });
+    expect(await client.counter("unattached").get()).toBe(0n);
+});
+
+test("a job's token is a fence until the job ends", async () => {
+    const client = connect();
+    await client.queue("fence").submit("");
+    let ended!: Job;
+    const write = (job: Job) => client.fenced(job.fence!).counter("job-fence").add();
+    await client.queue("fence").work(async (job) => void (await write((ended = job))), { ...LONG, untilEmpty: true });
+    await expect(write(ended)).rejects.toMatchObject({ refusal: "fenced" });
+    expect(await client.counter("job-fence").get()).toBe(1n);
+    expect(() => ended.onComplete(add("job-fence"))).toThrow("has ended");
+});
+
+test.each([0, 1])("a worker whose lock is lost completes nothing, with %d attached commands", async (count) => {
+    const [client, name] = [connect(), `fenced-${count}`];
+    const lock = await client.lock(name, { ttlMs: 600_000 });
+    const id = await client.queue(name).submit("");
+    const working = lock.client.queue(name).work(async (job) => {
+        if (count > 0) job.onComplete(add(name));
+        await lock.release();
+    }, LONG);
+    await expect(working).rejects.toMatchObject({ refusal: "fenced" });
+    expect((await client.queue(name).job(id)).state).not.toBe("done");
+    expect(await client.counter(name).get()).toBe(0n);
+});
+
+test("submitters of one unique key make one job, until the key expires", async () => {
+    const queue = connect().queue("unique");
+    const ids = await Promise.all([1, 2, 3].map(() => queue.submit("", { unique: "report" })));
+    expect(new Set(ids).size).toBe(1);
+    const brief = () => queue.submit("", { unique: "brief", uniqueForMs: 1 });
+    const first = await brief();
+    await expect.poll(brief).toBeGreaterThan(first);
+    await expect(queue.submit("", { uniqueForMs: 1 })).rejects.toThrow(TypeError);
+});
+
+test("a paused queue starts no job until it is resumed", async () => {
+    const { fetch, to } = intercept();
+    const queue = connect({ fetch }).queue("paused");
+    await queue.pause();
+    const id = await queue.submit("");
+    const working = queue.work(() => {}, { ...LONG, untilEmpty: true });
+    // The worker asks this after a claim that has found nothing.
+    await expect.poll(() => to("/v1/jobs/queues")).not.toEqual([]);
+    expect((await queue.job(id)).state).toBe("ready");
+    await queue.resume();
+    await working;
+    expect((await queue.job(id)).state).toBe("done");
 });

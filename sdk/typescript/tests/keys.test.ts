@@ -111,3 +111,10 @@ test("close waits for commands, ends watches, and rejects later calls", async ()
     expect((await change).done).toBe(true);
     await expect(client.counter("closing").get()).rejects.toMatchObject({ code: "closed" });
 });
+
+test("a reset fills a limit's bucket", async () => {
+    const limit = connect().limit("reset", { rate: 2, perMs: 86_400_000 });
+    await limit.take(2);
+    await limit.reset();
+    expect(await limit.take()).toBe(1);
+});

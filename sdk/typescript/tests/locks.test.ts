@@ -1,7 +1,8 @@
 import { expect, onTestFinished, test, vi } from "vitest";
 import { platform } from "../src/platform.js";
 import { Semaphore } from "../src/semaphore.js";
-import { aborted, connect } from "./support.js";
+import { sleep } from "../src/time.js";
+import { aborted, connect, problem, reply, stub } from "./support.js";
 
 const LONG = { ttlMs: 600_000 };
 
@@ -21,6 +22,8 @@ test.each([Infinity, 0])("a lock passes to its waiter, with %d connections for l
     await waiting(name, 0);
     const next = client.lock(name, LONG);
     await waiting(name, 1);
+    // A waiter must collect its grant only if that comes after more than 250 ms.
+    await sleep(300);
     await first.release();
     await using second = await next;
     expect(second.token).toBeGreaterThan(first.token);
@@ -82,4 +85,23 @@ test("a key ends with its lease", async () => {
     await register.set("here", { lease: lease.id });
     await lease.revoke();
     await expect.poll(() => register.get()).toBeNull();
+});
+
+test("another client lists, shows and revokes a lease", async () => {
+    const [client, { leases }] = [connect(), connect()];
+    const { id: lease } = await client.lease(LONG);
+    await client.call("locks", "acquire", { name: "shown", lease });
+    await client.register("shown").set("", { lease });
+    expect((await leases.list({ after: lease - 1, limit: 1 })).leases).toMatchObject([{ lease }]);
+    expect(await leases.show(lease)).toMatchObject({ locks: [{ name: "shown" }], counters: [], registers: ["shown"] });
+    expect([await leases.revoke(lease), await leases.revoke(lease)]).toEqual([true, false]);
+    await expect(leases.show(lease)).rejects.toMatchObject({ refusal: "lease_ended" });
+});
+
+test("a lease is shown with all pages that the token may read", async () => {
+    const { client } = stub(({ path }) => {
+        if (/lease_(locks|registers)/.test(path)) return problem(403, "forbidden");
+        return reply(path.includes("after=a") ? { names: ["b"], next: null } : { names: ["a"], next: "a" });
+    });
+    expect(await client.leases.show(1)).toMatchObject({ locks: null, counters: ["a", "b"], registers: null });
 });

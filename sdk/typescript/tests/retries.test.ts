@@ -1,23 +1,10 @@
 // The rules of retries, with servers that are functions and a clock that the test moves.
 
-import { afterEach, beforeEach, expect, test, vi } from "vitest";
+import { expect, test, vi } from "vitest";
 import { NotAppliedError, OutcomeUnknownError, RefusedError } from "../src/node/index.js";
-import { A, B, C, hang, problem, reply, type Seen, stub } from "./support.js";
+import { A, B, C, end, hang, problem, reply, type Seen, stub, useFakeClock } from "./support.js";
 
-beforeEach(() => {
-    vi.useFakeTimers({
-        toFake: ["setTimeout", "clearTimeout", "setInterval", "clearInterval", "Date", "performance"],
-    });
-});
-afterEach(() => void vi.useRealTimers());
-
-/** Moves the clock until the call has ended. Returns its reply or its error. */
-async function end(call: Promise<unknown>): Promise<unknown> {
-    let result: [unknown] | undefined;
-    void call.catch((error) => error).then((value) => (result = [value]));
-    while (!result) await vi.advanceTimersByTimeAsync(50);
-    return result[0];
-}
+useFakeClock();
 
 const isAdd = ({ path }: Seen) => path.startsWith("/v1/counter/add") || path === "/v1/batch";
 const numbers = ({ headers }: Seen) =>

@@ -43,6 +43,21 @@ test("TLS needs the cluster's CA, and a call needs the token", async () => {
     });
 });
 
+test("a call reads a refused token again, also if another one has replaced it", async () => {
+    const file = join(HOME, "app.token");
+    const tokens = async (...args: string[]) =>
+        (await run(BINARY, ["token", ...args], { HOME, QUORATE_TIMEOUT: "60s" })).stdout;
+    writeFileSync(file, await tokens("create", "first", "--allow", "counter=write"));
+    const counter = connect({ ca, tokenFile: file }, shared.secured).counter("rotated");
+    await counter.add();
+    writeFileSync(file, await tokens("rotate", "first"));
+    expect(await counter.add()).toBe(2n);
+    await tokens("revoke", "first");
+    await expect(counter.add()).rejects.toMatchObject({ code: "unauthenticated" });
+    writeFileSync(file, await tokens("create", "second", "--allow", "counter=write"));
+    expect(await counter.add()).toBe(3n);
+});
+
 test("the login applies only where its token is safe", () => {
     const tokenFor = (servers: string[], more = {}) => completeSettings({ servers, ...more }, { HOME }).token;
     expect(tokenFor([shared.secured.replace("https://", "")])).toBe(token);
@@ -64,6 +79,11 @@ test("the login for a proxy applies only to its own addresses, and a damaged one
         "secret",
         undefined,
     ]);
+    const { rereadToken } = completeSettings({ servers: [] }, { XDG_CONFIG_HOME });
+    for (const [host, expected] of [["proxy", "new"], ["other", undefined]]) {
+        save(`servers = ["https://${host}.invalid"]\ntoken = "new"\nca = """${rootCertificates[0]}"""`);
+        expect(rereadToken?.()).toBe(expected);
+    }
     save("token = secret");
     expect(() => tokenFor("https://proxy.invalid")).toThrow(/^(?!.*secret).*quorate login/s);
 });
@@ -92,6 +112,8 @@ test.each<[unknown, object, string]>([
     ["127.0.0.1:1", { ca: "-----BEGIN secret" }, "not a certificate"],
     [`q1.${"secret".repeat(7)}`, {}, "q1.[redacted]"],
     ["127.0.0.1:1", { ca: `q1.${"secret".repeat(7)}` }, "q1.[redacted]"],
+    ["127.0.0.1:1", { token: "secret", tokenFile }, "not both"],
+    ["127.0.0.1:1", { tokenFile: `q1.${"secret".repeat(7)}` }, "q1.[redacted]"],
     ["127.0.0.1:1", { timeoutMs: NaN }, "timeoutMs is NaN"],
     ["127.0.0.1:1", { cluster: "mine" }, "32 hexadecimal digits"],
 ])("bad settings fail at once, and show no secret: %j %j", (servers, options, message) => {

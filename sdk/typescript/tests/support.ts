@@ -1,5 +1,5 @@
-import { inject, onTestFinished } from "vitest";
-import { Client, type ClientOptions } from "../src/node/index.js";
+import { afterEach, beforeEach, inject, onTestFinished, vi } from "vitest";
+import { type BatchCommand, Client, type ClientOptions } from "../src/node/index.js";
 
 declare module "vitest" {
     interface ProvidedContext {
@@ -67,4 +67,26 @@ export function aborted(signal: AbortSignal): Promise<unknown> {
     return new Promise((resolve) =>
         signal.aborted ? resolve(0) : signal.addEventListener("abort", resolve),
     );
+}
+
+export function add(name: string): BatchCommand {
+    return { counter: { add: { name, amount: 1 } } };
+}
+
+/** Gives each test of the file a clock that only it moves. */
+export function useFakeClock(): void {
+beforeEach(() => {
+    vi.useFakeTimers({
+        toFake: ["setTimeout", "clearTimeout", "setInterval", "clearInterval", "Date", "performance"],
+    });
+});
+afterEach(() => void vi.useRealTimers());
+}
+
+/** Moves the clock until the call has ended. Returns its reply or its error. */
+export async function end(call: Promise<unknown>): Promise<unknown> {
+    let result: [unknown] | undefined;
+    void call.catch((error) => error).then((value) => (result = [value]));
+    while (!result) await vi.advanceTimersByTimeAsync(50);
+    return result[0];
 }

@@ -1,11 +1,12 @@
 // Completes the caller's settings from the environment and the saved login, by the rules of `quorate`.
 
-import { closeSync, existsSync, openSync, readSync } from "node:fs";
-import { isAbsolute, join } from "node:path";
+import { closeSync, existsSync, openSync, readSync, statSync } from "node:fs";
+import { isAbsolute, join, resolve } from "node:path";
 import { parse } from "smol-toml";
 import { redact } from "../errors.js";
 import type { Settings } from "../platform.js";
 import { isTls, parseServer } from "../servers.js";
+import type { Reread } from "../token.js";
 import { clusterName } from "./authority.js";
 
 const FILE_MAX_BYTES = 1 << 20;
@@ -21,16 +22,17 @@ interface Login {
 export function completeSettings(given: Settings, environment: Environment): Settings {
     const variable = (name: string) => environment[name]?.trim() || undefined;
     const home = variable("HOME");
+    const expand = (path: string) => (home ? path.replace(/^~(?=\/)/, () => home) : path);
     const read = (what: string, path: string | undefined) =>
-        path === undefined
-            ? undefined
-            : tidy(readText(what, home ? path.replace(/^~(?=\/)/, () => home) : path));
+        path === undefined ? undefined : tidy(readText(what, expand(path)));
+    const tokenFile = given.token === undefined ? (given.tokenFile ?? variable("QUORATE_TOKEN_FILE")) : undefined;
     const listed = variable("QUORATE_SERVERS")
         ?.split(",")
         .filter((address) => address.trim());
     const settings = {
         servers: given.servers.length > 0 ? given.servers : (listed ?? []),
-        token: given.token ?? read("the token", variable("QUORATE_TOKEN_FILE")),
+        token: given.token ?? read("the token", tokenFile),
+        rereadToken: tokenFile ? rereader(expand(tokenFile), (path) => read("the token", path)) : undefined,
         ca: given.ca?.includes("-----BEGIN")
             ? tidy(given.ca)
             : read("the CA", given.ca ?? variable("QUORATE_CA")),
@@ -51,10 +53,33 @@ function withLogin(settings: Settings, path: string): Settings {
     const isCovered = (address: string) =>
         isListed(address) || (address.includes("://") && clusterName(login.ca));
     if (!settings.servers.every(isCovered)) return settings;
+    const reread = () => {
+        const { servers, token, ca } = readLogin(path);
+        // The token of a login to another cluster must not reach this one.
+        const isSame = ca === login.ca && (clusterName(ca) || servers.join() === login.servers.join());
+        return isSame ? token : undefined;
+    };
     return {
         servers: servers.length > 0 ? servers : login.servers,
         token: settings.token ?? login.token,
+        rereadToken: settings.token === undefined ? rereader(path, reread) : settings.rereadToken,
         ca: login.ca,
+    };
+}
+
+/** Returns `undefined` for a pipe, because a second read would block. */
+function rereader(path: string, read: (path: string) => string | undefined): Reread | undefined {
+    // The program may change its working directory.
+    const absolute = resolve(path);
+    const isFile = () => statSync(absolute, { throwIfNoEntry: false })?.isFile();
+    if (!isFile()) return undefined;
+    return () => {
+        try {
+            return isFile() ? read(absolute) : undefined;
+        } catch {
+            // While a file is rewritten, it can be empty or incomplete.
+            return undefined;
+        }
     };
 }
 
