@@ -129,3 +129,12 @@ test("the log shows housekeeping only on request", async ({ page, cluster }) => 
         await expect(log).toContainText("session open", { timeout: 5_000 });
     }).toPass();
 });
+
+test("the log shows each command of an atomic batch", async ({ page, cluster }) => {
+    const data = [{ counter: { add: { name: "both", amount: 1 } } }, { register: { set: { name: "both", value: "x" } } }];
+    const headers = { "Quorate-Atomic": "true" };
+    await expect(await page.request.post(`${cluster.url()}/v1/batch`, { data, headers })).toBeOK();
+    await open(page, cluster.url(), "data");
+    const batch = rows(page, "Recent log").filter({ hasText: "atomic batch" });
+    await expect(batch).toContainText(/counter add .*name="both".*register set .*name="both"/);
+});

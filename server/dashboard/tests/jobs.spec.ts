@@ -64,3 +64,11 @@ test("the command lines do what the buttons do", async ({ page, cluster }) => {
         "ready",
     ]);
 });
+
+test("a paused queue says so", async ({ page, cluster }) => {
+    await cluster.run("jobs", "pause", "--queue", "resting");
+    await open(page, cluster.url(), "jobs?prefix=resting");
+    await expect(rows(page, "Queues")).toContainText("paused");
+    await cluster.run("jobs", "resume", "--queue", "resting");
+    await expect(rows(page, "Queues")).not.toContainText("paused");
+});

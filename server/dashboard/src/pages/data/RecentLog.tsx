@@ -4,7 +4,7 @@ import type { components } from "quorate/schema";
 
 import { isObject } from "../../call";
 import { get, hasQuorum } from "../../client";
-import { clock } from "../../format";
+import { clock, count } from "../../format";
 import { useLoad, useStore } from "../../state/hooks";
 import { Badge } from "../../ui/Badge";
 import { Card } from "../../ui/Card";
@@ -19,6 +19,8 @@ const ROWS = 15;
 const FIRST_WINDOW = 1_000;
 /** The same for later polls. Under load, they skip the revisions in between. */
 const WINDOW = 50;
+/** How many commands of an atomic batch its row shows. */
+const BATCH_LINES = 5;
 
 /** A command in the log. One that the token may not read has only its revision. */
 type Delta = components["schemas"]["LoggedDelta"] & { command?: Json };
@@ -33,11 +35,28 @@ interface Tail {
 const COLUMNS: Column<Delta>[] = [
     { title: "Revision", cell: (delta) => String(delta.revision) },
     { title: "Time", cell: (delta) => (delta.time_ms ? clock(delta.time_ms) : null) },
-    { title: "Command", kind: "text", cell: (delta) => <Command delta={delta} /> },
+    { title: "Command", kind: "text", cell: (delta) => <Entry delta={delta} /> },
 ];
 
+function Entry({ delta: { service, command, principal } }: { delta: Delta }) {
+    const sender = principal && <span class="muted"> by {visible(principal)}</span>;
+    const items = service === "batch" && isObject(command) && command.atomic;
+    if (!Array.isArray(items)) return (<><Command service={service} command={command} />{sender}</>);
+    const commands = (items as Json[]).filter(isObject).flatMap((item) => Object.entries(item));
+    return (
+        <>
+            <b>atomic batch</b>
+            {sender}
+            {commands.slice(0, BATCH_LINES).map(([service, command], at) => (
+                <div key={at}><Command service={service} command={command} /></div>
+            ))}
+            {commands.length > BATCH_LINES && <div class="muted">and {count(commands.length - BATCH_LINES)} more</div>}
+        </>
+    );
+}
+
 /** Shows `{"add":{"amount":1}}` of the service `counter` as `counter add amount=1`. */
-function Command({ delta: { service, command, principal } }: { delta: Delta }) {
+function Command({ service, command }: Pick<Delta, "service" | "command">) {
     const [name = "", fields] = (isObject(command) && Object.entries(command)[0]) || ["", command];
     const words = isObject(fields)
         ? Object.entries(fields).flatMap(([key, value]) => (value === null ? [] : `${key}=${toJson(value)}`))
@@ -45,7 +64,6 @@ function Command({ delta: { service, command, principal } }: { delta: Delta }) {
     return (
         <>
             <b>{visible(`${service} ${name}`.trimEnd())}</b> <UserText text={words.join(" ")} />
-            {principal && <span class="muted"> by {visible(principal)}</span>}
         </>
     );
 }

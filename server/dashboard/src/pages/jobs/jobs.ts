@@ -1,7 +1,7 @@
 // The requests for jobs. A failed job is a dead letter: it has used up its attempts.
 
 import type { Int } from "quorate";
-import type { components } from "quorate/schema";
+import type { components, Replies } from "quorate/schema";
 
 import { command, hasCode, query } from "../../client";
 import { PAGE_ROWS, type Range } from "../../ui/Listing";
@@ -13,7 +13,7 @@ const CHUNKS_PER_PAGE = 5;
 /** The refusals that mean that somebody else has dealt with the job. */
 const NO_LONGER_FAILED = ["not_ended", "already_done", "already_cancelled", "unknown_job"];
 
-export type Queue = components["schemas"]["jobs.QueueRow"];
+export type Queue = Replies["jobs_queues"]["queues"][number];
 export type Job = components["schemas"]["jobs.JobRow"];
 
 export interface Search {
