@@ -6,7 +6,7 @@
 //! | 1 | none | This is the version of a cluster that has no row for its versions. |
 //! | 2 | 0.2.0 | Versions, refusals without texts in the state, records of backups, and repeated joins. |
 //! | 3 | 0.3.0 | Limits on the state and on each principal, the revocation of join tokens and sessions, the addresses of detectors, waits for copies, the progress of jobs across attempts, takeovers in the chat, the uptime, fences, packed events, and the services for locks, keys, limits and the keyspace of Redis. |
-//! | 4 | 0.4.0 | The setting `remove-after`, room for locks, sessions and TTLs in a full state, and turns among leases that have ended. |
+//! | 4 | 0.4.0 | The setting `remove-after`, atomic batches, lists of fences, one sequence of fencing tokens, unique jobs, pauses of queues, keyed jobs in order, room for locks, sessions and TTLs in a full state, and turns among leases that have ended. |
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -17,7 +17,7 @@ use serde::de::value::U32Deserializer;
 use serde::de::{DeserializeOwned, Expected, Unexpected};
 use serde::{Deserialize, Serialize};
 
-use crate::delta::{Command, RESERVED_PREFIX};
+use crate::delta::{BATCH_SERVICE, Command, RESERVED_PREFIX};
 
 /// The highest cluster version that this build supports.
 pub const CLUSTER_VERSION: u32 = VERSION_4;
@@ -88,6 +88,9 @@ impl Versions {
 
     /// The finalized version of a service; `None` if the service must not run yet.
     pub fn of(&self, service: &str) -> Option<ServiceVersion> {
+        if service == BATCH_SERVICE {
+            return (self.cluster >= VERSION_4).then_some(ServiceVersion { version: 1, commands: UNLIMITED });
+        }
         if self.cluster < VERSION_3 && service.starts_with(RESERVED_PREFIX) {
             return None;
         }
@@ -101,7 +104,9 @@ impl Versions {
 /// The cluster version from which the log may contain `command`. Before it, a server with an older
 /// build would stop at the entry. From [`FIRST_RELEASE`] on, servers skip services that are too new.
 pub fn needed_to_log(command: &Command) -> u32 {
-    if command.fence.is_some() {
+    if command.service == BATCH_SERVICE {
+        VERSION_4
+    } else if command.fence.is_some() {
         VERSION_3
     } else if command.service.starts_with(RESERVED_PREFIX) {
         FIRST_RELEASE

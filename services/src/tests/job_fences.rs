@@ -153,10 +153,11 @@ fn the_commands_of_a_completion_apply_once() {
     let mut refusal = |token: u64, counter: &str| {
         let complete = cluster.command("jobs/complete", &json!({"id": id, "token": token}));
         let add = cluster.command("counter/add", &json!({"name": counter, "amount": 1}));
-        match cluster.apply(envelope::atomic(&[complete, add], &[])) {
-            DeltaResult::Aborted { index, refusal } => Some(format!("{index} {}", refusal.code)),
-            _ => None,
-        }
+        let DeltaResult::Refused(refusal) = cluster.apply(envelope::atomic(&[complete, add], &[])) else {
+            return None;
+        };
+        let (index, refusal) = envelope::split_refusal(&refusal).unwrap();
+        Some(format!("{index} {}", refusal.code))
     };
     assert_eq!(refusal(token + 1, "sent").unwrap(), "0 stale_token");
     assert_eq!(refusal(token, "").unwrap(), "1 bad_name");
