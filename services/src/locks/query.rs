@@ -13,9 +13,12 @@ use super::lists::{LeaseListing, all_leases};
 use super::stored::{self, Claim, LOCKS, Lock};
 use crate::leased::{COUNTER_TAG, REGISTER_TAG};
 use crate::names::{self, Listing};
+use crate::tokens;
 
 /// Maximum number of holders, and of waiters, that a query reads.
 const SHOWN: usize = 100;
+/// The longest wait of a query for the token of a job.
+const JOB_POLL_MS: Millis = 1_000;
 
 /// A query of the service `locks`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,9 +110,9 @@ impl Query {
         self.name().map_or(Ok(()), check_name)?;
         Ok(match self {
             Self::Claim { name, lease, request, wait_ms } => claim(view, &name, lease, request, wait_ms),
-            Self::Held { token, wait_ms } if crate::tokens::is_job_fence(view, token) => {
+            Self::Held { token, wait_ms } if tokens::is_job_fence(view, token) => {
                 // No event of this service announces the end of a job, so the caller must ask again.
-                view.wait_for("$job", wait_ms.min(1_000));
+                view.wait_for("$job", wait_ms.min(JOB_POLL_MS));
                 Answer::Held { held: true }
             }
             Self::Held { token, wait_ms } => {
