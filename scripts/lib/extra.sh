@@ -167,7 +167,7 @@ queue_ignored_tests() {
     ignored others redis-server it::redis::{,transactions::}the_expected_replies it::redis::differential::
     ignored others zsh it::command_line::completions::zsh
     ignored others fish it::command_line::completions::fish
-    ignored others script it::locks::processes::the_command_reads_the_terminal
+    ignored others script it::locks::terminal::
     ignored others 7000-open-files it::{hostile::limits,web::places}::idle_connections it::hostile::peers::foreign
     # Other tests start these as their child processes.
     take ignored storage::{damage::worker,power_cut::writer,rules::directory::holder}_process

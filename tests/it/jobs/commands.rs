@@ -117,14 +117,14 @@ async fn a_worker_stops_the_command_when_it_loses_the_job() {
 }
 
 /// Runs `quorate jobs work` on the queue "q" until the queue is empty.
-async fn work(cluster: &Cluster, flags: &[&str], command: &[&str]) -> Run {
+pub(super) async fn work(cluster: &Cluster, flags: &[&str], command: &[&str]) -> Run {
     let flags = [&["work", "--queue", "q", "--name", "W1", "--until-empty"], flags].concat();
     let servers = cluster.urls().join(",");
     quorate([&["jobs", "--servers", &servers], flags.as_slice(), &["--"], command].concat()).await
 }
 
 /// Submits a job to the queue "q". Returns its id.
-async fn submit(cluster: &Cluster, flags: &[&str], payload: &str) -> String {
+pub(super) async fn submit(cluster: &Cluster, flags: &[&str], payload: &str) -> String {
     let words = [&["submit", "--queue", "q"], flags, &[payload]].concat();
     jobs(cluster, &words).await.expect(0).stdout.trim().to_owned()
 }
@@ -188,15 +188,18 @@ async fn the_output_and_errors_of_a_command_are_recorded() {
     jobs(&cluster, &["cancel", &id]).await.expect(0);
     drop(worker);
 
-    // The output is too large or not text, the command takes too long, or it does not exist.
-    for (command, cause) in [
-        (vec!["head", "-c", "70000", "/dev/zero"], "the command's output exceeds 65536 bytes"),
-        (vec!["printf", "\\377"], "the command's output is not UTF-8"),
+    // Output that is too large or not text does not fail the job.
+    for (script, ending) in [
+        ("head -c 70000 /dev/zero", "\0\n[truncated]\n"),
+        ("yes é | tr -d '\\n' | head -c 70000", "é\n[truncated]\n"),
+        ("printf 'a\\377'", "a\u{fffd}\n"),
     ] {
         let id = submit(&cluster, &["--attempts", "1"], "x").await;
-        work(&cluster, &[], &command).await.expect(1);
-        jobs(&cluster, &["result", &id]).await.fails(1, cause);
+        work(&cluster, &[], &["sh", "-c", script]).await.expect(0);
+        assert!(jobs(&cluster, &["result", &id]).await.expect(0).stdout.ends_with(ending), "{script}");
     }
+
+    // The command does not exist, or takes too long.
     let id = submit(&cluster, &["--attempts", "1"], "x").await;
     work(&cluster, &[], &["no-such-command"]).await.fails(2, "cannot run no-such-command");
     work(&cluster, &["--job-timeout", "200ms"], &["sleep", "600"]).await.expect(1);

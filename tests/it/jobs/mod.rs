@@ -2,6 +2,7 @@
 
 mod commands;
 mod deaths;
+mod processes;
 mod progress;
 mod queues;
 mod workers;
@@ -10,8 +11,8 @@ use quorate::client::{Client, RingView};
 use quorate_harness::cli::{Run, quorate};
 use quorate_harness::{Cluster, Process, ensure};
 
-/// A command that runs until its worker is gone, even if the worker was killed.
-const STAY: [&str; 3] = ["sh", "-c", "while kill -0 $PPID; do sleep 0.1; done"];
+/// A command that runs until it is ended.
+const STAY: [&str; 2] = ["sleep", "600"];
 
 /// The lease of a worker that the cluster must not evict.
 const LONG_LEASE: &str = "60s";

@@ -1,6 +1,7 @@
 //! `quorate lock`, `elect` and `lease`. `scripts/scenarios/locks.sh` runs many holders through faults.
 
 mod processes;
+mod terminal;
 mod upgrade;
 
 use quorate_harness::cli::{Run, quorate, quorate_command, run};
@@ -74,9 +75,13 @@ async fn a_command_without_the_lock_does_not_run() {
 async fn a_waiter_that_is_interrupted_leaves_the_queue() {
     let cluster = Cluster::start(1).await;
     let _holder = holder(&cluster, "lock run x --ttl 1h", HOLD).await;
-    let waiter = start(&cluster, "lock run x --ttl 1h --timeout 40s", Some("echo ran"));
+    // In the background of a script, the tests inherit that SIGINT is ignored.
+    let mut command = quorate_harness::cli::command("env");
+    command.arg("--default-signal").arg(quorate_harness::program());
+    command.args(words(&cluster, "lock run x --ttl 1h --timeout 40s", Some("echo ran")));
+    let waiter = Process::spawn("waiter", command);
     until_shown(&cluster, "1 held, 1 waiting").await;
-    assert_eq!(waiter.stop(Signal::INT).await.expect(130).stdout, "");
+    assert_eq!(waiter.stop(Signal::INT).await.expect(-Signal::INT.as_raw()).stdout, "");
     let waiter = start(&cluster, "lock run x --ttl 1h --timeout 40s", Some("echo ran"));
     until_shown(&cluster, "1 held, 1 waiting").await;
     waiter.signal(Signal::USR1);

@@ -1,16 +1,16 @@
 //! What happens to the processes of a command under `lock run`.
 
 use std::fs;
-use std::io::Write as _;
 
-use quorate_harness::cli::{self, run, run_with_stdin};
+use quorate_harness::cli::{self, run};
 use quorate_harness::{Cluster, Process, Signal, until};
 use rustix::process::{Pid, kill_process};
 
-use super::{HOLD, QUORATE, holder, run_script, words};
+use super::{QUORATE, holder, run_script, words};
 
-/// A command with a child that only SIGKILL ends. It prints the child's pid first.
-const STUBBORN: &str = "trap '' TERM; sleep 600 & trap 'echo terminated' TERM; echo $! running; wait; wait";
+/// A command with a child that only SIGKILL ends: an orphan in another session, whose pid it prints.
+const STUBBORN: &str = "trap 'echo terminated' TERM; (trap '' TERM; setsid sleep 600 & echo $! running)
+    while :; do sleep 600 & wait; done";
 
 /// Whether the process runs whose pid is the first word of `output`.
 fn runs(output: &str) -> bool {
@@ -32,7 +32,7 @@ async fn until_child(holder: &Process, should_run: bool) {
 
 /// consul#9788 and consul#1843: the holder continued when it was cut off.
 #[tokio::test]
-async fn a_holder_that_is_cut_off_ends_the_group_by_its_own_timer() {
+async fn a_holder_that_is_cut_off_ends_the_command_by_its_own_timer() {
     let cluster = Cluster::start(1).await;
     let holder = stubborn(&cluster, "6s").await;
     cluster.pause("S1");
@@ -42,17 +42,18 @@ async fn a_holder_that_is_cut_off_ends_the_group_by_its_own_timer() {
 }
 
 #[tokio::test]
-async fn the_group_ends_if_the_holder_is_killed() {
+async fn the_command_ends_if_the_holder_is_killed() {
     let cluster = Cluster::start(1).await;
-    let holder = stubborn(&cluster, "1h").await;
+    let holder = stubborn(&cluster, "6s").await;
     holder.signal(Signal::KILL);
     until_child(&holder, false).await;
+    holder.until_says("terminated").await;
 }
 
 #[tokio::test]
-async fn the_group_ends_if_the_watchdog_is_killed() {
+async fn the_command_ends_if_the_watchdog_is_killed() {
     let cluster = Cluster::start(1).await;
-    let holder = holder(&cluster, "lock run x --ttl 1h", HOLD).await;
+    let holder = stubborn(&cluster, "1h").await;
     let parent = format!("PPid:\t{}\n", holder.pid());
     let watchdog = fs::read_dir("/proc").expect("the processes").flatten().find_map(|process| {
         let read = |file| fs::read_to_string(process.path().join(file)).ok();
@@ -62,10 +63,11 @@ async fn the_group_ends_if_the_watchdog_is_killed() {
     kill_process(watchdog.expect("a watchdog"), Signal::KILL).expect("the watchdog can be killed");
     assert_eq!(holder.finish().await.code, 75);
     assert!(holder.stderr().contains("watchdog"), "{}", holder.stderr());
+    assert!(!runs(&holder.stdout()));
 }
 
 #[tokio::test]
-async fn the_group_of_a_paused_holder_ends_before_the_lock_passes_on() {
+async fn the_command_of_a_paused_holder_ends_before_the_lock_passes_on() {
     let cluster = Cluster::start(1).await;
     let holder = stubborn(&cluster, "4s").await;
     holder.signal(Signal::STOP);
@@ -78,7 +80,29 @@ async fn the_group_of_a_paused_holder_ends_before_the_lock_passes_on() {
 async fn processes_that_the_command_leaves_behind_are_ended() {
     let cluster = Cluster::start(1).await;
     // The child keeps stdout open, so this returns only if it has ended.
-    run_script(&cluster, "lock run x", "sleep 600 & exit 3").await.expect(3);
+    let script = "timeout 600 sh -c 'kill -USR1 $0; exec sleep 600' $$ & while :; do sleep 0.1; done";
+    let script = format!("trap 'exit 3' USR1; {script}");
+    run_script(&cluster, "lock run x --linger 100ms", &script).await.fails(3, "timeout (pid ");
+}
+
+#[tokio::test]
+async fn processes_linger_under_the_lock_and_a_daemon_survives() {
+    let cluster = Cluster::start(1).await;
+    let script = format!(
+        "setsid sleep 600 & echo $! running
+        (while kill -0 $$ 2>/dev/null; do sleep 0.05; done; '{QUORATE}' lock held $QUORATE_FENCE) &"
+    );
+    let holder = holder(&cluster, "elect x --as ada --ttl 1h --linger 1h", &script).await;
+    assert_eq!(holder.finish().await.expect(0).says("\nheld\n").stderr, "");
+    until_child(&holder, true).await;
+}
+
+#[tokio::test]
+async fn a_signal_ends_the_lingering_without_success() {
+    let cluster = Cluster::start(1).await;
+    let script = "(while kill -0 $$; do sleep 0.05; done; echo running; exec sleep 600) &";
+    let holder = holder(&cluster, "lock run x --ttl 1h --linger 1h", script).await;
+    holder.stop(Signal::TERM).await.expect(143);
 }
 
 #[tokio::test]
@@ -106,22 +130,4 @@ async fn a_loss_right_before_the_command_exits_is_reported() {
     let script = format!("'{QUORATE}' lock release x --force");
     let lost = run_script(&cluster, "lock run x --ttl 1h", &script).await.expect(75);
     assert!(lost.stderr.contains("lost the lock") && !lost.stderr.contains("WARN"), "{lost:?}");
-}
-
-#[tokio::test]
-#[ignore = "needs script, from util-linux"]
-async fn the_command_reads_the_terminal_and_gives_it_back() {
-    let cluster = Cluster::start(1).await;
-    let (input, mut typist) = std::io::pipe().expect("a pipe");
-    typist.write_all(b"one\ntwo\n").expect("room in the pipe");
-    let shell =
-        r#""$QUORATE" lock run x -- sh -c 'read a; kill -TSTP $$; echo "inner $a"'; read b; echo "outer $b""#;
-    // `script` gives the shell a controlling terminal.
-    let mut command = cli::command("script");
-    command
-        .args(["--quiet", "--return", "--command", shell, "/dev/null"])
-        .envs([("SHELL", "/bin/sh"), ("QUORATE", QUORATE), ("QUORATE_SERVERS", cluster.url("S1").as_str())])
-        .stdin(input);
-    let shown = run_with_stdin(command).await.expect(0).stdout;
-    assert!(shown.contains("inner one") && shown.contains("outer two"), "{shown}");
 }

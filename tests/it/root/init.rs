@@ -61,12 +61,11 @@ async fn a_worker_with_pid_1_reaps_the_orphans_of_its_commands() {
         ids.push(jobs(&cluster, &words).await.expect(0).stdout.trim().to_owned());
     }
     let servers = cluster.urls().join(",");
-    // Each command leaves two orphans: one ends with its process group, the other one outlives it.
+    // Each command leaves two orphans: the watchdog ends one, and the other one outlives it.
     // Every fifth job fails.
-    let script = "sleep 5 & setsid sleep 0.2 & read n; [ $((n % 5)) != 0 ] || exit 7; echo $n";
-    let words =
-        ["jobs", "work", "--queue", "q", "--name", "W1", "--servers", &servers, "--", "sh", "-c", script];
-    let worker = Init::start(&words);
+    let script = "sleep 600 & setsid sleep 0.2 & read n; [ $((n % 5)) != 0 ] || exit 7; echo $n";
+    let words = ["jobs", "work", "--queue", "q", "--name", "W1", "--servers", &servers, "--linger", "50ms"];
+    let worker = Init::start(&[&words[..], &["--", "sh", "-c", script]].concat());
     let state = async |id: &str| jobs(&cluster, &["status", id, "--json"]).await.expect(0).json();
     for (n, id) in ids.iter().enumerate() {
         let ended = until(&format!("job {id} has ended"), async || {

@@ -59,7 +59,7 @@ impl Program {
             ("QUORATE_TOKEN", claim.token.to_string().into()),
             ("QUORATE_KEY", claim.key.as_deref().unwrap_or_default().into()),
         ];
-        let fences = self.fences.under_job(self.client.cluster_id().as_deref(), task.fence());
+        let fences = self.fences.under_job(self.client.cluster_id(), task.fence());
         variables.extend(fences.into_iter().map(|(name, value)| (name, value.into())));
 
         let cannot_run = |error: io::Error| format!("cannot run the command: {error}");

@@ -82,7 +82,7 @@ async fn hold(
             Ok(Exit::Other(exit_code(signal)))
         }
         (Ok(Some(guard)), None) => {
-            let fences = connection.fences.under_lock(client.cluster_id().as_deref(), guard.token());
+            let fences = connection.fences.under_lock(client.cluster_id(), guard.token());
             variables.extend(fences.into_iter().map(|(name, value)| (name, value.into())));
             run_under(guard, plan, variables, signals).await
         }

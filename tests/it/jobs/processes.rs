@@ -1,0 +1,59 @@
+//! What happens to the processes of a command under `jobs work`, and to the writes that it attaches.
+
+use std::fs;
+
+use quorate_harness::family::read_proc;
+use quorate_harness::{Cluster, Signal, ensure};
+
+use super::commands::{submit, work};
+use super::{LONG_LEASE, jobs, start_worker};
+
+#[tokio::test]
+async fn the_result_includes_the_output_of_lingering_processes() {
+    let cluster = Cluster::start(1).await;
+    let id = submit(&cluster, &[], "x").await;
+    let script = "(while kill -0 $$; do sleep 0.05; done; sleep 0.1; echo late) &";
+    work(&cluster, &["--linger", "1h"], &["sh", "-c", script]).await.expect(0);
+    assert_eq!(jobs(&cluster, &["result", &id]).await.expect(0).stdout, "late\n");
+}
+
+#[tokio::test]
+async fn the_command_of_a_paused_or_killed_worker_gets_term_and_then_kill() {
+    let cluster = Cluster::start(1).await;
+    // The trap writes to a pipe that the worker no longer reads.
+    let script =
+        r#"trap '' TERM; setsid sleep 600 & trap 'echo bye; rm "$0"' TERM; echo $! >"$0"; wait; wait"#;
+    let fail = async |queue: &str, signal| {
+        let file = cluster.dir().join(queue);
+        jobs(&cluster, &["submit", "--queue", queue, "x"]).await.expect(0);
+        let worker =
+            start_worker(&cluster, queue, "W1", "6s", &["sh", "-c", script, &file.to_string_lossy()]);
+        let read = async || {
+            let text = fs::read_to_string(&file).unwrap_or_default();
+            text.trim().parse::<u32>().map_err(|error| error.to_string())
+        };
+        let pid = cluster.until("the command runs", read).await;
+        worker.signal(signal);
+        cluster.until("its child has ended", async || ensure(read_proc(pid, "stat").is_empty(), pid)).await;
+        assert!(!file.exists(), "the trap has not run after {signal:?}");
+    };
+    tokio::join!(fail("paused", Signal::STOP), fail("killed", Signal::KILL));
+}
+
+#[tokio::test]
+async fn attached_writes_count_only_in_the_attempt_that_completes() {
+    let cluster = Cluster::start(1).await;
+    let id = submit(&cluster, &["--attempts", "5", "--backoff", "10ms"], "x").await;
+    let script = r#"
+        echo '{"counter":{"add":{"name":"sent","amount":1}}}' >>"$QUORATE_ON_COMPLETE"
+        case $QUORATE_ATTEMPT in
+            1) exit 1 ;;
+            2) echo 'no JSON' >>"$QUORATE_ON_COMPLETE" ;;
+            3) echo '{"counter":{"unknown":{}}}' >>"$QUORATE_ON_COMPLETE" ;;
+            4) kill -KILL $PPID ;;
+        esac
+        echo $QUORATE_ATTEMPT"#;
+    work(&cluster, &["--lease", LONG_LEASE], &["sh", "-c", script]).await.expect(0);
+    assert_eq!(jobs(&cluster, &["result", &id]).await.expect(0).stdout, "5\n");
+    assert_eq!(cluster.cli("client get sent").await.expect(0).stdout, "1\n");
+}
