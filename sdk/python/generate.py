@@ -23,10 +23,12 @@ REPLIES = [
     "post /v1/keys/transaction",
     "post /v1/limits/take",
     "get /v1/locks/leader",
+    "get /v1/locks/lease",
+    "get /v1/locks/leases",
     "post /v1/jobs/submit",
     "get /v1/jobs/result",
 ]
-SCHEMAS = ["keys.Condition", "keys.Operation", "keys.OnError", "jobs.Claim", "jobs.Standing"]
+SCHEMAS = ["keys.Condition", "keys.Operation", "keys.OnError", "jobs.Claim", "jobs.Standing", "locks.LeaseLock"]
 SCALARS = {"string": "str", "integer": "int", "number": "float", "boolean": "bool", "null": "None"}
 TYPES_HEAD = '''"""The JSON objects that the client's methods take and return."""
 

@@ -52,8 +52,12 @@ def problem(status, code, **fields):
     return status, {"code": code, "detail": "from the test", "outcome": "not_applied", **fields}
 
 
+def patient(kind, proxy, **options):
+    return kind(proxy.url, timeout=PATIENCE, attempt_timeout=PATIENCE, **options)
+
+
 class Proxy(ThreadingHTTPServer):
-    """Forwards to one server, and hides the members, so that a client stays with it."""
+    """Forwards to one server, and hides the members, so that a client stays with it. It has no watches."""
 
     def __init__(self, server):
         super().__init__(("127.0.0.1", 0), Forward)
@@ -68,13 +72,17 @@ class Proxy(ThreadingHTTPServer):
         self.gate.set()
         # Gets the items and a function that forwards them. Returns the status and the JSON.
         self.on_batch = lambda items, forward: forward()
+        # Gets each request first. Returns the status and the JSON, or None to let it pass.
+        self.intercept = lambda request: None
 
 
 class Forward(BaseHTTPRequestHandler):
     def answer(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.requests.append((self.command, self.path))
-        if self.path == "/v1/cluster":
+        if intercepted := self.server.intercept(self):
+            status, reply = intercepted
+        elif self.path == "/v1/cluster" or self.path.startswith("/v1/watch"):
             status, reply = problem(403, "forbidden")
         elif self.path == "/v1/batch":
             self.server.batches.append((self.headers, json.loads(body)))

@@ -7,11 +7,7 @@ from contextlib import suppress
 import pytest
 
 import quorate
-from support import PATIENCE, Forward, problem, until
-
-
-def patient(kind, proxy, **options):
-    return kind(proxy.url, timeout=PATIENCE, attempt_timeout=PATIENCE, **options)
+from support import PATIENCE, Forward, patient, problem, until
 
 
 async def seen(proxy, count):
@@ -133,7 +129,7 @@ def test_without_a_server_nothing_is_applied():
         unused.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{unused.getsockname()[1]}"
         with quorate.Client(address, timeout=0.1) as client:
-            for call in (client.counter("any").add, client.counter("any").get, client.lock("any").acquire):
+            for call in (client.counter("any").add, client.counter("any").get, client.lock("any", wait=0.1).acquire):
                 with pytest.raises(quorate.NotAppliedError):
                     call()
 

@@ -2,7 +2,8 @@ import asyncio
 
 import pytest
 
-from support import until
+import quorate
+from support import patient, problem, until
 
 
 def test_a_failed_attempt_is_continued_from_its_progress(client, name):
@@ -18,12 +19,37 @@ def test_a_failed_attempt_is_continued_from_its_progress(client, name):
     assert queue.job(number)["result"] == "half 2"
 
 
-@pytest.mark.parametrize(("result", "error"), [(5, "must return a str"), ("x" * 70_000, "64 KiB")], ids=["int", "long"])
-def test_a_result_that_cannot_be_stored_fails_the_attempt(client, name, result, error):
+def test_no_result_fails_its_job(client, name):
+    cases = [
+        ("x" * 65_536, "x" * 65_536),
+        ("x" * 65_537, "x" * 65_524 + "\n[truncated]"),
+        ("€" * 30_000, "€" * 21_841 + "\n[truncated]"),
+        (b"\xff" * 30_000, "\ufffd" * 21_841 + "\n[truncated]"),
+        ("a\udcff", "a\ufffd"),
+        (0, "0"),
+        ({"é": [1]}, '{"é":[1]}'),
+    ]
+    queue = client.queue(name)
+    results = {queue.submit("x", attempts=1): result for result in [*(result for result, _ in cases), object()]}
+    queue.worker(lambda job: results[job.id], lease=60, until_empty=True).run()
+    *stored, last = (queue.job(number)["result"] for number in results)
+    assert stored == [text for _, text in cases] and last.startswith("[not serializable")
+
+
+def test_a_result_that_a_proxy_refuses_is_left_out(proxy, name):
+    proxy.on_batch = lambda items, forward: problem(413, "too_large") if len(str(items)) > 1000 else forward()
+    with patient(quorate.Client, proxy) as client:
+        queue = client.queue(name)
+        number = queue.submit("x", attempts=1)
+        queue.worker(lambda job: "x" * 2000, lease=60, until_empty=True).run()
+        assert queue.job(number)["result"] == "\n[truncated]"
+
+
+def test_a_dead_letter_can_be_retried(client, name):
     queue = client.queue(name)
     number = queue.submit("x", attempts=1)
-    queue.worker(lambda job: result, lease=60, until_empty=True).run()
-    assert queue.job(number)["state"] == "dead" and error in queue.job(number)["error"]
+    queue.worker(lambda job: 1 / 0, lease=60, until_empty=True).run()
+    assert queue.job(number)["state"] == "dead" and "ZeroDivisionError" in queue.job(number)["error"]
     queue.retry(number)
     queue.worker(lambda job: None, lease=60, until_empty=True).run()
     assert queue.job(number)["state"] == "done"
@@ -108,3 +134,61 @@ def test_the_async_client_runs_a_plain_function_once(quorate_cluster, name):
 def test_a_coroutine_function_needs_the_async_client(client, name):
     with pytest.raises(TypeError, match="asyncio"):
         client.queue(name).worker(asyncio.sleep)
+
+
+def test_a_handler_that_has_only_returned_its_work_has_failed(client, name):
+    def handler(job):
+        yield
+
+    queue = client.queue(name)
+    number = queue.submit("x", attempts=1)
+    queue.worker(handler, lease=60, until_empty=True).run()
+    assert queue.job(number)["state"] == "dead"
+
+
+def test_a_jobs_token_is_a_fence_while_the_job_runs(client, name):
+    def handler(job):
+        counters.append(client.fenced(job.fence).counter(name))
+        counters[0].add()
+
+    queue, counters = client.queue(name), []
+    queue.submit("x", attempts=1)
+    queue.worker(handler, lease=60, until_empty=True).run()
+    with pytest.raises(quorate.RefusedError) as raised:
+        counters[0].add()
+    assert (raised.value.refusal, client.counter(name).get()) == ("fenced", 1)
+
+
+@pytest.mark.parametrize("noticed_by", ["completion", "atomic completion", "heartbeat"])
+def test_a_worker_ends_with_the_lock_of_its_client(client, name, monkeypatch, noticed_by):
+    def handler(job):
+        lock.release()
+        if noticed_by == "atomic completion":
+            job.on_complete({"counter": {"add": {"name": name, "amount": 1}}})
+        until(lambda: job.lost or noticed_by != "heartbeat")
+
+    monkeypatch.setattr("quorate._engine.member._HEARTBEAT_MAX", 0.05 if noticed_by == "heartbeat" else 3600)
+    number = client.queue(name).submit("x", attempts=1)
+    with client.lock(name, ttl=60) as lock, pytest.raises(quorate.RefusedError) as raised:
+        lock.client.queue(name).worker(handler, lease=3600, until_empty=True).run()
+    assert (raised.value.refusal, client.counter(name).get()) == ("fenced", 0)
+    until(lambda: client.queue(name).job(number)["state"] == "ready")
+
+
+def test_a_unique_key_makes_one_job_for_its_time(client, name, pool):
+    queue = client.queue(name)
+    assert len(set(pool.map(lambda n: queue.submit(str(n), unique="report"), range(10)))) == 1
+    first = queue.submit("x", unique="brief", unique_for=0.001)
+    until(lambda: queue.submit("x", unique="brief") != first)
+    with pytest.raises(ValueError, match="unique"):
+        queue.submit("x", unique_for=1)
+
+
+def test_a_paused_queue_starts_no_job(client, name):
+    queue = client.queue(name)
+    queue.pause()
+    number = queue.submit("x")
+    member = {"member": client.call("jobs", "join", {"queue": name, "worker": "w", "lease_ms": 60_000})["member"]}
+    assert client.call("jobs", "claim", member)["job"] is None
+    queue.resume()
+    assert client.call("jobs", "claim", member)["job"]["id"] == number

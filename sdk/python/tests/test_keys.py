@@ -83,3 +83,10 @@ def test_cancelled_steps_of_a_watch_lose_nothing(quorate_cluster, name):
             return values
 
     assert asyncio.run(main()) == list(range(1, 201))
+
+
+def test_a_reset_fills_the_bucket(client, name):
+    limit = client.limit(name, rate=3, per=86_400)
+    limit.take(3)
+    limit.reset()
+    assert limit.take() == 2

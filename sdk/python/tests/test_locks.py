@@ -1,11 +1,12 @@
 import asyncio
+import time
 
 import pytest
 
 import quorate
 from quorate._core import timer
 from quorate._engine import hold
-from support import claims, until
+from support import claims, patient, problem, until
 
 
 def test_a_lock_excludes_threads_of_the_same_client(client, name, pool):
@@ -103,3 +104,38 @@ def test_an_observer_sees_leaders_come_and_go(client, name, pool):
     with election.campaign("a", ttl=60) as lock:
         assert (first.result()["value"], first.result()["token"]) == ("a", lock.token)
     assert election.next_leader(first.result()) is None
+
+
+def test_a_waiter_collects_its_grant(proxy, client, name, pool):
+    with patient(quorate.Client, proxy) as other:
+        lock = other.lock(name, ttl=60)
+        with client.lock(name, ttl=60):
+            waiter = pool.submit(lock.acquire)
+            until(lambda: claims(client, name) == (1, 1))
+            # An earlier grant needs no collection.
+            time.sleep(0.3)
+        waiter.result()
+        assert lock.client.counter(name).add() == 1
+    assert ("POST", "/v1/quorate-locks/collect") in proxy.requests
+
+
+def test_a_cluster_without_enqueue_gets_acquire(proxy, name):
+    proxy.on_batch = lambda items, forward: problem(404, "not_found") if "enqueue" in str(items) else forward()
+    with patient(quorate.Client, proxy) as client, client.lock(name, ttl=60) as lock:
+        assert not lock.lost
+
+
+def test_a_lease_is_listed_shown_and_revoked(client, name, monkeypatch):
+    monkeypatch.setattr("quorate._sync.leases._PAGE", 1)
+    lease = client.call("locks", "create_lease", {"ttl_ms": 600_000})["lease"]
+    token = client.call("locks", "acquire", {"name": name, "lease": lease})["token"]
+    keys = [f"{name}/a", f"{name}/b"]
+    for key in keys:
+        client.call("keys", "set", {"register": key, "value": "x", "lease": lease})
+    assert [row["lease"] for row in client.leases.list(after=lease - 1, limit=1)["leases"]] == [lease]
+    shown = client.leases.show(lease)
+    assert ([row["token"] for row in shown["locks"]], shown["counters"], shown["registers"]) == ([token], [], keys)
+    assert [client.leases.revoke(lease) for _ in range(2)] == [True, False]
+    with pytest.raises(quorate.RefusedError) as raised:
+        client.leases.show(lease)
+    assert raised.value.refusal == "lease_ended"

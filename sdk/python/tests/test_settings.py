@@ -74,6 +74,26 @@ def test_a_token_with_few_permissions_fails_only_its_forbidden_commands(login, f
         assert next(watch).value == "x"
 
 
+def test_a_lock_survives_the_rotation_of_its_token(login, files, secured, tmp_path, name):
+    file = tmp_path / "token"
+    file.write_text(run("token", "create", name, "--allow", "locks=write", "--allow", "counter=write"))
+    client = quorate.Client(secured.servers, token_file=file, ca=files[0], timeout=30)
+    with client, client.lock(name, ttl=600) as lock:
+        file.write_text(run("token", "rotate", name))
+        assert lock.client.counter(name).add() == 1
+        shown = client.leases.show(client.election(name).leader()["lease"])
+        assert (shown["counters"], shown["registers"]) == ([], None)
+
+
+def test_a_later_login_replaces_the_token_only_with_the_same_ca(login, tmp_path):
+    access, profile = find_access(None, None, None), tmp_path / "quorate/profile.toml"
+    profile.write_text(profile.read_text().replace(access.token, "new"))
+    assert access.reread() == "new"
+    profile.write_text(profile.read_text().replace("-----BEGIN", " -----BEGIN"))
+    with pytest.raises(ValueError, match="login"):
+        access.reread()
+
+
 def test_an_error_says_what_is_wrong_with_tls(secured, files, quorate_cluster):
     cases = [
         (secured.servers[0], None, quorate.NotAppliedError, "certificate is not trusted"),
@@ -94,6 +114,8 @@ def test_an_error_says_what_is_wrong_with_tls(secured, files, quorate_cluster):
         ({"servers": []}, "empty"),
         ({"servers": "10.0.0.1:8001", "token": "secret"}, "others could read"),
         ({"token": "secret\nHost: x"}, "characters"),
+        ({"token": "secret", "token_file": "file"}, "only one"),
+        ({"token_file": "q1." + "secret" * 8}, "redacted"),
         ({"ca": "/no/such/file"}, "cannot read"),
         ({"ca": "q1." + "secret" * 8}, "redacted"),
         ({"servers": "q1." + "secret" * 8}, "redacted"),

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar
 
 from typing_extensions import TypeVarTuple, Unpack
 
@@ -27,8 +27,8 @@ from ._engine.engine import Cluster, Engine
 
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
-Handler = Callable[[Job], str | None]
-AsyncHandler = Callable[[Job], Awaitable[str | None]]
+Handler = Callable[[Job], object]
+AsyncHandler = Callable[[Job], Awaitable[object]]
 
 # The longest uninterrupted wait, in seconds. On Windows, Ctrl-C does not end a wait.
 _TICK = 0.1
@@ -116,13 +116,13 @@ class AsyncBridge(_Base):
         if self.is_alive:
             await asyncio.wait([self.engine.tasks.spawn(work(*args))])
 
-    async def attend(self, handler: AsyncHandler, job: Job) -> str | None:
+    async def attend(self, handler: AsyncHandler, job: Job) -> object:
         """Runs a handler, and cancels it if its job is lost."""
 
-        async def handle() -> str | None:
+        async def handle() -> object:
             result: Any = handler(job)
             # A plain function has done its work by now, so failing would only repeat it.
-            return cast("str | None", await result if inspect.isawaitable(result) else result)
+            return await result if inspect.isawaitable(result) else result
 
         task = asyncio.create_task(handle())
         try:
@@ -259,7 +259,7 @@ class Bridge(_Base):
             if not self.is_alive and woken.locked():
                 self._check()
 
-    def attend(self, handler: Handler, job: Job) -> str | None:
+    def attend(self, handler: Handler, job: Job) -> object:
         """Runs a handler. A thread cannot be cancelled, so the handler has to look at `job.lost`."""
         return handler(job)
 

@@ -5,8 +5,9 @@ import os
 import re
 import ssl
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,8 @@ if sys.version_info >= (3, 11):
 else:
     import tomli as tomllib
 
-Authority = str | os.PathLike[str] | ssl.SSLContext
+File = str | os.PathLike[str]
+Authority = File | ssl.SSLContext
 
 _DEFAULT_SERVERS = [f"http://127.0.0.1:{port}" for port in (8001, 8002, 8003)]
 _FILE_BYTES = 1 << 20
@@ -32,17 +34,30 @@ class Access:
     # Without it, the client uses plain HTTP. With it, the client uses no address without TLS.
     tls: ssl.SSLContext | None = None
     token: str | None = field(default=None, repr=False)
+    # Reads the token again, if it has a file. Raises ValueError if that fails.
+    reread: Callable[[], str] | None = field(default=None, repr=False)
 
 
-def find_access(servers: str | Iterable[str] | None, token: str | None, ca: Authority | None) -> Access:
+def find_access(
+    servers: str | Iterable[str] | None, token: str | None, ca: Authority | None, token_file: File | None = None
+) -> Access:
     """Completes the arguments by the rules of the program `quorate`."""
+    if token is not None and token_file is not None:
+        raise ValueError("token and token_file exclude each other; pass only one")
     texts = _addresses(servers)
     # The credentials in the environment are not for a cluster that the program names as unsecured.
     if servers is None or not all(text.startswith("http://") for text in texts):
         if ca is None:
             ca = _variable("QUORATE_CA")
-        if token is None and (path := _variable("QUORATE_TOKEN_FILE")):
-            token = _read(path, "the token")
+        if token is None and token_file is None:
+            token_file = _variable("QUORATE_TOKEN_FILE")
+    reread: Callable[[], str] | None = None
+    if token_file is not None:
+        # Absolute, because the program may change its directory.
+        path = Path(os.path.expanduser(token_file)).absolute()
+        token = _token_in(path)
+        # A pipe can be read only once, and opening it again would block.
+        reread = partial(_token_in, path) if path.is_file() else None
     tls = None if ca is None else _trust(ca)
     urls = [parse(text) for text in texts]
     if tls:
@@ -54,7 +69,8 @@ def find_access(servers: str | Iterable[str] | None, token: str | None, ca: Auth
         is_own = login.tls is not None and not login.tls.check_hostname
         if all(parse(url) in login.servers or (is_own and url in texts) for url in saved):
             urls, tls = [parse(url) for url in saved] or login.servers, login.tls
-            token = login.token if token is None else token
+            if token is None:
+                token, reread = login.token, login.reread
     urls = urls or _DEFAULT_SERVERS
     if tls is None and any(map(is_tls, urls)):
         tls = ssl.create_default_context()
@@ -63,7 +79,7 @@ def find_access(servers: str | Iterable[str] | None, token: str | None, ca: Auth
             raise ValueError(f"{url} does not use TLS, unlike the other settings; use https://")
         if token is not None and not keeps_secret(url):
             raise ValueError(f"others could read a token that is sent to {url}; use https://")
-    return Access(urls, tls, None if token is None else _checked(token))
+    return Access(urls, tls, None if token is None else _checked(token), reread)
 
 
 def _addresses(servers: str | Iterable[str] | None) -> list[str]:
@@ -79,9 +95,13 @@ def _variable(name: str) -> str | None:
     return os.environ.get(name, "").strip() or None
 
 
+def _token_in(path: Path) -> str:
+    return _checked(_read(path, "the token"))
+
+
 def _checked(token: str) -> str:
     if not isinstance(token, str):
-        raise TypeError("token must be the token's text; read its file, or name that in QUORATE_TOKEN_FILE")
+        raise TypeError("token must be the token's text; pass a path as token_file")
     token = _tidy(token)
     if not re.fullmatch("[!-~]+", token):
         raise ValueError("the token is empty, or has spaces or characters that no token has; check its file")
@@ -112,18 +132,25 @@ def _is_of_cluster(authority: dict[str, Any]) -> bool:
 def _login() -> Access | None:
     """Reads what `quorate login` has saved."""
     path = Path(_variable("XDG_CONFIG_HOME") or "~/.config", "quorate", "profile.toml")
-    if not os.path.exists(os.path.expanduser(path)):
-        return None
+    return _login_in(path) if os.path.exists(os.path.expanduser(path)) else None
+
+
+def _login_in(path: Path, only: object = None) -> Access:
     text = _read(path, "the saved login")
     try:
         profile = tomllib.loads(text)
-        return Access([parse(url) for url in profile["servers"]], _trust(profile["ca"]), _checked(profile["token"]))
+        urls, ca = [parse(url) for url in profile["servers"]], profile["ca"]
+        tls = _trust(ca)
+        # The token of a later login to another cluster must not reach this one. A proxy's CA may serve both.
+        cluster = (ca, set(urls)) if tls.check_hostname else ca
+        if only in (None, cluster):
+            return Access(urls, tls, _checked(profile["token"]), lambda: str(_login_in(path, cluster).token))
     except (AttributeError, KeyError, TypeError, ValueError):
         pass  # Raised below, because the parser's error holds the text, with the token.
     raise ValueError(f"{path} is not a saved login; run `quorate login` again, or delete the file")
 
 
-def _read(path: str | os.PathLike[str], what: str) -> str:
+def _read(path: File, what: str) -> str:
     """Reads a text in UTF-8, or in UTF-16 as PowerShell writes it."""
     failed = f"cannot read {what} from {redacted(path)}"
     try:

@@ -281,6 +281,13 @@ class JobsStanding(TypedDict):
     """Whether the phase waits for this member's acknowledgement."""
 
 
+class LocksLeaseLock(TypedDict):
+    name: str
+    request: int
+    state: str
+    token: int | None
+
+
 class CounterAdd(TypedDict):
     """The reply to `POST /v1/counter/add`."""
 
@@ -404,6 +411,35 @@ class LocksLeader(TypedDict):
     """The revision of the state that was read."""
     age_ms: NotRequired[int]
     """With `read=stale`: how old the state is at most, if the server knows it."""
+
+
+class LocksLease(TypedDict):
+    """The reply to `GET /v1/locks/lease`."""
+
+    lease: int
+    """The id from the query."""
+    ttl_ms: int
+    """How long it lives after each renewal."""
+    remaining_ms: int
+    """The uptime that is left until it expires."""
+    revision: int
+    """The revision of the state that was read."""
+    age_ms: NotRequired[int]
+    """With `read=stale`: how old the state is at most, if the server knows it."""
+
+
+class LocksLeaseRow(TypedDict):
+    lease: int
+    ttl_ms: int
+    remaining_ms: int
+    owner: int | None
+
+
+class LocksLeases(TypedDict):
+    """The reply to `GET /v1/locks/leases`."""
+
+    leases: list[LocksLeaseRow]
+    next: int | None
 
 
 JobsState: TypeAlias = Literal["waiting", "delayed", "ready", "running", "done", "dead", "cancelled"]

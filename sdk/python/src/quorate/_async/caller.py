@@ -6,19 +6,19 @@ from typing import Any
 
 from .._bridge import AsyncBridge, Bridges
 from .._core import request
-from .._core.session import Command
+from .._core.session import Command, Fences
 
 
 @dataclass(frozen=True)
 class AsyncCaller:
-    """Makes calls with one time limit and one fence."""
+    """Makes calls with one time limit and the same fences."""
 
     bridges: Bridges[AsyncBridge]
     timeout: float
-    fence: int | None = None
+    fences: Fences = ()
 
     async def call(self, service: str, name: str, fields: Mapping[str, object]) -> Any:
-        return await self.bridges.here().command(Command(service, name, fields, self.timeout, self.fence))
+        return await self.bridges.here().command(Command(service, name, fields, self.timeout, self.fences))
 
     async def query(self, service: str, name: str, params: Mapping[str, object]) -> Any:
         bridge = self.bridges.here()

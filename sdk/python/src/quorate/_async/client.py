@@ -9,16 +9,18 @@ from typing_extensions import Self
 
 from .._bridge import AsyncBridge, Bridges
 from .._core.events import Cursor, Event
-from .._core.request import Read
+from .._core.request import Item, Read, encode_item
 from .._core.servers import CLUSTER_ID, Servers
+from .._core.session import FENCES_MAX, AtomicBatch
 from .._core.timer import millis, positive
 from .._engine.engine import Cluster
 from .._engine.hold import Claim
-from .._settings import Authority, find_access
+from .._settings import Authority, File, find_access
 from ..types import KeysCondition, KeysOnError, KeysOperation, KeysTransaction
 from .caller import AsyncCaller
 from .jobs import AsyncQueue
 from .keys import KEYS, AsyncCounter, AsyncLimit, AsyncRegister
+from .leases import AsyncLeases
 from .locks import AsyncElection, AsyncLock
 from .watch import AsyncWatch
 
@@ -33,6 +35,7 @@ class AsyncClient:
         servers: One address, several with commas, or a list. One that answers is enough. By default
             `QUORATE_SERVERS`, the login that `quorate login` saved, or the cluster of `quorate dev up`.
         token: The access token. By default from the file `QUORATE_TOKEN_FILE`, or from the login.
+        token_file: A file with the token. The client reads it again if the token is refused.
         ca: The CA's certificate as a path or PEM text, or an `ssl.SSLContext`. By default the file
             `QUORATE_CA`, the login's CA, or the system's roots.
         timeout: The time for one call, with all its attempts.
@@ -46,6 +49,7 @@ class AsyncClient:
         servers: str | Iterable[str] | None = None,
         *,
         token: str | None = None,
+        token_file: File | None = None,
         ca: Authority | None = None,
         timeout: float = 5,
         attempt_timeout: float = 1,
@@ -54,7 +58,7 @@ class AsyncClient:
     ) -> None:
         if cluster is not None and not CLUSTER_ID.fullmatch(cluster := cluster.lower()):
             raise ValueError(f"cluster must be an id of 32 hexadecimal digits, not {cluster!r}")
-        access = find_access(servers, token, ca)
+        access = find_access(servers, token, ca, token_file)
         shared = Cluster(
             access,
             Servers(access.servers, cluster),
@@ -89,12 +93,19 @@ class AsyncClient:
         """Returns a handle on the same client whose calls have another time limit."""
         return self._with(replace(self._caller, timeout=positive("timeout", timeout)))
 
-    def fenced(self, token: int) -> Self:
-        """Returns a handle on the same client whose commands are applied only while this grant is held."""
-        # None would silently remove the fence.
-        if not isinstance(token, int):
-            raise TypeError(f"a fencing token must be an int, not {type(token).__name__}")
-        return self._with(replace(self._caller, fence=token))
+    def fenced(self, token: int, *more: int) -> Self:
+        """Returns a handle on the same client whose commands are applied only while these locks or jobs are held.
+
+        The tokens, up to 16, replace those of this handle.
+        """
+        for each in (token, *more):
+            # None would silently remove the fence.
+            if not isinstance(each, int):
+                raise TypeError(f"a fencing token must be an int, not {type(each).__name__}")
+        fences = tuple(dict.fromkeys((token, *more)))
+        if len(fences) > FENCES_MAX:
+            raise ValueError(f"there are {len(fences)} fencing tokens, but the limit is {FENCES_MAX}")
+        return self._with(replace(self._caller, fences=fences))
 
     def _with(self, caller: AsyncCaller) -> Self:
         handle = copy.copy(self)
@@ -136,6 +147,22 @@ class AsyncClient:
     def queue(self, name: str) -> AsyncQueue:
         """Returns a handle on a job queue."""
         return AsyncQueue(self._caller, name)
+
+    @property
+    def leases(self) -> AsyncLeases:
+        """A handle on the leases of all clients."""
+        return AsyncLeases(self._caller)
+
+    async def atomic(self, commands: Iterable[Item]) -> list[Any]:
+        """Applies up to 1,024 commands of any services in their order, or none of them. Returns their replies.
+
+        Each has the form `{service: {command: fields}}`. If one is refused, the error has its `index`.
+        """
+        if not (items := [encode_item(command) for command in commands]):
+            return []
+        caller = self._caller
+        replies: list[Any] = await caller.bridges.here().command(AtomicBatch(items, caller.timeout, caller.fences))
+        return replies
 
     async def transaction(
         self,

@@ -6,13 +6,20 @@ import socket
 
 from .._bridge import AsyncBridge, AsyncHandler
 from .._core.errors import NotAppliedError
-from .._core.job import Job
+from .._core.job import Job, fit_result
 from .._core.request import check_name, present
 from .._core.timer import millis
 from .._engine.member import Member, Post
 from .._engine.tasks import log
 from ..types import JobsResult, JobsSubmit
 from .caller import AsyncCaller
+
+# The full name, because a user's service may be called `queues`.
+_QUEUES = "quorate-queues"
+
+
+def _is_generator_function(handler: object) -> bool:
+    return inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler)
 
 
 class AsyncWorker:
@@ -28,11 +35,14 @@ class AsyncWorker:
         self._is_stopped = False
 
     async def run(self) -> None:
-        """Works until `stop` or the client's end, also through an outage. An interruption returns the job."""
+        """Works until `stop` or the client's end, also through an outage. An interruption returns the job.
+
+        Raises a lasting error, and the refusal `fenced` if the worker's client has lost a fence.
+        """
         if self._running:
             raise RuntimeError("this worker is already running; create one for each job that runs at a time")
         bridge = self._caller.bridges.here()
-        member = Member(bridge.engine, self._post, self._caller.timeout)
+        member = Member(bridge.engine, self._post, self._caller.timeout, self._caller.fences)
         self._running = bridge, member
         try:
             while not self._is_stopped and (job := await bridge.run(member.next)):
@@ -55,14 +65,14 @@ class AsyncWorker:
         """Returns the result and the error."""
         try:
             result = await bridge.attend(self._handler, job)
-            if not isinstance(result, str | None):
-                raise TypeError(f"the handler must return a str or None, not {type(result).__name__}")
-            if len((result or "").encode()) > 1 << 16:
-                raise ValueError("the handler's result is larger than 64 KiB")
+            if inspect.iscoroutine(result) or _is_generator_function(self._handler):
+                raise TypeError(f"the handler has returned a {type(result).__name__}, and not done its work")
         except Exception as error:  # noqa: BLE001 - any error of the handler fails only its job
             log.warning("job failed: %d", job.id, exc_info=True)
-            return "", f"{type(error).__name__}: {error}"[:1024].encode(errors="replace").decode()
-        return result or "", None
+            return "", f"{type(error).__name__}: {error}"
+        finally:
+            job._has_ended = True
+        return fit_result(result), None
 
 
 class AsyncQueue:
@@ -81,6 +91,8 @@ class AsyncQueue:
         delay: float = 0,
         attempts: int | None = None,
         backoff: float | None = None,
+        unique: str | None = None,
+        unique_for: float | None = None,
     ) -> int:
         """Puts a job into the queue, and returns its id.
 
@@ -91,7 +103,11 @@ class AsyncQueue:
             delay: Seconds before the job may start.
             attempts: After this number of failures, the job becomes a dead letter.
             backoff: Seconds before the second attempt. They double for each further one.
+            unique: While the queue remembers this key, a repeat submits nothing, and returns the first job's id.
+            unique_for: Seconds for which it remembers the key. By default 24 h, and until the job has ended.
         """
+        if unique is None and unique_for is not None:
+            raise ValueError("unique_for needs a key; pass it as unique")
         fields = present(
             queue=self.name,
             payload=payload,
@@ -100,8 +116,10 @@ class AsyncQueue:
             delay_ms=millis("delay", delay),
             attempts=attempts,
             backoff_ms=None if backoff is None else millis("backoff", backoff),
+            unique=unique,
+            unique_for_ms=None if unique_for is None else millis("unique_for", unique_for),
         )
-        reply: JobsSubmit = await self._caller.call("jobs", "submit", fields)
+        reply: JobsSubmit = await self._caller.call("jobs" if unique is None else _QUEUES, "submit", fields)
         return reply["id"]
 
     async def job(self, id: int) -> JobsResult:
@@ -117,13 +135,22 @@ class AsyncQueue:
         """Returns a dead letter or a cancelled job to the queue."""
         await self._caller.call("jobs", "retry", {"id": id})
 
+    async def pause(self) -> None:
+        """Lets no further job start. Running jobs continue, and the queue still accepts new ones."""
+        await self._caller.call(_QUEUES, "pause", {"queue": self.name})
+
+    async def resume(self) -> None:
+        """Lets the jobs of a paused queue start again."""
+        await self._caller.call(_QUEUES, "resume", {"queue": self.name})
+
     def worker(
         self, handler: AsyncHandler, *, name: str | None = None, lease: float = 5, until_empty: bool = False
     ) -> AsyncWorker:
         """Returns a worker. Its method `run` calls `handler` for each job.
 
         Args:
-            handler: Returns the job's result. If it raises an exception, the attempt has failed.
+            handler: Returns the job's result: a text, bytes, or a value for JSON, of which the cluster keeps
+                64 KiB. If it raises an exception, the attempt has failed.
             name: Unique in the queue; by default, the host's name and a random suffix.
             lease: After this number of seconds without a heartbeat, the job passes to another worker.
             until_empty: Stop when the queue has no job that could run now or later.

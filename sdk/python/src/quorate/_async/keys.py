@@ -3,12 +3,14 @@
 import asyncio
 import time
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import ClassVar, Generic, TypeVar
 
-from .._core.errors import RefusedError
+from .._core.errors import Error, OutcomeUnknownError, RefusedError
 from .._core.events import Change, Cursor
 from .._core.request import Read, check_name, present
 from .._core.timer import millis
+from .._engine.patience import Patience
 from ..types import CounterAdd, CounterGet, KeysGet, LimitsTake, RegisterGet
 from .caller import AsyncCaller
 from .watch import AsyncWatch
@@ -139,15 +141,25 @@ class AsyncLimit:
         """Takes tokens, and returns how many are left.
 
         Refused with `rate_limited` as soon as it is clear that they will not come within `wait` seconds.
-        Callers that wait form no queue.
+        Callers that wait form no queue. The wait also covers an outage.
         """
         until = time.monotonic() + millis("wait", wait) / 1000
+        bridge, patience = self._caller.bridges.here(), Patience("limit", self._bucket["name"])
         while True:
+            # One command lasts for the whole wait, so that its retries take the tokens only once.
+            caller = replace(self._caller, timeout=max(self._caller.timeout, until - time.monotonic()))
             try:
-                taken: LimitsTake = await self._caller.call(_LIMITS, "take", {**self._bucket, "amount": amount})
+                taken: LimitsTake = await caller.call(_LIMITS, "take", {**self._bucket, "amount": amount})
                 return taken["remaining"]
-            except RefusedError as error:
-                pause = error.retry_after
-                if pause is None or time.monotonic() + pause > until:
+            except Error as error:
+                pause, left = error.retry_after, until - time.monotonic()
+                if pause is not None and pause <= left:
+                    await bridge.run(asyncio.sleep, pause)
+                elif error._may_pass and left > 0 and not isinstance(error, OutcomeUnknownError):
+                    await bridge.run(patience.pause, error)
+                else:
                     raise
-            await self._caller.bridges.here().run(asyncio.sleep, pause)
+
+    async def reset(self) -> None:
+        """Forgets all takes, so that the bucket is full."""
+        await self._caller.call(_LIMITS, "reset", {"name": self._bucket["name"]})

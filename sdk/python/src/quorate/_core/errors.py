@@ -11,7 +11,19 @@ class Error(Exception):
         code: The error code of the HTTP API, such as `unauthenticated`; None if no server answered.
         refusal: Why a service refused, such as `out_of_bounds` or `fenced`; otherwise None.
         current: The current value, if the refusal has one.
+        index: Which command of an atomic batch was refused, from 0; otherwise None.
+        service: The service of that command.
+        command: The name of that command.
+        is_lasting: Whether the client has lost its access: after `wrong_cluster`, `forbidden`, or a refused
+            token that has no file, or whose file has not changed for 10 s.
     """
+
+    index: int | None = None
+    service: str | None = None
+    command: str | None = None
+    is_lasting = False
+    # Whether a caller who waits should try again.
+    _may_pass = False
 
     def __init__(
         self, message: str, *, code: str | None = None, refusal: str | None = None, current: Any = None

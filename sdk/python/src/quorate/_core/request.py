@@ -1,12 +1,14 @@
 """Requests of the HTTP API, as data."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal
 from urllib.parse import quote, urlencode
 
 Read = Literal["linearizable", "lease", "stale"]
+# A command as a batch has it: `{"counter": {"add": {"name": "hits", "amount": 1}}}`.
+Item = Mapping[str, Mapping[str, object]]
 # The longest time for which a server holds a long poll, in seconds.
 _WAIT_MAX = 60
 
@@ -15,6 +17,15 @@ _to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(","
 
 def encode(value: object) -> bytes:
     return _to_json(value).encode()
+
+
+def encode_item(item: Item) -> bytes:
+    """Checks only the shape. The servers know the services and their fields."""
+    if isinstance(item, Mapping) and len(item) == 1:
+        ((service, command),) = item.items()
+        if isinstance(command, Mapping) and len(command) == 1:
+            return encode({service: dict(command)})
+    raise TypeError("a command must have the form {service: {command: fields}}")
 
 
 def check_name(kind: str, name: str) -> str:
@@ -63,9 +74,11 @@ def _text(key: str, value: object) -> str:
     return value if isinstance(value, str) else _to_json(value)
 
 
-def urgent(service: str, name: str, fields: Mapping[str, object]) -> Request:
+def urgent(service: str, name: str, fields: Mapping[str, object], fences: Sequence[int] = ()) -> Request:
     """An idempotent command that keeps or ends a lease.
 
     It needs no session, and is sent alone, because servers then accept it under overload.
     """
-    return Request("POST", f"/v1/{service}/{name}", encode(fields), is_change=True)
+    # With `?fenced`, the server refuses the command if a proxy has dropped the header.
+    marker, headers = ("?fenced", {"Quorate-Fence": ",".join(map(str, fences))}) if fences else ("", {})
+    return Request("POST", f"/v1/{service}/{name}{marker}", encode(fields), headers, is_change=True)

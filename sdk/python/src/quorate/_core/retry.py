@@ -15,6 +15,7 @@ _BACKOFF_MAX = 0.25
 _HINTS_WITHOUT_PAUSE = 3
 _SESSION_CODES = ("sequence_acked", "sequence_reused", "session_expired")
 _ADDRESS_CODES = ("peer_port", "wrong_host", "not_a_server", "tls_required")
+_LASTING_CODES = ("wrong_cluster", "forbidden", "unauthenticated")
 
 
 class Kind(enum.Enum):
@@ -37,6 +38,8 @@ class Failure:
     cause: str
     maybe_applied: bool = False
     problem: dict[str, Any] = field(default_factory=dict)
+    # Whether the token was refused, but its file may soon have another one.
+    awaits_token: bool = False
 
     @property
     def code(self) -> str | None:
@@ -49,13 +52,20 @@ class Failure:
     def error(self, maybe_applied: bool) -> Error:
         """The error of a request that ends with this answer, after attempts that may have been applied."""
         code, refusal = self.code, self.problem.get("refusal")
+        error: Error
         if self.kind is Kind.SESSION_LOST:
-            return OutcomeUnknownError(f"outcome unknown: {self.cause}", code=code)
+            error = OutcomeUnknownError(f"outcome unknown: {self.cause}", code=code)
         # A service's refusal is the stored reply to the command. Others concern only their attempt.
-        if maybe_applied and refusal is None:
+        elif maybe_applied and refusal is None:
             cause = f"an earlier attempt may have been applied, and a later one failed: {self.cause}"
-            return OutcomeUnknownError(f"outcome unknown: {cause}", code=code)
-        return RefusedError(self.cause, code=code, refusal=refusal, current=self.problem.get("current"))
+            error = OutcomeUnknownError(f"outcome unknown: {cause}", code=code)
+        else:
+            error = RefusedError(self.cause, code=code, refusal=refusal, current=self.problem.get("current"))
+        error.index, error.service, error.command = map(self.problem.get, ("index", "service", "command"))
+        error.is_lasting = code in _LASTING_CODES and refusal is None and not self.awaits_token
+        # After an unknown outcome, the next request gets the plain refusal, if there is one.
+        error._may_pass = not isinstance(error, RefusedError) or self.awaits_token or refusal == "too_many_sessions"
+        return error
 
 
 def judge(status: int, problem: Any) -> Failure:
@@ -85,11 +95,6 @@ def foreign(ours: str | None, theirs: str, *, maybe_applied: bool) -> Failure:
         "Check the addresses. If that cluster has replaced the old one, create a new client"
     )
     return Failure(Kind.FOREIGN, cause, maybe_applied, {"code": "wrong_cluster"})
-
-
-def is_lasting(error: Error, servers: Servers) -> bool:
-    """Whether it is useless to wait this error out. If no server ever answered, the address is wrong."""
-    return isinstance(error, RefusedError) or error.code == "wrong_cluster" or not servers.have_answered
 
 
 class Retries:
@@ -169,8 +174,14 @@ class Retries:
         if self._ending is None:
             return self.late(maybe_applied)
         if self._ending.code is None:
-            return self._summary("no address is usable", maybe_applied)
-        return self._ending.error(maybe_applied)
+            error = self._summary("no address is usable", maybe_applied)
+        else:
+            error = self._ending.error(maybe_applied)
+        if self._ending.kind is Kind.STRANGER:
+            # A proxy may answer for servers that restart. But if none has ever answered, the address is wrong.
+            is_foreign = any(failure.kind is Kind.FOREIGN for failure in self._failures.values())
+            error._may_pass = self._servers.have_answered and not is_foreign
+        return error
 
     def late(self, maybe_applied: bool) -> Error:
         """The error of a caller whose time is over."""
@@ -181,6 +192,8 @@ class Retries:
         codes = [failure.code for failure in reversed(self._failures.values()) if failure.code]
         # The cluster is only the wrong one if no server of the right one has answered.
         code = min(codes, key=lambda code: code == "wrong_cluster", default=None)
-        if maybe_applied:
-            return OutcomeUnknownError(f"outcome unknown: {cause}", code=code)
-        return NotAppliedError(f"not applied: {cause}", code=code)
+        kind, outcome = (OutcomeUnknownError, "outcome unknown") if maybe_applied else (NotAppliedError, "not applied")
+        error = kind(f"{outcome}: {cause}", code=code)
+        error.is_lasting = code == "wrong_cluster"
+        error._may_pass = not error.is_lasting
+        return error

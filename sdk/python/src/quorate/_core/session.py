@@ -4,8 +4,10 @@
 - `acked` is the largest number up to which the client waits for no reply. That includes commands
   that it has given up: it never sends them again, and the servers refuse a delayed copy.
 - At most `WINDOW` numbers are above `acked`, because the servers keep 1,024 replies.
+- An atomic batch counts as one command, and has a request of its own.
 """
 
+import json
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -21,6 +23,15 @@ WINDOW = 1000
 _BATCH_BYTES = 1 << 20
 # The servers' limit for a body, without the brackets of a batch.
 _COMMAND_BYTES = (8 << 20) - 2
+_ATOMIC_COMMANDS = 1024
+FENCES_MAX = 16
+
+Fences = tuple[int, ...]
+
+
+def _add_fences(item: dict[str, object], fences: Fences) -> None:
+    # Unlike the header, no proxy can drop this, and no old server ignores it. Those read no list.
+    item["Quorate-Fence"] = fences[0] if len(fences) == 1 else fences
 
 
 class Command:
@@ -28,6 +39,7 @@ class Command:
 
     __slots__ = ("body", "deadline", "done", "in_flight", "maybe_applied", "outcome", "sequence", "wake")
 
+    is_atomic = False
     # The reply, or an `Error`.
     outcome: Any
     sequence: int
@@ -35,13 +47,15 @@ class Command:
     wake: Callable[[], None]
 
     def __init__(
-        self, service: str, name: str, fields: Mapping[str, object], timeout: float, fence: int | None = None
+        self, service: str, name: str, fields: Mapping[str, object], timeout: float, fences: Fences = ()
     ) -> None:
         item: dict[str, object] = {service: {name: fields}}
-        if fence is not None:
-            # Unlike the header, no proxy can drop this, and no old server ignores it.
-            item["Quorate-Fence"] = fence
-        self.body = encode(item)
+        if fences:
+            _add_fences(item, fences)
+        self._begin(encode(item), timeout)
+
+    def _begin(self, body: bytes, timeout: float) -> None:
+        self.body = body
         if len(self.body) > _COMMAND_BYTES:
             raise ValueError(f"the command has {len(self.body)} bytes, but the limit is 8 MiB")
         self.deadline = time.monotonic() + timeout
@@ -65,6 +79,24 @@ class Command:
         if isinstance(self.outcome, Error):
             raise self.outcome
         return self.outcome
+
+
+class AtomicBatch(Command):
+    """One or more commands that are applied together or not at all. Its reply is the list of theirs."""
+
+    __slots__ = ("count",)
+
+    is_atomic = True
+
+    def __init__(self, items: Sequence[bytes], timeout: float, fences: Fences) -> None:
+        self.count = len(items)
+        if self.count > _ATOMIC_COMMANDS:
+            raise ValueError(f"the atomic batch has {self.count} commands, but the limit is {_ATOMIC_COMMANDS}")
+        # A server that does not know the header, or does not get it, refuses this key.
+        first = {**json.loads(items[0]), "Quorate-Atomic": True}
+        if fences:
+            _add_fences(first, fences)
+        self._begin(b",".join([encode(first), *items[1:]]), timeout)
 
 
 class Session:
@@ -96,6 +128,8 @@ class Session:
         batch: list[Command] = []
         size, room = 0, self.room
         while waiting and len(batch) < room and (not batch or size + len(waiting[0].body) <= _BATCH_BYTES):
+            if batch and (batch[0].is_atomic or waiting[0].is_atomic):
+                break
             command = waiting.popleft()
             if not command.done:
                 command.sequence = self._next
@@ -131,18 +165,23 @@ class Session:
             "Quorate-Sequence": ",".join(f"{first}-{last}" for first, last in runs),
             "Quorate-Acked": str(self._acked),
         }
+        if batch[0].is_atomic:
+            headers |= {"Quorate-Atomic": "true", "Quorate-Sequence": str(batch[0].sequence)}
         body = b"[%b]" % b",".join([command.body for command in batch])
         return Request("POST", "/v1/batch", body, headers, is_change=True)
 
     def receive(self, batch: Sequence[Command], answer: Any) -> Failure | None:
         """Finishes the commands that the answer to an attempt decides. Returns why others are left."""
-        if not isinstance(answer, Failure) and not _has_replies(answer, len(batch)):
+        if not isinstance(answer, Failure) and not _has_replies(answer, batch):
             answer = Failure(Kind.BROKEN, "its answer is not the reply to this batch", maybe_applied=True)
         if isinstance(answer, Failure):
             for command in batch:
                 self._note(command, answer)
             return answer
         self.renew()
+        if batch[0].is_atomic:
+            batch[0].finish(answer)
+            return None
         left = None
         for command, item in zip(batch, answer, strict=True):
             # A reply may have a field `refused` too, but always has a revision.
@@ -163,11 +202,11 @@ class Session:
         self.is_lost |= failure.kind is Kind.SESSION_LOST
 
 
-def _has_replies(answer: Any, count: int) -> bool:
-    return (
-        isinstance(answer, list)
-        and len(answer) == count
-        and all(
-            isinstance(item, dict) and ("revision" in item or isinstance(item.get("refused"), dict)) for item in answer
-        )
+def _has_replies(answer: Any, batch: Sequence[Command]) -> bool:
+    if not isinstance(answer, list) or not all(isinstance(item, dict) for item in answer):
+        return False
+    if isinstance(batch[0], AtomicBatch):
+        return len(answer) == batch[0].count and all("revision" in item for item in answer)
+    return len(answer) == len(batch) and all(
+        "revision" in item or isinstance(item.get("refused"), dict) for item in answer
     )

@@ -2,6 +2,7 @@
 
 Each claim has a lease of its own. So revoking the lease ends the claim whether it waits, is held, or is
 still in flight. A repeated acquire finds the earlier claim, so a waiter keeps its place in an outage.
+A waiter has to collect its grant, so the lock soon passes over one that is gone.
 """
 
 import asyncio
@@ -15,16 +16,16 @@ import anyio
 
 from .._core.errors import Error, NotAppliedError, RefusedError
 from .._core.request import query, urgent
-from .._core.retry import is_lasting
 from .._core.session import Command
 from .._core.timer import Timer, clock
 from ..types import LocksHolder
 from .engine import Engine
+from .patience import Patience
 from .tasks import log
 
 # The full name, because a user's service may be called `locks`.
 LOCKS = "quorate-locks"
-# The pause after a failed request. Most failures have taken the request's time limit already.
+# The pause after a failed renewal or release. It is short, because the lease is running.
 _RETRY_PAUSE = 0.05
 # The longest sleeps before a look at the clock, because a sleep does not count a suspend.
 _TIMER_CHECK = 0.25
@@ -34,6 +35,8 @@ _WATCH_DELAY = 1
 # How long one poll of an observer waits, and so how long a server that hangs can delay it.
 _LEADER_POLL_MS = 10_000
 _WAIT_MAX = 365 * 24 * 3600
+# How servers reject a command that is newer than the cluster's version.
+_TOO_NEW = ("bad_request", "not_found", "unknown_service")
 
 
 @dataclass(frozen=True)
@@ -61,6 +64,10 @@ class Hold:
         self._tasks: list[asyncio.Task[Any]] = []
         self._revoking: asyncio.Task[None] | None = None
         self._ended = asyncio.Event()
+        self._was_queued = False
+        self._patience = Patience("lock", claim.name)
+        # The lasting error that has ended the hold.
+        self.error: Error | None = None
         # It runs from the grant.
         self.timer = Timer(-math.inf, 0)
 
@@ -91,17 +98,23 @@ class Hold:
     async def _pursue(self) -> int:
         name, wait = self._claim.name, self._claim.wait
         until = math.inf if wait is None else time.monotonic() + wait
-        while time.monotonic() < until + self._timeout:
+        while True:
             try:
                 token = await self._await_turn(until)
             except Error as error:
-                if error.refusal == "lease_ended":
+                # After a change of the token file, the lease may belong to another token.
+                if error.refusal in ("lease_ended", "not_owner"):
                     self._lease = None
-                elif self._is_lasting(error) or time.monotonic() >= until:
+                    if time.monotonic() >= until + self._timeout:
+                        raise self._too_late(error) from error
+                elif not error._may_pass:
+                    raise
+                elif time.monotonic() < until:
+                    await self._patience.pause(error)
+                elif isinstance(error, RefusedError):
                     raise
                 else:
-                    log.warning("lock request failed, retrying: %r: %s", name, error)
-                    await asyncio.sleep(_RETRY_PAUSE)
+                    raise self._too_late(error) from error
                 continue
             timer = Timer(self._renewed, self._ttl)
             # After a pause or an outage, the lease may have ended since. The next acquire renews it.
@@ -109,8 +122,16 @@ class Hold:
                 self.timer = timer
                 return token
             if token is None and time.monotonic() >= until:
-                raise RefusedError(f"locked: {name!r} was not free within {wait} s", code="refused", refusal="locked")
-        raise NotAppliedError(f"not applied: the cluster was too slow to grant {name!r}; use a longer ttl")
+                raise self._too_late()
+            if time.monotonic() >= until + self._timeout:
+                raise NotAppliedError(f"not applied: the cluster was too slow to grant {name!r}; use a longer ttl")
+
+    def _too_late(self, cause: Error | None = None) -> Error:
+        """The error at the end of the wait. No outcome is unknown, because `release` ends any claim."""
+        name, wait = self._claim.name, self._claim.wait
+        if cause is None or self._was_queued:
+            return RefusedError(f"locked: {name!r} was not free within {wait} s", code="refused", refusal="locked")
+        return NotAppliedError(f"not applied: {name!r} was not granted within {wait} s: {cause}", code=cause.code)
 
     async def _await_turn(self, until: float) -> int | None:
         """Makes the claim. Returns its token, or None if the claim has ended or the wait is over."""
@@ -118,15 +139,30 @@ class Hold:
         key = {"name": claim.name, "lease": lease}
         fields = {**key, "permits": claim.permits, "value": claim.value, "wait_ms": _left_ms(until, _WAIT_MAX)}
         started = clock()
-        turn = await self._engine.command(Command(LOCKS, "acquire", fields, self._timeout))
+        turn = await self._ask(fields)
         self._note_renewal(started)
+        self._was_queued = turn["token"] is None
+        self._patience.recovered()
         # A server that hangs delays a hand-over no longer than a holder that has died.
-        while turn["token"] is None and turn.get("state") != "ended" and (wait_ms := _left_ms(until, self._ttl)):
+        while _is_waiting(turn) and (wait_ms := _left_ms(until, self._ttl)):
             # A lease read saves a round. A grant can end right after any answer, so an old one does no harm.
             poll = query(LOCKS, "claim", {**key, "read": "lease", "wait_ms": wait_ms})
             turn = await self._engine.transport.call(poll, self._timeout)
+        if turn.get("state") == "offered":
+            started = clock()
+            turn = await self._engine.transport.call(urgent(LOCKS, "collect", key), self._timeout)
+            self._note_renewal(started)
         token: int | None = turn["token"]
         return token
+
+    async def _ask(self, fields: dict[str, object]) -> Any:
+        if fields["wait_ms"]:
+            try:
+                return await self._engine.command(Command(LOCKS, "enqueue", fields, self._timeout))
+            except RefusedError as error:
+                if error.refusal is not None or error.code not in _TOO_NEW:
+                    raise
+        return await self._engine.command(Command(LOCKS, "acquire", fields, self._timeout))
 
     async def _create_lease(self) -> int:
         started = clock()
@@ -154,12 +190,12 @@ class Hold:
                 # The short limit leaves time for another server, if one hangs.
                 await self._engine.transport.call(request, min(self._timeout, self._ttl / 3))
             except Error as error:
-                if not self._is_lasting(error):
+                if error._may_pass:
                     await asyncio.sleep(_RETRY_PAUSE)
                     continue
                 # A waiter learns of it from its own requests.
                 if self._lease == lease and self.timer.remaining:
-                    self._lose(str(error))
+                    self._lose(error)
                 return
             if self._lease == lease:
                 self._note_renewal(started)
@@ -177,11 +213,15 @@ class Hold:
                 if not (await self._engine.transport.call(poll, self._timeout))["held"]:
                     self._lose("its grant has ended")
             except Error as error:
-                # This says nothing about the grant. If the failure lasts, the timer ends.
+                # The client may be allowed to renew, although this query is forbidden.
+                if error.is_lasting and error.code != "forbidden":
+                    self._lose(error)
+                # Any other error says nothing about the grant. If the failure lasts, the timer ends.
                 log.debug("cannot watch the lock %r: %s", self._claim.name, error)
 
-    def _lose(self, cause: str) -> None:
+    def _lose(self, cause: str | Error) -> None:
         if not self._ended.is_set():
+            self.error = cause if isinstance(cause, Error) and cause.is_lasting else None
             self._end()
             log.warning("lock lost: %r: %s", self._claim.name, cause)
 
@@ -201,13 +241,14 @@ class Hold:
                 break
             except Error as error:
                 log.debug("cannot release the lock %r: %s", self._claim.name, error)
-                if self._is_lasting(error):
+                if not error._may_pass:
                     break
             await asyncio.sleep(_RETRY_PAUSE)
         self._engine.releases.discard(self.release)
 
-    def _is_lasting(self, error: Error) -> bool:
-        return is_lasting(error, self._engine.transport.servers)
+
+def _is_waiting(turn: dict[str, object]) -> bool:
+    return turn["token"] is None and turn.get("state", "waiting") == "waiting"
 
 
 def _left_ms(until: float, most: float) -> int:
@@ -217,13 +258,14 @@ def _left_ms(until: float, most: float) -> int:
 async def next_leader(engine: Engine, name: str, known: int | None, timeout: float) -> LocksHolder | None:
     """Waits until the token of an election's leader is not `known`, also through an outage."""
     poll = query(LOCKS, "leader", {"name": name, "known": known, "wait_ms": _LEADER_POLL_MS})
+    patience = Patience("leader", name)
     while True:
         try:
             leader: LocksHolder | None = (await engine.transport.call(poll, timeout))["leader"]
             if (leader["token"] if leader else None) != known:
                 return leader
+            patience.recovered()
         except Error as error:
-            if is_lasting(error, engine.transport.servers):
+            if not error._may_pass:
                 raise
-            log.warning("leader request failed, retrying: %r: %s", name, error)
-            await asyncio.sleep(_RETRY_PAUSE)
+            await patience.pause(error)

@@ -5,12 +5,14 @@ import json
 import ssl
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from functools import lru_cache
 from typing import Any
 
 import anyio
 import httpx
 
+from .._core.credential import Credential
 from .._core.request import Request
 from .._core.retry import Failure, Kind, foreign, judge
 from .._core.servers import Servers, is_tls, keeps_secret
@@ -48,6 +50,7 @@ class Http:
 
     def __init__(self, access: Access, servers: Servers, tasks: Tasks, attempt_timeout: float) -> None:
         self._access = access
+        self._credential = Credential(access.token, access.reread)
         self._servers = servers
         self._tasks = tasks
         self._is_used = False
@@ -69,7 +72,7 @@ class Http:
         trace = _Trace()
         try:
             with anyio.move_on_after(limit):
-                return await self._exchange(request, server, trace)
+                return await self._authenticated(request, server, trace)
         except (httpx.ConnectError, httpx.ConnectTimeout) as error:
             return _unconnected(error)
         # httpx lets the errors of an established TLS connection through.
@@ -81,12 +84,26 @@ class Http:
             return Failure(Kind.BROKEN, "no connection in time")
         return Failure(Kind.SLOW, "no answer in time", maybe_applied=True)
 
+    async def _authenticated(self, request: Request, server: str, trace: "_Trace") -> Any:
+        """Repeats the exchange once if the token is refused, and its file has another one."""
+        for _ in range(2):
+            sent = self._credential.token
+            answer = await self._exchange(request, server, trace)
+            if not isinstance(answer, Failure):
+                self._credential.accepted()
+            elif answer.code == "unauthenticated":
+                answer = replace(answer, awaits_token=not self._credential.refused(sent))
+                if self._credential.token != sent:
+                    continue
+            break
+        return answer
+
     async def _exchange(self, request: Request, server: str, trace: "_Trace") -> Any:
         headers, cluster = dict(request.headers), self._servers.cluster
         if cluster:
             headers["Quorate-Cluster"] = cluster
-        if self._access.token and keeps_secret(server):
-            headers["Authorization"] = f"Bearer {self._access.token}"
+        if self._credential.token and keeps_secret(server):
+            headers["Authorization"] = f"Bearer {self._credential.token}"
         if request.body:
             headers["Content-Type"] = "application/json"
         timeouts = {"connect": self._connect_timeout, "read": _SILENCE_MAX if request.is_stream else None}

@@ -12,12 +12,13 @@ from .._core.errors import Error, RefusedError
 from .._core.events import Cursor, Event
 from .._core.job import Job
 from .._core.request import query, urgent
-from .._core.retry import is_lasting
-from .._core.session import Command
+from .._core.session import Command, Fences
 from .._core.timer import Timer, clock
 from ..types import JobsStanding
+from .completion import JOB_LOST, complete
 from .engine import FAREWELL, Engine
 from .feed import Feed
+from .patience import Patience
 from .tasks import log
 
 _PAUSE = 0.2
@@ -36,9 +37,11 @@ class Post:
 
 
 class Member:
-    def __init__(self, engine: Engine, post: Post, timeout: float) -> None:
+    def __init__(self, engine: Engine, post: Post, timeout: float, fences: Fences) -> None:
         self._engine = engine
         self._post = post
+        # All commands carry them, except `leave`, which returns the job after a fence is lost.
+        self._fences = fences
         # Half of the lease leaves time for a second attempt.
         self._timeout = min(timeout, max(post.lease_ms / 2000, _PAUSE))
         # With the same number, a repeated join finds the membership of the first.
@@ -53,7 +56,9 @@ class Member:
         self._must_report = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self._is_stopping = False
-        self._trouble: str | None = None
+        self._patience = Patience("worker", post.name)
+        # The error that has ended the heartbeats, and so ends the worker.
+        self._error: Error | None = None
 
     def stop(self) -> None:
         self._is_stopping = True
@@ -65,33 +70,50 @@ class Member:
             self._may_claim.clear()
             try:
                 async with self._turn:
+                    self._check()
                     self._job = await self._claim(self._id or await self._join())
                 if self._job or (self._post.until_empty and await self._is_empty()):
                     return self._job
             except Error as error:
                 if error.refusal == "unknown_member":
                     self._drop()
-                elif error.refusal != "worker_exists" and self._is_lasting(error):
+                elif error.refusal != "worker_exists" and not error._may_pass:
                     raise
-                await self._pause(error)
+                await self._patience.pause(error)
                 continue
             await self._may_claim.wait()
         return None
 
     async def finish(self, job: Job, result: str, error: str | None) -> None:
         """Reports how the handler has ended, unless the job was lost before."""
-        is_due = not job.lost
-        while is_due:
-            try:
-                async with self._turn:
-                    await self._report(job, result, error)
-                break
-            except Error as failure:
-                is_due = not self._is_lasting(failure)
-                await self._pause(failure)
-        else:
+        if job.lost or not await self._insist(job, result, error):
+            self._check()
             log.warning("job lost: %d: it was cancelled, or the worker's lease has ended", job.id)
         self._job = None
+
+    async def _insist(self, job: Job, result: str, error: str | None) -> bool:
+        """Repeats the report until the cluster has it. Returns False if the job is no longer this worker's."""
+        while True:
+            try:
+                async with self._turn:
+                    if error is None:
+                        error = await complete(self._engine, job, result, self._timeout, self._fences)
+                        if error is None:
+                            return True
+                        log.warning("job failed: %d: %s", job.id, error)
+                    await self._fail(job, error)
+                return True
+            except Error as failure:
+                if failure.refusal in (*JOB_LOST, "unknown_member"):
+                    return False
+                # Giving up on a full cluster would run the job again.
+                if not failure._may_pass and failure.refusal != "state_full":
+                    raise
+                await self._patience.pause(failure)
+
+    def _check(self) -> None:
+        if self._error:
+            raise self._error
 
     async def leave(self) -> None:
         """Returns the current job to the queue. If this fails, the lease expires by itself."""
@@ -100,12 +122,13 @@ class Member:
         if member is not None:
             with suppress(Error), anyio.move_on_after(FAREWELL):
                 if self._job and self._job._progress:
-                    await self._heartbeat(member)
+                    with suppress(RefusedError):
+                        await self._heartbeat(member)
                 await self._engine.transport.call(urgent("jobs", "leave", {"member": member}), FAREWELL)
 
     async def _command(self, name: str, **fields: object) -> Any:
-        reply = await self._engine.command(Command("jobs", name, fields, self._timeout))
-        self._trouble = None
+        reply = await self._engine.command(Command("jobs", name, fields, self._timeout, self._fences))
+        self._patience.recovered()
         return reply
 
     async def _join(self) -> int:
@@ -121,8 +144,11 @@ class Member:
         return member
 
     def _drop(self) -> None:
-        """Forgets the membership. `next` joins again, or meets the refusal that has ended it."""
+        """Forgets the membership. `next` joins again."""
         self._id = None
+        self._halt()
+
+    def _halt(self) -> None:
         if self._job:
             self._job._timer.end()
         for task in self._tasks:
@@ -136,35 +162,34 @@ class Member:
         self._note(claimed["standing"], sent)
         if not (claim := claimed["job"]):
             return None
-        job = Job(claim, await self._last_progress(claim["id"]), Timer(sent, claimed["standing"]["left_ms"] / 1000))
-        if job.lost:
+        status, timer = await self._status(claim["id"]), Timer(sent, claimed["standing"]["left_ms"] / 1000)
+        job = Job(claim, status.get("progress", ""), timer, is_fence=status.get("fence", False))
+        is_taken = status and (status["state"], status["token"]) != ("running", job.token)
+        if job.lost or is_taken:
             # The next claim returns the same job, if the worker still has it.
             self._may_claim.set()
             return None
         return job
 
-    async def _last_progress(self, id: int) -> str:
+    async def _status(self, id: int) -> Any:
         try:
-            return str(
-                (await self._engine.transport.call(query("jobs", "status", {"id": id}), self._timeout))["progress"]
-            )
+            return await self._engine.transport.call(query("jobs", "status", {"id": id}), self._timeout)
         except RefusedError as error:
+            if error._may_pass or (error.is_lasting and error.code != "forbidden"):
+                raise
             # An embedded server may forbid the query. The worker would then never work.
             log.warning("cannot read the progress of job %d, starting without it: %s", id, error)
-            return ""
+            return {}
 
     async def _is_empty(self) -> bool:
         request = query("jobs", "queues", {"prefix": self._post.queue, "limit": 1})
         rows = (await self._engine.transport.call(request, self._timeout))["queues"]
         return not any(row["jobs"][state] for row in rows for state in ("waiting", "delayed", "ready", "running"))
 
-    async def _report(self, job: Job, result: str, error: str | None) -> None:
-        if error is None:
-            await self._command("complete", id=job.id, token=job.token, result=result)
-            return
+    async def _fail(self, job: Job, error: str) -> None:
         if job._progress and self._id is not None:
             await self._heartbeat(self._id)
-        await self._command("fail", id=job.id, token=job.token, error=error)
+        await self._command("fail", id=job.id, token=job.token, error=error[:1024].encode(errors="replace").decode())
 
     async def _keep(self, member: int) -> None:
         while self._id == member:
@@ -178,16 +203,21 @@ class Member:
                 # The event of a new job may have been missed.
                 self._may_claim.set()
             except Error as error:
-                if self._is_lasting(error):
+                if error.refusal == "unknown_member":
                     self._drop()
                     return
-                await self._pause(error)
+                if not error._may_pass:
+                    self._error = error
+                    self._halt()
+                    return
+                await self._patience.pause(error)
                 self._must_report.set()
 
     async def _heartbeat(self, member: int) -> None:
         job, sent = self._job, clock()
         fields = {"member": member, "token": job.token if job else 0, "progress": job._progress if job else ""}
-        self._note(await self._engine.transport.call(urgent("jobs", "heartbeat", fields), self._timeout), sent)
+        request = urgent("jobs", "heartbeat", fields, self._fences)
+        self._note(await self._engine.transport.call(request, self._timeout), sent)
 
     async def _acknowledge(self, member: int) -> None:
         while (asked := self._asked) > self._acknowledged:
@@ -233,13 +263,3 @@ class Member:
             self._may_claim.set()
         elif event.data.get("what") == "phase" or (self._job and event.data.get("job") == self._job.id):
             self._must_report.set()
-
-    async def _pause(self, error: Error) -> None:
-        # Each kind of trouble is logged once.
-        if self._trouble != (trouble := error.refusal or "outage"):
-            self._trouble = trouble
-            log.warning("worker request failed: %r: %s", self._post.name, error)
-        await asyncio.sleep(_PAUSE)
-
-    def _is_lasting(self, error: Error) -> bool:
-        return is_lasting(error, self._engine.transport.servers)

@@ -7,19 +7,19 @@ from typing import Any
 
 from .._bridge import Bridge, Bridges
 from .._core import request
-from .._core.session import Command
+from .._core.session import Command, Fences
 
 
 @dataclass(frozen=True)
 class Caller:
-    """Makes calls with one time limit and one fence."""
+    """Makes calls with one time limit and the same fences."""
 
     bridges: Bridges[Bridge]
     timeout: float
-    fence: int | None = None
+    fences: Fences = ()
 
     def call(self, service: str, name: str, fields: Mapping[str, object]) -> Any:
-        return self.bridges.here().command(Command(service, name, fields, self.timeout, self.fence))
+        return self.bridges.here().command(Command(service, name, fields, self.timeout, self.fences))
 
     def query(self, service: str, name: str, params: Mapping[str, object]) -> Any:
         bridge = self.bridges.here()

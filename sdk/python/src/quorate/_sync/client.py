@@ -10,16 +10,18 @@ from typing_extensions import Self
 
 from .._bridge import Bridge, Bridges
 from .._core.events import Cursor, Event
-from .._core.request import Read
+from .._core.request import Item, Read, encode_item
 from .._core.servers import CLUSTER_ID, Servers
+from .._core.session import FENCES_MAX, AtomicBatch
 from .._core.timer import millis, positive
 from .._engine.engine import Cluster
 from .._engine.hold import Claim
-from .._settings import Authority, find_access
+from .._settings import Authority, File, find_access
 from ..types import KeysCondition, KeysOnError, KeysOperation, KeysTransaction
 from .caller import Caller
 from .jobs import Queue
 from .keys import KEYS, Counter, Limit, Register
+from .leases import Leases
 from .locks import Election, Lock
 from .watch import Watch
 
@@ -34,6 +36,7 @@ class Client:
         servers: One address, several with commas, or a list. One that answers is enough. By default
             `QUORATE_SERVERS`, the login that `quorate login` saved, or the cluster of `quorate dev up`.
         token: The access token. By default from the file `QUORATE_TOKEN_FILE`, or from the login.
+        token_file: A file with the token. The client reads it again if the token is refused.
         ca: The CA's certificate as a path or PEM text, or an `ssl.SSLContext`. By default the file
             `QUORATE_CA`, the login's CA, or the system's roots.
         timeout: The time for one call, with all its attempts.
@@ -47,6 +50,7 @@ class Client:
         servers: str | Iterable[str] | None = None,
         *,
         token: str | None = None,
+        token_file: File | None = None,
         ca: Authority | None = None,
         timeout: float = 5,
         attempt_timeout: float = 1,
@@ -55,7 +59,7 @@ class Client:
     ) -> None:
         if cluster is not None and not CLUSTER_ID.fullmatch(cluster := cluster.lower()):
             raise ValueError(f"cluster must be an id of 32 hexadecimal digits, not {cluster!r}")
-        access = find_access(servers, token, ca)
+        access = find_access(servers, token, ca, token_file)
         shared = Cluster(
             access,
             Servers(access.servers, cluster),
@@ -90,12 +94,19 @@ class Client:
         """Returns a handle on the same client whose calls have another time limit."""
         return self._with(replace(self._caller, timeout=positive("timeout", timeout)))
 
-    def fenced(self, token: int) -> Self:
-        """Returns a handle on the same client whose commands are applied only while this grant is held."""
-        # None would silently remove the fence.
-        if not isinstance(token, int):
-            raise TypeError(f"a fencing token must be an int, not {type(token).__name__}")
-        return self._with(replace(self._caller, fence=token))
+    def fenced(self, token: int, *more: int) -> Self:
+        """Returns a handle on the same client whose commands are applied only while these locks or jobs are held.
+
+        The tokens, up to 16, replace those of this handle.
+        """
+        for each in (token, *more):
+            # None would silently remove the fence.
+            if not isinstance(each, int):
+                raise TypeError(f"a fencing token must be an int, not {type(each).__name__}")
+        fences = tuple(dict.fromkeys((token, *more)))
+        if len(fences) > FENCES_MAX:
+            raise ValueError(f"there are {len(fences)} fencing tokens, but the limit is {FENCES_MAX}")
+        return self._with(replace(self._caller, fences=fences))
 
     def _with(self, caller: Caller) -> Self:
         handle = copy.copy(self)
@@ -137,6 +148,22 @@ class Client:
     def queue(self, name: str) -> Queue:
         """Returns a handle on a job queue."""
         return Queue(self._caller, name)
+
+    @property
+    def leases(self) -> Leases:
+        """A handle on the leases of all clients."""
+        return Leases(self._caller)
+
+    def atomic(self, commands: Iterable[Item]) -> list[Any]:
+        """Applies up to 1,024 commands of any services in their order, or none of them. Returns their replies.
+
+        Each has the form `{service: {command: fields}}`. If one is refused, the error has its `index`.
+        """
+        if not (items := [encode_item(command) for command in commands]):
+            return []
+        caller = self._caller
+        replies: list[Any] = caller.bridges.here().command(AtomicBatch(items, caller.timeout, caller.fences))
+        return replies
 
     def transaction(
         self,

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from typing_extensions import Self
 
 from .._bridge import Bridge
+from .._core.errors import Error
 from .._core.timer import millis
 from .._engine.engine import FAREWELL
 from .._engine.hold import LOCKS, Claim, Hold, next_leader
@@ -89,6 +90,11 @@ class Lock:
     def lost(self) -> bool:
         """Whether the lock is no longer certainly held. This needs no answer from the cluster."""
         return not self.remaining
+
+    @property
+    def error(self) -> Error | None:
+        """The lasting error through which the lock was lost, such as `wrong_cluster`; otherwise None."""
+        return self._granted().hold.error
 
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until the lock is lost, or for `timeout` seconds. Returns whether it is lost."""
