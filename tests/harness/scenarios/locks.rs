@@ -20,11 +20,11 @@ const SERVERS: u8 = 3;
 const LOCK_TTL: Duration = Duration::from_secs(2);
 const REPEAT: &str = r#"until [ -e stop ]; do "$BIN" lock run total --ttl "$0" -- sh -c "$@"; done"#;
 /// If the file `trap` exists, one holder waits between its read and its write until `caught` is gone.
-/// Only a lost update makes the two counters differ.
+/// Only a lost update makes the two counters differ. `lock run` is the parent of the watchdog, `$PPID`.
 const UPDATE: &str = r#"
 value=$("$BIN" client get total) || exit
 if [ -e trap ] && [ ! -e caught ]; then
-    echo "[$0, $PPID, $$]" >caught
+    echo "[$0, $(cut -d' ' -f4 /proc/$PPID/stat), $$]" >caught
     while [ -e caught ]; do sleep 0.05; done
 fi
 printf '{"then": [{"set": {"counter": "total", "value": %s}}, {"add": {"counter": "updates", "amount": 1}}]}' \
@@ -54,7 +54,8 @@ pub(crate) async fn run() {
     let holders = Vec::from_iter((SERVERS + 1..=SERVERS + count).map(|machine| {
         let mut command = cluster.tool("env");
         command.args(cluster.net().wrapper(machine)).env("BIN", program()).env_remove("QUORATE_TIMEOUT");
-        command.args(["sh", "-c", REPEAT, &format!("{LOCK_TTL:?}"), UPDATE, &machine.to_string()]);
+        // Without a terminal, each command gets a process group of its own.
+        command.args(["setsid", "sh", "-c", REPEAT, &format!("{LOCK_TTL:?}"), UPDATE, &machine.to_string()]);
         Process::spawn(&format!("holder {machine}"), command)
     }));
     ok!("the holders take turns: {} updates so far", updates_continue(&cluster).await);
