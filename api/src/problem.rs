@@ -22,7 +22,7 @@ pub struct Problem {
     /// The cause and what to do next, for people.
     #[serde(deserialize_with = "or_absent")]
     pub detail: String,
-    /// The HTTP status of the error, if it is that of an independent command in a batch.
+    /// The HTTP status of the error, if it is that of a command in an independent or atomic batch.
     #[serde(deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
     /// `not_applied`, or `unknown` if this attempt may have applied the command.

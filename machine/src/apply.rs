@@ -16,8 +16,8 @@ use super::uptime::Clocks;
 use super::versions::{FIRST_RELEASE, ServiceVersion, VERSION_3, VERSION_4};
 use super::{ApplyError, ErasedService, Machine, Registry, checkpoints, events, fence, state_size};
 use crate::delta::{
-    ACCESS_SERVICE, BATCH_SERVICE, Delta, DeltaResult, EncodedReply, EntryReader, MAX_DELTAS_PER_ENTRY, Outcome, SESSION_SERVICE,
-    SYSTEM_SERVICE,
+    ACCESS_SERVICE, BATCH_SERVICE, Delta, DeltaResult, EncodedReply, EntryReader, MAX_DELTAS_PER_ENTRY,
+    Outcome, SESSION_SERVICE, SYSTEM_SERVICE,
 };
 use crate::envelope::{self, Part};
 
@@ -181,11 +181,13 @@ impl Machine {
                 Ok(outcome)
             }
             Admission::Apply => {
-                let outcome = Outcome { revision: self.revision, result: self.run(rows, delta, target, step)? };
+                let outcome =
+                    Outcome { revision: self.revision, result: self.run(rows, delta, target, step)? };
                 let is_transient = match &outcome.result {
                     DeltaResult::Refused(refusal) => {
                         let service = self.refusing_service(delta, target, refusal);
-                        refusal.code == POSTPONED || service.is_some_and(|service| service.is_transient(refusal))
+                        refusal.code == POSTPONED
+                            || service.is_some_and(|service| service.is_transient(refusal))
                     }
                     DeltaResult::Unsupported(_) => true,
                     _ => false,
@@ -199,7 +201,12 @@ impl Machine {
     }
 
     /// The service that knows the text of a delta's refusal, unless the machine itself does.
-    fn refusing_service(&self, delta: &Delta<'_>, target: Target, refusal: &Refusal) -> Option<&dyn ErasedService> {
+    fn refusing_service(
+        &self,
+        delta: &Delta<'_>,
+        target: Target,
+        refusal: &Refusal,
+    ) -> Option<&dyn ErasedService> {
         let place = match target {
             Target::Service { place, .. } => place,
             _ => self.registry.place_of(enclosed::refusing_service(delta, refusal)?)?,
@@ -368,7 +375,17 @@ impl Machine {
     pub(super) fn moment(&self, service_version: u32, principal: Option<u64>) -> Moment {
         let Self { revision, clocks: Clocks { time, uptime }, id_base, extra_ids, .. } = *self;
         let cluster_version = self.versions.cluster;
-        Moment { revision, time, uptime, id_base, extra_ids, is_atomic: false, cluster_version, service_version, principal }
+        Moment {
+            revision,
+            time,
+            uptime,
+            id_base,
+            extra_ids,
+            is_atomic: false,
+            cluster_version,
+            service_version,
+            principal,
+        }
     }
 
     /// The version as which a service has to behave; `None` if it must not run yet.
@@ -485,7 +502,12 @@ pub fn passes_low_disk(registry: &Registry, service: &str, body: &[u8]) -> bool 
 }
 
 /// Whether a command, or each one in its envelope, is for a registered service and passes `test`.
-fn all_services(registry: &Registry, service: &str, body: &[u8], test: impl Fn(&dyn ErasedService, &[u8]) -> bool) -> bool {
+fn all_services(
+    registry: &Registry,
+    service: &str,
+    body: &[u8],
+    test: impl Fn(&dyn ErasedService, &[u8]) -> bool,
+) -> bool {
     envelope::all_parts(service, body, |Part { service, body }| {
         registry.get(service).is_some_and(|service| test(&**service, body))
     })

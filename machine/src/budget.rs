@@ -37,6 +37,10 @@ impl Budget {
         }
     }
 
+    pub(super) fn total(&self) -> usize {
+        self.total
+    }
+
     /// Whether the next command of `spender` must wait for a later entry.
     pub(super) fn postpones(&self, spender: Spender) -> bool {
         self.total >= ENTRY_BYTES && self.spent.get(&spender).is_some_and(|spent| *spent >= RESERVED_BYTES)

@@ -73,6 +73,8 @@ pub const SESSION_SERVICE: &str = "session";
 pub const ACCESS_SERVICE: &str = "access";
 /// The built-in service for ticks, node ids and settings.
 pub const SYSTEM_SERVICE: &str = "system";
+/// The built-in service for [envelopes](crate::envelope): atomic batches and lists of fences.
+pub const BATCH_SERVICE: &str = "batch";
 
 /// Begins the names of the services that ship with Quorate since cluster version 3. Users' services
 /// have only letters in their names, so a new service never collides with one of them.

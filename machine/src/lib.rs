@@ -35,6 +35,7 @@ mod budget;
 mod checkpoints;
 pub mod delta;
 pub mod detectors;
+pub mod envelope;
 mod events;
 mod fence;
 mod last_events;
@@ -125,6 +126,8 @@ pub struct Machine {
     /// The ids of sessions, members, jobs and fencing tokens are above this number. A copy of its
     /// row.
     id_base: u64,
+    /// How far new ids are ahead of the revision. A copy of its row.
+    extra_ids: u64,
     /// The finalized versions. A copy of their row.
     versions: Versions,
     /// What this build lacks to run these versions.
@@ -168,6 +171,7 @@ impl Machine {
             revision,
             clocks,
             id_base: 0,
+            extra_ids: 0,
             versions: Versions::default(),
             lacks: Vec::new(),
             permissions,
@@ -194,6 +198,7 @@ impl Machine {
     fn read_system(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
         reader::view(rows, &self.scratch, system::NAMESPACE, |view| {
             (self.id_base, self.versions) = (system::read_id_base(view), Versions::read(view));
+            self.extra_ids = view.get(&system::EXTRA_IDS, &()).unwrap_or(0);
             let settings = Settings::read(view);
             (self.share, self.max_state_size) = (settings.principal_share(), settings.max_state_size());
             self.state_size = state_size::Count::read(view);

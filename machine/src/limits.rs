@@ -5,8 +5,9 @@
 
 use quorate_service::tables::draft::{self, Changes, Draft};
 use quorate_service::tables::{Damage, Rows, Tables};
-use quorate_service::{Context, Refusal};
+use quorate_service::{Context, Moment, Refusal};
 
+use crate::budget::Spender;
 use crate::fence::LOCKS_SERVICE;
 use crate::sessions::{self, MAX_SESSIONS, Sender};
 use crate::state_size::{self, Count};
@@ -27,6 +28,14 @@ pub(super) struct Call<'a> {
     pub(super) principal: Option<u64>,
     /// The encoded command. Calls without one, such as ticks, cannot be refused.
     pub(super) command: Option<&'a [u8]>,
+    /// Whether the command is part of an atomic batch.
+    pub(super) is_atomic: bool,
+}
+
+impl Call<'_> {
+    pub(super) fn spender(&self) -> Spender {
+        (self.place, self.principal.unwrap_or(0))
+    }
 }
 
 impl Machine {
@@ -38,7 +47,8 @@ impl Machine {
         call: Call<'_>,
         work: impl FnOnce(&dyn ErasedService, &mut Tables<'_>, &mut Context<'_>) -> R,
     ) -> Result<Result<R, Box<Refusal>>, Damage> {
-        let (service, at) = (self.registry.at(call.place), self.moment(call.version, call.principal));
+        let service = self.registry.at(call.place);
+        let at = Moment { is_atomic: call.is_atomic, ..self.moment(call.version, call.principal) };
         let run = |rows: &mut dyn Rows, emitted: &mut _| {
             let mut tables = Tables::new(rows, &self.scratch, service.name()).at_uptime(at.uptime);
             let result =

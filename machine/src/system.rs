@@ -15,6 +15,8 @@ pub(super) const NAMESPACE: &str = crate::delta::SYSTEM_SERVICE;
 
 const NODE_IDS: Table<(), u64> = Table::new("node_ids");
 const ID_BASE: Table<(), u64> = Table::new("id_base");
+/// How far atomic batches have moved new ids ahead of the revision. Absent before the first one.
+pub(super) const EXTRA_IDS: Table<(), u64> = Table::new("extra_ids");
 
 /// A command to the built-in service "system". New variants must be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use foldhash::fast::RandomState;
 use quorate_machine::access::{CLUSTER, Level, Principal};
 use quorate_machine::delta::{Author, Command, Delta};
-use quorate_machine::{Reader, Registry, Share};
+use quorate_machine::{Reader, Registry, Share, envelope};
 use quorate_ports::shares::Claimant;
 pub use quorate_ports::{Caller, Missing};
 use quorate_service::tables::Damage;
@@ -77,9 +77,11 @@ impl User {
         matches!(self, Self::Unlimited) || registry.names().iter().any(may)
     }
 
-    /// Returns whether the user may see a command in the log.
+    /// Returns whether the user may see a command in the log. Of an atomic batch, it sees all or nothing.
     pub(crate) fn may_see(&self, registry: &Registry, delta: &Delta<'_>) -> bool {
-        self.check_body(registry, delta.service, delta.body, Level::Read).is_ok()
+        envelope::all_parts(delta.service, delta.body, |part| {
+            self.check_body(registry, part.service, part.body, Level::Read).is_ok()
+        })
     }
 
     fn check_body(

@@ -78,7 +78,8 @@ pub trait Hooks: Debug + Send + Sync {
         Ok(())
     }
 
-    /// Runs after the service has replied to a command or refused it.
+    /// Runs after the service has replied to a command or refused it. If a command of an atomic batch is
+    /// refused, the others get the refusal `aborted`.
     fn after_reply(&self, _: &Call, _: &Result<Value, Refusal>) {}
 }
 

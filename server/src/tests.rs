@@ -1,5 +1,6 @@
 //! A server whose cluster has an authority, but no TLS: what each caller may do on each port.
 
+mod atomic;
 mod blocked;
 mod copies;
 mod dashboard;

@@ -25,6 +25,9 @@ pub struct Moment {
     pub uptime: Millis,
     /// All ids of this cluster are above this number.
     pub id_base: u64,
+    /// How many commands have shared the revision of an earlier one, in atomic batches.
+    pub extra_ids: u64,
+    pub is_atomic: bool,
     pub cluster_version: u32,
     pub service_version: u32,
     pub principal: Option<u64>,
@@ -55,7 +58,8 @@ impl<'a> Context<'a> {
         Self { service, at, session, spent: 0, emitted }
     }
 
-    /// The revision of the current command.
+    /// The revision of the current command. The commands of an atomic batch share one, so use
+    /// [`Self::new_id`] for a number that must be unique.
     pub fn revision(&self) -> u64 {
         self.at.revision
     }
@@ -78,7 +82,7 @@ impl<'a> Context<'a> {
     /// commands, and below 2^53. Other clusters almost certainly use different ids, because each
     /// cluster's ids begin at a random number.
     pub fn new_id(&self) -> u64 {
-        self.id(self.at.revision)
+        self.id(self.at.revision + self.at.extra_ids)
     }
 
     /// The id of object `number` (from 1), for services that count their objects themselves.
@@ -106,6 +110,12 @@ impl<'a> Context<'a> {
     /// other token gets it. `None` if the cluster is not secured, or if no client sent a command.
     pub fn principal(&self) -> Option<u64> {
         self.at.principal
+    }
+
+    /// Whether the command is part of an atomic batch, which its refusal undoes.
+    #[doc(hidden)]
+    pub fn is_atomic(&self) -> bool {
+        self.at.is_atomic
     }
 
     /// Charges the log entry for work, in bytes that were read or written. When its budget is spent,

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::path::Path;
 
 use quorate_machine::delta::{Author, Command, DeltaResult, Outcome, SESSION_SERVICE, SYSTEM_SERVICE};
-use quorate_machine::{Position, QueryError, Registry, SessionCommand, SystemCommand};
+use quorate_machine::{BadRequest, Position, QueryError, Registry, SessionCommand, SystemCommand, envelope};
 use quorate_service::{Millis, Refusal, codec};
 use serde_json::Value;
 
@@ -13,19 +13,19 @@ use crate::Replicas;
 /// From this length on, runs of one character are written as `<x*5000>`.
 const LONG: usize = 40;
 
-const EXPECTED: &str =
-    "expected POST, GET, REPEAT, FILL, OPEN, CLOSE, TICK, RESTORE, SESSION, PRINCIPAL, FENCE, TIME or OUTAGE";
+const EXPECTED: &str = "expected POST, ATOMIC, GET, REPEAT, FILL, OPEN, CLOSE, TICK, RESTORE, SESSION, PRINCIPAL, FENCE, TIME or OUTAGE";
 
 /// Runs golden scripts, in the format of the crate `goldenscript`.
 ///
 /// ```text
 /// POST counter/add {"amount":5}           a command; the output includes its events
+/// ATOMIC counter/add {…} ; keys/set {…}   an atomic batch, with ` ; ` between its commands
 /// GET counter/list?limit=2                a query
 /// REPEAT 20 counter/add {"name":"a#"}     20 commands, with # from 1 to 20; shows the last result
 /// FILL register a 10 <x*200000>           sets the registers a0 to a9 to this text
 /// OPEN 60000 | CLOSE 1                    opens a session with this time to live, or closes one
 /// SESSION 1 | TIME 5000                   sets the session or the time of the following commands
-/// PRINCIPAL 7 | FENCE 12 | FENCE none     sets their principal (0 for nobody) or fencing token
+/// PRINCIPAL 7 | FENCE 5,9 | FENCE none    sets their principal (0 for nobody) or fencing tokens
 /// OUTAGE 60000                            adds this to the time, but not to the uptime
 /// TICK                                    runs the services' scheduled work
 /// RESTORE                                 restores the state as a new cluster, at the current time
@@ -38,7 +38,7 @@ pub struct Script {
     time: Millis,
     session: u64,
     author: Author,
-    fence: Option<u64>,
+    fences: Vec<u64>,
     /// All replies, oldest first.
     replies: Vec<Value>,
 }
@@ -63,39 +63,69 @@ impl Script {
             time: 0,
             session: 0,
             author: Author::default(),
-            fence: None,
+            fences: Vec::new(),
             replies: Vec::new(),
         }
     }
 
-    /// Runs a command, such as `counter/add {"amount":5}`.
-    fn post(&mut self, request: &str) -> Result<String, Box<dyn Error>> {
+    /// Encodes a request, such as `counter/add {"amount":5}`.
+    fn command(&self, request: &str) -> Result<Command, BadRequest> {
         let (path, json) = request.split_once(' ').unwrap_or((request, ""));
-        let (service, command) = path.split_once('/').ok_or("no SERVICE/COMMAND")?;
-        let body = match self.replicas.encode(service, command, json) {
-            Ok(body) => body,
+        let (service, command) = path.split_once('/').unwrap_or((path, ""));
+        let body = self.replicas.encode(service, command, json)?;
+        let service = self.replicas.registry().resolve(service).map_or(service, |found| found.name());
+        // Without a sequence, because these scripts do not test retries.
+        let Self { session, author, .. } = *self;
+        Ok(Command { session, author, ..Command::sessionless(service.to_owned(), body) })
+    }
+
+    fn post(&mut self, request: &str) -> Result<String, Box<dyn Error>> {
+        let command = match self.command(request) {
+            Ok(command) => command,
             Err(problem) => return Ok(format!("400 bad_request: {problem}")),
         };
-        let service = self.replicas.registry().resolve(service).ok_or("no service")?.clone();
-        // Without a sequence, because these scripts do not test retries.
-        let Self { session, author, fence, .. } = *self;
-        let command = Command { session, author, fence, ..Command::sessionless(service.name(), body) };
-        let Outcome { revision, result } = self.apply(command)?;
+        let Outcome { revision, result } = self.apply(envelope::fenced(command.clone(), &self.fences))?;
         let line = match &result {
-            DeltaResult::Reply(reply) => {
-                let mut json = Vec::new();
-                service.reply_to_json(reply, &mut json)?;
-                self.replies.push(serde_json::from_slice(&json)?);
-                let json = String::from_utf8(json)?;
-                // Add the revision, like the gateway does.
-                let json = json.strip_suffix('}').ok_or("the reply is not an object")?;
-                let comma = if json == "{" { "" } else { "," };
-                format!("200 {json}{comma}\"revision\":{revision}}}")
-            }
+            DeltaResult::Reply(reply) => self.reply(&command, reply, revision)?,
             DeltaResult::Refused(refusal) => format!("{} (revision {revision})", refused(refusal)),
             other => return Err(format!("{other:?}").into()),
         };
         Ok(line + &self.events()?)
+    }
+
+    fn atomic(&mut self, requests: &str) -> Result<String, Box<dyn Error>> {
+        let commands = requests.split(" ; ").map(|request| self.command(request));
+        let commands = commands.collect::<Result<Vec<_>, _>>()?;
+        let Outcome { revision, result } = self.apply(envelope::atomic(&commands, &self.fences))?;
+        let lines = match &result {
+            DeltaResult::Reply(reply) => {
+                let replies = commands.iter().zip(envelope::replies(reply)?);
+                let lines = replies.map(|(command, reply)| self.reply(command, &reply, revision));
+                lines.collect::<Result<Vec<_>, _>>()?.join("\n")
+            }
+            DeltaResult::Refused(refusal) => match envelope::split_refusal(refusal) {
+                Some((index, own)) => format!("item {index}: {} (revision {revision})", refused(&own)),
+                None => format!("{} (revision {revision})", refused(refusal)),
+            },
+            other => return Err(format!("{other:?}").into()),
+        };
+        Ok(lines + &self.events()?)
+    }
+
+    /// Records the reply to a command, and formats it.
+    fn reply(&mut self, command: &Command, reply: &[u8], revision: u64) -> Result<String, Box<dyn Error>> {
+        let mut json = Vec::new();
+        self.replicas
+            .registry()
+            .get(&command.service)
+            .ok_or("no service")?
+            .reply_to_json(reply, &mut json)?;
+        self.replies.push(serde_json::from_slice(&json)?);
+        let json = String::from_utf8(json)?;
+        // Add the revision, like the gateway does.
+        let json = json.strip_suffix('}').ok_or("the reply is not an object")?;
+        let comma = if json == "{" { "" } else { "," };
+        Ok(format!("200 {json}{comma}\"revision\":{revision}}}"))
     }
 
     /// Runs a command of a built-in service.
@@ -144,7 +174,8 @@ impl Script {
         match setting {
             "SESSION" => self.session = value.parse()?,
             "PRINCIPAL" => self.author.principal = value.parse()?,
-            "FENCE" => self.fence = (value != "none").then(|| value.parse()).transpose()?,
+            "FENCE" if value == "none" => self.fences.clear(),
+            "FENCE" => self.fences = value.split(',').map(str::parse::<u64>).collect::<Result<_, _>>()?,
             "TIME" => self.time = value.parse()?,
             "OUTAGE" => {
                 let length: Millis = value.parse()?;
@@ -181,6 +212,7 @@ impl goldenscript::Runner for Script {
         let line = self.recall(&expand(&command.name)?)?;
         let output = match line.split_once(' ') {
             Some(("POST", request)) => self.post(request),
+            Some(("ATOMIC", requests)) => self.atomic(requests),
             Some(("REPEAT", request)) => self.repeat(request),
             Some(("GET", request)) => self.get(request),
             Some(("FILL", request)) => self.fill(request),

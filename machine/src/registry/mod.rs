@@ -15,7 +15,9 @@ pub use self::describe::{OperationDescription, ServiceDescription};
 pub use self::erased::{BadRequest, ErasedService};
 pub use self::params::from_params;
 use crate::access::AccessCommand;
-use crate::delta::{ACCESS_SERVICE, RESERVED_PREFIX, SESSION_SERVICE, SYSTEM_SERVICE, is_service_name};
+use crate::delta::{
+    ACCESS_SERVICE, BATCH_SERVICE, RESERVED_PREFIX, SESSION_SERVICE, SYSTEM_SERVICE, is_service_name,
+};
 use crate::sessions::SessionCommand;
 use crate::system::SystemCommand;
 use crate::versions::{CLUSTER_VERSION, ServiceVersion, Versions};
@@ -67,10 +69,10 @@ impl Registry {
             SESSION_SERVICE,
             SYSTEM_SERVICE,
             ACCESS_SERVICE,
+            BATCH_SERVICE,
             "event",
             // Segments of the HTTP API.
             "sessions",
-            "batch",
             "watch",
             "log",
             "cluster",

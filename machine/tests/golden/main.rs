@@ -3,6 +3,7 @@
 //! After an intended change, run `UPDATE_GOLDENFILES=1 scripts/test.sh golden::`, and review
 //! the diff.
 
+mod atomic;
 mod coordination;
 mod limits;
 mod script;

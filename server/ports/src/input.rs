@@ -20,12 +20,13 @@ use crate::problem::ErrorResponse;
 
 /// All headers with our prefix that a request may have. Another one is probably misspelt, and the
 /// request would do something else without it.
-const HEADERS: [&str; 7] = [
+const HEADERS: [&str; 8] = [
     headers::SESSION,
     headers::SEQUENCE,
     headers::ACKED,
     headers::COPIES,
     headers::FENCE,
+    headers::ATOMIC,
     headers::CLUSTER,
     headers::PROCESS,
 ];
@@ -107,10 +108,24 @@ pub async fn no_fence(request: Request, next: Next) -> Response {
     }
 }
 
-/// Refuses a fence that nothing would check, unless the request only reads.
+/// Refuses a fence that nothing would check, and `Quorate-Atomic`, unless the request only reads.
 pub fn check_no_fence(method: &Method, headers: &HeaderMap) -> Result<(), ErrorResponse> {
-    if headers.contains_key(headers::FENCE) && !reads(method) {
+    if reads(method) {
+        return Ok(());
+    }
+    if headers.contains_key(headers::FENCE) {
         return Err(only_for_commands("Quorate-Fence"));
+    }
+    check_not_atomic(headers)
+}
+
+/// Refuses the header `Quorate-Atomic`, for requests other than batches.
+pub fn check_not_atomic(headers: &HeaderMap) -> Result<(), ErrorResponse> {
+    // A request has few headers, so a search is cheaper than a hash of the name.
+    if headers.keys().any(|name| name.as_str() == headers::ATOMIC) {
+        let text = "the header Quorate-Atomic has no effect on this request; leave it out. Only batches (POST \
+                    /v1/batch) use it";
+        return Err(ErrorResponse::bad_request(text));
     }
     Ok(())
 }
@@ -128,7 +143,7 @@ pub fn check_headers(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     for name in headers.iter().map(|(name, _)| name.as_str()).filter(|name| name.starts_with(OURS)) {
         let Some(known) = HEADERS.iter().position(|known| *known == name) else {
             let known = "Quorate-Session, Quorate-Sequence, Quorate-Acked, Quorate-Copies, Quorate-Fence, \
-                         Quorate-Cluster and Quorate-Process";
+                         Quorate-Atomic, Quorate-Cluster and Quorate-Process";
             return Err(ErrorResponse::bad_request(format!(
                 "unknown header {name}; a request may have {known}"
             )));

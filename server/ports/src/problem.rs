@@ -4,12 +4,14 @@
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use quorate_api::batch::FailedCommand;
 use quorate_api::headers::PROBLEM_JSON;
 use quorate_api::problem::{self as api, Outcome, code};
 use quorate_api::watch::Position;
 use quorate_cluster::error::{Attempt, Code, NodeError};
 use quorate_machine::secrets;
 use quorate_service::Refusal;
+use serde::Serialize;
 
 use crate::caller::{Missing, UNAUTHENTICATED};
 
@@ -53,6 +55,16 @@ pub struct ErrorResponse {
     status: u16,
     /// Boxed to keep every handler's result small: errors are rare.
     pub(crate) body: Box<api::Problem>,
+    cause: Option<Box<FailedCommand>>,
+}
+
+/// The JSON of an [`ErrorResponse`].
+#[derive(Serialize)]
+struct Fields<'a> {
+    #[serde(flatten)]
+    problem: &'a api::Problem,
+    #[serde(flatten)]
+    cause: Option<&'a FailedCommand>,
 }
 
 impl ErrorResponse {
@@ -65,7 +77,7 @@ impl ErrorResponse {
             outcome: Some(Outcome::NotApplied),
             ..api::Problem::default()
         };
-        Self { status, body: Box::new(body) }
+        Self { status, body: Box::new(body), cause: None }
     }
 
     /// Marks the outcome as unknown: the command may have been applied.
@@ -106,6 +118,20 @@ impl ErrorResponse {
     /// Names the oldest position at which a watch can still begin.
     pub fn with_oldest(mut self, oldest: Position) -> Self {
         self.body.oldest = Some(oldest);
+        self
+    }
+
+    /// Names the command that made an atomic batch fail. A service's refusal then has the status 409,
+    /// and its own one in the body.
+    pub fn caused_by(mut self, failed: FailedCommand) -> Self {
+        if self.body.refusal.is_some() {
+            self.body.status = Some(std::mem::replace(&mut self.status, 409));
+        }
+        let FailedCommand { index, service, command, .. } = &failed;
+        if let Some(text) = self.body.detail.strip_prefix(&format!("item {index}: ")) {
+            self.body.detail = format!("item {index} ({service}.{command}): {text}");
+        }
+        self.cause = Some(Box::new(failed));
         self
     }
 
@@ -193,7 +219,8 @@ impl From<NodeError> for ErrorResponse {
 
 impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
-        let body = serde_json::to_vec(&self.body).unwrap_or_default();
+        let fields = Fields { problem: &self.body, cause: self.cause.as_deref() };
+        let body = serde_json::to_vec(&fields).unwrap_or_default();
         let mut response = Response::new(Body::from(body));
         *response.status_mut() =
             StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

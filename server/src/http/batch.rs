@@ -4,6 +4,9 @@
 //! forbidden rejects the whole batch. If the header lists all numbers, the commands are *independent*:
 //! each is handled like a request of its own. The Rust client combines its callers' commands that way.
 
+mod atomic;
+
+use std::collections::BTreeMap;
 use std::pin::pin;
 
 use axum::body::Bytes;
@@ -13,13 +16,14 @@ use quorate_api::batch::{self, Sequences};
 use quorate_api::headers;
 use quorate_cluster::node::Node;
 use quorate_cluster::stages;
-use quorate_machine::ErasedService;
 use quorate_machine::delta::{Command, DeltaResult, MAX_DELTAS_PER_ENTRY, Outcome};
 use quorate_machine::registry::EncodedCommands;
+use quorate_machine::{ErasedService, envelope};
 use quorate_ports::{Caller, ErrorResponse};
 
 use super::body::Bodies;
 use super::copies::{self, Awaited};
+use super::fences::Fences;
 use super::gateway::{self, CommandHeaders};
 use super::items::{self, Item};
 use super::{Answer, App, Shared, json};
@@ -46,9 +50,10 @@ pub(super) async fn post(
     answer
 }
 
-/// The headers that number the commands of a batch.
+/// The headers that number and fence the commands of a batch.
 struct Numbers {
     headers: CommandHeaders,
+    fences: Fences,
     /// The sequences of independent commands.
     listed: Option<Sequences>,
 }
@@ -58,7 +63,8 @@ impl Numbers {
         let text = headers.get(headers::SEQUENCE).and_then(|value| value.to_str().ok());
         // A list contains ranges, even for a single command. A negative number is none.
         let Some(text) = text.filter(|text| text.find('-').is_some_and(|at| at > 0)) else {
-            return Ok(Self { headers: CommandHeaders::read(headers)?, listed: None });
+            let (headers, fences) = CommandHeaders::read(headers)?;
+            return Ok(Self { headers, fences, listed: None });
         };
         let sequences: Option<Sequences> = text.parse().ok();
         let within = |ends: Option<(u64, u64)>| matches!(ends, Some((1.., ..=MAX_SEQUENCE)));
@@ -73,8 +79,9 @@ impl Numbers {
         let session = session.ok_or_else(|| {
             ErrorResponse::bad_request("a batch with Quorate-Sequence also needs Quorate-Session, at least 1")
         })?;
-        let (acked, fence) = (number(headers::ACKED)?.unwrap_or(0), number(headers::FENCE)?);
-        Ok(Self { headers: CommandHeaders { session, sequence: 0, acked, fence }, listed: Some(sequences) })
+        let acked = number(headers::ACKED)?.unwrap_or(0);
+        let fences = headers.get(headers::FENCE).map(Fences::from_header).transpose()?.unwrap_or_default();
+        Ok(Self { headers: CommandHeaders { session, sequence: 0, acked }, fences, listed: Some(sequences) })
     }
 
     /// Returns the sequence of each of `count` commands.
@@ -95,11 +102,23 @@ impl Numbers {
     }
 }
 
-/// The name of an item's service and its fence, or the error if the item is malformed.
-type Parsed = Result<(&'static str, Option<u64>), ErrorResponse>;
+/// The name of an item's service, or the error if the item is malformed.
+type Parsed = Result<&'static str, ErrorResponse>;
+
+/// The items of a batch, with their commands in one buffer. Each has an end there, even if it is malformed.
+#[derive(Default)]
+struct Encoded {
+    items: Vec<Parsed>,
+    commands: EncodedCommands,
+    /// The fences of the items that have their own, by position.
+    fences: BTreeMap<usize, Fences>,
+}
 
 /// Runs the commands in one log entry. Sets the `series` for the metrics.
 async fn run(app: &App, caller: &Caller, user: &User, request: Request, series: &mut SeriesId) -> Answer {
+    if atomic::is_wanted(request.headers())? {
+        return Box::pin(atomic::run(app, caller, user, request, series)).await;
+    }
     let numbers = Numbers::read(request.headers())?;
     let rejects = if numbers.listed.is_some() { Rejects::Command } else { Rejects::Batch };
     let copies = copies::read(request.headers())?;
@@ -107,7 +126,7 @@ async fn run(app: &App, caller: &Caller, user: &User, request: Request, series: 
     let (node, large, session) = (app.node.clone(), body.len() > LARGE, numbers.headers.session);
     let (items, commands) = gateway::aside(app, large, move || parse(&node, &numbers, &body)).await?;
     let shown = (app.options.transcript.on && rejects == Rejects::Command).then(|| commands.clone());
-    let services = items.iter().map(|item| item.as_ref().map_or("", |(service, _)| *service));
+    let services = items.iter().map(|item| item.as_ref().map_or("", |service| *service));
     *series = app.pipeline.metrics().requests.series_of_batch(services);
     let mut awaited = Awaited::begin(app, copies).await?;
     let results = app.pipeline.run(caller, user, commands, rejects).await?;
@@ -117,7 +136,7 @@ async fn run(app: &App, caller: &Caller, user: &User, request: Request, series: 
     }
     for (command, result) in shown.iter().flatten().zip(&results) {
         if let Ok(outcome) = result {
-            transcribe(app, command, outcome);
+            transcribe(app, &envelope::unwrapped(command), outcome);
         }
     }
     let node = app.node.clone();
@@ -128,45 +147,55 @@ async fn run(app: &App, caller: &Caller, user: &User, request: Request, series: 
 
 /// Returns the items of a batch, and the commands of those that are well-formed.
 fn parse(node: &Node, numbers: &Numbers, body: &[u8]) -> Result<(Vec<Parsed>, Vec<Command>), ErrorResponse> {
-    let text = str::from_utf8(body).map_err(|_| ErrorResponse::bad_request("the batch is not UTF-8"))?;
-    let (items, EncodedCommands { bytes, ends }) = encode(node, numbers, text)?;
+    let Encoded { items, commands: EncodedCommands { bytes, ends }, fences } =
+        encode(node, numbers, text_of(body)?)?;
     let (bytes, mut start, mut commands) = (Bytes::from(bytes), 0, Vec::with_capacity(items.len()));
-    for ((item, end), sequence) in items.iter().zip(ends).zip(numbers.sequences(items.len())?) {
-        if let Ok((service, fence)) = *item {
-            let headers = CommandHeaders { sequence, fence, ..numbers.headers };
-            commands.push(gateway::command_of(headers, service, bytes.slice(start..end)));
+    for (n, ((item, end), sequence)) in
+        items.iter().zip(ends).zip(numbers.sequences(items.len())?).enumerate()
+    {
+        if let Ok(service) = *item {
+            let headers = CommandHeaders { sequence, ..numbers.headers };
+            let fences = fences.get(&n).unwrap_or(&numbers.fences);
+            commands.push(gateway::command_of(headers, fences, service, bytes.slice(start..end)));
         }
         start = end;
     }
     Ok((items, commands))
 }
 
-/// Encodes the items of a batch into one buffer. Each has an end there, even if it is malformed.
-fn encode(
-    node: &Node,
-    numbers: &Numbers,
-    text: &str,
-) -> Result<(Vec<Parsed>, EncodedCommands), ErrorResponse> {
-    let fence = numbers.headers.fence;
+fn text_of(body: &[u8]) -> Result<&str, ErrorResponse> {
+    str::from_utf8(body).map_err(|_| ErrorResponse::bad_request("the batch is not UTF-8"))
+}
+
+fn encode(node: &Node, numbers: &Numbers, text: &str) -> Result<Encoded, ErrorResponse> {
     // One pass is enough if all commands are valid and for the same service.
     for service in node.state().registry().iter() {
-        if let Some(encoded) = service.batch_from_json(text, MAX_DELTAS_PER_ENTRY) {
+        if let Some(commands) = service.batch_from_json(text, MAX_DELTAS_PER_ENTRY) {
             let name = service.name();
-            return Ok((encoded.ends.iter().map(|_| Ok((name, fence))).collect(), encoded));
+            let items = commands.ends.iter().map(|_| Ok(name)).collect();
+            return Ok(Encoded { items, commands, fences: BTreeMap::new() });
         }
     }
-    let (mut parsed, mut encoded) = (Vec::new(), EncodedCommands::default());
-    for (n, item) in items::parse(text)?.iter().enumerate() {
+    let mut encoded = Encoded::default();
+    for (n, item) in items::parse(text)?.into_iter().enumerate() {
+        if item.is_atomic {
+            return Err(ErrorResponse::bad_request(format!(
+                "item {n} says that this batch is atomic, but it has no header `Quorate-Atomic: true`: nothing \
+                 was done. Send the header, and let a proxy pass it on"
+            )));
+        }
         let place = numbers.listed.is_none().then_some(n);
-        match encode_item(node, item, place, &mut encoded.bytes)
-            .and_then(|name| Ok((name, item.fence(fence)?)))
-        {
+        let service = encode_item(node, &item, place, &mut encoded.commands.bytes);
+        match item.check_fences(&numbers.fences).and(service) {
             Err(error) if numbers.listed.is_none() => return Err(error),
-            item => parsed.push(item),
+            parsed => encoded.items.push(parsed),
         }
-        encoded.ends.push(encoded.bytes.len());
+        encoded.commands.ends.push(encoded.commands.bytes.len());
+        if !item.fences.is_empty() {
+            encoded.fences.insert(n, item.fences);
+        }
     }
-    Ok((parsed, encoded))
+    Ok(encoded)
 }
 
 /// Appends the command to `out`, and returns the name of its service. An error names the `place`, if any.
@@ -214,7 +243,7 @@ fn to_json(
             out.push(b',');
         }
         let start = out.len();
-        let refusal = item.and_then(|(name, _)| {
+        let refusal = item.and_then(|name| {
             let service = match last {
                 // Most batches use one service, whose name is then the same `&'static str`.
                 Some((same, service)) if std::ptr::eq(same, name) => service,
@@ -250,8 +279,8 @@ fn transcribe(app: &App, command: &Command, outcome: &Outcome) {
         .get(&command.service)
         .is_some_and(|service| gateway::push_outcome(&**service, outcome, &mut reply).is_ok());
     if written {
-        let Command { session, sequence, acked, fence, .. } = *command;
-        gateway::transcribe(app, CommandHeaders { session, sequence, acked, fence }, &reply);
+        let Command { session, sequence, acked, .. } = *command;
+        gateway::transcribe(app, CommandHeaders { session, sequence, acked }, &reply);
     }
 }
 

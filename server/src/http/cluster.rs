@@ -64,7 +64,10 @@ pub(super) async fn log(State(app): Shared, Extension(caller): Extension<Caller>
             principal: delta.principal,
             hidden: delta.hidden,
         };
-        shown.fence = delta.fence;
+        shown.fence = delta.fences.last().copied();
+        if delta.fences.len() > 1 {
+            shown.fences = delta.fences;
+        }
         page.deltas.push(shown);
     }
     let page =

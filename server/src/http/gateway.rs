@@ -15,11 +15,12 @@ use quorate_api::{headers, paths};
 use quorate_cluster::stages;
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_machine::number::whole;
-use quorate_machine::{BadRequest, ErasedService};
-use quorate_ports::{Caller, ErrorResponse};
+use quorate_machine::{BadRequest, ErasedService, envelope};
+use quorate_ports::{Caller, ErrorResponse, input};
 
 use super::body::Bodies;
 use super::copies::{self, Awaited};
+use super::fences::Fences;
 use super::{Answer, App, Shared, json_for, release_head};
 use crate::pipeline::{MAX_SEQUENCE, Rejects, RequestError, find_service, only, push_reply};
 
@@ -32,26 +33,30 @@ pub(super) struct CommandHeaders {
     pub(super) session: u64,
     pub(super) sequence: u64,
     pub(super) acked: u64,
-    pub(super) fence: Option<u64>,
 }
 
 impl CommandHeaders {
-    pub(super) fn read(headers: &HeaderMap) -> Result<Self, ErrorResponse> {
-        let [mut session, mut sequence, mut acked, mut fence] = [None; 4];
+    /// Also returns the request's fences.
+    pub(super) fn read(headers: &HeaderMap) -> Result<(Self, Fences), ErrorResponse> {
+        let [mut session, mut sequence, mut acked] = [None; 3];
+        let mut fences = Fences::default();
         // One pass is cheaper than hashing four names.
         for (name, value) in headers {
             let field = match name.as_str() {
                 headers::SESSION => &mut session,
                 headers::SEQUENCE => &mut sequence,
                 headers::ACKED => &mut acked,
-                headers::FENCE => &mut fence,
+                headers::FENCE => {
+                    fences = Fences::from_header(value)?;
+                    continue;
+                }
                 _ => continue,
             };
             *field = Some(parse_number(name.as_str(), value)?);
         }
         let acked = acked.unwrap_or(0);
         match (session, sequence) {
-            (None, None) => Ok(Self { fence, ..Self::default() }),
+            (None, None) => Ok((Self::default(), fences)),
             (Some(_), Some(sequence)) if sequence > MAX_SEQUENCE => Err(ErrorResponse::bad_request(format!(
                 "Quorate-Sequence is {sequence}, above the maximum {MAX_SEQUENCE}; number a session's \
                  requests from 1"
@@ -63,7 +68,7 @@ impl CommandHeaders {
                          cannot have arrived yet",
                     ));
                 }
-                Ok(Self { session, sequence, acked, fence })
+                Ok((Self { session, sequence, acked }, fences))
             }
             _ => Err(ErrorResponse::bad_request(
                 "a request in a session needs both Quorate-Session and Quorate-Sequence, each at least 1",
@@ -121,9 +126,10 @@ async fn execute(
 ) -> Answer {
     let user = app.pipeline.identify(caller).await;
     let user = user.map_err(|error| Bodies::refuse(take(request.body_mut()), error.into()))?;
-    let session = CommandHeaders::read(request.headers())?;
+    input::check_not_atomic(request.headers())?;
+    let (session, fences) = CommandHeaders::read(request.headers())?;
     let copies = copies::read(request.headers())?;
-    check_url(service, name, request.uri(), session)?;
+    check_url(service, name, request.uri(), &fences)?;
     release_head(request);
     let encoded = service.command_from_json(name, &app.bodies.read(take(request.body_mut())).await?);
     let encoded = encoded.map_err(|e| match e {
@@ -131,7 +137,7 @@ async fn execute(
         BadRequest::Fields(_) => bad(service.name(), e),
     })?;
     let mut awaited = Awaited::begin(app, copies).await?;
-    let commands = vec![command_of(session, service.name(), encoded.into())];
+    let commands = vec![command_of(session, &fences, service.name(), encoded.into())];
     let outcome = only(app.pipeline.run(caller, &user, commands, Rejects::Command).await?)?;
     if let Some(error) = RequestError::of_result(&outcome.result) {
         return Err(error.into());
@@ -150,11 +156,11 @@ fn check_url(
     service: &dyn ErasedService,
     name: &str,
     uri: &Uri,
-    headers: CommandHeaders,
+    fences: &[u64],
 ) -> Result<(), ErrorResponse> {
     match uri.query().unwrap_or_default() {
         "" => Ok(()),
-        FENCED_QUERY | FENCED_FLAG if headers.fence.is_some() => Ok(()),
+        FENCED_QUERY | FENCED_FLAG if !fences.is_empty() => Ok(()),
         FENCED_QUERY | FENCED_FLAG => {
             let text = "the URL says that this command is fenced, but it has no header Quorate-Fence: nothing was \
                         done. Send the token, and let a proxy pass the header on";
@@ -198,9 +204,15 @@ pub(super) async fn aside<R: Send + 'static>(
     done.unwrap_or_else(|e| Err(ErrorResponse::new(500, code::FAILED, e.to_string())))
 }
 
-pub(super) fn command_of(session: CommandHeaders, service: &'static str, body: Bytes) -> Command {
-    let CommandHeaders { session, sequence, acked, fence } = session;
-    Command { session, sequence, acked, fence, ..Command::sessionless(service, body) }
+#[inline]
+pub(super) fn command_of(
+    session: CommandHeaders,
+    fences: &[u64],
+    service: &'static str,
+    body: Bytes,
+) -> Command {
+    let CommandHeaders { session, sequence, acked } = session;
+    envelope::fenced(Command { session, sequence, acked, ..Command::sessionless(service, body) }, fences)
 }
 
 pub(super) fn bad(what: &str, error: BadRequest) -> ErrorResponse {
@@ -270,11 +282,11 @@ mod tests {
             for (name, value) in pairs {
                 headers.insert(*name, value.parse().unwrap());
             }
-            CommandHeaders::read(&headers)
+            CommandHeaders::read(&headers).map(|(session, _)| session)
         };
         assert_eq!(read(&[]).unwrap(), CommandHeaders::default());
         let all = [("quorate-session", "4"), ("quorate-sequence", "9"), ("quorate-acked", "8")];
-        assert_eq!(read(&all).unwrap(), CommandHeaders { session: 4, sequence: 9, acked: 8, fence: None });
+        assert_eq!(read(&all).unwrap(), CommandHeaders { session: 4, sequence: 9, acked: 8 });
         assert!(read(&[("quorate-session", "4")]).is_err());
         assert!(read(&[("quorate-session", "4"), ("quorate-sequence", "0")]).is_err());
         assert!(read(&[("quorate-session", "4"), ("quorate-sequence", "-1")]).is_err());

@@ -4,23 +4,28 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use quorate_api::batch::FENCE_KEY;
+use quorate_api::batch::{ATOMIC_KEY, FENCE_KEY, FailedCommand};
 use quorate_api::problem::code;
 use quorate_machine::delta::MAX_DELTAS_PER_ENTRY;
 use quorate_machine::registry::BadRequest;
+use quorate_machine::secrets;
 use quorate_ports::ErrorResponse;
 use serde::de::{Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
+use super::fences::Fences;
+
 /// The keys of a longer command, in bytes, would take too much memory.
 const MAX_EXPLAINED: usize = 64 << 10;
 
-/// An item of a batch: `{"SERVICE":{…}}`, perhaps with a fence.
+/// An item of a batch: `{"SERVICE":{…}}`, perhaps with fences.
 pub(super) struct Item<'a> {
     pub(super) service: Cow<'a, str>,
     pub(super) command: &'a RawValue,
-    fence: Option<u64>,
+    pub(super) fences: Fences,
+    /// Whether it must only run in an atomic batch.
+    pub(super) is_atomic: bool,
 }
 
 impl Item<'_> {
@@ -32,17 +37,23 @@ impl Item<'_> {
         Some(BadRequest::Fields(format!("expected one command, but found `{one:.64}` and `{other:.64}`")))
     }
 
-    /// Returns the fence of the command: its own, or that of the request's header.
-    ///
-    /// # Errors
-    /// If they differ. A command has one fence, and neither may be ignored.
-    pub(super) fn fence(&self, header: Option<u64>) -> Result<Option<u64>, ErrorResponse> {
-        match (self.fence, header) {
-            (Some(own), Some(header)) if own != header => Err(ErrorResponse::bad_request(format!(
-                "a command has the fence {own}, but the header Quorate-Fence is {header}; leave out the header"
-            ))),
-            (own, header) => Ok(own.or(header)),
+    /// Names the item in an error. It may be malformed.
+    pub(super) fn name(&self, index: usize) -> FailedCommand {
+        let shown = |name: &str| format!("{:.64}", secrets::redact(name));
+        // The command's name is the first string, in `{"add":{…}}` as in `"reset"`.
+        let command = self.command.get().split('"').nth(1).unwrap_or_default();
+        FailedCommand::new(index, shown(&self.service), shown(command))
+    }
+
+    /// Fails if the item and the request's header have different fences, because neither may be ignored.
+    pub(super) fn check_fences(&self, header: &[u64]) -> Result<(), ErrorResponse> {
+        let own = &*self.fences;
+        if own.is_empty() || header.is_empty() || own == header {
+            return Ok(());
         }
+        Err(ErrorResponse::bad_request(format!(
+            "a command has the fences {own:?}, but the header Quorate-Fence has {header:?}; leave out the header"
+        )))
     }
 }
 
@@ -108,12 +119,14 @@ impl<'de> Visitor<'de> for ItemVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Item<'de>, A::Error> {
-        let (mut named, mut fence) = (None, None);
+        let (mut named, mut fences, mut is_atomic) = (None, None, false);
         while let Some(Key(key)) = map.next_key::<Key<'de>>()? {
             if key == FENCE_KEY {
-                if fence.replace(map.next_value::<u64>()?).is_some() {
+                if fences.replace(map.next_value::<Fences>()?).is_some() {
                     return Err(A::Error::duplicate_field(FENCE_KEY));
                 }
+            } else if key == ATOMIC_KEY {
+                is_atomic |= map.next_value::<bool>()?;
             } else if named.is_none() {
                 named = Some((key, map.next_value::<&RawValue>()?));
             } else {
@@ -123,7 +136,7 @@ impl<'de> Visitor<'de> for ItemVisitor {
             }
         }
         let (service, command) = named.ok_or_else(|| A::Error::invalid_length(0, &self))?;
-        Ok(Item { service, command, fence })
+        Ok(Item { service, command, fences: fences.unwrap_or_default(), is_atomic })
     }
 }
 
@@ -144,15 +157,15 @@ mod tests {
     }
 
     #[test]
-    fn an_item_has_one_service_and_at_most_one_fence() {
-        let fence = |item: &str, header| {
+    fn an_item_has_one_service_and_no_other_fences_than_the_header() {
+        let fences = |item: &str, header: &[u64]| {
             let batch = format!("[{{{item}}}]");
-            parse(&batch).and_then(|items| items[0].fence(header)).ok()
+            let item = parse(&batch).ok()?.remove(0);
+            item.check_fences(header).is_ok().then(|| item.fences.to_vec())
         };
-        assert_eq!(fence(r#""a":{}"#, None), Some(None));
-        assert_eq!(fence(r#""a":{}"#, Some(7)), Some(Some(7)));
-        assert_eq!(fence(r#""a":{},"Quorate-Fence":7"#, None), Some(Some(7)));
-        assert_eq!(fence(r#""Quorate-Fence":7,"a":{}"#, Some(7)), Some(Some(7)));
+        assert_eq!(fences(r#""a":{}"#, &[7]), Some(vec![]));
+        assert_eq!(fences(r#""a":{},"Quorate-Fence":7"#, &[]), Some(vec![7]));
+        assert_eq!(fences(r#""Quorate-Fence":[9,7],"a":{}"#, &[7, 9]), Some(vec![7, 9]));
         for bad in [
             r#""Quorate-Fence":7"#,
             r#""a":{},"Quorate-Fence":8"#,
@@ -160,7 +173,7 @@ mod tests {
             r#""a":{},"quorate-fence":7"#,
             r#""a":{},"Quorate-Fence":7,"Quorate-Fence":7"#,
         ] {
-            assert_eq!(fence(bad, Some(7)), None, "{bad}");
+            assert_eq!(fences(bad, &[7]), None, "{bad}");
         }
     }
 }

@@ -13,6 +13,7 @@ mod diagnosis_token;
 mod dispatch;
 mod errors;
 mod events;
+mod fences;
 mod gateway;
 mod items;
 mod local;

@@ -3,7 +3,7 @@
 use quorate_cluster::error::Code;
 use quorate_machine::access::{AccessCommand, Level};
 use quorate_machine::delta::{ACCESS_SERVICE, Command};
-use quorate_machine::secrets;
+use quorate_machine::{envelope, secrets};
 use quorate_ports::Caller;
 use quorate_service::{Names, codec};
 
@@ -44,14 +44,14 @@ impl Pipeline {
         if !self.is_secured() {
             return acts;
         }
-        for command in commands {
+        for command in commands.iter().map(envelope::unwrapped) {
             let Some(service) = registry.get(&command.service).filter(|service| service.states_needs())
             else {
                 continue;
             };
             service.check_command(&command.body, &mut |need| {
                 if need.level == Level::Admin
-                    && let Some(call) = Call::decode(registry, command)
+                    && let Some(call) = Call::decode(registry, &command)
                 {
                     let name = if let Names::Prefix(name) = need.names { name } else { need.service };
                     acts.push((call.command, secrets::redact(name).chars().take(MAX_SUBJECT).collect()));

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_api::service::FENCED;
+use quorate_api::service::{FENCED, NOT_FINALIZED};
 use quorate_cluster::stages::{self, Stage};
-use quorate_machine::delta::{Command, DeltaResult, Outcome};
-use quorate_machine::versions::VERSION_3;
-use quorate_machine::{ErasedService, passes_low_disk};
+use quorate_machine::delta::{BATCH_SERVICE, Command, DeltaResult, Outcome};
+use quorate_machine::versions::{VERSION_3, VERSION_4};
+use quorate_machine::{ErasedService, envelope, passes_low_disk};
 use quorate_ports::Caller;
 use quorate_service::{Refusal, View};
 use tokio::time::Instant;
@@ -126,10 +126,19 @@ impl Pipeline {
             self.refusals.note(&error, 1);
             Ok(error)
         };
+        let is_envelope = |command: &Command| command.service == BATCH_SERVICE;
+        if commands.iter().any(is_envelope) && !Box::pin(self.has_version(VERSION_4)).await? {
+            for (n, _) in commands.iter().enumerate().filter(|(_, command)| is_envelope(command)) {
+                rejected.insert(n, reject(n, not_finalized())?);
+            }
+        }
         if !matches!(user, User::Unlimited) {
             let mut permissions = PermissionCheck::new(self, user);
             for (n, command) in commands.iter().enumerate() {
-                if let Err(error) = permissions.check(command).await {
+                if rejected.contains_key(&n) {
+                    continue;
+                }
+                if let Err(error) = permissions.check(&envelope::unwrapped(command)).await {
                     rejected.insert(n, reject(n, error)?);
                 }
             }
@@ -139,7 +148,7 @@ impl Pipeline {
                 if rejected.contains_key(&n) {
                     continue;
                 }
-                match self.hooked.before(self.node.state().registry(), command) {
+                match self.hooked.before(self.node.state().registry(), &envelope::unwrapped(command)) {
                     Ok(call) => calls.push(call),
                     Err(refusal) => drop(rejected.insert(n, reject(n, RequestError::of_hook(refusal))?)),
                 }
@@ -181,7 +190,7 @@ impl Pipeline {
         }
         if let Some(activation) = &self.activation
             && !activation.is_done.load(Ordering::Relaxed)
-            && commands.iter().any(|command| command.service == activation.service)
+            && commands.iter().any(|command| envelope::unwrapped(command).service == activation.service)
         {
             Box::pin(self.activate(activation)).await?;
         }
@@ -190,17 +199,23 @@ impl Pipeline {
 
     /// Refuses a fence before cluster version 3. No grant exists then, and older servers could not check it.
     async fn check_fences_exist(&self) -> Result<(), RequestError> {
-        let exist = || self.look(|reader| Ok(reader.versions().cluster >= VERSION_3));
-        if !exist()? {
-            // This server may not know yet that the upgrade was finalized.
-            catch_up(self).await?;
-            if !exist()? {
-                let text = "no grant has this fencing token, because locks need cluster version 3: nothing was \
-                            done. Upgrade all servers, and then run `quorate cluster upgrade finalize`";
-                return Err(Refusal::new(FENCED, text).into());
-            }
+        if self.has_version(VERSION_3).await? {
+            return Ok(());
         }
-        Ok(())
+        let text = "no grant has this fencing token, because locks need cluster version 3: nothing was done. \
+                    Upgrade all servers, and then run `quorate cluster upgrade finalize`";
+        Err(Refusal::new(FENCED, text).into())
+    }
+
+    /// Whether the cluster has finalized this version.
+    pub(super) async fn has_version(&self, version: u32) -> Result<bool, RequestError> {
+        let has = || self.look(|reader| Ok(reader.versions().cluster >= version));
+        if has()? {
+            return Ok(true);
+        }
+        // This server may not know yet that the upgrade was finalized.
+        catch_up(self).await?;
+        has()
     }
 
     /// Enables a service before its first command. If the cluster has not finalized the
@@ -292,6 +307,13 @@ impl Pipeline {
         }
         Ok(now)
     }
+}
+
+/// The refusal of an envelope before cluster version 4.
+pub(super) fn not_finalized() -> RequestError {
+    let text = "atomic batches and lists of fences need cluster version 4: nothing was done. Upgrade all \
+                servers, and then run `quorate cluster upgrade finalize`";
+    Refusal::new(NOT_FINALIZED, text).into()
 }
 
 /// Ends the stage in which a request is prepared, and returns the deadline for its commands.

@@ -22,6 +22,7 @@ struct Details {
     attempt: Attempt,
     primary: Option<String>,
     retry_after_ms: Option<u64>,
+    item: Option<usize>,
 }
 
 /// The cause of a [`RequestError`], from which a port chooses its error code.
@@ -60,6 +61,7 @@ impl RequestError {
             attempt: Attempt::NotApplied,
             primary: None,
             retry_after_ms: None,
+            item: None,
         }))
     }
 
@@ -143,7 +145,13 @@ impl RequestError {
     /// Names the item of a batch that caused the error. Items are counted from 0.
     pub(crate) fn in_item(mut self, n: usize) -> Self {
         self.0.detail = format!("item {n}: {}", self.0.detail);
+        self.0.item = Some(n);
         self
+    }
+
+    /// See [`Self::in_item`].
+    pub(crate) fn item(&self) -> Option<usize> {
+        self.0.item
     }
 
     pub(crate) fn kind(&self) -> &ErrorKind {

@@ -14,6 +14,7 @@
 //! | `auth_failures` | counts and slows down requests without a valid token |
 //! | `lookups` | checks permissions for objects that a request names by id |
 //! | `commands` | checks and proposes the commands of services |
+//! | `atomic` | proposes several commands as one delta |
 //! | `copies` | waits until more servers than a majority have a command |
 //! | `sessions` | opens, extends and closes sessions |
 //! | `admin` | changes tokens, and records administrative acts |
@@ -22,6 +23,7 @@
 //! | `failover` | waits and retries for clients that cannot do that themselves |
 
 mod admin;
+mod atomic;
 mod auth;
 mod auth_failures;
 mod commands;

@@ -6,6 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use quorate_machine::Registry;
 use quorate_machine::delta::Command;
+use quorate_machine::envelope::{self, Part};
 use quorate_service::{Level, Names, Service as _};
 use quorate_services::counter::Counter;
 use quorate_services::redis::Redis;
@@ -27,9 +28,13 @@ impl Keys {
 
     /// Whether a command may change one of the keys. The permissions that it needs show that.
     pub(super) fn may_be_changed_by(&self, registry: &Registry, command: &Command) -> bool {
-        let Some(service) = registry.get(&command.service) else { return false };
+        !envelope::all_parts(&command.service, &command.body, |part| !self.are_written_by(registry, part))
+    }
+
+    fn are_written_by(&self, registry: &Registry, part: Part<'_>) -> bool {
+        let Some(service) = registry.get(part.service) else { return false };
         let mut changes = false;
-        service.check_command(&command.body, &mut |need| {
+        service.check_command(part.body, &mut |need| {
             changes |= need.level >= Level::Write
                 && [Redis::NAME, Counter::NAME, Register::NAME].contains(&need.service)
                 && match need.names {

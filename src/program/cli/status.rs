@@ -292,7 +292,11 @@ pub(crate) fn render_log(page: &DetailedPage) -> String {
 
 /// Returns the cells of a delta, for [`LOG_COLUMNS`].
 pub(super) fn log_row(delta: &DetailedDelta) -> [String; 6] {
-    let fence = delta.fence.map(|token| format!(" (fence {token})")).unwrap_or_default();
+    let fence = match delta.fence {
+        None => String::new(),
+        Some(token) if delta.fences.is_empty() => format!(" (fence {token})"),
+        Some(_) => format!(" (fences {:?})", delta.fences),
+    };
     [
         delta.revision.to_string(),
         time(delta.time_ms.unwrap_or_default()),

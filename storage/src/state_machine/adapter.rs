@@ -17,9 +17,9 @@ use crate::task::panic_to_error;
 
 type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>;
 
-/// From this many deltas on, applying an entry takes close to a millisecond, and apply yields
+/// From this many commands on, applying an entry takes close to a millisecond, and apply yields
 /// afterwards.
-const LONG: usize = 256;
+const LONG: u64 = 256;
 
 /// The data of a snapshot, as openraft passes it on.
 pub enum SnapshotHandle {
@@ -74,8 +74,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // openraft does not notice if the task that runs this panics: commands would wait forever.
         panic_to_error("apply", async {
             while let Some((entry, responder)) = entries.try_next().await? {
+                // Unlike the outcomes, the steps count each command of an atomic batch.
+                let steps = self.state.steps();
                 let outcomes = self.state.apply(entry.log_id, &entry.payload).await?;
-                let long = outcomes.len() >= LONG;
+                let long = self.state.steps() - steps >= LONG;
                 if let Some(responder) = responder {
                     responder.send(Outcomes(outcomes));
                 }

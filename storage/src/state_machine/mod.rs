@@ -315,10 +315,14 @@ impl State {
         self.shared.steps.fetch_add(1, Ordering::Relaxed);
     }
 
+    fn steps(&self) -> u64 {
+        self.shared.steps.load(Ordering::Relaxed)
+    }
+
     /// Looks at the work on the state, without waiting for it.
     pub fn activity(&self) -> Activity {
         let is_locked = matches!(self.shared.replica.try_lock(), Err(TryLockError::WouldBlock));
-        Activity { steps: self.shared.steps.load(Ordering::Relaxed), is_locked }
+        Activity { steps: self.steps(), is_locked }
     }
 
     /// Whether both handles share one replica.

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use quorate_machine::access::AccessCommand;
 use quorate_machine::delta::{ACCESS_SERVICE, Delta, EntryReader, SESSION_SERVICE, SYSTEM_SERVICE};
+use quorate_machine::envelope::{Envelope, Part};
 use quorate_machine::{SessionCommand, SystemCommand};
 use quorate_service::Millis;
 use quorate_service::codec;
 use quorate_storage::raft_types::Payload;
 use quorate_storage::state_machine::State;
+use serde_json::json;
 use tokio::sync::Mutex;
 
 use crate::error::{Code, NodeError};
@@ -28,8 +30,8 @@ pub struct LoggedDelta {
     pub session: u64,
     /// The number of the request in its session; 0 if there was no session.
     pub sequence: u64,
-    /// The fencing token that the command carried.
-    pub fence: Option<u64>,
+    /// The fencing tokens that the command carried.
+    pub fences: Vec<u64>,
     /// The service that the command belongs to.
     pub service: String,
     /// The command as JSON, for example `{"add":{…}}`; null if this build cannot decode it.
@@ -132,11 +134,16 @@ fn page(
 }
 
 fn show(state: &State, revision: u64, delta: &Delta<'_>) -> Result<LoggedDelta, String> {
-    let command = match delta.service {
-        SESSION_SERVICE => codec::decode::<SessionCommand>(delta.body).ok().and_then(to_json),
-        SYSTEM_SERVICE => codec::decode::<SystemCommand>(delta.body).ok().and_then(to_json),
-        ACCESS_SERVICE => codec::decode::<AccessCommand>(delta.body).ok().map(|command| command.to_json()),
-        name => state.registry().get(name).and_then(|service| service.command_to_json(delta.body).ok()),
+    let (service, command, fences) = match Envelope::open(delta.service, delta.body) {
+        Some(Envelope::Atomic { parts, fences }) => {
+            let items = parts.into_iter().map(|part| json!({ (part.service): decode(state, part) }));
+            (delta.service, Some(json!({ "atomic": Vec::from_iter(items) })), fences)
+        }
+        Some(Envelope::Fenced { part, fences }) => (part.service, decode(state, part), fences),
+        None => {
+            let command = decode(state, Part { service: delta.service, body: delta.body });
+            (delta.service, command, Vec::from_iter(delta.fence))
+        }
     };
     let principal = match delta.author.principal {
         0 => None,
@@ -150,12 +157,21 @@ fn show(state: &State, revision: u64, delta: &Delta<'_>) -> Result<LoggedDelta, 
         time: delta.time,
         session: delta.session,
         sequence: delta.sequence,
-        fence: delta.fence,
-        service: delta.service.to_owned(),
+        fences,
+        service: service.to_owned(),
         command: command.unwrap_or(serde_json::Value::Null),
         principal,
         hidden: false,
     })
+}
+
+fn decode(state: &State, Part { service, body }: Part<'_>) -> Option<serde_json::Value> {
+    match service {
+        SESSION_SERVICE => codec::decode::<SessionCommand>(body).ok().and_then(to_json),
+        SYSTEM_SERVICE => codec::decode::<SystemCommand>(body).ok().and_then(to_json),
+        ACCESS_SERVICE => codec::decode::<AccessCommand>(body).ok().map(|command| command.to_json()),
+        name => state.registry().get(name).and_then(|service| service.command_to_json(body).ok()),
+    }
 }
 
 fn to_json(command: impl serde::Serialize) -> Option<serde_json::Value> {

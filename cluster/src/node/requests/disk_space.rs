@@ -12,6 +12,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_machine::delta::{Command, EntryReader};
+use quorate_machine::envelope::{self, Part};
 use quorate_machine::{LOCKS_SERVICE, passes_low_disk};
 use quorate_storage::state_machine::State;
 
@@ -148,19 +149,22 @@ impl DiskSpace {
     /// Whether all commands are remedies. This decodes them, so ask only in a shortage.
     pub(crate) fn are_remedies<'a>(&self, commands: impl IntoIterator<Item = &'a Command>) -> bool {
         let takes_claims = self.claims.load(Ordering::Relaxed) < MAX_CLAIMS;
-        commands.into_iter().all(|it| takes_claims && it.service == LOCKS_SERVICE || self.always_passes(it))
+        let is_remedy =
+            |part: Part<'_>| takes_claims && part.service == LOCKS_SERVICE || self.always_passes(part);
+        commands.into_iter().all(|command| envelope::all_parts(&command.service, &command.body, is_remedy))
     }
 
     /// Counts the new claims and leases among the commands that the primary has accepted.
     pub(crate) fn count_claims<'a>(&self, commands: impl IntoIterator<Item = &'a Command>) {
         if self.is_short() {
-            let claims = commands.into_iter().filter(|command| !self.always_passes(command)).count();
+            let claims = commands.into_iter().filter(|command| !self.always_passes(Part::from(*command)));
+            let claims: usize = claims.map(envelope::count_parts).sum();
             self.claims.fetch_add(claims as u64, Ordering::Relaxed);
         }
     }
 
-    fn always_passes(&self, command: &Command) -> bool {
-        passes_low_disk(self.state.registry(), &command.service, &command.body)
+    fn always_passes(&self, part: Part<'_>) -> bool {
+        passes_low_disk(self.state.registry(), part.service, part.body)
     }
 
     /// Whether a follower that [is nearly full](Self::is_nearly_full) accepts these new entries.

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_machine::delta::{Command, MAX_DELTAS_PER_ENTRY, Outcome};
+use quorate_machine::envelope;
 use tokio::sync::{Notify, SetOnce, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -80,6 +81,8 @@ impl Pending {
 pub(super) struct Size {
     pub(super) requests: usize,
     commands: usize,
+    /// Like `commands`, but an atomic batch counts with all its parts.
+    work: usize,
     bytes: usize,
 }
 
@@ -88,6 +91,7 @@ impl Size {
         Self {
             requests: self.requests + more.requests,
             commands: self.commands + more.commands,
+            work: self.work + more.work,
             bytes: self.bytes + more.bytes,
         }
     }
@@ -96,17 +100,18 @@ impl Size {
         Self {
             requests: self.requests - part.requests,
             commands: self.commands - part.commands,
+            work: self.work - part.work,
             bytes: self.bytes - part.bytes,
         }
     }
 
     fn fits_entry(self) -> bool {
-        self.commands <= MAX_DELTAS_PER_ENTRY && self.bytes <= MAX_ENTRY_BYTES
+        self.work <= MAX_DELTAS_PER_ENTRY && self.bytes <= MAX_ENTRY_BYTES
     }
 
     /// Whether an entry of this size is sent without waiting for the one in flight.
     pub(super) fn is_large(self) -> bool {
-        self.commands >= LARGE || self.commands >= CROWD && self.bytes >= LARGE_BYTES || !self.fits_entry()
+        self.work >= LARGE || self.commands >= CROWD && self.bytes >= LARGE_BYTES || !self.fits_entry()
     }
 }
 
@@ -271,7 +276,7 @@ impl Queue {
     /// Whether a new request would have to wait for several entries.
     pub(super) fn is_long(&self) -> bool {
         let contents = self.lock();
-        contents.bytes() > MAX_ENTRY_BYTES || contents.waiting.size.commands > 2 * MAX_DELTAS_PER_ENTRY
+        contents.bytes() > MAX_ENTRY_BYTES || contents.waiting.size.work > 2 * MAX_DELTAS_PER_ENTRY
     }
 
     /// Queues a request. `admit` decides for its whole group, so only the first request calls it.
@@ -284,8 +289,12 @@ impl Queue {
         admit: impl FnOnce() -> Result<()>,
     ) -> Result<Pending> {
         let commands = request.commands;
-        let size =
-            Size { requests: 1, commands: commands.len(), bytes: commands.iter().map(Command::size).sum() };
+        let size = Size {
+            requests: 1,
+            commands: commands.len(),
+            work: commands.iter().map(envelope::count_parts).sum(),
+            bytes: commands.iter().map(Command::size).sum(),
+        };
         let mut contents = self.lock();
         if contents.is_closed {
             return Err(NodeError::not_applied(

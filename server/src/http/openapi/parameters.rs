@@ -8,7 +8,7 @@ use crate::pipeline::MAX_SEQUENCE;
 
 // Keys of `shared`.
 pub(super) const OF_COMMAND: &[&str] = &["Session", "Sequence", "Acked", "Copies", "Fence", "Fenced"];
-pub(super) const OF_BATCH: &[&str] = &["Session", "Sequences", "Acked", "Copies", "Fence"];
+pub(super) const OF_BATCH: &[&str] = &["Session", "Sequences", "Acked", "Copies", "Fence", "Atomic"];
 pub(super) const OF_QUERY: &[&str] = &["Read", "MaxAge"];
 pub(super) const OF_WATCH: &[&str] = &["LastEventId"];
 
@@ -41,14 +41,17 @@ pub(super) fn shared() -> Value {
             "The number of this command in its session, from 1."),
         "Sequences": parameter("header", "Quorate-Sequence", text("^([0-9]+|[0-9]+-[0-9]+(,[0-9]+-[0-9]+)*)$"),
             "A batch uses one number for each command. The header has the first one, or lists all as ranges, such \
-             as `5-8,10-10`. With a list, the commands are independent."),
+             as `5-8,10-10`. With a list, the commands are independent. An atomic batch uses one number."),
         "Acked": parameter("header", "Quorate-Acked", whole(0),
             "The client has received all replies up to this number, so the servers can delete them. Without a \
              session, it has no effect."),
         "Copies": parameter("header", "Quorate-Copies", text("^(all|[1-9][0-9]*)$"),
             "A number, or `all`: the reply waits until that many voters have the command on disk."),
-        "Fence": parameter("header", "Quorate-Fence", whole(0),
-            "A fencing token: the command is applied only while its grant is held."),
+        "Fence": parameter("header", "Quorate-Fence", json!({"anyOf": [whole(0), text("^[0-9]+( *, *[0-9]+)+$")]}),
+            "A fencing token, or up to 16 as in `5,9`: the command is applied only while all these grants are held."),
+        "Atomic": parameter("header", "Quorate-Atomic", json!({"type": "boolean"}),
+            "With `true`, the batch applies all its commands or none. It may have 1,024. A refusal is 409, and \
+             names the command in `index`, `service` and `command`."),
         "Cluster": parameter("header", "Quorate-Cluster", text(CLUSTER_ID),
             "The id of the cluster. Every response has it. If a request has the id of another cluster, the server \
              refuses it."),

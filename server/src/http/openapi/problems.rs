@@ -1,5 +1,6 @@
 //! The codes of errors.
 
+use quorate_api::batch::FailedCommand;
 use quorate_api::problem::code;
 use serde_json::{Map, Value, json};
 
@@ -74,10 +75,14 @@ const CODES: &[(&str, &[u16], &str)] = &[
     (code::DISK_FULL, &[507], "The primary, or too many voters, are below their disk reserve."),
 ];
 
-/// Adds the codes to the schema of `Problem`.
+/// Adds the codes, and the fields that name a command of an atomic batch, to the schema of `Problem`.
 pub(super) fn list_codes(definitions: &mut Map<String, Value>) {
     let describe = |(code, statuses, meaning): &(&str, &[u16], &str)| json!({"const": code, "description": meaning, "x-statuses": statuses});
     if let Some(problem) = definitions.get_mut("Problem") {
         problem["properties"]["code"]["oneOf"] = CODES.iter().map(describe).collect();
+        let cause = schemars::schema_for!(FailedCommand).to_value();
+        for (name, schema) in cause["properties"].as_object().into_iter().flatten() {
+            problem["properties"][name] = schema.clone();
+        }
     }
 }

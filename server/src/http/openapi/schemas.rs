@@ -2,13 +2,14 @@
 
 use std::borrow::Cow;
 
-use quorate_api::batch::FENCE_KEY;
+use quorate_api::batch::{ATOMIC_KEY, FENCE_KEY};
 use quorate_api::problem::Problem;
+use quorate_api::service::MAX_FENCES;
 use quorate_machine::delta::MAX_DELTAS_PER_ENTRY;
 use schemars::generate::SchemaSettings;
 use schemars::transform::RecursiveTransform;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::http::route::MakeSchema;
 
@@ -81,6 +82,9 @@ impl JsonSchema for Batch {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        let token = json!({"type": "integer", "minimum": 0});
+        let list = json!({"type": "array", "items": token, "minItems": 1, "maxItems": MAX_FENCES});
+        let fences = json!({"description": "The command's fencing tokens.", "anyOf": [token, list]});
         json_schema!({
             "type": "array",
             "maxItems": MAX_DELTAS_PER_ENTRY,
@@ -88,9 +92,10 @@ impl JsonSchema for Batch {
                 "description": "One command, as `{SERVICE:{COMMAND:{FIELDS}}}`.",
                 "type": "object",
                 "minProperties": 1,
-                "maxProperties": 2,
+                "maxProperties": 3,
                 "properties": {
-                    (FENCE_KEY): {"description": "The command's fencing token.", "type": "integer", "minimum": 0},
+                    (FENCE_KEY): fences,
+                    (ATOMIC_KEY): {"description": "Makes the header `Quorate-Atomic` mandatory.", "type": "boolean"},
                 },
                 "additionalProperties": {
                     "type": "object",
@@ -114,7 +119,7 @@ impl JsonSchema for BatchReply {
 
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
         json_schema!({
-            "description": "One item for each command, in their order. A refused command does not undo the others.",
+            "description": "One item for each command, in their order. A refused command does not undo the others, unless the batch is atomic.",
             "type": "array",
             "items": {"anyOf": [
                 {

@@ -197,3 +197,12 @@ async fn a_large_entry_does_not_wait_for_the_crowd() {
         assert_eq!(gather(&mut inbox, true).await.0, Duration::ZERO);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_atomic_batch_fills_an_entry_with_all_its_commands() {
+    let (queue, mut inbox) = Queue::new();
+    let batch = Arc::new(vec![envelope::atomic(&commands(&[1; MAX_DELTAS_PER_ENTRY / 4]), &[])]);
+    (0..9).for_each(|_| drop(send(&queue, &request(&batch))));
+    assert!(queue.is_long());
+    assert_eq!(inbox.gather(true).await.size().requests, 4);
+}

@@ -1,0 +1,134 @@
+//! Applies the commands in an [`Envelope`]. An atomic batch runs on a draft of the rows.
+//!
+//! Invariants:
+//! - A refused atomic batch leaves the rows, the events and the machine's copies of rows unchanged.
+//! - The commands of a batch share a revision, but each has its own `Context::new_id`.
+
+use quorate_service::tables::Rows;
+use quorate_service::tables::draft::{self, Changes, Draft};
+use quorate_service::{Refusal, codec};
+
+use super::{Target, call_for, too_new, unsupported};
+use crate::delta::{Delta, DeltaResult};
+use crate::envelope::{self, Envelope};
+use crate::limits::Call;
+use crate::{ApplyError, Machine, budget, fence, system};
+
+/// Maximum number of rows that an atomic batch changes. A scan has to step over those in the draft.
+const MAX_ROWS: usize = 32_768;
+/// Maximum size of an atomic batch's replies and of the work that its services report, in bytes. Unlike
+/// an entry, it cannot postpone its later commands.
+const MAX_BYTES: usize = 4 << 20;
+
+/// The key of the refusal. The text is not part of the state.
+const TOO_LARGE: &str = "batch_too_large.atomic";
+
+impl Machine {
+    /// Executes an envelope if its fences allow it. Calls `step` before each command of a batch.
+    #[inline(never)]
+    pub(super) fn run_envelope(
+        &mut self,
+        rows: &mut dyn Rows,
+        delta: &Delta<'_>,
+        step: &dyn Fn(),
+    ) -> Result<DeltaResult, ApplyError> {
+        let envelope = Envelope::open(delta.service, delta.body).ok_or_else(|| unsupported(delta))?;
+        let mut calls = Vec::with_capacity(envelope.parts().len());
+        for part in envelope.parts() {
+            let part = Delta { service: part.service, body: part.body, ..*delta };
+            let service = self.resolve(part.service);
+            if service.lacks(part.body) {
+                return Ok(too_new(&part));
+            }
+            let Target::Service { place, version } = service.target else { return Err(unsupported(&part)) };
+            calls.push(call_for(&part, place, version));
+        }
+        for &token in envelope.fences() {
+            if !self.holds_fence(rows, token)? {
+                return Ok(DeltaResult::Refused(fence::refusal(token).into()));
+            }
+        }
+        match envelope {
+            Envelope::Atomic { .. } => self.run_atomic(rows, &calls, step),
+            Envelope::Fenced { .. } => self.run_service(rows, calls[0]),
+        }
+    }
+
+    fn run_atomic(
+        &mut self,
+        rows: &mut dyn Rows,
+        calls: &[Call<'_>],
+        step: &dyn Fn(),
+    ) -> Result<DeltaResult, ApplyError> {
+        if calls.iter().any(|call| self.budget.postpones(call.spender())) {
+            return Ok(DeltaResult::Refused(budget::refusal().into()));
+        }
+        let (mark, state_size, extra_ids) = (self.emitted.mark(), self.state_size.clone(), self.extra_ids);
+        let mut draft = Draft { rows: &*rows, changes: Changes::new() };
+        let result = self.run_on_draft(&mut draft, calls, step)?;
+        let changes = draft.changes;
+        if matches!(result, DeltaResult::Reply(_)) {
+            draft::commit(rows, &changes)?;
+            self.change(rows, system::NAMESPACE, |tables| {
+                tables.put(&system::EXTRA_IDS, &(), &self.extra_ids)
+            })?;
+            if self.emitted.is_much() {
+                self.store_events(rows)?;
+            }
+        } else {
+            self.emitted.rewind(mark);
+            (self.state_size, self.extra_ids) = (state_size, extra_ids);
+        }
+        Ok(result)
+    }
+
+    /// Runs the commands of an atomic batch until one is refused.
+    fn run_on_draft(
+        &mut self,
+        draft: &mut Draft<'_>,
+        calls: &[Call<'_>],
+        step: &dyn Fn(),
+    ) -> Result<DeltaResult, ApplyError> {
+        let (mut replies, mut reply_bytes, spent) = (Vec::with_capacity(calls.len()), 0, self.budget.total());
+        for (index, call) in calls.iter().enumerate() {
+            step();
+            self.extra_ids += u64::from(index > 0);
+            let refused = |refusal| DeltaResult::Refused(envelope::refusal_at(index, refusal).into());
+            let reply = match self.run_command(draft, Call { is_atomic: true, ..*call })? {
+                Ok(reply) => reply,
+                Err(refusal) => return Ok(refused(*refusal)),
+            };
+            reply_bytes += reply.len();
+            if draft.changes.len() > MAX_ROWS || reply_bytes + (self.budget.total() - spent) > MAX_BYTES {
+                return Ok(refused(too_large()));
+            }
+            replies.push(reply);
+        }
+        Ok(DeltaResult::Reply(codec::encode(&replies)[..].into()))
+    }
+}
+
+/// The name of the service whose command in the envelope `delta` got this refusal.
+pub(super) fn refusing_service<'a>(delta: &Delta<'a>, refusal: &Refusal) -> Option<&'a str> {
+    match Envelope::open(delta.service, delta.body)? {
+        Envelope::Atomic { parts, .. } => {
+            parts.get(envelope::split_refusal(refusal)?.0).map(|part| part.service)
+        }
+        Envelope::Fenced { part, .. } => Some(part.service),
+    }
+}
+
+fn too_large() -> Refusal {
+    Refusal::of(TOO_LARGE)
+        .with("rows", MAX_ROWS)
+        .with("bytes", MAX_BYTES)
+        .with_status(413)
+        .rendered(refusal_text)
+}
+
+pub(super) fn refusal_text(key: &str) -> Option<&'static str> {
+    (key == TOO_LARGE).then_some(
+        "an atomic batch may change {rows} rows and return {bytes} bytes, and this command takes it beyond \
+         that: nothing was changed. Split the batch",
+    )
+}

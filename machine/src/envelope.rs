@@ -1,0 +1,178 @@
+//! Envelopes: deltas that enclose commands of services. They need cluster version 4.
+//!
+//! An envelope is an atomic batch, or one command with several fences. To the log, the peers and the
+//! sessions it is an ordinary command of the service [`BATCH_SERVICE`].
+
+use std::borrow::Cow;
+
+use quorate_service::Refusal;
+use quorate_service::codec::{self, CodecError};
+use serde::{Deserialize, Serialize, Serializer};
+
+use crate::delta::{BATCH_SERVICE, Command, EncodedReply};
+
+/// The body of a command of [`BATCH_SERVICE`].
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Envelope<'a> {
+    /// Applies all commands or none. [`replies`] and [`split_refusal`] read the result.
+    Atomic {
+        /// The commands, in order.
+        #[serde(borrow)]
+        parts: Vec<Part<'a>>,
+        /// The tokens that must be held before the first command.
+        fences: Vec<u64>,
+    },
+    /// Applies one command, and has that command's result.
+    Fenced {
+        /// The command.
+        #[serde(borrow)]
+        part: Part<'a>,
+        /// The tokens that must be held.
+        fences: Vec<u64>,
+    },
+}
+
+/// A command in an envelope.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Part<'a> {
+    /// See [`Command::service`].
+    pub service: &'a str,
+    /// See [`Command::body`].
+    #[serde(serialize_with = "as_bytes")]
+    pub body: &'a [u8],
+}
+
+fn as_bytes<S: Serializer>(body: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(body)
+}
+
+impl<'a> From<&'a Command> for Part<'a> {
+    fn from(command: &'a Command) -> Self {
+        Self { service: &command.service, body: &command.body }
+    }
+}
+
+impl<'a> Envelope<'a> {
+    /// Decodes a command if it is a valid envelope.
+    #[inline]
+    pub fn open(service: &str, body: &'a [u8]) -> Option<Self> {
+        if service == BATCH_SERVICE { codec::decode(body).ok() } else { None }
+    }
+
+    /// The enclosed commands.
+    pub fn parts(&self) -> &[Part<'a>] {
+        match self {
+            Self::Atomic { parts, .. } => parts,
+            Self::Fenced { part, .. } => std::slice::from_ref(part),
+        }
+    }
+
+    /// The tokens that must be held.
+    pub fn fences(&self) -> &[u64] {
+        let (Self::Atomic { fences, .. } | Self::Fenced { fences, .. }) = self;
+        fences
+    }
+
+    /// The envelope as a command with the session, the sequence and the author of `sender`.
+    fn seal(&self, sender: &Command) -> Command {
+        Command { service: BATCH_SERVICE.into(), body: codec::encode(self).into(), ..*sender }
+    }
+}
+
+/// Combines commands to an atomic batch, with the session, the sequence and the author of the first.
+///
+/// # Panics
+/// If there is no command, or if one has a fence of its own.
+pub fn atomic(commands: &[Command], fences: &[u64]) -> Command {
+    assert!(commands.iter().all(|command| command.fence.is_none()), "fences belong to the whole batch");
+    let parts = commands.iter().map(Part::from).collect();
+    Envelope::Atomic { parts, fences: fences.to_vec() }.seal(&commands[0])
+}
+
+/// Gives fences to a command that has none. A single one needs no envelope.
+#[inline]
+pub fn fenced(command: Command, fences: &[u64]) -> Command {
+    match *fences {
+        [] => command,
+        [token] => Command { fence: Some(token), ..command },
+        _ => Envelope::Fenced { part: Part::from(&command), fences: fences.to_vec() }.seal(&command),
+    }
+}
+
+/// The command as its service sees it: without the envelope that [`fenced`] may have added.
+#[inline]
+pub fn unwrapped(command: &Command) -> Cow<'_, Command> {
+    let Some(Envelope::Fenced { part, .. }) = Envelope::open(&command.service, &command.body) else {
+        return Cow::Borrowed(command);
+    };
+    let (service, body) = (part.service.to_owned().into(), command.body.slice_ref(part.body));
+    Cow::Owned(Command { service, body, ..*command })
+}
+
+/// Whether `test` accepts a command or, if that is an envelope, each command in it.
+pub fn all_parts(service: &str, body: &[u8], mut test: impl FnMut(Part<'_>) -> bool) -> bool {
+    match Envelope::open(service, body) {
+        Some(envelope) => envelope.parts().iter().all(|part| test(*part)),
+        None => test(Part { service, body }),
+    }
+}
+
+/// How many commands of services a command runs. This reads only the first bytes of an envelope.
+#[inline]
+pub fn count_parts(command: &Command) -> usize {
+    const ATOMIC_VARIANT: u32 = 0;
+    if command.service != BATCH_SERVICE {
+        return 1;
+    }
+    match codec::body(&command.body).and_then(|mut body| codec::take::<(u32, u32)>(&mut body)) {
+        Ok((ATOMIC_VARIANT, count)) => count.max(1) as usize,
+        _ => 1,
+    }
+}
+
+/// Splits the reply of an atomic batch into those of its commands.
+///
+/// # Errors
+/// If the bytes are no such reply.
+pub fn replies(reply: &[u8]) -> Result<Vec<EncodedReply>, CodecError> {
+    codec::decode(reply)
+}
+
+/// Turns the refusal of the command at `index` into that of its atomic batch. The fields of a refusal
+/// are fixed, so the index shares the JSON of `current`, which sessions store and peers pass on.
+pub(crate) fn refusal_at(index: usize, mut refusal: Refusal) -> Refusal {
+    let current = refusal.current.take();
+    refusal.with_current((index, current))
+}
+
+/// Splits the refusal of an atomic batch into the index of a command and that command's own refusal.
+/// `None` if the batch was refused as a whole, such as by a fence.
+pub fn split_refusal(refusal: &Refusal) -> Option<(usize, Refusal)> {
+    let (index, current) = serde_json::from_str(refusal.current.as_ref()?).ok()?;
+    Some((index, Refusal { current, ..refusal.clone() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_encoding_of_envelopes_is_pinned() {
+        let command = Command { session: 3, sequence: 4, ..Command::sessionless("ab", vec![7]) };
+        let batch = atomic(&[command.clone(), command.clone()], &[5]);
+        assert_eq!(&batch.body[..], b"\x01\x00\x02\x02ab\x01\x07\x02ab\x01\x07\x01\x05");
+        let single = fenced(command.clone(), &[5, 9]);
+        assert_eq!(&single.body[..], b"\x01\x01\x02ab\x01\x07\x02\x05\x09");
+        assert_eq!([&batch, &single, &command].map(count_parts), [2, 1, 1]);
+        assert_eq!(*unwrapped(&single), command);
+    }
+
+    #[test]
+    fn a_refusal_keeps_its_current_value() {
+        let plain = Refusal::of("no");
+        assert_eq!(split_refusal(&plain), None);
+        for own in [plain.clone().with_current(()), plain.clone().with_current("x"), plain] {
+            assert_eq!(split_refusal(&refusal_at(3, own.clone())), Some((3, own)));
+        }
+    }
+}
