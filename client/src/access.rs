@@ -1,12 +1,13 @@
 //! Access to a secured cluster: the token that identifies the client, and the authority that
 //! identifies the servers.
 
+use std::sync::Arc;
 use std::{fmt, io};
 
-use reqwest::header::{AUTHORIZATION, HeaderValue};
-use reqwest::{ClientBuilder, RequestBuilder, Url};
+use reqwest::{ClientBuilder, Url};
 
 use super::servers::is_loopback;
+use super::token::Token;
 
 /// The version of HTTP, as TLS names it (ALPN).
 pub(crate) const HTTP1: &[u8] = b"http/1.1";
@@ -30,24 +31,23 @@ pub(crate) enum Trust {
     Authority(String),
     /// Those that this configuration accepts.
     #[cfg(feature = "tls")]
-    Configured(std::sync::Arc<quorate_tls::rustls::ClientConfig>),
+    Configured(Arc<quorate_tls::rustls::ClientConfig>),
 }
 
 /// What connections and requests need in a secured cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Access {
-    /// The header `Authorization`.
-    token: Option<HeaderValue>,
+    token: Option<Arc<Token>>,
     /// Whether the caller has named a CA, and so expects TLS at every address.
     requires_tls: bool,
     #[cfg(feature = "tls")]
-    tls: std::sync::Arc<quorate_tls::rustls::ClientConfig>,
+    tls: Arc<quorate_tls::rustls::ClientConfig>,
 }
 
 #[cfg(feature = "tls")]
 impl Access {
     /// Uses `token`. Without `trust`, no TLS connection succeeds.
-    pub(crate) fn new(token: Option<HeaderValue>, trust: Option<Trust>) -> Result<Self, String> {
+    pub(crate) fn new(token: Option<Arc<Token>>, trust: Option<Trust>) -> Result<Self, String> {
         let requires_tls = matches!(trust, Some(Trust::Authority(_)));
         let tls = match trust {
             Some(Trust::Configured(config)) => config,
@@ -69,7 +69,7 @@ impl Access {
 
 #[cfg(not(feature = "tls"))]
 impl Access {
-    pub(crate) fn new(token: Option<HeaderValue>, _: Option<Trust>) -> Result<Self, String> {
+    pub(crate) fn new(token: Option<Arc<Token>>, _: Option<Trust>) -> Result<Self, String> {
         Ok(Self { token, requires_tls: false })
     }
 
@@ -85,20 +85,10 @@ impl Access {
         (self.requires_tls && server.scheme() != "https").then(|| "this address does not use TLS".to_owned())
     }
 
-    /// Adds the token to a request, unless others could read it on its way.
-    pub(crate) fn authorize(&self, builder: RequestBuilder, server: &Url) -> RequestBuilder {
-        match &self.token {
-            Some(token) if keeps_secret(server) => builder.header(AUTHORIZATION, token),
-            _ => builder,
-        }
+    /// Returns the token for a request, unless others could read it on its way.
+    pub(crate) fn token_for(&self, server: &Url) -> Option<&Token> {
+        self.token.as_deref().filter(|_| keeps_secret(server))
     }
-}
-
-/// Parses a token. Returns `None` if it cannot be part of a header.
-pub(crate) fn header(token: &Secret) -> Option<HeaderValue> {
-    let mut header = HeaderValue::from_str(&format!("Bearer {}", quorate_text::trim(&token.0))).ok()?;
-    header.set_sensitive(true);
-    Some(header)
 }
 
 /// Whether nobody on the network can read what is sent to this server.

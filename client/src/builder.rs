@@ -1,15 +1,18 @@
 //! The configuration of a client.
 
-use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
-use super::access::{self, Access, Secret, Trust, keeps_secret};
+use super::access::{Access, Secret, Trust, keeps_secret};
 use super::group::Duplicates;
 use super::hooks::Hooks;
+use super::inherited::InheritedFence;
 use super::locks::SharedLeases;
 use super::pin::{Pin, is_cluster_id};
 use super::session::{SessionMode, Sessions};
+use super::token::{Token, TokenSource};
 use super::transport::{Execute, Transport, connect_timeout};
 use super::{Client, Inner, servers};
 
@@ -86,7 +89,9 @@ pub struct ClientBuilder {
     hooks: Option<Arc<dyn Hooks>>,
     cluster: Option<String>,
     token: Option<Secret>,
+    token_source: Option<TokenSource>,
     trust: Option<Trust>,
+    inherited: Vec<InheritedFence>,
 }
 
 impl Default for ClientBuilder {
@@ -100,7 +105,9 @@ impl Default for ClientBuilder {
             hooks: None,
             cluster: None,
             token: None,
+            token_source: None,
             trust: None,
+            inherited: Vec::new(),
         }
     }
 }
@@ -162,9 +169,36 @@ impl ClientBuilder {
 
     /// The token that identifies the client in a secured cluster, as `quorate token create` prints
     /// it. The client sends it only over TLS, or to this machine.
-    pub fn token(mut self, token: impl Into<String>) -> Self {
-        self.token = Some(Secret(token.into()));
-        self
+    pub fn token(self, token: impl Into<String>) -> Self {
+        self.token_from(token.into(), None)
+    }
+
+    /// Reads the [token](Self::token) from a file. Whenever a server refuses the token, the client reads
+    /// the file again, and repeats the request if it finds another one. So you can rotate the token
+    /// while the program runs. Locks and workers wait 10 s for the file to change.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or is empty.
+    pub fn token_file(self, path: impl AsRef<Path>) -> io::Result<Self> {
+        let path = path.as_ref();
+        let error = match quorate_text::read_tidy(path) {
+            Ok(token) if token.is_empty() => io::Error::new(io::ErrorKind::InvalidData, "it is empty"),
+            Ok(token) => return Ok(self.token_from(token, TokenSource::file(path.to_owned()))),
+            Err(error) => error,
+        };
+        Err(io::Error::new(error.kind(), format!("cannot read a token from {}: {error}", path.display())))
+    }
+
+    /// Sets the token, and where to read it again. This method is not stable.
+    #[doc(hidden)]
+    pub fn token_from(self, token: String, token_source: Option<TokenSource>) -> Self {
+        Self { token: Some(Secret(token)), token_source, ..self }
+    }
+
+    /// Sets the fences under which this process runs, outermost first. This method is not stable.
+    #[doc(hidden)]
+    pub fn inherit(self, inherited: Vec<InheritedFence>) -> Self {
+        Self { inherited, ..self }
     }
 
     /// The certificate of the authority of a secured cluster, in PEM. The client then uses TLS for
@@ -176,7 +210,7 @@ impl ClientBuilder {
     /// let client = quorate_client::Client::builder()
     ///     .servers(["https://10.0.0.1:8001"])
     ///     .ca_pem(std::fs::read_to_string("ca.pem")?)
-    ///     .token(std::fs::read_to_string("billing.token")?)
+    ///     .token_file("billing.token")?
     ///     .build()?;
     /// # Ok(())
     /// # }
@@ -229,8 +263,9 @@ impl ClientBuilder {
         if let Some(id) = self.cluster.as_ref().filter(|id| !is_cluster_id(id)) {
             return Err(BuildError::Cluster(id.clone()));
         }
-        let token = self.token.map(|token| access::header(&token).ok_or(BuildError::Token)).transpose()?;
-        let access = Access::new(token, self.trust).map_err(BuildError::Authority)?;
+        let token = self.token.map(|token| Token::new(&token.0, self.token_source).ok_or(BuildError::Token));
+        let access =
+            Access::new(token.transpose()?.map(Arc::new), self.trust).map_err(BuildError::Authority)?;
         let pin = Pin::to(self.cluster);
         Ok(Client {
             inner: Arc::new(Inner {
@@ -238,12 +273,13 @@ impl ClientBuilder {
                 sessions: Sessions::new(self.session, self.session_ttl),
                 duplicates: Duplicates::default(),
                 leases: SharedLeases::default(),
+                inherited: self.inherited,
             }),
             timeout: self.timeout,
             group: None,
             node: None,
             copies: None,
-            fence: None,
+            fences: Vec::new(),
             is_urgent: false,
         })
     }

@@ -12,7 +12,7 @@ use quorate_api::problem::code;
 use quorate_api::watch::Position;
 use serde_json::Value;
 
-use super::problem::{Received, is_of_session, means_wrong_address};
+use super::problem::{AWAITS_TOKEN, Received, is_of_session, means_wrong_address};
 use super::servers::is_loopback;
 
 /// Why a request failed. The variant says whether the command may have been applied.
@@ -76,6 +76,26 @@ impl Error {
     /// client's session, watch positions and fencing tokens are not valid in the other cluster.
     pub fn is_wrong_cluster(&self) -> bool {
         self.code() == Some(code::WRONG_CLUSTER)
+    }
+
+    /// Whether the error lasts until a person acts: the servers belong to another cluster, the token
+    /// lacks a permission, or it is not valid. Such an error ends a wait, a lock or a worker.
+    ///
+    /// With a [token file](crate::ClientBuilder::token_file), a refused token counts only when the file
+    /// has not changed for 10 s since the first refusal.
+    pub fn is_lasting(&self) -> bool {
+        match self.code() {
+            Some(code::WRONG_CLUSTER | code::FORBIDDEN) => true,
+            // If the outcome is unknown, the next request decides.
+            Some(code::UNAUTHENTICATED) => self.refused().is_some() && !self.awaits_token(),
+            _ => false,
+        }
+    }
+
+    /// Whether the token was refused, but its file may still get a new one. This method is not stable.
+    #[doc(hidden)]
+    pub fn awaits_token(&self) -> bool {
+        self.refused().is_some_and(|refused| refused.problem.get(AWAITS_TOKEN).is_some())
     }
 
     /// The refusal, if the cluster refused the request.

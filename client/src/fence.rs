@@ -1,4 +1,4 @@
-//! Fenced handles, whose commands are applied only while a lock is held.
+//! Fenced handles, whose commands are applied only while locks or jobs are held.
 //!
 //! Builds before release 0.2.0 ignore the header `Quorate-Fence`, and a proxy may drop it. So a single
 //! command also says in its URL that it is fenced, and a batch has the fences in its items. Every
@@ -24,18 +24,33 @@ impl Client {
     /// ```
     #[must_use]
     pub fn fenced(&self, token: u64) -> Self {
-        Self { fence: Some(token), ..self.clone() }
+        self.fenced_by([token])
+    }
+
+    /// Like [`Client::fenced`], with up to 16 tokens of locks or jobs, which must all be held. They
+    /// replace the tokens of this handle. More than one needs cluster version 4.
+    #[must_use]
+    pub fn fenced_by(&self, tokens: impl IntoIterator<Item = u64>) -> Self {
+        let mut fences: Vec<u64> = tokens.into_iter().collect();
+        fences.sort_unstable();
+        fences.dedup();
+        Self { fences, ..self.clone() }
     }
 
     /// Returns a handle on the same client whose commands carry no fencing token.
     #[must_use]
     pub fn unfenced(&self) -> Self {
-        Self { fence: None, ..self.clone() }
+        self.fenced_by([])
     }
 
-    /// The fencing token that the commands of this handle carry.
+    /// The fencing token that the commands of this handle carry, or the highest of several.
     pub fn fence(&self) -> Option<u64> {
-        self.fence
+        self.fences.last().copied()
+    }
+
+    /// All fencing tokens that the commands of this handle carry, in ascending order.
+    pub fn fences(&self) -> &[u64] {
+        &self.fences
     }
 }
 

@@ -96,13 +96,15 @@ pub(super) async fn call(
                 asked.push(server.clone());
                 let (inner, ticket) = (Arc::clone(inner), Arc::clone(ticket));
                 let body = command.body.clone().unwrap_or_default();
-                let (copies, fence) = (command.copies, command.fence);
+                let (copies, fences, is_atomic) =
+                    (command.copies, command.fences.to_vec(), command.is_atomic);
                 let path = command.path.detached();
                 attempts.spawn(async move {
                     let request = Request {
                         ticket: Some(&ticket),
                         copies,
-                        fence,
+                        fences: &fences,
+                        is_atomic,
                         ..Request::post(path, body, Repeat::Harmless)
                     };
                     inner.transport.call_on(&request, deadline, Route::only(server)).await

@@ -38,11 +38,13 @@
 
 mod access;
 mod admin;
+mod atomic;
 mod background;
 mod bare;
 mod builder;
 mod chat;
 mod cluster;
+mod commands;
 mod directory;
 mod error;
 mod events;
@@ -50,6 +52,7 @@ mod exchange;
 mod fence;
 mod group;
 mod hooks;
+mod inherited;
 mod jobs;
 mod keys;
 mod limits;
@@ -69,8 +72,10 @@ mod sse;
 mod survey;
 mod task;
 mod ticket;
+mod token;
 mod transport;
 mod typed;
+mod waiting;
 mod watch;
 mod worker;
 
@@ -82,8 +87,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::batch::{Fenced, Outcome};
-use quorate_api::paths;
+use quorate_api::batch::Outcome;
 use quorate_api::problem::{Problem, code};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -92,7 +96,7 @@ use tokio::time::Instant;
 
 /// The types of the HTTP API, which replies about the cluster contain.
 pub use quorate_api as api;
-pub use quorate_api::batch::Command as BatchCommand;
+pub use quorate_api::batch::{Command as BatchCommand, FailedCommand};
 pub use quorate_api::cluster::{ClusterStatus, MemberStatus, Membership};
 pub use quorate_api::copies::Copies;
 pub use quorate_api::log::{LogPage, LoggedDelta};
@@ -112,8 +116,8 @@ pub use hooks::{Call, Hooks};
 pub use jobs::{JobList, JobResult, JobState, Jobs, NewJob, Purged, RingView, Submitted};
 pub use local::{LocalReply, LocalRequest};
 pub use locks::{
-    DEFAULT_TTL, Election, Forced, Holder, Lease, LockGuard, LockOptions, LockRow, LockRows, LockState,
-    Locks, Waiter,
+    ClaimState, DEFAULT_TTL, Election, Forced, Holder, Lease, LeaseKeys, LeaseLock, LeaseLocks, LeaseRow,
+    LeaseRows, LeaseTimes, LockGuard, LockOptions, LockRow, LockRows, LockState, Locks, Waiter,
 };
 pub use members::{MemberChange, MemberEvent, MemberWatch};
 pub use services::{
@@ -126,8 +130,10 @@ pub use typed::{Typed, TypedWatch};
 pub use watch::Watch;
 pub use worker::{Attempt, DEFAULT_LEASE, Failed, Stop, Tally, Task, Worker, WorkerEvent};
 
+use commands::Commands;
 use error::History;
 use group::Duplicates;
+use inherited::InheritedFence;
 use locks::SharedLeases;
 use problem::Received;
 use request::{Answer, Path, Repeat, Request};
@@ -140,11 +146,13 @@ use transport::Transport;
 #[doc(hidden)]
 pub mod internals {
     pub use crate::error::PEER_PORT;
-    pub use crate::pin::Pin;
+    pub use crate::inherited::InheritedFence;
+    pub use crate::pin::{Pin, is_cluster_id};
     pub use crate::problem::{Received, means_wrong_address};
     pub use crate::servers::{is_loopback, parse as parse_server};
     pub use crate::sse::events;
     pub use crate::survey::mixed_clusters;
+    pub use crate::token::TokenSource;
     pub use crate::transport::Execute;
 }
 
@@ -164,7 +172,7 @@ pub struct Client {
     /// The name of the only server that gets requests. Never set together with `group`.
     node: Option<Arc<str>>,
     copies: Option<Copies>,
-    fence: Option<u64>,
+    fences: Vec<u64>,
     /// Whether commands are renewals, which are sent alone and before others.
     is_urgent: bool,
 }
@@ -175,6 +183,14 @@ struct Inner {
     sessions: Sessions,
     duplicates: Duplicates,
     leases: SharedLeases,
+    /// Outermost first.
+    inherited: Vec<InheritedFence>,
+}
+
+/// The answer to commands, and their numbers in the session.
+struct Sent {
+    ticket: Option<Arc<Ticket>>,
+    answer: Answer,
 }
 
 /// A reply or an answer. It dereferences to its data.
@@ -349,8 +365,8 @@ impl Client {
         command: &str,
         body: &(impl Serialize + ?Sized),
     ) -> Result<Reply<T>> {
-        let (_, answer) = self.send(Path::service(service, command), encode(body)?, 1, self.fence).await?;
-        decode(answer, true)
+        let single = Commands::Single { service, command, fields: encode(body)? };
+        decode(self.send(&single).await?.answer, true)
     }
 
     /// Sends a renewal or a release. It must be idempotent, because it has no session, whose window may be
@@ -366,7 +382,7 @@ impl Client {
     }
 
     /// Sends up to [`WINDOW`] commands as one log entry. The results have the same order as the
-    /// commands. If one command is refused, the others are still applied.
+    /// commands. If one command is refused, the others are still applied, unlike in [`Client::atomic`].
     ///
     /// ```no_run
     /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
@@ -385,15 +401,7 @@ impl Client {
     /// # }
     /// ```
     pub async fn batch(&self, commands: &[BatchCommand]) -> Result<Reply<Vec<BatchResult>>> {
-        let count = commands.len();
-        if count == 0 || count > WINDOW {
-            return Err(bad_request(format!(
-                "a batch must have 1 to {WINDOW} commands, but this one has {count}"
-            )));
-        }
-        let items: Vec<_> = commands.iter().map(|command| Fenced::new(command, self.fence)).collect();
-        // Each command is a delta of its own, so a batch uses one sequence for each command.
-        let (ticket, answer) = self.send(paths::BATCH.into(), encode(&items)?, count as u32, None).await?;
+        let Sent { ticket, answer } = self.send(&Commands::Batch(commands)).await?;
         let reply: Reply<Vec<Outcome<Value>>> = decode(answer, true)?;
         let results: Vec<BatchResult> = reply.data.into_iter().map(batch_result).collect();
         let problems = results.iter().filter_map(|result| result.as_ref().err());
@@ -453,22 +461,25 @@ impl Client {
         Instant::now() + self.timeout
     }
 
-    async fn send(
-        &self,
-        path: Path<'_>,
-        body: Bytes,
-        count: u32,
-        fence: Option<u64>,
-    ) -> Result<(Option<Arc<Ticket>>, Answer)> {
-        let deadline = self.deadline();
+    /// Every command of a service takes this way, unless it is [urgent](Self::urgent_command).
+    async fn send(&self, commands: &Commands<'_>) -> Result<Sent> {
+        if self.inner.inherited.is_empty() {
+            return self.send_fenced(commands, &self.fences, self.deadline()).await;
+        }
+        // Boxed, so that it takes no memory in other clients.
+        Box::pin(self.send_inheriting(commands, self.deadline())).await
+    }
+
+    async fn send_fenced(&self, commands: &Commands<'_>, fences: &[u64], deadline: Instant) -> Result<Sent> {
+        let (request, count) = (commands.request(fences)?, commands.sequences());
         let ticket = self.inner.sessions.ticket(&self.inner.transport, count, deadline).await?.map(Arc::new);
         let repeat = if ticket.is_some() { Repeat::Harmless } else { Repeat::Harmful };
         let request = Request {
             ticket: ticket.as_deref(),
             copies: self.copies,
-            fence,
+            repeat,
             is_urgent: self.is_urgent,
-            ..Request::post(path, body, repeat)
+            ..request
         };
         let answer = match (self.group, &ticket) {
             (None, _) => self.call(&Request { combine: !self.is_urgent, ..request }, deadline).await?,
@@ -477,7 +488,7 @@ impl Client {
                 return Err(bad_request("a command to a group of servers needs a session".to_owned()));
             }
         };
-        Ok((ticket, answer))
+        Ok(Sent { ticket, answer })
     }
 
     /// Returns the servers that a request through this handle may use.

@@ -50,7 +50,7 @@ impl Pin {
 }
 
 /// Whether `text` is a valid cluster id: 32 hexadecimal digits.
-pub(crate) fn is_cluster_id(text: &str) -> bool {
+pub fn is_cluster_id(text: &str) -> bool {
     text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 

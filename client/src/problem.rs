@@ -5,6 +5,9 @@ use std::time::Duration;
 use quorate_api::problem::{Outcome, Problem, code};
 use serde_json::Value;
 
+/// The field that the client adds to the refusal of a token whose file may still change.
+pub(crate) const AWAITS_TOKEN: &str = "awaits_token";
+
 /// An error response, as it was received.
 #[derive(Debug, Clone, Default)]
 pub struct Received {
@@ -40,6 +43,13 @@ impl Received {
     /// Wraps an error whose body is not at hand.
     pub(crate) fn of(problem: Problem) -> Self {
         Self { body: serde_json::to_value(&problem).unwrap_or_default(), problem }
+    }
+
+    /// Sets [`AWAITS_TOKEN`].
+    pub(crate) fn await_token(&mut self) {
+        if let Some(fields) = self.body.as_object_mut() {
+            fields.insert(AWAITS_TOKEN.to_owned(), true.into());
+        }
     }
 
     /// Parses an error from a JSON value.

@@ -85,8 +85,10 @@ pub(crate) struct Request<'a> {
     pub(crate) combine: bool,
     /// The copies that the reply to a command waits for. `None`: a majority.
     pub(crate) copies: Option<Copies>,
-    /// The fencing token of a single command. A batch has its fences in its body.
-    pub(crate) fence: Option<u64>,
+    /// The fencing tokens of a single command. A batch has its fences in its body.
+    pub(crate) fences: &'a [u64],
+    /// Whether the request is an atomic batch.
+    pub(crate) is_atomic: bool,
     /// Until when a server may hold the request, if it is a long poll.
     pub(crate) wait_until: Option<Instant>,
     /// Whether the request renews or releases something, and so must not wait behind others.
@@ -108,7 +110,8 @@ impl<'a> Request<'a> {
             numbers: None,
             combine: false,
             copies: None,
-            fence: None,
+            fences: &[],
+            is_atomic: false,
             wait_until: None,
             is_urgent: false,
             repeat: Repeat::Read,
@@ -126,13 +129,17 @@ impl<'a> Request<'a> {
         Self { method, repeat: Repeat::Harmless, ..Self::get(path, Vec::new()) }
     }
 
-    /// Adds the body, and the headers for copies, the fence and the session.
+    /// Adds the body, and the headers for copies, fences, atomicity and the session.
     pub(super) fn fill(&self, mut builder: RequestBuilder) -> RequestBuilder {
         if let Some(copies) = self.copies {
             builder = builder.header(headers::COPIES, copies.to_string());
         }
-        if let Some(token) = self.fence {
-            builder = builder.header(headers::FENCE, token);
+        if !self.fences.is_empty() {
+            let tokens: Vec<String> = self.fences.iter().map(u64::to_string).collect();
+            builder = builder.header(headers::FENCE, tokens.join(","));
+        }
+        if self.is_atomic {
+            builder = builder.header(headers::ATOMIC, "true");
         }
         if let Some(body) = &self.body {
             builder = builder.header("content-type", "application/json").body(body.clone());
@@ -160,7 +167,7 @@ impl<'a> Request<'a> {
         if !self.query.is_empty() {
             url.query_pairs_mut().extend_pairs(&self.query);
         }
-        if self.fence.is_some() {
+        if !self.fences.is_empty() {
             url.query_pairs_mut().append_key_only(FENCED_QUERY);
         }
         if let Some(until) = self.wait_until {

@@ -17,8 +17,8 @@ use quorate_api::headers;
 use quorate_api::problem::code;
 use quorate_resolver::Resolver;
 use quorate_resolver::http::Pools;
-use reqwest::header::CONTENT_TYPE;
-use reqwest::{Method, Url};
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE};
+use reqwest::{Method, StatusCode, Url};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 use tokio::time::{Instant, timeout_at};
 use tracing::warn;
@@ -34,7 +34,7 @@ use super::error::{AttemptEnd, Error};
 use super::hooks::{Call, Hooks};
 use super::pin::Pin;
 use super::problem::{Received, Verdict, means_wrong_address};
-use super::request::{Answer, Request};
+use super::request::{Answer, Path, Request};
 use super::retry::Retries;
 use super::servers::{self, Route, Servers};
 use super::ticket::Ticket;
@@ -305,8 +305,16 @@ impl Transport {
     }
 
     async fn exchange(&self, http: &Pools, request: &Request<'_>, server: &Url) -> Attempt {
-        let builder = request.fill(http.request(request.method.clone(), request.url(server)));
-        match self.send(http, builder, server).await {
+        let build = || request.fill(http.request(request.method.clone(), request.url(server)));
+        let response = self.send(http, &build, server).await;
+        // Some other paths need no token.
+        if let (Ok(response), Path::Service(..)) = (&response, &request.path)
+            && response.status().is_success()
+            && let Some(token) = self.access.token_for(server)
+        {
+            token.accepted();
+        }
+        match response {
             Ok(response) if request.copies.is_some() && !response.headers().contains_key(headers::COPIES) => {
                 unconfirmed(read_answer(response).await)
             }
@@ -315,18 +323,49 @@ impl Transport {
         }
     }
 
-    /// Sends a request with the client's token and the cluster's id, if it is known. Returns the head of
-    /// the response, unless that comes from another cluster.
+    /// Sends a request with the client's token. If the server refuses that, and the token's file has
+    /// another one, sends the request once more.
     async fn send(
         &self,
         http: &Pools,
-        builder: reqwest::RequestBuilder,
+        build: &(dyn Fn() -> reqwest::RequestBuilder + Sync),
         server: &Url,
     ) -> Result<reqwest::Response, Attempt> {
         if let Some(cause) = self.access.objection(server) {
             return Err(Attempt::Distrusted(cause));
         }
-        let (mut builder, id) = (self.access.authorize(builder, server), self.pin.id());
+        let Some(token) = self.access.token_for(server) else { return self.execute(http, build()).await };
+        let mut may_repeat = true;
+        loop {
+            let sent = token.header();
+            let response = self.execute(http, build().header(AUTHORIZATION, &sent)).await?;
+            if response.status() != StatusCode::UNAUTHORIZED || !has_type(&response, headers::PROBLEM_JSON) {
+                return Ok(response);
+            }
+            // Boxed, so that it takes no memory in requests that succeed.
+            let mut attempt = Box::pin(read_answer(response)).await;
+            if let Attempt::Verdict(_, Verdict::Final(received)) = &mut attempt
+                && received.problem.code == code::UNAUTHENTICATED
+            {
+                if std::mem::take(&mut may_repeat) && token.replace(&sent).await {
+                    continue;
+                }
+                if token.refused() {
+                    received.await_token();
+                }
+            }
+            return Err(attempt);
+        }
+    }
+
+    /// Sends a request with the cluster's id, if it is known. Returns the head of the response, unless
+    /// that comes from another cluster.
+    async fn execute(
+        &self,
+        http: &Pools,
+        mut builder: reqwest::RequestBuilder,
+    ) -> Result<reqwest::Response, Attempt> {
+        let id = self.pin.id();
         if let Some(id) = id {
             builder = builder.header(headers::CLUSTER, id);
         }
@@ -355,12 +394,15 @@ impl Transport {
             let cause = "no connection was free before the deadline".to_owned();
             return Err(Attempt::Broken { cause, sent: false, how: AttemptEnd::NetworkTimeout });
         };
-        let mut builder = self.http.request(method, url);
-        if let Some(body) = body {
-            builder = builder.header(CONTENT_TYPE, "application/json").body(body);
-        }
+        let build = || {
+            let builder = self.http.request(method.clone(), url.clone());
+            match &body {
+                Some(body) => builder.header(CONTENT_TYPE, "application/json").body(body.clone()),
+                None => builder,
+            }
+        };
         let exchange = async {
-            let response = self.send(&self.http, builder, server).await?;
+            let response = self.send(&self.http, &build, server).await?;
             let status = response.status();
             if !status.is_success() && has_type(&response, headers::PROBLEM_JSON) {
                 return Err(read_answer(response).await);
@@ -377,13 +419,16 @@ impl Transport {
         server: &Url,
         last_event_id: Option<String>,
     ) -> Result<reqwest::Response, Attempt> {
-        let mut builder =
-            self.http.request(Method::GET, request.url(server)).header("accept", "text/event-stream");
-        if let Some(id) = last_event_id {
-            builder = builder.header("last-event-id", id);
-        }
+        let build = || {
+            let builder =
+                self.http.request(Method::GET, request.url(server)).header("accept", "text/event-stream");
+            match &last_event_id {
+                Some(id) => builder.header("last-event-id", id),
+                None => builder,
+            }
+        };
         let until = Instant::now() + self.attempt_timeout;
-        let response = timeout_at(until, self.send(&self.http, builder, server))
+        let response = timeout_at(until, self.send(&self.http, &build, server))
             .await
             .map_err(|_| Attempt::timed_out())??;
         if !response.status().is_success() {

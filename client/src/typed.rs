@@ -82,11 +82,18 @@ impl<S: Service> Typed<S> {
     /// # Errors
     /// As [`Client::batch`].
     pub async fn batch(&self, commands: &[S::Command]) -> Result<Reply<Vec<BatchResult>>> {
-        let commands = commands.iter().map(|command| {
-            let (name, fields) = named(command)?;
-            Ok(BatchCommand::new(S::NAME, name, fields))
-        });
+        let commands = commands.iter().map(|command| self.batch_command(command));
         self.client.batch(&commands.collect::<Result<Vec<_>>>()?).await
+    }
+
+    /// Converts a command for [`Client::atomic`] or [`Task::on_complete`](crate::Task::on_complete),
+    /// where it can stand beside those of other services.
+    ///
+    /// # Errors
+    /// If the command cannot be written as JSON.
+    pub fn batch_command(&self, command: &S::Command) -> Result<BatchCommand> {
+        let (name, fields) = named(command)?;
+        Ok(BatchCommand::new(S::NAME, name, fields))
     }
 
     /// Sends a query. `T` is the type of the answer, as for [`Typed::call`].

@@ -6,19 +6,19 @@ use tokio::time::Instant;
 
 /// A point in time.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Moment {
+pub(crate) struct Moment {
     /// On the runtime's clock, which stops during a suspend.
     monotonic: Instant,
     with_suspend: Duration,
 }
 
 impl Moment {
-    pub(super) fn now() -> Self {
+    pub(crate) fn now() -> Self {
         Self { monotonic: Instant::now(), with_suspend: with_suspend() }
     }
 
     /// The time since then, by the clock that shows more.
-    pub(super) fn elapsed(self) -> Duration {
+    pub(crate) fn elapsed(self) -> Duration {
         self.monotonic.elapsed().max(with_suspend().saturating_sub(self.with_suspend))
     }
 

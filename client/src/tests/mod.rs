@@ -12,6 +12,7 @@ mod long_polls;
 mod members;
 mod nodes;
 mod sessions;
+mod tokens;
 mod watches;
 mod workers;
 

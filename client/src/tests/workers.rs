@@ -1,15 +1,19 @@
-//! Tests of a worker whose cluster answers late.
+//! Tests of a worker whose cluster answers late, or refuses it.
 
+use std::future::{pending, ready};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_testkit::{Act, Stub, usual};
+use quorate_services::jobs::MAX_RESULT_BYTES;
+use quorate_testkit::{Act, Stub, steady_clock, usual};
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 
 use super::client;
-use crate::{Stop, WorkerEvent};
+use super::tokens::unauthenticated;
+use crate::token::TokenSource;
+use crate::{Attempt, BatchCommand, ClientBuilder, Stop, Tally, Task, WorkerEvent};
 
 /// The worker's state, with a lease that has nearly expired.
 fn standing(token: u64) -> Value {
@@ -65,4 +69,132 @@ async fn a_job_is_never_reported_as_both_lost_and_ended() {
     let tally = worker.await.unwrap().unwrap();
     assert_eq!(*events.lock().unwrap(), [("ended", 7)]);
     assert_eq!(tally.done, 1);
+}
+
+/// Starts a cluster that always has job 7 for its worker. `script` can replace its answers.
+async fn queue(script: impl Fn(&str) -> Option<Act> + Send + Sync + 'static) -> Stub {
+    let mut standing = standing(2);
+    standing["left_ms"] = json!(3_600_000);
+    let claim = json!({"id": 7, "token": 2, "key": null, "attempt": 1, "payload": "x"});
+    Stub::start(move |seen| {
+        script(&seen.path).unwrap_or_else(|| match seen.path.as_str() {
+            "/v1/jobs/join" | "/v1/jobs/heartbeat" | "/v1/jobs/leave" => Act::Reply(200, standing.clone()),
+            "/v1/jobs/claim" => Act::Reply(200, json!({"job": claim, "standing": standing, "revision": 2})),
+            "/v1/jobs/complete" => Act::Reply(200, json!({"state": "done"})),
+            "/v1/jobs/fail" => Act::Reply(200, json!({"state": "dead"})),
+            "/v1/watch" => Act::Hang,
+            _ => usual(seen),
+        })
+    })
+    .await
+}
+
+/// Runs a worker until its first attempt has ended or is lost.
+async fn work_once<F>(client: ClientBuilder, work: impl Fn(Task) -> F + Send + Sync) -> crate::Result<Tally>
+where
+    F: Future<Output = Attempt> + Send + 'static,
+{
+    let (stop, stopped) = watch::channel(Stop::No);
+    let on_event = move |event: WorkerEvent| {
+        if matches!(event, WorkerEvent::Ended { .. } | WorkerEvent::Lost { .. }) {
+            stop.send_replace(Stop::AfterJob);
+        }
+    };
+    client
+        .build()
+        .unwrap()
+        .worker("q", "W1")
+        .lease(Duration::from_secs(20))
+        .run(work, stopped, on_event)
+        .await
+}
+
+#[tokio::test]
+async fn a_long_result_is_cut_at_a_character() {
+    let fits = "x".repeat(MAX_RESULT_BYTES);
+    for (result, stored) in
+        [(fits.clone(), fits), ("€".repeat(1 << 20), "€".repeat(21_841) + "\n[truncated]")]
+    {
+        let stub = queue(|_| None).await;
+        work_once(client(&[stub.url()]), |_| ready(Ok(result.clone()))).await.unwrap();
+        assert_eq!(stub.seen("/v1/jobs/complete")[0].body["result"], stored);
+    }
+}
+
+#[tokio::test]
+async fn only_a_refusal_of_the_attached_commands_fails_the_attempt() {
+    let of_item = |index: usize, code: &str, refusal: Option<&str>| json!({"code": code, "refusal": refusal, "index": index, "service": "s", "command": "c"});
+    let (done, failed, lost) = (Some((1, 0)), Some((0, 1)), Some((0, 0)));
+    for (status, answer, expected) in [
+        (200, json!([{}, {}]), done),
+        (409, of_item(0, "refused", Some("already_done")), done),
+        (409, of_item(0, "refused", Some("stale_token")), lost),
+        (409, json!({"code": "refused", "refusal": "fenced"}), lost),
+        (409, of_item(1, "refused", Some("already_done")), failed),
+        (409, of_item(1, "refused", Some("unknown_member")), failed),
+        (403, of_item(1, "forbidden", None), failed),
+        (409, json!({"code": "refused", "refusal": "not_finalized"}), failed),
+        (400, json!({"code": "bad_request"}), failed),
+        (413, json!({"code": "too_large"}), failed),
+        (403, of_item(0, "forbidden", None), None),
+        (401, json!({"code": "unauthenticated"}), None),
+    ] {
+        let case = answer.to_string();
+        let stub = queue(move |path| (path == "/v1/batch").then(|| Act::Reply(status, answer.clone()))).await;
+        let work = async |task: Task| {
+            task.on_complete(BatchCommand::new("counter", "add", json!({})));
+            Ok(String::new())
+        };
+        let tally = work_once(client(&[stub.url()]), work).await.ok();
+        assert_eq!(tally.map(|tally| (tally.done, tally.dead)), expected, "{case}");
+        assert_eq!(stub.seen("/v1/batch")[0].body[0]["jobs"]["complete"]["token"], 2);
+        assert!(stub.seen("/v1/jobs/complete").is_empty(), "{case}");
+    }
+}
+
+#[tokio::test]
+async fn a_refused_token_ends_a_worker_at_each_step_unless_its_file_may_change() {
+    for step in ["sessions", "join", "claim", "complete"] {
+        for source in [None, Some(TokenSource::new(|| None))] {
+            let (has_file, calls) = (source.is_some(), AtomicUsize::new(0));
+            let is_refused =
+                move |path: &str| path.ends_with(step) && calls.fetch_add(1, Ordering::SeqCst) == 0;
+            let stub = queue(move |path| is_refused(path).then(unauthenticated)).await;
+            let client = client(&[stub.url()]).token_from("a".to_owned(), source);
+            let ended = work_once(client, |_| ready(Ok(String::new()))).await;
+            let ended = ended.map(|tally| tally.done).map_err(|error| error.is_lasting());
+            assert_eq!(ended, if has_file { Ok(1) } else { Err(true) }, "{step}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_abandoned_attempt_is_not_reported() {
+    let stub = queue(|_| None).await;
+    let work = async |task: Task| {
+        task.abandon();
+        Err("killed".into())
+    };
+    assert_eq!(work_once(client(&[stub.url()]), work).await.unwrap(), Tally::default());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_worker_keeps_its_lease_for_the_grace_and_then_leaves() {
+    steady_clock();
+    let stub = queue(|_| None).await;
+    let (stop, stopped) = watch::channel(Stop::No);
+    let work = move |task: Task| {
+        stop.send_replace(Stop::Now);
+        async move {
+            task.lost().await;
+            task.progress("stopping");
+            pending::<Attempt>().await
+        }
+    };
+    let worker = client(&[stub.url()]).build().unwrap().worker("q", "W1").lease(Duration::from_millis(600));
+    worker.stop_grace(Duration::from_millis(700)).run(work, stopped, |_| {}).await.unwrap();
+    let heartbeats = stub.seen("/v1/jobs/heartbeat");
+    assert!(heartbeats.len() > 2 && heartbeats.iter().all(|seen| seen.body["token"] == 2));
+    assert_eq!(heartbeats.last().unwrap().body["progress"], "stopping");
+    assert_eq!(stub.seen("/v1/jobs/leave").len(), 1);
 }

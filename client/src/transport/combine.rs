@@ -4,7 +4,7 @@
 //! there are more, the others wait, and a task sends all that wait as one batch. When the answer
 //! arrives, it sends the next batch. So the batches grow with the load, and no timer delays them.
 //!
-//! Only an attempt is combined: each command keeps its own sequence, fence, time limit, retries and
+//! Only an attempt is combined: each command keeps its own sequence, fences, time limit, retries and
 //! error.
 //!
 //! Invariants:
@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::batch::{Fenced, RawCommand, RawOutcome, Sequences};
+use quorate_api::batch::{Item, RawCommand, RawOutcome, Sequences};
 use quorate_api::paths;
 use quorate_api::problem::Problem;
 use reqwest::Url;
@@ -74,7 +74,7 @@ struct Waiting {
     service: String,
     command: String,
     fields: Bytes,
-    fence: Option<u64>,
+    fences: Vec<u64>,
     /// When its caller stops waiting for this attempt.
     until: Instant,
     /// Gets the result, or `None` if the command has to be sent alone.
@@ -168,7 +168,7 @@ impl Combiner {
             service: service.to_owned(),
             command: command.to_owned(),
             fields: fields.clone(),
-            fence: request.fence,
+            fences: request.fences.to_vec(),
             until,
             result: sender,
         });
@@ -266,9 +266,9 @@ struct Batch {
 impl Batch {
     fn body(&self) -> serde_json::Result<Bytes> {
         let mut items = Vec::with_capacity(self.commands.len());
-        for Waiting { service, command, fields, fence, .. } in &self.commands {
+        for Waiting { service, command, fields, fences, .. } in &self.commands {
             let command = RawCommand { service, command, body: serde_json::from_slice(fields)? };
-            items.push(Fenced::new(command, *fence));
+            items.push(Item::new(command, fences));
         }
         serde_json::to_vec(&items).map(Bytes::from)
     }

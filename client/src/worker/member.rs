@@ -1,5 +1,6 @@
 //! The membership of a worker in its queue.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_services::jobs::{Claim, JobEvent, Phase, ReadyEvent, RingEvent, SLOTS, Standing};
@@ -7,15 +8,15 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use super::task::{Renewal, Shared};
 use super::{Attempt, PAUSE};
+use crate::locks::Moment;
 use crate::{Client, Event, Position, task};
 
 /// The worker's state as a member of its queue.
 pub(super) struct Member {
     pub(super) id: u64,
-    /// When the lease expires, by the worker's own clock. It counts from when the worker sent the
-    /// request that renewed the lease, so it is earlier than the cluster's time.
-    lease_end: Instant,
+    pub(super) renewal: watch::Sender<Renewal>,
     /// The epoch and phase of the ring that the cluster waits for this member to acknowledge.
     pub(super) asked: Option<(u64, Phase)>,
     /// The epoch and phase that the member has acknowledged last.
@@ -37,7 +38,7 @@ pub(super) struct Held {
     pub(super) claim: Claim,
     /// The revision of the claim.
     pub(super) since: u64,
-    pub(super) progress: watch::Receiver<String>,
+    pub(super) shared: Arc<watch::Sender<Shared>>,
     /// Whether the work has failed, and the cluster has not yet recorded its final progress.
     pub(super) owes_progress: bool,
     pub(super) work: JoinHandle<Attempt>,
@@ -47,13 +48,18 @@ pub(super) struct Held {
 
 impl Held {
     pub(super) fn set_outcome(&mut self, outcome: Attempt) {
-        self.owes_progress = outcome.is_err() && !self.progress.borrow().is_empty();
+        self.owes_progress = outcome.is_err() && !self.shared.borrow().progress.is_empty();
         self.outcome = Some(outcome);
     }
 
-    /// Aborts the work, and waits until it has ended.
+    /// Tells the work to stop. It ends within the worker's grace.
+    pub(super) fn stop(&self) {
+        self.shared.send_modify(|shared| shared.is_lost = true);
+    }
+
+    /// Stops the work, and waits until it has ended.
     pub(super) async fn end(mut self) {
-        self.work.abort();
+        self.stop();
         if self.outcome.is_none() {
             // The outcome does not matter.
             let _ = (&mut self.work).await;
@@ -63,6 +69,8 @@ impl Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
+        // A clone of the task may outlive the handler.
+        self.stop();
         self.work.abort();
     }
 }
@@ -130,10 +138,10 @@ impl Drop for Events {
 pub(super) const EVERYTHING: (u32, u32) = (0, SLOTS - 1);
 
 impl Member {
-    pub(super) fn new(standing: &Standing, sent: Instant, events: Events) -> Self {
+    pub(super) fn new(standing: &Standing, sent: Moment, events: Events) -> Self {
         let mut member = Self {
             id: standing.member,
-            lease_end: sent,
+            renewal: watch::Sender::new(Renewal { sent, lease: Duration::ZERO }),
             asked: None,
             acknowledged: (0, Phase::Normal),
             owns: Vec::new(),
@@ -149,8 +157,11 @@ impl Member {
 
     /// Updates the lease and the phase with the standing in the reply to a request that was sent at
     /// `sent`.
-    pub(super) fn update_standing(&mut self, standing: &Standing, sent: Instant) {
-        self.lease_end = self.lease_end.max(sent + Duration::from_millis(standing.left_ms));
+    pub(super) fn update_standing(&mut self, standing: &Standing, sent: Moment) {
+        let renewal = Renewal { sent, lease: Duration::from_millis(standing.left_ms) };
+        if renewal.remaining() > self.remaining() {
+            self.renewal.send_replace(renewal);
+        }
         if standing.asked {
             self.note_phase((standing.epoch, standing.phase));
         }
@@ -167,11 +178,16 @@ impl Member {
         self.job.as_ref().or(self.ending.as_ref()).map_or(0, |held| held.claim.token)
     }
 
+    /// The rest of the lease, by the worker's own clock.
+    pub(super) fn remaining(&self) -> Duration {
+        self.renewal.borrow().remaining()
+    }
+
     /// When the lease expires, if work on a job depends on it. If the work is done, its outcome is
     /// reported in any case, and the answer shows whether the worker still had the job.
     pub(super) fn lease_end(&self) -> Option<Instant> {
         let works = self.job.as_ref().is_some_and(|held| held.outcome.is_none());
-        works.then_some(self.lease_end)
+        works.then(|| Instant::now() + self.remaining())
     }
 
     /// Handles an event of the queue. Returns whether it cancels the current job.

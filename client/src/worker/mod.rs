@@ -4,17 +4,18 @@
 //! A worker stops its work on a job as soon as it has lost the job: when the cluster says so, or
 //! when the lease has expired by the worker's own clock because it could not be renewed. The work
 //! may already have had effects by then. So a job's effects happen at least once, but only one
-//! completion counts.
+//! completion counts, with the commands that are attached to it.
 
 mod member;
 mod run;
+mod task;
 
 use std::future::Future;
-use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_services::jobs::{Claim, MAX_PROGRESS_BYTES, State};
+use quorate_services::jobs::{Claim, State};
 use run::Run;
+pub use task::Task;
 use tokio::sync::watch;
 
 use super::{Client, Error, Result};
@@ -33,46 +34,6 @@ pub enum Stop {
     AfterJob,
     /// Stop now. The current job goes back to the queue.
     Now,
-}
-
-/// A job that a worker has to execute.
-#[derive(Debug, Clone)]
-pub struct Task {
-    /// The job, with its payload.
-    pub claim: Claim,
-    last_progress: String,
-    progress: Arc<watch::Sender<String>>,
-}
-
-impl Task {
-    /// The progress that the cluster had recorded when this attempt began, or `None` if no earlier
-    /// attempt has reported any. Before cluster version 3, new attempts always get `None`.
-    ///
-    /// A worker that died may have done more than it could report, so some work may be repeated.
-    ///
-    /// ```
-    /// use quorate_client::{Attempt, Task};
-    ///
-    /// async fn count(task: Task) -> Attempt {
-    ///     let done: u32 = task.last_progress().and_then(|text| text.parse().ok()).unwrap_or(0);
-    ///     for step in done + 1..=100 {
-    ///         // Do the step, and then report it.
-    ///         task.progress(&step.to_string());
-    ///     }
-    ///     Ok("counted".to_owned())
-    /// }
-    /// ```
-    pub fn last_progress(&self) -> Option<&str> {
-        Some(self.last_progress.as_str()).filter(|text| !text.is_empty())
-    }
-
-    /// Sets the progress of the job, a text that is truncated to 128 bytes. The cluster records it
-    /// with the worker's next heartbeat, and when the attempt fails or the worker returns the job.
-    /// An empty text does not replace the recorded one.
-    pub fn progress(&self, text: &str) {
-        let end = (0..=MAX_PROGRESS_BYTES.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
-        self.progress.send_replace(text[..end.unwrap_or(0)].to_owned());
-    }
 }
 
 /// A failed attempt at a job.
@@ -97,7 +58,8 @@ impl From<&str> for Failed {
     }
 }
 
-/// The outcome of an attempt: the job's result, or the cause of the failure.
+/// The outcome of an attempt: the job's result, or the cause of the failure. A result of more than
+/// 64 KiB is cut, and then ends with the line `[truncated]`.
 pub type Attempt = std::result::Result<String, Failed>;
 
 /// An event that a worker reports about itself.
@@ -173,6 +135,7 @@ pub struct Worker {
     queue: String,
     name: String,
     lease: Duration,
+    stop_grace: Duration,
     until_empty: bool,
 }
 
@@ -186,6 +149,7 @@ impl Client {
             queue: queue.to_owned(),
             name: name.to_owned(),
             lease: DEFAULT_LEASE,
+            stop_grace: Duration::ZERO,
             until_empty: false,
         }
     }
@@ -197,6 +161,15 @@ impl Worker {
     #[must_use]
     pub fn lease(self, lease: Duration) -> Self {
         Self { lease, ..self }
+    }
+
+    /// Gives the handler this time to return after [`Task::lost`], before its future is dropped. By
+    /// default it has none. Meanwhile, the worker neither claims another job nor leaves its queue.
+    ///
+    /// With a grace, an attempt begins only while at least half of the lease remains.
+    #[must_use]
+    pub fn stop_grace(self, stop_grace: Duration) -> Self {
+        Self { stop_grace, ..self }
     }
 
     /// Makes the worker stop when no jobs are left in its queue.
@@ -212,8 +185,8 @@ impl Worker {
     ///
     /// # Errors
     /// If the cluster refuses the worker, for example because its name is invalid or the queue has
-    /// too many workers. After a temporary failure, the worker retries, and reports a
-    /// [`WorkerEvent::Trouble`].
+    /// too many workers, and after any [lasting error](Error::is_lasting). After a temporary failure,
+    /// the worker retries, and reports a [`WorkerEvent::Trouble`].
     pub async fn run<W, F>(
         self,
         work: W,

@@ -1,7 +1,9 @@
 //! The main loop of a worker.
 
 mod attempts;
+mod outcomes;
 
+use std::convert::Infallible;
 use std::future::{Future, pending};
 use std::pin::pin;
 use std::time::Duration;
@@ -16,6 +18,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_
 
 use super::member::{EVERYTHING, Events, Held, Member, lost};
 use super::{Attempt, PAUSE, Stop, Tally, Task, Worker, WorkerEvent};
+use crate::locks::Moment;
 use crate::{Client, Error, Event, Position, Reply, Result};
 
 /// The pause before the next attempt to join while another worker uses the name.
@@ -24,9 +27,11 @@ const NAME_PAUSE: Duration = Duration::from_millis(500);
 /// it sends more, because a heartbeat also shows changes whose events were missed.
 const HEARTBEAT_MAX: Duration = Duration::from_secs(5);
 const HEARTBEAT_MIN: Duration = Duration::from_millis(50);
-/// When a worker must stop at once, it waits this long for its work to end, and this long for the
-/// replies to its last requests.
+/// When a worker must stop at once, it waits this long for its work to end after the grace, and this
+/// long for the replies to its last requests.
 const LEAVE: Duration = Duration::from_secs(2);
+/// Why a worker has lost its job by its own clock.
+const NOT_RENEWED: &str = "its lease could not be renewed";
 
 pub(super) struct Run<W, T> {
     worker: Worker,
@@ -127,7 +132,7 @@ where
         let jobs = self.client.service::<Jobs>();
         let mut is_reported = false;
         while *self.stop.borrow() == Stop::No {
-            let sent = Instant::now();
+            let sent = Moment::now();
             let joined = tokio::select! {
                 joined = jobs.call::<Stamped<Standing>>(&join) => joined,
                 () = stopped_now(self.stop.clone()) => return Ok(None),
@@ -147,7 +152,9 @@ where
                     }
                     NAME_PAUSE
                 }
-                Err(error) if error.refused().is_some() => return Err(error),
+                Err(error) if error.is_lasting() || error.refused().is_some() && !error.awaits_token() => {
+                    return Err(error);
+                }
                 Err(error) => {
                     self.trouble(error);
                     PAUSE
@@ -179,12 +186,12 @@ where
                 Ok(true) => return Ok(true),
                 Ok(false) => {}
                 Err(End::Refused(error)) => {
-                    if error.is_wrong_cluster() {
-                        self.lose(member, "its cluster was replaced by another one");
-                    }
-                    if let Some(held) = member.ending.take() {
-                        let _ = timeout(LEAVE, held.end()).await;
-                    }
+                    let cause = match error.is_wrong_cluster() {
+                        true => "its cluster was replaced by another one",
+                        false => "the cluster refuses this worker",
+                    };
+                    self.lose(member, cause);
+                    self.leave(member).await;
                     return Err(error);
                 }
                 Err(End::Evicted) => {
@@ -192,7 +199,7 @@ where
                     (self.on_event)(WorkerEvent::Evicted);
                     if let Some(held) = member.ending.take() {
                         // Do not wait longer: other workers may already have the job.
-                        let _ = timeout(LEAVE, held.end()).await;
+                        let _ = timeout(self.time_to_end(), held.end()).await;
                     }
                     return Ok(false);
                 }
@@ -200,12 +207,17 @@ where
         }
     }
 
+    /// How long the worker waits for work that it has told to stop.
+    fn time_to_end(&self) -> Duration {
+        self.worker.stop_grace.saturating_add(LEAVE)
+    }
+
     /// Handles the loss of the current job, if there is one: reports it, and ends the work.
     fn lose(&self, member: &mut Member, cause: &str) {
         if let Some(held) = member.job.take() {
             (self.on_event)(WorkerEvent::Lost { id: held.claim.id, cause: cause.to_owned() });
             if held.outcome.is_none() {
-                held.work.abort();
+                held.stop();
                 member.ending = Some(held);
             }
         }
@@ -213,7 +225,7 @@ where
 
     /// Updates the member with the standing in the reply to a request that was sent at `sent`.
     /// Handles the loss of the job.
-    fn update_standing(&self, member: &mut Member, standing: &Standing, sent: Instant) {
+    fn update_standing(&self, member: &mut Member, standing: &Standing, sent: Moment) {
         // Keep a job whose outcome is not yet acknowledged, and report it again: perhaps only the
         // reply was lost.
         let is_gone = |held: &Held| held.claim.token != standing.token && held.outcome.is_none();
@@ -230,7 +242,7 @@ where
         loop {
             tokio::select! {
                 done = &mut wanted => return Some(done),
-                () = at(member.lease_end()) => self.lose(member, "its lease could not be renewed"),
+                () = at(member.lease_end()) => self.lose(member, NOT_RENEWED),
                 () = stopped_now(self.stop.clone()) => return None,
             }
         }
@@ -274,30 +286,38 @@ where
                 if let Some(held) = &mut member.job {
                     held.set_outcome(outcome);
                 }
+                if member.job.as_ref().is_some_and(|held| held.shared.borrow().is_abandoned) {
+                    self.lose(member, NOT_RENEWED);
+                    member.may_have_jobs = true;
+                }
             }
-            Happened::LeaseOver => self.lose(member, "its lease could not be renewed"),
+            Happened::LeaseOver => self.lose(member, NOT_RENEWED),
             Happened::Stop => {}
         }
         Ok(false)
     }
 
     /// Ends the work on the current job, records its progress, and leaves the queue.
-    async fn leave(&self, member: &mut Member) {
+    async fn leave(&mut self, member: &mut Member) {
         let mut commands = Vec::new();
         if let Some(held) = member.job.take().or(member.ending.take()) {
-            let (token, progress) = (held.claim.token, held.progress.clone());
-            if timeout(LEAVE, held.end()).await.is_err() {
+            let (token, shared) = (held.claim.token, held.shared.subscribe());
+            let has_ended = tokio::select! {
+                ended = timeout(self.time_to_end(), held.end()) => ended.is_ok(),
+                never = self.keep_lease(member, token) => match never {},
+            };
+            if !has_ended {
                 // The work has not ended. So do not leave: until the lease expires, no other worker
                 // gets this job or the next one with its key.
                 return;
             }
-            let progress = progress.borrow().clone();
+            let progress = shared.borrow().progress.clone();
             if !progress.is_empty() {
                 commands.push(Command::Heartbeat { member: member.id, token, progress });
             }
         }
         commands.push(Command::Leave { member: member.id });
-        let jobs = self.client.service::<Jobs>();
+        let jobs = self.client.unfenced().service::<Jobs>();
         let send = async {
             for command in &commands {
                 // If the requests fail, the lease expires by itself.
@@ -305,6 +325,19 @@ where
             }
         };
         let _ = timeout(LEAVE, send).await;
+    }
+
+    /// Sends heartbeats while the work of a leaving worker ends.
+    async fn keep_lease(&mut self, member: &mut Member, token: u64) -> Infallible {
+        let jobs = Client { is_urgent: true, ..self.client.unfenced() }.service::<Jobs>();
+        let heartbeat = Command::Heartbeat { member: member.id, token, progress: String::new() };
+        loop {
+            self.heartbeats.tick().await;
+            let sent = Moment::now();
+            if let Ok(standing) = jobs.call::<Standing>(&heartbeat).await {
+                member.update_standing(&standing, sent);
+            }
+        }
     }
 
     /// Waits for something to happen. `stop` is the known value of the stop channel.
@@ -349,6 +382,12 @@ where
         let jobs = Client { is_urgent, ..self.client.clone() }.service::<Jobs>();
         let request = jobs.call(&command);
         let Some(result) = self.meanwhile(member, request).await else { return Ok(None) };
+        self.judge(member, result).await
+    }
+
+    /// Decides what the result of a command means for the member. Returns `None` after a temporary
+    /// failure, and a pause.
+    async fn judge<R>(&mut self, member: &mut Member, result: Result<R>) -> Result<Option<R>, End> {
         let answered = result
             .as_ref()
             .map_or_else(|error| error.refused().is_some_and(|refused| refused.is_by_service()), |_| true);
@@ -358,10 +397,7 @@ where
         match result {
             Ok(reply) => Ok(Some(reply)),
             Err(error) if error.is_refusal("unknown_member") => Err(End::Evicted),
-            // A new cluster does not know this member, its job or its token.
-            Err(error) if answered || error.is_wrong_cluster() && error.refused().is_some() => {
-                Err(End::Refused(error))
-            }
+            Err(error) if answered || error.is_lasting() => Err(End::Refused(error)),
             Err(error) => {
                 self.trouble(error);
                 self.meanwhile(member, sleep(PAUSE)).await;
@@ -387,7 +423,7 @@ where
             member.owns.clone_from(next);
         }
         let acknowledge = Command::Acknowledge { member: member.id, epoch, phase, token: member.token() };
-        let sent = Instant::now();
+        let sent = Moment::now();
         match self.command::<Standing>(member, acknowledge).await {
             Ok(Some(standing)) => {
                 member.acknowledged = (epoch, phase);
@@ -412,9 +448,10 @@ where
     }
 
     async fn heartbeat(&mut self, member: &mut Member) -> Result<(), End> {
-        let progress = member.job.as_ref().map_or_else(String::new, |held| held.progress.borrow().clone());
+        let progress =
+            member.job.as_ref().map_or_else(String::new, |held| held.shared.borrow().progress.clone());
         let heartbeat = Command::Heartbeat { member: member.id, token: member.token(), progress };
-        let sent = Instant::now();
+        let sent = Moment::now();
         let Some(standing) = self.command::<Standing>(member, heartbeat).await? else {
             return Ok(());
         };

@@ -19,7 +19,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-/// A request that the stub has received: its request line, its `Quorate-…` headers and its body.
+/// A request that the stub has received: its request line, its headers and its body.
 #[derive(Debug, Clone)]
 #[allow(missing_docs, reason = "the names of the fields say what they contain")]
 pub struct Seen {
@@ -35,6 +35,7 @@ pub struct Seen {
     pub cluster: Option<String>,
     pub copies: Option<String>,
     pub fence: Option<u64>,
+    pub headers: HeaderMap,
     pub is_http2: bool,
     pub body: Value,
 }
@@ -191,6 +192,7 @@ async fn answer(State(inner): State<Arc<Inner>>, request: Request) -> Response<B
         cluster: text(&parts.headers, "quorate-cluster"),
         copies: text(&parts.headers, "quorate-copies"),
         fence: number(&parts.headers, "quorate-fence"),
+        headers: parts.headers,
         is_http2: parts.version == Version::HTTP_2,
         body: serde_json::from_slice(&body).unwrap_or_default(),
     };

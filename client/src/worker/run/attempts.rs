@@ -1,17 +1,21 @@
-//! How a worker begins and ends its attempts at jobs.
+//! How a worker begins its attempts at jobs.
 
 use std::future::Future;
 use std::sync::Arc;
 
-use quorate_services::jobs::{Claim, Command, JobRow, Standing, State};
+use quorate_api::problem::code;
+use quorate_services::jobs::{Claim, Command, JobStatus, Standing, State};
 use serde::Deserialize;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
 use super::{End, Run};
 use crate::ReadLevel;
+use crate::locks::Moment;
 use crate::worker::member::{Held, Member};
-use crate::worker::{Attempt, Failed, PAUSE, Stop, Task, WorkerEvent};
+use crate::worker::task::Shared;
+use crate::worker::{Attempt, PAUSE, Stop, Task, WorkerEvent};
 
 #[derive(Deserialize)]
 struct Claimed {
@@ -20,9 +24,11 @@ struct Claimed {
     revision: u64,
 }
 
-#[derive(Deserialize)]
-struct Outcome {
-    state: State,
+/// What the reply to a claim cannot carry, because its format is fixed.
+#[derive(Default)]
+struct Details {
+    last_progress: String,
+    fence: Option<u64>,
 }
 
 impl<W, F, T> Run<W, T>
@@ -34,7 +40,7 @@ where
     /// Tries to claim a job. Returns whether the worker has one, or has something else to do before
     /// it waits.
     pub(super) async fn claim(&mut self, member: &mut Member) -> Result<bool, End> {
-        let sent = Instant::now();
+        let sent = Moment::now();
         let claim = Command::Claim { member: member.id };
         let Some(claimed) = self.command::<Claimed>(member, claim).await? else {
             member.may_have_jobs = true;
@@ -50,36 +56,64 @@ where
             }
             return Ok(member.asked.is_some());
         };
-        let Some(last_progress) = self.last_progress(member, &claim).await else {
+        let details = self.details(member, &claim).await;
+        // Work that needs time to stop must not begin near the end of the lease.
+        let has_time = self.worker.stop_grace.is_zero() || member.remaining() >= self.worker.lease / 2;
+        let Some(Details { last_progress, fence }) = details.filter(|_| has_time) else {
             // The next claim returns the same job, if the worker still has it.
             member.may_have_jobs = true;
             return Ok(true);
         };
         (self.on_event)(WorkerEvent::Begun(claim.clone()));
-        let (sender, progress) = watch::channel(String::new());
-        let task = Task { claim: claim.clone(), last_progress, progress: Arc::new(sender) };
-        let work = tokio::spawn((self.work)(task));
-        member.job =
-            Some(Held { claim, since: revision, progress, owes_progress: false, work, outcome: None });
+        let (shared, renewal) = (Arc::new(watch::Sender::new(Shared::default())), member.renewal.subscribe());
+        let task = Task { claim: claim.clone(), last_progress, fence, renewal, shared: Arc::clone(&shared) };
+        let work = self.spawn(task);
+        member.job = Some(Held { claim, since: revision, shared, owes_progress: false, work, outcome: None });
         Ok(true)
     }
 
-    /// Reads the recorded progress of a claimed job. Returns `None` if the attempt must not begin.
+    /// Runs the handler until it returns, or until the grace after the loss of its job has passed.
+    fn spawn(&self, task: Task) -> JoinHandle<Attempt> {
+        let (grace, work) = (self.worker.stop_grace, (self.work)(task.clone()));
+        let overdue = async move {
+            task.lost().await;
+            // Even an empty sleep would let the handler take another step.
+            if !grace.is_zero() {
+                sleep(grace).await;
+            }
+        };
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = overdue => Err("the work was stopped".into()),
+                outcome = work => outcome,
+            }
+        })
+    }
+
+    /// Reads the details of a claimed job. Returns `None` if the attempt must not begin.
     ///
-    /// The reply to a claim cannot carry the progress, because its format is fixed. Even attempt 1
-    /// may have some: a worker may have returned the job, or a client may have retried it.
-    async fn last_progress(&mut self, member: &mut Member, claim: &Claim) -> Option<String> {
+    /// Even attempt 1 may have progress: a worker may have returned the job, or a client may have
+    /// retried it.
+    async fn details(&mut self, member: &mut Member, claim: &Claim) -> Option<Details> {
         let id = claim.id.to_string();
         let params = [("id", id.as_str())];
-        let status = self.client.query::<JobRow>("jobs", "status", &params, ReadLevel::Linearizable);
+        let status = self.client.query::<JobStatus>("jobs", "status", &params, ReadLevel::Linearizable);
         match self.meanwhile(member, status).await? {
-            Ok(job) => (job.state == State::Running && job.token == claim.token).then_some(job.data.progress),
+            Ok(status) => {
+                let JobStatus { job, fence, .. } = status.data;
+                let details = Details { last_progress: job.progress, fence: fence.then_some(claim.token) };
+                (job.state == State::Running && job.token == claim.token).then_some(details)
+            }
             // The next claim shows what has happened.
             Err(error) if error.is_refusal("unknown_job") => None,
             // An embedded server may forbid the query. The worker would then wait for ever.
-            Err(error) if error.refused().is_some() && !error.is_wrong_cluster() => {
-                tracing::warn!(%error, job = claim.id, "cannot read the job's progress, starting without it");
-                Some(String::new())
+            Err(error)
+                if error.refused().is_some()
+                    && !matches!(error.code(), Some(code::WRONG_CLUSTER | code::UNAUTHENTICATED)) =>
+            {
+                tracing::warn!(%error, job = claim.id, "cannot read the job's status, starting without it");
+                Some(Details::default())
             }
             Err(error) => {
                 self.trouble(error);
@@ -96,48 +130,6 @@ where
             let jobs = queue.jobs;
             jobs.waiting + jobs.delayed + jobs.ready + jobs.running == 0
         })
-    }
-
-    /// Reports the outcome of the job to the cluster.
-    pub(super) async fn report(&mut self, member: &mut Member) -> Result<(), End> {
-        if member.job.as_ref().is_some_and(|held| held.owes_progress) {
-            // The next step reports the failure.
-            return self.heartbeat(member).await;
-        }
-        let Some((id, token, outcome)) = member
-            .job
-            .as_ref()
-            .and_then(|held| Some((held.claim.id, held.claim.token, held.outcome.clone()?)))
-        else {
-            return Ok(());
-        };
-        let (command, error) = match outcome {
-            Ok(result) => (Command::Complete { id, token, result }, None),
-            Err(Failed { cause, last }) => {
-                (Command::Fail { id, token, error: cause.clone(), last }, Some(cause))
-            }
-        };
-        match self.command::<Outcome>(member, command).await {
-            Ok(Some(outcome)) => {
-                self.tally.done += u64::from(outcome.state == State::Done);
-                self.tally.dead += u64::from(outcome.state == State::Dead);
-                (self.on_event)(WorkerEvent::Ended { id, state: outcome.state, error });
-            }
-            // The next step tries again, if the worker still has the job.
-            Ok(None) => return Ok(()),
-            // The result is too large to be stored, so the attempt has failed.
-            Err(End::Refused(error)) if error.is_refusal("too_large") => {
-                if let Some(held) = &mut member.job {
-                    held.set_outcome(Err(error.to_string().into()));
-                }
-                return Ok(());
-            }
-            Err(End::Refused(error)) => self.lose(member, &error.to_string()),
-            Err(end) => return Err(end),
-        }
-        member.job = None;
-        member.may_have_jobs = true;
-        Ok(())
     }
 }
 

@@ -1,0 +1,100 @@
+//! The client's access token. If a server refuses it, the client reads it again from its file.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use reqwest::header::HeaderValue;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+/// How long a file may keep a refused token. A rotation changes the cluster first, and the file later.
+const ROTATION: Duration = Duration::from_secs(10);
+
+/// Reads the current token from where it is stored.
+#[derive(Clone)]
+pub struct TokenSource(Arc<dyn Fn() -> Option<String> + Send + Sync>);
+
+impl TokenSource {
+    /// `read` may block. It returns `None` while there is no token.
+    pub fn new(read: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(read))
+    }
+
+    /// Returns `None` unless this is a regular file: a pipe can be read only once.
+    pub fn file(path: PathBuf) -> Option<Self> {
+        // The program may change its directory.
+        let path = std::path::absolute(path).ok().filter(|path| path.is_file())?;
+        Some(Self::new(move || quorate_text::read_tidy(&path).ok().filter(|token| !token.is_empty())))
+    }
+}
+
+impl fmt::Debug for TokenSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TokenSource").finish_non_exhaustive()
+    }
+}
+
+/// The token that all requests of a client share.
+#[derive(Debug)]
+pub(crate) struct Token {
+    current: Mutex<Current>,
+    source: Option<TokenSource>,
+}
+
+#[derive(Debug)]
+struct Current {
+    header: HeaderValue,
+    /// The first refusal since the token was read, or last accepted.
+    refused_since: Option<Instant>,
+}
+
+impl Token {
+    /// Returns `None` if the token cannot be part of a header.
+    pub(crate) fn new(token: &str, source: Option<TokenSource>) -> Option<Self> {
+        Some(Self { current: Mutex::new(Current { header: header(token)?, refused_since: None }), source })
+    }
+
+    /// The value of the header `Authorization`.
+    pub(crate) fn header(&self) -> HeaderValue {
+        self.current().header.clone()
+    }
+
+    /// Records that a server has accepted the token.
+    pub(crate) fn accepted(&self) {
+        self.current().refused_since = None;
+    }
+
+    /// Reads the token again after a server has refused `sent`. Returns whether there is another one.
+    pub(crate) async fn replace(&self, sent: &HeaderValue) -> bool {
+        let Some(TokenSource(read)) = self.source.clone() else { return false };
+        let stored = spawn_blocking(move || header(&read()?)).await.ok().flatten();
+        let mut current = self.current();
+        // Another request may have read a newer token in the meantime.
+        if current.header == sent {
+            *current = match stored.filter(|stored| stored != sent) {
+                Some(header) => Current { header, refused_since: None },
+                None => return false,
+            };
+        }
+        true
+    }
+
+    /// Records a refusal. Returns whether the file may still get a new token.
+    pub(crate) fn refused(&self) -> bool {
+        let since = *self.current().refused_since.get_or_insert_with(Instant::now);
+        self.source.is_some() && since.elapsed() < ROTATION
+    }
+
+    fn current(&self) -> MutexGuard<'_, Current> {
+        // No code panics in the middle of a change.
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn header(token: &str) -> Option<HeaderValue> {
+    let mut header = HeaderValue::from_str(&format!("Bearer {}", quorate_text::trim(token))).ok()?;
+    header.set_sensitive(true);
+    Some(header)
+}
