@@ -195,10 +195,12 @@ const OTHER_VARIABLES: &[&str] = &[
     "QUORATE_CUTS",
     "QUORATE_DAMAGE",
     "QUORATE_DIR",
+    "QUORATE_FENCES",
     "QUORATE_HELD_DIR",
     "QUORATE_JOB",
     "QUORATE_KEY",
     "QUORATE_MISHAPS",
+    "QUORATE_ON_COMPLETE",
     "QUORATE_PROGRESS",
     "QUORATE_ROUNDS",
     "QUORATE_SEED",
@@ -434,6 +436,11 @@ impl Config {
     pub fn pick_list(&self, key: &'static str, flag: Vec<String>) -> Result<Vec<String>, ConfigError> {
         let flag = if flag.is_empty() { None } else { Some(flag) };
         Ok(self.pick(key, flag, |text| Ok(split_list(text)))?.unwrap_or_default())
+    }
+
+    /// Returns a variable of Quorate, unless it is absent or empty.
+    pub(crate) fn environment(&self, name: &str) -> Option<&OsString> {
+        self.environment.get(name)
     }
 
     fn find(&self, key: &str) -> Result<Option<(String, String)>, ConfigError> {

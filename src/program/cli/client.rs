@@ -150,7 +150,8 @@ pub(crate) fn run(mut arguments: ClientArgs, config: &Config) -> Result<Exit, Cl
         Action::Console | Action::Loop(_) => {}
     }
     let topic = arguments.common.counter.clone();
-    let connection = arguments.connect.resolve(config)?;
+    let mut connection = arguments.connect.resolve(config)?;
+    connection.fences.yield_to_flag();
     let defaults = Defaults::resolve(arguments.common, config)?;
     let session = session_mode(arguments.session, config)?;
     let fanout = config.pick("fanout", arguments.fanout, fanout)?.unwrap_or_default();

@@ -7,6 +7,7 @@ use quorate_client::{Client, ReadLevel, SessionMode};
 use quorate_services::DEFAULT_NAME;
 
 use super::connect::CONNECTION;
+use super::fences;
 use super::output::CliError;
 use crate::config::{self, Config};
 
@@ -24,14 +25,10 @@ pub(crate) struct CommonFlags {
     /// Maximum age of the data in a stale read, such as 1s [default: no limit]
     #[arg(long, global = true, value_name = "TIME", value_parser = config::duration, help_heading = READS)]
     max_age: Option<Duration>,
-    /// Apply a change only while the grant of a lock with this fencing token is held [default:
+    /// Apply a change only while the lock or the job with this fencing token is held [default:
     /// QUORATE_FENCE, which `quorate lock run` sets]
-    #[arg(long, global = true, value_name = "TOKEN", value_parser = fence, help_heading = CONNECTION)]
+    #[arg(long, global = true, value_name = "TOKEN", value_parser = fences::token, help_heading = CONNECTION)]
     fence: Option<u64>,
-}
-
-pub(super) fn fence(text: &str) -> Result<u64, String> {
-    config::whole(1..=(1_u64 << 53) - 1)(text)
 }
 
 /// The common flags that have an effect on a command.
@@ -107,7 +104,7 @@ impl Defaults {
             config.pick(key, flag, config::parsed).map(|name| name.unwrap_or_else(|| DEFAULT_NAME.to_owned()))
         };
         let level = read_level(flags.read, flags.max_age, config)?;
-        let fence = config.pick("fence", flags.fence, fence)?;
+        let fence = config.pick("fence", flags.fence, fences::token)?;
         Ok(Self { counter: name("counter", flags.counter)?, register: name("register", None)?, level, fence })
     }
 

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorate_client::internals::{mixed_clusters, parse_server};
+use quorate_client::internals::{TokenSource, mixed_clusters, parse_server};
 use quorate_client::{Client, ClientBuilder, DEFAULT_SERVERS, DEFAULT_TIMEOUT};
 use quorate_resolver::Resolver;
 use quorate_tls::rustls::ClientConfig;
 
+use super::fences::Fences;
 use super::output::{CliError, Output};
 use super::profile::Profile;
 use crate::config::{self, Config, ConfigError};
@@ -65,6 +66,8 @@ pub(crate) struct Access {
     /// The certificate of the cluster's authority, in PEM.
     pub(crate) ca: Option<String>,
     pub(crate) token: Option<String>,
+    /// Where a client reads the token again if it is refused.
+    token_source: Option<TokenSource>,
 }
 
 /// Never prints the token.
@@ -82,20 +85,23 @@ impl Access {
 
     /// Adds the login's CA, and its token unless there is another one.
     pub(crate) fn with_login(self, login: &Profile) -> Self {
-        Self { ca: Some(login.ca.clone()), token: self.token.or_else(|| Some(login.token.clone())) }
+        let ca = Some(login.ca.clone());
+        if self.token.is_some() {
+            return Self { ca, ..self };
+        }
+        Self { ca, token: Some(login.token.clone()), token_source: Some(login.token_source()) }
     }
 }
 
 impl AccessFlags {
     /// Reads the files that the settings name.
     pub(crate) fn resolve(self, config: &Config) -> Result<Access, ConfigError> {
-        let read = |key, flag: Option<PathBuf>, what: &str| {
-            let path = config.pick(key, flag, config::path)?;
-            path.map(|path| read_file(key, &path, what)).transpose()
-        };
+        let ca = config.pick("ca", self.ca, config::path)?;
+        let token = config.pick("token-file", self.token_file, config::path)?;
         Ok(Access {
-            ca: read("ca", self.ca, "a certificate")?,
-            token: read("token-file", self.token_file, "a token")?,
+            ca: ca.map(|path| read_file("ca", &path, "a certificate")).transpose()?,
+            token: token.as_ref().map(|path| read_file("token-file", path, "a token")).transpose()?,
+            token_source: token.and_then(TokenSource::file),
         })
     }
 
@@ -201,7 +207,7 @@ impl Target {
             builder = builder.ca_pem(ca);
         }
         if let Some(token) = &self.access.token {
-            builder = builder.token(token);
+            builder = builder.token_from(token.clone(), self.access.token_source.clone());
         }
         builder
     }
@@ -236,6 +242,8 @@ pub(crate) struct Connection {
     pub(super) tls: Option<Arc<ClientConfig>>,
     /// The data directory of the node that replaces a login.
     pub(super) node: Option<PathBuf>,
+    /// Every client of this connection sends them with its commands.
+    pub(super) fences: Fences,
     pub(crate) json: bool,
 }
 
@@ -310,6 +318,7 @@ impl ConnectFlags {
             is_default_timeout: chosen.is_none(),
             node: None,
             cluster: self.cluster_id,
+            fences: Fences::inherit(config)?,
             json: self.json,
         })
     }
@@ -325,7 +334,8 @@ impl Connection {
     pub(crate) fn builder(&self) -> ClientBuilder {
         let allowance = if self.is_default_timeout { self.target.wait_for_names() } else { Duration::ZERO };
         self.target.warn_if_mixed();
-        let mut builder = self.target.builder().timeout(self.timeout + allowance);
+        let mut builder =
+            self.target.builder().timeout(self.timeout + allowance).inherit(self.fences.for_client());
         if let Some(tls) = &self.tls {
             builder = builder.tls_config(Arc::clone(tls));
         }

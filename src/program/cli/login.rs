@@ -53,7 +53,7 @@ pub(crate) fn run(arguments: LoginArgs, config: &Config) -> Result<Exit, CliErro
     let _ = url.set_scheme("https");
     Resolver::system().wait_for_any(url.domain().as_slice());
     let url = url.as_str().trim_end_matches('/').to_owned();
-    let Access { ca, token } = arguments.access.resolve(config)?;
+    let Access { ca, token, .. } = arguments.access.resolve(config)?;
     let runtime = runtime()?;
     let ca = match ca {
         Some(ca) => ca,

@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use quorate_client::internals::parse_server;
+use quorate_client::internals::{TokenSource, parse_server};
 use serde::{Deserialize, Serialize};
 
 use crate::config::{ConfigError, profile_file};
@@ -52,6 +52,20 @@ impl Profile {
         })
     }
 
+    /// Reads the token of a later login.
+    pub(crate) fn token_source(&self) -> TokenSource {
+        let first = self.clone();
+        TokenSource::new(move || {
+            Self::load().ok().flatten().filter(|later| later.continues(&first)).map(|later| later.token)
+        })
+    }
+
+    /// Returns whether this login's token may go where that of `first` went. The user may have logged
+    /// in to another cluster since.
+    fn continues(&self, first: &Self) -> bool {
+        self.ca == first.ca && first.servers.iter().all(|server| self.covers(server))
+    }
+
     /// Returns whether the token is safe at this `https://` address. The cluster's own CA vouches only
     /// for its servers, but a proxy's CA may also vouch for strangers.
     pub(crate) fn covers(&self, server: &str) -> bool {
@@ -94,6 +108,18 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    #[test]
+    fn the_token_of_a_login_elsewhere_replaces_no_token() {
+        let login = |server: &str, ca: &str| Profile {
+            servers: vec![format!("https://{server}:8001")],
+            token: String::new(),
+            ca: ca.to_owned(),
+        };
+        let first = login("a", "proxy");
+        let later = [login("a", "proxy"), login("b", "proxy"), login("a", "other")];
+        assert_eq!(later.map(|later| later.continues(&first)), [true, false, false]);
+    }
 
     #[test]
     fn only_the_user_can_read_a_saved_profile() {

@@ -1,5 +1,6 @@
 //! `quorate lock`, `elect` and `lease`. `scripts/scenarios/locks.sh` runs many holders through faults.
 
+mod fences;
 mod processes;
 mod terminal;
 mod upgrade;

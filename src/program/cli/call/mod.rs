@@ -16,6 +16,7 @@ use self::catalog::{Catalog, Kind, Operation};
 use super::common::{self, ReadName};
 use super::connect::{CONNECTION, ConnectFlags, close, runtime};
 use super::delivery::DeliveryFlags;
+use super::fences;
 use super::output::{CliError, Exit, Output, Printed};
 use crate::config::{self, Config};
 
@@ -51,9 +52,9 @@ pub(crate) struct CallArgs {
     connect: ConnectFlags,
     #[command(flatten)]
     delivery: DeliveryFlags,
-    /// Apply the command only while the grant of a lock with this fencing token is held [default:
+    /// Apply the command only while the lock or the job with this fencing token is held [default:
     /// QUORATE_FENCE, which `quorate lock run` sets]
-    #[arg(long, value_name = "TOKEN", value_parser = common::fence, help_heading = CONNECTION)]
+    #[arg(long, value_name = "TOKEN", value_parser = fences::token, help_heading = CONNECTION)]
     fence: Option<u64>,
     /// Use the session with this name, which only one client may use at a time. `off`: use no
     /// session [default: a new session]
@@ -87,10 +88,11 @@ pub(crate) struct QueryArgs {
 pub(crate) fn call(arguments: CallArgs, config: &Config, own: &Registry) -> Result<Exit, CliError> {
     let CallArgs { service, command, fields, connect, delivery, fence, session } = arguments;
     let fields = fields::or_stdin(fields)?;
-    let connection = connect.resolve(config)?;
+    let mut connection = connect.resolve(config)?;
+    connection.fences.yield_to_flag();
     let client = connection.builder().session(common::session_mode(session, config)?).build()?;
     let client = delivery.resolve(config)?.apply(&client);
-    let fence = config.pick("fence", fence, common::fence)?;
+    let fence = config.pick("fence", fence, fences::token)?;
     let request = Request { kind: Kind::Command, service, name: command, own, output: connection.output() };
     request.run(&client, async |service, command| {
         let body = fields::body(command, &fields).map_err(|cause| misused(service, command, &cause))?;
