@@ -63,6 +63,8 @@ pub enum Request {
     Get { timeout_ms: u64 },
     /// Adds 1 `count` times. Returns all replies as `values`, and the time for them as `seconds`.
     Adds { count: i64, in_flight: usize },
+    /// Adds 1 and then `amount` in one atomic batch, and returns the values of both replies.
+    Atomic { amount: i64 },
     /// Starts a watch of the counter after a revision.
     Watch { after: u64 },
     /// Returns the value in the next event of the watch.

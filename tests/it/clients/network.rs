@@ -61,6 +61,35 @@ async fn a_lost_reply_is_fetched_again_and_the_command_counts_once() {
 
 #[tokio::test]
 #[ignore = "needs the Python and TypeScript clients"]
+async fn an_atomic_batch_whose_reply_is_lost_is_applied_once_or_not_at_all() {
+    let cluster = proxied(1).await;
+    let proxy = cluster.proxy("S1");
+    let mut drivers = Drivers::start(&Settings::at(proxy.url()));
+    // From the second start, the first add succeeds, and the second one overflows.
+    let cases = [
+        (0, ok(json!([1, 3])), "previous", 3),
+        (i64::MAX - 1, refused("overflow"), "overflow", i64::MAX - 1),
+    ];
+    for (start, expected, in_reply, end) in cases {
+        for driver in &mut drivers.all {
+            // The lost reply may belong to another request.
+            loop {
+                until_applied(&cluster, "S1", "counter/set", json!({"name": driver.name, "value": start}))
+                    .await;
+                let lost = proxy.lose_next();
+                let outcome = driver.call(Request::Atomic { amount: 2 }).await;
+                assert_eq!(outcome, expected, "{}: {}", driver.name, driver.said);
+                if lost.await.expect("a reply").body.contains(in_reply) {
+                    break;
+                }
+            }
+        }
+        drivers.assert_counters(&cluster, end).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs the Python and TypeScript clients"]
 async fn if_all_replies_are_lost_the_outcome_is_unknown() {
     let cluster = proxied(1).await;
     let proxy = cluster.proxy("S1");

@@ -17,6 +17,10 @@ function operations(client, name) {
       await Promise.all(Array.from({ length: in_flight }, call));
       return { seconds: (performance.now() - start) / 1000, values };
     },
+    async atomic({ amount }) {
+      const replies = await client.atomic([1, amount].map((each) => ({ counter: { add: { name, amount: each } } })));
+      return replies.map((reply) => reply.value);
+    },
     watch({ after }) {
       events = counter.watch({ from: after });
     },

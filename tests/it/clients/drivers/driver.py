@@ -48,6 +48,10 @@ class Driver:
         values = [value for caller in callers for value in caller.result()]
         return {"seconds": time.monotonic() - start, "values": values}
 
+    def atomic(self, amount):
+        adds = [{"counter": {"add": {"name": self.name, "amount": each}}} for each in (1, amount)]
+        return [reply["value"] for reply in self.client.atomic(adds)]
+
     def watch(self, after):
         self.events = self.client.counter(self.name).watch(after=after)
 

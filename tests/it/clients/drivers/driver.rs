@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use quorate_client::{self as client, Client, LockGuard, LockOptions, Position, ReadLevel, Watch};
+use quorate_client::{
+    self as client, BatchCommand, Client, LockGuard, LockOptions, Position, ReadLevel, Watch,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -26,6 +28,7 @@ enum Request {
     Add { timeout_ms: u64 },
     Get { timeout_ms: u64 },
     Adds { count: u64, in_flight: usize },
+    Atomic { amount: i64 },
     Watch { after: u64 },
     Next,
     Lock { ttl_ms: u64 },
@@ -62,6 +65,13 @@ impl Driver {
                 json!(counter(timeout_ms).get(ReadLevel::Linearizable).await?.value)
             }
             Request::Adds { count, in_flight } => self.adds(count, in_flight).await?,
+            Request::Atomic { amount } => {
+                let add = |amount: i64| {
+                    BatchCommand::new("counter", "add", json!({"name": self.name, "amount": amount}))
+                };
+                let replies = self.client.atomic(&[add(1), add(amount)]).await?.data;
+                replies.iter().map(|reply| reply["value"].clone()).collect()
+            }
             Request::Watch { after } => {
                 self.watch = Some(self.client.watch("counter", &[&self.name], Some(Position::after(after))));
                 Value::Null

@@ -28,6 +28,10 @@ class Driver:
         replies = await asyncio.gather(*(call() for _ in range(in_flight)))
         return {"seconds": time.monotonic() - start, "values": [value for values in replies for value in values]}
 
+    async def atomic(self, amount):
+        adds = [{"counter": {"add": {"name": self.name, "amount": each}}} for each in (1, amount)]
+        return [reply["value"] for reply in await self.client.atomic(adds)]
+
     async def watch(self, after):
         self.events = self.client.counter(self.name).watch(after=after)
 
