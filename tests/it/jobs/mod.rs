@@ -4,6 +4,7 @@ mod commands;
 mod deaths;
 mod processes;
 mod progress;
+mod rotation;
 mod queues;
 mod workers;
 

@@ -1,0 +1,33 @@
+//! The token of running workers is rotated.
+
+use quorate_harness::cli::{quorate_command, run};
+use quorate_harness::{Cluster, Process, Setup};
+
+#[tokio::test]
+async fn workers_read_a_rotated_token_from_its_file_or_from_the_login() {
+    let cluster = Cluster::with(Setup { servers: 1, secured: true, ..Setup::default() }).await;
+    let as_user = |line: &str| {
+        let mut command = quorate_command();
+        command.current_dir(cluster.dir()).env("XDG_CONFIG_HOME", cluster.dir()).args(line.split(' '));
+        command
+    };
+    let log_in_after = async |line: &str| {
+        std::fs::write(cluster.dir().join("web.token"), cluster.cli(line).await.expect(0).stdout).unwrap();
+        run(as_user(&format!("login {} --ca ca.pem --token-file web.token", cluster.url("S1"))))
+            .await
+            .expect(0);
+    };
+    log_in_after("token create web --allow jobs=write").await;
+    let workers = ["file --token-file web.token", "login"].map(|queue| {
+        Process::spawn("worker", as_user(&format!("jobs work --name W --lease 1h --queue {queue} -- true")))
+    });
+    for worker in &workers {
+        worker.until_says("joined").await;
+    }
+
+    log_in_after("token rotate web").await;
+    for (worker, queue) in workers.iter().zip(["file", "login"]) {
+        cluster.cli(&format!("jobs submit x --queue {queue}")).await.expect(0);
+        worker.until_says(": done").await;
+    }
+}
