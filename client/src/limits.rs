@@ -6,7 +6,13 @@ use quorate_services::limits::{Command, Limits, Shortage, Take, Taken};
 use serde::Deserialize as _;
 use tokio::time::{Instant, sleep};
 
+use super::waiting::{is_final, warn_and_pause};
 use super::{Client, Error, Reply, Result};
+
+/// How long a wait retries one command, which its session applies only once.
+const LONGEST_TAKE: Duration = Duration::from_secs(60);
+/// How often a long wait asks again, so that it notices a reset or a lasting error.
+const LONGEST_SLEEP: Duration = Duration::from_secs(5);
 
 impl Client {
     /// Takes tokens from the bucket of a rate limit.
@@ -35,19 +41,33 @@ impl Client {
         self.service::<Limits>().call(&Command::Take(take.clone())).await
     }
 
-    /// Like [`Client::take`], but waits for the tokens. Callers that wait form no queue.
+    /// Like [`Client::take`], but waits for the tokens, also through an outage. Callers that wait form
+    /// no queue. After an unknown outcome it takes again, which can waste tokens, but never exceeds the rate.
     ///
     /// # Errors
     /// The refusal `rate_limited` as soon as it is clear that the tokens will not come within `wait`.
     pub async fn take_within(&self, take: &Take, wait: Duration) -> Result<Reply<Taken>> {
         let begun = Instant::now();
+        let left = || wait.saturating_sub(begun.elapsed());
         loop {
-            let result = self.take(take).await;
-            match result.as_ref().err().and_then(Error::retry_after) {
-                Some(pause) if pause <= wait.saturating_sub(begun.elapsed()) => sleep(pause).await,
-                _ => return result,
+            let client = self.with_timeout(left().min(LONGEST_TAKE).max(self.timeout));
+            let error = match client.take(take).await {
+                Ok(taken) => return Ok(taken),
+                Err(error) => error,
+            };
+            match error.retry_after() {
+                Some(pause) if pause <= left() => sleep(pause.min(LONGEST_SLEEP)).await,
+                None if !is_final(self, &error) && !left().is_zero() => {
+                    warn_and_pause(&take.name, &error).await
+                }
+                _ => return Err(error),
             }
         }
+    }
+
+    /// Fills the bucket of a rate limit.
+    pub async fn reset_limit(&self, name: &str) -> Result<()> {
+        self.service::<Limits>().call::<Taken>(&Command::Reset { name: name.to_owned() }).await.map(drop)
     }
 }
 

@@ -2,8 +2,11 @@
 //!
 //! A repeated acquire finds the claim that an earlier one has made. So the client repeats it after any
 //! failure, and a waiter keeps its place through an outage.
+//!
+//! A waiter agrees to collect its grant. So if it gives up and cannot say so, the lock passes on soon.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_api::problem::{Problem, code};
@@ -11,14 +14,14 @@ use quorate_service::Service as _;
 use quorate_services::locks::{Acquire, ClaimState, Command, Locks, MAX_WAIT_MS};
 use serde::Deserialize;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
-use tracing::warn;
+use tokio::time::Instant;
 
 use super::clock::Moment;
 use super::lease::LeaseState;
 use super::options::LockOptions;
-use super::requests::{RETRY_PAUSE, insist, is_final, millis, urgent};
+use super::requests::{insist, millis, urgent};
 use crate::problem::Received;
+use crate::waiting::{is_final, warn_and_pause};
 use crate::{Client, Error, Refused, Result};
 
 const LEASE_ENDED: &str = "lease_ended";
@@ -51,6 +54,35 @@ struct Claim {
     unanswered: u64,
 }
 
+impl Claim {
+    /// Sends an acquire or an enqueue. Returns the token if the claim is held.
+    async fn send(&mut self, client: &Client, command: &Command) -> Result<Option<u64>> {
+        let started = Moment::now();
+        self.unanswered += 1;
+        let made = client.service::<Locks>().call::<ClaimReply>(command).await;
+        if !made.as_ref().is_err_and(Error::is_unknown) {
+            self.unanswered -= 1;
+        }
+        let token = made?.token;
+        self.was_made = true;
+        self.lease.renewed(started);
+        Ok(token)
+    }
+}
+
+#[derive(Deserialize)]
+struct ClaimReply {
+    token: Option<u64>,
+}
+
+/// A claim that the cluster has.
+struct Claimed {
+    lease: Arc<LeaseState>,
+    request: u64,
+    /// `None` while it waits.
+    token: Option<u64>,
+}
+
 /// One caller's pursuit of a lock.
 pub(super) struct Claimant {
     pub(super) client: Client,
@@ -73,7 +105,8 @@ impl Claimant {
                 Ok(None) if !self.wait_left().is_zero() => {}
                 Ok(grant) => return Ok(grant),
                 Err(error) if error.is_refusal("locked") => return Ok(None),
-                Err(error) if error.is_refusal(LEASE_ENDED) => {
+                // The lease is also gone for a client whose token file now names another principal.
+                Err(error) if error.is_refusal(LEASE_ENDED) || error.is_refusal("not_owner") => {
                     if let Some(claim) = self.claim.take() {
                         claim.lease.end();
                     }
@@ -92,7 +125,7 @@ impl Claimant {
     }
 
     async fn attempt(&mut self) -> Result<Option<Grant>> {
-        let (lease, request, token) = self.make_claim().await?;
+        let Claimed { lease, request, token } = self.make_claim().await?;
         let token = match token {
             Some(token) => Some(token),
             None => tokio::select! {
@@ -117,12 +150,8 @@ impl Claimant {
         }
     }
 
-    /// Sends one acquire. Returns the lease and the request of the claim, and its token if it is held.
-    async fn make_claim(&mut self) -> Result<(Arc<LeaseState>, u64, Option<u64>)> {
-        #[derive(Deserialize)]
-        struct Made {
-            token: Option<u64>,
-        }
+    /// Makes the claim, or finds it again.
+    async fn make_claim(&mut self) -> Result<Claimed> {
         let claim = match self.claim.take() {
             Some(claim) => claim,
             None => self.new_claim().await?,
@@ -136,16 +165,15 @@ impl Claimant {
             return Err(lease_ended(&claim.lease));
         }
 
-        let started = Moment::now();
-        claim.unanswered += 1;
-        let made = self.client.service::<Locks>().call::<Made>(&Command::Acquire(acquire)).await;
-        if !made.as_ref().is_err_and(Error::is_unknown) {
-            claim.unanswered -= 1;
+        let (lease, request) = (Arc::clone(&claim.lease), claim.request);
+        if acquire.wait_ms > 0 && !lease.lacks_enqueue.load(Ordering::Relaxed) {
+            match claim.send(&self.client, &Command::Enqueue(acquire.clone())).await {
+                Err(error) if is_too_new(&error) => lease.lacks_enqueue.store(true, Ordering::Relaxed),
+                token => return Ok(Claimed { lease, request, token: token? }),
+            }
         }
-        let token = made?.token;
-        claim.was_made = true;
-        claim.lease.renewed(started);
-        Ok((Arc::clone(&claim.lease), claim.request, token))
+        let token = claim.send(&self.client, &Command::Acquire(acquire)).await?;
+        Ok(Claimed { lease, request, token })
     }
 
     async fn new_claim(&self) -> Result<Claim> {
@@ -163,18 +191,32 @@ impl Claimant {
             state: ClaimState,
             token: Option<u64>,
         }
-        let (id, request) = (lease.id.to_string(), request.to_string());
+        let (id, number) = (lease.id.to_string(), request.to_string());
         // A lease read saves a round to the followers. An outdated answer would do no harm: a grant can
         // end right after any answer, and `ended` only repeats the acquire.
-        let params = [("name", &*self.name), ("lease", &*id), ("request", &*request), ("read", "lease")];
+        let params = [("name", &*self.name), ("lease", &*id), ("request", &*number), ("read", "lease")];
+        let mut has_failed = false;
         loop {
-            let wait = self.wait_left().min(lease.poll_time());
-            match self.client.long_poll::<Turn>(Locks::NAME, "claim", &params, wait).await {
+            // A long poll that is lost in an outage could outlast the offer that follows the outage.
+            let wait = if has_failed { Duration::ZERO } else { self.wait_left().min(lease.poll_time()) };
+            let turn = self.client.long_poll::<Turn>(Locks::NAME, "claim", &params, wait).await;
+            has_failed = turn.is_err();
+            match turn {
+                Ok(turn) if turn.state == ClaimState::Offered => return self.collect(lease, request).await,
                 Ok(turn) if turn.state == ClaimState::Waiting && !self.wait_left().is_zero() => {}
                 Ok(turn) => return Ok(turn.token),
                 Err(error) => self.pause_after(error).await?,
             }
         }
+    }
+
+    /// Returns the token, or `None` if the offer has expired.
+    async fn collect(&self, lease: &LeaseState, request: u64) -> Result<Option<u64>> {
+        let (started, fields) =
+            (Moment::now(), json!({"name": self.name, "lease": lease.id, "request": request}));
+        let reply = self.client.urgent_command::<ClaimReply>(Locks::NAME, "collect", &fields).await?;
+        lease.renewed(started);
+        Ok(reply.token)
     }
 
     fn wait_left(&self) -> Duration {
@@ -191,8 +233,7 @@ impl Claimant {
         if is_final(&self.client, &error) || self.wait_left().is_zero() {
             return Err(error);
         }
-        warn!(lock = self.name, %error, "lock request failed, retrying");
-        sleep(RETRY_PAUSE).await;
+        warn_and_pause(&self.name, &error).await;
         Ok(())
     }
 
@@ -228,8 +269,17 @@ impl Claimant {
     }
 }
 
-/// The refusal that the cluster would give.
+/// Whether a server does not know a command, or may not apply it before an upgrade is finalized.
+fn is_too_new(error: &Error) -> bool {
+    let is_unknown = |refused: &Refused| !refused.is_by_service() && matches!(refused.status, 400 | 404);
+    error.refused().is_some_and(is_unknown) && !error.finds_no_server()
+}
+
+/// The lasting error that has ended a lease, or else the refusal that the cluster would give.
 fn lease_ended(lease: &LeaseState) -> Error {
+    if let Some(error) = lease.error().filter(Error::is_lasting) {
+        return error;
+    }
     let detail = format!("lease {} has ended. Its locks and keys are gone; create a new lease", lease.id);
     let refusal = Some(LEASE_ENDED.to_owned());
     let problem = Problem { code: code::REFUSED.into(), detail, refusal, ..Problem::default() };

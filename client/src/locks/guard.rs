@@ -55,7 +55,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// If the cluster refuses the request, or no server has ever answered this client.
+    /// If the cluster refuses the request, an error [lasts](Error::is_lasting), or the addresses belong to
+    /// other programs.
     pub async fn lock(&self, name: &str) -> Result<LockGuard> {
         self.await_lock(name, &LockOptions::default()).await
     }
@@ -138,9 +139,16 @@ impl LockGuard {
         self.hold.remaining()
     }
 
-    /// Whether the lock is lost: the timer has ended, or the client has learned of a forced release.
+    /// Whether the lock is lost: the timer has ended, or the client has learned of a forced release or of a
+    /// lasting [error](Self::error).
     pub fn is_lost(&self) -> bool {
         self.remaining().is_zero()
+    }
+
+    /// Why the client cannot keep the lock: a [lasting error](Error::is_lasting), or the refusal of a token
+    /// whose file may still change. `None` after an outage or a forced release.
+    pub fn error(&self) -> Option<Error> {
+        self.hold.grant.lease.error()
     }
 
     /// Waits until the lock is lost. This needs no answer from the cluster. The client then releases
@@ -250,13 +258,16 @@ async fn serve(
     claimant.withdraw(Some(token), |result| drop(report.send(result))).await;
 }
 
-/// Returns when the cluster says that a grant has ended.
+/// Returns when the cluster says that a grant has ended, or after a lasting error.
 async fn taken_away(client: &Client, grant: &Grant) {
     loop {
         sleep(WATCH_DELAY).await;
-        // A failure says nothing about the grant. If it lasts, the timer ends.
-        if matches!(is_held(client, grant.token, grant.lease.poll_time()).await, Ok(false)) {
-            return;
+        match is_held(client, grant.token, grant.lease.poll_time()).await {
+            Ok(false) => return,
+            // With a long TTL, the next renewal may be hours away.
+            Err(error) if error.is_lasting() => return grant.lease.failed(&error),
+            // Other failures say nothing about the grant. If they continue, the timer ends.
+            Ok(true) | Err(_) => {}
         }
     }
 }

@@ -4,7 +4,7 @@
 //! the cluster may have applied any of its attempts. So it ends before the lease does.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,8 +16,9 @@ use tokio::time::{sleep, timeout_at};
 use tracing::{debug, warn};
 
 use super::clock::Moment;
-use super::requests::{RETRY_PAUSE, insist, is_final, millis, plain, urgent};
+use super::requests::{insist, millis, plain, urgent};
 use crate::error::History;
+use crate::waiting::{is_final, pause};
 use crate::{Client, DEFAULT_TIMEOUT, Error, Result};
 
 /// The timer is shorter than the TTL by a hundredth, in case the primary's clock runs faster.
@@ -93,6 +94,12 @@ impl Lease {
         self.state.ended().await;
     }
 
+    /// The [lasting error](Error::is_lasting) that has ended the renewals, or the refusal of a token whose
+    /// file may still change.
+    pub fn error(&self) -> Option<Error> {
+        self.state.error()
+    }
+
     /// Ends the lease, with its keys and locks. If this fails, the lease expires by itself.
     pub async fn revoke(&self) -> Result<()> {
         self.state.end();
@@ -110,12 +117,16 @@ pub(super) struct LeaseState {
     /// Held by the task that renews the lease.
     keeper: tokio::sync::Mutex<()>,
     next_request: AtomicU64,
+    /// The cluster has refused `enqueue` as unknown. The next lease tries again, in case of an upgrade.
+    pub(super) lacks_enqueue: AtomicBool,
 }
 
 #[derive(Debug)]
 struct Renewed {
     at: Moment,
     lapses: u64,
+    /// The lasting error or the refused token that has prevented renewals since.
+    error: Option<Error>,
 }
 
 /// A reading of a lease's timer.
@@ -142,10 +153,11 @@ impl LeaseState {
         Self {
             id,
             ttl,
-            renewed: Mutex::new(Renewed { at, lapses: 0 }),
+            renewed: Mutex::new(Renewed { at, lapses: 0, error: None }),
             has_ended: watch::Sender::new(false),
             keeper: tokio::sync::Mutex::new(()),
             next_request: AtomicU64::new(0),
+            lacks_enqueue: AtomicBool::new(false),
         }
     }
 
@@ -185,6 +197,21 @@ impl LeaseState {
             renewed.lapses += 1;
         }
         renewed.at = renewed.at.latest(started);
+        renewed.error.take_if(|error| !error.is_lasting());
+    }
+
+    /// Records why a request for the lease has failed. A lasting error gives the lease up.
+    pub(super) fn failed(&self, error: &Error) {
+        if !self.has_ended() && (error.is_lasting() || error.awaits_token()) {
+            self.lock().error = Some(error.clone());
+        }
+        if error.is_lasting() {
+            self.end();
+        }
+    }
+
+    pub(super) fn error(&self) -> Option<Error> {
+        self.lock().error.clone()
     }
 
     fn lock(&self) -> MutexGuard<'_, Renewed> {
@@ -229,12 +256,13 @@ impl LeaseState {
             if !due_in.is_zero() {
                 sleep(due_in.min(LONGEST_SLEEP)).await;
             } else if let Err(error) = self.renew(client).await {
+                self.failed(&error);
                 if is_final(client, &error) {
                     warn!(lease = self.id, %error, "lease ended");
                     return;
                 }
                 debug!(lease = self.id, %error, "lease renewal failed, retrying");
-                sleep(RETRY_PAUSE).await;
+                pause(&error).await;
             }
         }
     }

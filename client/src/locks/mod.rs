@@ -10,20 +10,23 @@ mod requests;
 use std::time::Duration;
 
 use quorate_service::Service as _;
-use quorate_services::locks::{self as service, Command, Query};
+use quorate_services::locks::{self as service, Command, LeaseListing, Query};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::time::sleep;
-use tracing::warn;
 
-pub use quorate_services::locks::{Holder, LockRow, LockState, Waiter};
+pub use quorate_services::locks::{
+    ClaimState, Holder, LeaseKeys, LeaseLock, LeaseLocks, LeaseRow, LeaseRows, LockRow, LockState, Waiter,
+};
 
+pub(crate) use self::clock::Moment;
 pub use self::guard::LockGuard;
 pub use self::lease::Lease;
 pub(crate) use self::lease::SharedLeases;
 pub use self::options::{DEFAULT_TTL, LockOptions};
 
-use self::requests::{RETRY_PAUSE, is_final, plain, urgent};
+use self::requests::{plain, urgent};
+use crate::waiting::{is_final, warn_and_pause};
 use crate::{Client, ListQuery, ReadLevel, Reply, Result};
 
 /// How long one long poll of an observer waits, and so how long a server that hangs can delay it.
@@ -45,6 +48,21 @@ pub struct LockRows {
     pub next: Option<String>,
     /// The revision at which they were read.
     pub revision: u64,
+}
+
+/// The answer to [`Locks::lease`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LeaseTimes {
+    /// How long the lease lives after each renewal.
+    pub ttl_ms: u64,
+    /// The uptime that is left until it expires.
+    pub remaining_ms: u64,
+}
+
+#[derive(Deserialize)]
+struct Revoked {
+    ended: bool,
 }
 
 /// The reply to [`Locks::force_release`].
@@ -93,8 +111,37 @@ impl Locks {
 
     /// Returns a lock with its holders and waiters.
     pub async fn show(&self, name: &str) -> Result<Reply<LockState>> {
-        let show = Query::Show { name: name.to_owned() };
-        self.client.service::<service::Locks>().ask(&show, ReadLevel::Linearizable).await
+        self.ask(&Query::Show { name: name.to_owned() }).await
+    }
+
+    /// Lists 1 to 1,000 leases, oldest first. Needs the permission to read all locks.
+    pub async fn leases(&self, after: Option<u64>, limit: u32) -> Result<Reply<LeaseRows>> {
+        self.ask(&Query::Leases { after, limit }).await
+    }
+
+    /// Returns the times of a lease. This and the lists of its locks and keys are refused with
+    /// `lease_ended` if it has ended.
+    pub async fn lease(&self, lease: u64) -> Result<Reply<LeaseTimes>> {
+        self.ask(&Query::Lease { lease }).await
+    }
+
+    /// Lists the locks that a lease holds or awaits. Needs the permission to read locks with the prefix.
+    pub async fn lease_locks(&self, lease: u64, list: &ListQuery) -> Result<Reply<LeaseLocks>> {
+        self.ask(&Query::LeaseLocks(listing(lease, list))).await
+    }
+
+    /// Lists the counters that end with a lease. Needs the permission to read counters with the prefix.
+    pub async fn lease_counters(&self, lease: u64, list: &ListQuery) -> Result<Reply<LeaseKeys>> {
+        self.ask(&Query::LeaseCounters(listing(lease, list))).await
+    }
+
+    /// Like [`Self::lease_counters`], for registers.
+    pub async fn lease_registers(&self, lease: u64, list: &ListQuery) -> Result<Reply<LeaseKeys>> {
+        self.ask(&Query::LeaseRegisters(listing(lease, list))).await
+    }
+
+    async fn ask<T: DeserializeOwned>(&self, query: &Query) -> Result<Reply<T>> {
+        self.client.service::<service::Locks>().ask(query, ReadLevel::Linearizable).await
     }
 
     /// Whether the grant with this fencing token is held. It can end right after the answer.
@@ -111,12 +158,19 @@ impl Locks {
     /// Ends a lease, with its keys and locks. Returns false if it had ended before, which includes a
     /// retry after a lost reply.
     pub async fn revoke_lease(&self, lease: u64) -> Result<bool> {
-        #[derive(Deserialize)]
-        struct Revoked {
-            ended: bool,
-        }
         let (client, fields) = (plain(&self.client), json!({"lease": lease}));
         Ok(client.urgent_command::<Revoked>(service::Locks::NAME, "revoke_lease", &fields).await?.ended)
+    }
+
+    /// Ends a lease of any access token. Its locks pass on at once, as after [`Self::force_release`].
+    /// Returns false if it had ended before. Needs the permission `admin`.
+    pub async fn force_revoke(&self, lease: u64) -> Result<bool> {
+        Ok(self
+            .client
+            .service::<service::Locks>()
+            .call::<Revoked>(&Command::ForceRevoke { lease })
+            .await?
+            .ended)
     }
 
     /// Ends all grants of a lock, and passes it on. Its holders may not notice that at once, but their
@@ -124,6 +178,13 @@ impl Locks {
     pub async fn force_release(&self, name: &str) -> Result<Reply<Forced>> {
         self.client.service::<service::Locks>().call(&Command::ForceRelease { name: name.to_owned() }).await
     }
+}
+
+fn listing(lease: u64, list: &ListQuery) -> LeaseListing {
+    let mut listing = LeaseListing::new(lease);
+    (listing.prefix, listing.after) = (list.prefix.clone(), list.after.clone());
+    listing.limit = list.limit.unwrap_or(listing.limit);
+    listing
 }
 
 impl Election {
@@ -138,17 +199,27 @@ impl Election {
         self.poll(None, Duration::ZERO).await
     }
 
+    /// Like [`Self::leader`], but waits through an outage for the answer.
+    pub async fn await_leader(&self) -> Result<Option<Holder>> {
+        self.poll_until_answered(None, Duration::ZERO).await
+    }
+
     /// Waits until the leader is not `known`, also through an outage, and returns the current one. A
     /// leader whose term falls between two calls is skipped.
     pub async fn next_leader(&self, known: Option<&Holder>) -> Result<Option<Holder>> {
         let known = known.map(|leader| leader.token);
         loop {
-            match self.poll(known, LEADER_POLL).await {
-                Ok(leader) if leader.as_ref().map(|leader| leader.token) == known => {}
-                Err(error) if !is_final(&self.client, &error) => {
-                    warn!(election = self.name, %error, "leader request failed, retrying");
-                    sleep(RETRY_PAUSE).await;
-                }
+            let leader = self.poll_until_answered(known, LEADER_POLL).await?;
+            if leader.as_ref().map(|leader| leader.token) != known {
+                return Ok(leader);
+            }
+        }
+    }
+
+    async fn poll_until_answered(&self, known: Option<u64>, wait: Duration) -> Result<Option<Holder>> {
+        loop {
+            match self.poll(known, wait).await {
+                Err(error) if !is_final(&self.client, &error) => warn_and_pause(&self.name, &error).await,
                 result => return result,
             }
         }

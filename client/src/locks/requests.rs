@@ -1,4 +1,4 @@
-//! How leases and locks send their requests, and which failures they retry.
+//! How leases and locks send their requests.
 
 use std::time::Duration;
 
@@ -7,13 +7,10 @@ use quorate_services::locks::{Locks, Query};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
-use tokio::time::sleep;
 use tracing::debug;
 
-use crate::{Client, Error, Result};
-
-/// The pause after a failed request. Most failures have taken the request's time limit already.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+use crate::waiting::{is_final, pause};
+use crate::{Client, Result};
 
 pub(super) fn millis(time: Duration) -> Millis {
     time.as_millis().try_into().unwrap_or(Millis::MAX)
@@ -36,7 +33,7 @@ pub(super) async fn insist(client: &Client, command: &str, fields: &Value) {
         if is_final(client, &error) {
             return;
         }
-        sleep(RETRY_PAUSE).await;
+        pause(&error).await;
     }
 }
 
@@ -47,14 +44,4 @@ pub(super) async fn is_held(client: &Client, token: u64, wait: Duration) -> Resu
         held: bool,
     }
     Ok(client.service::<Locks>().long_poll::<Answer>(&Query::Held { token, wait_ms: 0 }, wait).await?.held)
-}
-
-/// Whether a retry cannot help. If no server has ever answered, the addresses are probably wrong.
-pub(super) fn is_final(client: &Client, error: &Error) -> bool {
-    match error {
-        // It only waited behind other requests.
-        Error::NotApplied(failure) if failure.attempts == 0 => false,
-        _ if error.finds_no_server() => client.cluster_id().is_none(),
-        _ => error.refused().is_some() || error.is_wrong_cluster(),
-    }
 }

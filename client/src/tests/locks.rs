@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_machine::delta::{Command, DeltaResult, SYSTEM_SERVICE};
 use quorate_machine::{Registry, SystemCommand};
 use quorate_service::{Service as _, codec};
+use quorate_services::limits::Take;
 use quorate_services::locks::Locks;
 use quorate_testing::Replicas;
 use serde_json::{Value, json};
@@ -71,6 +72,8 @@ impl Cluster {
 #[derive(Default)]
 struct Link {
     is_cut: bool,
+    /// The status and the code of the error for each request whose name begins with the text.
+    refuses: Option<(&'static str, u16, &'static str)>,
     /// How long a reply to a command takes.
     delay: Duration,
     /// The commands that were sent while it was cut.
@@ -121,6 +124,10 @@ impl World {
         let Some(name) = request.url().path().strip_prefix("/v1/quorate-locks/").map(str::to_owned) else {
             return (404, json!({"code": "not_found", "detail": "only locks are served"}));
         };
+        let refuses = link.lock().unwrap().refuses;
+        if let Some((_, status, code)) = refuses.filter(|(prefix, ..)| name.starts_with(prefix)) {
+            return (status, json!({"code": code, "detail": "refused by the test"}));
+        }
         let is_broken = || link.lock().unwrap().is_cut || self.with(|cluster| cluster.is_down);
         let body = request.body().and_then(reqwest::Body::as_bytes);
         if let Some(fields) = body.map(|body| String::from_utf8(body.to_vec()).unwrap()) {
@@ -181,14 +188,14 @@ async fn queue(client: Client) -> JoinHandle<Result<LockGuard>> {
 async fn a_lock_and_its_release_cost_one_command_each() {
     let world = World::new();
     let (client, options) = (world.client(), LockOptions::default().ttl(600 * SECOND));
-    for token in 1..=2 {
+    for _ in 0..2 {
         let guard = client.lock_with("x", &options).await.unwrap().unwrap();
-        assert_eq!((guard.token(), guard.client().fence()), (token, Some(token)));
+        assert_eq!(guard.client().fence(), Some(guard.token()));
         guard.release().await.unwrap();
     }
     sleep(3_600 * SECOND).await;
     let applied = world.with(|cluster| cluster.applied.clone());
-    assert_eq!(applied, ["create_lease", "acquire", "release", "acquire", "release"]);
+    assert_eq!(applied, ["create_lease", "enqueue", "release", "enqueue", "release"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -201,10 +208,11 @@ async fn waiters_are_served_in_order_also_if_they_share_a_lease() {
     assert!(!first.is_lost() && world.claims() == [1, 2]);
     drop(first);
     let second = second.await.unwrap().unwrap();
-    assert_eq!((second.token(), world.claims()), (2, [1, 1]));
+    let token = second.token();
+    assert_eq!(world.claims(), [1, 1]);
     drop(second);
-    assert_eq!(third.await.unwrap().unwrap().token(), 3);
-    assert_eq!((world.applied("create_lease"), world.applied("acquire")), (2, 3));
+    assert!(third.await.unwrap().unwrap().token() > token);
+    assert_eq!(["create_lease", "enqueue", "collect"].map(|name| world.applied(name)), [2, 3, 2]);
 }
 
 /// consul#9788, consul#1843
@@ -218,12 +226,12 @@ async fn a_holder_that_is_cut_off_loses_the_lock_before_it_passes_on() {
     guard.expiring(2 * SECOND).await;
     assert!(!guard.is_lost());
     guard.lost().await;
-    let (answer, _) = world.with(|cluster| cluster.get("held", "token=1"));
+    let (answer, _) = world.with(|cluster| cluster.get("held", &format!("token={}", guard.token())));
     assert_eq!(answer["held"], true, "the client's timer must end first");
     waiter.await.unwrap().unwrap().release().await.unwrap();
 
     link.lock().unwrap().is_cut = false;
-    assert_eq!(client.lock("x").await.unwrap().token(), 3);
+    assert!(client.lock("x").await.unwrap().token() > guard.token());
     assert!(guard.is_lost());
     assert_eq!(world.applied("create_lease"), 3);
 }
@@ -250,7 +258,7 @@ async fn waiters_and_leases_survive_an_outage_in_which_the_holder_gives_up() {
     let second = timeout(3 * DEFAULT_TTL, second).await.unwrap().unwrap().unwrap();
     sleep(DEFAULT_TTL).await;
     assert!(guard.is_lost() && !second.is_lost() && !lease.remaining().is_zero());
-    assert_eq!((second.token(), world.claims(), world.applied("create_lease")), (2, [1, 1], 3));
+    assert_eq!((world.claims(), world.applied("create_lease")), ([1, 1], 3));
     drop(client.lock("y").await.unwrap());
     assert_eq!(world.applied("create_lease"), 4, "a lease whose timer has ended gets no new locks");
 }
@@ -271,7 +279,7 @@ async fn a_dropped_future_leaves_no_claim_even_if_its_acquire_is_in_flight() {
     sleep(SECOND).await;
     let (name, fields) = link.lock().unwrap().held_back.remove(0);
     let (_, late) = world.with(|cluster| cluster.post(&name, &fields));
-    assert_eq!((&*name, &late["refusal"], world.claims()), ("acquire", &json!("cancelled"), [1, 0]));
+    assert_eq!((&*name, &late["refusal"], world.claims()), ("enqueue", &json!("cancelled"), [1, 0]));
 }
 
 #[tokio::test(start_paused = true)]
@@ -343,4 +351,89 @@ async fn another_client_can_renew_and_revoke_a_lease_by_its_id() {
     assert!(!other.revoke_lease(lease.id()).await.unwrap());
     assert!(other.renew_lease(lease.id()).await.unwrap_err().is_refusal("lease_ended"));
     timeout(DEFAULT_TTL / 2, lease.ended()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_that_gave_up_unheard_delays_the_next_one_only_briefly() {
+    let world = World::new();
+    let guard = world.client().lock("x").await.unwrap();
+    let ((client, link), options) = (world.linked_client(), LockOptions::default().ttl(600 * SECOND));
+    let give_up = async {
+        sleep(SECOND).await;
+        link.lock().unwrap().is_cut = true;
+    };
+    assert!(client.lock_or_give_up("x", &options, give_up).await.unwrap().is_none());
+    let next = queue(world.client()).await;
+    assert_eq!(world.claims(), [1, 2]);
+    drop(guard);
+    let next = timeout(4 * SECOND, next).await.unwrap().unwrap().unwrap();
+    sleep(DEFAULT_TTL).await;
+    assert!(!next.is_lost() && world.claims() == [1, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_that_collects_too_late_does_not_hold_the_lock_and_queues_again() {
+    let world = World::new();
+    let (guard, (client, link)) = (world.client().lock("x").await.unwrap(), world.linked_client());
+    link.lock().unwrap().refuses = Some(("collect", 503, "no_primary"));
+    let (late, next) = (queue(client).await, queue(world.client()).await);
+    drop(guard);
+    let next = next.await.unwrap().unwrap();
+    link.lock().unwrap().refuses = None;
+    sleep(SECOND).await;
+    assert!(!late.is_finished() && world.claims() == [1, 1]);
+    drop(next);
+    assert!(!late.await.unwrap().unwrap().is_lost());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_without_enqueue_gets_acquires() {
+    for (status, code) in [(400, "bad_request"), (404, "unknown_service")] {
+        let world = World::new();
+        let (client, link) = world.linked_client();
+        link.lock().unwrap().refuses = Some(("enqueue", status, code));
+        let guard = client.lock("x").await.unwrap();
+        link.lock().unwrap().refuses = None;
+        let waiter = queue(client).await;
+        drop(guard);
+        drop(waiter.await.unwrap().unwrap());
+        assert_eq!(["acquire", "enqueue", "collect"].map(|name| world.applied(name)), [2, 0, 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lasting_error_ends_holders_waiters_and_observers_long_before_the_ttl() {
+    for (status, code) in [(401, "unauthenticated"), (403, "forbidden"), (409, "wrong_cluster")] {
+        let (client, link) = World::new().linked_client();
+        let options = LockOptions::default().ttl(3_600 * SECOND);
+        let guard = client.lock_with("x", &options).await.unwrap().unwrap();
+        let waiter = queue(client.clone()).await;
+        assert!(guard.error().is_none());
+        link.lock().unwrap().refuses = Some(("", status, code));
+        timeout(70 * SECOND, guard.lost()).await.unwrap();
+        let observer = client.election("x").next_leader(None).await;
+        for error in [guard.error().unwrap(), waiter.await.unwrap().unwrap_err(), observer.unwrap_err()] {
+            assert_eq!(error.code(), Some(code), "{error}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn waits_continue_although_no_server_has_ever_answered() {
+    // Bound, but not listening: it refuses connections.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let url = format!("http://{}", socket.local_addr().unwrap());
+    let client = Client::builder().servers([url]).timeout(SECOND / 50).build().unwrap();
+    let (election, take, hour) = (client.election("x"), Take::new("x", 1, SECOND), 3_600 * SECOND);
+    let options = LockOptions::default().wait(hour);
+    tokio::select! {
+        ended = client.lock_with("x", &options) => panic!("{ended:?}"),
+        ended = election.campaign("a") => panic!("{ended:?}"),
+        ended = election.next_leader(None) => panic!("{ended:?}"),
+        ended = client.take_within(&take, hour) => panic!("{ended:?}"),
+        () = sleep(SECOND / 3) => {}
+    }
+    assert!(client.lock_with("x", &options.wait(SECOND / 10)).await.is_err());
+    assert!(client.take_within(&take, SECOND / 10).await.is_err());
 }

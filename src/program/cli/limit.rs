@@ -1,12 +1,14 @@
-//! `quorate limit`: takes tokens from the buckets of rate limits.
+//! `quorate limit`: takes tokens from the buckets of rate limits, or fills them.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_machine::{number, span};
 use quorate_services::limits::{MAX_TOKENS, Take};
+use serde_json::json;
 
 use super::connect::{ConnectFlags, close, runtime};
+use super::lock::request::{print_change, send};
 use super::output::{CliError, Exit, Printed};
 use crate::config::{self, Config};
 
@@ -16,7 +18,7 @@ Examples:
   quorate limit take mail --rate 5/s --wait 10s && send-mail
 
 `take` prints how many tokens are left. If there are too few, it takes none, says how long to wait,
-and exits with code 1. All callers of a bucket should give the same --rate and --burst.";
+and exits with code 1. A take with another --rate keeps the number of used tokens.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -32,6 +34,13 @@ enum Action {
     /// Take tokens from a bucket
     #[command(after_help = EXAMPLE)]
     Take(TakeArgs),
+    /// Fill a bucket
+    #[command(after_help = "Example:\n  quorate limit reset api/ada")]
+    Reset {
+        /// Name of the bucket
+        #[arg(value_parser = config::name)]
+        name: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -48,7 +57,7 @@ struct TakeArgs {
     /// Number of tokens to take
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = config::whole(1..=MAX_TOKENS))]
     amount: u64,
-    /// Wait up to this long for the tokens [default: do not wait]
+    /// Wait up to this long for the tokens, and for the servers [default: do not wait]
     #[arg(long, value_name = "TIME", value_parser = config::duration)]
     wait: Option<Duration>,
 }
@@ -69,7 +78,19 @@ fn rate(text: &str) -> Result<Rate, String> {
 }
 
 pub(crate) fn run(arguments: LimitArgs, config: &Config) -> Result<Exit, CliError> {
-    let Action::Take(TakeArgs { name, rate, burst, amount, wait }) = arguments.action;
+    match arguments.action {
+        Action::Take(fields) => take(fields, arguments.connect, config),
+        Action::Reset { name } => {
+            let connection = arguments.connect.resolve(config)?;
+            send(&connection, async |client| client.reset_limit(&name).await)?;
+            print_change(&connection, &Printed::local("reset".to_owned(), &json!({"name": name})))?;
+            Ok(Exit::Done)
+        }
+    }
+}
+
+fn take(fields: TakeArgs, connect: ConnectFlags, config: &Config) -> Result<Exit, CliError> {
+    let TakeArgs { name, rate, burst, amount, wait } = fields;
     let burst = burst.unwrap_or(rate.tokens);
     if amount > burst {
         return Err(CliError::usage(format!(
@@ -77,7 +98,7 @@ pub(crate) fn run(arguments: LimitArgs, config: &Config) -> Result<Exit, CliErro
         )));
     }
     let take = Take::new(name, rate.tokens, rate.per).burst(burst).amount(amount);
-    let connection = arguments.connect.resolve(config)?;
+    let connection = connect.resolve(config)?;
     let client = connection.builder().build()?;
     super::log_to_stderr("warn")?;
     let result = runtime()?.block_on(async {

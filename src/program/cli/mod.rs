@@ -210,9 +210,9 @@ enum Command {
     Lock(Box<lock::LockArgs>),
     /// Run a command as the leader of an election, or print the leader
     Elect(Box<lock::elect::ElectArgs>),
-    /// Create, renew and revoke leases
+    /// Create, renew, revoke and show leases
     Lease(Box<lock::lease::LeaseArgs>),
-    /// Take tokens from a rate limit
+    /// Take tokens from a rate limit, or reset it
     Limit(Box<limit::LimitArgs>),
     /// Chat in the terminal
     Chat(Box<chat::ChatArgs>),

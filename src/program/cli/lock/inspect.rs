@@ -111,7 +111,7 @@ fn describe(lock: &LockState) -> String {
     }
     let mut rows = table(&["state", "token", "permits", "lease", "expires in", "value"]);
     let mut add = |state: &str, token: String, number: u32, lease: u64, remaining: Millis, value: &str| {
-        let seconds = format!("{:.1}s", remaining as f64 / 1_000.0);
+        let seconds = seconds(remaining);
         rows.add_row([state.to_owned(), token, permits(number), lease.to_string(), seconds, cell(value)]);
     };
     for holder in &lock.holders {
@@ -121,6 +121,10 @@ fn describe(lock: &LockState) -> String {
         add("waiting", "-".to_owned(), waiter.permits, waiter.lease, waiter.remaining_ms, &waiter.value);
     }
     format!("{name}: {} held, {} waiting\n{}", lock.held, lock.waiting, trimmed(&rows))
+}
+
+pub(super) fn seconds(time: Millis) -> String {
+    format!("{:.1}s", time as f64 / 1_000.0)
 }
 
 fn permits(permits: u32) -> String {

@@ -1,8 +1,12 @@
-//! `quorate lease`: creates, renews and revokes the leases to which keys belong.
+//! `quorate lease`: creates, renews, revokes and shows the leases to which keys and locks belong.
+
+mod show;
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quorate_client::api::problem::code;
+use quorate_client::{Client, Error};
 use quorate_service::Millis;
 use quorate_services::locks::{Command, Locks};
 use serde::Deserialize;
@@ -23,6 +27,12 @@ Example:
 
 Renew a lease after each third of its TTL. In a secured cluster, only the access token that created a
 lease can use it.";
+const REVOKE_EXAMPLE: &str = "\
+Example:
+  quorate lease revoke $lease
+
+Its locks pass on at once, while their holders may still run. A lease of another access token needs
+the permission locks=admin, and is audited.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
@@ -46,8 +56,27 @@ enum Action {
     #[command(after_help = "Example:\n  quorate lease renew $lease")]
     Renew(Lease),
     /// End a lease, with its keys and locks
-    #[command(after_help = "Example:\n  quorate lease revoke $lease")]
+    #[command(after_help = REVOKE_EXAMPLE)]
     Revoke(Lease),
+    /// List the leases, oldest first
+    #[command(after_help = "Example:\n  quorate lease list")]
+    List {
+        /// List only leases after this one, to continue a list
+        #[arg(long, value_name = "ID", value_parser = config::whole(0..=u64::MAX))]
+        after: Option<u64>,
+        /// Maximum number of rows, 1 to 1000
+        #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = config::whole(1_u32..=1_000))]
+        limit: u32,
+    },
+    /// Show a lease with its locks and keys
+    #[command(after_help = "Example:\n  quorate lease show $lease")]
+    Show {
+        #[command(flatten)]
+        lease: Lease,
+        /// Show only locks and keys whose names begin with this text
+        #[arg(long, default_value = "")]
+        prefix: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -65,6 +94,8 @@ struct Created {
 pub(crate) fn run(arguments: LeaseArgs, config: &Config) -> Result<Exit, CliError> {
     let connection = arguments.connect.resolve(config)?;
     let printed = match arguments.action {
+        Action::List { after, limit } => return show::list(&connection, after, limit),
+        Action::Show { lease, prefix } => return show::one(&connection, lease.id, &prefix),
         Action::Create { ttl } => {
             let create = Command::CreateLease { ttl_ms: ttl.as_millis() as Millis };
             let reply =
@@ -76,11 +107,23 @@ pub(crate) fn run(arguments: LeaseArgs, config: &Config) -> Result<Exit, CliErro
             Printed::local("renewed".to_owned(), &json!({"lease": id}))
         }
         Action::Revoke(Lease { id }) => {
-            let ended = send(&connection, async |client| client.locks().revoke_lease(id).await)?;
+            let ended = send(&connection, async |client| revoke(client, id).await)?;
             let text = if ended { "revoked" } else { "the lease has already ended, or never existed" };
             Printed::local(text.to_owned(), &json!({"ended": ended}))
         }
     };
     print_change(&connection, &printed)?;
     Ok(Exit::Done)
+}
+
+/// Revokes a lease as its owner, or else as an administrator. Other callers get the refusal `not_owner`.
+async fn revoke(client: &Client, id: u64) -> Result<bool, Error> {
+    let locks = client.locks();
+    match locks.revoke_lease(id).await {
+        Err(refusal) if refusal.is_refusal("not_owner") => match locks.force_revoke(id).await {
+            Err(error) if error.code() == Some(code::FORBIDDEN) => Err(refusal),
+            forced => forced,
+        },
+        own => own,
+    }
 }

@@ -1,4 +1,4 @@
-//! Sends one request about locks or leases, and prints its result.
+//! Sends one request about locks, leases or limits, and prints its result.
 
 use quorate_client::{Client, Error};
 
@@ -6,7 +6,7 @@ use crate::cli::connect::{Connection, close, runtime};
 use crate::cli::output::{CliError, Printed};
 
 /// Returns the result of a request. With `--json`, it prints the body of a refusal.
-pub(super) fn send<T>(
+pub(crate) fn send<T>(
     connection: &Connection,
     request: impl AsyncFnOnce(&Client) -> Result<T, Error>,
 ) -> Result<T, CliError> {
@@ -23,6 +23,6 @@ pub(super) fn send<T>(
 }
 
 /// Prints the result of a request that has changed something.
-pub(super) fn print_change(connection: &Connection, printed: &Printed) -> Result<(), CliError> {
+pub(crate) fn print_change(connection: &Connection, printed: &Printed) -> Result<(), CliError> {
     connection.output().reply(printed).map(drop).map_err(|error| CliError::unseen(&error))
 }
