@@ -24,6 +24,9 @@ async fn each_request_needs_the_permission_for_its_name() {
     for (name, wanted) in [("a/x", 200), ("b/x", 403)] {
         for (path, body) in [
             ("locks/acquire", json!({ "name": name, "lease": lease })),
+            ("locks/enqueue", json!({ "name": name, "lease": lease })),
+            ("locks/collect", json!({ "name": name, "lease": lease })),
+            ("limits/reset", json!({ "name": name })),
             ("locks/release", json!({ "name": name, "token": 1 })),
             ("locks/cancel", json!({ "name": name, "lease": lease })),
             ("limits/take", json!({ "name": name, "rate": 9, "per_ms": 1000 })),
@@ -40,6 +43,8 @@ async fn each_request_needs_the_permission_for_its_name() {
         }
         for query in [
             &*format!("locks/claim?lease={lease}&name"),
+            &*format!("locks/lease_locks?lease={lease}&prefix"),
+            &*format!("locks/lease_registers?lease={lease}&prefix"),
             "locks/leader?name",
             "locks/show?name",
             "locks/list?prefix",
@@ -126,6 +131,27 @@ async fn a_forced_release_needs_an_administrator_and_is_audited() {
     let forced = audit["acts"].as_array().unwrap().iter().filter(|act| act["act"] == "force_release");
     let forced: Value = forced.map(|act| json!([act["by"], act["subject"]])).collect();
     assert_eq!(forced, json!([["ops", "x"]]));
+}
+
+#[tokio::test]
+async fn all_leases_need_the_whole_service_and_a_forced_revocation_is_audited() {
+    let secured = with_a_prefix().await;
+    secured.create("bob", &["quorate-locks=write", "quorate-locks:a/*=admin"], None).await;
+    let lease =
+        secured.post("ada", "/v1/locks/create_lease", json!({ "ttl_ms": 600_000 })).await["lease"].clone();
+    let (counters, revoke) = (format!("/v1/locks/lease_counters?lease={lease}"), json!({ "lease": lease }));
+    for (caller, wanted) in [("ada", [403; 3]), ("bob", [200, 403, 403]), ("admin", [200; 3])] {
+        let statuses = [
+            secured.get(caller, "/v1/locks/leases").await.0,
+            secured.get(caller, &counters).await.0,
+            secured.ask(caller, "POST", "/v1/locks/force_revoke", revoke.clone()).await.0,
+        ];
+        assert_eq!(statuses, wanted, "{caller}");
+    }
+    let audit = secured.get("admin", "/v1/cluster/audit").await.1;
+    let forced = audit["acts"].as_array().unwrap().iter().filter(|act| act["act"] == "force_revoke");
+    let forced: Value = forced.map(|act| json!([act["by"], act["subject"]])).collect();
+    assert_eq!(forced, json!([["admin", format!("$lease/{lease}")]]));
 }
 
 /// A user's service with the short name of ours, and with a field that long polls have too.

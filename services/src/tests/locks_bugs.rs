@@ -116,6 +116,9 @@ fn only_commands_that_take_more_are_stopped_by_overload() {
         (Command::Acquire(Acquire::new("x")), false),
         (Command::RenewLease { lease: 1 }, true),
         (Command::RevokeLease { lease: 1 }, true),
+        (Command::Enqueue(Acquire::new("x")), false),
+        (Command::Collect { name: name(), lease: 1, request: 0 }, true),
+        (Command::ForceRevoke { lease: 1 }, true),
         (release(1), true),
         (Command::Cancel { name: name(), lease: 1, request: 0 }, true),
         (Command::ForceRelease { name: name() }, true),
@@ -265,6 +268,9 @@ fn commands_replies_and_rows_keep_their_bytes() {
         Command::RevokeLease { lease: 99 },
         release(99),
         Command::ForceRelease { name: "y".to_owned() },
+        Command::Enqueue(Acquire { request: 5, ..claim("x", lease) }),
+        Command::Collect { name: name(), lease, request: 5 },
+        Command::ForceRevoke { lease: 99 },
     ] {
         kit.call(session, &command).unwrap();
     }

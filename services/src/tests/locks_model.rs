@@ -1,5 +1,5 @@
 //! Checks leases and locks against a model that keeps all claims in one list, and ends them eagerly.
-//! Replies, refusals, holders, waiters and fences must agree.
+//! Replies, refusals, holders, waiters, offers, lists and fences must agree.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,9 @@ use proptest::test_runner::RngSeed;
 use quorate_service::Millis;
 
 use super::locks_support::Cluster;
-use crate::locks::{Acquire, Command, LockState, Reply, SHARED};
+use crate::locks::{
+    Acquire, COLLECT_MS, ClaimState, Command, LeaseLocks, LeaseRows, LockState, Reply, SHARED,
+};
 
 const NAMES: [&str; 2] = ["a", "b"];
 
@@ -20,7 +22,9 @@ enum Step {
     Create { ttl_ms: Millis, principal: u64 },
     Renew { lease: usize },
     Revoke { lease: usize },
-    Acquire { lease: usize, name: &'static str, request: u64, permits: u32, wait_ms: Millis },
+    Acquire { lease: usize, name: &'static str, request: u64, permits: u32, wait_ms: Millis, collects: bool },
+    Collect { claim: usize },
+    ForceRevoke { lease: usize },
     Release { grant: usize },
     Cancel { lease: usize, name: &'static str, request: u64 },
     Force { name: &'static str },
@@ -33,17 +37,20 @@ fn step() -> impl Strategy<Value = (Step, bool)> {
     let (lease, name, request) = (|| 0..4_usize, || select(NAMES.to_vec()), || 0..4_u64);
     let (permits, wait) = (select(vec![1, 1, 2, SHARED]), select(vec![0, 1_000, 60_000, 60_000]));
     let step = prop_oneof![
-        4 => (select(vec![1_000_u64, 3_000, 9_000]), 1..3_u64)
+        4 => (select(vec![1_000_u64, 3_000, 9_000, 30_000]), 1..3_u64)
             .prop_map(|(ttl_ms, principal)| Step::Create { ttl_ms, principal }),
         2 => lease().prop_map(|lease| Step::Renew { lease }),
         1 => lease().prop_map(|lease| Step::Revoke { lease }),
-        14 => (lease(), name(), request(), permits, wait).prop_map(|(lease, name, request, permits, wait_ms)| {
-            Step::Acquire { lease, name, request, permits, wait_ms }
-        }),
+        14 => (lease(), name(), request(), permits, wait, any::<bool>())
+            .prop_map(|(lease, name, request, permits, wait_ms, collects)| {
+                Step::Acquire { lease, name, request, permits, wait_ms, collects }
+            }),
+        3 => (0..4_usize).prop_map(|claim| Step::Collect { claim }),
+        1 => lease().prop_map(|lease| Step::ForceRevoke { lease }),
         5 => (0..8_usize).prop_map(|grant| Step::Release { grant }),
         2 => (lease(), name(), request()).prop_map(|(lease, name, request)| Step::Cancel { lease, name, request }),
         1 => name().prop_map(|name| Step::Force { name }),
-        4 => select(vec![1_u64, 500, 999, 1_000]).prop_map(Step::Advance),
+        6 => select(vec![1_u64, 249, 500, 999, 1_000, COLLECT_MS - 1]).prop_map(Step::Advance),
         1 => Just(Step::Outage(65_000)),
     ];
     (step, prop::bool::weighted(0.05))
@@ -64,12 +71,17 @@ struct Claim {
     permits: u32,
     deadline: Millis,
     is_held: bool,
+    /// The time of its `enqueue`.
+    enqueued: Option<Millis>,
+    /// Whether it is held only until its deadline.
+    is_offered: bool,
     /// The model takes tokens from the service, because it does not fix their order between locks.
     token: Option<u64>,
 }
 
 #[derive(Default)]
 struct Model {
+    time: Millis,
     uptime: Millis,
     leases: BTreeMap<u64, Lease>,
     /// In the order of their arrival.
@@ -92,11 +104,16 @@ impl Model {
             Step::Revoke { lease } => {
                 nth(lease).map(|(lease, owner)| (Command::RevokeLease { lease }, owner))?
             }
-            Step::Acquire { lease, name, request, permits, wait_ms } => {
+            Step::Acquire { lease, name, request, permits, wait_ms, collects } => {
                 let (lease, owner) = nth(lease)?;
                 let acquire = Acquire { lease: Some(lease), request, permits, wait_ms, ..Acquire::new(name) };
-                (Command::Acquire(acquire), owner)
+                (if collects { Command::Enqueue(acquire) } else { Command::Acquire(acquire) }, owner)
             }
+            Step::Collect { claim } => {
+                let Claim { ref name, lease, request, .. } = *self.claims.get(claim)?;
+                (Command::Collect { name: name.clone(), lease, request }, self.leases[&lease].owner)
+            }
+            Step::ForceRevoke { lease } => (Command::ForceRevoke { lease: nth(lease)?.0 }, 0),
             Step::Release { grant } => {
                 let (name, lease, token) = self.granted.iter().rev().nth(grant)?.clone();
                 (Command::Release { name, token }, self.created.iter().find(|(id, _)| *id == lease)?.1)
@@ -146,7 +163,13 @@ impl Model {
                 self.own(*lease, caller)?;
                 Reply::Ended { ended: self.leases.remove(lease).is_some() }
             }
-            Command::Acquire(acquire) => self.acquire(acquire, caller)?,
+            Command::Acquire(acquire) => self.acquire(acquire, caller, None)?,
+            Command::Enqueue(acquire) => self.acquire(acquire, caller, Some(self.time))?,
+            Command::Collect { name, lease, request } => {
+                self.renew(*lease, caller)?;
+                Reply::Claim { lease: *lease, token: self.collect(name, *lease, *request) }
+            }
+            Command::ForceRevoke { lease } => Reply::Ended { ended: self.leases.remove(lease).is_some() },
             Command::Release { token, .. } => {
                 let is_it = |claim: &Claim| claim.token == Some(*token);
                 if let Some(lease) = self.claims.iter().find(|claim| is_it(claim)).map(|claim| claim.lease) {
@@ -168,7 +191,19 @@ impl Model {
         })
     }
 
-    fn acquire(&mut self, acquire: &Acquire, caller: u64) -> Result<Reply, &'static str> {
+    fn collect(&mut self, name: &str, lease: u64, request: u64) -> Option<u64> {
+        let claim =
+            self.claims.iter_mut().find(|it| (&*it.name, it.lease, it.request) == (name, lease, request))?;
+        claim.is_offered = false;
+        claim.token
+    }
+
+    fn acquire(
+        &mut self,
+        acquire: &Acquire,
+        caller: u64,
+        enqueued: Option<Millis>,
+    ) -> Result<Reply, &'static str> {
         let Acquire { ref name, request, permits, wait_ms, .. } = *acquire;
         let lease = acquire.lease.unwrap();
         let first_request = self.own(lease, caller)?.ok_or("lease_ended")?.first_request;
@@ -176,7 +211,7 @@ impl Model {
         let is_free = fits(&others, permits);
         let token = match others.iter().find(|claim| (claim.lease, claim.request) == (lease, request)) {
             Some(claim) if claim.permits != permits => return Err("claim_exists"),
-            Some(claim) => claim.token,
+            Some(_) => self.collect(name, lease, request),
             None if request < first_request => return Err("cancelled"),
             None if !is_free && wait_ms == 0 => return Err("locked"),
             None => {
@@ -188,6 +223,8 @@ impl Model {
                     permits,
                     deadline,
                     is_held: is_free,
+                    enqueued,
+                    is_offered: false,
                     token: None,
                 });
                 is_free.then_some(0)
@@ -202,13 +239,16 @@ impl Model {
         let now = self.uptime;
         self.leases.retain(|_, lease| lease.deadline > now);
         self.claims.retain(|claim| {
-            self.leases.contains_key(&claim.lease) && (claim.is_held || claim.deadline > now)
+            self.leases.contains_key(&claim.lease)
+                && ((claim.is_held && !claim.is_offered) || claim.deadline > now)
         });
         for at in 0..self.claims.len() {
             let (before, claim) = (&self.claims[..at], &self.claims[at]);
             let before: Vec<_> = before.iter().filter(|other| other.name == claim.name).collect();
-            if fits(&before, claim.permits) {
-                self.claims[at].is_held = true;
+            if !claim.is_held && fits(&before, claim.permits) {
+                let claim = &mut self.claims[at];
+                (claim.is_held, claim.deadline) = (true, now + COLLECT_MS);
+                claim.is_offered = claim.enqueued.is_some_and(|time| self.time - time >= 250);
             }
         }
     }
@@ -241,6 +281,25 @@ impl Model {
         assert!([last].into_iter().chain(tokens).is_sorted_by(|a, b| a < b), "{last}, then {new:?}");
         self.granted.extend(new);
     }
+
+    /// Compares the list of leases, and the claims of those that steps can name.
+    fn compare_lists(&self, cluster: &Cluster) {
+        let list: LeaseRows = serde_json::from_value(cluster.get("leases", "")).unwrap();
+        let expected = self.leases.iter().map(|(id, lease)| (*id, Some(lease.owner)));
+        assert!(list.leases.iter().map(|row| (row.lease, row.owner)).eq(expected), "{list:?}");
+        for lease in self.leases.keys().rev().take(4) {
+            let list: LeaseLocks =
+                serde_json::from_value(cluster.get("lease_locks", &format!("lease={lease}"))).unwrap();
+            let mut claims = Vec::from_iter(self.claims.iter().filter(|claim| claim.lease == *lease));
+            claims.sort_by_key(|claim| (claim.name.clone(), claim.request));
+            let expected = claims.iter().map(|claim| match (claim.is_held, claim.is_offered) {
+                (false, _) => (&claim.name, ClaimState::Waiting, None),
+                (true, true) => (&claim.name, ClaimState::Offered, None),
+                (true, false) => (&claim.name, ClaimState::Held, claim.token),
+            });
+            assert!(list.locks.iter().map(|row| (&row.name, row.state, row.token)).eq(expected), "{list:?}");
+        }
+    }
 }
 
 /// Whether a claim with these permits can hold a lock, given the claims before it.
@@ -257,12 +316,10 @@ fn run(steps: &[(Step, bool)]) {
             let expected = model.apply(&command, cluster.principal, cluster.replicas.reader().revision());
             match (expected, found) {
                 (Ok(Reply::Claim { token: Some(0), .. }), Ok(Reply::Claim { token: Some(token), .. })) => {
-                    model.claims.last_mut().unwrap().token = Some(token);
-                    let Command::Acquire(Acquire { name, lease: Some(lease), .. }) = command else {
-                        panic!("{command:?} made a claim");
-                    };
+                    let claim = model.claims.last_mut().unwrap();
+                    claim.token = Some(token);
                     assert!(model.granted.last().is_none_or(|(_, _, last)| *last < token));
-                    model.granted.push((name, lease, token));
+                    model.granted.push((claim.name.clone(), claim.lease, token));
                 }
                 (expected, found) => assert_eq!(found, expected.map_err(str::to_owned), "{command:?}"),
             }
@@ -273,8 +330,10 @@ fn run(steps: &[(Step, bool)]) {
             cluster.outage(*length);
             cluster.settle();
         }
+        model.time = cluster.time;
         model.settle();
         model.compare(&cluster);
+        model.compare_lists(&cluster);
         for (_, _, token) in model.granted.iter().rev().take(3) {
             assert_eq!(
                 cluster.writes_with(*token),
@@ -282,7 +341,7 @@ fn run(steps: &[(Step, bool)]) {
             );
         }
     }
-    cluster.advance(10_000);
+    cluster.advance(30_000);
     cluster.assert_is_empty();
 }
 

@@ -37,7 +37,7 @@ impl Cluster {
     }
 
     pub(super) fn apply(&mut self, delta: Delta) -> DeltaResult {
-        let author = Author { principal: self.principal, checked: 0 };
+        let author = Author { principal: self.principal, checked: self.replicas.reader().permissions() };
         self.replicas.apply(self.time, &[Delta { author, ..delta }]).remove(0).result
     }
 
@@ -109,7 +109,7 @@ impl Cluster {
     /// Panics if the service has a row for any lease or claim.
     pub(super) fn assert_is_empty(&self) {
         let keys = self.replicas.rows().iter().map(|(key, _)| key.escape_ascii().to_string());
-        let is_counter = |key: &str| key.contains("granted") || key.contains("swept");
+        let is_counter = |key: &str| ["granted", "swept", "search"].iter().any(|table| key.contains(table));
         let left: Vec<_> = keys.filter(|key| key.starts_with(Locks::NAME) && !is_counter(key)).collect();
         assert!(left.is_empty(), "{left:?}");
     }

@@ -113,11 +113,16 @@ async fn a_standby_leads_after_a_forced_release() {
 }
 
 #[tokio::test]
-async fn a_revoked_lease_cannot_be_renewed() {
+async fn a_lease_is_shown_and_renewed_until_it_is_revoked() {
     let cluster = Cluster::start(1).await;
     let lease = cluster.cli("lease create --ttl 1h").await.expect(0).json();
     let (renew, revoke) = (format!("lease renew {lease}"), format!("lease revoke {lease} --json"));
     cluster.cli(&renew).await.expect(0);
+    cluster.cli(&format!("client register set v --name r --lease {lease}")).await.expect(0);
+    cluster.cli(&format!("call locks acquire name=x lease={lease}")).await.expect(0);
+    assert_eq!(cluster.cli("lease list --json").await.expect(0).json()["leases"][0]["lease"], lease);
+    let shown = cluster.cli(&format!("lease show {lease} --json")).await.expect(0).json();
+    assert_eq!((&shown["registers"], &shown["locks"][0]["name"]), (&json!(["r"]), &json!("x")));
     assert_eq!(cluster.cli(&revoke).await.expect(0).json(), json!({"ended": true}));
     assert_eq!(cluster.cli(&revoke).await.expect(0).json(), json!({"ended": false}));
     cluster.cli(&renew).await.fails(1, "lease_ended");

@@ -1,0 +1,92 @@
+//! The leases of an access token that has ended.
+
+use quorate_machine::access::{AccessCommand, Authority};
+use quorate_machine::delta::{ACCESS_SERVICE, Command as Delta, DeltaResult};
+use quorate_machine::versions::{VERSION_3, VERSION_4};
+use quorate_service::{Service as _, codec};
+
+use super::locks_support::{Cluster, claim};
+use crate::locks::{Command, Locks};
+
+fn administer(cluster: &mut Cluster, command: &AccessCommand) {
+    cluster.principal = 0;
+    let result = cluster.apply(Delta::sessionless(ACCESS_SERVICE, codec::encode(command)));
+    assert!(matches!(result, DeltaResult::Reply(_)), "{result:?}");
+}
+
+/// Creates a token, which sends the next commands.
+fn log_in(cluster: &mut Cluster, name: &str, ttl_ms: Option<u64>) {
+    let (hash, allow) = ([name.as_bytes()[0]; 32], vec!["*=write".parse().unwrap()]);
+    administer(cluster, &AccessCommand::CreateToken { name: name.to_owned(), hash, allow, ttl_ms });
+    cluster.principal = cluster.replicas.reader().revision();
+}
+
+fn secured(version: u32) -> Cluster {
+    let mut cluster = Cluster::at_version(version);
+    let authority = Authority { certificates: vec![vec![1]], sealed_key: vec![2] };
+    administer(&mut cluster, &AccessCommand::SetAuthority(authority));
+    cluster
+}
+
+fn revoke(cluster: &mut Cluster, name: &str) {
+    administer(cluster, &AccessCommand::RevokeToken { name: name.to_owned() });
+}
+
+fn lives(cluster: &Cluster, lease: u64) -> bool {
+    cluster.replicas.query(Locks::NAME, "lease", &format!("lease={lease}")).is_ok()
+}
+
+#[test]
+fn they_end_at_once_from_version_4_but_a_lock_lasts_for_its_ttl() {
+    for (version, ends) in [(VERSION_4, true), (VERSION_3, false)] {
+        let mut cluster = secured(version);
+        log_in(&mut cluster, "ada", None);
+        let [holder, waiter, idle] = [10_000, 60_000, 60_000].map(|ttl| cluster.lease(ttl));
+        let token = cluster.acquire(claim("x", holder)).unwrap();
+        cluster.acquire(claim("x", waiter)).unwrap();
+        log_in(&mut cluster, "bob", None);
+        let next = cluster.lease(60_000);
+        cluster.acquire(claim("x", next)).unwrap();
+
+        revoke(&mut cluster, "ada");
+        assert_eq!(cluster.replicas.reader().next_uptime_deadline().unwrap() == Some(0), ends);
+        cluster.advance(9_999);
+        assert_eq!([waiter, idle, next].map(|lease| lives(&cluster, lease)), [!ends, !ends, true]);
+        assert_eq!(cluster.token("x", holder), token);
+        cluster.advance(1);
+        assert_eq!(cluster.token("x", next).is_some(), ends);
+        cluster.advance(60_000);
+        cluster.assert_is_empty();
+    }
+}
+
+#[test]
+fn a_lease_that_keeps_one_lock_gets_no_other() {
+    let mut cluster = secured(VERSION_4);
+    let first = cluster.lease(2_000);
+    cluster.acquire(claim("y", first)).unwrap();
+    log_in(&mut cluster, "ada", Some(1_000));
+    let lease = cluster.lease(60_000);
+    let token = cluster.acquire(claim("x", lease)).unwrap();
+    cluster.acquire(claim("y", lease)).unwrap();
+    cluster.advance(2_000);
+    assert_eq!(["x", "y"].map(|name| cluster.token(name, lease)), [token, None]);
+}
+
+#[test]
+fn the_search_takes_steps_and_misses_no_token_that_ends_meanwhile() {
+    let mut cluster = secured(VERSION_4);
+    log_in(&mut cluster, "ada", None);
+    let first = cluster.lease(60_000);
+    let create = |_| Delta::sessionless(Locks::NAME, codec::encode(&Command::CreateLease { ttl_ms: 60_000 }));
+    cluster.replicas.apply(0, &Vec::from_iter((0..1_100).map(create)));
+    log_in(&mut cluster, "bob", None);
+    let last = cluster.lease(60_000);
+    revoke(&mut cluster, "bob");
+    cluster.tick();
+    assert!(lives(&cluster, last));
+    revoke(&mut cluster, "ada");
+    cluster.replicas.reopen();
+    cluster.settle();
+    assert_eq!([first, first + 1, last].map(|lease| lives(&cluster, lease)), [false, true, false]);
+}
