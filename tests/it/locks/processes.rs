@@ -106,6 +106,14 @@ async fn a_signal_ends_the_lingering_without_success() {
 }
 
 #[tokio::test]
+async fn a_child_can_clean_up_after_a_signal_has_ended_its_shell() {
+    let cluster = Cluster::start(1).await;
+    let script = "(trap 'sleep 0.3 && echo clean; exit' TERM; echo running; while :; do sleep 0.1; done); :";
+    let holder = holder(&cluster, "lock run x --ttl 1h --linger 1h", script).await;
+    assert_eq!(holder.stop(Signal::TERM).await.expect(143).stdout, "running\nclean\n");
+}
+
+#[tokio::test]
 async fn signals_are_forwarded() {
     let cluster = Cluster::start(1).await;
     let script = "trap 'echo reloaded' USR1; trap 'exit 9' TERM; echo running; while :; do sleep 0.1; done";

@@ -30,6 +30,9 @@ use crate::cli::output::Output;
 
 /// The program is a watchdog if this is its whole command line.
 pub(crate) const NAME: &str = "quorate-watchdog";
+/// A signal that reaches both the command and the holder can end the command this long before the
+/// holder forwards it. That is no second signal, so it does not end the lingering.
+const ECHO: Duration = Duration::from_millis(250);
 
 /// The whole life of the watchdog's process.
 pub(crate) fn run() -> ExitCode {
@@ -110,9 +113,10 @@ struct Watchdog<'a> {
     command: Pid,
     /// Set when the command is reaped. From then on, its pid may belong to another process.
     status: Option<WaitStatus>,
+    reaped_at: Duration,
     /// Whether the lease is lost, or its grace period has begun. A later renewal does not reset this.
     is_lost: bool,
-    /// The [`ENDING`] signal that has ended the command, or has arrived after its end.
+    /// The [`ENDING`] signal that has arrived after the end of the command.
     interrupt: Option<Signal>,
 }
 
@@ -140,6 +144,7 @@ impl<'a> Watchdog<'a> {
             session,
             command,
             status: None,
+            reaped_at: Duration::ZERO,
             is_lost: false,
             interrupt: None,
         })
@@ -223,9 +228,7 @@ impl<'a> Watchdog<'a> {
             match wait(WaitOptions::NOHANG) {
                 Ok(Some((pid, status))) => {
                     if self.status.is_none() && pid.as_raw_nonzero().get() == self.command.as_raw() {
-                        let by = status.terminating_signal();
-                        self.interrupt = ENDING.into_iter().find(|signal| by == Some(*signal as i32));
-                        self.status = Some(status);
+                        (self.status, self.reaped_at) = (Some(status), now());
                     }
                 }
                 Ok(None) => return true,
@@ -293,8 +296,11 @@ impl<'a> Watchdog<'a> {
     /// Sends a signal to the command's process group, without the processes of the holder's caller.
     fn forward(&mut self, signal: Signal, to_group: bool) {
         let is_ending = ENDING.contains(&signal);
-        if self.status.is_some() {
-            self.interrupt = self.interrupt.or(is_ending.then_some(signal));
+        if let Some(status) = self.status {
+            let is_echo = (to_group || status.signaled()) && now() < self.reaped_at.saturating_add(ECHO);
+            if is_ending && !is_echo {
+                self.interrupt = Some(signal);
+            }
             return;
         }
         let Ok(group) = getpgid(Some(self.command)) else { return };
