@@ -1,4 +1,6 @@
-//! Unique jobs, pauses, and the order and the fences of jobs, from the command line.
+//! Unique jobs, pauses, and the order, the fences and the waits of jobs, from the command line.
+
+use std::time::Duration;
 
 use quorate_harness::Cluster;
 use serde_json::{Value, json};
@@ -46,4 +48,17 @@ async fn jobs_with_different_keys_start_in_order_and_their_tokens_are_fences() {
         call("complete", json!({"id": job["id"], "token": job["token"]})).await;
         cluster.cli(&add).await.expect(1);
     }
+}
+
+#[tokio::test]
+async fn the_wait_of_a_submission_covers_an_outage_at_its_start() {
+    let cluster = Cluster::start(1).await;
+    cluster.kill9_all();
+    let submit = cluster.spawn("submit", &["jobs", "submit", "--wait", "1h", "--timeout", "100ms", "x"]);
+    // An outage longer than the time limit of a request.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    cluster.restart_all().await;
+    let listed = cluster.soon("jobs list --queue default --json").await.json();
+    assert_eq!(listed["jobs"].as_array().map(Vec::len), Some(1));
+    assert!(submit.runs());
 }

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use self::clear::Selection;
 use self::show::{counted, describe, job_table, queue_table, word};
-use super::connect::{ConnectFlags, background_runtime, runtime};
+use super::connect::{ConnectFlags, Connection, background_runtime, runtime};
 use super::delivery::DeliveryFlags;
 use super::output::{CliError, Exit, Output, Printed};
 use crate::config::{self, Config};
@@ -272,7 +272,7 @@ pub(crate) fn run(arguments: JobsArgs, config: &Config) -> Result<Exit, CliError
         Action::Ring(arguments) => runtime()?.block_on(ring::show(&client, &queue, &arguments, output)),
         Action::Request(request) => runtime()?.block_on(async {
             let request = request.of_queue(set);
-            let ended = perform(&client, request, &queue, output, connection.json).await;
+            let ended = perform(&client, request, &queue, &connection).await;
             super::connect::close(&client).await;
             ended
         }),
@@ -300,12 +300,13 @@ async fn perform(
     client: &Client,
     request: Request,
     queue: &str,
-    output: Output,
-    as_json: bool,
+    connection: &Connection,
 ) -> Result<Exit, CliError> {
-    let jobs = client.jobs();
+    let (jobs, output) = (client.jobs(), connection.output());
     let asked = match request {
-        Request::Submit(arguments) => return submit::run(client, queue, arguments, output).await,
+        Request::Submit(arguments) => {
+            return submit::run(client, queue, arguments, connection.timeout, output).await;
+        }
         Request::Result { id, wait } => {
             return match result::find(client, id, wait).await {
                 Ok(job) => result::show(&job, output, CliError::from),
@@ -357,7 +358,7 @@ async fn perform(
     };
     match asked {
         Ok(printed) => {
-            let printed = if as_json { Printed { note: None, ..printed } } else { printed };
+            let printed = if connection.json { Printed { note: None, ..printed } } else { printed };
             output.reply(&printed)?;
             Ok(Exit::Done)
         }

@@ -11,7 +11,7 @@ use crate::cli::output::{CliError, Exit, Output, Printed};
 use crate::cli::terminal::whole;
 
 /// Pause before the next request if the cluster does not answer.
-const AGAIN: Duration = Duration::from_millis(500);
+pub(super) const AGAIN: Duration = Duration::from_millis(500);
 
 /// Returns the job when it ends, or its state after `wait`. Without `wait`, returns its state at
 /// once.
@@ -31,11 +31,16 @@ pub(super) async fn find(
     }
 }
 
-/// Waits until the job ends. Continues to wait if the cluster does not answer.
+/// Whether an error may end by itself, as an outage or the rotation of a token does.
+pub(super) fn is_passing(error: &Error) -> bool {
+    !error.is_lasting() && (error.refused().is_none() || error.awaits_token())
+}
+
+/// Waits until the job ends, through all passing errors.
 async fn wait_for(jobs: &Jobs, id: u64) -> Result<Reply<JobResult>, Error> {
     loop {
         match jobs.wait(id).await {
-            Err(error) if error.refused().is_none() => tokio::time::sleep(AGAIN).await,
+            Err(error) if is_passing(&error) => tokio::time::sleep(AGAIN).await,
             ended => return ended,
         }
     }

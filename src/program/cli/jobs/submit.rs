@@ -1,11 +1,11 @@
 //! `quorate jobs submit`: submits one job, or each line of stdin as a job.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_api::batch;
 use quorate_api::problem::{self, Problem, code};
-use quorate_client::{BatchResult, Client, NewJob, Submitted, WINDOW};
+use quorate_client::{BatchResult, Client, Error, NewJob, Submitted, WINDOW};
 use quorate_machine::span;
 use quorate_text::{Reader, trim};
 use serde::Deserialize as _;
@@ -91,6 +91,7 @@ pub(super) async fn run(
     client: &Client,
     queue: &str,
     arguments: SubmitArgs,
+    timeout: Duration,
     output: Output,
 ) -> Result<Exit, CliError> {
     if arguments.lines {
@@ -100,27 +101,45 @@ pub(super) async fn run(
         Some(payload) => payload.clone(),
         None => stdin()?,
     };
-    let (jobs, job) = (client.jobs(), new_job(&arguments, queue, payload));
-    // A repeat gets no note on stderr, because cron would mail it.
-    let submitted = match &arguments.unique {
-        Some(key) => jobs.submit_unique(&job, key, arguments.unique_for).await.map(|it| (it.id, it.body)),
-        None => jobs.submit(&job).await.map(|it| (it.id, it.body)),
+    let (job, began) = (new_job(&arguments, queue, payload), Instant::now());
+    let left = || arguments.wait.unwrap_or_default().saturating_sub(began.elapsed());
+    let submitted = loop {
+        // Only the client's own retries can settle an unknown outcome, so they get the whole wait.
+        let patient = (left() > timeout).then(|| client.with_timeout(left()));
+        match submit(patient.as_ref().unwrap_or(client), &job, &arguments).await {
+            Err(error @ (Error::Refused(_) | Error::NotApplied(_)))
+                if result::is_passing(&error) && left() > result::AGAIN =>
+            {
+                tokio::time::sleep(result::AGAIN).await
+            }
+            ended => break ended,
+        }
     };
     let (id, body) = match submitted {
         Ok(submitted) => submitted,
         Err(error) => return refused(error, output),
     };
-    let Some(wait) = arguments.wait else {
+    if arguments.wait.is_none() {
         return done(&Printed::new(id.to_string(), body), output);
-    };
+    }
     Output::note(&format!("job {id}"));
     // From here on, the exit code must not be 1, because a script might then submit the job again.
-    match result::find(client, id, Some(wait)).await {
+    match result::find(client, id, Some(left())).await {
         Ok(job) => result::show(&job, output, |error| CliError::unseen(&error)),
         Err(error) => Err(CliError::new(
             Exit::Unknown,
             format!("job {id} was submitted, but its result is unknown: {error}"),
         )),
+    }
+}
+
+/// Returns the job's number and the body of the reply. A repeat of a unique job gets no note on stderr,
+/// because cron would mail it.
+async fn submit(client: &Client, job: &NewJob, arguments: &SubmitArgs) -> Result<(u64, String), Error> {
+    let jobs = client.jobs();
+    match &arguments.unique {
+        Some(key) => jobs.submit_unique(job, key, arguments.unique_for).await.map(|it| (it.id, it.body)),
+        None => jobs.submit(job).await.map(|it| (it.id, it.body)),
     }
 }
 
