@@ -127,7 +127,7 @@ fn keys_transactions() {
 fn limits_commands() {
     let fields = json!({"name": "api", "rate": 5, "per_ms": 6, "burst": 7, "amount": 2});
     check("quorate-limits", "take", fields, &[vec![0], text("api"), vec![5, 6, 1, 7, 2]]);
-    check("quorate-limits", "reset", r#"{"name":"api"}"#, &[vec![1], text("api")]);
+    check("quorate-limits", "reset", json!({"name": "api"}), &[vec![1], text("api")]);
 }
 
 #[test]
