@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_services::jobs::MAX_RESULT_BYTES;
-use quorate_testkit::{Act, Stub, steady_clock, usual};
+use quorate_testkit::{Act, Stub, problem, steady_clock, usual};
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 
@@ -149,6 +149,21 @@ async fn only_a_refusal_of_the_attached_commands_fails_the_attempt() {
         assert_eq!(tally.map(|tally| (tally.done, tally.dead)), expected, "{case}");
         assert_eq!(stub.seen("/v1/batch")[0].body[0]["jobs"]["complete"]["token"], 2);
         assert!(stub.seen("/v1/jobs/complete").is_empty(), "{case}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_keeps_its_lease_while_its_attached_commands_must_wait() {
+    steady_clock();
+    let stub = queue(|path| (path == "/v1/batch").then(|| problem(507, "disk_full", "not_applied"))).await;
+    let work = async |task: Task| {
+        task.on_complete(BatchCommand::new("counter", "add", json!({})));
+        Ok(String::new())
+    };
+    let worker = client(&[stub.url()]).build().unwrap().worker("q", "W1").lease(Duration::from_millis(600));
+    tokio::select! {
+        ended = worker.run(work, watch::channel(Stop::No).1, |_| {}) => panic!("{ended:?}"),
+        _ = stub.wait_for("/v1/jobs/heartbeat", 4) => assert!(stub.seen("/v1/jobs/fail").is_empty()),
     }
 }
 

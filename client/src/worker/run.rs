@@ -327,7 +327,7 @@ where
         let _ = timeout(LEAVE, send).await;
     }
 
-    /// Sends heartbeats while the work of a leaving worker ends.
+    /// Sends heartbeats while the main loop waits for something else.
     async fn keep_lease(&mut self, member: &mut Member, token: u64) -> Infallible {
         let jobs = Client { is_urgent: true, ..self.client.unfenced() }.service::<Jobs>();
         let heartbeat = Command::Heartbeat { member: member.id, token, progress: String::new() };

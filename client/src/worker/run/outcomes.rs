@@ -6,7 +6,7 @@ use quorate_api::problem::code;
 use quorate_services::jobs::{Command, Jobs, MAX_RESULT_BYTES, State};
 use serde::Deserialize;
 
-use super::{End, Run};
+use super::{End, Run, stopped_now};
 use crate::worker::member::Member;
 use crate::worker::task::prefix;
 use crate::worker::{Attempt, Failed, Task, WorkerEvent};
@@ -74,8 +74,12 @@ where
         mut commands: Vec<BatchCommand>,
     ) -> Result<Option<State>, End> {
         commands.insert(0, self.client.service::<Jobs>().batch_command(complete).map_err(End::Refused)?);
-        let Some(result) = self.meanwhile(member, self.client.atomic(&commands)).await else {
-            return Ok(None);
+        let (client, token) = (self.client.clone(), member.token());
+        // Unlike a plain completion, the batch waits while a server is overloaded or low on disk space.
+        let result = tokio::select! {
+            result = client.atomic(&commands) => result,
+            () = stopped_now(self.stop.clone()) => return Ok(None),
+            never = self.keep_lease(member, token) => match never {},
         };
         let result = match result {
             // An earlier batch was applied, and its reply was lost.
