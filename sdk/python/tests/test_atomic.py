@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import quorate
-from support import Forward, patient, problem
+from support import Forward, patient, problem, until
 
 
 def add(name, amount=1):
@@ -129,3 +129,20 @@ def test_a_forbidden_attached_command_fails_the_attempt_and_not_the_worker(proxy
     with patient(quorate.Client, proxy) as other:
         other.queue(name).worker(lambda job: job.on_complete(add(name)), lease=60, until_empty=True).run()
     assert "forbidden" in client.queue(name).job(number)["error"]
+
+
+def test_heartbeats_continue_while_a_completion_waits(proxy, client, name, pool, monkeypatch):
+    def handler(job):
+        job.on_complete(add(name))
+        proxy.gate.clear()
+
+    monkeypatch.setattr("quorate._engine.member._HEARTBEAT_MAX", 0.05)
+    client.queue(name).submit("x")
+    with patient(quorate.Client, proxy) as other:
+        run = pool.submit(other.queue(name).worker(handler, lease=3600, until_empty=True).run)
+        until(lambda: any("Quorate-Atomic" in headers for headers, _ in proxy.batches))
+        proxy.requests.clear()
+        until(lambda: proxy.requests.count(("POST", "/v1/jobs/heartbeat")) > 1)
+        proxy.gate.set()
+        run.result()
+    assert client.counter(name).get() == 1

@@ -95,12 +95,13 @@ class Member:
         """Repeats the report until the cluster has it. Returns False if the job is no longer this worker's."""
         while True:
             try:
-                async with self._turn:
+                if error is None:
+                    # It takes no turn, so that heartbeats continue while an overloaded cluster delays it.
+                    error = await complete(self._engine, job, result, self._timeout, self._fences)
                     if error is None:
-                        error = await complete(self._engine, job, result, self._timeout, self._fences)
-                        if error is None:
-                            return True
-                        log.warning("job failed: %d: %s", job.id, error)
+                        return True
+                    log.warning("job failed: %d: %s", job.id, error)
+                async with self._turn:
                     await self._fail(job, error)
                 return True
             except Error as failure:
