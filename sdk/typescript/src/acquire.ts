@@ -77,7 +77,7 @@ async function claim(wait: Wait, lease: Lease): Promise<number> {
         const began = new Stopwatch();
         const made = await enqueue(wait, lease);
         lease.noteRenewal(began);
-        const token = made.token ?? (await awaitTurn(wait, lease, made.request));
+        const token = made.token ?? (await awaitTurn(wait, lease));
         if (token === null) continue;
         // After a pause or an outage, the grant is only good if the lease still lives.
         while (lease.remainingMs < lease.ttlMs / 2) {
@@ -96,24 +96,30 @@ async function enqueue(wait: Wait, lease: Lease): Promise<Replies["locks_acquire
         if (wait_ms > 0) return await connection.command("quorate-locks", "enqueue", fields, { signal });
     } catch (error) {
         // Before cluster version 4, there is only `acquire`, whose grant needs no collection.
-        if (!(error instanceof RefusedError) || error.refusal || ![400, 404].includes(error.status)) throw error;
+        if (!(error instanceof RefusedError) || error.refusal || ![400, 404].includes(error.status))
+            throw error;
     }
     return connection.command("quorate-locks", "acquire", fields, { signal });
 }
 
 /** Returns the fencing token, or `null` if the claim has ended without one. */
-async function awaitTurn(wait: Wait, lease: Lease, request: number): Promise<number | null> {
+async function awaitTurn(wait: Wait, lease: Lease): Promise<number | null> {
     const { connection, name, deadline, signal } = wait;
     const own = { name, lease: lease.id };
     // A lease read saves a round to the followers. A grant can end right after any answer.
     const params = { ...own, read: "lease" };
     for (;;) {
         const waitMs = Math.min(msUntil(deadline), lease.ttlMs);
-        const { state, token } = await connection.longPoll<Replies["locks_claim"]>("claim", params, waitMs, signal);
+        const { state, token } = await connection.longPoll<Replies["locks_claim"]>(
+            "claim",
+            params,
+            waitMs,
+            signal,
+        );
         if (token !== null) return token;
         if (state === "offered") {
             const began = new Stopwatch();
-            const collected = await connection.urgent<Replies["locks_collect"]>("collect", { ...own, request }, { signal });
+            const collected = await connection.urgent<Replies["locks_collect"]>("collect", own, { signal });
             lease.noteRenewal(began);
             return collected.token;
         }

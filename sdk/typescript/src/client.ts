@@ -110,7 +110,10 @@ export class Client {
     }
 
     /** Applies up to 1,024 commands of any services, all or none, and returns their replies. */
-    async atomic<T extends unknown[] = Reply[]>(commands: readonly BatchCommand[], options?: CallOptions): Promise<T> {
+    async atomic<T extends unknown[] = Reply[]>(
+        commands: readonly BatchCommand[],
+        options?: CallOptions,
+    ): Promise<T> {
         return this.#connection.atomic(commands.map(toItem), { ...options, fences: this.#fences });
     }
 
@@ -144,8 +147,10 @@ export class Client {
     fenced(token: number, ...more: number[]): Client {
         const fences = [...new Set([token, ...more])];
         for (const fence of fences)
-            if (!Number.isSafeInteger(fence) || fence < 0) throw new RangeError(`${fence} is not a fencing token`);
-        if (fences.length > FENCES_MAX) throw new RangeError(`a client can have at most ${FENCES_MAX} fences`);
+            if (!Number.isSafeInteger(fence) || fence < 0)
+                throw new RangeError(`${fence} is not a fencing token`);
+        if (fences.length > FENCES_MAX)
+            throw new RangeError(`a client can have at most ${FENCES_MAX} fences`);
         const client = new Client(this.#connection);
         client.#fences = fences;
         return client;
@@ -225,7 +230,8 @@ function connect(servers: string | readonly string[] | undefined, options: Clien
         );
     const addresses = (given ?? []) as string[];
     const { token, tokenFile, ca } = options;
-    if (token !== undefined && tokenFile !== undefined) throw new TypeError("set token or tokenFile, not both");
+    if (token !== undefined && tokenFile !== undefined)
+        throw new TypeError("set token or tokenFile, not both");
     const settings = platform.connect({ servers: addresses, token: token?.trim(), tokenFile, ca });
     const origins = (settings.servers.length > 0 ? settings.servers : DEFAULT_SERVERS).map((address) =>
         // With a CA, every address uses TLS.

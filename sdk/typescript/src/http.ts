@@ -125,7 +125,12 @@ export class Http {
     }
 
     /** Sends a request, and once more if its token is refused and there is a newer one. */
-    async #attempt<T>(server: string, request: HttpRequest, limit: Limit, read: Read<T>): Promise<Attempt<T>> {
+    async #attempt<T>(
+        server: string,
+        request: HttpRequest,
+        limit: Limit,
+        read: Read<T>,
+    ): Promise<Attempt<T>> {
         const deadline = performance.now() + limit.ms;
         for (let isFirst = true; ; isFirst = false) {
             const { generation } = this.token;

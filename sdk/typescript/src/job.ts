@@ -59,7 +59,8 @@ export class JobRun {
             signal: this.#lost.signal,
             progress: (text) => void (this.progress = cut(text, PROGRESS_MAX_BYTES)),
             onComplete: (...commands) => {
-                if (this.outcome) throw new Error(`cannot attach commands to job ${claim.id}: its handler has ended`);
+                if (this.outcome)
+                    throw new Error(`cannot attach commands to job ${claim.id}: its handler has ended`);
                 this.attached.push(...commands.map(toItem));
             },
         });

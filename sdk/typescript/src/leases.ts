@@ -37,7 +37,12 @@ export class Leases {
     }
 
     list(options: ListOptions = {}): Promise<LeasePage> {
-        return this.#client.query("quorate-locks", "leases", { after: options.after, limit: options.limit }, options);
+        return this.#client.query(
+            "quorate-locks",
+            "leases",
+            { after: options.after, limit: options.limit },
+            options,
+        );
     }
 
     /** Takes several reads, so it is no snapshot. An unknown lease is refused with `lease_ended`. */

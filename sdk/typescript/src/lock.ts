@@ -111,6 +111,7 @@ export class HeldLock<Client> {
     /** Other failures of the watch say nothing about the grant. Only a renewal shows if that is forbidden. */
     #checkAccess(error: unknown): undefined {
         const isShutOut = error instanceof QuorateError && error.isLasting && error.code !== "forbidden";
-        if (isShutOut && !this.#connection.isTemporary(error)) this.#lose("the cluster refuses this client", error);
+        if (isShutOut && !this.#connection.isTemporary(error))
+            this.#lose("the cluster refuses this client", error);
     }
 }

@@ -43,11 +43,19 @@ export class Queue {
     async submit(payload: string, options: SubmitOptions = {}): Promise<number> {
         const { key, priority, attempts, delayMs: delay_ms, backoffMs: backoff_ms } = options;
         const { unique, uniqueForMs: unique_for_ms } = options;
-        if (unique === undefined && unique_for_ms !== undefined) throw new TypeError("uniqueForMs needs unique");
+        if (unique === undefined && unique_for_ms !== undefined)
+            throw new TypeError("uniqueForMs needs unique");
         const job = { queue: this.name, payload, key, priority, attempts, delay_ms, backoff_ms };
         const service = unique === undefined ? "jobs" : "quorate-queues";
         const fields = { ...job, unique, unique_for_ms };
-        return (await this.#client.call<Replies["jobs_submit" | "queues_submit"]>(service, "submit", fields, options)).id;
+        return (
+            await this.#client.call<Replies["jobs_submit" | "queues_submit"]>(
+                service,
+                "submit",
+                fields,
+                options,
+            )
+        ).id;
     }
 
     /** Stops the start of jobs. Those that run can finish, and the queue still accepts new ones. */

@@ -5,7 +5,10 @@ import { add, connect, intercept } from "./support.js";
 test("a batch applies all its commands or none, and a refusal names its command", async () => {
     const client = connect();
     await client.counter("atomic/seats").set(1);
-    const booking = [add("atomic/sold"), { "quorate-keys": { minus: { counter: "atomic/seats", amount: 1, min: 0 } } }];
+    const booking = [
+        add("atomic/sold"),
+        { "quorate-keys": { minus: { counter: "atomic/seats", amount: 1, min: 0 } } },
+    ];
     expect(await client.atomic(booking)).toMatchObject([{ value: 1 }, { value: 0 }]);
     await expect(client.atomic(booking)).rejects.toMatchObject({
         name: "RefusedError",
@@ -40,7 +43,11 @@ test("single, combined and atomic commands need all their fences", async () => {
     const inner = await client.lock("atomic/inner", { ttlMs: 600_000 });
     const both = client.fenced(outer.token, inner.token);
     const single = () => both.counter("atomic/fenced").add();
-    const writes = [single, () => Promise.all([single(), single()]), () => both.atomic([add("atomic/fenced")])];
+    const writes = [
+        single,
+        () => Promise.all([single(), single()]),
+        () => both.atomic([add("atomic/fenced")]),
+    ];
     for (const write of writes) await write();
     await outer.release();
     for (const write of writes) await expect(write()).rejects.toMatchObject({ refusal: "fenced" });

@@ -56,7 +56,9 @@ test("every result fits", async () => {
 });
 
 test("a result that a proxy refuses leaves only its mark", async () => {
-    const proxy = intercept(({ body }) => (body?.length > 1_000 ? new Response("", { status: 413 }) : undefined));
+    const proxy = intercept(({ body }) =>
+        body?.length > 1_000 ? new Response("", { status: 413 }) : undefined,
+    );
     const queue = connect(proxy).queue("proxied");
     const id = await queue.submit("", { attempts: 1 });
     await queue.work(() => "x".repeat(2_000), { ...LONG, untilEmpty: true });
@@ -148,7 +150,10 @@ test.each<[string, (job: Job) => BatchCommand[]]>([
     const client = connect();
     const queue = client.queue(`unattached-${name}`);
     const id = await queue.submit("", { attempts: 1 });
-    await queue.work((job) => job.onComplete(add("unattached"), ...commands(job)), { ...LONG, untilEmpty: true });
+    await queue.work((job) => job.onComplete(add("unattached"), ...commands(job)), {
+        ...LONG,
+        untilEmpty: true,
+    });
     expect(await queue.job(id)).toMatchObject({ state: "dead", error: expect.stringMatching(/./) });
     expect(await client.counter("unattached").get()).toBe(0n);
 });
@@ -158,24 +163,29 @@ test("a job's token is a fence until the job ends", async () => {
     await client.queue("fence").submit("");
     let ended!: Job;
     const write = (job: Job) => client.fenced(job.fence!).counter("job-fence").add();
-    await client.queue("fence").work(async (job) => void (await write((ended = job))), { ...LONG, untilEmpty: true });
+    await client
+        .queue("fence")
+        .work(async (job) => void (await write((ended = job))), { ...LONG, untilEmpty: true });
     await expect(write(ended)).rejects.toMatchObject({ refusal: "fenced" });
     expect(await client.counter("job-fence").get()).toBe(1n);
     expect(() => ended.onComplete(add("job-fence"))).toThrow("has ended");
 });
 
-test.each([0, 1])("a worker whose lock is lost completes nothing, with %d attached commands", async (count) => {
-    const [client, name] = [connect(), `fenced-${count}`];
-    const lock = await client.lock(name, { ttlMs: 600_000 });
-    const id = await client.queue(name).submit("");
-    const working = lock.client.queue(name).work(async (job) => {
-        if (count > 0) job.onComplete(add(name));
-        await lock.release();
-    }, LONG);
-    await expect(working).rejects.toMatchObject({ refusal: "fenced" });
-    expect((await client.queue(name).job(id)).state).not.toBe("done");
-    expect(await client.counter(name).get()).toBe(0n);
-});
+test.each([0, 1])(
+    "a worker whose lock is lost completes nothing, with %d attached commands",
+    async (count) => {
+        const [client, name] = [connect(), `fenced-${count}`];
+        const lock = await client.lock(name, { ttlMs: 600_000 });
+        const id = await client.queue(name).submit("");
+        const working = lock.client.queue(name).work(async (job) => {
+            if (count > 0) job.onComplete(add(name));
+            await lock.release();
+        }, LONG);
+        await expect(working).rejects.toMatchObject({ refusal: "fenced" });
+        expect((await client.queue(name).job(id)).state).not.toBe("done");
+        expect(await client.counter(name).get()).toBe(0n);
+    },
+);
 
 test("submitters of one unique key make one job, until the key expires", async () => {
     const queue = connect().queue("unique");

@@ -93,7 +93,11 @@ test("another client lists, shows and revokes a lease", async () => {
     await client.call("locks", "acquire", { name: "shown", lease });
     await client.register("shown").set("", { lease });
     expect((await leases.list({ after: lease - 1, limit: 1 })).leases).toMatchObject([{ lease }]);
-    expect(await leases.show(lease)).toMatchObject({ locks: [{ name: "shown" }], counters: [], registers: ["shown"] });
+    expect(await leases.show(lease)).toMatchObject({
+        locks: [{ name: "shown" }],
+        counters: [],
+        registers: ["shown"],
+    });
     expect([await leases.revoke(lease), await leases.revoke(lease)]).toEqual([true, false]);
     await expect(leases.show(lease)).rejects.toMatchObject({ refusal: "lease_ended" });
 });

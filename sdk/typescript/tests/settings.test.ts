@@ -80,7 +80,10 @@ test("the login for a proxy applies only to its own addresses, and a damaged one
         undefined,
     ]);
     const { rereadToken } = completeSettings({ servers: [] }, { XDG_CONFIG_HOME });
-    for (const [host, expected] of [["proxy", "new"], ["other", undefined]]) {
+    for (const [host, expected] of [
+        ["proxy", "new"],
+        ["other", undefined],
+    ]) {
         save(`servers = ["https://${host}.invalid"]\ntoken = "new"\nca = """${rootCertificates[0]}"""`);
         expect(rereadToken?.()).toBe(expected);
     }

@@ -75,12 +75,12 @@ export function add(name: string): BatchCommand {
 
 /** Gives each test of the file a clock that only it moves. */
 export function useFakeClock(): void {
-beforeEach(() => {
-    vi.useFakeTimers({
-        toFake: ["setTimeout", "clearTimeout", "setInterval", "clearInterval", "Date", "performance"],
+    beforeEach(() => {
+        vi.useFakeTimers({
+            toFake: ["setTimeout", "clearTimeout", "setInterval", "clearInterval", "Date", "performance"],
+        });
     });
-});
-afterEach(() => void vi.useRealTimers());
+    afterEach(() => void vi.useRealTimers());
 }
 
 /** Moves the clock until the call has ended. Returns its reply or its error. */

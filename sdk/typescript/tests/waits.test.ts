@@ -9,7 +9,7 @@ import { A, aborted, end, problem, reply, type Seen, shared, stub, useFakeClock 
 useFakeClock();
 
 const BRIEF = { timeoutMs: 500 };
-const GRANTED = { session: 1, lease: 1, ttl_ms: 600_000, request: 3, token: 7, held: true };
+const GRANTED = { session: 1, lease: 1, ttl_ms: 600_000, token: 7, held: true };
 const QUEUED = { ...GRANTED, token: null, state: "waiting" };
 const tokenFile = join(shared.project, "waits.token");
 
@@ -23,17 +23,25 @@ const WORK = Object.entries({ ...WAITS, worker: (client: Client) => client.queue
 
 test.each(Object.entries(WAITS))("a %s waits for the first answer, and for a session", async (_, wait) => {
     const began = performance.now();
-    const { client } = stub(({ path }) => {
-        const elapsedMs = performance.now() - began;
-        if (elapsedMs < 2_000) return Promise.reject(new Error("down"));
-        const isFull = path === "/v1/sessions" && elapsedMs < 4_000;
-        return isFull ? problem(429, "overloaded", { refusal: "too_many_sessions" }) : reply(GRANTED);
-    }, [A], BRIEF);
+    const { client } = stub(
+        ({ path }) => {
+            const elapsedMs = performance.now() - began;
+            if (elapsedMs < 2_000) return Promise.reject(new Error("down"));
+            const isFull = path === "/v1/sessions" && elapsedMs < 4_000;
+            return isFull ? problem(429, "overloaded", { refusal: "too_many_sessions" }) : reply(GRANTED);
+        },
+        [A],
+        BRIEF,
+    );
     expect(await end(wait(client))).not.toBeInstanceOf(Error);
 });
 
 test.each(WORK)("a lasting error ends a %s", async (_, work) => {
-    for (const [code, status] of Object.entries({ wrong_cluster: 409, forbidden: 403, unauthenticated: 401 })) {
+    for (const [code, status] of Object.entries({
+        wrong_cluster: 409,
+        forbidden: 403,
+        unauthenticated: 401,
+    })) {
         const { client, to } = stub(() => problem(status, code), [A], { token: "old" });
         expect(await end(work(client))).toMatchObject({ code, isLasting: true });
         expect(to("")).toHaveLength(1);
@@ -54,7 +62,9 @@ test("a hold outlasts the rotation of its token, and ends with a lasting error",
     let valid = "old";
     writeFileSync(tokenFile, valid);
     const answer = ({ headers }: Seen) =>
-        headers.authorization === `Bearer ${valid}` ? reply({ ...GRANTED, ttl_ms: 30_000 }) : problem(401, "unauthenticated");
+        headers.authorization === `Bearer ${valid}`
+            ? reply({ ...GRANTED, ttl_ms: 30_000 })
+            : problem(401, "unauthenticated");
     const locking = stub(answer, [A], { tokenFile }).client.lock("a");
     await end(locking);
     const lock = await locking;
@@ -69,7 +79,9 @@ test("a hold outlasts the rotation of its token, and ends with a lasting error",
 });
 
 test("a leader notices another cluster before its next renewal", async () => {
-    const { client, to } = stub(({ path }) => (path.includes("/held") ? problem(409, "wrong_cluster") : reply(GRANTED)));
+    const { client, to } = stub(({ path }) =>
+        path.includes("/held") ? problem(409, "wrong_cluster") : reply(GRANTED),
+    );
     const term = client.election("a").campaign("ada");
     await end(term.then(({ signal }) => aborted(signal)));
     expect((await term).error?.code).toBe("wrong_cluster");
@@ -79,13 +91,16 @@ test("a leader notices another cluster before its next renewal", async () => {
 test("a wait that outlasts its lease reports no lock", async () => {
     const ended = () => problem(409, "refused", { refusal: "lease_ended" });
     const { client } = stub(({ path }) =>
-        path.includes("/claim") ? new Promise((resolve) => setTimeout(() => resolve(ended()), 1_100)) : reply(QUEUED),
+        path.includes("/claim")
+            ? new Promise((resolve) => setTimeout(() => resolve(ended()), 1_100))
+            : reply(QUEUED),
     );
     expect(await end(client.lock("a", { waitMs: 1_000 }))).toMatchObject({ refusal: "locked" });
 });
 
 test("a wait that ends in an outage has no effect", async () => {
-    const lost = ({ path }: Seen) => (/enqueue|acquire/.test(path) ? Promise.reject(new Error("reset")) : reply(GRANTED));
+    const lost = ({ path }: Seen) =>
+        /enqueue|acquire/.test(path) ? Promise.reject(new Error("reset")) : reply(GRANTED);
     const { client, to } = stub(lost, [A], BRIEF);
     expect(await end(client.lock("a", { waitMs: 1_000 }))).toMatchObject({ name: "NotAppliedError" });
     expect(to("/v1/quorate-locks/revoke_lease")).toHaveLength(1);
@@ -101,6 +116,8 @@ test("a waiter collects its grant, and queues again if it is too late", async ()
 });
 
 test.each([400, 404])("a cluster that answers `enqueue` with %d gets `acquire`", async (status) => {
-    const { client } = stub(({ path }) => (path.endsWith("/enqueue") ? problem(status, "bad_request") : reply(GRANTED)));
+    const { client } = stub(({ path }) =>
+        path.endsWith("/enqueue") ? problem(status, "bad_request") : reply(GRANTED),
+    );
     expect(await end(client.lock("a"))).toMatchObject({ token: 7 });
 });

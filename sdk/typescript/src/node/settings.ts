@@ -25,7 +25,8 @@ export function completeSettings(given: Settings, environment: Environment): Set
     const expand = (path: string) => (home ? path.replace(/^~(?=\/)/, () => home) : path);
     const read = (what: string, path: string | undefined) =>
         path === undefined ? undefined : tidy(readText(what, expand(path)));
-    const tokenFile = given.token === undefined ? (given.tokenFile ?? variable("QUORATE_TOKEN_FILE")) : undefined;
+    const tokenFile =
+        given.token === undefined ? (given.tokenFile ?? variable("QUORATE_TOKEN_FILE")) : undefined;
     const listed = variable("QUORATE_SERVERS")
         ?.split(",")
         .filter((address) => address.trim());

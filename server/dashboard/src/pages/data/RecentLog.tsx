@@ -41,16 +41,26 @@ const COLUMNS: Column<Delta>[] = [
 function Entry({ delta: { service, command, principal } }: { delta: Delta }) {
     const sender = principal && <span class="muted"> by {visible(principal)}</span>;
     const items = service === "batch" && isObject(command) && command.atomic;
-    if (!Array.isArray(items)) return (<><Command service={service} command={command} />{sender}</>);
+    if (!Array.isArray(items))
+        return (
+            <>
+                <Command service={service} command={command} />
+                {sender}
+            </>
+        );
     const commands = (items as Json[]).filter(isObject).flatMap((item) => Object.entries(item));
     return (
         <>
             <b>atomic batch</b>
             {sender}
             {commands.slice(0, BATCH_LINES).map(([service, command], at) => (
-                <div key={at}><Command service={service} command={command} /></div>
+                <div key={at}>
+                    <Command service={service} command={command} />
+                </div>
             ))}
-            {commands.length > BATCH_LINES && <div class="muted">and {count(commands.length - BATCH_LINES)} more</div>}
+            {commands.length > BATCH_LINES && (
+                <div class="muted">and {count(commands.length - BATCH_LINES)} more</div>
+            )}
         </>
     );
 }

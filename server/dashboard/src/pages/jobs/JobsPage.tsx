@@ -47,11 +47,23 @@ export function JobsPage() {
     const name: Column<Queue> = {
         title: "Queue",
         kind: "text",
-        cell: ({ name, paused }) => (<>
-            <button type="button" class="queue" aria-pressed={name === chosen} onClick={() => choose(name)}>
-                {visible(name)}
-            </button>
-{paused && <> <Badge tone="warn">paused</Badge></>}</>
+        cell: ({ name, paused }) => (
+            <>
+                <button
+                    type="button"
+                    class="queue"
+                    aria-pressed={name === chosen}
+                    onClick={() => choose(name)}
+                >
+                    {visible(name)}
+                </button>
+                {paused && (
+                    <>
+                        {" "}
+                        <Badge tone="warn">paused</Badge>
+                    </>
+                )}
+            </>
         ),
     };
     const hint = (
