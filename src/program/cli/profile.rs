@@ -114,10 +114,10 @@ mod tests {
         let login = |server: &str, ca: &str| Profile {
             servers: vec![format!("https://{server}:8001")],
             token: String::new(),
-            ca: ca.to_owned(),
+            ca: format!("-----BEGIN CERTIFICATE-----\n{ca}\n-----END CERTIFICATE-----\n"),
         };
-        let first = login("a", "proxy");
-        let later = [login("a", "proxy"), login("b", "proxy"), login("a", "other")];
+        let first = login("a", "AAAA");
+        let later = [login("a", "AAAA"), login("b", "AAAA"), login("a", "BBBB")];
         assert_eq!(later.map(|later| later.continues(&first)), [true, false, false]);
     }
 
