@@ -138,14 +138,16 @@ export interface components {
          *     ]
          */
         Batch: ({
-            /** @description The command's fencing token. */
-            "Quorate-Fence"?: number;
+            /** @description The command's fencing tokens. */
+            "Quorate-Fence"?: number | number[];
+            /** @description Makes the header `Quorate-Atomic` mandatory. */
+            "Quorate-Atomic"?: boolean;
         } & {
             [key: string]: {
                 [key: string]: Record<string, never>;
             };
         })[];
-        /** @description One item for each command, in their order. A refused command does not undo the others. */
+        /** @description One item for each command, in their order. A refused command does not undo the others, unless the batch is atomic. */
         BatchReply: ({
             revision: number;
         } | {
@@ -619,7 +621,10 @@ export interface components {
              * @description The command's number in the session; 0 or absent without a session.
              */
             sequence?: number | null;
-            /** @description The name of the service; `session`, `system` or `access` for the machine's own commands. */
+            /**
+             * @description The name of the service; `session`, `system` or `access` for the machine's own commands, and
+             *     `batch` for an atomic batch, whose command is `{"atomic":[…]}` with its items.
+             */
             service?: string;
             /** @description The command, as `{"add":{…}}`; absent if the server does not know it. */
             command?: unknown;
@@ -629,9 +634,11 @@ export interface components {
             hidden?: boolean;
             /**
              * Format: uint64
-             * @description The fencing token that the command carried.
+             * @description The fencing token that the command carried, or the highest of several.
              */
             fence?: number | null;
+            /** @description All fencing tokens, if the command carried more than one. */
+            fences?: number[];
         };
         /**
          * @description The answer to `GET /v1/rm`: the cluster as the manager sees it, and the manager's next
@@ -1186,7 +1193,7 @@ export interface components {
             detail: string;
             /**
              * Format: uint16
-             * @description The HTTP status of the error, if it is that of an independent command in a batch.
+             * @description The HTTP status of the error, if it is that of a command in an independent or atomic batch.
              */
             status?: number | null;
             /** @description `not_applied`, or `unknown` if this attempt may have applied the command. */
@@ -1212,6 +1219,15 @@ export interface components {
             current?: unknown;
             /** @description The first position after which a watch can begin, with the code `compacted`. */
             oldest?: components["schemas"]["Position"] | null;
+            /**
+             * Format: uint
+             * @description The position of the command that made an atomic batch fail, from 0.
+             */
+            index?: number;
+            /** @description The service of the command that made an atomic batch fail, as the request names it. */
+            service?: string;
+            /** @description The name of the command that made an atomic batch fail. */
+            command?: string;
         };
         /**
          * @description Whether a process runs.
@@ -1921,7 +1937,7 @@ export interface components {
         };
         /** @description The phase of a resize: 0 normal, 1 announce, 2 synchronise, 3 resume. */
         "jobs.Phase": number;
-        /** @description A queue in the answer to the query `queues`. */
+        /** @description A queue in the answer to the query `queues`, and whether it is paused. */
         "jobs.QueueRow": {
             /** @description Queue name. */
             name: string;
@@ -1934,6 +1950,11 @@ export interface components {
             workers: number;
             /** @description The phase of the queue's ring. */
             phase: components["schemas"]["jobs.Phase"];
+            /**
+             * @description Whether its jobs are kept from starting.
+             * @default false
+             */
+            paused: boolean;
         };
         /** @description The state of a membership. */
         "jobs.Standing": {
@@ -1974,7 +1995,7 @@ export interface components {
             equal: string;
         };
         /** @description The state of a claim. */
-        "locks.ClaimState": "waiting" | "held" | "ended";
+        "locks.ClaimState": "waiting" | "held" | "ended" | "offered";
         /** @description A claim that was granted. */
         "locks.Holder": {
             /**
@@ -1994,6 +2015,46 @@ export interface components {
              * @description The uptime that is left until its lease expires.
              */
             remaining_ms: number;
+        };
+        /** @description A lock that a lease holds or awaits. */
+        "locks.LeaseLock": {
+            /** @description Lock name. */
+            name: string;
+            /**
+             * Format: uint64
+             * @description The `request` with which the claim was made.
+             */
+            request: number;
+            /** @description Whether the claim waits, or the lock is offered or held. */
+            state: components["schemas"]["locks.ClaimState"];
+            /**
+             * Format: uint64
+             * @description The fencing token, while it is held.
+             */
+            token: number | null;
+        };
+        /** @description A lease in a list. */
+        "locks.LeaseRow": {
+            /**
+             * Format: uint64
+             * @description The id of the lease.
+             */
+            lease: number;
+            /**
+             * Format: uint64
+             * @description How long it lives after each renewal.
+             */
+            ttl_ms: number;
+            /**
+             * Format: uint64
+             * @description The uptime that is left until it expires.
+             */
+            remaining_ms: number;
+            /**
+             * Format: uint64
+             * @description The revision at which its access token was created; null if the cluster is not secured.
+             */
+            owner: number | null;
         };
         /** @description A lock in a list. Its counts can include claims that have just expired. */
         "locks.LockRow": {
@@ -2085,7 +2146,7 @@ export interface components {
             held: {
                 /**
                  * Format: uint64
-                 * @description The fencing token of the grant.
+                 * @description The fencing token.
                  */
                 token: number;
             };
@@ -2350,7 +2411,7 @@ export interface components {
             limits_take: {
                 /**
                  * Format: uint64
-                 * @description The whole tokens that are left.
+                 * @description The whole tokens that are left. After a reset, this is 0: only a take states the burst.
                  */
                 remaining: number;
                 /**
@@ -2417,6 +2478,23 @@ export interface components {
                  */
                 age_ms?: number;
             };
+            locks_collect: {
+                /**
+                 * Format: uint64
+                 * @description The lease of the claim.
+                 */
+                lease: number;
+                /**
+                 * Format: uint64
+                 * @description The fencing token; null while the claim waits.
+                 */
+                token: number | null;
+                /**
+                 * Format: uint64
+                 * @description The revision at which the command was applied.
+                 */
+                revision: number;
+            };
             locks_held: {
                 /** @description Whether a command with this fence would be applied now. */
                 held: boolean;
@@ -2444,6 +2522,107 @@ export interface components {
                  * @description With `read=stale`: how old the state is at most, if the server knows it.
                  */
                 age_ms?: number;
+            };
+            locks_leases: {
+                /** @description The leases, oldest first. */
+                leases: components["schemas"]["locks.LeaseRow"][];
+                /**
+                 * Format: uint64
+                 * @description The id to pass as `after` for the next page; null on the last page.
+                 */
+                next: number | null;
+                /**
+                 * Format: uint64
+                 * @description The revision of the state that was read.
+                 */
+                revision: number;
+                /**
+                 * Format: uint64
+                 * @description With `read=stale`: how old the state is at most, if the server knows it.
+                 */
+                age_ms?: number;
+            };
+            locks_lease: {
+                /**
+                 * Format: uint64
+                 * @description The id from the query.
+                 */
+                lease: number;
+                /**
+                 * Format: uint64
+                 * @description How long it lives after each renewal.
+                 */
+                ttl_ms: number;
+                /**
+                 * Format: uint64
+                 * @description The uptime that is left until it expires.
+                 */
+                remaining_ms: number;
+                /**
+                 * Format: uint64
+                 * @description The revision of the state that was read.
+                 */
+                revision: number;
+                /**
+                 * Format: uint64
+                 * @description With `read=stale`: how old the state is at most, if the server knows it.
+                 */
+                age_ms?: number;
+            };
+            locks_lease_locks: {
+                /** @description The claims, ordered by lock and request. */
+                locks: components["schemas"]["locks.LeaseLock"][];
+                /** @description The text to pass as `after` for the next page; null on the last page. */
+                next: string | null;
+                /**
+                 * Format: uint64
+                 * @description The revision of the state that was read.
+                 */
+                revision: number;
+                /**
+                 * Format: uint64
+                 * @description With `read=stale`: how old the state is at most, if the server knows it.
+                 */
+                age_ms?: number;
+            };
+            locks_lease_counters: {
+                /** @description The names, in order. */
+                names: string[];
+                /** @description The name to pass as `after` for the next page; null on the last page. */
+                next: string | null;
+                /**
+                 * Format: uint64
+                 * @description The revision of the state that was read.
+                 */
+                revision: number;
+                /**
+                 * Format: uint64
+                 * @description With `read=stale`: how old the state is at most, if the server knows it.
+                 */
+                age_ms?: number;
+            };
+            locks_force_revoke: {
+                /** @description False if the lease, grant or claim had ended before, or never existed. */
+                ended: boolean;
+                /**
+                 * Format: uint64
+                 * @description The revision at which the command was applied.
+                 */
+                revision: number;
+            };
+            queues_submit: {
+                /**
+                 * Format: uint64
+                 * @description Job id.
+                 */
+                id: number;
+                /** @description False if an earlier submission has created the job. */
+                created: boolean;
+                /**
+                 * Format: uint64
+                 * @description The revision at which the command was applied.
+                 */
+                revision: number;
             };
             jobs_submit: {
                 /**
@@ -2564,6 +2743,11 @@ export interface components {
                 progress: string;
                 /** @description The error of the last failed attempt. */
                 error: string | null;
+                /**
+                 * @description True while `token` is valid as a fence: the job runs, and was claimed with cluster version 4 or
+                 *     later. Otherwise absent.
+                 */
+                fence?: boolean;
                 /**
                  * Format: uint64
                  * @description The revision of the state that was read.

@@ -250,6 +250,9 @@ class Member {
             if (isComplete) await this.#complete(fields, job.attached);
             else if (!job.isLost) await command(this.#worker, "fail", fields);
         } catch (error) {
+            // Attached commands wait for the end of an overload. A heartbeat passes it, and keeps the job.
+            if (this.#worker.connection.isTemporary(error) && !this.#worker.signal.aborted)
+                await this.#heartbeat();
             if (!isOfRequest(error)) throw error;
             if (isComplete && mayBeForResult(error) && !["", TRUNCATED].includes(outcome.result)) {
                 job.outcome = { result: TRUNCATED };

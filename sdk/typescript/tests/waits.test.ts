@@ -4,7 +4,7 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { expect, test, vi } from "vitest";
 import type { Client } from "../src/index.js";
-import { A, aborted, end, problem, reply, type Seen, shared, stub, useFakeClock } from "./support.js";
+import { A, aborted, add, end, problem, reply, type Seen, shared, stub, useFakeClock } from "./support.js";
 
 useFakeClock();
 
@@ -86,6 +86,21 @@ test("a leader notices another cluster before its next renewal", async () => {
     await end(term.then(({ signal }) => aborted(signal)));
     expect((await term).error?.code).toBe("wrong_cluster");
     expect(to("/v1/quorate-locks/renew_lease")).toEqual([]);
+});
+
+test("a worker keeps its lease while its completion waits for the end of an overload", async () => {
+    const [stop, renewals] = [new AbortController(), [performance.now()]];
+    const standing = { member: 1, token: 7, left_ms: 5_000 };
+    const { client } = stub(({ path }) => {
+        if (path === "/v1/batch") return problem(429, "overloaded");
+        if (path.endsWith("/heartbeat")) renewals.push(performance.now());
+        return reply({ ...standing, session: 1, state: "running", job: { id: 1, token: 7 }, standing });
+    });
+    setTimeout(() => stop.abort(), 20_000);
+    await end(client.queue("a").work((job) => job.onComplete(add("a")), { signal: stop.signal }));
+    const gaps = renewals.map((time, at) => (renewals[at + 1] ?? performance.now()) - time);
+    expect(renewals.length).toBeGreaterThan(4);
+    expect(Math.max(...gaps)).toBeLessThan(standing.left_ms);
 });
 
 test("a wait that outlasts its lease reports no lock", async () => {
