@@ -89,7 +89,7 @@ def test_a_later_login_replaces_the_token_only_with_the_same_ca(login, tmp_path)
     access, profile = find_access(None, None, None), tmp_path / "quorate/profile.toml"
     profile.write_text(profile.read_text().replace(access.token, "new"))
     assert access.reread() == "new"
-    profile.write_text(profile.read_text().replace("-----BEGIN", " -----BEGIN"))
+    profile.write_text(profile.read_text().replace("-----BEGIN", "other\n-----BEGIN"))
     with pytest.raises(ValueError, match="login"):
         access.reread()
 

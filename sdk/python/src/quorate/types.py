@@ -91,11 +91,11 @@ class KeysConditionDeadline(TypedDict):
 
 class KeysConditionHeldFields(TypedDict):
     token: int
-    """The fencing token of the grant."""
+    """The fencing token."""
 
 
 class KeysConditionHeld(TypedDict):
-    """The grant of a lock is still held."""
+    """A lock or a job still holds a fencing token."""
 
     held: KeysConditionHeldFields
 
@@ -281,11 +281,21 @@ class JobsStanding(TypedDict):
     """Whether the phase waits for this member's acknowledgement."""
 
 
+LocksClaimState: TypeAlias = Literal["waiting", "held", "ended", "offered"]
+"""The state of a claim."""
+
+
 class LocksLeaseLock(TypedDict):
+    """A lock that a lease holds or awaits."""
+
     name: str
+    """Lock name."""
     request: int
-    state: str
+    """The `request` with which the claim was made."""
+    state: LocksClaimState
+    """Whether the claim waits, or the lock is offered or held."""
     token: int | None
+    """The fencing token, while it is held."""
 
 
 class CounterAdd(TypedDict):
@@ -382,7 +392,7 @@ class LimitsTake(TypedDict):
     """The reply to `POST /v1/limits/take`."""
 
     remaining: int
-    """The whole tokens that are left."""
+    """The whole tokens that are left. After a reset, this is 0: only a take states the burst."""
     full_in_ms: int
     """The time until the bucket is full again."""
     revision: int
@@ -429,17 +439,29 @@ class LocksLease(TypedDict):
 
 
 class LocksLeaseRow(TypedDict):
+    """A lease in a list."""
+
     lease: int
+    """The id of the lease."""
     ttl_ms: int
+    """How long it lives after each renewal."""
     remaining_ms: int
+    """The uptime that is left until it expires."""
     owner: int | None
+    """The revision at which its access token was created; null if the cluster is not secured."""
 
 
 class LocksLeases(TypedDict):
     """The reply to `GET /v1/locks/leases`."""
 
     leases: list[LocksLeaseRow]
+    """The leases, oldest first."""
     next: int | None
+    """The id to pass as `after` for the next page; null on the last page."""
+    revision: int
+    """The revision of the state that was read."""
+    age_ms: NotRequired[int]
+    """With `read=stale`: how old the state is at most, if the server knows it."""
 
 
 JobsState: TypeAlias = Literal["waiting", "delayed", "ready", "running", "done", "dead", "cancelled"]
