@@ -30,7 +30,8 @@ def accept_only_the_new_token(request):
 
 
 @pytest.mark.parametrize("wait", WAITS)
-def test_a_wait_outlasts_the_timeout_although_no_server_has_answered(proxy, name, pool, wait):
+def test_a_wait_outlasts_the_timeout_although_no_server_has_answered(proxy, name, pool, monkeypatch, wait):
+    monkeypatch.setattr("quorate._engine.hold._LEADER_POLL_MS", 1)
     proxy.intercept = lambda _: (502, None)
     with quorate.Client(proxy.url, timeout=0.05) as client:
         waiting = pool.submit(WAITS[wait], client, name)
