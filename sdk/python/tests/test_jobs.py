@@ -77,6 +77,14 @@ def test_closing_the_client_ends_its_workers(client, name, pool):
     assert run.exception() is None
 
 
+def test_closing_the_client_ends_a_worker_whose_command_is_in_flight(proxy, name, pool):
+    proxy.gate.clear()
+    with patient(quorate.Client, proxy) as client:
+        run = pool.submit(client.queue(name).worker(print, lease=3600).run)
+        until(lambda: proxy.batches)
+    assert run.exception() is None
+
+
 def test_ctrl_c_returns_the_job_with_its_progress(client, name):
     def handler(job):
         job.progress("begun")

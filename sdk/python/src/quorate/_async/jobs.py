@@ -5,7 +5,7 @@ import secrets
 import socket
 
 from .._bridge import AsyncBridge, AsyncHandler
-from .._core.errors import NotAppliedError
+from .._core.errors import Error
 from .._core.job import Job, fit_result
 from .._core.request import check_name, present
 from .._core.timer import millis
@@ -47,7 +47,7 @@ class AsyncWorker:
         try:
             while not self._is_stopped and (job := await bridge.run(member.next)):
                 await bridge.run(member.finish, job, *await self._attempt(bridge, job))
-        except NotAppliedError:
+        except Error:
             if not bridge.engine.is_closing:
                 raise
         finally:

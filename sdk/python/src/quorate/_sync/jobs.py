@@ -6,7 +6,7 @@ import secrets
 import socket
 
 from .._bridge import Bridge, Handler
-from .._core.errors import NotAppliedError
+from .._core.errors import Error
 from .._core.job import Job, fit_result
 from .._core.request import check_name, present
 from .._core.timer import millis
@@ -48,7 +48,7 @@ class Worker:
         try:
             while not self._is_stopped and (job := bridge.run(member.next)):
                 bridge.run(member.finish, job, *self._attempt(bridge, job))
-        except NotAppliedError:
+        except Error:
             if not bridge.engine.is_closing:
                 raise
         finally:
