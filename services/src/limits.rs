@@ -45,7 +45,7 @@ pub struct Limits;
 /// A command of the service `limits`. Stored by position.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum Command {
     /// Takes tokens from a bucket. If it has too few, takes none: the refusal `rate_limited` then has

@@ -25,8 +25,8 @@ use quorate_machine::delta::{
     encode_entry_with_uptime,
 };
 use quorate_machine::detectors::{Addresses, Update};
-use quorate_machine::versions::{ServiceVersion, VERSION_3, Versions};
-use quorate_machine::{Machine, SessionCommand, Succession, SystemCommand};
+use quorate_machine::versions::{ServiceVersion, VERSION_3, VERSION_4, Versions};
+use quorate_machine::{Machine, SessionCommand, Succession, SystemCommand, envelope};
 use quorate_service::codec;
 use quorate_service::tables::MemRows;
 use quorate_services::chat;
@@ -81,7 +81,7 @@ const COORDINATION: &str = r#"
 1 keys/set {"counter":"brief","value":1,"ttl_ms":1000}
 1 limits/take {"name":"api","rate":1,"per_ms":1000}
 130 locks/acquire {"name":"x","permits":4096,"ttl_ms":600000,"wait_ms":600000}
-1 locks/release {"name":"x","token":2}
+1 locks/release {"name":"x","token":1}
 1 locks/cancel {"name":"y","lease":1,"request":2}
 1 locks/force_release {"name":"y"}
 1 locks/revoke_lease {"lease":1}
@@ -323,7 +323,7 @@ fn the_bytes_of_a_takeover_in_the_chat_never_change() {
 #[test]
 fn the_bytes_of_the_keyspace_never_change() {
     let lines = KEYSPACE.replace("CONDITION", CONDITION).replace("EFFECTS", EFFECTS);
-    check("keyspace", &applied_with_new_tables(lines.lines().skip(1).map(parse)));
+    check("keyspace", &applied_with_new_tables(VERSION_4, lines.lines().skip(1).map(parse)));
 }
 
 #[test]
@@ -331,12 +331,25 @@ fn the_bytes_of_locks_keys_and_limits_never_change() {
     let open = SessionCommand::Open { name: None, ttl_ms: None };
     let last = [Command::sessionless(SESSION_SERVICE, codec::encode(&open)), system(SystemCommand::Tick)];
     let entries = COORDINATION.lines().skip(1).map(parse).chain(last.map(|command| vec![command]));
-    check("coordination", &applied_with_new_tables(entries));
+    check("coordination", &applied_with_new_tables(VERSION_3, entries));
 }
 
 #[test]
 fn the_bytes_of_unique_jobs_and_pauses_never_change() {
-    check("queues", &applied_with_new_tables(QUEUES.lines().skip(1).map(parse)));
+    check("queues", &applied_with_new_tables(VERSION_4, QUEUES.lines().skip(1).map(parse)));
+}
+
+#[test]
+fn the_bytes_of_atomic_batches_offers_and_orphaned_leases_never_change() {
+    let mut all = built_in_commands()[..5].to_vec();
+    all.extend([
+        finalize(4, &[(ACCESS_SERVICE, 10), (SYSTEM_SERVICE, 9), ("quorate-locks", 10)]),
+        envelope::atomic(&parse(r#"2 locks/enqueue {"name":"x","wait_ms":600000}"#), &[]),
+        parse(r#"1 locks/force_release {"name":"x"}"#).remove(0),
+        access(AccessCommand::RevokeToken { name: "old".to_owned() }),
+        system(SystemCommand::Tick),
+    ]);
+    check("version-4", &applied_and_restored(all));
 }
 
 #[test]
@@ -357,12 +370,14 @@ fn the_bytes_of_an_unfinished_sweep_never_change() {
         parse(r#"1 locks/revoke_lease {"lease":1}"#),
         vec![system(SystemCommand::Tick)],
     ];
-    check("sweep", &applied_with_new_tables(entries.into_iter()));
+    check("sweep", &applied_with_new_tables(VERSION_4, entries.into_iter()));
 }
 
 /// Shows the first row of each table when it appears, because some tables are empty again later.
-fn applied_with_new_tables(entries: impl Iterator<Item = Vec<Command>>) -> String {
-    let (mut replicas, mut text, mut tables) = (Replicas::new(registry()), String::new(), BTreeSet::new());
+fn applied_with_new_tables(cluster: u32, entries: impl Iterator<Item = Vec<Command>>) -> String {
+    let versions = Versions { cluster, ..registry().versions().clone() };
+    let mut replicas = Replicas::with_versions(registry(), &versions);
+    let (mut text, mut tables) = (String::new(), BTreeSet::new());
     // The row of a session has the uptime only if that differs from the time.
     replicas.outage(100);
     for (second, entry) in (1..).zip(entries) {
