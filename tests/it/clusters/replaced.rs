@@ -36,9 +36,12 @@ async fn clients_of_a_replaced_cluster_stop_and_change_nothing() {
     let servers = ["--servers", url.as_str(), "--timeout", "30s"];
     let start = |name: &str, words: &[&str]| Process::quorate(name, &[words, &servers].concat());
     let work = ["jobs", "work", "--queue", "q", "--name", "w", "--lease", "60s"];
-    let command = ["--", "sh", "-c", "while kill -0 $PPID; do sleep 0.1; done"];
+    let command = ["--", "sh", "-c", "echo running; exec sleep 600"];
     let worker = Process::quorate("the worker", &[&work[..], &servers, &command].concat());
     worker.until_says(&format!("job {old_job}: attempt 1")).await;
+    let elect = ["elect", "x", "--as", "ada", "--ttl", "1h"];
+    let leader = Process::quorate("the leader", &[&elect[..], &servers, &command].concat());
+    leader.until_says("running").await;
     let looping = start("the loop", &["client", "loop", "--every", "50ms"]);
     looping.until_says("hello_world2").await;
     let watching = start("the watch", &["client", "watch", "hits", "--from", "1"]);
@@ -71,7 +74,7 @@ async fn clients_of_a_replaced_cluster_stop_and_change_nothing() {
     }
     let error = watch.next().await.expect_err("no event");
     assert!(error.is_wrong_cluster() && named(&error.to_string()), "{error}");
-    for client in [&worker, &looping, &watching] {
+    for client in [&worker, &leader, &looping, &watching] {
         let code = client.finish().await.code;
         let said = client.stderr();
         // The last write of the loop may have been on its way, so its outcome is unknown.
