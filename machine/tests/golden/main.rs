@@ -14,7 +14,7 @@ use quorate_machine::access::{AccessCommand, Authority};
 use quorate_machine::delta::{
     ACCESS_SERVICE, Author, Command, DeltaResult, Outcome, SESSION_SERVICE, SYSTEM_SERVICE, encode_entry,
 };
-use quorate_machine::versions::Versions;
+use quorate_machine::versions::{VERSION_3, Versions};
 use quorate_machine::{ApplyError, MAX_SESSIONS, SessionReply, SystemCommand, id_base, supports};
 use quorate_service::codec;
 use quorate_service::tables::row_hash;
@@ -124,7 +124,8 @@ fn the_rows_of_replies_depend_only_on_the_log() {
 /// Old snapshots have rows of these kinds.
 #[test]
 fn the_rows_of_tokens_do_not_change() {
-    let mut replicas = Replicas::new(registry());
+    let released = Versions { cluster: VERSION_3, ..registry().versions().clone() };
+    let mut replicas = Replicas::with_versions(registry(), &released);
     let create = |name: &str, ttl_ms| {
         let (name, allow) = (name.to_owned(), vec!["tally:a*=write".parse().unwrap()]);
         access(AccessCommand::CreateToken { hash: [name.len() as u8; 32], name, allow, ttl_ms })
