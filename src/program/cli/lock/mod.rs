@@ -4,7 +4,7 @@ pub(super) mod elect;
 mod hold;
 mod inspect;
 pub(super) mod lease;
-mod request;
+pub(super) mod request;
 
 use std::ffi::OsString;
 use std::time::Duration;
