@@ -133,7 +133,7 @@ test("the log shows housekeeping only on request", async ({ page, cluster }) => 
 test("the log shows each command of an atomic batch", async ({ page, cluster }) => {
     const data = [
         { counter: { add: { name: "both", amount: 1 } } },
-        { register: { set: { name: "both", value: "x" } } },
+        { register: { set: { name: "both", text: "x" } } },
     ];
     const headers = { "Quorate-Atomic": "true" };
     await expect(await page.request.post(`${cluster.url()}/v1/batch`, { data, headers })).toBeOK();
