@@ -373,19 +373,9 @@ impl Machine {
 
     /// The revision, clocks and id base of the current delta.
     pub(super) fn moment(&self, service_version: u32, principal: Option<u64>) -> Moment {
-        let Self { revision, clocks: Clocks { time, uptime }, id_base, extra_ids, .. } = *self;
+        let Self { revision, clocks: Clocks { time, uptime }, id_base, .. } = *self;
         let cluster_version = self.versions.cluster;
-        Moment {
-            revision,
-            time,
-            uptime,
-            id_base,
-            extra_ids,
-            is_atomic: false,
-            cluster_version,
-            service_version,
-            principal,
-        }
+        Moment { revision, time, uptime, id_base, cluster_version, service_version, principal }
     }
 
     /// The version as which a service has to behave; `None` if it must not run yet.

@@ -5,7 +5,7 @@
 
 use quorate_service::tables::draft::{self, Changes, Draft};
 use quorate_service::tables::{Damage, Rows, Tables};
-use quorate_service::{Context, Moment, Refusal};
+use quorate_service::{Context, Refusal};
 
 use crate::budget::Spender;
 use crate::fence::LOCKS_SERVICE;
@@ -47,12 +47,13 @@ impl Machine {
         call: Call<'_>,
         work: impl FnOnce(&dyn ErasedService, &mut Tables<'_>, &mut Context<'_>) -> R,
     ) -> Result<Result<R, Box<Refusal>>, Damage> {
-        let service = self.registry.at(call.place);
-        let at = Moment { is_atomic: call.is_atomic, ..self.moment(call.version, call.principal) };
+        let (service, at) = (self.registry.at(call.place), self.moment(call.version, call.principal));
         let run = |rows: &mut dyn Rows, emitted: &mut _| {
             let mut tables = Tables::new(rows, &self.scratch, service.name()).at_uptime(at.uptime);
-            let result =
-                work(service, &mut tables, &mut Context::new(service.name(), at, call.session, emitted));
+            let mut context = Context::new(service.name(), at, call.session, emitted)
+                .with_extra_ids(self.extra_ids)
+                .with_atomic(call.is_atomic);
+            let result = work(service, &mut tables, &mut context);
             tables.damage().map_or(Ok(result), Err)
         };
         let (Some(count), Some(limit)) = (&mut self.state_size, self.max_state_size) else {

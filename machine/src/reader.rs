@@ -305,7 +305,8 @@ impl<'a> Reader<'a> {
     ) -> Result<Option<Lookup>, Damage> {
         let Some(version) = self.machine.version_of(service) else { return Ok(None) };
         let mut nothing = Emitted::default();
-        let context = Context::new(service.name(), self.machine.moment(version, None), 0, &mut nothing);
+        let context = Context::new(service.name(), self.machine.moment(version, None), 0, &mut nothing)
+            .with_extra_ids(self.machine.extra_ids);
         self.view(service.name(), |view| look(view, &context))
     }
 

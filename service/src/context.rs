@@ -25,9 +25,6 @@ pub struct Moment {
     pub uptime: Millis,
     /// All ids of this cluster are above this number.
     pub id_base: u64,
-    /// How many commands have shared the revision of an earlier one, in atomic batches.
-    pub extra_ids: u64,
-    pub is_atomic: bool,
     pub cluster_version: u32,
     pub service_version: u32,
     pub principal: Option<u64>,
@@ -39,6 +36,8 @@ pub struct Context<'a> {
     at: Moment,
     session: u64,
     spent: usize,
+    extra_ids: u64,
+    is_atomic: bool,
     pub(crate) emitted: &'a mut Emitted,
 }
 
@@ -55,7 +54,21 @@ impl<'a> Context<'a> {
     /// Creates a context for `service`. `emitted` collects the published events.
     #[doc(hidden)]
     pub fn new(service: &'static str, at: Moment, session: u64, emitted: &'a mut Emitted) -> Self {
-        Self { service, at, session, spent: 0, emitted }
+        Self { service, at, session, spent: 0, extra_ids: 0, is_atomic: false, emitted }
+    }
+
+    /// Sets how many commands have shared the revision of an earlier one, in atomic batches.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_extra_ids(self, extra_ids: u64) -> Self {
+        Self { extra_ids, ..self }
+    }
+
+    /// Sets [`Self::is_atomic`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_atomic(self, is_atomic: bool) -> Self {
+        Self { is_atomic, ..self }
     }
 
     /// The revision of the current command. The commands of an atomic batch share one, so use
@@ -82,7 +95,7 @@ impl<'a> Context<'a> {
     /// commands, and below 2^53. Other clusters almost certainly use different ids, because each
     /// cluster's ids begin at a random number.
     pub fn new_id(&self) -> u64 {
-        self.id(self.at.revision + self.at.extra_ids)
+        self.id(self.at.revision + self.extra_ids)
     }
 
     /// The id of object `number` (from 1), for services that count their objects themselves.
@@ -115,7 +128,7 @@ impl<'a> Context<'a> {
     /// Whether the command is part of an atomic batch, which its refusal undoes.
     #[doc(hidden)]
     pub fn is_atomic(&self) -> bool {
-        self.at.is_atomic
+        self.is_atomic
     }
 
     /// Charges the log entry for work, in bytes that were read or written. When its budget is spent,
