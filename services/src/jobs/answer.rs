@@ -1,5 +1,10 @@
 //! The replies, answers and events of the service `jobs`.
 
+#![expect(
+    clippy::disallowed_types,
+    reason = "the decoder for `serde(flatten)` names floats; no field has one"
+)]
+
 use serde::{Deserialize, Serialize};
 
 use super::{Counts, Phase, State};
