@@ -84,6 +84,21 @@ coordinate() {
     expect "watch?service=counter&topic=$1/expired&from=0" '"expired":true'
 }
 
+# work QUEUE: writes the data of jobs and atomic batches that cluster version 4 has added.
+work() {
+    local job member token
+    job=$(post quorate-queues/submit '{"queue":"'"$1"'","payload":"report","unique":"monday"}' | jq -e .id)
+    member=$(post jobs/join '{"queue":"'"$1"'","worker":"W1","lease_ms":3600000}' | jq -e .member)
+    token=$(post jobs/claim '{"member":'"$member"'}' | jq -e .job.token)
+    post batch '[{"quorate-queues":{"pause":{"queue":"'"$1"'"}}},
+        {"jobs":{"submit":{"queue":"'"$1"'","payload":"next","key":"ada"}}}]' -H 'Quorate-Atomic: true' -H "Quorate-Fence: $token"
+    refused '"index":0' post batch '[{"jobs":{"retry":{"id":'"$job"'}}}]' -H 'Quorate-Atomic: true'
+
+    expect "quorate-queues/find?queue=$1&unique=monday" "\"id\":$job"
+    expect "jobs/status?id=$job" '"fence":true'
+    expect "jobs/queues?prefix=$1" '"paused":true'
+}
+
 mkdir expected
 post counter/add '{"name":"hits","amount":5}'
 refused compare_failed post counter/compare_and_set '{"name":"hits","expect":1,"value":2}'
@@ -94,6 +109,7 @@ post chat/login '{"name":"ada","device":"phone","create":true}'
 quorate cluster set max-state-size 1GiB
 quorate cluster set principal-share 50%
 coordinate stored
+work stored
 quorate backup create backups --json | state >expected/snapshot
 soon grep -qa "$(seq -s , 1000)" d1/state/values
 
@@ -107,6 +123,7 @@ refused '"refusal"' post exchange/order '{"stock":"A","side":"buy","quantity":99
 post jobs/submit '{"queue":"mails","payload":"to bob"}'
 refused logged_in post chat/login '{"name":"bob","device":"phone","create":true}'
 coordinate logged
+work logged
 request v1/status | state >expected/log
 kill -KILL $!
 wait
