@@ -139,3 +139,15 @@ async fn a_loss_right_before_the_command_exits_is_reported() {
     let lost = run_script(&cluster, "lock run x --ttl 1h", &script).await.expect(75);
     assert!(lost.stderr.contains("lost the lock") && !lost.stderr.contains("WARN"), "{lost:?}");
 }
+
+#[tokio::test]
+async fn the_command_inherits_the_limit_of_open_files_and_the_action_for_sigpipe() {
+    let cluster = Cluster::start(1).await;
+    let script = "ulimit -n; cat /proc/$PPID/comm; kill -PIPE $$";
+    for (action, code) in [("", 0), ("-", 141)] {
+        let mut command = cli::command("sh");
+        command.args(["-c", &format!(r#"ulimit -Sn 300; trap '{action}' PIPE; exec "$0" "$@""#), QUORATE]);
+        command.args(words(&cluster, "lock run x --ttl 1h", Some(script)));
+        assert_eq!(run(command).await.expect(code).stdout, "300\nwatchdog\n");
+    }
+}

@@ -1,7 +1,9 @@
 //! Runs the command for a job. Its stdin is the payload, and its stdout is the result.
 
+use std::ffi::OsString;
 use std::future::pending;
 use std::io;
+use std::path::Path;
 use std::pin::pin;
 use std::process::ExitStatus;
 use std::sync::Arc;
@@ -12,6 +14,7 @@ use quorate_client::{Attempt, Client, Failed, Task};
 use quorate_ports::outlet;
 use quorate_services::jobs::MAX_RESULT_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::completion::CompletionFile;
@@ -31,7 +34,9 @@ pub(super) struct Program {
     pub(super) work: Work,
     /// Exit codes that make a job a dead letter at once.
     pub(super) dead_on: Vec<i32>,
-    pub(super) scratch: Scratch,
+    pub(super) scratch: Mutex<Scratch>,
+    /// The worker's connection flags, as variables.
+    pub(super) flags: Vec<(&'static str, OsString)>,
     /// The worker's client, which knows the cluster that grants the jobs' fences.
     pub(super) client: Client,
     /// The fences that the worker has inherited.
@@ -49,8 +54,10 @@ impl Program {
     /// Runs the command for a job. Returns its result, or the reason why the attempt failed.
     pub(super) async fn run(self: Arc<Self>, task: Task) -> Attempt {
         let claim = &task.claim;
-        let progress = ProgressFile::new(self.scratch.path(), &task)?;
-        let completion = CompletionFile::new(self.scratch.path(), claim.token);
+        let dir = self.scratch.lock().await.renewed().map(Path::to_path_buf);
+        let dir = dir.map_err(|error| format!("cannot replace the worker's directory in TMPDIR: {error}"))?;
+        let progress = ProgressFile::new(&dir, &task)?;
+        let completion = CompletionFile::new(&dir, claim.token);
         let mut variables = vec![
             ("QUORATE_PROGRESS", progress.path().as_os_str().to_owned()),
             ("QUORATE_ON_COMPLETE", completion.path().into()),
@@ -59,6 +66,7 @@ impl Program {
             ("QUORATE_TOKEN", claim.token.to_string().into()),
             ("QUORATE_KEY", claim.key.as_deref().unwrap_or_default().into()),
         ];
+        variables.extend_from_slice(&self.flags);
         let fences = self.fences.under_job(self.client.cluster_id(), task.fence());
         variables.extend(fences.into_iter().map(|(name, value)| (name, value.into())));
 

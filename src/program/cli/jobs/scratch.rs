@@ -19,7 +19,7 @@ const ATTEMPTS: usize = 10;
 #[derive(Debug)]
 pub(super) struct Scratch {
     dir: TempDir,
-    _lock: File,
+    lock: File,
 }
 
 impl Scratch {
@@ -33,13 +33,23 @@ impl Scratch {
         for _ in 0..ATTEMPTS {
             let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent)?;
             if let Some(lock) = locked(dir.path())? {
-                return Ok(Self { dir, _lock: lock });
+                return Ok(Self { dir, lock });
             }
         }
         Err(io::Error::other("other programs delete or lock new directories there"))
     }
 
-    pub(super) fn path(&self) -> &Path {
+    /// Returns the directory. Replaces it first if it is gone, as after a cleaning of `/tmp`.
+    pub(super) fn renewed(&mut self) -> io::Result<&Path> {
+        if !is_at(&self.lock, self.path())? {
+            let parent = self.path().parent().ok_or(io::ErrorKind::NotFound)?;
+            fs::create_dir_all(parent)?;
+            *self = Self::make(parent)?;
+        }
+        Ok(self.path())
+    }
+
+    fn path(&self) -> &Path {
         self.dir.path()
     }
 }
@@ -55,10 +65,12 @@ fn locked(path: &Path) -> io::Result<Option<File>> {
         Err(fs::TryLockError::WouldBlock) => return Ok(None),
         Err(fs::TryLockError::Error(error)) => return Err(error),
     }
+    Ok(is_at(&dir, path)?.then_some(dir))
+}
+
+fn is_at(dir: &File, path: &Path) -> io::Result<bool> {
     let held = dir.metadata()?;
-    let there =
-        fs::symlink_metadata(path).is_ok_and(|there| (there.dev(), there.ino()) == (held.dev(), held.ino()));
-    Ok(there.then_some(dir))
+    Ok(fs::symlink_metadata(path).is_ok_and(|there| (there.dev(), there.ino()) == (held.dev(), held.ino())))
 }
 
 /// Deletes the directories of killed workers. Ignores errors, for example for directories of other
@@ -81,6 +93,16 @@ fn remove_leftovers(parent: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deleted_directory_is_replaced() {
+        let parent = tempfile::tempdir().unwrap();
+        let mut scratch = Scratch::make(parent.path()).unwrap();
+        let first = scratch.path().to_owned();
+        assert_eq!(scratch.renewed().unwrap(), first);
+        fs::remove_dir_all(parent.path()).unwrap();
+        assert!(scratch.renewed().unwrap().is_dir());
+    }
 
     #[test]
     fn deletes_only_the_directories_of_killed_workers() {

@@ -9,12 +9,12 @@ use quorate_client::{Client, DEFAULT_LEASE, Stop, Tally, WorkerEvent};
 use quorate_machine::span;
 use quorate_ports::outlet;
 use serde_json::json;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use super::command::Program;
 use super::scratch::Scratch;
 use super::show::{counted, word};
-use crate::cli::connect::Connection;
+use crate::cli::connect::{ConnectFlags, Connection};
 use crate::cli::output::{CliError, Exit, Output};
 use crate::cli::supervisor::{self, Work};
 use crate::config;
@@ -66,6 +66,7 @@ pub(super) async fn run(
     (queue, name): (&str, &str),
     arguments: WorkArgs,
     connection: &Connection,
+    flags: &ConnectFlags,
 ) -> Result<Exit, CliError> {
     crate::cli::executable::check(&arguments.command)?;
     let scratch = Scratch::make(&std::env::temp_dir()).map_err(|error| {
@@ -84,7 +85,8 @@ pub(super) async fn run(
             timeout: arguments.job_timeout,
         },
         dead_on: arguments.dead_on,
-        scratch,
+        scratch: Mutex::new(scratch),
+        flags: flags.for_jobs(&connection.target),
         client: client.clone(),
         fences: connection.fences.clone(),
     });

@@ -6,6 +6,7 @@
 //! the client's timer. So the command also ends in time if the holder is paused or killed. If the
 //! watchdog is killed, the holder inherits the processes, and kills them.
 
+mod inherited;
 mod protocol;
 pub(super) mod signals;
 mod tree;
@@ -14,7 +15,7 @@ pub(super) mod watchdog;
 use std::ffi::OsString;
 use std::future::pending;
 use std::io;
-use std::os::fd::AsRawFd as _;
+use std::os::fd::{AsFd as _, AsRawFd as _, RawFd};
 use std::os::unix::process::ExitStatusExt as _;
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
@@ -32,6 +33,7 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio::time::sleep;
 
+use self::inherited::Inherited;
 pub(super) use self::protocol::Mode;
 use self::protocol::{CHANNEL, CLOCK_CHECK, Order, Outcome, Report, Start, encode, now};
 use self::signals::Signals;
@@ -79,6 +81,8 @@ pub(super) struct Supervisor<'a> {
     pid: Pid,
     _own: Own,
     channel: BufReader<UnixStream>,
+    /// See [`Start::stderr`].
+    stderr: RawFd,
 }
 
 impl<'a> Supervisor<'a> {
@@ -87,6 +91,8 @@ impl<'a> Supervisor<'a> {
         let (channel, theirs) = std::os::unix::net::UnixStream::pair()?;
         channel.set_nonblocking(true)?;
         let channel = BufReader::new(UnixStream::from_std(channel)?);
+        let their_stderr = io::stderr().as_fd().try_clone_to_owned()?;
+        let stderr = their_stderr.as_raw_fd();
         // This path also works after an upgrade has replaced the program's file.
         let mut command = Command::new("/proc/self/exe");
         command.arg0(watchdog::NAME).envs(variables).env(CHANNEL, theirs.as_raw_fd().to_string());
@@ -101,6 +107,7 @@ impl<'a> Supervisor<'a> {
         unsafe {
             command.pre_exec(move || {
                 SigSet::all().thread_block()?;
+                fcntl_setfd(&their_stderr, FdFlags::empty())?;
                 Ok(fcntl_setfd(&theirs, FdFlags::empty())?)
             })
         };
@@ -108,7 +115,7 @@ impl<'a> Supervisor<'a> {
             io::Error::other(format!("its watchdog, /proc/self/exe, does not start: {error}"))
         })?;
         let pid = Pid::from_raw(watchdog.id().ok_or(io::ErrorKind::NotFound)?.cast_signed());
-        Ok(Self { work, mode, watchdog, pid, _own: own, channel })
+        Ok(Self { work, mode, watchdog, pid, _own: own, channel, stderr })
     }
 
     /// Takes the pipes of a command in [`Mode::Piped`].
@@ -159,8 +166,16 @@ impl<'a> Supervisor<'a> {
         let (grace, margin) = (MAX_GRACE.min(ttl / 5), DYING.min(ttl / 20));
         // In this order, a pause between the two readings makes the deadline earlier, never later.
         let deadline = move || now().saturating_add(remaining().saturating_sub(margin));
-        let start =
-            Start { words: words.clone(), mode: self.mode, deadline: deadline(), grace, linger, timeout };
+        let start = Start {
+            words: words.clone(),
+            mode: self.mode,
+            inherited: Inherited::at_start(),
+            stderr: self.stderr,
+            deadline: deadline(),
+            grace,
+            linger,
+            timeout,
+        };
         self.send(encode(&start)).await;
 
         let (mut lost, mut line) = (pin!(lost.fuse()), Vec::new());

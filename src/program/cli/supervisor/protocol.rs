@@ -5,10 +5,13 @@
 
 use std::ffi::OsString;
 use std::fs::File;
+use std::os::fd::RawFd;
 use std::time::Duration;
 
 use nix::time::ClockId;
 use serde::{Deserialize, Serialize};
+
+use super::inherited::Inherited;
 
 /// The variable with the number of the watchdog's socket.
 pub(super) const CHANNEL: &str = "QUORATE_WATCHDOG_FD";
@@ -43,6 +46,9 @@ impl Mode {
 pub(super) struct Start {
     pub(super) words: Vec<OsString>,
     pub(super) mode: Mode,
+    pub(super) inherited: Option<Inherited>,
+    /// The watchdog's copy of the holder's stderr, for warnings after the holder's death.
+    pub(super) stderr: RawFd,
     /// When all processes get SIGKILL, by [`now`].
     pub(super) deadline: Duration,
     /// The time between SIGTERM and SIGKILL.

@@ -115,6 +115,7 @@ pub(crate) fn exit_code(signal: i32) -> u8 {
 
 pub(super) enum Action {
     Default,
+    Ignore,
     Enqueue,
 }
 
@@ -132,6 +133,7 @@ pub(super) fn set_action(signal: Signal, action: Action) -> nix::Result<()> {
     }
     let handler = match action {
         Action::Default => SigHandler::SigDfl,
+        Action::Ignore => SigHandler::SigIgn,
         Action::Enqueue => SigHandler::SigAction(enqueue),
     };
     // SAFETY: the handler is async-signal-safe, and the previous one is never called.

@@ -6,12 +6,13 @@
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Write as _};
-use std::os::fd::{FromRawFd as _, RawFd};
+use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use nix::libc::SI_KERNEL;
+use nix::libc::{SI_KERNEL, STDERR_FILENO, dup2};
+use nix::sys::prctl::set_name;
 use nix::sys::signal::{SigSet, Signal, kill, killpg};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{Pid, getpgid, getpgrp, getppid, getsid, setsid};
@@ -23,6 +24,7 @@ use rustix::process::{
 };
 use tokio::process::Command;
 
+use super::inherited::Inherited;
 use super::protocol::{CHANNEL, CLOCK_CHECK, Mode, Order, Outcome, Report, Start, encode, now};
 use super::signals::{Action, ENDING, FORWARDED, set_action};
 use super::tree::{self, Process, RESCAN};
@@ -40,10 +42,15 @@ pub(crate) fn run() -> ExitCode {
 }
 
 fn serve() -> io::Result<()> {
-    let socket = inherited_socket()?;
+    // The name only serves messages. With "quorate" in it, `pkill -9 quorate` would leave nobody to
+    // end the command's processes.
+    let _ = set_name(c"watchdog");
+    let number = std::env::var(CHANNEL).ok().and_then(|number| number.parse::<RawFd>().ok());
+    let socket = UnixStream::from(inherited_file(number.ok_or(io::ErrorKind::InvalidInput)?)?);
     let (mut orders, mut line) = (BufReader::new(&socket), Vec::new());
     orders.read_until(b'\n', &mut line)?;
     let start: Start = serde_json::from_slice(&line)?;
+    let stderr = inherited_file(start.stderr)?;
     // Without a reader, SIGPIPE would end a command that cleans up after the holder's death.
     let _readers =
         (start.mode == Mode::Piped).then(|| ["/proc/self/fd/1", "/proc/self/fd/2"].map(File::open));
@@ -60,20 +67,26 @@ fn serve() -> io::Result<()> {
     };
     socket.set_nonblocking(false)?;
     if (&socket).write_all(&encode(&report)).is_err() {
+        #[expect(unsafe_code, reason = "std cannot replace stderr, which may be a pipe to the dead holder")]
+        // SAFETY: both descriptors are open, and stay open.
+        unsafe {
+            dup2(stderr.as_raw_fd(), STDERR_FILENO)
+        };
         report.warnings.iter().for_each(|warning| Output::note(warning));
     }
     // The holder ends this process when it would no longer inherit the command's daemons.
     io::copy(&mut &socket, &mut io::sink()).map(drop)
 }
 
-fn inherited_socket() -> io::Result<UnixStream> {
-    let number = std::env::var(CHANNEL).ok().and_then(|number| number.parse::<RawFd>().ok());
-    let number = number.filter(|number| *number > 2).ok_or(io::ErrorKind::InvalidInput)?;
+fn inherited_file(number: RawFd) -> io::Result<OwnedFd> {
+    if number <= STDERR_FILENO {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
     #[expect(unsafe_code, reason = "std has no other way to take an inherited file")]
     // SAFETY: the holder has left this descriptor open, and nothing else in this process knows it.
-    let socket = unsafe { UnixStream::from_raw_fd(number) };
-    fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
-    Ok(socket)
+    let file = unsafe { OwnedFd::from_raw_fd(number) };
+    fcntl_setfd(&file, FdFlags::CLOEXEC)?;
+    Ok(file)
 }
 
 fn spawn(start: &Start) -> io::Result<Pid> {
@@ -83,10 +96,12 @@ fn spawn(start: &Start) -> io::Result<Pid> {
     if start.mode != Mode::Terminal {
         command.process_group(0);
     }
+    let inherited = start.inherited;
     #[expect(unsafe_code, reason = "std cannot set a child's signal mask or its parent-death signal")]
     // SAFETY: the closure only makes system calls, and allocates nothing.
     unsafe {
-        command.pre_exec(|| {
+        command.pre_exec(move || {
+            inherited.map_or(Ok(()), Inherited::restore)?;
             // In case the holder and the watchdog are killed together.
             set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
             Ok(SigSet::empty().thread_set_mask()?)
