@@ -207,9 +207,6 @@ const OTHER_VARIABLES: &[&str] = &[
     "QUORATE_SEEDS",
     "QUORATE_TOKEN",
     "QUORATE_URLS",
-    "QUORATE_WORKER_CA",
-    "QUORATE_WORKER_SERVERS",
-    "QUORATE_WORKER_TOKEN_FILE",
 ];
 
 /// Prefixes of other variables that only tests use.

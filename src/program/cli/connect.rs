@@ -21,10 +21,6 @@ use quorate_agent::process::runtime::Runtime;
 /// The heading of these flags in the help.
 pub(crate) const CONNECTION: &str = "Connection";
 
-const WORKER_SERVERS: &str = "QUORATE_WORKER_SERVERS";
-const WORKER_CA: &str = "QUORATE_WORKER_CA";
-const WORKER_TOKEN_FILE: &str = "QUORATE_WORKER_TOKEN_FILE";
-
 /// Maximum time to close the session at the end of a command.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum time to ask the servers of a list for their cluster.
@@ -126,7 +122,7 @@ fn read_file(key: &str, path: &Path, what: &str) -> Result<String, ConfigError> 
 }
 
 impl TargetFlags {
-    /// Completes the flags with the settings, and then with the saved login or the defaults.
+    /// Completes the flags with the settings, and then with the saved login or the default servers.
     pub(crate) fn resolve(self, config: &Config) -> Result<Target, ConfigError> {
         let mut servers = config.pick_list("servers", self.servers)?;
         let access = self.access.resolve(config)?;
@@ -147,7 +143,8 @@ impl TargetFlags {
             Some(login) if servers.iter().all(|server| login.covers(server)) => {
                 Target { access: access.with_login(&login), servers, is_saved: false }
             }
-            _ => Target::with_defaults(servers, access, config)?,
+            _ if servers.is_empty() => Target { servers: default_servers(), access, is_saved: false },
+            _ => Target { servers, access, is_saved: false },
         })
     }
 }
@@ -166,37 +163,6 @@ fn default_servers() -> Vec<String> {
 }
 
 impl Target {
-    /// Fills in what nothing has set. In a job, the defaults are [those of its worker](ConnectFlags::for_jobs).
-    fn with_defaults(
-        mut servers: Vec<String>,
-        mut access: Access,
-        config: &Config,
-    ) -> Result<Self, ConfigError> {
-        let of_worker: Option<Vec<String>> = config
-            .environment(WORKER_SERVERS)
-            .map(|list| list.to_string_lossy().split(',').map(str::to_owned).collect());
-        if servers.is_empty() {
-            servers = of_worker.clone().unwrap_or_else(default_servers);
-        }
-        // The worker's token must not go to other servers.
-        if of_worker.is_some_and(|known| servers.iter().all(|server| known.contains(server))) {
-            // The worker has emptied a pipe.
-            let file = |name: &str| config.environment(name).map(PathBuf::from).filter(|path| path.is_file());
-            if access.ca.is_none()
-                && let Some(path) = file(WORKER_CA)
-            {
-                access.ca = Some(read_file("ca", &path, "a certificate")?);
-            }
-            if access.token.is_none()
-                && let Some(path) = file(WORKER_TOKEN_FILE)
-            {
-                access.token = Some(read_file("token-file", &path, "a token")?);
-                access.token_source = TokenSource::file(path);
-            }
-        }
-        Ok(Self { servers, access, is_saved: false })
-    }
-
     /// Whether there is neither a login, nor a CA or token in the settings.
     pub(super) fn is_anonymous(&self) -> bool {
         self.access.ca.is_none() && self.access.token.is_none()
@@ -316,23 +282,6 @@ impl ConnectFlags {
             ("QUORATE_TOKEN_FILE", file(&access.token_file)),
         ];
         variables.into_iter().filter_map(|(name, value)| Some((name, value?)))
-    }
-
-    /// As [`Self::variables`], for the commands of a worker that uses `target`. These variables are
-    /// only defaults, because a job may have settings for another cluster, or another token.
-    pub(super) fn for_jobs(&self, target: &Target) -> Vec<(&'static str, OsString)> {
-        if self.variables().next().is_none() {
-            return Vec::new();
-        }
-        // An empty value hides that of an enclosing worker.
-        let value = |wanted: &str| {
-            self.variables().find_map(|(name, value)| (name == wanted).then_some(value)).unwrap_or_default()
-        };
-        vec![
-            (WORKER_SERVERS, target.servers.join(",").into()),
-            (WORKER_CA, value("QUORATE_CA")),
-            (WORKER_TOKEN_FILE, value("QUORATE_TOKEN_FILE")),
-        ]
     }
 
     /// Returns `--ca` or `--token-file`, if one of them was given.

@@ -60,18 +60,3 @@ async fn attached_writes_count_only_in_the_attempt_that_completes() {
     assert_eq!(jobs(&cluster, &["result", &id]).await.expect(0).stdout, "5\n");
     assert_eq!(cluster.cli("client get sent").await.expect(0).stdout, "1\n");
 }
-
-#[tokio::test]
-async fn a_command_uses_the_cluster_of_its_worker_unless_it_names_another() {
-    let (cluster, other) = tokio::join!(Cluster::start(1), Cluster::start(1));
-    submit(&cluster, &["--attempts", "1"], "x").await;
-    let config = cluster.dir().join("other.toml");
-    fs::write(&config, format!("servers = [{:?}]", other.url("S1"))).expect("a file");
-    let script = r#"export QUORATE_TIMEOUT=60s; test "$QUORATE_WORKER_SERVERS" &&
-        "$0" jobs submit --queue own x && "$0" --config "$1" jobs submit --queue other x"#;
-    let config = config.to_string_lossy();
-    let command = ["sh", "-c", script, env!("CARGO_BIN_EXE_quorate"), &config];
-    work(&cluster, &["--lease", LONG_LEASE], &command).await.expect(0);
-    jobs(&cluster, &["list", "--queue", "own"]).await.expect(0).says("ready");
-    jobs(&other, &["list", "--queue", "other"]).await.expect(0).says("ready");
-}

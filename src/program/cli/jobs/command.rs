@@ -1,6 +1,5 @@
 //! Runs the command for a job. Its stdin is the payload, and its stdout is the result.
 
-use std::ffi::OsString;
 use std::future::pending;
 use std::io;
 use std::path::Path;
@@ -35,8 +34,6 @@ pub(super) struct Program {
     /// Exit codes that make a job a dead letter at once.
     pub(super) dead_on: Vec<i32>,
     pub(super) scratch: Mutex<Scratch>,
-    /// The worker's connection flags, as variables.
-    pub(super) flags: Vec<(&'static str, OsString)>,
     /// The worker's client, which knows the cluster that grants the jobs' fences.
     pub(super) client: Client,
     /// The fences that the worker has inherited.
@@ -66,7 +63,6 @@ impl Program {
             ("QUORATE_TOKEN", claim.token.to_string().into()),
             ("QUORATE_KEY", claim.key.as_deref().unwrap_or_default().into()),
         ];
-        variables.extend_from_slice(&self.flags);
         let fences = self.fences.under_job(self.client.cluster_id(), task.fence());
         variables.extend(fences.into_iter().map(|(name, value)| (name, value.into())));
 

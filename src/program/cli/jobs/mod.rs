@@ -257,8 +257,7 @@ pub(crate) fn run(arguments: JobsArgs, config: &Config) -> Result<Exit, CliError
         Action::Ring(_) => arguments.delivery.check(false)?,
         Action::Request(request) => arguments.delivery.check(request.changes())?,
     }
-    let flags = arguments.connect;
-    let connection = flags.clone().resolve(config)?;
+    let connection = arguments.connect.resolve(config)?;
     let set = config.pick("queue", None, config::parsed)?;
     // The queue of commands that name none.
     let queue: String = set.clone().unwrap_or_else(|| DEFAULT_QUEUE.to_owned());
@@ -268,13 +267,7 @@ pub(crate) fn run(arguments: JobsArgs, config: &Config) -> Result<Exit, CliError
     match arguments.action {
         Action::Work(arguments) => {
             let name: String = config.require("name", arguments.name.clone(), config::parsed)?;
-            background_runtime()?.block_on(work::run(
-                &client,
-                (&queue, &name),
-                arguments,
-                &connection,
-                &flags,
-            ))
+            background_runtime()?.block_on(work::run(&client, (&queue, &name), arguments, &connection))
         }
         Action::Ring(arguments) => runtime()?.block_on(ring::show(&client, &queue, &arguments, output)),
         Action::Request(request) => runtime()?.block_on(async {

@@ -14,7 +14,7 @@ use tokio::sync::{Mutex, watch};
 use super::command::Program;
 use super::scratch::Scratch;
 use super::show::{counted, word};
-use crate::cli::connect::{ConnectFlags, Connection};
+use crate::cli::connect::Connection;
 use crate::cli::output::{CliError, Exit, Output};
 use crate::cli::supervisor::{self, Work};
 use crate::config;
@@ -66,7 +66,6 @@ pub(super) async fn run(
     (queue, name): (&str, &str),
     arguments: WorkArgs,
     connection: &Connection,
-    flags: &ConnectFlags,
 ) -> Result<Exit, CliError> {
     crate::cli::executable::check(&arguments.command)?;
     let scratch = Scratch::make(&std::env::temp_dir()).map_err(|error| {
@@ -86,7 +85,6 @@ pub(super) async fn run(
         },
         dead_on: arguments.dead_on,
         scratch: Mutex::new(scratch),
-        flags: flags.for_jobs(&connection.target),
         client: client.clone(),
         fences: connection.fences.clone(),
     });
