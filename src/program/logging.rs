@@ -1,13 +1,18 @@
 //! Logging: writes `tracing` events and panics to stderr through the [`outlet`].
 
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::fmt;
 use std::io::{self, IsTerminal as _};
 use std::panic::PanicHookInfo;
-use std::sync::Once;
+use std::sync::{Mutex, Once, PoisonError};
+use std::time::{Duration, Instant};
 
 use quorate_ports::outlet::{self, LogFormat};
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::MakeWriter;
+use tracing::field::Field;
+use tracing::{Event, Level};
+use tracing_subscriber::fmt::format::{DefaultFields, Format, Writer};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, MakeWriter};
+use tracing_subscriber::{EnvFilter, Registry};
 
 /// Directives that silence dependencies at the levels `info` and `warn`, because Quorate logs the
 /// same events itself. openraft logs each failed heartbeat, up to twenty a second, and logs errors
@@ -16,6 +21,9 @@ use tracing_subscriber::fmt::MakeWriter;
 const QUIET: &str =
     "openraft=error,openraft::raft=off,openraft::core::heartbeat=off,openraft::core::sm::handle=off";
 const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
+/// The target of the client's warnings that a wait continues after an error.
+const WAITING: &str = "quorate_client::waiting";
+const WAITING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Sends the log of this process to stderr, in the selected [`LogFormat`]. `directives` is a level, or a
 /// list such as `quorate=debug,info`.
@@ -41,10 +49,45 @@ pub(crate) fn start(directives: &str) -> Result<(), String> {
         .with_writer(ToOutlet);
     // A second call in one process (a test) keeps the first log.
     let _ = match LogFormat::current() {
-        LogFormat::Text => subscriber.with_ansi(io::stderr().is_terminal()).try_init(),
+        LogFormat::Text => {
+            subscriber.with_ansi(io::stderr().is_terminal()).event_format(Text::default()).try_init()
+        }
         LogFormat::Json => subscriber.json().flatten_event(true).with_span_list(false).try_init(),
     };
     Ok(())
+}
+
+/// The usual text format, except that a wait reports an outage in a plain line, at most once in
+/// [`WAITING_INTERVAL`].
+#[derive(Default)]
+struct Text {
+    usual: Format,
+    reported: Mutex<Option<Instant>>,
+}
+
+impl FormatEvent<Registry, DefaultFields> for Text {
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, Registry, DefaultFields>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        if event.metadata().target() != WAITING || *event.metadata().level() != Level::WARN {
+            return self.usual.format_event(context, writer, event);
+        }
+        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        if reported.is_some_and(|at| at.elapsed() < WAITING_INTERVAL) {
+            return Ok(());
+        }
+        *reported = Some(Instant::now());
+        let mut written = Ok(());
+        event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+            if field.name() == "error" {
+                written = writeln!(writer, "{value:?}; retrying");
+            }
+        });
+        written
+    }
 }
 
 /// Writes panics to the log. The standard hook writes to stderr directly, so a stderr that blocks
@@ -98,5 +141,26 @@ impl io::Write for ToOutlet {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_reports_an_outage_in_one_plain_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let log = tracing_subscriber::fmt().event_format(Text::default()).with_writer(file.reopen().unwrap());
+        tracing::subscriber::with_default(log.finish(), || {
+            for error in ["no server", "still no server"] {
+                tracing::warn!(target: WAITING, lock = "a", %error, "request failed, retrying");
+            }
+            tracing::warn!("session expired");
+        });
+        let text = std::fs::read_to_string(file.path()).unwrap();
+        let (first, rest) = text.split_once('\n').unwrap();
+        assert_eq!(first, "no server; retrying");
+        assert!(rest.contains("WARN") && !rest.contains("retrying"), "{text}");
     }
 }

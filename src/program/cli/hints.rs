@@ -1,5 +1,5 @@
-//! Adapts the hints in an error to the node on this machine. The client library and the servers, which
-//! write these hints, do not know where the user runs the command.
+//! Adapts the hints in an error to this program, and to the node on this machine. The client library and
+//! the servers, which write these hints, know neither.
 
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -18,6 +18,9 @@ use crate::node::store::{Settings, Store};
 /// With fewer free bytes, the disk is the likely reason why a server does not start.
 const FULL_DISK: u64 = 8 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
+/// How released servers refuse a service, request or header of a later release. These are texts, because
+/// the codes have other causes too, and a job keeps only the text of its error.
+const TOO_NEW: [&str; 3] = ["no service is called \"quorate-", ": unknown name `", "unknown header quorate-"];
 
 /// Returns the value of `--data`, whichever command has it.
 pub(super) fn data_flag(matches: &ArgMatches) -> Option<PathBuf> {
@@ -27,6 +30,9 @@ pub(super) fn data_flag(matches: &ArgMatches) -> Option<PathBuf> {
 
 /// Returns the error's message. `data` and `file` are the values of `--data` and `--config`.
 pub(super) fn message(error: &CliError, data: Option<&Path>, file: Option<&Path>) -> String {
+    if let Some(hint) = upgrade(&error.message) {
+        return format!("{}{hint}", error.message);
+    }
     let by_default = || local_node(&Config::load(file, "cluster").ok()?).ok();
     let dir = data.map(Path::to_owned).or_else(|| error.unanswered.then(by_default)?);
     let Some(dir) = dir.filter(|dir| Store::of(dir).exists()) else { return error.message.clone() };
@@ -45,6 +51,13 @@ pub(super) fn message(error: &CliError, data: Option<&Path>, file: Option<&Path>
     }
 }
 
+/// Returns the hint to append to an error that old servers may have caused.
+pub(super) fn upgrade(error: &str) -> Option<&'static str> {
+    let hint =
+        "; if the servers are older than this program, upgrade them (see `quorate cluster upgrade status`)";
+    TOO_NEW.iter().any(|text| error.contains(text)).then_some(hint)
+}
+
 /// Says what to do if the server in `dir` is down, and starting its node would not help.
 fn why_server_is_down(dir: &Path) -> Option<String> {
     let Settings { name, addresses, .. } = Store::of(dir).settings().ok()??;
@@ -57,4 +70,23 @@ fn why_server_is_down(dir: &Path) -> Option<String> {
     }
     (listens(addresses.ports.lfd) && !listens(addresses.ports.clients))
         .then(|| format!("the node on {name} runs, but its server is down. The node's log says why"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_by_old_servers_suggest_an_upgrade() {
+        for (error, is_too_new) in [
+            (r#"no service is called "quorate-queues"; there are: counter"#, true),
+            ("quorate-locks: unknown name `lease_locks`, expected `held`", true),
+            ("job 7 has no result; its state is dead: unknown header quorate-atomic", true),
+            (r#"no service is called "conuter"; there are: counter"#, false),
+        ] {
+            let shown = message(&CliError::failed(error), None, None);
+            assert!(shown.starts_with(error), "{shown}");
+            assert_eq!(shown.contains("upgrade them"), is_too_new, "{shown}");
+        }
+    }
 }

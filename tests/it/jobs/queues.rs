@@ -22,6 +22,10 @@ async fn a_unique_job_waits_in_a_paused_queue_and_runs_once() {
     assert_eq!(stdout("jobs submit --queue q --unique day --wait 60s second").await.trim(), "first");
     assert_eq!(stdout("jobs submit --queue q --unique day --unique-for 24h third").await, id);
 
+    stdout("jobs purge --queue q").await;
+    cluster.cli("jobs submit --queue q --unique day --wait 60s x").await.fails(1, "nothing was submitted");
+
+    cluster.cli("jobs submit --unique= x").await.fails(2, "'--unique <KEY>': the key is empty");
     for flags in ["--unique-for 1h x", "--unique a --unique-for 0s x", "--unique a --lines"] {
         cluster.cli(&format!("jobs submit {flags}")).await.expect(2);
     }

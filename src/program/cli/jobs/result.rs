@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use quorate_client::{Client, Error, JobResult, Jobs, Reply};
+use quorate_client::{Client, Error, JobResult, Reply};
 use serde_json::json;
 
 use super::show::word;
@@ -20,27 +20,34 @@ pub(super) async fn find(
     id: u64,
     wait: Option<Duration>,
 ) -> Result<Reply<JobResult>, Error> {
-    let jobs = client.jobs();
     let ended = match wait {
-        Some(wait) => tokio::time::timeout(wait, wait_for(&jobs, id)).await.ok(),
+        Some(wait) => tokio::time::timeout(wait, wait_for(client, id)).await.ok(),
         None => None,
     };
     match ended {
         Some(ended) => ended,
-        None => jobs.result(id).await,
+        None => client.jobs().result(id).await,
     }
 }
 
-/// Whether an error may end by itself, as an outage or the rotation of a token does.
-pub(super) fn is_passing(error: &Error) -> bool {
-    !error.is_lasting() && (error.refused().is_none() || error.awaits_token())
+/// Whether an error may end by itself, as an outage, an overload or the rotation of a token does.
+pub(super) fn is_passing(error: &Error, cluster_has_answered: bool) -> bool {
+    match error.refused() {
+        _ if error.is_lasting() => false,
+        // A proxy may answer for servers that are down. If none has ever answered, the address is wrong.
+        Some(_) if error.finds_no_server() => cluster_has_answered,
+        Some(refused) => refused.status == 429 || error.awaits_token(),
+        None => true,
+    }
 }
 
 /// Waits until the job ends, through all passing errors.
-async fn wait_for(jobs: &Jobs, id: u64) -> Result<Reply<JobResult>, Error> {
+async fn wait_for(client: &Client, id: u64) -> Result<Reply<JobResult>, Error> {
     loop {
-        match jobs.wait(id).await {
-            Err(error) if is_passing(&error) => tokio::time::sleep(AGAIN).await,
+        match client.jobs().wait(id).await {
+            Err(error) if is_passing(&error, client.cluster_id().is_some()) => {
+                tokio::time::sleep(AGAIN).await
+            }
             ended => return ended,
         }
     }
@@ -69,4 +76,34 @@ pub(super) fn show(
             CliError::new(Exit::Unknown, format!("job {id} has not ended; its state is {state}{error}"))
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_client::Refused;
+
+    use super::*;
+
+    #[test]
+    fn a_wait_outlasts_only_refusals_that_can_pass() {
+        for (status, code, at_first, later) in [
+            (429, "overloaded", true, true),
+            (404, "http_404", false, true),
+            (400, "bad_request", false, false),
+            (401, "unauthenticated", false, false),
+            (403, "forbidden", false, false),
+        ] {
+            let error = Error::Refused(Box::new(Refused {
+                code: code.to_owned(),
+                refusal: None,
+                detail: String::new(),
+                status,
+                server: String::new(),
+                current: None,
+                oldest: None,
+                problem: json!({}),
+            }));
+            assert_eq!((is_passing(&error, false), is_passing(&error, true)), (at_first, later), "{code}");
+        }
+    }
 }

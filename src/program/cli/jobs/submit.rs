@@ -65,7 +65,7 @@ pub(super) struct SubmitArgs {
     backoff: Option<Duration>,
     /// Submit no second job with this key to the queue: a repeat prints the first job's number
     /// [default: none]
-    #[arg(long, value_name = "KEY", value_parser = config::name)]
+    #[arg(long, value_name = "KEY", value_parser = unique_key)]
     unique: Option<String>,
     /// With --unique: how long the key lasts, 1ms to 3650d [default: 24h, or until the job has ended if
     /// that is later]
@@ -81,6 +81,10 @@ pub(super) struct SubmitArgs {
 
 fn backoff(text: &str) -> Result<Duration, String> {
     span::parse_in(text, &(Duration::ZERO..=Duration::from_millis(MAX_BACKOFF_MS)))
+}
+
+fn unique_key(text: &str) -> Result<String, String> {
+    if text.is_empty() { Err("the key is empty".to_owned()) } else { config::name(text) }
 }
 
 fn unique_for(text: &str) -> Result<Duration, String> {
@@ -108,14 +112,14 @@ pub(super) async fn run(
         let patient = (left() > timeout).then(|| client.with_timeout(left()));
         match submit(patient.as_ref().unwrap_or(client), &job, &arguments).await {
             Err(error @ (Error::Refused(_) | Error::NotApplied(_)))
-                if result::is_passing(&error) && left() > result::AGAIN =>
+                if result::is_passing(&error, client.cluster_id().is_some()) && left() > result::AGAIN =>
             {
                 tokio::time::sleep(result::AGAIN).await
             }
             ended => break ended,
         }
     };
-    let (id, body) = match submitted {
+    let Accepted { id, created, body } = match submitted {
         Ok(submitted) => submitted,
         Err(error) => return refused(error, output),
     };
@@ -123,23 +127,37 @@ pub(super) async fn run(
         return done(&Printed::new(id.to_string(), body), output);
     }
     Output::note(&format!("job {id}"));
-    // From here on, the exit code must not be 1, because a script might then submit the job again.
+    let what = if created { "was submitted" } else { "already has this unique key" };
     match result::find(client, id, Some(left())).await {
         Ok(job) => result::show(&job, output, |error| CliError::unseen(&error)),
-        Err(error) => Err(CliError::new(
-            Exit::Unknown,
-            format!("job {id} was submitted, but its result is unknown: {error}"),
-        )),
+        Err(error) if !created && error.is_refusal("unknown_job") => Err(CliError::failed(format!(
+            "nothing was submitted: job {id} {what}, and was deleted with its result. \
+             Use another key, or wait until this one expires"
+        ))),
+        // The exit code must not be 1, because a script might then submit the job again.
+        Err(error) => {
+            Err(CliError::new(Exit::Unknown, format!("job {id} {what}, but its result is unknown: {error}")))
+        }
     }
 }
 
-/// Returns the job's number and the body of the reply. A repeat of a unique job gets no note on stderr,
-/// because cron would mail it.
-async fn submit(client: &Client, job: &NewJob, arguments: &SubmitArgs) -> Result<(u64, String), Error> {
+/// The reply to a submission.
+struct Accepted {
+    id: u64,
+    /// False for a repeat of a unique job.
+    created: bool,
+    body: String,
+}
+
+/// A repeat of a unique job gets no note on stderr, because cron would mail it.
+async fn submit(client: &Client, job: &NewJob, arguments: &SubmitArgs) -> Result<Accepted, Error> {
     let jobs = client.jobs();
     match &arguments.unique {
-        Some(key) => jobs.submit_unique(job, key, arguments.unique_for).await.map(|it| (it.id, it.body)),
-        None => jobs.submit(job).await.map(|it| (it.id, it.body)),
+        Some(key) => {
+            let reply = jobs.submit_unique(job, key, arguments.unique_for).await?;
+            Ok(Accepted { id: reply.id, created: reply.created, body: reply.body })
+        }
+        None => jobs.submit(job).await.map(|it| Accepted { id: it.id, created: true, body: it.body }),
     }
 }
 
