@@ -4,8 +4,8 @@ mod commands;
 mod deaths;
 mod processes;
 mod progress;
-mod rotation;
 mod queues;
+mod rotation;
 mod workers;
 
 use quorate::client::{Client, RingView};

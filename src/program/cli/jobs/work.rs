@@ -178,7 +178,8 @@ fn describe(event: &WorkerEvent, quiet: bool) -> Option<String> {
         WorkerEvent::Ended { id, state, error: None } => format!("job {id}: {}", word(*state)),
         WorkerEvent::Ended { id, state, error: Some(error) } => {
             let cause = error.lines().next().unwrap_or_default();
-            format!("job {id}: attempt failed ({cause}); the job is {}", word(*state))
+            let hint = crate::cli::hints::upgrade(cause).unwrap_or_default();
+            format!("job {id}: attempt failed ({cause}{hint}); the job is {}", word(*state))
         }
         WorkerEvent::Lost { id, cause } => format!("lost job {id}: {cause}"),
         WorkerEvent::SlotsLost(runs) => {
