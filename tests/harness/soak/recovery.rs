@@ -24,7 +24,7 @@ pub(crate) enum Measurement {
 
 pub(crate) async fn run(wanted: Measurement) {
     let mut record = Record::begin("recovery");
-    let [kills, thousands, secs] = if story::quick() { [1; 3] } else { [20, 1_000, 60] };
+    let [kills, thousands, secs] = if story::quick() { [1, 1, 3] } else { [20, 1_000, 60] };
     match wanted {
         Measurement::Failover { times } => failover(times.map_or(kills, u32::from), &mut record).await,
         Measurement::Restart => restart(thousands * 1_000, &mut record).await,
@@ -77,7 +77,9 @@ async fn restart(counters: u32, record: &mut Record) {
 async fn saturation(seconds: u32, record: &mut Record) {
     let cluster = Cluster::start(3).await;
     let term = async || cluster.own_status("S1").await.expect("a status").server.term.expect("a term");
-    for load in ["--clients 64", "--clients 256", "--clients 16 --batch 1000"] {
+    // On a busy machine, an unoptimised server may answer no large batch within the short form's time.
+    let batches = if story::quick() { "--clients 16 --batch 10" } else { "--clients 16 --batch 1000" };
+    for load in ["--clients 64", "--clients 256", batches] {
         let mut bench = cluster.command(&["bench", "--json", "--secs", &seconds.to_string()]);
         bench.args(load.split(' '));
         let before = term().await;
