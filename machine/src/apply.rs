@@ -16,8 +16,8 @@ use super::uptime::Clocks;
 use super::versions::{FIRST_RELEASE, ServiceVersion, VERSION_3, VERSION_4};
 use super::{ApplyError, ErasedService, Machine, Registry, checkpoints, events, fence, state_size};
 use crate::delta::{
-    ACCESS_SERVICE, BATCH_SERVICE, Delta, DeltaResult, EncodedReply, EntryReader, MAX_DELTAS_PER_ENTRY,
-    Outcome, SESSION_SERVICE, SYSTEM_SERVICE,
+    ACCESS_SERVICE, BATCH_SERVICE, Delta, DeltaResult, EntryReader, MAX_DELTAS_PER_ENTRY, Outcome,
+    SESSION_SERVICE, SYSTEM_SERVICE,
 };
 use crate::envelope::{self, Part};
 
@@ -54,9 +54,6 @@ enum Target {
     },
     Unknown,
 }
-
-/// A service's reply or refusal. A refusal is large, so it is boxed before it is passed on.
-type Verdict = Result<EncodedReply, Box<Refusal>>;
 
 impl Machine {
     /// Applies a committed log entry, encoded by [`encode_entry`](crate::delta::encode_entry).
@@ -345,7 +342,7 @@ impl Machine {
     }
 
     /// Runs a command that is not part of an atomic batch, if the entry's budget allows it.
-    #[inline]
+    #[inline(always)]
     fn run_service(&mut self, rows: &mut dyn Rows, call: Call<'_>) -> Result<DeltaResult, ApplyError> {
         if self.budget.postpones(call.spender()) {
             return Ok(DeltaResult::Refused(budget::refusal().into()));
@@ -354,19 +351,21 @@ impl Machine {
         if self.emitted.is_much() {
             self.store_events(rows)?;
         }
-        Ok(result.map_or_else(DeltaResult::Refused, DeltaResult::Reply))
+        Ok(result)
     }
 
-    /// Runs a command, and charges its work to the entry's budget.
-    #[inline]
-    fn run_command(&mut self, rows: &mut dyn Rows, call: Call<'_>) -> Result<Verdict, ApplyError> {
+    /// Runs a command, and charges its work to the entry's budget. Without inlining, each add would copy
+    /// its call and its result twice more.
+    #[inline(always)]
+    fn run_command(&mut self, rows: &mut dyn Rows, call: Call<'_>) -> Result<DeltaResult, ApplyError> {
         let mut spent = 0;
         let apply = |service: &dyn ErasedService, tables: &mut Tables<'_>, context: &mut Context<'_>| {
             let result = service.apply(tables, context, call.command?).ok()?;
             spent = context.spent();
-            Some(result.map_err(Box::new))
+            // A refusal is large, so it is boxed before the result is passed on.
+            Some(result.map_or_else(|refusal| DeltaResult::Refused(refusal.into()), DeltaResult::Reply))
         };
-        let result = self.call(rows, call, apply)?.unwrap_or_else(|full| Some(Err(full)));
+        let result = self.call(rows, call, apply)?.unwrap_or_else(|full| Some(DeltaResult::Refused(full)));
         self.budget.spend(call.spender(), spent);
         result.ok_or_else(|| ApplyError::Unsupported(self.registry.at(call.place).name().to_owned()))
     }

@@ -95,8 +95,9 @@ impl Machine {
             self.extra_ids += u64::from(index > 0);
             let refused = |refusal| DeltaResult::Refused(envelope::refusal_at(index, refusal).into());
             let reply = match self.run_command(draft, Call { is_atomic: true, ..*call })? {
-                Ok(reply) => reply,
-                Err(refusal) => return Ok(refused(*refusal)),
+                DeltaResult::Reply(reply) => reply,
+                DeltaResult::Refused(refusal) => return Ok(refused(*refusal)),
+                other => return Ok(other),
             };
             reply_bytes += reply.len();
             if draft.changes.len() > MAX_ROWS || reply_bytes + (self.budget.total() - spent) > MAX_BYTES {
