@@ -2,6 +2,7 @@
 //! `GET /v1/cluster/join-tokens`; and the administrative acts: `GET /v1/cluster/audit`.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::de::{Deserializer, Error as _, Unexpected};
 use serde::{Deserialize, Serialize, Serializer};
@@ -80,6 +81,31 @@ pub enum TokenChange {
         /// The time until the token expires, in milliseconds.
         ttl_ms: u64,
     },
+}
+
+/// The body of `POST /v1/cluster/rotations`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Rotation {
+    /// The name of the token.
+    pub name: String,
+    /// The hash of the new secret.
+    pub hash: Hash,
+    /// How long the old secret still works, in milliseconds; at most 90 days. No earlier secret of the
+    /// token works for longer.
+    pub grace_ms: u64,
+}
+
+impl Rotation {
+    /// The longest grace period, in days.
+    pub const MAX_GRACE_DAYS: u64 = 90;
+
+    /// Gives the token `name` the secret with this hash.
+    pub fn new(name: impl Into<String>, hash: Hash, grace: Duration) -> Self {
+        Self { name: name.into(), hash, grace_ms: grace.as_millis().try_into().unwrap_or(u64::MAX) }
+    }
 }
 
 /// The answer to `POST /v1/cluster/tokens`.

@@ -1,8 +1,8 @@
-//! Requests of administrators about what others hold: sessions and join tokens.
+//! Requests of administrators about what others hold: sessions and tokens.
 
 use quorate_api::paths;
 use quorate_api::session::{CloseSessions, SessionPage, SessionsClosed};
-use quorate_api::tokens::JoinTokens;
+use quorate_api::tokens::{JoinTokens, Rotation, TokenChanged};
 
 use super::request::{Repeat, Request, body};
 use super::{Client, Reply, Result, decode};
@@ -12,6 +12,14 @@ impl Client {
     /// [`Client::change_token`].
     pub async fn join_tokens(&self) -> Result<Reply<JoinTokens>> {
         self.get(paths::cluster::JOIN_TOKENS, Vec::new()).await
+    }
+
+    /// Replaces the secret of a token, and lets the old one work for a while. This needs cluster
+    /// version 4.
+    pub async fn rotate_token(&self, rotation: &Rotation) -> Result<Reply<TokenChanged>> {
+        // The same secret again changes nothing.
+        let request = Request::post(paths::cluster::ROTATIONS, body(rotation), Repeat::Harmless);
+        decode(self.call(&request, self.deadline()).await?, true)
     }
 
     /// A page of the open sessions with ids above `after`: all of them, or those of the token `owner`.

@@ -12,6 +12,7 @@
 //! - The *revision of the permissions* is that of the last command that ended a token. So it
 //!   increases whenever a token stops working.
 
+mod grace;
 mod grant;
 mod join_tokens;
 
@@ -137,6 +138,15 @@ pub enum AccessCommand {
         /// The hash of its secret.
         hash: [u8; 32],
     },
+    /// Like [`Self::RotateToken`], but the old secret works for a while. Needs cluster version 4.
+    RotateWithGrace {
+        /// The name of its principal.
+        name: String,
+        /// The hash of the new secret.
+        hash: [u8; 32],
+        /// How long the old secret works, in milliseconds.
+        grace_ms: Millis,
+    },
 }
 
 /// The cluster's certificate authority.
@@ -245,6 +255,9 @@ impl AccessCommand {
                 ("create_token", format!("{name}{}", allow.collect::<String>()))
             }
             Self::RotateToken { name, .. } => ("rotate_token", name.clone()),
+            Self::RotateWithGrace { name, grace_ms, .. } => {
+                ("rotate_token", format!("{name} (grace {grace_ms} ms)"))
+            }
             Self::RevokeToken { name } => ("revoke_token", name.clone()),
             Self::CreateServerToken { uses, .. } => ("create_server_token", format!("for {uses}")),
             Self::UseServerToken { .. } | Self::AdmitServer { .. } => ("use_server_token", String::new()),
@@ -303,7 +316,8 @@ pub(super) fn apply(
             let expires = ttl_ms.map(|ttl| at.time.saturating_add(ttl));
             create(tables, Row { name, hash, allow, created: at.time, expires }, at.revision)?
         }
-        AccessCommand::RotateToken { name, hash } => rotate(tables, &name, hash, at)?,
+        AccessCommand::RotateToken { name, hash } => rotate(tables, &name, hash, 0, at)?,
+        AccessCommand::RotateWithGrace { name, hash, grace_ms } => rotate(tables, &name, hash, grace_ms, at)?,
         AccessCommand::RevokeToken { name } => {
             let (id, row) = find(tables, &name)?;
             check_other_admin(tables, id, &row)?;
@@ -392,19 +406,39 @@ fn create(tables: &mut Tables<'_>, row: Row, revision: u64) -> Result<bool, Refu
     Ok(true)
 }
 
-fn rotate(tables: &mut Tables<'_>, name: &String, hash: [u8; 32], at: &At) -> Result<bool, Refusal> {
+fn rotate(
+    tables: &mut Tables<'_>,
+    name: &String,
+    hash: [u8; 32],
+    grace_ms: Millis,
+    at: &At,
+) -> Result<bool, Refusal> {
     let (id, row) = find(tables, name)?;
     if row.hash == hash {
         return Ok(false);
     }
     add(tables, Hash(hash), &Token::Caller(id), row.expires)?;
+    match grace_ms {
+        0 => end_secrets(tables, id, &row, at),
+        _ => grace::begin(tables, id, &row, at.time.saturating_add(grace_ms)),
+    }
+    tables.put(&PRINCIPALS, &id, &Row { hash, ..row });
+    Ok(true)
+}
+
+/// Ends the secret in `row`, and all earlier ones.
+fn end_secrets(tables: &mut Tables<'_>, id: u64, row: &Row, at: &At) {
     forget(tables, Hash(row.hash), row.expires);
+    grace::end_all(tables, id);
+    secret_ended(tables, id, row, at);
+}
+
+/// Ends the join tokens that the secret's holder may know, and makes servers check their callers again.
+fn secret_ended(tables: &mut Tables<'_>, id: u64, row: &Row, at: &At) {
     if row.is_admin() {
         join_tokens::end_of(tables, Some(id), at);
     }
-    tables.put(&PRINCIPALS, &id, &Row { hash, ..row });
     tables.put(&CHANGED, &(), &at.revision);
-    Ok(true)
 }
 
 fn find(tables: &Tables<'_>, name: &String) -> Result<(u64, Row), Refusal> {
@@ -473,20 +507,21 @@ fn forget(tables: &mut Tables<'_>, hash: Hash, expires: Option<Millis>) {
     tables.put(&COUNTS, &(), &counts);
 }
 
-/// Ends a token, and its principal if it has one. Returns the principal's name.
+/// Ends a secret. If it is the current one of a principal, ends that too, and returns its name.
 fn end(tables: &mut Tables<'_>, hash: Hash, at: &At) -> Option<String> {
     match tables.get(&TOKENS, &hash) {
         Some(Token::Caller(id)) => {
             let row = tables.get(&PRINCIPALS, &id);
             tables.check(row.is_some(), "every token has a principal");
             let row = row?;
-            forget(tables, hash, row.expires);
-            if row.is_admin() {
-                join_tokens::end_of(tables, Some(id), at);
+            if row.hash != hash.0 {
+                grace::end(tables, id, hash);
+                secret_ended(tables, id, &row, at);
+                return None;
             }
+            end_secrets(tables, id, &row, at);
             tables.remove(&PRINCIPALS, &id);
             tables.remove(&NAMES, &row.name);
-            tables.put(&CHANGED, &(), &at.revision);
             if at.is_version_4 {
                 tables.put(&principals::LAST_END, &(), &at.revision);
             }
@@ -578,7 +613,7 @@ pub(super) fn tick(tables: &mut Tables<'_>, at: &At) {
         if due.len() < EXPIRIES_PER_TICK { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     for key in due {
-        // A join token may have ended with its creator in this tick.
+        // A join token or an old secret may have ended with its principal in this tick.
         if tables.get(&DEADLINES, &key).is_some()
             && let Some(subject) = end(tables, key.1, at)
         {
@@ -602,7 +637,10 @@ pub(super) fn end_tokens(tables: &mut Tables<'_>, keep_callers: bool, at: &At) {
         ControlFlow::Continue(())
     });
     for hash in ending {
-        end(tables, hash, at);
+        // An old secret may have ended with its principal.
+        if tables.get(&TOKENS, &hash).is_some() {
+            end(tables, hash, at);
+        }
     }
 }
 
@@ -687,7 +725,7 @@ mod tests {
         let allow = vec!["counter:a*=write".parse().unwrap()];
         let authority = Authority { certificates: vec![vec![1, 2]], sealed_key: vec![3] };
         let note = AccessCommand::Note { act: "x".to_owned(), subject: "y".to_owned() };
-        let commands: [(AccessCommand, &[&[u8]]); 10] = [
+        let commands: [(AccessCommand, &[&[u8]]); 11] = [
             (AccessCommand::SetAuthority(authority), &[b"\x00\x01\x02\x01\x02\x01\x03"]),
             (
                 AccessCommand::CreateToken { name: name.clone(), hash, allow, ttl_ms: Some(5) },
@@ -704,6 +742,10 @@ mod tests {
                 &[b"\x08", &hash, &[8; 32], b"\x02"],
             ),
             (AccessCommand::RevokeServerToken { hash }, &[b"\x09", &hash]),
+            (
+                AccessCommand::RotateWithGrace { name: "ada".to_owned(), hash, grace_ms: 5 },
+                &[b"\x0a\x03ada", &hash, b"\x05"],
+            ),
         ];
         for (command, bytes) in commands {
             let wanted = [&[1][..], &bytes.concat()].concat();

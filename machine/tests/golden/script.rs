@@ -10,7 +10,7 @@
 //! open_many N [ttl=MS]                    one entry with N `open` commands
 //! authority                               makes the cluster a secured one
 //! token NAME SECRET PERMISSION… [ttl=MS]  creates a token; a SECRET is a number
-//! rotate NAME SECRET | revoke NAME | note ACT SUBJECT
+//! rotate NAME SECRET [grace=MS] | revoke NAME | note ACT SUBJECT
 //! server_token SECRET USES TTL | join SECRET | admit SECRET REQUEST NODE_ID | joined NODE_ID
 //! … as=NAME [checked=REVISION]            a command of the principal, checked at that revision of the
 //!                                         permissions, or at the current one
@@ -110,7 +110,10 @@ impl Runner {
             }
             "rotate" => {
                 let (name, hash) = (next(args)?.to_owned(), hash(args)?);
-                access_command(&AccessCommand::RotateToken { name, hash })
+                access_command(&match parsed(args.take_key("grace"))? {
+                    Some(grace_ms) => AccessCommand::RotateWithGrace { name, hash, grace_ms },
+                    None => AccessCommand::RotateToken { name, hash },
+                })
             }
             "revoke" => access_command(&AccessCommand::RevokeToken { name: next(args)?.to_owned() }),
             "server_token" => {

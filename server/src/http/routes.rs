@@ -24,7 +24,7 @@ use quorate_api::paths;
 use quorate_api::session::{CloseSessions, Open, Session, SessionPage, SessionQuery, SessionsClosed};
 use quorate_api::settings::{Settings, SettingsChange};
 use quorate_api::status::OwnStatus;
-use quorate_api::tokens::{Audit, JoinTokens, TokenChange, TokenChanged, Tokens};
+use quorate_api::tokens::{Audit, JoinTokens, Rotation, TokenChange, TokenChanged, Tokens};
 use quorate_api::version::ClusterVersion;
 use quorate_api::whoami::Whoami;
 use quorate_machine::access::Level;
@@ -292,6 +292,11 @@ fn security_routes() -> Vec<Route> {
                  `hash` is the SHA-256 hash of the secret, which has 32 bytes.",
             )
             .body::<TokenChange>()
+            .returns::<TokenChanged>(),
+        route(POST, paths::cluster::ROTATIONS, ADMIN, Refuses::Both, tokens::rotate)
+            .about("rotateToken", "Rotates a token, and lets the old secret work for up to 90 days (version 4).")
+            .guide("operations/tokens.md#replace-or-revoke-a-token")
+            .body::<Rotation>()
             .returns::<TokenChanged>(),
         route(GET, paths::cluster::JOIN_TOKENS, ADMIN, Refuses::Nothing, tokens::list_join_tokens)
             .about("listJoinTokens", "Lists the join tokens, without their secrets. `revoke` takes their names, too.")

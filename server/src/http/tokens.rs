@@ -6,12 +6,12 @@ use quorate_api::authority::{AuthorityChange, AuthorityChanged, Step};
 use quorate_api::local;
 use quorate_api::problem::code;
 use quorate_api::tokens::{
-    Act, Audit, Hash, JoinToken, JoinTokens, Token, TokenChange, TokenChanged, Tokens,
+    Act, Audit, Hash, JoinToken, JoinTokens, Rotation, Token, TokenChange, TokenChanged, Tokens,
 };
 use quorate_cluster::node::ReadLevel;
 use quorate_machine::access::{AccessCommand, CLUSTER, Grant, join_token_name, unknown_token};
 use quorate_machine::secrets;
-use quorate_machine::versions::VERSION_3;
+use quorate_machine::versions::{VERSION_3, VERSION_4};
 use quorate_ports::{Caller, ErrorResponse};
 use quorate_service::Service as _;
 use quorate_services::keys::Keys;
@@ -26,6 +26,7 @@ use crate::pipeline::service_names;
 
 /// From this length on, an unknown name may be a secret that lacks its prefix, or a part of one.
 const LONG_NAME: usize = 20;
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// `GET /v1/cluster/tokens`
 pub(super) async fn list(State(app): Shared, Extension(caller): Extension<Caller>) -> Answer {
@@ -63,17 +64,13 @@ pub(super) async fn change(State(app): Shared, Extension(caller): Extension<Call
             let allow = allow.iter().map(|text| grant(&app, text)).collect::<Result<_, _>>()?;
             AccessCommand::CreateToken { name, hash: hash.0, allow, ttl_ms }
         }
-        TokenChange::Rotate { name, hash } => match find(&app, name).await? {
-            Found::Caller(name) => AccessCommand::RotateToken { name, hash: hash.0 },
-            Found::Join(_) => {
-                let text = "a join token cannot be rotated: revoke it, and create a new one";
-                return Err(ErrorResponse::bad_request(text));
-            }
-        },
+        TokenChange::Rotate { name, hash } => {
+            AccessCommand::RotateToken { name: find_rotatable(&app, name).await?, hash: hash.0 }
+        }
         TokenChange::Revoke { name } => match find(&app, name).await? {
             Found::Caller(name) => AccessCommand::RevokeToken { name },
             Found::Join(hash) => {
-                check_revocable(&app)?;
+                check_version(&app, "revoking a join token", VERSION_3).await?;
                 AccessCommand::RevokeServerToken { hash }
             }
         },
@@ -89,6 +86,22 @@ pub(super) async fn change(State(app): Shared, Extension(caller): Extension<Call
     let certificate = authority.and_then(|authority| authority.certificates.into_iter().next());
     let authority = certificate.and_then(|certificate| fingerprint(&certificate.into()));
     to_json(&TokenChanged { revision, authority: authority.map(Hash) })
+}
+
+/// `POST /v1/cluster/rotations`
+///
+/// This is no parameter of `POST /v1/cluster/tokens`, because an older server would ignore that, and
+/// end the old secret at once.
+pub(super) async fn rotate(State(app): Shared, Extension(caller): Extension<Caller>, body: Body) -> Answer {
+    let Rotation { name, hash, grace_ms, .. } = parse(&app, body).await?;
+    if grace_ms > Rotation::MAX_GRACE_DAYS * DAY_MS {
+        let text = format!("a grace period lasts at most {} days", Rotation::MAX_GRACE_DAYS);
+        return Err(ErrorResponse::bad_request(text));
+    }
+    check_version(&app, "a grace period", VERSION_4).await?;
+    let name = find_rotatable(&app, name).await?;
+    let command = AccessCommand::RotateWithGrace { name, hash: hash.0, grace_ms };
+    to_json(&TokenChanged { revision: app.pipeline.run_access(&caller, &command).await?, authority: None })
 }
 
 /// A token that a request names.
@@ -122,12 +135,23 @@ async fn find(app: &App, text: String) -> Result<Found, ErrorResponse> {
     found.ok_or_else(|| unknown_token(if is_short { &text } else { "with this name or secret" }).into())
 }
 
-fn check_revocable(app: &App) -> Result<(), ErrorResponse> {
-    if app.pipeline.look(|reader| Ok(reader.versions().cluster))? >= VERSION_3 {
+async fn find_rotatable(app: &App, text: String) -> Result<String, ErrorResponse> {
+    match find(app, text).await? {
+        Found::Caller(name) => Ok(name),
+        Found::Join(_) => {
+            Err(ErrorResponse::bad_request("a join token cannot be rotated: revoke it, and create a new one"))
+        }
+    }
+}
+
+async fn check_version(app: &App, what: &str, version: u32) -> Result<(), ErrorResponse> {
+    if app.pipeline.has_version(version).await? {
         return Ok(());
     }
-    let text = "revoking a join token needs cluster version 3: nothing was done. Upgrade all servers, and then \
-                run `quorate cluster upgrade finalize`";
+    let text = format!(
+        "{what} needs cluster version {version}: nothing was done. Upgrade all servers, and then run \
+         `quorate cluster upgrade finalize`"
+    );
     Err(ErrorResponse::new(409, code::REFUSED, text))
 }
 

@@ -208,7 +208,7 @@ impl Pipeline {
     }
 
     /// Whether the cluster has finalized this version.
-    pub(super) async fn has_version(&self, version: u32) -> Result<bool, RequestError> {
+    pub(crate) async fn has_version(&self, version: u32) -> Result<bool, RequestError> {
         let has = || self.look(|reader| Ok(reader.versions().cluster >= version));
         if has()? {
             return Ok(true);

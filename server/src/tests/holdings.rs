@@ -244,3 +244,31 @@ async fn a_reply_that_is_no_object_is_sent_in_the_field_value() {
         secured.ask("admin", "POST", "/v1/echo/echo", json!({ "kind": 1, "hue": 2 })).await;
     assert!(status == 400 && detail(&problem).contains("unknown field `hue`"), "{problem}");
 }
+
+async fn rotate(secured: &Secured, caller: &str, secret: &str, grace_ms: u64) -> (u16, Value) {
+    let body = json!({ "name": "ada", "hash": Hash(hash(secret)), "grace_ms": grace_ms });
+    secured.ask(caller, "POST", "/v1/cluster/rotations", body).await
+}
+
+#[tokio::test]
+async fn an_old_secret_works_until_its_grace_period_ends() {
+    let secured = Secured::start(|builder| builder).await;
+    secured.create("ada", &["counter=write"], None).await;
+    assert_eq!(rotate(&secured, "ada", "second", 1).await.0, 403);
+    assert_eq!(rotate(&secured, "admin", "second", u64::MAX).await.0, 400);
+    assert_eq!(rotate(&secured, "admin", "second", 3_600_000).await.0, 200);
+    assert_eq!((secured.add("ada", "a").await.0, secured.add("second", "a").await.0), (200, 200));
+    assert_eq!(rotate(&secured, "admin", "third", 1).await.0, 200);
+    let refused = async { while secured.add("ada", "a").await.0 != 401 {} };
+    tokio::time::timeout(std::time::Duration::from_mins(1), refused).await.unwrap();
+    assert_eq!((secured.add("second", "a").await.0, secured.add("third", "a").await.0), (401, 200));
+}
+
+#[tokio::test]
+async fn a_grace_period_changes_nothing_before_cluster_version_4() {
+    let old = Secured::first_release(|versions| versions.cluster = 3, |builder| builder).await;
+    old.create("ada", &["counter=write"], None).await;
+    let (status, problem) = rotate(&old, "admin", "second", 1_000).await;
+    assert!(status == 409 && detail(&problem).contains("upgrade finalize"), "{problem}");
+    assert_eq!((old.add("ada", "a").await.0, old.add("second", "a").await.0), (200, 401));
+}

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_api::problem::code;
-use quorate_api::tokens::{Hash, JoinToken as Listed, TokenChange, Tokens};
+use quorate_api::tokens::{Hash, JoinToken as Listed, Rotation, TokenChange, Tokens};
 use quorate_client::Client;
 use quorate_machine::access::{Grant, join_token_name};
 use quorate_tls::{JoinToken, Secret};
@@ -36,6 +36,12 @@ PERMISSION: SERVICE=LEVEL, or SERVICE:PREFIX*=LEVEL for names that begin with PR
 LEVEL: read, write (includes read) or admin (includes both).
 The service `cluster` stands for the cluster itself: its metrics and its whole log (read), and its
 members, settings and tokens (admin). The service * stands for everything.";
+const ROTATE_EXAMPLE: &str = "\
+Examples:
+  quorate token rotate ada > ada.token
+  quorate token rotate ada --grace 10m > ada.token
+
+Running programs read their token file again when the old token is refused.";
 
 /// The default time until a token for servers expires.
 pub(super) const SERVER_TTL: Duration = Duration::from_hours(1);
@@ -58,11 +64,13 @@ enum Action {
     #[command(after_help = "Example:\n  quorate token list")]
     List,
     /// Replace a token by a new one with the same name and permissions, and print it
-    #[command(after_help = "Example:\n  quorate token rotate ada > ada.token\n\n\
-                      The old token stops working at once.")]
+    #[command(after_help = ROTATE_EXAMPLE)]
     Rotate {
         /// Name of the token
         name: String,
+        /// Time for which the old token still works, at most 90d [default: it stops at once]
+        #[arg(long, value_name = "TIME", value_parser = config::duration)]
+        grace: Option<Duration>,
     },
     /// End a token, its sessions, and the join tokens that it created
     #[command(after_help = "Examples:\n  quorate token revoke ada\n  quorate token revoke join:5f1c09a2b7e4")]
@@ -148,7 +156,17 @@ async fn perform(client: &Client, action: Action) -> Result<Printed, Failure> {
             let reply = client.change_token(&change).await?;
             Ok(with_token(&secret.to_token(), &reply.body))
         }
-        Action::Rotate { name } => {
+        Action::Rotate { name, grace: Some(grace) } => {
+            let (secret, hash) = new_secret()?;
+            match client.rotate_token(&Rotation::new(name, hash, grace)).await {
+                Err(error) if error.code() == Some(code::UNKNOWN_SERVICE) => {
+                    let text = "this server is too old for --grace: nothing was done. Upgrade the cluster";
+                    Err(Failure::Other(CliError::failed(text)))
+                }
+                reply => Ok(with_token(&secret.to_token(), &reply?.body)),
+            }
+        }
+        Action::Rotate { name, grace: None } => {
             let (secret, hash) = new_secret()?;
             let reply = client.change_token(&TokenChange::Rotate { name, hash }).await?;
             Ok(with_token(&secret.to_token(), &reply.body))
