@@ -286,3 +286,21 @@ fn the_hash_of_the_data_ignores_sessions_and_checkpoints() {
     let [first, other_session, other_data] = [hashes("a", 1), hashes("b", 1), hashes("a", 2)];
     assert!(first.0 != other_session.0 && first.1 == other_session.1 && first.1 != other_data.1);
 }
+
+#[test]
+fn old_secrets_end_or_stay_with_their_tokens_in_a_restore() {
+    let rotate = |name: &str, secret| {
+        access(AccessCommand::RotateWithGrace { name: name.to_owned(), hash: [secret; 32], grace_ms: 10 })
+    };
+    for keep_tokens in [false, true] {
+        let mut rows = MemRows::default();
+        let mut machine = Machine::new(registry(), &rows, 0, 0).unwrap();
+        // One new hash sorts before the old one, and one after it.
+        let commands = [vec![finalize()], secure(), vec![rotate("web", 0), rotate("app", 255)]].concat();
+        machine.apply(&mut rows, &encode_entry(0, &commands)).unwrap();
+        machine.succeed(&mut rows, Succession { keep_tokens, ..Succession::default() }, 0).unwrap();
+        for secret in [0, b'a', b'w', 255] {
+            assert_eq!(machine.reader(&rows).principal(&[secret; 32]).unwrap().is_some(), keep_tokens);
+        }
+    }
+}
