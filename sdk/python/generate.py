@@ -28,7 +28,15 @@ REPLIES = [
     "post /v1/jobs/submit",
     "get /v1/jobs/result",
 ]
-SCHEMAS = ["keys.Condition", "keys.Operation", "keys.OnError", "jobs.Claim", "jobs.Standing", "locks.LeaseLock"]
+SCHEMAS = [
+    "keys.Condition",
+    "keys.Operation",
+    "keys.OnError",
+    "jobs.Claim",
+    "jobs.Standing",
+    "locks.LeaseLock",
+    "Finding",
+]
 SCALARS = {"string": "str", "integer": "int", "number": "float", "boolean": "bool", "null": "None"}
 TYPES_HEAD = '''"""The JSON objects that the client's methods take and return."""
 

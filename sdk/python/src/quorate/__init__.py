@@ -3,17 +3,18 @@
 from ._async.client import AsyncClient
 from ._async.jobs import AsyncQueue, AsyncWorker
 from ._async.keys import AsyncCounter, AsyncLimit, AsyncRegister
-from ._async.leases import AsyncLeases
+from ._async.leases import AsyncLease, AsyncLeases
 from ._async.locks import AsyncElection, AsyncLock
 from ._async.watch import AsyncWatch
 from ._core.errors import Error, NotAppliedError, OutcomeUnknownError, RefusedError
 from ._core.events import Change, Event
-from ._core.job import Job
+from ._core.health import Health
+from ._core.job import FinalError, Job, JobFailedError
 from ._core.lease import LeaseDetails
 from ._sync.client import Client
 from ._sync.jobs import Queue, Worker
 from ._sync.keys import Counter, Limit, Register
-from ._sync.leases import Leases
+from ._sync.leases import Lease, Leases
 from ._sync.locks import Election, Lock
 from ._sync.watch import Watch
 
@@ -21,6 +22,7 @@ __all__ = [
     "AsyncClient",
     "AsyncCounter",
     "AsyncElection",
+    "AsyncLease",
     "AsyncLeases",
     "AsyncLimit",
     "AsyncLock",
@@ -34,7 +36,11 @@ __all__ = [
     "Election",
     "Error",
     "Event",
+    "FinalError",
+    "Health",
     "Job",
+    "JobFailedError",
+    "Lease",
     "LeaseDetails",
     "Leases",
     "Limit",

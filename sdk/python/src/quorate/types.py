@@ -298,6 +298,29 @@ class LocksLeaseLock(TypedDict):
     """The fencing token, while it is held."""
 
 
+Severity: TypeAlias = str
+"""How urgent a finding is. - `error`: Something is broken. - `warning`: The cluster works, but is at risk."""
+
+
+class Finding(TypedDict):
+    """Something that is wrong, and what to do about it. The texts put commands between backticks."""
+
+    code: str
+    """A stable name for scripts, such as `no_primary`."""
+    severity: Severity
+    """Whether something is broken, or only at risk."""
+    title: str
+    """What is wrong, in one line."""
+    evidence: list[str]
+    """The observations that show it."""
+    cause: str
+    """The usual causes."""
+    fix: str
+    """What to do."""
+    commands: NotRequired[list[str]]
+    """Complete command lines that carry out the fix; absent if they are not known."""
+
+
 class CounterAdd(TypedDict):
     """The reply to `POST /v1/counter/add`."""
 

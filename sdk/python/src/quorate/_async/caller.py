@@ -21,5 +21,8 @@ class AsyncCaller:
         return await self.bridges.here().command(Command(service, name, fields, self.timeout, self.fences))
 
     async def query(self, service: str, name: str, params: Mapping[str, object]) -> Any:
+        return await self.get(request.query(service, name, params))
+
+    async def get(self, query: request.Request) -> Any:
         bridge = self.bridges.here()
-        return await bridge.run(bridge.engine.transport.query, request.query(service, name, params), self.timeout)
+        return await bridge.run(bridge.engine.transport.query, query, self.timeout)

@@ -1,35 +1,49 @@
 """The client."""
 
 import copy
-from collections.abc import Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
 from typing_extensions import Self
 
 from .._bridge import AsyncBridge, Bridges
+from .._core.errors import redacted
 from .._core.events import Cursor, Event
-from .._core.request import Item, Read, encode_item
+from .._core.health import Health
+from .._core.request import Item, Read, Request, encode_item
 from .._core.servers import CLUSTER_ID, Servers
 from .._core.session import FENCES_MAX, AtomicBatch
-from .._core.timer import millis, positive
+from .._core.timer import Duration, either, millis, positive
 from .._engine.engine import Cluster
 from .._engine.hold import Claim
 from .._settings import Authority, File, find_access
 from ..types import KeysCondition, KeysOnError, KeysOperation, KeysTransaction
+from .bulk import get_many, scan
 from .caller import AsyncCaller
 from .jobs import AsyncQueue
 from .keys import KEYS, AsyncCounter, AsyncLimit, AsyncRegister
-from .leases import AsyncLeases
+from .leases import AsyncLease, AsyncLeases
 from .locks import AsyncElection, AsyncLock
 from .watch import AsyncWatch
+
+_OVERVIEW = Request("GET", "/v1/cluster/overview")
+
+
+def _fence(token: int | str) -> int:
+    """None or an empty variable must not silently remove the fence."""
+    if not isinstance(token, int | str):
+        raise TypeError(f"a fencing token must be an int, not {type(token).__name__}")
+    if isinstance(token, str) and not token.isdecimal():
+        raise ValueError(f"a fencing token must be a number, not {redacted(token)!r}")
+    return int(token)
 
 
 class AsyncClient:
     """A client of one cluster. Create one for the whole program, and share it.
 
     A command that returns was applied exactly once. Otherwise it raises `RefusedError`, `NotAppliedError`
-    or `OutcomeUnknownError`. All times are in seconds.
+    or `OutcomeUnknownError`. A time is a number of seconds, or a `timedelta`.
 
     Args:
         servers: One address, several with commas, or a list. One that answers is enough. By default
@@ -51,9 +65,9 @@ class AsyncClient:
         token: str | None = None,
         token_file: File | None = None,
         ca: Authority | None = None,
-        timeout: float = 5,
-        attempt_timeout: float = 1,
-        session_ttl: float = 60,
+        timeout: Duration = 5,
+        attempt_timeout: Duration = 1,
+        session_ttl: Duration = 60,
         cluster: str | None = None,
     ) -> None:
         if cluster is not None and not CLUSTER_ID.fullmatch(cluster := cluster.lower()):
@@ -80,7 +94,7 @@ class AsyncClient:
             await self.close()
 
     async def close(self) -> None:
-        """Releases the locks, and ends the session, the watches and the calls in progress."""
+        """Releases the locks, and ends the leases, the session, the watches and the calls in progress."""
         for bridge in self._caller.bridges.shut():
             await bridge.close()
 
@@ -89,20 +103,21 @@ class AsyncClient:
         """The id of the cluster, once it is known. Positions and fencing tokens are valid only there."""
         return self._caller.bridges.cluster.servers.cluster
 
-    def with_timeout(self, timeout: float) -> Self:
+    async def health(self) -> Health:
+        """Returns whether the cluster is `writable`, and its `findings`. One server that answers is enough."""
+        health: Health = await self._caller.get(_OVERVIEW)
+        return health
+
+    def with_timeout(self, timeout: Duration) -> Self:
         """Returns a handle on the same client whose calls have another time limit."""
         return self._with(replace(self._caller, timeout=positive("timeout", timeout)))
 
-    def fenced(self, token: int, *more: int) -> Self:
+    def fenced(self, token: int | str, *more: int | str) -> Self:
         """Returns a handle on the same client whose commands are applied only while these locks or jobs are held.
 
-        The tokens, up to 16, replace those of this handle.
+        The tokens, up to 16, replace those of this handle. One may be a text, as in `QUORATE_FENCE`.
         """
-        for each in (token, *more):
-            # None would silently remove the fence.
-            if not isinstance(each, int):
-                raise TypeError(f"a fencing token must be an int, not {type(each).__name__}")
-        fences = tuple(dict.fromkeys((token, *more)))
+        fences = tuple(dict.fromkeys(map(_fence, (token, *more))))
         if len(fences) > FENCES_MAX:
             raise ValueError(f"there are {len(fences)} fencing tokens, but the limit is {FENCES_MAX}")
         return self._with(replace(self._caller, fences=fences))
@@ -120,25 +135,60 @@ class AsyncClient:
         """Returns a handle on a register, which holds a text."""
         return AsyncRegister(self._caller, name)
 
-    def limit(self, name: str, *, rate: int, per: float = 1, burst: int | None = None) -> AsyncLimit:
+    def counters(
+        self, prefix: str = "", *, after: str | None = None, read: Read = "linearizable"
+    ) -> AsyncIterator[tuple[str, int]]:
+        """Yields the name and value of each counter, ordered by name. It reads pages, so it is no snapshot."""
+        return scan(self._caller, "counter", prefix, after, read)
+
+    def registers(
+        self, prefix: str = "", *, after: str | None = None, read: Read = "linearizable"
+    ) -> AsyncIterator[tuple[str, str | bytes]]:
+        """Like `counters`. A value that is not UTF-8 comes as bytes."""
+        return scan(self._caller, "register", prefix, after, read)
+
+    async def get_counters(self, names: Iterable[str]) -> list[int]:
+        """Returns the values in the order of the names. Up to 128 are one snapshot."""
+        return await get_many(self._caller, "counter", names)
+
+    async def get_registers(self, names: Iterable[str]) -> list[str | bytes | None]:
+        """Like `get_counters`, with up to 32 KiB in a snapshot. A value that is not UTF-8 comes as bytes."""
+        return await get_many(self._caller, "register", names)
+
+    def limit(self, name: str, *, rate: int, per: Duration = 1, burst: int | None = None) -> AsyncLimit:
         """Returns a bucket that gains `rate` tokens in `per` seconds, and holds `burst`, by default `rate`."""
         return AsyncLimit(self._caller, name, rate, per, burst)
 
     def lock(
-        self, name: str, *, ttl: float = 10, wait: float | None = None, permits: int = 1, value: str = ""
+        self,
+        name: str,
+        timeout: Duration | None = None,
+        *,
+        ttl: Duration | None = None,
+        wait: Duration | None = None,
+        blocking: bool = True,
+        blocking_timeout: Duration | None = None,
+        permits: int = 1,
+        value: str = "",
     ) -> AsyncLock:
         """Returns a lock that is not held yet. A `with` statement acquires and releases it.
 
         Args:
             name: Up to 256 bytes.
-            ttl: How long the lock outlives a holder that has died, from 1 s to 24 h.
-            wait: The longest time to wait for the lock. With 0, the client only tries.
+            timeout: redis-py's name for `ttl`. It does not limit the wait.
+            ttl: How long the lock outlives a holder that has died, from 1 s to 24 h; by default 10 s.
+            wait: The longest time to wait, after which `with` and `acquire()` raise the refusal `locked`.
+            blocking: False is the same as a `blocking_timeout` of 0.
+            blocking_timeout: Like `wait`, but `acquire()` returns False, as in redis-py.
             permits: How many may hold the lock together, up to 4,096, if all state the same number.
             value: A text that others can read, such as the holder's address.
         """
-        if wait is not None:
-            millis("wait", wait)
-        return AsyncLock(self._caller, Claim(name, millis("ttl", ttl), wait, permits, value), self.fenced)
+        if not blocking:
+            blocking_timeout = 0
+        ttl = either(ttl=ttl, timeout=timeout)
+        limit = either(wait=wait, blocking_timeout=blocking_timeout)
+        claim = Claim(name, millis("ttl", 10 if ttl is None else ttl), limit, permits, value)
+        return AsyncLock(self._caller, claim, self.fenced, raises=blocking_timeout is None)
 
     def election(self, name: str) -> AsyncElection:
         """Returns a handle on an election."""
@@ -147,6 +197,13 @@ class AsyncClient:
     def queue(self, name: str) -> AsyncQueue:
         """Returns a handle on a job queue."""
         return AsyncQueue(self._caller, name)
+
+    def lease(self, ttl: Duration = 10) -> AsyncLease:
+        """Returns a lease that is not granted yet. A `with` statement grants and revokes it.
+
+        It outlives a program that has died by `ttl`, from 1 s to 24 h.
+        """
+        return AsyncLease(self._caller, millis("ttl", ttl))
 
     @property
     def leases(self) -> AsyncLeases:
@@ -189,6 +246,15 @@ class AsyncClient:
         With the parameter `wait_ms`, it is a long poll, and the timeout begins after that wait.
         """
         return await self._caller.query(service, query, {"read": read, **(params or {})})
+
+    async def long_poll(
+        self, service: str, query: str, params: Mapping[str, object] | None = None, *, wait: Duration
+    ) -> Any:
+        """Runs a query that has the field `wait_ms`. The timeout begins after `wait`, which is at most 60 s.
+
+        Returns the final answer as soon as there is one, or else the current answer after `wait`.
+        """
+        return await self._caller.query(service, query, {**(params or {}), "wait_ms": millis("wait", wait)})
 
     def watch(self, service: str, *topics: str, prefix: str = "", after: int | str | None = None) -> AsyncWatch[Event]:
         """Returns the events of any service: on these topics, on those with a prefix, or on all.

@@ -1,18 +1,20 @@
 """Counters, registers and rate limits."""
 
 import asyncio
+import json
 import time
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
-from .._core.errors import Error, OutcomeUnknownError, RefusedError
+from .._core.errors import Error, RefusedError
 from .._core.events import Change, Cursor
-from .._core.request import Read, check_name, present
-from .._core.timer import millis
+from .._core.request import Read, check_name, encode, present
+from .._core.timer import Duration, millis, seconds
 from .._engine.patience import Patience
 from ..types import CounterAdd, CounterGet, KeysGet, LimitsTake, RegisterGet
 from .caller import AsyncCaller
+from .leases import AsyncLease
 from .watch import AsyncWatch
 
 V = TypeVar("V")
@@ -20,10 +22,18 @@ V = TypeVar("V")
 # The full names, because a user's service may have the short ones.
 KEYS = "quorate-keys"
 _LIMITS = "quorate-limits"
+# How long a wait for tokens retries one command, which its session applies only once.
+_TAKE_MAX = 60
+# How often a long wait asks again, so that it notices a reset or a lasting error.
+_SLEEP_MAX = 5
 
 
-def _ttl_ms(ttl: float | None) -> int | None:
-    return None if ttl is None else millis("ttl", ttl)
+def _expiry(ttl: Duration | None, lease: AsyncLease | int | None) -> dict[str, int]:
+    if lease is None:
+        return {} if ttl is None else {"ttl_ms": millis("ttl", ttl)}
+    if ttl is not None:
+        raise ValueError("pass ttl or lease, not both")
+    return {"lease": lease.id if isinstance(lease, AsyncLease) else lease}
 
 
 class _AsyncKey(Generic[V]):
@@ -45,23 +55,23 @@ class _AsyncKey(Generic[V]):
         """Removes the key, if it exists."""
         await self._caller.call(self._SERVICE, "delete", {"name": self.name})
 
-    async def expire(self, ttl: float) -> None:
+    async def expire(self, ttl: Duration) -> None:
         """Lets the key expire in `ttl` seconds. Refused if it does not exist."""
         await self._caller.call(KEYS, "expire", {self._SERVICE: self.name, "ttl_ms": millis("ttl", ttl)})
 
     async def persist(self) -> None:
-        """Removes the key's TTL. Refused if the key does not exist."""
+        """Removes the key's TTL or lease. Refused if the key does not exist."""
         await self._caller.call(KEYS, "persist", {self._SERVICE: self.name})
 
     def watch(self, *, after: int | str | None = None) -> AsyncWatch[Change[V]]:
         """Returns the changes after a revision or an event's position; by default, from now on."""
         return AsyncWatch(self._caller, Cursor(self._SERVICE, [self.name], "", after))
 
-    async def _set(self, field: str, value: object, ttl: float | None) -> None:
-        if ttl is None:
+    async def _set(self, field: str, value: object, expiry: Mapping[str, int]) -> None:
+        if not expiry:
             await self._caller.call(self._SERVICE, "set", {"name": self.name, field: value})
         else:
-            await self._caller.call(KEYS, "set", {self._SERVICE: self.name, "value": value, "ttl_ms": _ttl_ms(ttl)})
+            await self._caller.call(KEYS, "set", {self._SERVICE: self.name, "value": value, **expiry})
 
     async def _compare_and_set(self, fields: Mapping[str, object]) -> bool:
         try:
@@ -84,23 +94,29 @@ class AsyncCounter(_AsyncKey[int]):
         return answer["value"]
 
     async def add(
-        self, amount: int = 1, *, min: int | None = None, max: int | None = None, ttl: float | None = None
+        self,
+        amount: int = 1,
+        *,
+        min: int | None = None,
+        max: int | None = None,
+        ttl: Duration | None = None,
+        lease: AsyncLease | int | None = None,
     ) -> int:
         """Adds an amount, which may be negative, and returns the new value.
 
-        Refused with `out_of_bounds` if the result would be below `min` or above `max`. `ttl` applies only
-        if the counter has none yet, which gives a fixed window.
+        Refused with `out_of_bounds` if the result would be below `min` or above `max`. `ttl` or `lease` applies
+        only if the counter has neither yet, which gives a fixed window.
         """
-        if min is None and max is None and ttl is None:
+        if min is None and max is None and ttl is None and lease is None:
             reply: CounterAdd = await self._caller.call("counter", "add", {"name": self.name, "amount": amount})
         else:
-            fields = present(counter=self.name, amount=amount, min=min, max=max, ttl_ms=_ttl_ms(ttl))
+            fields = present(counter=self.name, amount=amount, min=min, max=max, **_expiry(ttl, lease))
             reply = await self._caller.call(KEYS, "add", fields)
         return int(reply["value"])
 
-    async def set(self, value: int, *, ttl: float | None = None) -> None:
-        """Replaces the value and the TTL."""
-        await self._set("value", value, ttl)
+    async def set(self, value: int, *, ttl: Duration | None = None, lease: AsyncLease | int | None = None) -> None:
+        """Replaces the value, and the TTL or lease."""
+        await self._set("value", value, _expiry(ttl, lease))
 
     async def compare_and_set(self, expect: int, value: int) -> bool:
         """Sets the value if it is `expect`. Returns whether it was."""
@@ -117,9 +133,20 @@ class AsyncRegister(_AsyncKey[str | None]):
         answer: RegisterGet = await self._caller.query("register", "get", {"name": self.name, "read": read})
         return answer["text"]
 
-    async def set(self, text: str, *, ttl: float | None = None) -> None:
-        """Replaces the text and the TTL."""
-        await self._set("text", text, ttl)
+    async def set(self, text: str, *, ttl: Duration | None = None, lease: AsyncLease | int | None = None) -> None:
+        """Replaces the text, and the TTL or lease."""
+        await self._set("text", text, _expiry(ttl, lease))
+
+    async def get_json(self, default: object = None, *, read: Read = "linearizable") -> Any:
+        """Returns the text, parsed as JSON, or `default` if the register is absent."""
+        text = await self.get(read=read)
+        return default if text is None else json.loads(text)
+
+    async def set_json(
+        self, value: object, *, ttl: Duration | None = None, lease: AsyncLease | int | None = None
+    ) -> None:
+        """Like `set`, with the JSON of a value."""
+        await self.set(encode(value).decode(), ttl=ttl, lease=lease)
 
     async def append(self, text: str) -> None:
         """Appends to the text, and keeps the TTL."""
@@ -133,29 +160,29 @@ class AsyncRegister(_AsyncKey[str | None]):
 class AsyncLimit:
     """A rate limit: a token bucket that all clients share."""
 
-    def __init__(self, caller: AsyncCaller, name: str, rate: int, per: float, burst: int | None) -> None:
+    def __init__(self, caller: AsyncCaller, name: str, rate: int, per: Duration, burst: int | None) -> None:
         self._caller = caller
         self._bucket = present(name=name, rate=rate, per_ms=millis("per", per), burst=burst)
 
-    async def take(self, amount: int = 1, *, wait: float = 0) -> int:
+    async def take(self, amount: int = 1, *, wait: Duration = 0) -> int:
         """Takes tokens, and returns how many are left.
 
         Refused with `rate_limited` as soon as it is clear that they will not come within `wait` seconds.
-        Callers that wait form no queue. The wait also covers an outage.
+        Callers that wait form no queue. The wait also covers an outage. After an unknown outcome it takes
+        again, which can waste tokens, but never exceeds the rate.
         """
-        until = time.monotonic() + millis("wait", wait) / 1000
+        until = time.monotonic() + seconds("wait", wait)
         bridge, patience = self._caller.bridges.here(), Patience("limit", self._bucket["name"])
         while True:
-            # One command lasts for the whole wait, so that its retries take the tokens only once.
-            caller = replace(self._caller, timeout=max(self._caller.timeout, until - time.monotonic()))
+            caller = replace(self._caller, timeout=max(self._caller.timeout, min(until - time.monotonic(), _TAKE_MAX)))
             try:
                 taken: LimitsTake = await caller.call(_LIMITS, "take", {**self._bucket, "amount": amount})
                 return taken["remaining"]
             except Error as error:
                 pause, left = error.retry_after, until - time.monotonic()
                 if pause is not None and pause <= left:
-                    await bridge.run(asyncio.sleep, pause)
-                elif error._may_pass and left > 0 and not isinstance(error, OutcomeUnknownError):
+                    await bridge.run(asyncio.sleep, min(pause, _SLEEP_MAX))
+                elif error._may_pass and left > 0:
                     await bridge.run(patience.pause, error)
                 else:
                     raise

@@ -1,14 +1,97 @@
-"""The leases of all clients, as an operator sees them."""
+"""A lease of this client, and the leases of all clients, as an operator sees them."""
 
+from dataclasses import dataclass
 from typing import Any
 
-from .._core.errors import RefusedError
+from typing_extensions import Self
+
+from .._bridge import AsyncBridge
+from .._core.errors import Error, RefusedError
 from .._core.lease import LeaseDetails
+from .._core.timer import Duration, time_left
+from .._engine.engine import FAREWELL
 from .._engine.hold import LOCKS
+from .._engine.lease import Keeper
 from ..types import LocksLease, LocksLeases
 from .caller import AsyncCaller
 
 _PAGE = 1000
+
+
+@dataclass(frozen=True)
+class _Grant:
+    bridge: AsyncBridge
+    keeper: Keeper
+    id: int
+
+
+class AsyncLease:
+    """A lease, which the client renews in the background, also through an outage. Its keys end with it."""
+
+    def __init__(self, caller: AsyncCaller, ttl_ms: int) -> None:
+        self._caller = caller
+        self._ttl_ms = ttl_ms
+        self._grant: _Grant | None = None
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._grant.id if self._grant else 'not granted'}>"
+
+    async def __aenter__(self) -> Self:
+        return await self.grant()
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.revoke()
+
+    async def grant(self) -> Self:
+        """Creates the lease in the cluster. After its end, this creates one with another id."""
+        if self._grant and not self.ended:
+            raise RuntimeError(f"{self} is in use; call `lease` on the client for another one")
+        bridge = self._caller.bridges.here()
+        keeper = Keeper(bridge.engine, self._ttl_ms, self._caller.timeout)
+        try:
+            self._grant = _Grant(bridge, keeper, await bridge.run(keeper.grant))
+        except BaseException:
+            await bridge.tidy(keeper.release, FAREWELL)
+            raise
+        return self
+
+    async def revoke(self) -> None:
+        """Ends the lease. If the cluster does not answer in time, this continues in the background."""
+        grant = self._granted()
+        await grant.bridge.tidy(grant.keeper.release, self._caller.timeout)
+
+    @property
+    def id(self) -> int:
+        """For the field `lease` of a command, and for `client.leases`."""
+        return self._granted().id
+
+    @property
+    def remaining(self) -> float:
+        """The seconds for which the lease lives without a renewal. In an outage, this reaches 0, and may rise again."""
+        return 0.0 if self.ended else self._granted().keeper.remaining
+
+    @property
+    def ended(self) -> bool:
+        """Whether the renewals have ended. A client that is cut off does not learn that its lease has expired."""
+        grant = self._granted()
+        return grant.keeper.has_ended or not grant.bridge.is_alive
+
+    @property
+    def error(self) -> Error | None:
+        """The lasting error that has ended the renewals, such as `wrong_cluster`; otherwise None."""
+        return self._granted().keeper.error
+
+    async def wait_ended(self, timeout: Duration | None = None) -> bool:
+        """Waits until the lease has ended, or for `timeout`. Returns whether it has."""
+        grant = self._granted()
+        if not self.ended:
+            await grant.bridge.run(grant.keeper.wait_ended, time_left(timeout))
+        return self.ended
+
+    def _granted(self) -> _Grant:
+        if self._grant is None:
+            raise RuntimeError("the lease has not been granted; use it in a `with` statement, or call `grant`")
+        return self._grant
 
 
 class AsyncLeases:

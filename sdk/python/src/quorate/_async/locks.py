@@ -1,14 +1,17 @@
 """Locks and elections."""
 
+import asyncio
+import threading
 from collections.abc import Callable
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from typing_extensions import Self
 
 from .._bridge import AsyncBridge
 from .._core.errors import Error
-from .._core.timer import millis
+from .._core.timer import Duration, either, millis, time_left
 from .._engine.engine import FAREWELL
 from .._engine.hold import LOCKS, Claim, Hold, next_leader
 from ..types import LocksHolder, LocksLeader
@@ -18,56 +21,115 @@ if TYPE_CHECKING:
     from .client import AsyncClient
 
 
-@dataclass(frozen=True)
+def _current() -> object:
+    """The calling task, or else the thread. With gevent, that is the greenlet."""
+    try:
+        return asyncio.current_task() or threading.current_thread()
+    except RuntimeError:
+        return threading.current_thread()
+
+
+@dataclass(frozen=True, eq=False)
 class _Grant:
     bridge: AsyncBridge
     hold: Hold
     token: int
+    owner: object
+
+    @property
+    def remaining(self) -> float:
+        return self.hold.timer.remaining if self.bridge.is_alive else 0.0
+
+    @property
+    def is_handed_over(self) -> bool:
+        """Whether a task has acquired for another one, as that of `asyncio.wait_for` does."""
+        return isinstance(self.owner, asyncio.Task) and self.owner.done()
 
 
 class AsyncLock:
     """A lock, which the client renews in the background while it is held. It is not reentrant.
 
     A lock alone excludes nobody, because its holder can be paused until the lock has passed on. So write
-    through `client`, or let the resource check `token`. Each holder needs an object of its own.
+    through `client`, or let the resource check `token`.
+
+    Threads or tasks may share the object. From its acquire until its release, each sees its own grant, even
+    if that is lost. Any other caller sees the oldest unreleased grant, and can release it.
     """
 
-    def __init__(self, caller: AsyncCaller, claim: Claim, fenced: Callable[[int], "AsyncClient"]) -> None:
+    def __init__(
+        self, caller: AsyncCaller, claim: Claim, fenced: Callable[[int], "AsyncClient"], *, raises: bool = True
+    ) -> None:
         self._caller = caller
         self._claim = claim
         self._fenced = fenced
+        self._raises = raises
+        # The latest grant, which stays readable after its release.
         self._grant: _Grant | None = None
-        # The claim that is waiting or not yet released. `setdefault` takes this place atomically.
-        self._in_use: dict[None, Hold] = {}
+        # Oldest first. Each change is one atomic step, because a fork could copy a mutex while it is locked.
+        self._unreleased: list[_Grant] = []
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._claim.name!r}>"
 
     async def __aenter__(self) -> Self:
-        await self.acquire()
+        await self._acquire(self._claim.wait, raises=True)
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.release()
 
-    async def acquire(self) -> None:
-        """Waits for the lock, also through an outage. Refused with `locked` when the `wait` is over."""
+    async def acquire(
+        self, blocking: bool | None = None, timeout: Duration | None = None, *, blocking_timeout: Duration | None = None
+    ) -> bool:
+        """Waits for the lock, also through an outage. Returns whether the caller got it in time.
+
+        Without arguments, it raises the refusal `locked` when the `wait` of `client.lock` is over.
+
+        Args:
+            blocking: With False, it only tries.
+            timeout: The longest time to wait, or -1 for no limit. By default, the lock's own limit.
+            blocking_timeout: redis-py's name for `timeout`.
+        """
+        is_endless = timeout == -1
+        wait = either(timeout=None if is_endless else timeout, blocking_timeout=blocking_timeout)
+        if blocking is not None and not blocking:
+            return await self._acquire(0, raises=False)
+        if wait is not None or is_endless:
+            return await self._acquire(wait, raises=False)
+        if blocking:
+            return await self._acquire(self._claim.wait or None, raises=False)
+        return await self._acquire(self._claim.wait, raises=self._raises)
+
+    async def _acquire(self, wait: float | None, *, raises: bool) -> bool:
         bridge = self._caller.bridges.here()
-        hold = Hold(bridge.engine, self._claim, self._caller.timeout)
-        if self._in_use.setdefault(None, hold) is not hold:
-            raise RuntimeError(f"{self} is in use; call `lock` on the client once for each holder")
+        if (raises or wait is None) and (own := self._own()) and len(own) >= self._claim.permits:
+            raise RuntimeError(f"{self} is in use by this thread or task, and is not reentrant; release it first")
+        hold = Hold(bridge.engine, replace(self._claim, wait=wait), self._caller.timeout)
         try:
-            self._grant = _Grant(bridge, hold, await bridge.run(hold.acquire))
-        except BaseException:
-            self._in_use.clear()
+            self._grant = grant = _Grant(bridge, hold, await bridge.run(hold.acquire), _current())
+            self._unreleased.append(grant)
+        except BaseException as error:
             await bridge.tidy(hold.release, FAREWELL)
+            if not raises and isinstance(error, Error) and error.refusal == "locked":
+                return False
             raise
+        return True
 
     async def release(self) -> None:
         """Passes the lock on. If the cluster does not answer in time, this continues in the background."""
         grant = self._granted()
-        self._in_use.clear()
+        with suppress(ValueError):
+            self._unreleased.remove(grant)
         await grant.bridge.tidy(grant.hold.release, self._caller.timeout)
+
+    async def locked(self) -> bool:
+        """Asks the cluster whether anybody holds the lock, or all permits of a semaphore."""
+        state = await self._caller.query(LOCKS, "show", {"name": self._claim.name})
+        return bool(state["held"] >= max(state["permits"], 1))
+
+    async def owned(self) -> bool:
+        """Whether this thread or task holds the lock, by the holder's own timer."""
+        return any(grant.remaining for grant in self._own() or self._handed_over())
 
     @property
     def token(self) -> int:
@@ -82,8 +144,7 @@ class AsyncLock:
     @property
     def remaining(self) -> float:
         """The seconds for which the lock is held without another renewal, by the holder's own timer."""
-        grant = self._granted()
-        return grant.hold.timer.remaining if grant.bridge.is_alive else 0.0
+        return self._granted().remaining
 
     @property
     def lost(self) -> bool:
@@ -95,17 +156,28 @@ class AsyncLock:
         """The lasting error through which the lock was lost, such as `wrong_cluster`; otherwise None."""
         return self._granted().hold.error
 
-    async def wait_lost(self, timeout: float | None = None) -> bool:
+    async def wait_lost(self, timeout: Duration | None = None) -> bool:
         """Waits until the lock is lost, or for `timeout` seconds. Returns whether it is lost."""
         grant = self._granted()
-        if not self.lost:
-            await grant.bridge.run(grant.hold.wait_ended, timeout)
-        return self.lost
+        if grant.remaining:
+            await grant.bridge.run(grant.hold.wait_ended, time_left(timeout))
+        return not grant.remaining
+
+    def _open(self) -> list[_Grant]:
+        """The unreleased grants, without those of a parent process."""
+        return [grant for grant in self._unreleased.copy() if grant.bridge.is_alive]
+
+    def _own(self) -> list[_Grant]:
+        current = _current()
+        return [grant for grant in self._open() if grant.owner is current]
+
+    def _handed_over(self) -> list[_Grant]:
+        return [grant for grant in self._open() if grant.is_handed_over]
 
     def _granted(self) -> _Grant:
         if self._grant is None:
             raise RuntimeError(f"{self} has not been acquired; use it in a `with` statement")
-        return self._grant
+        return (self._own()[-1:] or self._open() or [self._grant])[0]
 
 
 class AsyncElection:
@@ -116,7 +188,7 @@ class AsyncElection:
         self._name = name
         self._fenced = fenced
 
-    def campaign(self, value: str, *, ttl: float = 10) -> AsyncLock:
+    def campaign(self, value: str, *, ttl: Duration = 10) -> AsyncLock:
         """Returns the lock that makes this client the leader. Releasing it resigns."""
         return AsyncLock(self._caller, Claim(self._name, millis("ttl", ttl), None, 1, value), self._fenced)
 

@@ -2,6 +2,7 @@
 
 import json
 import re
+from typing import Any
 
 from ..types import JobsClaim
 from .request import Item, encode_item
@@ -10,6 +11,14 @@ from .timer import Timer
 _RESULT_BYTES = 1 << 16
 TRUNCATED = "\n[truncated]"
 _SURROGATE = re.compile("[\ud800-\udfff]")
+
+
+class FinalError(Exception):
+    """A handler raises this if further attempts are useless. The job becomes a dead letter at once."""
+
+
+class JobFailedError(Exception):
+    """A job has no result, because it is a dead letter or was cancelled."""
 
 
 class Job:
@@ -37,6 +46,7 @@ class Job:
         self._progress = ""
         self._attached: list[bytes] = []
         self._has_ended = False
+        self._is_final = False
 
     def __repr__(self) -> str:
         return f"<Job {self.id}, attempt {self.attempt}>"
@@ -45,6 +55,10 @@ class Job:
     def lost(self) -> bool:
         """Whether the job was cancelled, or the worker's lease may have ended. Stop working then."""
         return not self._timer.remaining
+
+    def json(self) -> Any:
+        """Returns the payload, parsed as JSON. An empty one is None."""
+        return json.loads(self.payload or "null")
 
     def progress(self, text: str) -> None:
         """Records how far the job is, with the next heartbeat. The cluster keeps 128 bytes."""

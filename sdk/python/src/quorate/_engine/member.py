@@ -190,7 +190,8 @@ class Member:
     async def _fail(self, job: Job, error: str) -> None:
         if job._progress and self._id is not None:
             await self._heartbeat(self._id)
-        await self._command("fail", id=job.id, token=job.token, error=error[:1024].encode(errors="replace").decode())
+        cause = error[:1024].encode(errors="replace").decode()
+        await self._command("fail", id=job.id, token=job.token, error=cause, last=job._is_final)
 
     async def _keep(self, member: int) -> None:
         while self._id == member:

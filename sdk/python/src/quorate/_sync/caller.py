@@ -22,5 +22,8 @@ class Caller:
         return self.bridges.here().command(Command(service, name, fields, self.timeout, self.fences))
 
     def query(self, service: str, name: str, params: Mapping[str, object]) -> Any:
+        return self.get(request.query(service, name, params))
+
+    def get(self, query: request.Request) -> Any:
         bridge = self.bridges.here()
-        return bridge.run(bridge.engine.transport.query, request.query(service, name, params), self.timeout)
+        return bridge.run(bridge.engine.transport.query, query, self.timeout)

@@ -2,15 +2,18 @@
 """Job queues and their workers."""
 
 import inspect
+import json
 import secrets
 import socket
+from typing import Any
 
 from .._bridge import Bridge, Handler
 from .._core.errors import Error
-from .._core.job import Job, fit_result
-from .._core.request import check_name, present
-from .._core.timer import millis
+from .._core.job import FinalError, Job, JobFailedError, fit_result
+from .._core.request import check_name, encode, present
+from .._core.timer import Duration, millis, time_left
 from .._engine.member import Member, Post
+from .._engine.outcome import wait_job
 from .._engine.tasks import log
 from ..types import JobsResult, JobsSubmit
 from .caller import Caller
@@ -70,6 +73,7 @@ class Worker:
                 raise TypeError(f"the handler has returned a {type(result).__name__}, and not done its work")
         except Exception as error:  # noqa: BLE001 - any error of the handler fails only its job
             log.warning("job failed: %d", job.id, exc_info=True)
+            job._is_final = isinstance(error, FinalError)
             return "", f"{type(error).__name__}: {error}"
         finally:
             job._has_ended = True
@@ -85,33 +89,33 @@ class Queue:
 
     def submit(
         self,
-        payload: str,
+        payload: object,
         *,
         key: str | None = None,
         priority: int | None = None,
-        delay: float = 0,
+        delay: Duration = 0,
         attempts: int | None = None,
-        backoff: float | None = None,
+        backoff: Duration | None = None,
         unique: str | None = None,
-        unique_for: float | None = None,
+        unique_for: Duration | None = None,
     ) -> int:
         """Puts a job into the queue, and returns its id.
 
         Args:
-            payload: The text that the handler gets, up to 64 KiB.
+            payload: The text that the handler gets, up to 64 KiB. Any other value is sent as JSON.
             key: Jobs of one key run one after the other, in the order of their submission.
             priority: From 0 to 9; by default 5. The highest runs first.
-            delay: Seconds before the job may start.
+            delay: The time before the job may start.
             attempts: After this number of failures, the job becomes a dead letter.
-            backoff: Seconds before the second attempt. They double for each further one.
+            backoff: The pause before the second attempt. It doubles for each further one.
             unique: While the queue remembers this key, a repeat submits nothing, and returns the first job's id.
-            unique_for: Seconds for which it remembers the key. By default 24 h, and until the job has ended.
+            unique_for: How long it remembers the key. By default 24 h, and until the job has ended.
         """
         if unique is None and unique_for is not None:
             raise ValueError("unique_for needs a key; pass it as unique")
         fields = present(
             queue=self.name,
-            payload=payload,
+            payload=payload if isinstance(payload, str) else encode(payload).decode(),
             key=key,
             priority=priority,
             delay_ms=millis("delay", delay),
@@ -127,6 +131,24 @@ class Queue:
         """Returns a job with its `state`, `result` and `error`."""
         job: JobsResult = self._caller.query("jobs", "result", {"id": id})
         return job
+
+    def wait(self, id: int, timeout: Duration | None = None) -> JobsResult:
+        """Like `job`, but waits until the `state` is `done`, `dead` or `cancelled`, also through an outage.
+
+        Raises `TimeoutError` after `timeout`. That does not cancel the job.
+        """
+        bridge = self._caller.bridges.here()
+        return bridge.run(wait_job, bridge.engine, id, time_left(timeout), self._caller.timeout)
+
+    def wait_json(self, id: int, timeout: Duration | None = None) -> Any:
+        """Like `wait`, but returns the result, parsed as JSON. Raises `JobFailedError` unless the job is done.
+
+        An empty result is None. A text that the handler returns is stored as it is, so it must be JSON itself.
+        """
+        job = self.wait(id, timeout)
+        if job["state"] != "done":
+            raise JobFailedError(f"job {id} is {job['state']}" + (f": {job['error']}" if job["error"] else ""))
+        return json.loads(job["result"] or "null")
 
     def cancel(self, id: int) -> None:
         """Cancels a job that has not ended, or a dead letter."""
@@ -145,15 +167,15 @@ class Queue:
         self._caller.call(_QUEUES, "resume", {"queue": self.name})
 
     def worker(
-        self, handler: Handler, *, name: str | None = None, lease: float = 5, until_empty: bool = False
+        self, handler: Handler, *, name: str | None = None, lease: Duration = 5, until_empty: bool = False
     ) -> Worker:
         """Returns a worker. Its method `run` calls `handler` for each job.
 
         Args:
             handler: Returns the job's result: a text, bytes, or a value for JSON, of which the cluster keeps
-                64 KiB. If it raises an exception, the attempt has failed.
+                64 KiB. If it raises an exception, the attempt has failed. After `FinalError`, no other follows.
             name: Unique in the queue; by default, the host's name and a random suffix.
-            lease: After this number of seconds without a heartbeat, the job passes to another worker.
+            lease: After this time without a heartbeat, the job passes to another worker.
             until_empty: Stop when the queue has no job that could run now or later.
         """
         if name is None:
