@@ -5,11 +5,13 @@ import random
 import shutil
 import subprocess
 import tempfile
+from io import FileIO
 from pathlib import Path
 
 from typing_extensions import Self
 
 from ._async.client import AsyncClient
+from ._core.timer import Duration
 from ._sync.client import Client
 
 __all__ = ["DevCluster"]
@@ -17,10 +19,26 @@ __all__ = ["DevCluster"]
 # Below the ports that Linux gives to outgoing connections. The peers listen 1,000 higher.
 _BASE_PORTS = range(20_000, 21_000, 10)
 _STARTS = 5
+# Deletes the cluster when its input ends, as it does when the tests' process dies in any way.
+_GUARD = 'trap "" HUP INT TERM; read -r _; "$0" dev down --clean && rm -rf "$QUORATE_DIR"'
+# The writing ends of the guards' inputs.
+_LIFELINES: set[FileIO] = set()
+
+
+def _drop_lifelines() -> None:
+    """A forked child that outlives the tests must not keep their clusters running."""
+    while _LIFELINES:
+        _LIFELINES.pop().close()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_drop_lifelines)
 
 
 class DevCluster:
     """A cluster of `quorate dev` on free ports. A `with` statement starts it, and deletes it at the end.
+
+    The cluster is also deleted if this process is killed.
 
     Args:
         size: The number of servers.
@@ -44,6 +62,8 @@ class DevCluster:
 
     def __enter__(self) -> Self:
         self._directory = Path(tempfile.mkdtemp(prefix="quorate-"))
+        self._variables = {"QUORATE_DIR": str(self._directory), "QUORATE_BIN": self._program}
+        self._start_guard()
         try:
             self._start()
         except BaseException:
@@ -52,8 +72,32 @@ class DevCluster:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.dev("down", "--clean")
-        shutil.rmtree(self._directory, ignore_errors=True)
+        if self._lifeline.closed:
+            return
+        try:
+            # The guard would do the same, but could not report a failure.
+            self.dev("down", "--clean")
+            shutil.rmtree(self._directory, ignore_errors=True)
+            self._guard.kill()
+        finally:
+            _LIFELINES.discard(self._lifeline)
+            self._lifeline.close()
+            self._guard.wait()
+
+    def _start_guard(self) -> None:
+        reading, writing = os.pipe()
+        self._lifeline = FileIO(writing, "w")
+        _LIFELINES.add(self._lifeline)
+        with FileIO(reading) as guard_input:
+            self._guard = subprocess.Popen(
+                ["/bin/sh", "-c", _GUARD, self._program],
+                env={**os.environ, **self._variables},
+                stdin=guard_input,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                # A signal to the tests' process group does not reach it.
+                start_new_session=True,
+            )
 
     def _start(self) -> None:
         flags = ["--tls"] * self._tls + ["--bare"] * self._bare
@@ -72,14 +116,17 @@ class DevCluster:
 
     def dev(self, *arguments: str) -> str:
         """Runs a command of `quorate dev`, such as `dev("kill", "S1")`, and returns its output."""
-        done = subprocess.run(
-            [self._program, "dev", *arguments],
-            env={**os.environ, "QUORATE_DIR": str(self._directory), "QUORATE_BIN": self._program},
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            encoding="utf-8",
-            check=False,
-        )
+        # With the lifeline as its input, the guard also waits for a command that is still starting servers.
+        # It gets a copy, because gevent starts programs with `os.fork`, which closes the original.
+        with FileIO(os.devnull if self._lifeline.closed else os.dup(self._lifeline.fileno()), "w") as lifeline:
+            done = subprocess.run(
+                [self._program, "dev", *arguments],
+                env={**os.environ, **self._variables},
+                stdin=lifeline,
+                capture_output=True,
+                encoding="utf-8",
+                check=False,
+            )
         if done.returncode:
             raise RuntimeError(f"`quorate dev {' '.join(arguments)}` failed: {done.stderr.strip()}")
         return done.stdout
@@ -94,12 +141,12 @@ class DevCluster:
             "QUORATE_TOKEN_FILE": str(keys / "admin.token") if self._tls else "",
         }
 
-    def client(self, *, timeout: float = 30) -> Client:
+    def client(self, *, timeout: Duration = 30) -> Client:
         """Returns a new client. Its timeout is long, because test machines are often busy."""
         token, ca = self._credentials()
         return Client(self.servers, token=token, ca=ca, timeout=timeout)
 
-    def async_client(self, *, timeout: float = 30) -> AsyncClient:
+    def async_client(self, *, timeout: Duration = 30) -> AsyncClient:
         """Returns a new client for asyncio."""
         token, ca = self._credentials()
         return AsyncClient(self.servers, token=token, ca=ca, timeout=timeout)
