@@ -70,6 +70,12 @@ pub struct DetailedStatus {
     /// The members whose host names this server cannot look up in DNS, or not within a second.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unresolved: Vec<String>,
+    /// The `HOST:PORT` of each Redis port, by server. Only servers that answer are listed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub redis: BTreeMap<String, String>,
+    /// The `HOST:PORT` of each Sentinel port, by server. Only servers that answer are listed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sentinel: BTreeMap<String, String>,
 }
 
 impl Deref for DetailedStatus {

@@ -37,6 +37,8 @@ pub const TEXT: &str = "quorate-text";
 /// `Quorate-Redis`: in the answer to `GET /readyz`, the `IP:PORT` on which a server's Redis port
 /// listens, if it has one.
 pub const REDIS: &str = "quorate-redis";
+/// `Quorate-Sentinel`: like [`REDIS`], for the Sentinel port.
+pub const SENTINEL: &str = "quorate-sentinel";
 
 /// The content type of a [`Problem`](crate::problem::Problem).
 pub const PROBLEM_JSON: &str = "application/problem+json";

@@ -5,18 +5,21 @@ pub mod events;
 pub mod raft;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use bytes::Bytes;
 use quorate_machine::Checkpoint;
 use quorate_machine::delta::{Author, Command, Outcome};
 use quorate_machine::versions::Versions;
 use quorate_service::Millis;
+use quorate_service::codec::{self, CodecError};
 use quorate_storage::raft_types::{LogId, NodeId, NodeInfo, Vote};
 use quorate_tls::{ClusterKeys, Issued, Secret};
 use serde::{Deserialize, Serialize};
 
 use self::events::{Cursor, EventPage};
 use self::raft::{Append, AppendReply, HeartbeatReply, Transfer, TransferReply, VoteReply, VoteRequest};
+use crate::error::NodeError;
 use crate::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 
 /// The place of a request in a session. The default stands for a request without a session.
@@ -503,6 +506,42 @@ pub struct NodeStatus {
     pub checkpoints: Vec<Checkpoint>,
     /// The checkpoint at which its state hash differs from the majority's.
     pub differs_at: Option<u64>,
+    /// An extension of the reply. Release 0.3.0 does not send it.
+    #[serde(skip)]
+    pub ports: OptionalPorts,
+}
+
+/// Where a server listens besides the addresses in the membership. A restart can change this.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OptionalPorts {
+    /// From `--redis-listen`.
+    pub redis: Option<SocketAddr>,
+    /// From `--sentinel-listen`.
+    pub sentinel: Option<SocketAddr>,
+}
+
+type Answer = Result<Reply, NodeError>;
+
+/// The tag of the extension of a reply that contains [`NodeStatus::ports`].
+const PORTS: u32 = 1;
+
+/// Encodes the answer to a request, with its extensions.
+pub(crate) fn encode_answer(answer: &Answer) -> Vec<u8> {
+    let mut record = codec::encode(answer);
+    if let Ok(Reply::Status(status)) = answer
+        && status.ports != OptionalPorts::default()
+    {
+        codec::extend(&mut record, PORTS, &status.ports);
+    }
+    record
+}
+
+pub(crate) fn decode_answer(record: &[u8]) -> Result<Answer, CodecError> {
+    let (mut answer, ports): (Answer, Option<OptionalPorts>) = codec::decode_extended(record, PORTS)?;
+    if let Ok(Reply::Status(status)) = &mut answer {
+        status.ports = ports.unwrap_or_default();
+    }
+    Ok(answer)
 }
 
 #[cfg(test)]

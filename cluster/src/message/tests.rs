@@ -157,6 +157,7 @@ fn status() -> NodeStatus {
         strays: vec!["S4".to_owned()],
         checkpoints: vec![Checkpoint { number: 17, revision: 18, time: 19, hash: 20 }],
         differs_at: Some(21),
+        ports: OptionalPorts::default(),
     }
 }
 
@@ -324,6 +325,17 @@ fn every_message_may_have_an_extension_of_a_later_build() {
     }
     requests().iter().for_each(check);
     replies().iter().for_each(check);
+}
+
+#[test]
+fn the_optional_ports_are_an_extension_of_the_status() {
+    let ports = OptionalPorts { redis: None, sentinel: Some(([10, 0, 0, 1], 7).into()) };
+    let answer = |status| Ok(Reply::Status(Box::new(status)));
+    let (plain, extended) =
+        (encode_answer(&answer(status())), encode_answer(&answer(NodeStatus { ports, ..status() })));
+    assert_eq!(plain, codec::encode(&answer(status())));
+    assert_eq!(extended, [&plain[..], &[b'+', 1, 8, 0, 1, 0, 10, 0, 0, 1, 7]].concat());
+    assert!(matches!(decode_answer(&extended), Ok(Ok(Reply::Status(status))) if status.ports == ports));
 }
 
 proptest! {

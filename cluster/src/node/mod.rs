@@ -37,7 +37,7 @@ mod start;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -94,7 +94,7 @@ pub use self::shared::missing_members::MissingMember;
 use crate::clock::Clock;
 use crate::error::{Code, NodeError};
 use crate::failure::{Failure, FailureKind};
-use crate::message::{MembersReply, MembersRequest, Stamp};
+use crate::message::{MembersReply, MembersRequest, OptionalPorts, Stamp};
 
 /// Time limit for the check, after a failure, whether the node's files are missing.
 const PRESENCE_LIMIT: Duration = Duration::from_secs(2);
@@ -132,6 +132,7 @@ struct Parts {
     file_watch: Arc<FileWatch>,
     journal: Arc<Journal>,
     event_file: Arc<EventFile>,
+    ports: OnceLock<OptionalPorts>,
     elections: Arc<Elections>,
     log_view: LogView,
     ca_rotation: CaRotation,

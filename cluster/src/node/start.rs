@@ -2,7 +2,7 @@
 //!
 //! A part gets the parts that it uses when it is created, so the parts form no cycles.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 use quorate_storage::identity::IdentityError;
@@ -226,6 +226,7 @@ impl Node {
                 file_watch,
                 journal,
                 event_file,
+                ports: OnceLock::new(),
                 elections,
                 log_view,
                 ca_rotation,

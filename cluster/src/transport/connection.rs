@@ -11,7 +11,7 @@ use super::frame::{Frame, FrameReader, FrameWriter, Kind, Route};
 use super::{Dial, Stream};
 use crate::PROTOCOL_VERSION;
 use crate::error::NodeError;
-use crate::message::{Hello, Reply, Request};
+use crate::message::{Hello, Reply, Request, decode_answer};
 
 /// The id of the first request on each connection, [`Request::Hello`]. Nobody waits for its reply.
 const HELLO: u64 = 0;
@@ -77,7 +77,7 @@ impl Endpoint {
 
     /// Decodes a reply, and checks that it comes from this peer.
     pub(super) fn decode(&self, frame: &Frame) -> Result<Reply, CallError> {
-        let reply: Result<Reply, NodeError> = codec::decode(&frame.content).map_err(|e| self.lost(e))?;
+        let reply = decode_answer(&frame.content).map_err(|e| self.lost(e))?;
         if reply.is_ok() && !self.route.is_answered_by(frame.route) {
             return Err(self.lost(format!("another server answered, node {}", frame.route.from)));
         }

@@ -29,7 +29,7 @@ use super::tls::PeerAcceptor;
 use super::{Listen, Stream};
 use crate::error::{Code, NodeError};
 use crate::message::raft::{Append, AppendReply};
-use crate::message::{Reply, Request};
+use crate::message::{Reply, Request, encode_answer};
 use crate::open_files::Budget;
 use crate::repeated::Repeated;
 
@@ -359,7 +359,7 @@ impl ReturnAddress {
     /// Encodes the reply. A reply that is too long for a frame is replaced by an error, because the
     /// peer would close the connection and lose all requests that are in flight on it.
     fn frame(self, reply: Result<Reply, NodeError>) -> Frame {
-        let mut content = codec::encode(&reply);
+        let mut content = encode_answer(&reply);
         if content.len() > MAX_CONTENT {
             let text = format!(
                 "the request was applied, but its replies have {} bytes, and a message between servers may \

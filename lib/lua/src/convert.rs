@@ -42,7 +42,7 @@ pub(crate) fn to_lua(lua: &Lua, reply: Reply) -> Result<Value> {
         (Reply::Null | Reply::NullArray, Protocol::Resp3) => Ok(Value::Nil),
         (Reply::Boolean(value), Protocol::Resp2) => Ok(Value::Integer(value.into())),
         (Reply::Boolean(value), Protocol::Resp3) => Ok(Value::Boolean(value)),
-        (Reply::Double(text), Protocol::Resp2) => text.into_lua(lua),
+        (Reply::Double(text), Protocol::Resp2) | (Reply::Verbatim(text), _) => text.into_lua(lua),
         (Reply::Double(text), Protocol::Resp3) => tagged("double", text.parse::<f64>().ok().into_lua(lua)?),
         (Reply::Array(items) | Reply::Push(items), _) | (Reply::Set(items), Protocol::Resp2) => {
             lua.create_sequence_from(items.into_iter().map(Nested)).map(Value::Table)

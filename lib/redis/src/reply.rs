@@ -48,6 +48,9 @@ pub enum Reply {
     Boolean(bool),
     /// The text of a floating-point number. In RESP2, this is a string.
     Double(String),
+    /// A report for people, such as that of `INFO`. In RESP2, this is a string. It is never stored.
+    #[serde(skip)]
+    Verbatim(String),
 }
 
 impl Reply {
@@ -91,7 +94,7 @@ impl Reply {
             Self::Simple(text) => push_line(out, b'+', text),
             Self::Error(text) => push_line(out, b'-', &redact(text)),
             Self::Integer(number) => push_number(out, b':', *number),
-            Self::Bulk(bytes) => push_bulk(out, bytes),
+            Self::Bulk(bytes) => push_string(out, b'$', bytes),
             Self::Null | Self::NullArray if is_resp3 => out.extend_from_slice(b"_\r\n"),
             Self::Null => out.extend_from_slice(b"$-1\r\n"),
             Self::NullArray => out.extend_from_slice(b"*-1\r\n"),
@@ -117,7 +120,8 @@ impl Reply {
             Self::Boolean(value) if is_resp3 => push_line(out, b'#', if *value { "t" } else { "f" }),
             Self::Boolean(value) => push_number(out, b':', i64::from(*value)),
             Self::Double(text) if is_resp3 => push_line(out, b',', text),
-            Self::Double(text) => push_bulk(out, text.as_bytes()),
+            Self::Verbatim(text) if is_resp3 => push_string(out, b'=', format!("txt:{text}").as_bytes()),
+            Self::Double(text) | Self::Verbatim(text) => push_string(out, b'$', text.as_bytes()),
         }
     }
 }
@@ -144,8 +148,8 @@ fn push_line(out: &mut Vec<u8>, kind: u8, text: &str) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn push_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
-    push_number(out, b'$', bytes.len() as i64);
+fn push_string(out: &mut Vec<u8>, kind: u8, bytes: &[u8]) {
+    push_number(out, kind, bytes.len() as i64);
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");
 }
@@ -180,6 +184,7 @@ mod tests {
             (Reply::Push(one()), "*1|:-7|", ">1|:-7|"),
             (Reply::Boolean(true), ":1|", "#t|"),
             (Reply::Double("1.5".to_owned()), "$3|1.5|", ",1.5|"),
+            (Reply::Verbatim("a".to_owned()), "$1|a|", "=5|txt:a|"),
         ] {
             assert_eq!(written(&reply, Protocol::Resp2), resp2);
             assert_eq!(written(&reply, Protocol::Resp3), resp3);

@@ -1,6 +1,8 @@
 //! Handles the requests for the status, the membership, the settings, the log and snapshots, and
 //! the health probes.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -16,7 +18,7 @@ use quorate_api::settings::SettingsChange;
 use quorate_api::status::{ServerState, ServerStatus};
 use quorate_api::view::Health;
 use quorate_cluster::error::{Code, NodeError};
-use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest};
+use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest, OptionalPorts};
 use quorate_cluster::node;
 use quorate_control::detect::view::{Replica, Standing};
 use quorate_control::policy::{Part, Watch, missing};
@@ -127,6 +129,8 @@ pub(super) async fn detailed_status(app: &App) -> Result<DetailedStatus, NodeErr
     let infos = status.members.iter().map(|member| &member.info);
     let unresolved = infos.filter(|info| Resolver::system().failure(host_of(&info.peer)).is_some());
     detailed.unresolved = unresolved.map(|info| info.name.clone()).collect();
+    detailed.redis = addresses(&status, |ports| ports.redis);
+    detailed.sentinel = addresses(&status, |ports| ports.sentinel);
     if status.joint {
         detailed.joint_voters = status.voter_sets.iter().cloned().map(Vec::from_iter).collect();
     }
@@ -152,6 +156,21 @@ pub(super) async fn detailed_status(app: &App) -> Result<DetailedStatus, NodeErr
         view,
     };
     Ok(detailed)
+}
+
+/// Returns where clients reach an optional port, for each member that has it.
+fn addresses(
+    status: &node::ClusterStatus,
+    port: fn(OptionalPorts) -> Option<SocketAddr>,
+) -> BTreeMap<String, String> {
+    let addresses = status.members.iter().filter_map(|member| {
+        let address = match port(member.status.as_ref()?.ports)? {
+            any if any.ip().is_unspecified() => format!("{}:{}", host_of(&member.info.url), any.port()),
+            address => address.to_string(),
+        };
+        Some((member.info.name.clone(), address))
+    });
+    addresses.collect()
 }
 
 /// Lists the recorded absences, except those of servers that have just answered.
@@ -380,7 +399,7 @@ pub(super) async fn healthz(State(app): Shared, uri: Uri) -> Response {
 }
 
 /// `GET /readyz`: the server has caught up and knows a primary. The other servers learn its Redis
-/// port from the answer.
+/// and Sentinel ports from the answer.
 pub(super) async fn readyz(State(app): Shared) -> Answer {
     app.node.check_ready().map_err(|reason| match app.pipeline.is_secured() {
         // Strangers may ask, too, and the reason can contain the names and addresses of servers.
@@ -391,8 +410,10 @@ pub(super) async fn readyz(State(app): Shared) -> Answer {
         ),
         false => ErrorResponse::not_ready(reason),
     })?;
-    let redis = AppendHeaders(app.options.redis.clone().map(|address| (headers::REDIS, address)));
-    Ok((redis, "ready\n").into_response())
+    let OptionalPorts { redis, sentinel } = app.node.ports();
+    let header =
+        |name: &'static str, port: Option<SocketAddr>| AppendHeaders(port.map(|at| (name, at.to_string())));
+    Ok((header(headers::REDIS, redis), header(headers::SENTINEL, sentinel), "ready\n").into_response())
 }
 
 pub(super) async fn parse<T: DeserializeOwned>(app: &App, body: Body) -> Result<T, ErrorResponse> {

@@ -113,8 +113,6 @@ pub struct HttpOptions {
     pub insecure: bool,
     /// The address of the text port, if there is one.
     pub text: Option<String>,
-    /// The address of the Redis port, if there is one.
-    pub redis: Option<String>,
     /// The embedding program's own routes.
     pub routes: Router,
 }

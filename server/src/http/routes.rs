@@ -124,9 +124,9 @@ fn status_routes() -> Vec<Route> {
         ),
         route(GET, paths::READY, Needs::Nothing, Refuses::Nothing, cluster::readyz).about(
             "checkReadiness",
-            "Answers 200 when the server has caught up and a primary is known. A server with a Redis port then \
-             names its address in the header `Quorate-Redis`. In a secured cluster, other responses do not give \
-             the reason.",
+            "Answers 200 when the server has caught up and a primary is known. The headers `Quorate-Redis` and \
+             `Quorate-Sentinel` then name the addresses of these ports, if it has them. In a secured cluster, \
+             other responses do not give the reason.",
         ),
         route(GET, paths::METRICS, READ, Refuses::Nothing, metrics::metrics)
             .about("getMetrics", "Returns the metrics for Prometheus. With `--metrics-open`, it needs no token.")

@@ -138,7 +138,6 @@ mod tests {
             metrics_open: false,
             insecure: false,
             text: None,
-            redis: None,
             routes: axum::Router::new(),
         };
         let (listener, medium) = (listener.into(), Medium::default());

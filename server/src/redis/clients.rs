@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_machine::secrets;
 use quorate_ports::shares::TokenHash;
@@ -25,13 +25,23 @@ pub(super) struct Clients(Mutex<List>);
 struct List {
     /// The number of connections so far, which is the id of the latest.
     opened: i64,
-    open: BTreeMap<i64, Profile>,
+    open: BTreeMap<i64, Arc<Mutex<Profile>>>,
 }
 
 /// What `CLIENT LIST` shows of a connection.
 pub(super) struct Profile {
     address: Option<SocketAddr>,
+    /// Where its port listens.
+    local: SocketAddr,
     opened: Instant,
+    /// When its latest requests arrived.
+    pub(super) active: Instant,
+    /// The latest command, unless it was unknown.
+    pub(super) command: Option<&'static str>,
+    /// The number of commands in the open transaction.
+    pub(super) queued: Option<usize>,
+    pub(super) channels: usize,
+    pub(super) patterns: usize,
     library: String,
     library_version: String,
     pub(super) name: String,
@@ -44,18 +54,30 @@ pub(super) struct Profile {
 /// A connection's entry in the list. Dropping it removes the entry.
 pub(super) struct Client<'a> {
     clients: &'a Clients,
+    /// It has its own lock, because each round of requests changes it.
+    profile: Arc<Mutex<Profile>>,
     pub(super) id: i64,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Clients {
     fn list(&self) -> MutexGuard<'_, List> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
-    pub(super) fn add(&self, address: Option<SocketAddr>) -> Client<'_> {
+    pub(super) fn add(&self, address: Option<SocketAddr>, local: SocketAddr) -> Client<'_> {
         let profile = Profile {
             address,
+            local,
             opened: Instant::now(),
+            active: Instant::now(),
+            command: None,
+            queued: None,
+            channels: 0,
+            patterns: 0,
             library: String::new(),
             library_version: String::new(),
             name: String::new(),
@@ -63,11 +85,12 @@ impl Clients {
             protocol: Protocol::default(),
             user: None,
         };
+        let profile = Arc::new(Mutex::new(profile));
         let mut list = self.list();
         list.opened += 1;
         let id = list.opened;
-        list.open.insert(id, profile);
-        Client { clients: self, id }
+        list.open.insert(id, Arc::clone(&profile));
+        Client { clients: self, profile, id }
     }
 
     /// The number of connections since the start.
@@ -77,9 +100,8 @@ impl Clients {
 }
 
 impl Client<'_> {
-    /// Reads or changes the profile of this connection.
-    pub(super) fn profile<R: Default>(&self, visit: impl FnOnce(&mut Profile) -> R) -> R {
-        self.clients.list().open.get_mut(&self.id).map(visit).unwrap_or_default()
+    pub(super) fn profile(&self) -> MutexGuard<'_, Profile> {
+        lock(&self.profile)
     }
 
     /// Answers `CLIENT`. Unless the client `sees_all`, its list has only the connections of its token.
@@ -87,30 +109,30 @@ impl Client<'_> {
         let (name, rest) = subcommand(arguments);
         Ok(match (&*name, rest) {
             (b"ID", []) => Reply::Integer(self.id),
-            (b"GETNAME", []) => match self.profile(|own| own.name.clone()) {
+            (b"GETNAME", []) => match self.profile().name.clone() {
                 name if name.is_empty() => Reply::Null,
                 name => Reply::bulk(name),
             },
             (b"SETNAME", [name]) => {
-                let name = client_name(name)?;
-                self.profile(|own| own.name = name);
+                self.profile().name = client_name(name)?;
                 Reply::OK
             }
             (b"SETINFO", [what, text]) => {
                 let text = client_name(text)?;
                 match &*what.to_ascii_uppercase() {
-                    b"LIB-NAME" => self.profile(|own| own.library = text),
-                    b"LIB-VER" => self.profile(|own| own.library_version = text),
+                    b"LIB-NAME" => self.profile().library = text,
+                    b"LIB-VER" => self.profile().library_version = text,
                     _ => return Err(Reply::error("CLIENT SETINFO takes LIB-NAME or LIB-VER")),
                 }
                 Reply::OK
             }
-            (b"INFO", []) => Reply::bulk(self.profile(|own| own.line(self.id))),
+            (b"INFO", []) => Reply::Verbatim(self.profile().line(self.id)),
             (b"LIST", []) => {
-                let token = self.profile(|own| own.token());
+                let token = self.profile().token();
                 let list = self.clients.list();
-                let seen = list.open.iter().filter(|(_, other)| sees_all || other.token() == token);
-                Reply::bulk(seen.map(|(id, other)| other.line(*id)).collect::<String>())
+                let all = list.open.iter().map(|(id, other)| (*id, lock(other)));
+                let seen = all.filter(|(_, other)| sees_all || other.token() == token);
+                Reply::Verbatim(seen.map(|(id, other)| other.line(id)).collect())
             }
             _ => unknown_subcommand("CLIENT", arguments, "GETNAME, ID, INFO, LIST, SETINFO and SETNAME"),
         })
@@ -124,15 +146,31 @@ impl Drop for Client<'_> {
 }
 
 impl Profile {
+    /// Forgets what `RESET` undoes.
+    pub(super) fn reset(&mut self) {
+        (self.protocol, self.database, self.name, self.user) = Default::default();
+    }
+
     fn token(&self) -> Option<TokenHash> {
         self.user.as_ref().map(|(_, token)| *token)
     }
 
+    /// Libraries expect all fields of Redis. Those for its buffers are 0 here.
     fn line(&self, id: i64) -> String {
-        let Self { name, database, library, library_version, .. } = self;
+        let Self { local, name, database, channels, patterns, library, library_version, .. } = self;
+        let flags = match (channels + patterns, self.queued) {
+            (0, None) => "N",
+            (0, Some(_)) => "x",
+            (_, None) => "P",
+            (_, Some(_)) => "Px",
+        };
+        let (idle, queued) = (self.active.elapsed().as_secs(), self.queued.map_or(-1, usize::cast_signed));
+        let command = self.command.map_or_else(|| "NULL".to_owned(), str::to_ascii_lowercase);
         format!(
-            "id={id} addr={} name={name} age={} db={database} user={} resp={} lib-name={library} \
-             lib-ver={library_version}\n",
+            "id={id} addr={} laddr={local} fd=-1 name={name} age={} idle={idle} flags={flags} db={database} \
+             sub={channels} psub={patterns} ssub=0 multi={queued} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 \
+             rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd={command} user={} redir=-1 resp={} \
+             lib-name={library} lib-ver={library_version}\n",
             self.address.map(|address| address.to_string()).unwrap_or_default(),
             self.opened.elapsed().as_secs(),
             self.user.as_ref().map_or(DEFAULT_USER, |(name, _)| name),

@@ -5,6 +5,7 @@ use quorate_machine::number::whole;
 use quorate_redis::{Database, Parsed, Rejected, Reply, Spec};
 
 use super::errors::quote;
+use super::listeners::Mode;
 use crate::pipeline::MAX_SEQUENCE;
 use crate::scripts::{Eval, Item, Stamp};
 
@@ -35,8 +36,15 @@ pub(super) enum Meaning {
 
 impl<'a> Command<'a> {
     /// Finds the command of a request. In a transaction, an error makes `EXEC` fail.
-    pub(super) fn find(words: &'a [&'a [u8]]) -> Result<Self, Reply> {
+    pub(super) fn find(words: &'a [&'a [u8]], mode: Mode) -> Result<Self, Reply> {
         let spec = spec_of(words)?;
+        if !mode.has(spec) {
+            return Err(Reply::error(format!(
+                "unknown command '{}': this is the Sentinel port. SENTINEL GET-MASTER-ADDR-BY-NAME mymaster \
+                 names the port for keys",
+                spec.name
+            )));
+        }
         let arguments = match words {
             [_, what] if spec.name == "QUORATE" && what.eq_ignore_ascii_case(b"open") => None,
             [_, arguments @ ..] if spec.name == "QUORATE" => Some(arguments),

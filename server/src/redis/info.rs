@@ -11,6 +11,8 @@ use quorate_services::redis::Redis;
 use quorate_storage::ram::Ram;
 use tokio::time::timeout;
 
+use super::listeners::{Endpoint, Mode};
+use super::sentinel::run_id;
 use super::shared::Shared;
 use crate::access::User;
 use crate::pipeline::RequestError;
@@ -21,9 +23,8 @@ const COUNT_PATIENCE: Duration = Duration::from_millis(50);
 /// Writes the fields of a section.
 type Section = fn(&Shared, &mut Text) -> Result<(), RequestError>;
 
-/// The sections that are ready at once.
-const SECTIONS: [(&str, Section); 7] = [
-    ("Server", server),
+/// The sections after `Server` that are ready at once.
+const SECTIONS: &[(&str, Section)] = &[
     ("Clients", clients),
     ("Memory", memory),
     ("Persistence", persistence),
@@ -31,6 +32,7 @@ const SECTIONS: [(&str, Section); 7] = [
     ("Replication", replication),
     ("Cluster", cluster),
 ];
+const SECTIONS_OF_SENTINEL: &[(&str, Section)] = &[("Clients", clients), ("Stats", stats)];
 
 #[derive(Default)]
 struct Text(String);
@@ -45,19 +47,43 @@ impl Text {
         // Writing to a String cannot fail.
         let _ = write!(self.0, "{name}:{value}\r\n");
     }
+
+    /// Writes a number of bytes, and then the same for people.
+    fn size(&mut self, name: &str, bytes: u64) {
+        self.field(name, bytes);
+        self.field(format_args!("{name}_human"), format_args!("{:.2}M", bytes as f64 / f64::from(1 << 20)));
+    }
 }
 
 /// The reply to `INFO`, with the default sections or with the given ones.
-pub(super) async fn info(port: &Shared, user: &User, sections: &[&[u8]]) -> Result<Reply, RequestError> {
+pub(super) async fn info(
+    port: &Shared,
+    endpoint: Endpoint,
+    user: &User,
+    sections: &[&[u8]],
+) -> Result<Reply, RequestError> {
     let names = |name: &str| sections.iter().any(|section| section.eq_ignore_ascii_case(name.as_bytes()));
     let wants = |name: &str| names(name) || names("all") || names("everything");
     let is_default = sections.is_empty() || names("default");
     let mut text = Text::default();
-    for (name, write) in SECTIONS {
+    if is_default || wants("Server") {
+        text.section("Server");
+        server(port, endpoint, &mut text);
+    }
+    let is_sentinel = endpoint.mode == Mode::Sentinel;
+    for &(name, write) in if is_sentinel { SECTIONS_OF_SENTINEL } else { SECTIONS } {
         if is_default || wants(name) {
             text.section(name);
             write(port, &mut text)?;
         }
+    }
+    if is_sentinel {
+        if is_default || wants("Sentinel") {
+            text.section("Sentinel");
+            sentinel(port, &mut text);
+        }
+        // Redis Sentinel sends a plain string, also in RESP3.
+        return Ok(Reply::bulk(text.0));
     }
     if wants("Commandstats") {
         text.section("Commandstats");
@@ -70,24 +96,35 @@ pub(super) async fn info(port: &Shared, user: &User, sections: &[&[u8]]) -> Resu
             keyspace(&sizes?, &mut text);
         }
     }
-    Ok(Reply::bulk(text.0))
+    Ok(Reply::Verbatim(text.0))
 }
 
-fn server(port: &Shared, text: &mut Text) -> Result<(), RequestError> {
+fn server(port: &Shared, endpoint: Endpoint, text: &mut Text) {
     let (node, uptime) = (port.pipeline.node(), port.stats.started.elapsed().as_secs());
     text.field("redis_version", REDIS_VERSION);
-    text.field("redis_mode", "standalone");
+    text.field("redis_mode", endpoint.mode.as_str());
     text.field("os", std::env::consts::OS);
     text.field("arch_bits", usize::BITS);
     text.field("process_id", std::process::id());
-    text.field("tcp_port", port.address.port());
+    text.field("run_id", run_id(node, node.node_id()));
+    text.field("tcp_port", endpoint.address.port());
     text.field("server_time_usec", node.wall().saturating_mul(1_000));
     text.field("uptime_in_seconds", uptime);
     text.field("uptime_in_days", uptime / 86_400);
     text.field("quorate_version", env!("CARGO_PKG_VERSION"));
     text.field("quorate_server", node.name());
     text.field("quorate_cluster", node.cluster_id());
-    Ok(())
+}
+
+fn sentinel(port: &Shared, text: &mut Text) {
+    let masters = port.sentinel.summaries();
+    text.field("sentinel_masters", masters.len());
+    text.field("sentinel_tilt", 0);
+    text.field("sentinel_running_scripts", 0);
+    text.field("sentinel_scripts_queue_length", 0);
+    for (number, master) in masters.iter().enumerate() {
+        text.field(format_args!("master{number}"), master);
+    }
 }
 
 fn clients(port: &Shared, text: &mut Text) -> Result<(), RequestError> {
@@ -100,15 +137,14 @@ fn clients(port: &Shared, text: &mut Text) -> Result<(), RequestError> {
 
 fn memory(port: &Shared, text: &mut Text) -> Result<(), RequestError> {
     if let Some(Ram { used, limit }) = Ram::read() {
-        text.field("used_memory", used);
-        text.field("used_memory_human", format_args!("{:.2}M", used as f64 / f64::from(1 << 20)));
+        text.size("used_memory", used);
         text.field("total_system_memory", limit);
     }
     if let Some(bytes) = port.pipeline.look(|reader| Ok(reader.state_size()))? {
         text.field("used_memory_dataset", bytes);
     }
     text.field("number_of_cached_scripts", port.scripts.cached());
-    text.field("maxmemory", 0);
+    text.size("maxmemory", port.max_memory()?);
     text.field("maxmemory_policy", "noeviction");
     Ok(())
 }
@@ -142,6 +178,10 @@ fn replication(port: &Shared, text: &mut Text) -> Result<(), RequestError> {
         text.field("role", "master");
     } else {
         text.field("role", "slave");
+        if let Some((host, port)) = port.sentinel.primary_address() {
+            text.field("master_host", host);
+            text.field("master_port", port);
+        }
         text.field("master_link_status", if status.leader.is_some() { "up" } else { "down" });
     }
     text.field("connected_slaves", status.heard.iter().filter(|id| **id != status.node_id).count());
@@ -175,7 +215,11 @@ fn keyspace(sizes: &[Size], text: &mut Text) {
 }
 
 /// The reply to `ROLE`. Every server that takes writes is a master, and the offset is the revision.
-pub(super) fn role(port: &Shared) -> Result<Reply, RequestError> {
+pub(super) fn role(port: &Shared, mode: Mode) -> Result<Reply, RequestError> {
+    if mode == Mode::Sentinel {
+        let names = port.sentinel.names().into_iter().map(Reply::bulk).collect();
+        return Ok(Reply::Array(vec![Reply::bulk("sentinel"), Reply::Array(names)]));
+    }
     let revision = Reply::Integer(port.pipeline.look(|reader| Ok(reader.revision()))?.cast_signed());
     if port.pipeline.node().serves() {
         return Ok(Reply::Array(vec![Reply::bulk("master"), revision, Reply::Array(Vec::new())]));

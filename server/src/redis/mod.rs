@@ -4,7 +4,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `port` | accepts connections |
+//! | `port`, `listeners` | accept connections, also those of the Sentinel port (`--sentinel-listen`) |
 //! | `connection` | has the requests of one client carried out, in order |
 //! | `shared` | what all connections use |
 //! | `request`, `command` | split the input into requests; find their commands and sessions |
@@ -23,6 +23,7 @@ mod connection;
 mod cursors;
 mod errors;
 mod info;
+mod listeners;
 mod port;
 mod reads;
 mod request;
@@ -36,6 +37,7 @@ mod writes;
 use quorate_service::{Service as _, codec};
 use quorate_services::redis::{Command, Redis, is_enabled};
 
+pub(crate) use self::listeners::Listeners;
 pub(crate) use self::port::{QUARTERS, RedisPort, limits, refuse};
 use crate::pipeline::Activation;
 

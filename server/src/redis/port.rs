@@ -1,13 +1,12 @@
-//! Accepts the connections of the Redis port, and starts a task for each.
+//! Accepts the connections of the Redis port and the Sentinel port, and starts a task for each.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 
 use quorate_ports::client::Client;
 use quorate_ports::slots::{Acceptor, ConnectionSlot, Limits, Slots};
-use quorate_ports::socket::{self, Listener};
+use quorate_ports::socket;
 use quorate_ports::stalls::StallDetector;
 use quorate_ports::stream::Stream;
 use quorate_ports::threads::Threads;
@@ -18,6 +17,7 @@ use tokio::sync::watch;
 
 use super::connection::Connection;
 use super::errors::FULL;
+use super::listeners::{Endpoint, Listeners, Mode};
 use super::shared::Shared;
 use crate::pipeline::Pipeline;
 use crate::scripts::Scripts;
@@ -36,55 +36,63 @@ pub(crate) fn limits() -> Limits {
 }
 
 /// Answers connections while the server is starting.
-pub(crate) async fn refuse(listener: Option<&Listener>, over_tls: bool) -> Infallible {
-    let Some(listener) = listener else { return std::future::pending().await };
+pub(crate) async fn refuse(listeners: &Listeners, over_tls: bool) -> Infallible {
+    if listeners.is_empty() {
+        return std::future::pending().await;
+    }
     let slots = Slots::new(limits());
     let reject = |connection| close(connection, over_tls, STARTING);
-    let mut acceptor = Acceptor::new(&slots, listener, &reject);
+    let mut acceptor = Acceptor::new(&slots, listeners, &reject);
     loop {
         reject(acceptor.next().await.0);
     }
 }
 
-/// Closes a new connection with an error. A client that uses TLS could not read it, and gets none.
-fn close(connection: socket::Connection, over_tls: bool, error: &str) {
-    if !over_tls && let socket::Connection::Tcp(stream) = connection {
+/// Closes a new connection with an error. A client that uses TLS could not read it, and gets none. Nor
+/// does that of a sentinel: some try the next sentinel only if the connection fails.
+fn close((connection, endpoint): (socket::Connection, Endpoint), over_tls: bool, error: &str) {
+    if !over_tls
+        && endpoint.mode == Mode::Standalone
+        && let socket::Connection::Tcp(stream) = connection
+    {
         hang_up(stream, error.as_bytes());
     }
 }
 
-/// The Redis port of a server.
-pub(crate) struct RedisPort(Arc<Shared>);
+/// The Redis port and the Sentinel port of a server.
+pub(crate) struct RedisPort {
+    shared: Arc<Shared>,
+    listeners: Listeners,
+}
 
 impl RedisPort {
-    /// `address` is where the port listens. `client` asks the other servers where theirs do.
+    /// `client` asks the other servers where their ports listen.
     pub(crate) fn new(
         pipeline: Pipeline,
         limits: Limits,
-        address: SocketAddr,
+        listeners: Listeners,
         client: Option<Client>,
         scripts: Scripts,
     ) -> Self {
-        Self(Arc::new(Shared::new(pipeline, limits, address, client, scripts)))
+        Self { shared: Arc::new(Shared::new(pipeline, limits, client, scripts)), listeners }
     }
 
     /// Serves connections until `stop` becomes true, and then finishes the requests in progress.
     /// With a `keyring`, it serves only connections with TLS.
     pub(crate) async fn serve(
         self,
-        listener: impl Into<Listener>,
         keyring: Option<Keyring>,
         threads: Threads,
         mut stop: watch::Receiver<bool>,
     ) {
-        let (Self(port), listener) = (self, listener.into());
+        let Self { shared: port, listeners } = self;
         let tls = keyring.map(|keyring| Tls::new(keyring, LIMITS.port, threads.clone(), NEEDS_TLS));
         let tls = Arc::new(tls);
         let reject = |connection| close(connection, tls.is_some(), &format!("-ERR {FULL}\r\n"));
-        let mut acceptor = Acceptor::new(&port.slots, &listener, &reject);
+        let mut acceptor = Acceptor::new(&port.slots, &listeners, &reject);
         let (mut revocations, mut members) = (pin!(port.follow_revocations()), pin!(port.sentinel.follow()));
         loop {
-            let (connection, free) = tokio::select! {
+            let ((connection, endpoint), free) = tokio::select! {
                 biased;
                 // An error means that the sender was dropped. Then the server has to stop, too.
                 _ = stop.wait_for(|stop| *stop) => break,
@@ -95,17 +103,23 @@ impl RedisPort {
             let (shared, tls) = (Arc::clone(&port), Arc::clone(&tls));
             port.slots.open(free, |slot| {
                 threads.spawn(async move {
-                    serve(&shared, Option::as_ref(&tls), connection, slot).await;
+                    serve(&shared, Option::as_ref(&tls), connection, endpoint, slot).await;
                 })
             });
         }
-        drop(listener);
+        drop(listeners);
         port.slots.close().await;
     }
 }
 
 /// Serves one connection until it ends.
-async fn serve(port: &Shared, tls: Option<&Tls>, connection: socket::Connection, slot: ConnectionSlot) {
+async fn serve(
+    port: &Shared,
+    tls: Option<&Tls>,
+    connection: socket::Connection,
+    endpoint: Endpoint,
+    slot: ConnectionSlot,
+) {
     let (stall, address) = (Arc::clone(&slot.activity.stall), connection.peer_addr());
     let stream = match connection {
         socket::Connection::Simulated(stream) => Stream::Simulated(StallDetector { stream, stall }),
@@ -122,7 +136,7 @@ async fn serve(port: &Shared, tls: Option<&Tls>, connection: socket::Connection,
             }
         }
     };
-    match Connection::new(port, address, stream, Arc::new(slot)).serve().await {
+    match Connection::new(port, endpoint, address, stream, Arc::new(slot)).serve().await {
         Ok(None) => {}
         Ok(Some((stream, last_reply))) => hang_up_stream(stream, last_reply),
         Err(error) => tracing::debug!(%error, "redis connection failed"),

@@ -1,7 +1,6 @@
-//! What all connections of the Redis port use.
+//! What all connections of the Redis port and the Sentinel port use.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quorate_ports::client::Client;
@@ -18,7 +17,7 @@ use super::sentinel::Sentinel;
 use super::stats::Stats;
 use super::writes::Writes;
 use crate::metrics::SeriesId;
-use crate::pipeline::Pipeline;
+use crate::pipeline::{Pipeline, RequestError};
 use crate::scripts::Scripts;
 
 /// Maximum number of large requests that are being read at the same time.
@@ -27,8 +26,6 @@ const MAX_LARGE: usize = 64;
 pub(super) struct Shared {
     pub(super) pipeline: Pipeline,
     pub(super) limits: Limits,
-    /// Where the port listens.
-    pub(super) address: SocketAddr,
     pub(super) slots: Arc<Slots>,
     /// The memory for requests that wait: behind unread replies, or in a transaction.
     pub(super) memory: Arc<Quota>,
@@ -45,28 +42,26 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(
-        pipeline: Pipeline,
-        limits: Limits,
-        address: SocketAddr,
-        client: Option<Client>,
-        scripts: Scripts,
-    ) -> Self {
+    pub(super) fn new(pipeline: Pipeline, limits: Limits, client: Option<Client>, scripts: Scripts) -> Self {
         Self {
             limits,
-            address,
             slots: Slots::with_reserve(limits, pipeline.is_secured()),
             memory: Quota::new(BLOCKS_OF_PORT),
             large: Semaphore::new(MAX_LARGE),
             reads: Reads::new(pipeline.clone()),
             writes: Writes::new(pipeline.clone()),
             scripts,
-            sentinel: Sentinel::new(pipeline.clone(), address, client),
+            sentinel: Sentinel::new(pipeline.clone(), client),
             clients: Clients::default(),
             stats: Stats::new(),
             series: pipeline.metrics().requests.series("redis", Redis::NAME),
             pipeline,
         }
+    }
+
+    /// The size of the state from which writes get `OOM`, in bytes. As in Redis, 0 means no limit.
+    pub(super) fn max_memory(&self) -> Result<u64, RequestError> {
+        self.pipeline.look(|reader| Ok(reader.settings()?.max_state_size().unwrap_or(0)))
     }
 
     /// Ends the connections and the cursors of tokens that have ended.

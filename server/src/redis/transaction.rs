@@ -158,6 +158,11 @@ impl Queue {
 }
 
 impl Outline {
+    /// The number of queued commands.
+    pub(super) fn commands(&self) -> usize {
+        self.0.len()
+    }
+
     /// Returns the reply to `EXEC`. `result` is that of the items: the array of their replies, unless a
     /// watched key has changed, or they were refused.
     pub(super) fn fill(self, result: Result<Reply, RequestError>) -> Reply {

@@ -12,6 +12,7 @@ use tokio::net::TcpListener;
 use super::builder::Builder;
 use super::error::ServerError;
 use super::host::Host;
+use crate::redis::Listeners;
 
 impl Builder {
     /// Binds the server's addresses. They are known from then on.
@@ -26,16 +27,18 @@ impl Builder {
             Some(address) => Some(listen(address).await.map(|(listener, at)| (listener, at.to_string()))?),
             None => None,
         };
-        let redis_listener = match &self.redis_listen {
-            Some(_) if self.registry.get(Redis::NAME).is_none() => return Err(ServerError::NoRedisService),
-            Some(address) => Some(listen(address).await.map(|(listener, at)| (listener.into(), at))?),
-            None => None,
+        if self.redis_listen.is_some() && self.registry.get(Redis::NAME).is_none() {
+            return Err(ServerError::NoRedisService);
+        }
+        let redis_listeners = Listeners {
+            redis: listen_if_given(self.redis_listen.as_deref()).await?,
+            sentinel: listen_if_given(self.sentinel_listen.as_deref()).await?,
         };
         let address = address.to_string();
         let info = self.info(&address, &peer_address.to_string())?;
         let (listener, peer_listener) = (listener.into(), peer_listener.into());
         let bound =
-            Bound { options: self, info, listener, address, peer_listener, text_listener, redis_listener };
+            Bound { options: self, info, listener, address, peer_listener, text_listener, redis_listeners };
         bound.check_security()?;
         Ok(bound)
     }
@@ -59,7 +62,7 @@ impl Builder {
             address,
             peer_listener,
             text_listener: None,
-            redis_listener: None,
+            redis_listeners: Listeners::default(),
         })
     }
 }
@@ -72,7 +75,7 @@ pub struct Bound {
     pub(super) address: String,
     pub(super) peer_listener: Listener,
     pub(super) text_listener: Option<(TcpListener, String)>,
-    pub(super) redis_listener: Option<(Listener, SocketAddr)>,
+    pub(super) redis_listeners: Listeners,
 }
 
 impl Bound {
@@ -80,8 +83,9 @@ impl Bound {
     /// stable.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_simulated_redis(self, listener: Listener) -> Self {
-        Self { redis_listener: Some((listener, (Ipv4Addr::UNSPECIFIED, 6379).into())), ..self }
+    pub fn with_simulated_redis(mut self, listener: Listener) -> Self {
+        self.redis_listeners.redis = Some((listener, (Ipv4Addr::UNSPECIFIED, 6379).into()));
+        self
     }
 
     /// The URL at which clients will reach the server.
@@ -131,8 +135,8 @@ impl Bound {
         if self.options.is_secured()? {
             return Ok(None);
         }
-        let redis = self.redis_listener.as_ref().and_then(|(listener, _)| listener.tcp());
-        Ok([self.listener.tcp(), self.peer_listener.tcp(), redis].into_iter().flatten().find_map(exposed))
+        let all = [&self.listener, &self.peer_listener].into_iter().chain(self.redis_listeners.iter());
+        Ok(all.filter_map(Listener::tcp).find_map(exposed))
     }
 }
 
@@ -144,6 +148,11 @@ async fn listen(address: &str) -> Result<(TcpListener, SocketAddr), ServerError>
         Ok((listener, address))
     };
     bound.await.map_err(|error| ServerError::Listen { address: address.to_owned(), error })
+}
+
+async fn listen_if_given(address: Option<&str>) -> Result<Option<(Listener, SocketAddr)>, ServerError> {
+    let Some(address) = address else { return Ok(None) };
+    listen(address).await.map(|(listener, address)| Some((listener.into(), address)))
 }
 
 /// Returns the address of `listener` if other machines can connect to it.

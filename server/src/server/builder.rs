@@ -51,6 +51,7 @@ impl Server {
             text_listen: None,
             text_caller: Caller::Anonymous,
             redis_listen: None,
+            sentinel_listen: None,
             redis_scripts: true,
             advertise: None,
             peer_advertise: None,
@@ -93,6 +94,7 @@ pub struct Builder {
     pub(super) text_listen: Option<String>,
     pub(super) text_caller: Caller,
     pub(super) redis_listen: Option<String>,
+    pub(super) sentinel_listen: Option<String>,
     pub(super) redis_scripts: bool,
     pub(super) advertise: Option<String>,
     pub(super) peer_advertise: Option<String>,
@@ -208,6 +210,13 @@ impl Builder {
     /// those without the port. Expiry, transactions and scripts also need the other two services.
     pub fn redis_listen(mut self, address: impl ToString) -> Self {
         self.redis_listen = Some(address.to_string());
+        self
+    }
+
+    /// Also answers as a Redis Sentinel, at this `HOST:PORT`. Clients ask there for the primary's Redis
+    /// port. This server needs no Redis port itself.
+    pub fn sentinel_listen(mut self, address: impl ToString) -> Self {
+        self.sentinel_listen = Some(address.to_string());
         self
     }
 

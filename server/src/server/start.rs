@@ -58,7 +58,7 @@ impl Bound {
             );
         }
         let insecure = insecure_address.is_some();
-        let Self { options, info, listener, address, peer_listener, text_listener, redis_listener } = self;
+        let Self { options, info, listener, address, peer_listener, text_listener, redis_listeners } = self;
         let doing = match node_disk::inhabited_on(options.fs(), &options.data)? {
             true if options.rejoin => {
                 "is replaying its log, or is rejoining the cluster because it lost log entries"
@@ -69,9 +69,8 @@ impl Bound {
         let is_secured = options.keyring()?.is_some();
         let (keys, aliases) = (Keys::default(), options.allowed.hosts());
         let text = text_listener.as_ref().map(|(_, address)| address.clone());
-        let redis = redis_listener.as_ref().map(|(_, address)| address.to_string());
         let threads = options.new_threads();
-        let http_options = options.http_options(&info, &keys, insecure, text, redis, threads.clone())?;
+        let http_options = options.http_options(&info, &keys, insecure, text, threads.clone())?;
         let handshakes = if options.is_secured()? { threads.handshakes().cloned() } else { None };
         let handshakes = handshakes.map(Handshakes::on).unwrap_or_default();
         let resolver = options.host.dial.resolver().inspect(|resolver| resolver.load(&options.data));
@@ -80,10 +79,9 @@ impl Bound {
         let node = tokio::select! {
             node = starting => node?,
             never = http::starting::answer(&listener, doing, &options.host.medium, &options.data, &http_options) => match never {},
-            never = redis::refuse(redis_listener.as_ref().map(|(listener, _)| listener), is_secured) => {
-                match never {}
-            }
+            never = redis::refuse(&redis_listeners, is_secured) => match never {},
         };
+        node.publish_ports(redis_listeners.ports());
         let keyring = node.keyring().cloned();
         if let Some(keyring) = keyring.clone() {
             certify(&node, &own, keyring.clone(), aliases).await;
@@ -122,11 +120,16 @@ impl Bound {
             task::spawn_vital("text port", serving, move |cause| served.fail(cause));
         }
         let scripts = Scripts::start(pipeline.clone(), options.redis_scripts);
-        let redis_port = redis_listener.map(|(listener, address)| {
-            tracing::info!(target: LOG_TARGET, listen = address.to_string(), "redis port started");
+        for (name, address) in [("redis", node.ports().redis), ("sentinel", node.ports().sentinel)] {
+            if let Some(address) = address {
+                tracing::info!(target: LOG_TARGET, listen = address.to_string(), "{name} port started");
+            }
+        }
+        let redis_port = (!redis_listeners.is_empty()).then(|| {
             let client = options.host.http.clone().or_else(|| Client::new(Arc::clone(&keys)).ok());
-            let port = RedisPort::new(pipeline.clone(), redis::limits(), address, client, scripts.clone());
-            let serving = port.serve(listener, keyring.clone(), threads.clone(), stop.subscribe());
+            let port =
+                RedisPort::new(pipeline.clone(), redis::limits(), redis_listeners, client, scripts.clone());
+            let serving = port.serve(keyring.clone(), threads.clone(), stop.subscribe());
             let served = node.clone();
             task::spawn_vital("redis port", serving, move |cause| served.fail(cause))
         });
@@ -168,19 +171,19 @@ impl Builder {
         }
     }
 
-    /// `keys` are set when the node has started. `text` and `redis` are the addresses of these ports.
+    /// `keys` are set when the node has started. `text` is the address of the text port.
     fn http_options(
         &self,
         info: &NodeInfo,
         keys: &Keys,
         insecure: bool,
         text: Option<String>,
-        redis: Option<String>,
         threads: Threads,
     ) -> Result<HttpOptions, ServerError> {
         let client = self.host.http.clone().or_else(|| Client::new(Arc::clone(keys)).ok());
         let dashboard = Dashboard::new(client, self.dev.clone());
         let allowed = self.allowed.clone().with_advertised([&*info.url, &*info.peer]);
+        let speaks_redis = self.redis_listen.is_some() || self.sentinel_listen.is_some();
         Ok(HttpOptions {
             name: info.name.clone(),
             pid: self.host.pid,
@@ -189,13 +192,12 @@ impl Builder {
             view: self.detector.as_deref().map(|url| self.view_source(url, keys)).transpose()?,
             allowed: allowed.with_dashboard(dashboard.origins.clone()),
             dashboard,
-            quarters: http::QUARTERS - self.redis_listen.as_ref().map_or(0, |_| redis::QUARTERS),
+            quarters: http::QUARTERS - if speaks_redis { redis::QUARTERS } else { 0 },
             threads,
             certificate: self.http_certificate.clone(),
             metrics_open: self.metrics_open,
             insecure,
             text,
-            redis,
             routes: self.routes.clone(),
         })
     }

@@ -41,7 +41,7 @@ async fn redis_commands_are_refused_until_all_members_have_their_service() {
     assert!(matches!(lacks, Err(ServerError::NoRedisService)));
     let second = builder("S2").service(Redis).redis_listen("127.0.0.1:0").join([first.peer().to_owned()]);
     let second = second.bind().await.unwrap();
-    let address = second.redis_listener.as_ref().unwrap().1;
+    let address = second.redis_listeners.ports().redis.unwrap();
     let second = second.start().await.unwrap();
     await_ready(&second).await;
     let mut client = BufReader::new(TcpStream::connect(address).await.unwrap());

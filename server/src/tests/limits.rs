@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::*;
 use crate::backups::Backups;
 use crate::http::{self, HttpOptions};
-use crate::redis::RedisPort;
+use crate::redis::{Listeners, RedisPort};
 use crate::scripts::Scripts;
 
 /// A further port of a server, with low limits.
@@ -52,7 +52,6 @@ impl SmallPort {
             metrics_open: false,
             insecure: false,
             text: None,
-            redis: None,
             routes: axum::Router::new(),
         };
         let backups = Backups::start(pipeline.clone(), Credentials::default(), stopped.clone());
@@ -65,8 +64,10 @@ impl SmallPort {
         let (address, (stop, stopped)) = (listener.local_addr().unwrap().to_string(), watch::channel(false));
         let limits = Limits { port: "redis", slots, spare: 0, silence: 600, stall: 600 };
         let scripts = Scripts::start(pipeline.clone(), false);
-        let port = RedisPort::new(pipeline, limits, listener.local_addr().unwrap(), None, scripts);
-        tokio::spawn(port.serve(listener, None, Threads::default(), stopped));
+        let listeners =
+            Listeners { redis: Some((listener.into(), address.parse().unwrap())), sentinel: None };
+        let port = RedisPort::new(pipeline, limits, listeners, None, scripts);
+        tokio::spawn(port.serve(None, Threads::default(), stopped));
         (secured, Self { address, _stop: stop })
     }
 

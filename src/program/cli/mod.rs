@@ -320,10 +320,13 @@ fn dispatch(cli: Cli, services: Services) -> Result<Exit, CliError> {
         Command::Server(flags) => {
             let config = flags.log.load(file, "server")?;
             let (redis_scripts, slow_request) = (flags.redis_scripts(&config)?, flags.slow_request(&config)?);
-            let threads = flags.threads(&config)?;
+            let (threads, sentinel) = (flags.threads(&config)?, flags.sentinel_listen(&config)?);
             let arguments = flags.resolve(&config)?;
             role_log(&arguments.log_level)?;
-            crate::server::run_with(arguments, services, |builder| {
+            crate::server::run_with(arguments, services, |mut builder| {
+                if let Some(address) = sentinel {
+                    builder = builder.sentinel_listen(address);
+                }
                 builder.redis_scripts(redis_scripts).slow_request(slow_request).threads(threads)
             })?;
             Ok(Exit::Done)

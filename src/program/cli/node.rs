@@ -106,9 +106,9 @@ fn start(flags: RunFlags, file: Option<&Path>, registry: &Registry) -> Result<()
     let _lock = lock(&data)?;
     let ports = settings.addresses.ports;
     // The server of a node that was killed still has its ports.
-    let needed = if has_joined { &[ports.lfd, ports.gfd, ports.rm][..] } else { &ports.all() };
+    let needed = if has_joined { vec![ports.lfd, ports.gfd, ports.rm] } else { ports.all() };
     if !has_joined || roaming::lost(&settings).is_none() {
-        settings.addresses.check_free(needed).map_err(CliError::failed)?;
+        settings.addresses.check_free(&needed).map_err(CliError::failed)?;
     }
     if has_joined {
         match store.save(&settings) {

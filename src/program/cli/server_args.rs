@@ -91,6 +91,9 @@ pub(crate) struct ServerFlags {
     /// Address for Redis clients [default: none]
     #[arg(long, value_name = "IP:PORT", value_parser = addresses::socket, help_heading = ADDRESSES)]
     redis_listen: Option<SocketAddr>,
+    /// Address of a Redis Sentinel, which names the primary's --redis-listen [default: none]
+    #[arg(long, value_name = "IP:PORT", value_parser = addresses::socket, help_heading = ADDRESSES)]
+    sentinel_listen: Option<SocketAddr>,
     /// Whether Redis clients can run Lua scripts. Scripts run on the primary, so give all servers the same
     /// value [default: on]
     #[arg(long, value_name = "on|off", value_parser = switch, help_heading = ADDRESSES)]
@@ -148,6 +151,10 @@ impl ServerFlags {
         Ok(config.pick("threads", self.threads, config::whole(1..=MAX_THREADS))?.unwrap_or_else(cores))
     }
 
+    pub(crate) fn sentinel_listen(&self, config: &Config) -> Result<Option<SocketAddr>, ConfigError> {
+        config.pick("sentinel-listen", self.sentinel_listen, addresses::socket)
+    }
+
     pub(crate) fn redis_scripts(&self, config: &Config) -> Result<bool, ConfigError> {
         Ok(config.pick("redis-scripts", self.redis_scripts, switch)?.unwrap_or(true))
     }
@@ -158,6 +165,7 @@ impl ServerFlags {
         self.slow_request(config)?;
         self.threads(config)?;
         self.log.format(config)?;
+        let sentinel = self.sentinel_listen(config)?;
         let insecure = self.identity.insecure(config)?;
         let identity = self.identity.resolve(config, false)?;
         let join = config.pick_list("join", self.join)?;
@@ -206,21 +214,21 @@ impl ServerFlags {
             redis_listen: config.pick("redis-listen", self.redis_listen, addresses::socket)?,
             allowed: self.allow.resolve(config)?,
         };
-        check_exposed(&args)?;
+        check_exposed(&args, sentinel)?;
         Ok(args)
     }
 }
 
 /// Checks that other machines can connect only if the cluster is secured, or if the operator accepts
 /// the risk.
-fn check_exposed(args: &args::ServerArgs) -> Result<(), ConfigError> {
+fn check_exposed(args: &args::ServerArgs, sentinel: Option<SocketAddr>) -> Result<(), ConfigError> {
     if let Some(address) = args.text_listen.filter(|address| !address.ip().is_loopback()) {
         return addresses::wrong(
             "--text-listen",
             ServerError::TextPortExposed(address.to_string()).to_string(),
         );
     }
-    let Some((flag, address)) = args.exposed() else { return Ok(()) };
+    let Some((flag, address)) = args.exposed(sentinel) else { return Ok(()) };
     let exposure = match args.insecure || args.is_secured() {
         true => Exposure::Allowed,
         false => Exposure::Refused(

@@ -98,6 +98,13 @@ fn head(status: &DetailedStatus, node: Option<&Path>) -> Table {
     if status.servers.iter().filter_map(|member| member.server.url.as_deref()).any(is_exposed) {
         head.add_row(["security", "not secured: anybody who can connect can read and change all data"]);
     }
+    for (port, addresses) in [("redis", &status.redis), ("sentinel", &status.sentinel)] {
+        let each: Vec<_> =
+            addresses.iter().map(|(name, at)| format!("{} {}", cell(name), cell(at))).collect();
+        if !each.is_empty() {
+            head.add_row([port, &each.join(", ")]);
+        }
+    }
     if !status.settings.is_empty() {
         let settings: Vec<_> =
             status.settings.iter().map(|(name, value)| format!("{name} = {}", cell(value))).collect();

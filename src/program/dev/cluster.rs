@@ -20,6 +20,8 @@ use quorate_agent::process::children::{self, Own};
 
 /// The time for an orderly shutdown. A detector gives its server 20 s.
 const STOP_LIMIT: Duration = Duration::from_secs(25);
+/// Not a flag, because the cluster's program may be a release that does not know this setting.
+const SENTINEL_LISTEN: &str = "QUORATE_SENTINEL_LISTEN";
 
 /// A cluster on this machine, which may not run or exist yet.
 pub(crate) struct Cluster {
@@ -148,6 +150,7 @@ impl Cluster {
         }
         if self.options.redis && server.serves_clients() {
             command.args(["--redis-listen", &self.address(server, Protocol::Redis)]);
+            command.envs(self.choose_sentinel(server).map(|address| (SENTINEL_LISTEN, address)));
         }
         if self.options.text && server.serves_clients() {
             command.args(["--text-listen", &self.address(server, Protocol::Text)]);
@@ -155,6 +158,29 @@ impl Cluster {
                 command.arg("--text-token-file").arg(self.dir.admin_token());
             }
         }
+    }
+
+    /// Returns the address of a running server's Sentinel port.
+    pub(super) fn sentinel_of(&self, server: Name) -> Option<String> {
+        if !self.options.redis || !server.serves_clients() {
+            return None;
+        }
+        process::variable(self.process(server)?.pid, SENTINEL_LISTEN)
+    }
+
+    /// Returns the Sentinel port for a server's next start. Most users of `--redis` need none, so a
+    /// server starts without a port that it cannot have.
+    fn choose_sentinel(&self, server: Name) -> Option<String> {
+        let cause = match (self.sentinel_of(server), self.options.sentinel(server)) {
+            (Some(own), _) => return Some(own),
+            (None, Some(address)) if ports::is_free(address) => return Some(address.to_string()),
+            (None, Some(address)) => format!("port {} is in use", address.port()),
+            (None, None) => "it would be above 65535".to_owned(),
+        };
+        note(&format!(
+            "{server} gets no Sentinel port: {cause}. If you need one, choose another --base-port."
+        ));
+        None
     }
 
     fn command_for(&self, name: Name) -> Command {

@@ -12,6 +12,9 @@ const DEFAULT_BASE_PORT: u16 = 8000;
 /// The base ports with which all ports are from 1024 to 65535.
 pub(crate) const BASE_PORTS: RangeInclusive<u16> = 2645..=64526;
 
+/// The distance from a Redis port to its Sentinel port.
+const SENTINEL_DISTANCE: u16 = 20_000;
+
 /// What a port is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
@@ -54,7 +57,7 @@ impl Options {
         self.base_port == DEFAULT_BASE_PORT
     }
 
-    /// Returns the ports that a process opens.
+    /// Returns the ports that a process must open.
     pub(super) fn ports(self, name: Name) -> Vec<(Protocol, SocketAddr)> {
         let opens = |protocol: &Protocol| match protocol {
             Protocol::Http => true,
@@ -64,6 +67,12 @@ impl Options {
         };
         let all = [Protocol::Http, Protocol::Peer, Protocol::Redis, Protocol::Text];
         all.into_iter().filter(opens).map(|protocol| (protocol, self.address(name, protocol))).collect()
+    }
+
+    /// Returns the address for a server's Sentinel port, unless the base port leaves no room for it.
+    pub(super) fn sentinel(self, server: Name) -> Option<SocketAddr> {
+        let redis = self.address(server, Protocol::Redis);
+        Some((redis.ip(), redis.port().checked_add(SENTINEL_DISTANCE)?).into())
     }
 
     pub(super) fn address(self, name: Name, protocol: Protocol) -> SocketAddr {
@@ -102,6 +111,9 @@ mod tests {
             [[8101], [8102], [8202]]
         );
         assert_eq!(ports(18000, Name::Server(2)), [18002, 19002, 16380, 17002]);
+        let sentinel =
+            |base_port| Options { base_port, ..Options::default() }.sentinel(Name::FIRST).map(|at| at.port());
+        assert_eq!([8000, 18000, 50000].map(sentinel), [Some(26379), Some(36379), None]);
     }
 
     #[test]

@@ -74,7 +74,7 @@ pub(super) async fn require_free(
     Ok(())
 }
 
-fn is_free(address: SocketAddr) -> bool {
+pub(super) fn is_free(address: SocketAddr) -> bool {
     TcpListener::bind(address).is_ok()
 }
 

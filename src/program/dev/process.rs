@@ -122,6 +122,13 @@ pub(super) fn command_line(pid: i32) -> Vec<OsString> {
     words.map(|word| OsStr::from_bytes(word).to_owned()).collect()
 }
 
+/// Returns an environment variable with which a process was started.
+pub(super) fn variable(pid: i32, name: &str) -> Option<String> {
+    let all = fs::read(format!("/proc/{pid}/environ")).ok()?;
+    let all = String::from_utf8_lossy(&all);
+    all.split('\0').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')).map(str::to_owned)
+}
+
 /// Returns the directory of the cluster to which a process belongs, and its name there.
 ///
 /// A server and its detector have `--data DIR/NAME/data`. The others write to `DIR/NAME/log`.

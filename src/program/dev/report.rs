@@ -64,7 +64,8 @@ impl Cluster {
     fn other_ports(&self, name: Name) -> String {
         let ports = self.options.ports(name).into_iter();
         let shown = ports.filter(|(protocol, _)| matches!(protocol, Protocol::Redis | Protocol::Text));
-        shown.map(|(protocol, address)| format!("  {protocol} {address}")).collect::<Vec<_>>().concat()
+        let sentinel = self.sentinel_of(name).map(|address| format!("  Sentinel {address}"));
+        shown.map(|(protocol, address)| format!("  {protocol} {address}")).chain(sentinel).collect()
     }
 
     /// Prints the processes, the status of the cluster, and what the manager does next.

@@ -163,22 +163,26 @@ pub(crate) struct Ports {
     pub(crate) lfd: u16,
     pub(crate) gfd: u16,
     pub(crate) rm: u16,
+    pub(crate) redis: Option<u16>,
+    pub(crate) sentinel: Option<u16>,
 }
 
 impl Ports {
-    pub(crate) const USUAL: Self = Self { clients: 8001, peers: 9001, lfd: 8201, gfd: 8101, rm: 8102 };
+    pub(crate) const USUAL: Self =
+        Self { clients: 8001, peers: 9001, lfd: 8201, gfd: 8101, rm: 8102, redis: None, sentinel: None };
     /// The highest port for clients that leaves room for the others.
     pub(crate) const MAX_CLIENTS: u16 = u16::MAX - (Self::USUAL.peers - Self::USUAL.clients);
 
     /// Returns the ports that have the usual distances from `clients`, at most [`Self::MAX_CLIENTS`].
     pub(crate) fn above(clients: u16) -> Self {
-        let Self { clients: first, peers, lfd, gfd, rm } = Self::USUAL;
+        let Self { clients: first, peers, lfd, gfd, rm, .. } = Self::USUAL;
         let [peers, lfd, gfd, rm] = [peers, lfd, gfd, rm].map(|port| clients + (port - first));
-        Self { clients, peers, lfd, gfd, rm }
+        Self { clients, peers, lfd, gfd, rm, ..Self::USUAL }
     }
 
-    pub(crate) fn all(self) -> [u16; 5] {
-        [self.clients, self.peers, self.lfd, self.gfd, self.rm]
+    pub(crate) fn all(self) -> Vec<u16> {
+        let always = [self.clients, self.peers, self.lfd, self.gfd, self.rm];
+        always.into_iter().chain(self.redis).chain(self.sentinel).collect()
     }
 }
 
@@ -223,6 +227,10 @@ impl Addresses {
     pub(crate) fn check_free(&self, ports: &[u16]) -> Result<(), String> {
         let failed = |address: SocketAddr, error: io::Error| match error.kind() {
             ErrorKind::AddrNotAvailable => not_own(self.bind),
+            _ if [self.ports.redis, self.ports.sentinel].contains(&Some(address.port())) => format!(
+                "cannot listen on {address}: {error}. Check --redis-port and --sentinel-port; `ss -ltnp` names \
+                 the process that uses a port"
+            ),
             ErrorKind::AddrInUse => format!(
                 "cannot listen on {address}: the port is in use. Stop the process that uses it; `ss -ltnp` \
                  names it. For a second node on this machine, add --port 8011, or --host 127.0.0.2"

@@ -73,11 +73,12 @@ impl ServerArgs {
     }
 
     /// Returns the first address at which other machines can connect, with its flag.
-    pub(crate) fn exposed(&self) -> Option<(&'static str, SocketAddr)> {
+    pub(crate) fn exposed(&self, sentinel: Option<SocketAddr>) -> Option<(&'static str, SocketAddr)> {
         let addresses = [
             ("--listen", Some(self.listen)),
             ("--peer-listen", Some(self.peer_listen)),
             ("--redis-listen", self.redis_listen),
+            ("--sentinel-listen", sentinel),
         ];
         let mut addresses = addresses.into_iter().filter_map(|(flag, address)| Some((flag, address?)));
         addresses.find(|(_, address)| !address.ip().is_loopback())

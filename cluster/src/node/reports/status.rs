@@ -11,7 +11,7 @@ use quorate_storage::raft_types::{NodeId, NodeInfo};
 use quorate_storage::state_machine::Standing;
 
 use crate::error::{Code, NodeError};
-use crate::message::{NodeStatus, Reply, Request};
+use crate::message::{NodeStatus, OptionalPorts, Reply, Request};
 use crate::node::requests::mode::settings;
 use crate::node::shared::lanes::ASK;
 use crate::node::shared::log_ids::show_log_id;
@@ -131,6 +131,16 @@ impl Node {
         }
     }
 
+    /// Adds the server's optional ports to its status. Only the first call counts.
+    pub fn publish_ports(&self, ports: OptionalPorts) {
+        self.parts.ports.get_or_init(|| ports);
+    }
+
+    /// Returns the ports of [`Self::publish_ports`].
+    pub fn ports(&self) -> OptionalPorts {
+        self.parts.ports.get().copied().unwrap_or_default()
+    }
+
     /// Returns the status of this server.
     ///
     /// # Errors
@@ -179,6 +189,7 @@ impl Node {
             strays,
             checkpoints: state.checkpoints().borrow().clone(),
             differs_at: lifecycle.differs(),
+            ports: self.ports(),
         })
     }
 

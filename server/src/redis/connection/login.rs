@@ -57,20 +57,18 @@ impl Connection<'_> {
             None => drop(self.port.pipeline.identify(&self.caller).await?),
         }
         self.wire.protocol = protocol;
-        self.client.profile(|own| {
-            own.protocol = protocol;
-            if let Some(name) = name {
-                own.name = name;
-            }
-        });
-        Ok(about::hello(protocol, self.client.id))
+        self.client.profile().protocol = protocol;
+        if let Some(name) = name {
+            self.client.profile().name = name;
+        }
+        Ok(about::hello(self.port, self.endpoint.mode, protocol, self.client.id))
     }
 
     /// Returns to the state of a new connection.
     fn reset(&mut self) -> Reply {
         self.caller = Caller::Anonymous;
         (self.wire.protocol, self.database, self.transaction, self.subscriptions) = Default::default();
-        self.client.profile(|own| (own.protocol, own.database, own.name, own.user) = Default::default());
+        self.client.profile().reset();
         self.slot.release();
         self.wire.stream.count_against(self.port.pipeline.claimant(&self.caller));
         Reply::simple("RESET")
@@ -85,8 +83,7 @@ impl Connection<'_> {
                 if user == DEFAULT_USER.as_bytes() || user == principal.name.as_bytes() =>
             {
                 self.admit(&caller).inspect_err(|_| self.ends = true)?;
-                self.client
-                    .profile(|own| own.user = caller.token().map(|token| (principal.name.clone(), token)));
+                self.client.profile().user = caller.token().map(|token| (principal.name.clone(), token));
                 self.caller = caller;
                 Ok(())
             }

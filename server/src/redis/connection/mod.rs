@@ -30,12 +30,14 @@ use quorate_ports::pipelined::{OVERFLOW, Pipelined};
 use quorate_ports::slots::{ConnectionSlot, InFlight, Kind};
 use quorate_ports::stream::Stream;
 use quorate_redis::{Database, Protocol, Reply};
+use tokio::time::Instant;
 
 use self::batch::{Batch, Job};
 use self::keys::ordinary;
 use self::wire::{SMALL, Wire};
 use super::clients::Client;
 use super::command::{Command, Meaning};
+use super::listeners::Endpoint;
 use super::request::{ProtocolError, Request, RequestReader};
 use super::sentinel::Subscriptions;
 use super::shared::Shared;
@@ -43,9 +45,10 @@ use super::transaction::Transaction;
 use crate::pipeline::RequestError;
 use crate::scripts::{Item, Stamp};
 
-/// A connection to the Redis port.
+/// A connection to the Redis port or the Sentinel port.
 pub(super) struct Connection<'a> {
     port: &'a Shared,
+    endpoint: Endpoint,
     client: Client<'a>,
     address: Option<SocketAddr>,
     slot: Arc<ConnectionSlot>,
@@ -68,6 +71,7 @@ pub(super) struct Connection<'a> {
 impl<'a> Connection<'a> {
     pub(super) fn new(
         port: &'a Shared,
+        endpoint: Endpoint,
         address: Option<SocketAddr>,
         stream: Stream,
         slot: Arc<ConnectionSlot>,
@@ -76,7 +80,8 @@ impl<'a> Connection<'a> {
             (Arc::clone(&slot.activity.stall), port.pipeline.claimant(&Caller::Anonymous));
         Self {
             port,
-            client: port.clients.add(address),
+            endpoint,
+            client: port.clients.add(address, endpoint.address),
             address,
             slot,
             wire: Wire::new(Pipelined::new(stream, stall, Arc::clone(&port.memory), claimant), &port.large),
@@ -152,6 +157,7 @@ impl<'a> Connection<'a> {
         let error = error?;
         if in_flight.is_some() {
             self.wire.end_request();
+            self.note_activity(stages.begun());
             let (port, names) = (self.port, &self.wire.tally.commands);
             let time = match names.first() {
                 // `WAIT` takes as long as its client wants.
@@ -201,7 +207,8 @@ impl<'a> Connection<'a> {
     /// Answers a request, or adds it to the batch or the transaction.
     async fn accept(&mut self, request: Request<'_>) -> io::Result<()> {
         let earlier = self.stamp.take();
-        let found = request.as_ref().map_err(Reply::error).and_then(|words| Command::find(words));
+        let found =
+            request.as_ref().map_err(Reply::error).and_then(|words| Command::find(words, self.endpoint.mode));
         let name = found.as_ref().map_or("", |command| command.spec.name);
         let user = match self.port.pipeline.identify(&self.caller).await {
             Ok(user) => Some(user),
@@ -268,7 +275,12 @@ impl<'a> Connection<'a> {
             }
             (name, _) if name.ends_with("SUBSCRIBE") => {
                 self.finish_batch().await?;
-                let replies = self.subscriptions.change(&self.port.sentinel, name, command.arguments());
+                let replies = self.subscriptions.change(
+                    &self.port.sentinel,
+                    self.endpoint.mode,
+                    name,
+                    command.arguments(),
+                );
                 replies.iter().for_each(|reply| self.wire.reply(reply));
             }
             _ => {
@@ -285,8 +297,17 @@ impl<'a> Connection<'a> {
         if self.batch.len() == 0 { self.wire.reply(&reply) } else { self.batch.push_known(reply) }
     }
 
+    /// Updates what `CLIENT LIST` shows, after the requests that arrived at `time`.
+    fn note_activity(&self, time: Instant) {
+        let mut own = self.client.profile();
+        own.active = time;
+        own.command = self.wire.tally.commands.last().copied();
+        own.queued = self.transaction.queue.as_ref().map(|queue| queue.outline.commands());
+        (own.channels, own.patterns) = self.subscriptions.counts();
+    }
+
     fn select(&mut self, database: Database) {
         self.database = database;
-        self.client.profile(|own| own.database = database);
+        self.client.profile().database = database;
     }
 }

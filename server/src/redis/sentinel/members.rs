@@ -1,29 +1,32 @@
-//! Learns where the members' Redis ports are, and whether they work.
+//! Learns where the members' Redis and Sentinel ports are, and whether they work.
 //!
 //! The membership does not contain these addresses, and a restart can change them. Each server names its
 //! own in the answer to `GET /readyz`.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_api::{headers, paths};
+use quorate_cluster::message::OptionalPorts;
 use quorate_cluster::node::Node;
 use quorate_ports::client::Client;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
 use reqwest::Url;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
+
+use crate::redis::listeners::Mode;
 
 /// After this time without an answer, a member counts as silent.
-const ASK: Duration = Duration::from_secs(1);
+pub(super) const ASK: Duration = Duration::from_secs(1);
 /// How long a client waits for a survey. Many give a sentinel only 100 ms, so one silent member must
 /// not hold up the answer.
 const REFRESH: Duration = Duration::from_millis(30);
 
-/// A member whose Redis port is known.
+/// A member, with the address of one of its ports.
 #[derive(Clone)]
 pub(super) struct Member {
     pub(super) id: NodeId,
@@ -33,6 +36,8 @@ pub(super) struct Member {
     pub(super) port: u16,
     pub(super) is_witness: bool,
     pub(super) health: Health,
+    /// When it last said that it is ready.
+    pub(super) seen: Instant,
 }
 
 impl Member {
@@ -53,21 +58,19 @@ pub(super) enum Health {
 /// The result of the last question to a member.
 #[derive(Clone, Copy)]
 struct Report {
-    /// Where its Redis port listened when it was last ready.
-    listens: Option<SocketAddr>,
+    /// When it was last ready, and where it listened then.
+    ready: Option<(Instant, OptionalPorts)>,
     health: Health,
 }
 
 impl Report {
     fn failed(health: Health) -> Self {
-        Self { listens: None, health }
+        Self { ready: None, health }
     }
 }
 
 pub(super) struct Members {
     node: Node,
-    /// Where this server's Redis port listens.
-    listens: SocketAddr,
     /// Without it, this server knows only itself.
     client: Option<Client>,
     reports: Mutex<BTreeMap<NodeId, Report>>,
@@ -76,42 +79,45 @@ pub(super) struct Members {
 }
 
 impl Members {
-    pub(super) fn new(node: Node, listens: SocketAddr, client: Option<Client>) -> Self {
-        Self {
-            node,
-            listens,
-            client,
-            reports: Mutex::default(),
-            wanted: Notify::new(),
-            surveyed: Notify::new(),
-        }
+    pub(super) fn new(node: Node, client: Option<Client>) -> Self {
+        Self { node, client, reports: Mutex::default(), wanted: Notify::new(), surveyed: Notify::new() }
     }
 
     fn reports(&self) -> MutexGuard<'_, BTreeMap<NodeId, Report>> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The members with a Redis port as of the last survey, including this server.
-    pub(super) fn known(&self) -> Vec<Member> {
+    /// The members with this port as of the last survey, including this server.
+    pub(super) fn known(&self, port: Mode) -> Vec<Member> {
         let health = if self.node.ready() { Health::Ready } else { Health::Down };
-        let (members, own) = (self.node.members(), Report { listens: Some(self.listens), health });
+        let own = Report { ready: Some((Instant::now(), self.node.ports())), health };
+        let members = self.node.members();
         let reports = self.reports();
         let known = members.into_iter().filter_map(|(id, info)| {
             let is_own = id == self.node.node_id();
-            let Report { listens, health } = if is_own { own } else { *reports.get(&id)? };
-            let (listens, machine) = (listens?, host_of(&info.url)?);
+            let Report { ready, health } = if is_own { own } else { *reports.get(&id)? };
+            let (seen, ports) = ready?;
+            let (listens, machine) = (port.address(ports)?, host_of(&info.url)?);
             // The loopback address of another machine would lead a client to its own.
             if !is_own && listens.ip().is_loopback() && !is_loopback(&machine) {
                 return None;
             }
             let host = if listens.ip().is_unspecified() { machine } else { listens.ip().to_string() };
-            Some(Member { id, name: info.name, host, port: listens.port(), is_witness: info.witness, health })
+            Some(Member {
+                id,
+                name: info.name,
+                host,
+                port: listens.port(),
+                is_witness: info.witness,
+                health,
+                seen,
+            })
         });
         known.collect()
     }
 
     /// Like [`Self::known`], but first asks for a survey if a member may have become ready.
-    pub(super) async fn current(&self) -> Vec<Member> {
+    pub(super) async fn current(&self, port: Mode) -> Vec<Member> {
         let is_ready = |id: &NodeId| {
             *id == self.node.node_id()
                 || self.reports().get(id).is_some_and(|report| report.health == Health::Ready)
@@ -122,7 +128,7 @@ impl Members {
             // Otherwise the last survey has to do.
             let _ = timeout(REFRESH, surveyed).await;
         }
-        self.known()
+        self.known(port)
     }
 
     /// Waits until a client asks for a survey. Returns false if none does within `limit`.
@@ -143,7 +149,7 @@ impl Members {
         let mut report = timeout(ASK, self.ask(&info.url)).await.unwrap_or(Report::failed(Health::Silent));
         let mut reports = self.reports();
         if report.health != Health::Ready {
-            report.listens = reports.get(&id).and_then(|last| last.listens);
+            report.ready = reports.get(&id).and_then(|last| last.ready);
         }
         reports.insert(id, report);
     }
@@ -153,11 +159,14 @@ impl Members {
         let request = client.get(paths::url(url, paths::READY));
         match client.send(request.header(headers::CLUSTER, self.node.cluster_id())).await {
             Ok(answer) if answer.status().is_success() => {
-                let listens = answer.headers().get(headers::REDIS);
-                let listens = listens.and_then(|address| address.to_str().ok()?.parse().ok());
+                let [redis, sentinel] = [headers::REDIS, headers::SENTINEL]
+                    .map(|name| answer.headers().get(name)?.to_str().ok()?.parse().ok());
                 // The connection serves the next question only if this answer is read to its end.
                 let _ = answer.bytes().await;
-                Report { listens, health: Health::Ready }
+                Report {
+                    ready: Some((Instant::now(), OptionalPorts { redis, sentinel })),
+                    health: Health::Ready,
+                }
             }
             Err(error) if !is_refused(&error) => Report::failed(Health::Silent),
             _ => Report::failed(Health::Down),

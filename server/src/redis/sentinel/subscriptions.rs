@@ -8,6 +8,7 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::{Announcement, Sentinel};
+use crate::redis::listeners::Mode;
 
 /// Maximum number of channels and patterns of a connection.
 const MAX_SUBSCRIPTIONS: usize = 64;
@@ -27,6 +28,11 @@ impl Subscriptions {
         self.len() == 0
     }
 
+    /// The numbers of channels and of patterns.
+    pub(in crate::redis) fn counts(&self) -> (usize, usize) {
+        (self.channels.len(), self.patterns.len())
+    }
+
     fn len(&self) -> usize {
         self.channels.len() + self.patterns.len()
     }
@@ -36,15 +42,20 @@ impl Subscriptions {
     pub(in crate::redis) fn change(
         &mut self,
         sentinel: &Sentinel,
+        mode: Mode,
         command: &str,
         names: &[&[u8]],
     ) -> Vec<Reply> {
         let (of_patterns, adds) = (command.starts_with('P'), !command.ends_with("UNSUBSCRIBE"));
-        if adds && !names.iter().all(|name| is_of_sentinel(name)) {
+        // Some clients subscribe to a channel of their own on every sentinel.
+        if adds && mode == Mode::Standalone && !names.iter().all(|name| is_of_sentinel(name)) {
             return vec![Reply::error(format!(
                 "{command} is not supported for this channel: Quorate stores only strings, and publishes only \
                  the events of Sentinel. To follow changes of keys, use a watch"
             ))];
+        }
+        if adds && names.iter().any(|name| name.len() > MAX_LENGTH) {
+            return vec![Reply::error(format!("a channel or a pattern has at most {MAX_LENGTH} bytes"))];
         }
         if names.len() + if adds { self.len() } else { 0 } > MAX_SUBSCRIPTIONS {
             return vec![Reply::error(format!("a connection has at most {MAX_SUBSCRIPTIONS} subscriptions"))];
@@ -110,6 +121,5 @@ impl Subscriptions {
 /// Whether a channel or a pattern is meant for Sentinel, whose events begin with a sign. A subscriber to
 /// any other channel would wait for ever. node-redis asks for `switch-master` without the sign.
 fn is_of_sentinel(name: &[u8]) -> bool {
-    name.len() <= MAX_LENGTH
-        && matches!(name, [b'+' | b'-', ..] | [b'[', b'+' | b'-', ..] | b"*" | b"switch-master")
+    matches!(name, [b'+' | b'-', ..] | [b'[', b'+' | b'-', ..] | b"*" | b"switch-master")
 }

@@ -35,7 +35,7 @@ pub(super) struct MachineFlags {
     /// Address to listen on [default: --host if it is an IP address, otherwise all addresses]
     #[arg(long, value_name = "IP", help_heading = PORTS)]
     bind: Option<IpAddr>,
-    /// Port for clients. The other ports move with it [default: 8001]
+    /// Port for clients. The next four ports move with it [default: 8001]
     #[arg(long, value_parser = config::whole(1..=Ports::MAX_CLIENTS), help_heading = PORTS)]
     port: Option<u16>,
     /// Port for the other servers [default: --port + 1000]
@@ -50,6 +50,12 @@ pub(super) struct MachineFlags {
     /// Port of the manager [default: --port + 101]
     #[arg(long, value_name = "PORT", value_parser = config::whole(1..=u16::MAX), help_heading = PORTS)]
     rm_port: Option<u16>,
+    /// Port for Redis clients, such as 6379; 0 closes it [default: none]
+    #[arg(long, value_name = "PORT", value_parser = config::whole(0..=u16::MAX), help_heading = PORTS)]
+    redis_port: Option<u16>,
+    /// Port of a Redis Sentinel, such as 26379; 0 closes it [default: none]
+    #[arg(long, value_name = "PORT", value_parser = config::whole(0..=u16::MAX), help_heading = PORTS)]
+    sentinel_port: Option<u16>,
 }
 
 impl MachineFlags {
@@ -96,17 +102,20 @@ impl MachineFlags {
             Some(bind) => bind,
             None => host.bind_address().map_err(CliError::failed)?,
         };
-        let base = self.port.map(Ports::above).or(stored.map(|stored| stored.ports)).unwrap_or(Ports::USUAL);
+        let before = stored.map_or(Ports::USUAL, |stored| stored.ports);
+        let base = self.port.map_or(before, Ports::above);
         let ports = Ports {
             clients: base.clients,
             peers: self.peer_port.unwrap_or(base.peers),
             lfd: self.lfd_port.unwrap_or(base.lfd),
             gfd: self.gfd_port.unwrap_or(base.gfd),
             rm: self.rm_port.unwrap_or(base.rm),
+            redis: self.redis_port.or(before.redis).filter(|port| *port != 0),
+            sentinel: self.sentinel_port.or(before.sentinel).filter(|port| *port != 0),
         };
         let all = ports.all();
         if let Some((_, twice)) = all.iter().enumerate().find(|(at, port)| all[..*at].contains(port)) {
-            let text = format!("the port {twice} is used twice: a node needs five different ports");
+            let text = format!("the port {twice} is used twice: all ports of a node must differ");
             return Err(CliError::usage(text));
         }
         let found = match self.host {

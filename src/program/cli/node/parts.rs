@@ -107,6 +107,8 @@ fn server_command(settings: &Settings, data: &Path) -> Vec<OsString> {
         format!("--gfd={}", addresses.local(ports.gfd)),
         format!("--role={}", if *witness { "witness" } else { "data" }),
     ];
+    flags.extend(ports.redis.map(|port| format!("--redis-listen={}", addresses.listen(port))));
+    flags.extend(ports.sentinel.map(|port| format!("--sentinel-listen={}", addresses.listen(port))));
     flags.extend(join.iter().map(|peer| format!("--join={peer}")));
     flags.extend(insecure.then(|| "--insecure".to_owned()));
     let first = ["server".into(), "--data".into(), data.into()];
