@@ -143,6 +143,7 @@ queue_scenarios() {
     check others '' short_form soak/repair 1 kill
     check heavy git short_form soak/recovery
     check clients 'pip-packages npm-packages' short_form soak/client-speed 1 64
+    check clients npm-packages short_form soak/express
 }
 
 # The drill judges pauses and elections, so nothing may run beside it.

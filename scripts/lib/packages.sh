@@ -25,8 +25,7 @@ package_python() (
 # package_typescript TREE DIR: writes the npm package to DIR, which is an absolute path.
 package_typescript() (
     cd "$1/sdk/typescript" || exit
-    npm ci --no-audit --no-fund --loglevel error >/dev/null
+    npm ci --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null
     rm -rf dist
-    npm run --silent build
     npm pack --loglevel error --pack-destination "$2" >/dev/null
 )

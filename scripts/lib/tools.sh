@@ -24,15 +24,15 @@ install_into() {
 
 pip_install() { python3 -m pip install --quiet --target "$TOOLS/modules" "${@/#/--requirement=}"; }
 npm_install() { install -D -m 644 -t "$TOOLS" "$1" && npm install --ignore-scripts --no-audit --prefix "$TOOLS"; }
-npm_ci() { npm ci --no-audit --prefix "$(dirname "$1")"; }
-npm_build() { npm run --prefix sdk/typescript build -- --noCheck; }
+npm_ci() { npm ci --ignore-scripts --no-audit --prefix "$(dirname "$1")"; }
+npm_build() { npm run --prefix sdk/typescript build; }
 
 # What the drivers of the Python and TypeScript clients need.
 install_clients() {
     install_into "$TOOLS/modules" pip_install scripts/requirements.txt sdk/python/requirements-dev.txt \
         tests/it/{redis/libraries,hostile}/requirements.txt
     install_into sdk/typescript/node_modules npm_ci sdk/typescript/package-lock.json
-    install_into sdk/typescript/dist npm_build sdk/typescript/src/{,*/}*.ts
+    install_into sdk/typescript/dist npm_build sdk/typescript/{src/{,*/}*.ts,scripts/build.mjs}
 }
 
 install_tools() {
