@@ -20,6 +20,7 @@ has() {
             root) ((EUID == 0)) && can_mount && unshare --net --mount --pid --fork true ;;
             pip-packages) [[ -d $TOOLS/modules ]] ;;
             npm-packages) has npm && ls -d {"$TOOLS",sdk/typescript,server/dashboard}/node_modules ;;
+            predis) php -r 'require "Predis/autoload.php";' ;;
             7000-open-files) (ulimit -Sn 7000) ;;
             docker-compose-2) [[ $(docker-compose config --help) == *--format* ]] ;;
             systemd-250) systemd-analyze --version | awk 'NR == 1 { old = $2 + 0 < 250 } END { exit old }' ;;
@@ -163,9 +164,10 @@ queue_ignored_tests() {
     ignored others 'prometheus promtool' it::monitoring::prometheus::
     ignored others pip-packages it::hostile::schemathesis:: it::redis::clients::redis_py
     ignored others npm-packages it::redis::clients::ioredis
+    ignored others predis it::redis::libraries::predis
     ignored others 'pip-packages npm-packages' it::redis::libraries::
     ignored others 'redis-cli redis-benchmark' it::redis::clients::redis_{cli,benchmark}
-    ignored others redis-server it::redis::{,transactions::}the_expected_replies it::redis::differential::
+    ignored others redis-server it::redis::{,transactions::}the_expected_replies it::redis::{differential,shapes}::
     ignored others zsh it::command_line::completions::zsh
     ignored others fish it::command_line::completions::fish
     ignored others script it::locks::terminal::

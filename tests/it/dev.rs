@@ -175,7 +175,13 @@ fn a_port_in_use_is_named_and_another_base_port_helps() {
     let refusal = second.dev(&format!("up --base-port {}", base.number), 1);
     says(&refusal, &["of the cluster in", "QUORATE_DIR=", "down`"]);
 
-    user.dev(&format!("up --bare --redis --base-port {}", other.number), 0);
+    // A server can do without its Sentinel port.
+    let [first, second] = [1, 2].map(|server| other.plus(REDIS + 20_000 + server));
+    let _taken = TcpListener::bind(first.address()).expect("a free port");
+    let up = user.dev(&format!("up --bare --redis --base-port {}", other.number), 0);
+    says(&up, &["S1 gets no Sentinel port", &format!("Sentinel {}", second.address())]);
+    assert!(!up.contains(&first.address()), "{up}");
+    assert_eq!(ask(&second, "SENTINEL REPLICAS mymaster"), "*0");
     assert_eq!(ask(&other.plus(REDIS + 2), "INCR default"), ":6", "the cluster has moved with its data");
     assert!(base.plus(HTTP + 1).is_free());
 }

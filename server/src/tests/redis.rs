@@ -58,6 +58,16 @@ async fn redis_clients_send_their_token_as_the_password() {
 }
 
 #[tokio::test]
+async fn the_sentinel_port_needs_a_token_and_has_no_keys() {
+    let address = free_address();
+    let secured = Secured::start(|builder| builder.sentinel_listen(&address)).await;
+    secured.create("ada", &["redis:a*=write"], None).await;
+    let requests = "SENTINEL REPLICAS x; INCR a; SUBSCRIBE x";
+    assert_eq!(codes(&address, "", requests).await, "-NOAUTH -NOAUTH -NOAUTH");
+    assert_eq!(codes(&address, "ada", requests).await, "*0 -ERR *3 $9 subscribe $1 x :1");
+}
+
+#[tokio::test]
 async fn a_refused_redis_command_changes_nothing() {
     let (secured, address) = secured().await;
     secured.create("reader", &["*=read"], None).await;

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixDatagram;
 
 use quorate_api::status::Role;
 use quorate_harness::cli::{self, run};
-use quorate_harness::{Cluster, Server, Setup, Signal, ensure, example, until};
+use quorate_harness::{Cluster, Port, Server, Setup, Signal, ensure, example, until};
 use serde_json::json;
 
 use super::{ALL, caller, member, viewed};
@@ -45,6 +45,33 @@ async fn mistakes_are_named_and_create_no_cluster() {
 
     let _taken = std::net::TcpListener::bind(machine.peer.address()).expect("a reserved port");
     node(&[]).await.fails(1, "the server cannot start");
+}
+
+#[tokio::test]
+async fn the_redis_and_sentinel_ports_are_stored_until_a_flag_closes_them() {
+    let cluster = Cluster::new(Setup::nodes(1)).await;
+    let (machine, redis, sentinel) = (cluster.server("S1"), Port::reserve(), Port::reserve());
+    let init = async |redis: &Port| {
+        let mut command = machine.node_with_ports(&["init", "--host", "127.0.0.1", "--name", "S1"]);
+        command
+            .arg(format!("--redis-port={}", redis.number))
+            .arg(format!("--sentinel-port={}", sentinel.number));
+        run(command).await
+    };
+    init(&sentinel).await.fails(2, "is used twice");
+    let taken = std::net::TcpListener::bind(redis.address()).expect("a reserved port");
+    init(&redis).await.fails(1, "--redis-port");
+    drop(taken);
+    init(&redis).await.expect(0);
+
+    machine.start(machine.node(&[]));
+    let shown = machine.soon("cluster status").await.stdout;
+    for port in [&redis, &sentinel] {
+        assert!(shown.contains(&format!("S1 {}", port.address())) && !port.is_free(), "{shown}");
+    }
+    machine.stop(Signal::TERM).await.expect(0);
+    machine.start(machine.node_with_ports(&["--sentinel-port", "0"]));
+    machine.until_status("only Sentinel is closed", |it| it.redis.len() == 1 && it.sentinel.is_empty()).await;
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use futures_util::future::join_all;
 use quorate_harness::{Cluster, Setup};
 
-use super::Redis;
+use super::{Redis, sentinel};
 
 /// How many commands a client sends together.
 const PIPELINE: u64 = 5;
@@ -79,13 +79,8 @@ fn address(cluster: &Cluster, name: &str) -> String {
     format!("[\"127.0.0.1\" \"{}\"]", port(cluster, name))
 }
 
-/// Waits until a sentinel's answer contains all `parts`. A busy machine can delay what it learns.
 async fn until_answer(cluster: &Cluster, redis: &mut Redis, question: &str, parts: &[&str]) {
-    let probe = async || match redis.say(&format!("SENTINEL {question}")).await {
-        answer if parts.iter().all(|part| answer.contains(part)) => Ok(()),
-        answer => Err(answer),
-    };
-    cluster.until(&format!("the answer to {question} has {parts:?}"), probe).await;
+    sentinel::until_answer(cluster, redis, &format!("SENTINEL {question}"), parts).await;
 }
 
 #[tokio::test]

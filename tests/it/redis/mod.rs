@@ -4,6 +4,8 @@ mod clients;
 mod differential;
 mod failover;
 mod libraries;
+mod sentinel;
+mod shapes;
 mod transactions;
 
 use std::io;
@@ -182,7 +184,10 @@ async fn replies_are_like_those_of_redis() {
         ("SET v w IFEQ z", "+OK"),
         ("CONFIG GET save", "[\"save\" \"\"]"),
         ("CONFIG GET appendonly", "[\"appendonly\" \"yes\"]"),
-        ("COMMAND INFO mset none", "[[\"mset\" :-3 [+write +fast] :1 :-1 :2] nil]"),
+        (
+            "COMMAND INFO dbsize none",
+            "[[\"dbsize\" :1 [+readonly +fast] :0 :0 :0 [+@read +@fast] [] [] []] nil]",
+        ),
         ("CLIENT SETINFO lib-name tests", "+OK"),
         ("WAITAOF 1 0 0", "[:1 :0]"),
         ("HGET h f", "-ERR HGET is not supported: all keys are strings, and there are no hashes"),
@@ -198,10 +203,13 @@ async fn replies_are_like_those_of_redis() {
         assert!(redis.say(wrong).await.starts_with("-ERR "), "{wrong}");
     }
     assert_eq!(redis.say("EXPIRE v 1000").await, ":1");
+    cluster.set("max-state-size", "2MiB").await;
     for (line, parts) in [
         ("INFO", &["role:master", "loading:0", "connected_clients:1\\r", "db0:keys=3,expires=1,"][..]),
         ("INFO commandSTATS stats", &["cmdstat_strlen:calls=1,", "keyspace_misses:2\\r"]),
-        ("CLIENT INFO", &[" name=me ", " db=0 ", " resp=2 lib-name=tests "]),
+        ("CLIENT INFO", &[" name=me ", " db=0 ", " multi=-1 ", " cmd=client ", " resp=2 lib-name=tests "]),
+        ("INFO memory", &["maxmemory:2097152\\r"]),
+        ("CONFIG GET maxmemory", &["\"2097152\""]),
         ("ROLE", &["[\"master\" :"]),
     ] {
         let reply = redis.say(line).await;
@@ -230,8 +238,15 @@ struct RedisServer {
 
 impl RedisServer {
     async fn start() -> Self {
+        Self::with("", &[]).await
+    }
+
+    async fn with(config: &str, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let (port, mut command) = (Port::reserve(), cli::command("redis-server"));
+        let file = dir.path().join("redis.conf");
+        std::fs::write(&file, config).expect("a file");
+        command.arg(file).args(flags);
         command.args(["--port", &port.number.to_string(), "--save", "", "--bind", "127.0.0.1", "--dir"]);
         // A title would overwrite the environment, by which the harness finds the process.
         command.arg(dir.path()).args(["--set-proc-title", "no"]);

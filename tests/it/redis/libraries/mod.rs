@@ -7,7 +7,7 @@ use std::process::Command;
 
 use quorate_harness::{Cluster, Process, Setup, cli};
 
-use super::Redis;
+use super::{Redis, sentinel};
 
 /// How many primaries are killed under the lock. `QUORATE_TEST_KILLS` sets another number.
 const KILLS: usize = 2;
@@ -73,6 +73,13 @@ impl Counter {
         Self(Process::spawn(key, command))
     }
 
+    /// Like [`Self::start`], with the Sentinel ports in place of the Redis ports.
+    async fn through_sentinels(cluster: &Cluster, key: &'static str, mut command: Command) -> Self {
+        let status = cluster.until_status("all sentinels are shown", |it| it.sentinel.len() == 3).await;
+        command.args(status.sentinel.values().filter_map(|address| address.rsplit(':').next()));
+        Self(Process::spawn(key, command))
+    }
+
     fn counts(&self) -> Vec<u64> {
         self.0.stdout().lines().map(|count| count.parse().expect("a count")).collect()
     }
@@ -98,23 +105,39 @@ impl Counter {
 #[tokio::test]
 #[ignore = "needs the Python libraries and the npm packages"]
 async fn clients_find_the_new_primary_through_sentinel() {
-    let cluster = Cluster::with(setup()).await;
-    let mut counters = [
-        Counter::start(&cluster, "redis-py", command("python3", &["sentinel.py"])),
-        Counter::start(&cluster, "ioredis", command("node", &["sentinel.js", "ioredis"])),
-        Counter::start(&cluster, "node-redis", command("node", &["sentinel.js", "node-redis"])),
-    ];
+    let cluster = Cluster::with(sentinel::setup(3)).await;
+    let mut counters = Vec::new();
+    for (key, program, words) in [
+        ("redis-py", "python3", &["sentinel.py"][..]),
+        ("ioredis", "node", &["sentinel.js", "ioredis"]),
+        ("node-redis", "node", &["sentinel.js", "node-redis"]),
+    ] {
+        counters.push(Counter::start(&cluster, key, command(program, words)));
+        counters.push(Counter::through_sentinels(&cluster, key, command(program, words)).await);
+    }
+    count_across_a_failover(&cluster, counters).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PHP and Predis"]
+async fn predis_finds_the_new_primary_through_sentinel() {
+    let cluster = Cluster::with(sentinel::setup(3)).await;
+    let php = command("php", &["-d", "display_errors=stderr", "sentinel.php"]);
+    count_across_a_failover(&cluster, vec![Counter::through_sentinels(&cluster, "predis", php).await]).await;
+}
+
+async fn count_across_a_failover(cluster: &Cluster, mut counters: Vec<Counter>) {
     for counter in &counters {
-        counter.makes_progress(&cluster).await;
+        counter.makes_progress(cluster).await;
     }
     let primary = cluster.primary().await;
     cluster.kill9(&primary);
     for counter in &counters {
-        counter.makes_progress(&cluster).await;
+        counter.makes_progress(cluster).await;
     }
     cluster.restart(&primary).await;
     for counter in &mut counters {
-        counter.finish(&cluster).await;
+        counter.finish(cluster).await;
     }
 }
 
