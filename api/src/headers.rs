@@ -40,5 +40,12 @@ pub const REDIS: &str = "quorate-redis";
 /// `Quorate-Sentinel`: like [`REDIS`], for the Sentinel port.
 pub const SENTINEL: &str = "quorate-sentinel";
 
+/// `Prefer` (RFC 7240): a wish that a server may ignore.
+pub const PREFER: &str = "prefer";
+/// `Preference-Applied`: the wish that a server has followed.
+pub const PREFERENCE_APPLIED: &str = "preference-applied";
+/// The preference of a watch for a keep-alive every second.
+pub const KEEP_ALIVE: &str = "keep-alive=1";
+
 /// The content type of a [`Problem`](crate::problem::Problem).
 pub const PROBLEM_JSON: &str = "application/problem+json";

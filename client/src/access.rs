@@ -2,12 +2,14 @@
 //! identifies the servers.
 
 use std::sync::Arc;
+#[cfg(feature = "tls")]
+use std::sync::{Mutex, PoisonError};
 use std::{fmt, io};
 
 use reqwest::{ClientBuilder, Url};
 
 use super::servers::is_loopback;
-use super::token::Token;
+use super::token::{CredentialSource, Token};
 
 /// The version of HTTP, as TLS names it (ALPN).
 pub(crate) const HTTP1: &[u8] = b"http/1.1";
@@ -26,9 +28,9 @@ impl fmt::Debug for Secret {
 /// Which servers a client accepts over TLS.
 #[derive(Debug, Clone)]
 pub(crate) enum Trust {
-    /// Those with a certificate of this authority, which is in PEM.
+    /// Those with a certificate of this authority, which is in PEM, and may be read again.
     #[cfg(feature = "tls")]
-    Authority(String),
+    Authority(String, Option<CredentialSource>),
     /// Those that this configuration accepts.
     #[cfg(feature = "tls")]
     Configured(Arc<quorate_tls::rustls::ClientConfig>),
@@ -40,28 +42,47 @@ pub(crate) struct Access {
     token: Option<Arc<Token>>,
     /// Whether the caller has named a CA, and so expects TLS at every address.
     requires_tls: bool,
+    ca_source: Option<CredentialSource>,
     #[cfg(feature = "tls")]
-    tls: Arc<quorate_tls::rustls::ClientConfig>,
+    tls: Arc<Mutex<Tls>>,
+}
+
+#[cfg(feature = "tls")]
+#[derive(Debug)]
+struct Tls {
+    config: Arc<quorate_tls::rustls::ClientConfig>,
+    /// The CA certificate from which `config` was made.
+    pem: Option<String>,
 }
 
 #[cfg(feature = "tls")]
 impl Access {
     /// Uses `token`. Without `trust`, no TLS connection succeeds.
     pub(crate) fn new(token: Option<Arc<Token>>, trust: Option<Trust>) -> Result<Self, String> {
-        let requires_tls = matches!(trust, Some(Trust::Authority(_)));
-        let tls = match trust {
-            Some(Trust::Configured(config)) => config,
-            Some(Trust::Authority(pem)) => {
-                quorate_tls::client_config(&pem).map_err(|error| error.to_string())?
+        let (config, pem, ca_source) = match trust {
+            Some(Trust::Configured(config)) => (config, None, None),
+            Some(Trust::Authority(pem, source)) => {
+                (quorate_tls::client_config(&pem).map_err(|error| error.to_string())?, Some(pem), source)
             }
-            None => quorate_tls::distrusting_config(),
+            None => (quorate_tls::distrusting_config(), None, None),
         };
-        Ok(Self { token, requires_tls, tls })
+        let requires_tls = pem.is_some();
+        Ok(Self { token, requires_tls, ca_source, tls: Arc::new(Mutex::new(Tls { config, pem })) })
+    }
+
+    /// Trusts only this CA from now on, if it is valid. Returns whether that is a change.
+    fn trust(&self, pem: String) -> bool {
+        let Ok(config) = quorate_tls::client_config(&pem) else { return false };
+        let mut tls = self.tls.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_new = tls.pem.as_ref() != Some(&pem);
+        *tls = Tls { config, pem: Some(pem) };
+        is_new
     }
 
     /// Configures how connections are secured. `protocol` is the version of HTTP that they use.
     pub(crate) fn secure(&self, builder: ClientBuilder, protocol: &[u8]) -> ClientBuilder {
-        let mut tls = quorate_tls::rustls::ClientConfig::clone(&self.tls);
+        let current = self.tls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tls = quorate_tls::rustls::ClientConfig::clone(&current.config);
         tls.alpn_protocols = vec![protocol.to_vec()];
         builder.tls_backend_preconfigured(tls)
     }
@@ -70,7 +91,11 @@ impl Access {
 #[cfg(not(feature = "tls"))]
 impl Access {
     pub(crate) fn new(token: Option<Arc<Token>>, _: Option<Trust>) -> Result<Self, String> {
-        Ok(Self { token, requires_tls: false })
+        Ok(Self { token, requires_tls: false, ca_source: None })
+    }
+
+    fn trust(&self, _: String) -> bool {
+        false
     }
 
     pub(crate) fn secure(&self, builder: ClientBuilder, _: &[u8]) -> ClientBuilder {
@@ -79,6 +104,16 @@ impl Access {
 }
 
 impl Access {
+    pub(crate) fn has_ca_source(&self) -> bool {
+        self.ca_source.is_some()
+    }
+
+    /// Reads the CA certificate again, for new connection pools. Returns whether it has changed.
+    pub(crate) async fn reload_ca(&self) -> bool {
+        let Some(source) = &self.ca_source else { return false };
+        source.read().await.is_some_and(|pem| self.trust(pem))
+    }
+
     /// Returns why the client must not use an address. The members behind a TLS proxy may advertise
     /// addresses without TLS.
     pub(crate) fn objection(&self, server: &Url) -> Option<String> {

@@ -12,7 +12,7 @@ use super::inherited::InheritedFence;
 use super::locks::SharedLeases;
 use super::pin::{Pin, is_cluster_id};
 use super::session::{SessionMode, Sessions};
-use super::token::{Token, TokenSource};
+use super::token::{CredentialSource, Token};
 use super::transport::{Execute, Transport, connect_timeout};
 use super::{Client, Inner, servers};
 
@@ -82,14 +82,15 @@ impl fmt::Debug for BuildError {
 #[must_use]
 pub struct ClientBuilder {
     servers: Vec<String>,
-    timeout: Duration,
+    discovers: bool,
+    timeout: Option<Duration>,
     attempt_timeout: Duration,
     session: SessionMode,
     session_ttl: Duration,
     hooks: Option<Arc<dyn Hooks>>,
     cluster: Option<String>,
     token: Option<Secret>,
-    token_source: Option<TokenSource>,
+    token_source: Option<CredentialSource>,
     trust: Option<Trust>,
     inherited: Vec<InheritedFence>,
 }
@@ -98,7 +99,8 @@ impl Default for ClientBuilder {
     fn default() -> Self {
         Self {
             servers: DEFAULT_SERVERS.iter().map(ToString::to_string).collect(),
-            timeout: DEFAULT_TIMEOUT,
+            discovers: true,
+            timeout: None,
             attempt_timeout: DEFAULT_ATTEMPT_TIMEOUT,
             session: SessionMode::default(),
             session_ttl: DEFAULT_SESSION_TTL,
@@ -126,9 +128,16 @@ impl ClientBuilder {
         self
     }
 
+    /// With `false`, the client contacts only the given [servers](Self::servers), and no address that it
+    /// learns from them. Use it behind a proxy. The default is `true`.
+    pub fn discover(self, discovers: bool) -> Self {
+        Self { discovers, ..self }
+    }
+
     /// The time limit for a request, retries included. The default is [`DEFAULT_TIMEOUT`], 5 s.
+    /// Only the default excludes the first look-up of the servers' names, which may take up to 30 s.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
+        self.timeout = Some(timeout);
         self
     }
 
@@ -175,23 +184,18 @@ impl ClientBuilder {
 
     /// Reads the [token](Self::token) from a file. Whenever a server refuses the token, the client reads
     /// the file again, and repeats the request if it finds another one. So you can rotate the token
-    /// while the program runs. Locks and workers wait 10 s for the file to change.
+    /// while the program runs. Locks, watches and workers wait 10 s for the file to change.
     ///
     /// # Errors
     /// If the file cannot be read, or is empty.
     pub fn token_file(self, path: impl AsRef<Path>) -> io::Result<Self> {
         let path = path.as_ref();
-        let error = match quorate_text::read_tidy(path) {
-            Ok(token) if token.is_empty() => io::Error::new(io::ErrorKind::InvalidData, "it is empty"),
-            Ok(token) => return Ok(self.token_from(token, TokenSource::file(path.to_owned()))),
-            Err(error) => error,
-        };
-        Err(io::Error::new(error.kind(), format!("cannot read a token from {}: {error}", path.display())))
+        Ok(self.token_from(read(path, "a token")?, CredentialSource::file(path.to_owned())))
     }
 
     /// Sets the token, and where to read it again. This method is not stable.
     #[doc(hidden)]
-    pub fn token_from(self, token: String, token_source: Option<TokenSource>) -> Self {
+    pub fn token_from(self, token: String, token_source: Option<CredentialSource>) -> Self {
         Self { token: Some(Secret(token)), token_source, ..self }
     }
 
@@ -216,9 +220,26 @@ impl ClientBuilder {
     /// # }
     /// ```
     #[cfg(feature = "tls")]
-    pub fn ca_pem(mut self, pem: impl Into<String>) -> Self {
-        self.trust = Some(Trust::Authority(pem.into()));
-        self
+    pub fn ca_pem(self, pem: impl Into<String>) -> Self {
+        self.ca_from(pem.into(), None)
+    }
+
+    /// Reads the [CA certificate](Self::ca_pem) from a file, and again whenever the client refuses a
+    /// server's certificate. So you can replace the CA while the program runs.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or is empty.
+    #[cfg(feature = "tls")]
+    pub fn ca_file(self, path: impl AsRef<Path>) -> io::Result<Self> {
+        let path = path.as_ref();
+        Ok(self.ca_from(read(path, "a certificate")?, CredentialSource::file(path.to_owned())))
+    }
+
+    /// Sets the CA certificate, and where to read it again. This method is not stable.
+    #[cfg(feature = "tls")]
+    #[doc(hidden)]
+    pub fn ca_from(self, pem: String, source: Option<CredentialSource>) -> Self {
+        Self { trust: Some(Trust::Authority(pem, source)), ..self }
     }
 
     /// Your own TLS configuration, instead of [`Self::ca_pem`]. You need it to present a client
@@ -267,15 +288,18 @@ impl ClientBuilder {
         let access =
             Access::new(token.transpose()?.map(Arc::new), self.trust).map_err(BuildError::Authority)?;
         let pin = Pin::to(self.cluster);
+        let servers = servers::Servers::new(urls, self.discovers);
         Ok(Client {
             inner: Arc::new(Inner {
-                transport: Transport::new(urls, self.attempt_timeout, self.hooks, pin, access, simulated)?,
+                transport: Transport::new(servers, self.attempt_timeout, self.hooks, pin, access, simulated)?,
                 sessions: Sessions::new(self.session, self.session_ttl),
                 duplicates: Duplicates::default(),
                 leases: SharedLeases::default(),
+                polls: Arc::default(),
                 inherited: self.inherited,
             }),
-            timeout: self.timeout,
+            timeout: self.timeout.unwrap_or(DEFAULT_TIMEOUT),
+            is_default_timeout: self.timeout.is_none(),
             group: None,
             node: None,
             copies: None,
@@ -283,4 +307,14 @@ impl ClientBuilder {
             is_urgent: false,
         })
     }
+}
+
+/// Reads a file that must contain `what`.
+fn read(path: &Path, what: &str) -> io::Result<String> {
+    let error = match quorate_text::read_tidy(path) {
+        Ok(text) if text.is_empty() => io::Error::new(io::ErrorKind::InvalidData, "it is empty"),
+        Ok(text) => return Ok(text),
+        Err(error) => error,
+    };
+    Err(io::Error::new(error.kind(), format!("cannot read {what} from {}: {error}", path.display())))
 }

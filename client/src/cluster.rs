@@ -13,6 +13,7 @@ use quorate_api::cluster::{ClusterStatus, DetailedStatus, Snapshot};
 use quorate_api::log::{DetailedPage, LogPage};
 use quorate_api::membership::{MemberOp, Members, MembersChange, Transfer};
 use quorate_api::nodes::Nodes;
+use quorate_api::overview::Overview;
 use quorate_api::paths;
 use quorate_api::settings::{Settings, SettingsChange};
 use quorate_api::status::{OwnStatus, ServerStatus};
@@ -84,6 +85,12 @@ impl Client {
     /// Like [`Self::cluster`], with the machines that the cluster misses.
     pub async fn detailed_cluster(&self) -> Result<Reply<DetailedStatus>> {
         self.checked_status(|detailed: &DetailedStatus| &detailed.status).await
+    }
+
+    /// Whether the cluster can write, how many failures it tolerates, and what is wrong with it. This also
+    /// works without a primary.
+    pub async fn health(&self) -> Result<Reply<Overview>> {
+        self.get(paths::cluster::OVERVIEW, Vec::new()).await
     }
 
     /// Every JSON object parses as a status, so this checks that a cluster has answered.
@@ -220,6 +227,7 @@ impl Client {
         request: Request<'_>,
     ) -> Result<Reply<T>> {
         let route = Route::only(servers::parse(url).map_err(bad_request)?);
+        self.inner.transport.servers.check_allowed(route.current()).map_err(bad_request)?;
         let request = Request { patience: Some(ONE_SERVER_PATIENCE), ..request };
         decode(self.inner.transport.call_on(&request, self.deadline(), route).await?, false)
     }

@@ -42,7 +42,7 @@ impl Transport {
             code::FORBIDDEN | code::TOO_LARGE => !self.servers.is_member(url),
             _ => false,
         };
-        if !is_candidate || route.is_pinned() || !self.servers.is_given(url) {
+        if !is_candidate || route.is_pinned() || !self.servers.is_given(url) || !self.servers.discovers() {
             return Some(attempt);
         }
         match self.consult(url, deadline.min(Instant::now() + ASK_LIMIT)).await {
@@ -63,16 +63,6 @@ impl Transport {
         *route = next;
         self.follow_members();
         None
-    }
-
-    /// Before a retry, adds the servers that directories have listed since the route was made. All
-    /// servers of the route may be gone.
-    pub(super) fn extend_route(&self, route: &mut Route) {
-        let listed = self.servers.listed();
-        if !listed.is_empty() && !route.is_pinned() {
-            route.extend(listed);
-            self.moved.notify_one();
-        }
     }
 
     /// Refreshes the lists of all known directories. One that does not answer keeps its last list.

@@ -10,10 +10,11 @@ use std::fmt;
 
 use quorate_api::problem::code;
 use quorate_api::watch::Position;
+use quorate_resolver::UNRESOLVED;
 use serde_json::Value;
 
 use super::problem::{AWAITS_TOKEN, Received, is_of_session, means_wrong_address};
-use super::servers::is_loopback;
+use super::servers::{Route, is_loopback};
 
 /// Why a request failed. The variant says whether the command may have been applied.
 ///
@@ -310,6 +311,7 @@ const NEXT_NOBODY: &str = "start the servers, or set other addresses with --serv
 /// If all addresses are those of this machine.
 const NEXT_NOBODY_HERE: &str =
     "start the servers (`quorate dev up` starts three), or set other addresses with --servers";
+const NEXT_UNRESOLVED: &str = "check the host names in --servers, and this machine's name servers (DNS)";
 const NEXT_STRANGERS: &str = "set --servers to the HTTP address of a server, as in its --listen";
 /// If no server has an accepted certificate.
 const NEXT_DISTRUSTED: &str = "check --ca, which must be the certificate of this cluster's authority, and the \
@@ -445,10 +447,10 @@ impl History {
     }
 
     /// Whether it makes sense to go on after the latest attempt, at a stranger. It does unless all
-    /// of the `servers` addresses are strangers: a server that is down may come back, but a
+    /// addresses are strangers: a server that is down may come back, but a
     /// stranger never becomes a server.
-    pub(crate) fn others_left(&self, servers: usize) -> bool {
-        !self.met_only_strangers() || self.attempts as usize + 1 < servers
+    pub(crate) fn others_left(&self, route: &Route) -> bool {
+        !self.met_only_strangers() || route.is_partial() || self.attempts as usize + 1 < route.len()
     }
 
     fn met_only_strangers(&self) -> bool {
@@ -484,6 +486,8 @@ impl History {
         }
         let (cause, next) = if self.attempts == 0 {
             (cause, next)
+        } else if !self.reached && self.tried.iter().all(|tried| tried.cause.starts_with(UNRESOLVED)) {
+            ("no server can be reached".to_owned(), NEXT_UNRESOLVED)
         } else if !self.reached {
             let here = self.tried.iter().all(|tried| is_loopback(&tried.server));
             ("no server can be reached".to_owned(), if here { NEXT_NOBODY_HERE } else { NEXT_NOBODY })

@@ -35,8 +35,7 @@ impl Client {
             result => return result,
         };
         // A server of release 0.2.0 has no events. During an upgrade, another one has.
-        let urls: Vec<String> =
-            self.inner.transport.servers.route().urls().iter().map(servers::name).collect();
+        let urls: Vec<String> = self.inner.transport.servers.all().iter().map(servers::name).collect();
         let ask = |url| self.ask_only(url, Request::get(paths::cluster::EVENTS, query.clone()));
         let mut asked: FuturesUnordered<_> = urls.iter().map(String::as_str).map(ask).collect();
         while let Some(result) = asked.next().await {

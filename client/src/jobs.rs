@@ -11,6 +11,7 @@ use quorate_services::queues::{self, Paused};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::waiting::{is_final, pause};
 use super::{BatchResult, Client, Position, ReadLevel, Reply, Result, Typed};
 
 /// A job to submit. For the default queue, use
@@ -242,32 +243,37 @@ impl Jobs {
         self.client.query("jobs", "result", &[("id", &id.to_string())], ReadLevel::Linearizable).await
     }
 
-    /// Waits until a job is done, cancelled or a dead letter.
+    /// Waits until a job is done, cancelled or a dead letter, also through an outage.
     ///
     /// # Errors
-    /// Refused with `unknown_job`. Also fails if no server answers within the client's time limit.
+    /// Refused with `unknown_job`. Also fails if no server answers the first read in time, and after a
+    /// [lasting error](crate::Error::is_lasting).
     pub async fn wait(&self, id: u64) -> Result<Reply<JobResult>> {
-        loop {
-            let now = self.result(id).await?;
-            if now.has_ended() {
-                return Ok(now);
-            }
-            let mut watch =
-                self.client.watch("jobs", &[now.job.queue.as_str()], Some(Position::after(now.revision)));
-            loop {
-                match watch.next().await {
-                    Ok(event) => {
-                        let event = serde_json::from_value::<JobEvent>(event.data).ok();
-                        if event.is_some_and(|event| event.job == id && has_ended(event.state)) {
-                            break;
-                        }
-                    }
-                    // Some events are no longer kept, so read the job's state again.
-                    Err(error) if error.code() == Some(code::COMPACTED) => break,
-                    Err(error) => return Err(error),
-                }
+        let mut now = self.result(id).await?;
+        while !now.has_ended() {
+            match self.read_after_end(id, &now).await {
+                Err(error) if !is_final(&self.client, &error) => pause(&error).await,
+                later => now = later?,
             }
         }
+        Ok(now)
+    }
+
+    /// Reads a job again as soon as it may have ended.
+    async fn read_after_end(&self, id: u64, known: &JobResult) -> Result<Reply<JobResult>> {
+        let from = Position::after(known.revision);
+        let mut watch = self.client.watch("jobs", &[known.job.queue.as_str()], Some(from));
+        loop {
+            let event = match watch.next().await {
+                // Some events are no longer kept.
+                Err(error) if error.code() == Some(code::COMPACTED) => break,
+                event => serde_json::from_value::<JobEvent>(event?.data),
+            };
+            if event.is_ok_and(|event| event.job == id && has_ended(event.state)) {
+                break;
+            }
+        }
+        self.result(id).await
     }
 
     /// Reads a page of jobs, optionally only those of one queue or in one state.

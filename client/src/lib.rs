@@ -62,6 +62,7 @@ mod long_poll;
 mod members;
 mod membership;
 mod pin;
+mod probe;
 mod problem;
 mod request;
 mod retry;
@@ -152,7 +153,7 @@ pub mod internals {
     pub use crate::servers::{is_loopback, parse as parse_server};
     pub use crate::sse::events;
     pub use crate::survey::mixed_clusters;
-    pub use crate::token::TokenSource;
+    pub use crate::token::CredentialSource;
     pub use crate::transport::Execute;
 }
 
@@ -168,6 +169,8 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub struct Client {
     inner: Arc<Inner>,
     timeout: Duration,
+    /// A limit that the caller has set includes look-ups of names.
+    is_default_timeout: bool,
     group: Option<Group>,
     /// The name of the only server that gets requests. Never set together with `group`.
     node: Option<Arc<str>>,
@@ -183,8 +186,16 @@ struct Inner {
     sessions: Sessions,
     duplicates: Duplicates,
     leases: SharedLeases,
+    /// Each open long poll holds a clone.
+    polls: Arc<()>,
     /// Outermost first.
     inherited: Vec<InheritedFence>,
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.transport.release();
+    }
 }
 
 /// The answer to commands, and their numbers in the session.
@@ -266,7 +277,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Self { timeout, ..self.clone() }
+        Self { timeout, is_default_timeout: false, ..self.clone() }
     }
 
     /// Returns a handle on the same client that sends each command to all servers at once. So a
@@ -451,10 +462,27 @@ impl Client {
         decode(self.call(&Request::get(Path::service(service, query), pairs), self.deadline()).await?, false)
     }
 
-    /// Closes the session. Wait for the replies of all commands first: the outcome of commands in
-    /// flight becomes unknown. A later command opens a new session.
+    /// Closes the session and the connections, and ends the client's own tasks. Wait for the replies of
+    /// all commands first: the outcome of commands in flight becomes unknown.
+    ///
+    /// Guards, leases, watches and workers continue until you drop them. A later request connects
+    /// again, and a later command opens a new session.
+    ///
+    /// # Errors
+    /// If no server answers. The session then expires by itself; the rest is released in any case.
     pub async fn close(&self) -> Result<()> {
-        self.inner.sessions.close(&self.inner.transport, self.deadline()).await
+        let closed = self.inner.sessions.close(&self.inner.transport, self.deadline()).await;
+        self.inner.transport.release();
+        closed
+    }
+
+    /// Waits for the first look-up of the servers' names, unless the time limit includes it. Returns how
+    /// long that took.
+    async fn await_names(&self) -> Duration {
+        if !self.is_default_timeout || self.cluster_id().is_some() {
+            return Duration::ZERO;
+        }
+        Box::pin(self.inner.transport.await_names()).await
     }
 
     fn deadline(&self) -> Instant {
@@ -463,6 +491,7 @@ impl Client {
 
     /// Every command of a service takes this way, unless it is [urgent](Self::urgent_command).
     async fn send(&self, commands: &Commands<'_>) -> Result<Sent> {
+        self.await_names().await;
         if self.inner.inherited.is_empty() {
             return self.send_fenced(commands, &self.fences, self.deadline()).await;
         }
@@ -502,6 +531,7 @@ impl Client {
     }
 
     async fn call(&self, request: &Request<'_>, deadline: Instant) -> Result<Answer> {
+        let deadline = deadline + self.await_names().await;
         let route = self.route(deadline).await?;
         let result = self.inner.transport.call_along(request, deadline, route).await;
         match &self.node {

@@ -131,7 +131,10 @@ impl MemberWatch {
             self.due = Instant::now() + INTERVAL;
             let now = match self.in_view().await {
                 Some(alive) => alive,
-                None => self.in_status(&self.client.cluster().await?.data),
+                None => match self.client.cluster().await {
+                    Err(error) if error.awaits_token() => continue,
+                    status => self.in_status(&status?.data),
+                },
             };
             self.events = changes(&self.alive, &now);
             self.alive = now;

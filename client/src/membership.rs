@@ -5,7 +5,7 @@
 //! configured with only one server and that server dies, the client knows the addresses of the
 //! others, and which of them it can reach. The task also refreshes the lists of directories.
 
-use std::sync::Weak;
+use std::sync::{PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -13,14 +13,13 @@ use quorate_api::cluster::{ClusterStatus, MemberStatus};
 use quorate_api::paths;
 use quorate_api::status::Role;
 use reqwest::Url;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::error::Error;
 use super::request::Request;
-use super::servers::{self, Member};
-use super::transport::{Attempt, Transport};
-use super::{bad_request, task};
+use super::servers::{self, Member, PROBE_LIMIT};
+use super::transport::Transport;
+use super::{Background, bad_request};
 
 /// The interval at which the client fetches the membership. It varies a little, so that many
 /// clients do not send their requests at the same time.
@@ -31,8 +30,6 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// The time limit for fetching the membership. The server itself waits half a second for members
 /// that are down.
 const LOOK_LIMIT: Duration = Duration::from_secs(2);
-/// The time limit for trying the address of a server.
-const TRY_LIMIT: Duration = Duration::from_secs(1);
 /// How long the first request waits until the client has fetched the membership.
 const FIRST_LOOK: Duration = Duration::from_millis(300);
 
@@ -53,20 +50,18 @@ fn log_id(status: &ClusterStatus) -> (u64, u64) {
 
 impl Transport {
     /// Starts the task that follows the membership, unless it is already running.
-    pub(super) fn follow_members(&self) -> watch::Receiver<bool> {
-        let follow = || {
-            let (looked, receiver) = watch::channel(false);
+    pub(super) fn follow_members(&self) {
+        self.follower.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| {
             let me = self.me.clone();
-            task::spawn_restarting("following the membership", move || follow(me.clone(), looked.clone()));
-            receiver
-        };
-        self.looked.get_or_init(follow).clone()
+            Background::restarting("following the membership", move || follow(me.clone()))
+        });
     }
 
     /// Like [`Transport::follow_members`], and waits a moment until the membership is known, so
     /// that the client does not depend on a single server.
     pub(super) async fn know_members(&self, deadline: Instant) {
-        let mut looked = self.follow_members();
+        self.follow_members();
+        let mut looked = self.looked.subscribe();
         let deadline = deadline.min(Instant::now() + FIRST_LOOK);
         // If this takes too long, the request uses the servers that are known so far.
         let _ = timeout_at(deadline, looked.wait_for(|looked| *looked)).await;
@@ -78,7 +73,7 @@ impl Transport {
             self.fetch_members(deadline).await?;
         }
         match self.servers.address_of(name) {
-            Some((url, None)) => Ok(url),
+            Some((url, None)) => self.servers.check_allowed(&url).map(|()| url).map_err(bad_request),
             Some((url, Some(twin))) => Err(bad_request(format!(
                 "cannot send a request to {name} alone, because {twin} also advertises {}; give each server \
                  its own --advertise",
@@ -106,39 +101,32 @@ impl Transport {
     /// Fetches the membership, prefers the primary, and tries addresses that have not answered yet.
     async fn look(&self) {
         let Ok(primary) = self.fetch_members(Instant::now() + LOOK_LIMIT).await else { return };
-        let mut urls = self.servers.unproven();
+        let mut urls = self.servers.unanswered();
         urls.extend(primary.clone().filter(|url| !urls.contains(url) && !self.servers.prefers(url)));
         join_all(urls.iter().map(|url| self.try_server(url, Some(url) == primary.as_ref()))).await;
     }
 
-    /// Checks whether an address can be reached, and to which cluster its server belongs.
     async fn try_server(&self, url: &Url, is_primary: bool) {
-        let request = Request::get(paths::HEALTH, Vec::new());
-        match self.attempt(&request, url, Instant::now() + TRY_LIMIT).await {
+        // A longer limit would delay the next look.
+        if self.servers.begin_probe(url).is_some() && self.probe(url, PROBE_LIMIT).await && is_primary {
             // Commands to the primary need no forwarding.
-            Attempt::Reply(_) if is_primary => self.servers.prefer(url),
-            Attempt::Reply(_) => self.servers.answered(url),
-            Attempt::WrongCluster { cluster, .. } => self.note_foreign(url, &cluster),
-            Attempt::Broken { .. } | Attempt::NotHttp(_) | Attempt::Distrusted(_) => self.servers.avoid(url),
-            Attempt::Verdict(..) => {}
+            self.servers.prefer(url);
         }
     }
 }
 
-async fn follow(transport: Weak<Transport>, looked: watch::Sender<bool>) {
+async fn follow(transport: Weak<Transport>) {
     loop {
         let Some(now) = transport.upgrade() else { return };
         let look = async {
             now.look().await;
-            looked.send_replace(true);
+            now.looked.send_replace(true);
         };
         tokio::join!(look, now.consult_all());
-        let (moved, mut gone) = (now.moved.clone(), now.gone.subscribe());
+        let moved = now.moved.clone();
         drop(now);
         let refresh = REFRESH.mul_f64(rand::random_range(0.75..1.25));
         tokio::select! {
-            // The client was dropped.
-            _ = gone.changed() => return,
             () = sleep(refresh) => {}
             () = moved.notified() => sleep(PAUSE).await,
         }

@@ -184,6 +184,8 @@ pub(crate) struct Answer {
     pub(crate) body: Bytes,
     pub(crate) server: String,
     pub(crate) attempts: u32,
+    /// When the last attempt began.
+    pub(crate) asked: Instant,
 }
 
 /// Writes one of our own types as a JSON body. This cannot fail.

@@ -10,7 +10,7 @@ use tracing::debug;
 
 use super::error::{AttemptEnd, Error, History, NONE_TRUSTED, Refused};
 use super::pin::Pin;
-use super::problem::{Received, wrong_cluster};
+use super::problem::{Received, means_wrong_address, wrong_cluster};
 use super::request::{Repeat, Request};
 use super::servers::{self, Route, Servers};
 
@@ -18,6 +18,12 @@ use super::servers::{self, Route, Servers};
 /// [`BACKOFF_MAX`].
 const BACKOFF_FIRST: Duration = Duration::from_millis(15);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
+
+/// The time limit for an attempt to wait, after a number of time-outs. It grows late, because a load
+/// balancer may choose a hung server again.
+pub(super) fn limit_of_wait(first: Duration, timeouts: u32) -> Duration {
+    first.saturating_mul(1 << timeouts.saturating_sub(2).min(2))
+}
 
 /// Returns the latest time at which an attempt may begin. A request that cannot be retried must not
 /// begin shortly before its deadline, because its outcome would probably be unknown.
@@ -41,6 +47,8 @@ pub(super) struct Retries<'a> {
     /// No attempt begins after this time.
     last_start: Instant,
     attempt_timeout: Duration,
+    /// The number of attempts that were sent, and timed out.
+    timeouts: u32,
     /// How long a server may wait for copies before it answers. Each attempt gets this time in addition.
     copies_wait: Duration,
     /// The time limit of an attempt begins only then, if the request is a long poll.
@@ -68,6 +76,7 @@ impl<'a> Retries<'a> {
             deadline,
             last_start: last_start(request, deadline, attempt_timeout),
             attempt_timeout,
+            timeouts: 0,
             copies_wait: request.copies.map_or(Duration::ZERO, |_| copies::MAX_WAIT),
             wait_until: request.wait_until,
             maybe_applied: false,
@@ -83,7 +92,7 @@ impl<'a> Retries<'a> {
         status: u16,
         received: Box<Received>,
     ) -> Result<(), Error> {
-        if !self.history.others_left(self.route.len()) {
+        if !self.history.others_left(&self.route) {
             return Err(self.refused(server, status, received));
         }
         self.history.add_stranger(&servers::name(server), received.problem.detail);
@@ -92,7 +101,7 @@ impl<'a> Retries<'a> {
 
     /// Handles an answer that is not HTTP.
     pub(super) async fn not_http(&mut self, server: &Url, cause: String) -> Result<(), Error> {
-        let others_left = self.history.others_left(self.route.len());
+        let others_left = self.history.others_left(&self.route);
         self.history.add_not_http(&servers::name(server), &cause);
         self.may_be_applied()?;
         if !others_left {
@@ -103,7 +112,7 @@ impl<'a> Retries<'a> {
 
     /// Handles a server whose certificate is not accepted, or that does not use TLS.
     pub(super) async fn distrusted(&mut self, server: &Url, cause: String) -> Result<(), Error> {
-        let others_left = self.history.others_left(self.route.len());
+        let others_left = self.history.others_left(&self.route);
         self.history.add_distrusted(&servers::name(server), cause);
         if !others_left {
             return Err(self.give_up(NONE_TRUSTED.to_owned()));
@@ -122,7 +131,7 @@ impl<'a> Retries<'a> {
         if maybe_applied {
             self.may_be_applied()?;
         }
-        if self.servers.all_foreign(self.route.urls()) {
+        if self.servers.all_foreign(&self.route) {
             let ours = self.pin.id().unwrap_or_default();
             if !self.maybe_applied {
                 let problem = wrong_cluster(ours, cluster);
@@ -141,14 +150,18 @@ impl<'a> Retries<'a> {
         self.pause(Duration::ZERO).await
     }
 
-    pub(super) fn attempt_deadline(&self) -> Instant {
+    /// The end of an attempt that begins `now`, and may need `extra` time to connect.
+    pub(super) fn attempt_deadline(&self, now: Instant, extra: Duration) -> Instant {
         // A request that cannot be retried may wait until its deadline.
         if self.repeat == Repeat::Harmful {
             return self.deadline;
         }
-        let now = Instant::now();
-        let begin = self.wait_until.map_or(now, |until| until.max(now));
-        self.deadline.min(begin + self.attempt_timeout + self.copies_wait)
+        let end = match self.wait_until {
+            Some(until) => until.max(now) + limit_of_wait(self.attempt_timeout, self.timeouts),
+            // More requests do not help a slow cluster, so each attempt gets more time.
+            None => now + self.attempt_timeout * 2u32.saturating_pow(self.timeouts),
+        };
+        self.deadline.min(end + extra + self.copies_wait)
     }
 
     /// The error after a final refusal.
@@ -183,6 +196,9 @@ impl<'a> Retries<'a> {
         maybe_applied: bool,
         wait: Option<Duration>,
     ) -> Result<(), Error> {
+        if !means_wrong_address(&problem.code) {
+            self.servers.answered(server);
+        }
         let lacks_copies = problem.code == code::TOO_FEW_COPIES;
         // The first sentence says what is wrong. The others advise, as the client's own error does.
         let detail = match lacks_copies || problem.code == code::NO_PRIMARY {
@@ -223,22 +239,25 @@ impl<'a> Retries<'a> {
         sent: bool,
         how: AttemptEnd,
     ) -> Result<(), Error> {
+        let timed_out = how == AttemptEnd::NetworkTimeout;
+        self.servers.avoid(server, timed_out);
         let name = servers::name(server);
         debug!(server = %name, %cause, sent, "attempt failed");
         self.history.add_broken(&name, cause, how, sent);
         if sent {
             self.may_be_applied()?;
         }
-        if how == AttemptEnd::NetworkTimeout && sent {
-            // More requests do not help a slow cluster, so give the next attempt more time.
-            self.attempt_timeout *= 2;
-        }
-        self.try_next(server).await
+        self.timeouts += u32::from(timed_out && sent);
+        self.leave().await
     }
 
-    /// Moves to the next server after a useless answer, or none.
+    /// Moves to the next server after a useless answer.
     async fn try_next(&mut self, server: &Url) -> Result<(), Error> {
-        self.servers.avoid(server);
+        self.servers.avoid(server, false);
+        self.leave().await
+    }
+
+    async fn leave(&mut self) -> Result<(), Error> {
         self.route.leave();
         // There is no pause until every server has been tried once.
         if self.history.attempts() < self.route.len() as u32 {

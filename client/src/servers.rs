@@ -1,13 +1,17 @@
 //! The addresses that a client can use, and the order in which a request tries them.
 
+mod contact;
 mod route;
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use reqwest::Url;
 
+pub(crate) use self::contact::PROBE_LIMIT;
+use self::contact::{Contact, Last};
 pub(crate) use self::route::Route;
 
 /// The maximum number of members that a client remembers. A cluster has a dozen at most.
@@ -45,6 +49,9 @@ pub(crate) struct Directory {
 /// 2. the other servers,
 /// 3. servers that could not be reached the last time,
 /// 4. servers of another cluster.
+///
+/// Once an address is *proven*, because the cluster has answered there, routes leave out the addresses
+/// that could cost a time-out: silent ones, and learned ones that are not proven. Those get probes.
 #[derive(Debug)]
 pub(crate) struct Servers {
     known: Mutex<Known>,
@@ -53,6 +60,8 @@ pub(crate) struct Servers {
 #[derive(Debug)]
 struct Known {
     given: Vec<Url>,
+    /// Whether the client may contact other addresses than the given ones.
+    discovers: bool,
     directories: Vec<Directory>,
     members: Vec<Member>,
     /// The log id (term, index) of the membership. An older membership does not replace it.
@@ -61,19 +70,9 @@ struct Known {
     preferred: Option<Url>,
     /// Whether only the primary serves clients (passive mode), as the cluster last reported.
     passive: bool,
-    /// The result of the last contact with each address.
     contacts: HashMap<Url, Contact>,
-    /// The result of [`Known::order`], if nothing has changed since. Each request needs it.
-    ordered: Option<Arc<Vec<Url>>>,
-}
-
-/// The last contact with an address.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Contact {
-    Answered,
-    Failed,
-    /// A server of another cluster answered.
-    Foreign(String),
+    /// The result of [`Known::route`], if nothing has changed since. Each request needs it.
+    ordered: Option<Route>,
 }
 
 impl Known {
@@ -92,7 +91,8 @@ impl Known {
     fn urls(&self) -> Vec<Url> {
         let members = self.members.iter().filter(|member| !member.witness).map(|member| &member.url);
         let mut urls: Vec<Url> = Vec::with_capacity(self.given.len() + self.members.len());
-        for url in self.configured().chain(members).chain(&self.hinted) {
+        let learned = members.chain(&self.hinted).filter(|_| self.discovers);
+        for url in self.configured().chain(learned) {
             if !urls.contains(url) {
                 urls.push(url.clone());
             }
@@ -104,27 +104,55 @@ impl Known {
         self.members.iter().any(|member| member.url == *url)
     }
 
+    fn last(&self, url: &Url) -> Option<&Last> {
+        self.contacts.get(url).map(|contact| &contact.last)
+    }
+
     fn is_foreign(&self, url: &Url) -> bool {
-        matches!(self.contacts.get(url), Some(Contact::Foreign(_)))
+        matches!(self.last(url), Some(Last::Foreign(_)))
+    }
+
+    fn is_proven(&self, url: &Url) -> bool {
+        self.contacts.get(url).is_some_and(|contact| contact.is_proven)
+    }
+
+    /// Returns the record of an address, unless that is not in use.
+    fn contact(&mut self, url: &Url) -> Option<&mut Contact> {
+        let is_used = self.contacts.contains_key(url) || self.urls().contains(url);
+        is_used.then(|| self.contacts.entry(url.clone()).or_default())
     }
 
     /// The rank of an address in a route; a higher rank is tried later.
     fn rank(&self, url: &Url) -> u8 {
-        match self.contacts.get(url) {
-            None | Some(Contact::Answered) => 0,
-            Some(Contact::Failed) => 1,
-            Some(Contact::Foreign(_)) => 2,
+        match self.last(url) {
+            None | Some(Last::Answered) => 0,
+            Some(Last::Failed | Last::Silent) => 1,
+            Some(Last::Foreign(_)) => 2,
         }
     }
 
-    /// All addresses in the order in which a request tries them.
-    fn order(&self) -> Vec<Url> {
+    /// The addresses that a request tries, in order. There is at least one.
+    fn route(&self) -> Route {
         let mut urls = self.urls();
         if let Some(at) = urls.iter().position(|url| Some(url) == self.preferred.as_ref()) {
             urls.rotate_left(at);
         }
         urls.sort_by_key(|url| self.rank(url));
-        urls
+        let is_silent = |url: &Url| self.last(url) == Some(&Last::Silent);
+        let any_proven = urls.iter().any(|url| self.is_proven(url));
+        let any_prompt = urls.iter().any(|url| self.is_proven(url) && !is_silent(url));
+        let all = urls.len();
+        urls.retain(|url| {
+            if self.is_proven(url) {
+                !is_silent(url) || !any_prompt
+            } else if self.configured().any(|configured| configured == url) {
+                !is_silent(url) || !any_proven
+            } else {
+                self.is_foreign(url)
+            }
+        });
+        let is_partial = urls.len() < all;
+        Route::new(urls, is_partial)
     }
 
     /// Forgets contacts with addresses that are no longer in use.
@@ -135,11 +163,12 @@ impl Known {
 }
 
 impl Servers {
-    pub(crate) fn new(urls: Vec<Url>) -> Self {
+    pub(crate) fn new(urls: Vec<Url>, discovers: bool) -> Self {
         debug_assert!(!urls.is_empty(), "the builder rejects an empty list");
         Self {
             known: Mutex::new(Known {
                 given: urls,
+                discovers,
                 directories: Vec::new(),
                 members: Vec::new(),
                 membership: (0, 0),
@@ -155,14 +184,25 @@ impl Servers {
     /// Returns the route for one request.
     pub(crate) fn route(&self) -> Route {
         let mut known = self.lock();
-        let urls = match &known.ordered {
-            Some(order) => Arc::clone(order),
-            None => {
-                let order = Arc::new(known.order());
-                Arc::clone(known.ordered.insert(order))
-            }
-        };
-        Route::new(urls)
+        let route = known.ordered.take().unwrap_or_else(|| known.route());
+        known.ordered.insert(route).clone()
+    }
+
+    /// Returns all addresses, also those that routes leave out.
+    pub(crate) fn all(&self) -> Vec<Url> {
+        self.lock().urls()
+    }
+
+    pub(crate) fn discovers(&self) -> bool {
+        self.lock().discovers
+    }
+
+    /// Returns why the client must not contact an address.
+    pub(crate) fn check_allowed(&self, url: &Url) -> Result<(), String> {
+        if self.discovers() || self.is_given(url) {
+            return Ok(());
+        }
+        Err(format!("cannot contact {}, because discovery is off; add it to the servers", name(url)))
     }
 
     /// Returns the servers that get each command of [`Client::group`](crate::Client::group): the
@@ -172,7 +212,7 @@ impl Servers {
         let known = self.lock();
         let members = known.members.iter().filter(|member| !member.witness).map(|member| member.url.clone());
         let mut urls: Vec<Url> = members.collect();
-        if !urls.iter().any(|url| known.contacts.get(url) == Some(&Contact::Answered)) {
+        if !known.discovers || !urls.iter().any(|url| known.last(url) == Some(&Last::Answered)) {
             urls = known.urls();
             urls.retain(|url| known.configured().any(|configured| configured == url));
         }
@@ -181,10 +221,10 @@ impl Servers {
     }
 
     /// Returns the addresses that did not answer at the last contact, or with which there was none.
-    pub(crate) fn unproven(&self) -> Vec<Url> {
+    pub(crate) fn unanswered(&self) -> Vec<Url> {
         let known = self.lock();
         let mut urls = known.urls();
-        urls.retain(|url| known.contacts.get(url) != Some(&Contact::Answered));
+        urls.retain(|url| known.last(url) != Some(&Last::Answered));
         urls
     }
 
@@ -217,10 +257,6 @@ impl Servers {
         let known = self.lock();
         let at = |url: &Url| known.directories.iter().find(|directory| directory.url == *url).cloned();
         known.given.iter().filter_map(at).collect()
-    }
-
-    pub(crate) fn listed(&self) -> Vec<Url> {
-        self.lock().listed().cloned().collect()
     }
 
     pub(crate) fn is_given(&self, url: &Url) -> bool {
@@ -264,31 +300,55 @@ impl Servers {
 
     /// Records that a server of this cluster answered at this address.
     pub(crate) fn answered(&self, url: &Url) {
-        let mut known = self.change();
-        if known.urls().contains(url) {
-            known.contacts.insert(url.clone(), Contact::Answered);
+        let mut known = self.lock();
+        let before = known.contact(url).map(|contact| std::mem::replace(contact, Contact::answered()));
+        if before.is_some_and(|before| before.last != Last::Answered) {
+            known.ordered = None;
         }
     }
 
     /// Records that a server answered, and prefers it from now on.
     pub(crate) fn prefer(&self, url: &Url) {
         let mut known = self.lock();
-        let answered = known.contacts.get(url) == Some(&Contact::Answered);
-        if known.preferred.as_ref() == Some(url) && answered {
+        if known.preferred.as_ref() == Some(url) && known.last(url) == Some(&Last::Answered) {
             return;
         }
-        known.ordered = None;
-        if known.preferred.as_ref() != Some(url) {
-            if !known.given.contains(url) && !known.is_member(url) && !known.hinted.contains(url) {
-                if known.hinted.len() == HINTED_MAX {
-                    known.hinted.remove(0);
-                }
-                known.hinted.push(url.clone());
-                known.tidy();
-            }
-            known.preferred = Some(url.clone());
+        if let Some(contact) = known.contact(url) {
+            *contact = Contact::answered();
+            (known.preferred, known.ordered) = (Some(url.clone()), None);
         }
-        known.contacts.insert(url.clone(), Contact::Answered);
+    }
+
+    /// Records an address that a server has named as the primary's. Returns whether it is new.
+    pub(crate) fn note_hint(&self, url: &Url) -> bool {
+        let mut known = self.change();
+        if !known.discovers || known.urls().contains(url) {
+            return false;
+        }
+        if known.hinted.len() == HINTED_MAX {
+            known.hinted.remove(0);
+        }
+        known.hinted.push(url.clone());
+        known.tidy();
+        true
+    }
+
+    /// Returns the time limit for a probe of an address, if one is due.
+    pub(crate) fn begin_probe(&self, url: &Url) -> Option<Duration> {
+        self.change().contact(url)?.begin_probe()
+    }
+
+    pub(crate) fn end_probe(&self, url: &Url) {
+        if let Some(contact) = self.lock().contacts.get_mut(url) {
+            contact.end_probe();
+        }
+    }
+
+    /// Returns true if the last recorded answer of a server is older than `silence`, but only once.
+    pub(crate) fn take_for_hung(&self, url: &Url, silence: Duration) -> bool {
+        let mut known = self.lock();
+        let Some(contact) = known.contacts.get_mut(url) else { return false };
+        contact.answered_at.take_if(|at| at.elapsed() >= silence).is_some()
     }
 
     pub(crate) fn prefers(&self, url: &Url) -> bool {
@@ -296,13 +356,13 @@ impl Servers {
     }
 
     /// Records that a server failed, so that other requests try it later.
-    pub(crate) fn avoid(&self, url: &Url) {
+    pub(crate) fn avoid(&self, url: &Url, timed_out: bool) {
         let mut known = self.change();
         if known.preferred.as_ref() == Some(url) {
-            known.preferred = known.order().into_iter().nth(1);
+            known.preferred = known.route().urls().iter().find(|other| *other != url).cloned();
         }
-        if known.urls().contains(url) {
-            known.contacts.insert(url.clone(), Contact::Failed);
+        if let Some(contact) = known.contact(url) {
+            contact.last = if timed_out { Last::Silent } else { Last::Failed };
         }
     }
 
@@ -313,17 +373,16 @@ impl Servers {
         if known.preferred.as_ref() == Some(url) {
             known.preferred = None;
         }
-        if !known.urls().contains(url) {
-            return false;
-        }
-        let foreign = Contact::Foreign(cluster.to_owned());
-        known.contacts.insert(url.clone(), foreign.clone()).as_ref() != Some(&foreign)
+        let Some(contact) = known.contact(url) else { return false };
+        let foreign = Last::Foreign(cluster.to_owned());
+        contact.is_proven = false;
+        std::mem::replace(&mut contact.last, foreign.clone()) != foreign
     }
 
-    /// Whether servers of another cluster answered at all of these addresses.
-    pub(crate) fn all_foreign(&self, urls: &[Url]) -> bool {
+    /// Whether servers of another cluster answered at all addresses that a request could use.
+    pub(crate) fn all_foreign(&self, route: &Route) -> bool {
         let known = self.lock();
-        urls.iter().all(|url| known.is_foreign(url))
+        !route.is_partial() && route.urls().iter().all(|url| known.is_foreign(url))
     }
 
     /// Locks the addresses for a change that may affect their order.
@@ -411,20 +470,23 @@ mod tests {
 
     #[test]
     fn requests_use_configured_addresses_members_and_a_few_hints() {
-        let servers = Servers::new(vec![url(9)]);
+        let servers = Servers::new(vec![url(9)], true);
         servers.note_members(vec![member(1, false), member(2, false), member(3, true)], (1, 7));
+        assert_eq!(hosts(servers.route().urls()), ["9"], "no member is proven");
+        (1..=3).for_each(|n| servers.answered(&url(n)));
         assert_eq!(hosts(servers.route().urls()), ["9", "1", "2"], "a witness serves no clients");
         servers.prefer(&url(2));
         assert_eq!(hosts(servers.route().urls()), ["2", "9", "1"]);
-        servers.avoid(&url(2));
+        servers.avoid(&url(2), false);
         assert_eq!(hosts(servers.route().urls()), ["9", "1", "2"], "a server that failed comes last");
         // An older membership, from a server that lags behind, changes nothing. A newer one does.
         servers.note_members(vec![member(5, false)], (1, 6));
         assert_eq!(hosts(servers.route().urls()), ["9", "1", "2"]);
         servers.note_members(vec![member(1, false), member(4, false)], (2, 1));
-        assert_eq!(hosts(servers.route().urls()), ["9", "1", "4"]);
+        assert_eq!(hosts(&servers.all()), ["9", "1", "4"]);
         assert_eq!(servers.name_of("http://10.0.0.4:8001"), "S4");
         for hinted in 10..40 {
+            assert!(servers.note_hint(&url(hinted)));
             servers.prefer(&url(hinted));
         }
         let known = servers.lock();
@@ -434,19 +496,19 @@ mod tests {
 
     #[test]
     fn servers_of_another_cluster_come_last_and_get_no_group_commands() {
-        let servers = Servers::new(vec![url(1), url(2), url(3)]);
+        let servers = Servers::new(vec![url(1), url(2), url(3)], true);
         assert_eq!(hosts(&servers.group()), ["1", "2", "3"]);
         assert!(servers.note_foreign(&url(1), "b") && !servers.note_foreign(&url(1), "b"));
         assert_eq!(hosts(servers.route().urls()), ["2", "3", "1"]);
         assert_eq!(hosts(&servers.group()), ["2", "3"]);
-        assert!(servers.all_foreign(&[url(1)]) && !servers.all_foreign(&[url(1), url(2)]));
+        assert!(servers.all_foreign(&Route::only(url(1))) && !servers.all_foreign(&servers.route()));
         servers.answered(&url(1));
         assert_eq!(hosts(&servers.group()), ["1", "2", "3"], "the address may belong to this cluster again");
     }
 
     #[test]
     fn group_commands_go_to_the_members_once_one_has_answered() {
-        let servers = Servers::new(vec![url(9)]);
+        let servers = Servers::new(vec![url(9)], true);
         servers.answered(&url(9));
         servers.note_members(vec![member(1, false), member(2, false), member(3, true)], (1, 7));
         assert_eq!(hosts(&servers.group()), ["9"], "the advertised addresses may be unreachable");
@@ -455,8 +517,22 @@ mod tests {
     }
 
     #[test]
+    fn a_silent_address_gets_requests_only_if_there_is_no_better_one() {
+        let servers = Servers::new(vec![url(1), url(2), url(3)], true);
+        (1..=3).for_each(|n| servers.avoid(&url(n), true));
+        assert_eq!(hosts(servers.route().urls()), ["1", "2", "3"]);
+        (1..=2).for_each(|n| servers.answered(&url(n)));
+        servers.avoid(&url(1), true);
+        servers.avoid(&url(2), false);
+        assert_eq!(hosts(servers.route().urls()), ["2"]);
+        servers.avoid(&url(2), true);
+        assert_eq!(hosts(servers.route().urls()), ["1", "2"]);
+    }
+
+    #[test]
     fn the_next_hint_to_an_unreachable_server_is_ignored() {
-        let mut route = Servers::new(vec![url(1), url(2)]).route();
+        let mut route = Servers::new(vec![url(1), url(2), url(7)], true).route();
+        assert!(!route.follow("http://10.0.0.8:8001"), "it is not in the route");
         assert!(route.follow("http://10.0.0.7:8001"));
         assert_eq!(hosts(&[route.current().clone()]), ["7"]);
         route.leave();

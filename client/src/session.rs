@@ -17,6 +17,7 @@ use super::request::{Repeat, Request, body};
 use super::task;
 use super::ticket::{Session, Ticket, WINDOW};
 use super::transport::Transport;
+use super::waiting::REFUSAL_PAUSE;
 
 /// The kind of session that a client uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -168,8 +169,14 @@ async fn keep_alive(
         };
         let request = Request { is_urgent: true, ..Request::bare(Method::POST, paths::keep_alive(id)) };
         due = Instant::now() + interval;
-        match transport.call(&request, due).await {
+        let result = tokio::select! {
+            biased;
+            _ = &mut stopped => return,
+            result = transport.call(&request, due) => result,
+        };
+        match result {
             Ok(_) => {}
+            Err(error) if error.awaits_token() => due = due.min(Instant::now() + REFUSAL_PAUSE),
             Err(error) if matches!(error.code(), Some(code::SESSION_EXPIRED | code::NOT_FOUND)) => {
                 if let Some(session) = session.upgrade() {
                     session.lose();

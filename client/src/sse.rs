@@ -12,7 +12,9 @@ use tokio::time::timeout;
 
 /// The stream fails if the server sends nothing for this long. Servers send a sign of life several
 /// times within this period.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// The error of such a stream.
+pub(crate) const SILENT: &str = "the server sends nothing";
 /// Maximum size of an event, in bytes. Those of servers are much smaller.
 const EVENT_MAX: usize = 16 << 20;
 
@@ -30,22 +32,32 @@ pub struct ServerSent {
 /// Returns the events in the body of a response. The stream ends after an error, or if the
 /// connection is silent.
 pub fn events(response: reqwest::Response) -> BoxStream<'static, Result<ServerSent, String>> {
-    let begin = (Some(response), Parser::default());
-    Box::pin(stream::unfold(begin, |(mut response, mut parser)| async move {
+    events_within(response, SILENCE_MAX, SILENCE_MAX)
+}
+
+/// Like [`events`], with limits for the silence before the `first` bytes, and `later`.
+pub(crate) fn events_within(
+    response: reqwest::Response,
+    first: Duration,
+    later: Duration,
+) -> BoxStream<'static, Result<ServerSent, String>> {
+    let begin = (Some(response), Parser::default(), first);
+    Box::pin(stream::unfold(begin, move |(mut response, mut parser, mut limit)| async move {
         loop {
             if let Some(event) = parser.ready.pop_front() {
-                return Some((Ok(event), (response, parser)));
+                return Some((Ok(event), (response, parser, limit)));
             }
-            let error = match timeout(SILENCE_MAX, response.as_mut()?.chunk()).await {
+            let silence = std::mem::replace(&mut limit, later);
+            let error = match timeout(silence, response.as_mut()?.chunk()).await {
                 Ok(Ok(Some(chunk))) => match parser.push(&chunk) {
                     Ok(()) => continue,
                     Err(error) => error,
                 },
                 Ok(Ok(None)) => return None,
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => "the server sends nothing".to_owned(),
+                Err(_) => SILENT.to_owned(),
             };
-            return Some((Err(error), (None, parser)));
+            return Some((Err(error), (None, parser, limit)));
         }
     }))
 }

@@ -12,12 +12,12 @@ use tokio::time::Instant;
 /// How long a file may keep a refused token. A rotation changes the cluster first, and the file later.
 const ROTATION: Duration = Duration::from_secs(10);
 
-/// Reads the current token from where it is stored.
+/// Reads the current token or CA certificate from where it is stored.
 #[derive(Clone)]
-pub struct TokenSource(Arc<dyn Fn() -> Option<String> + Send + Sync>);
+pub struct CredentialSource(Arc<dyn Fn() -> Option<String> + Send + Sync>);
 
-impl TokenSource {
-    /// `read` may block. It returns `None` while there is no token.
+impl CredentialSource {
+    /// `read` may block. It returns `None` while there is none.
     pub fn new(read: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
         Self(Arc::new(read))
     }
@@ -26,13 +26,18 @@ impl TokenSource {
     pub fn file(path: PathBuf) -> Option<Self> {
         // The program may change its directory.
         let path = std::path::absolute(path).ok().filter(|path| path.is_file())?;
-        Some(Self::new(move || quorate_text::read_tidy(&path).ok().filter(|token| !token.is_empty())))
+        Some(Self::new(move || quorate_text::read_tidy(&path).ok().filter(|text| !text.is_empty())))
+    }
+
+    pub(crate) async fn read(&self) -> Option<String> {
+        let read = Arc::clone(&self.0);
+        spawn_blocking(move || read()).await.ok().flatten()
     }
 }
 
-impl fmt::Debug for TokenSource {
+impl fmt::Debug for CredentialSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TokenSource").finish_non_exhaustive()
+        f.debug_struct("CredentialSource").finish_non_exhaustive()
     }
 }
 
@@ -40,7 +45,7 @@ impl fmt::Debug for TokenSource {
 #[derive(Debug)]
 pub(crate) struct Token {
     current: Mutex<Current>,
-    source: Option<TokenSource>,
+    source: Option<CredentialSource>,
 }
 
 #[derive(Debug)]
@@ -52,7 +57,7 @@ struct Current {
 
 impl Token {
     /// Returns `None` if the token cannot be part of a header.
-    pub(crate) fn new(token: &str, source: Option<TokenSource>) -> Option<Self> {
+    pub(crate) fn new(token: &str, source: Option<CredentialSource>) -> Option<Self> {
         Some(Self { current: Mutex::new(Current { header: header(token)?, refused_since: None }), source })
     }
 
@@ -68,8 +73,8 @@ impl Token {
 
     /// Reads the token again after a server has refused `sent`. Returns whether there is another one.
     pub(crate) async fn replace(&self, sent: &HeaderValue) -> bool {
-        let Some(TokenSource(read)) = self.source.clone() else { return false };
-        let stored = spawn_blocking(move || header(&read()?)).await.ok().flatten();
+        let Some(source) = &self.source else { return false };
+        let stored = source.read().await.as_deref().and_then(header);
         let mut current = self.current();
         // Another request may have read a newer token in the meantime.
         if current.header == sent {

@@ -7,9 +7,10 @@
 mod attempt;
 mod combine;
 mod http2;
+mod names;
 mod simulated;
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use quorate_resolver::http::Pools;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE};
 use reqwest::{Method, StatusCode, Url};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
@@ -30,14 +32,16 @@ use self::http2::Http2;
 pub use self::simulated::Execute;
 use self::simulated::Simulated;
 use super::access::{self, Access};
+use super::background::Background;
 use super::error::{AttemptEnd, Error};
 use super::hooks::{Call, Hooks};
 use super::pin::Pin;
 use super::problem::{Received, Verdict, means_wrong_address};
 use super::request::{Answer, Path, Request};
-use super::retry::Retries;
+use super::retry::{Retries, limit_of_wait};
 use super::servers::{self, Route, Servers};
 use super::ticket::Ticket;
+use super::token::Token;
 
 /// The maximum number of requests in flight, besides one for each server that gets combined
 /// commands. Further requests wait. With HTTP/1.1, each has a connection. Urgent requests have the same
@@ -65,16 +69,20 @@ pub(crate) struct Transport {
     hooks: Option<Arc<dyn Hooks>>,
     pin: Pin,
     access: Access,
-    /// For the task that follows the membership. It ends when the transport is dropped.
+    /// For background tasks.
     pub(super) me: Weak<Self>,
-    pub(super) gone: watch::Sender<()>,
-    /// Whether that task has fetched the membership once. Set when the task starts.
-    pub(super) looked: OnceLock<watch::Receiver<bool>>,
+    /// The task that follows the membership.
+    pub(super) follower: Mutex<Option<Background>>,
+    /// Whether that task has fetched the membership once.
+    pub(super) looked: watch::Sender<bool>,
+    probes: Mutex<JoinSet<()>>,
+    /// The last server that was found to hang. Long polls leave it.
+    hung: watch::Sender<Option<Url>>,
 }
 
 impl Transport {
     pub(crate) fn new(
-        urls: Vec<Url>,
+        servers: Servers,
         attempt_timeout: Duration,
         hooks: Option<Arc<dyn Hooks>>,
         pin: Pin,
@@ -86,10 +94,10 @@ impl Transport {
             trust.secure(http_client(attempt_timeout), access::HTTP1)
         })?;
         Ok(Arc::new_cyclic(|me| Self {
-            http,
+            http: http.with_growing_limit(connect_timeout(attempt_timeout)),
             http2: Http2::default(),
             simulated: simulated.map(Simulated),
-            servers: Servers::new(urls),
+            servers,
             connections: Semaphore::new(CONNECTIONS_MAX),
             urgent_connections: Semaphore::new(CONNECTIONS_MAX),
             combiner: Combiner::default(),
@@ -99,9 +107,30 @@ impl Transport {
             pin,
             access,
             me: me.clone(),
-            gone: watch::Sender::default(),
-            looked: OnceLock::new(),
+            follower: Mutex::default(),
+            looked: watch::Sender::default(),
+            probes: Mutex::default(),
+            hung: watch::Sender::default(),
         }))
+    }
+
+    /// Runs a probe in the background, at most until [`Self::release`].
+    pub(super) fn spawn(&self, probe: impl Future<Output = ()> + Send + 'static) {
+        let mut probes = self.probes.lock().unwrap_or_else(PoisonError::into_inner);
+        while probes.try_join_next().is_some() {}
+        probes.spawn(probe);
+    }
+
+    /// Ends the background tasks, and closes the connections. Requests in flight continue.
+    pub(crate) fn release(&self) {
+        *self.follower.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.probes.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
+        self.disconnect_all();
+    }
+
+    fn disconnect_all(&self) {
+        self.http.disconnect_all();
+        self.http2.disconnect_all();
     }
 
     /// Returns the id of this client's cluster, once it is known.
@@ -170,13 +199,15 @@ impl Transport {
                 return Err(retries.give_up("another server has replied".to_owned()));
             }
             if retries.history.attempts() > 0 {
-                self.extend_route(&mut retries.route);
+                self.reroute(&mut retries.route);
             }
             let server = retries.route.current().clone();
             if let Some(ticket) = request.ticket.filter(|_| self.hooks.is_some()) {
                 self.call_hooks(ticket, &servers::name(&server), |hooks, call| hooks.before_call(call));
             }
-            let attempt = match self.attempt_in_turn(request, &server, &retries, &mut connection).await {
+            let asked = Instant::now();
+            let attempt = match self.attempt_in_turn(request, &server, &retries, asked, &mut connection).await
+            {
                 Some(attempt) => attempt,
                 None => {
                     let cause = "no connection was free before the deadline".to_owned();
@@ -208,7 +239,7 @@ impl Transport {
                     }
                     self.follow_members();
                     let attempts = retries.history.attempts() + 1;
-                    return Ok(Answer { body, server: servers::name(&server), attempts });
+                    return Ok(Answer { body, server: servers::name(&server), attempts, asked });
                 }
                 Attempt::Verdict(status, Verdict::Final(received))
                     if means_wrong_address(&received.problem.code) =>
@@ -233,6 +264,7 @@ impl Transport {
                     return Err(retries.refused(&server, status, Box::new(Received::of(*problem))));
                 }
                 Attempt::Verdict(_, Verdict::Retry { problem, maybe_applied, wait }) => {
+                    Box::pin(self.check_hint(problem.primary.as_deref(), &mut retries.route, deadline)).await;
                     retries.problem(&server, problem, maybe_applied, wait).await?;
                 }
                 Attempt::NotHttp(cause) => retries.not_http(&server, cause).await?,
@@ -255,20 +287,43 @@ impl Transport {
         request: &Request<'_>,
         server: &Url,
         retries: &Retries<'_>,
+        now: Instant,
         connection: &mut Option<SemaphorePermit<'t>>,
     ) -> Option<Attempt> {
-        let _alone = match self.combiner.turn(self, request, server, retries.attempt_deadline()) {
+        let extra = self.http.extra_time(server).unwrap_or_default();
+        let until = retries.attempt_deadline(now, extra);
+        if request.wait_until.is_some() {
+            return Some(Box::pin(self.poll(request, server, until)).await);
+        }
+        let _alone = match self.combiner.turn(self, request, server, until) {
             Turn::Alone(alone) => alone,
             Turn::Combined(place) => match place.outcome().await {
                 None => None,
                 result => return result,
             },
         };
-        if connection.is_none() && request.wait_until.is_none() {
+        if connection.is_none() {
             let connections = if request.is_urgent { &self.urgent_connections } else { &self.connections };
             *connection = Some(timeout_at(retries.deadline, connections.acquire()).await.ok()?.ok()?);
         }
-        Some(self.attempt(request, server, retries.attempt_deadline()).await)
+        Some(self.attempt(request, server, retries.attempt_deadline(Instant::now(), extra)).await)
+    }
+
+    /// Makes one attempt of a long poll. If one poll finds that the server hangs, all leave it.
+    async fn poll(&self, request: &Request<'_>, server: &Url, until: Instant) -> Attempt {
+        let mut hung = self.hung.subscribe();
+        let hangs = async { while hung.changed().await.is_ok() && hung.borrow().as_ref() != Some(server) {} };
+        let attempt = tokio::select! {
+            biased;
+            attempt = self.attempt(request, server, until) => attempt,
+            () = hangs => return Attempt::timed_out(),
+        };
+        if matches!(attempt, Attempt::Broken { how: AttemptEnd::NetworkTimeout, sent: true, .. })
+            && self.servers.take_for_hung(server, self.attempt_timeout)
+        {
+            self.hung.send_replace(Some(server.clone()));
+        }
+        attempt
     }
 
     /// Runs `call` with the hooks, if there are any, and with the command's data.
@@ -290,11 +345,14 @@ impl Transport {
             // The check for HTTP/2 must not use the address either.
             return Attempt::Distrusted(cause);
         }
+        if let Err(unresolved) = self.resolve(server, until).await {
+            return unresolved;
+        }
         // Long polls would use up the streams of the shared connection.
         let http2 = if request.wait_until.is_none() { self.http2.client(self, server) } else { None };
         let http = http2.as_deref().unwrap_or(&self.http);
         let attempt = timeout_at(until, self.exchange(http, request, server)).await;
-        let attempt = attempt.unwrap_or_else(|_| Attempt::timed_out()).or_unresolved(server);
+        let attempt = attempt.unwrap_or_else(|_| Attempt::timed_out());
         if let (Some(client), Attempt::Broken { .. }) = (&http2, &attempt) {
             self.http2.broken(server, client);
         }
@@ -323,8 +381,8 @@ impl Transport {
         }
     }
 
-    /// Sends a request with the client's token. If the server refuses that, and the token's file has
-    /// another one, sends the request once more.
+    /// Sends a request with the client's token. If the token or the server's certificate is refused,
+    /// reads its file again, and sends the request once more.
     async fn send(
         &self,
         http: &Pools,
@@ -334,11 +392,27 @@ impl Transport {
         if let Some(cause) = self.access.objection(server) {
             return Err(Attempt::Distrusted(cause));
         }
-        let Some(token) = self.access.token_for(server) else { return self.execute(http, build()).await };
-        let mut may_repeat = true;
+        let token = self.access.token_for(server);
+        let (mut may_repeat, mut may_reload) = (true, self.access.has_ca_source());
         loop {
-            let sent = token.header();
-            let response = self.execute(http, build().header(AUTHORIZATION, &sent)).await?;
+            let sent = token.map(Token::header);
+            let builder = match &sent {
+                Some(sent) => build().header(AUTHORIZATION, sent),
+                None => build(),
+            };
+            let response = match self.execute(http, builder).await {
+                // Even if the file is unchanged: another request may just have read it.
+                Err(Attempt::Distrusted(_)) if may_reload => {
+                    may_reload = false;
+                    if Box::pin(self.access.reload_ca()).await {
+                        self.disconnect_all();
+                    }
+                    http.disconnect(server);
+                    continue;
+                }
+                response => response?,
+            };
+            let Some((token, sent)) = token.zip(sent) else { return Ok(response) };
             if response.status() != StatusCode::UNAUTHORIZED || !has_type(&response, headers::PROBLEM_JSON) {
                 return Ok(response);
             }
@@ -412,22 +486,29 @@ impl Transport {
         timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(Attempt::timed_out()))
     }
 
-    /// Opens a stream of server-sent events on one server. Any other response is an error.
+    /// Opens a stream of server-sent events on one server, after a number of `timeouts`. Any other
+    /// response is an error.
     pub(crate) async fn open_stream(
         &self,
         request: &Request<'_>,
         server: &Url,
         last_event_id: Option<String>,
+        timeouts: u32,
     ) -> Result<reqwest::Response, Attempt> {
         let build = || {
-            let builder =
-                self.http.request(Method::GET, request.url(server)).header("accept", "text/event-stream");
+            let builder = self
+                .http
+                .request(Method::GET, request.url(server))
+                .header("accept", "text/event-stream")
+                .header(headers::PREFER, headers::KEEP_ALIVE);
             match &last_event_id {
                 Some(id) => builder.header("last-event-id", id),
                 None => builder,
             }
         };
-        let until = Instant::now() + self.attempt_timeout;
+        let extra = self.http.extra_time(server).unwrap_or_default();
+        let until = Instant::now() + limit_of_wait(self.attempt_timeout, timeouts) + extra;
+        self.resolve(server, until).await?;
         let response = timeout_at(until, self.send(&self.http, &build, server))
             .await
             .map_err(|_| Attempt::timed_out())??;
@@ -439,12 +520,15 @@ impl Transport {
         if !has_type(&response, "text/event-stream") {
             return Err(Attempt::Reply(Bytes::new()));
         }
+        if let Some(token) = self.access.token_for(server) {
+            token.accepted();
+        }
         Ok(response)
     }
 }
 
-/// The time limit for a connection. It is shorter than an attempt, so that a failed connection is
-/// reported as such. That is the only proof that the request was not sent.
+/// The first time limit for a connection. It is shorter than an attempt, so that a failed connection
+/// is reported as such. That is the only proof that the request was not sent.
 pub(crate) fn connect_timeout(attempt_timeout: Duration) -> Duration {
     attempt_timeout.mul_f64(0.8)
 }

@@ -11,7 +11,7 @@ use crate::{AttemptEnd, Client, Error};
 /// The pause after a request without an answer, which has usually taken its time limit already.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The pause after a refusal, which comes at once.
-const REFUSAL_PAUSE: Duration = Duration::from_millis(200);
+pub(crate) const REFUSAL_PAUSE: Duration = Duration::from_millis(200);
 
 /// Whether a retry cannot help.
 pub(crate) fn is_final(client: &Client, error: &Error) -> bool {

@@ -10,23 +10,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
-use quorate_api::paths;
 use quorate_api::problem::code;
 use quorate_api::watch::{Event, Position};
+use quorate_api::{headers, paths};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::error::{Error, History, NONE_TRUSTED, Refused};
+use super::error::{AttemptEnd, Error, History, NONE_TRUSTED, Refused};
 use super::problem::{Received, Verdict, means_wrong_address, wrong_cluster};
 use super::request::Request;
 use super::servers::{self, Route};
-use super::sse::{ServerSent, events};
+use super::sse::{SILENCE_MAX, SILENT, ServerSent, events, events_within};
 use super::transport::Attempt;
-use super::{Client, CounterValue, ReadLevel, Result};
+use super::{Client, CounterValue, ReadLevel, Result, waiting};
 
 /// The pause after all servers have been tried. It doubles up to [`PAUSE_MAX`].
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// A server that has promised a keep-alive every second hangs if it is silent for this long.
+const SILENCE: Duration = Duration::from_millis(1500);
 
 type Events = BoxStream<'static, Result<ServerSent, String>>;
 
@@ -43,6 +45,10 @@ pub struct Watch {
     open: Option<Events>,
     /// The servers to try, in order. `None`: in the client's order.
     route: Option<Route>,
+    /// The limit for the first bytes of a stream. It grows while streams stay empty.
+    first_silence: Duration,
+    /// The number of attempts to connect that have timed out in a row.
+    timeouts: u32,
 }
 
 impl fmt::Debug for Watch {
@@ -87,6 +93,8 @@ impl Client {
             resumed: false,
             open: None,
             route: None,
+            first_silence: SILENCE,
+            timeouts: 0,
         }
     }
 
@@ -130,31 +138,58 @@ impl Watch {
     pub async fn next(&mut self) -> Result<Event> {
         loop {
             if self.open.is_none() {
-                self.open = Some(self.connect().await?);
+                match self.connect().await {
+                    // A token that has never worked is wrong, and not being rotated.
+                    Err(error) if error.awaits_token() && self.client.cluster_id().is_some() => {
+                        waiting::pause(&error).await;
+                    }
+                    connected => self.open = Some(connected?),
+                }
             }
             let Some(events) = &mut self.open else { continue };
             match events.next().await {
                 Some(Ok(event)) => {
+                    self.first_silence = SILENCE;
                     if let Some(event) = self.accept(event) {
                         return Ok(event);
                     }
                 }
-                // The stream has failed, ended, or is silent. The next server has the same events.
-                Some(Err(_)) | None => {
-                    self.open = None;
-                    let transport = &self.client.inner.transport;
-                    // The membership may have changed since the last route.
-                    let last = self.route.take().map(|route| route.current().clone());
-                    let mut route = transport.servers.route();
-                    if Some(route.current()) == last.as_ref() {
-                        route.next();
-                    }
-                    // A named server stays the only one.
-                    self.route = Some(route).filter(|_| self.client.node.is_none());
-                    transport.moved.notify_one();
-                }
+                Some(Err(cause)) => self.leave(cause == SILENT),
+                None => self.leave(false),
             }
         }
+    }
+
+    /// Gives up a stream that has failed, ended, or is silent. The next server has the same events.
+    fn leave(&mut self, is_silent: bool) {
+        self.open = None;
+        let transport = &self.client.inner.transport;
+        let last = self.route.take().map(|route| route.current().clone());
+        if let Some(last) = last.as_ref().filter(|_| is_silent) {
+            transport.servers.avoid(last, true);
+        }
+        // The membership may have changed since the last route.
+        let mut route = transport.servers.route();
+        if Some(route.current()) == last.as_ref() {
+            route.next();
+        }
+        // A named server stays the only one.
+        self.route = Some(route).filter(|_| self.client.node.is_none());
+        transport.moved.notify_one();
+    }
+
+    /// Reads a stream. Older servers ignore the wish for frequent keep-alives.
+    fn events(&mut self, response: reqwest::Response) -> Events {
+        if response
+            .headers()
+            .get(headers::PREFERENCE_APPLIED)
+            .is_none_or(|value| value != headers::KEEP_ALIVE)
+        {
+            return events(response);
+        }
+        let first = self.first_silence;
+        self.first_silence = SILENCE_MAX.min(first * 2);
+        events_within(response, first, SILENCE)
     }
 
     /// Returns the events as a stream. It continues after an error, like [`Watch::next`].
@@ -199,6 +234,7 @@ impl Watch {
             // events.
             self.position = Some(Position::after(self.current_revision().await?));
         }
+        self.client.await_names().await;
         let deadline = self.client.deadline();
         let transport = Arc::clone(&self.client.inner.transport);
         let mut route = match self.route.take() {
@@ -212,6 +248,7 @@ impl Watch {
             match connected {
                 Ok(events) => {
                     transport.servers.answered(route.current());
+                    self.timeouts = 0;
                     self.route = Some(route);
                     // The watch may be the client's only request, and it must survive a failure of
                     // this server.
@@ -230,11 +267,11 @@ impl Watch {
                     None => error,
                 });
             }
-            transport.extend_route(&mut route);
             if history.attempts() as usize >= route.len() {
                 sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             }
+            transport.reroute(&mut route);
         }
     }
 
@@ -257,22 +294,22 @@ impl Watch {
         }
         let request = Request::get(paths::WATCH, query);
         let server = route.current().clone();
-        let transport = &self.client.inner.transport;
-        let failed = match transport.open_stream(&request, &server, last_event_id).await {
-            Ok(response) => return Ok(events(response)),
+        let transport = Arc::clone(&self.client.inner.transport);
+        let failed = match transport.open_stream(&request, &server, last_event_id, self.timeouts).await {
+            Ok(response) => return Ok(self.events(response)),
             Err(failed) => failed,
         };
         let failed = transport.unless_directory(failed, route, deadline).await.ok_or(None)?;
         let name = servers::name(&server);
         match failed {
             Attempt::Verdict(_, Verdict::Final(received))
-                if means_wrong_address(&received.problem.code) && history.others_left(route.len()) =>
+                if means_wrong_address(&received.problem.code) && history.others_left(route) =>
             {
                 history.add_stranger(&name, received.problem.detail);
                 route.next();
             }
             Attempt::NotHttp(cause) => {
-                let others_left = history.others_left(route.len());
+                let others_left = history.others_left(route);
                 history.add_not_http(&name, &cause);
                 route.next();
                 if !others_left {
@@ -280,7 +317,7 @@ impl Watch {
                 }
             }
             Attempt::Distrusted(cause) => {
-                let others_left = history.others_left(route.len());
+                let others_left = history.others_left(route);
                 history.add_distrusted(&name, cause);
                 route.next();
                 if !others_left {
@@ -290,7 +327,7 @@ impl Watch {
             Attempt::WrongCluster { cluster, .. } => {
                 transport.note_foreign(&server, &cluster);
                 history.add_foreign(&name, &cluster);
-                if transport.servers.all_foreign(route.urls()) {
+                if transport.servers.all_foreign(route) {
                     let problem = wrong_cluster(transport.cluster_id().unwrap_or_default(), &cluster);
                     return Err(Some(Error::Refused(Box::new(Refused::by(&name, 409, problem)))));
                 }
@@ -309,6 +346,7 @@ impl Watch {
                 )))));
             }
             Attempt::Verdict(_, Verdict::Retry { problem, .. }) => {
+                transport.check_hint(problem.primary.as_deref(), route, deadline).await;
                 let cause = format!("{}: {}", problem.code, problem.detail);
                 history.add(&name, cause, Some(problem.code.into_owned()));
                 match &problem.primary {
@@ -325,7 +363,9 @@ impl Watch {
             }
             Attempt::Broken { cause, sent, how } => {
                 history.add_broken(&name, cause, how, sent);
-                transport.servers.avoid(&server);
+                let timed_out = how == AttemptEnd::NetworkTimeout;
+                self.timeouts += u32::from(timed_out);
+                transport.servers.avoid(&server, timed_out);
                 route.leave();
             }
         }

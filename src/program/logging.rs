@@ -20,6 +20,8 @@ use tracing_subscriber::{EnvFilter, Registry};
 /// exits and logs the cause.
 const QUIET: &str =
     "openraft=error,openraft::raft=off,openraft::core::heartbeat=off,openraft::core::sm::handle=off";
+/// `jobs work` reports failed attempts itself.
+const QUIET_WORKER: &str = "quorate_client::worker=error";
 const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
 /// The target of the client's warnings that a wait continues after an error.
 const WAITING: &str = "quorate_client::waiting";
@@ -32,7 +34,7 @@ const WAITING_INTERVAL: Duration = Duration::from_secs(60);
 /// If `directives` is invalid; the text explains why.
 pub(crate) fn start(directives: &str) -> Result<(), String> {
     let directives = match directives {
-        "info" | "warn" => format!("{directives},{QUIET}"),
+        "info" | "warn" => format!("{directives},{QUIET},{QUIET_WORKER}"),
         other => other.to_owned(),
     };
     // `EnvFilter` takes a misspelled level for the name of a module.

@@ -66,7 +66,7 @@ pub use rustls;
 pub use secrets::{FILE, Joining, Secrets};
 pub use subject::{Role, Subject, cluster_name, subject_of};
 pub use token::{JoinToken, Secret, TokenError, show_fingerprint};
-pub use trusted::{client_config, is_cluster_authority};
+pub use trusted::{client_config, is_cluster_authority, is_same_cluster};
 
 /// Why keys or certificates cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -43,6 +43,16 @@ pub fn is_cluster_authority(authority_pem: &str) -> bool {
     certificates(authority_pem).is_ok_and(|all| all.iter().all(|authority| cluster_of(authority).is_some()))
 }
 
+/// Returns whether both texts have only authorities of the same cluster, as before and after a rotation.
+pub fn is_same_cluster(one_pem: &str, other_pem: &str) -> bool {
+    let cluster = |pem: &str| {
+        let all = certificates(pem).ok()?;
+        let first = cluster_of(all.first()?)?;
+        all.iter().all(|authority| cluster_of(authority).as_ref() == Some(&first)).then_some(first)
+    };
+    cluster(one_pem).is_some_and(|one| cluster(other_pem) == Some(one))
+}
+
 fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, KeyError> {
     let all: Result<_, _> = CertificateDer::pem_slice_iter(quorate_text::tidy(pem).as_bytes()).collect();
     all.map_err(|error| KeyError::invalid("it is not in PEM format", error))

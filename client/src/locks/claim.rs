@@ -199,7 +199,8 @@ impl Claimant {
         loop {
             // A long poll that is lost in an outage could outlast the offer that follows the outage.
             let wait = if has_failed { Duration::ZERO } else { self.wait_left().min(lease.poll_time()) };
-            let turn = self.client.long_poll::<Turn>(Locks::NAME, "claim", &params, wait).await;
+            let is_over = |turn: &Turn| turn.state != ClaimState::Waiting;
+            let turn = self.client.long_poll_until(Locks::NAME, "claim", &params, wait, is_over).await;
             has_failed = turn.is_err();
             match turn {
                 Ok(turn) if turn.state == ClaimState::Offered => return self.collect(lease, request).await,

@@ -170,8 +170,7 @@ impl LeaseState {
         self.next_request.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// How long a claim's long poll waits. It is the TTL, so that a server that hangs delays a hand-over
-    /// no longer than a holder that has died. Thousands of claims wait longer, to spare the servers.
+    /// How long a claim's long poll waits. Thousands of claims wait longer, to spare the servers.
     pub(super) fn poll_time(&self) -> Duration {
         // Each claim runs `keep`, which has a receiver.
         let claims = self.has_ended.receiver_count().try_into().unwrap_or(u32::MAX);

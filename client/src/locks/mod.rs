@@ -230,7 +230,11 @@ impl Election {
         struct Answer {
             leader: Option<Holder>,
         }
-        let query = Query::Leader { name: self.name.clone(), known, wait_ms: 0 };
-        Ok(self.client.service::<service::Locks>().long_poll::<Answer>(&query, wait).await?.data.leader)
+        let token = known.map(|token| token.to_string());
+        let mut params = vec![("name", self.name.as_str())];
+        params.extend(token.as_deref().map(|token| ("known", token)));
+        let has_changed = |answer: &Answer| answer.leader.as_ref().map(|leader| leader.token) != known;
+        let poll = self.client.long_poll_until(service::Locks::NAME, "leader", &params, wait, has_changed);
+        Ok(poll.await?.data.leader)
     }
 }

@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use reqwest::Url;
 
-use super::{MEMBERS_MAX, parse};
+use super::parse;
 
 /// The servers that one request tries, in order.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Route {
     urls: Arc<Vec<Url>>,
     at: usize,
+    /// Whether the client knows further addresses, which a probe may add.
+    is_partial: bool,
     hints: u32,
     /// Whether the request may only use the current server.
     pinned: bool,
@@ -25,13 +27,15 @@ pub(crate) struct Route {
 const HINTS_AT_ONCE: u32 = 3;
 
 impl Route {
-    pub(super) fn new(urls: Arc<Vec<Url>>) -> Self {
-        Self { urls, at: 0, hints: 0, pinned: false, named: false, failed: Vec::new() }
+    pub(super) fn new(urls: Vec<Url>, is_partial: bool) -> Self {
+        debug_assert!(!urls.is_empty(), "a route needs a server");
+        let urls = Arc::new(urls);
+        Self { urls, at: 0, is_partial, hints: 0, pinned: false, named: false, failed: Vec::new() }
     }
 
     /// Returns a route with only one server.
     pub(crate) fn only(url: Url) -> Self {
-        Self { pinned: true, ..Self::new(Arc::new(vec![url])) }
+        Self { pinned: true, ..Self::new(vec![url], false) }
     }
 
     /// Returns a route with only the server that the caller has named.
@@ -43,13 +47,17 @@ impl Route {
         self.named
     }
 
-    /// Appends the servers that the route lacks.
-    pub(crate) fn extend(&mut self, urls: Vec<Url>) {
-        for url in urls {
-            if !self.urls.contains(&url) && self.urls.len() < MEMBERS_MAX {
-                Arc::make_mut(&mut self.urls).push(url);
-            }
-        }
+    /// Takes over the servers of a newer route. Those that stay keep their turns.
+    pub(crate) fn update(&mut self, newer: &Self) {
+        let (before, from_here) = self.urls.split_at(self.at);
+        let kept = from_here.iter().chain(before).filter(|url| newer.urls.contains(url));
+        let added = newer.urls.iter().filter(|url| !self.urls.contains(url));
+        let urls = kept.chain(added).cloned().collect();
+        (self.urls, self.at, self.is_partial) = (Arc::new(urls), 0, newer.is_partial);
+    }
+
+    pub(crate) fn is_partial(&self) -> bool {
+        self.is_partial
     }
 
     pub(crate) fn is_pinned(&self) -> bool {
@@ -81,8 +89,8 @@ impl Route {
         self.at = (self.at + 1) % self.urls.len();
     }
 
-    /// Moves to the address in a server's hint. Returns whether the request may try it without a
-    /// pause.
+    /// Moves to the address in a server's hint, if the route has it. Returns whether the request may
+    /// try it without a pause.
     pub(crate) fn follow(&mut self, hint: &str) -> bool {
         let Ok(url) = parse(hint) else {
             self.next();
@@ -94,19 +102,12 @@ impl Route {
         // The client may be unable to reach the address that the primary advertises. Another
         // address of the same server may work.
         let failed = self.failed.iter().position(|failed| *failed == url).map(|at| self.failed.remove(at));
-        if self.current() == &url || failed.is_some() {
+        let at = self.urls.iter().position(|other| *other == url);
+        let Some(at) = at.filter(|at| *at != self.at && failed.is_none()) else {
             self.next();
             return false;
-        }
-        match self.urls.iter().position(|other| other == &url) {
-            Some(at) => self.at = at,
-            None => {
-                let urls = Arc::make_mut(&mut self.urls);
-                urls.truncate(MEMBERS_MAX - 1);
-                urls.push(url);
-                self.at = urls.len() - 1;
-            }
-        }
+        };
+        self.at = at;
         self.hints += 1;
         self.hints <= HINTS_AT_ONCE
     }

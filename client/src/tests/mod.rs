@@ -10,6 +10,7 @@ mod http2;
 mod locks;
 mod long_polls;
 mod members;
+mod network;
 mod nodes;
 mod sessions;
 mod tokens;

@@ -3,7 +3,7 @@
 use quorate_api::headers::PROBLEM_JSON;
 
 use super::*;
-use crate::token::TokenSource;
+use crate::token::CredentialSource;
 
 pub(super) fn unauthenticated() -> Act {
     Act::With("content-type", PROBLEM_JSON, Box::new(problem(401, "unauthenticated", "not_applied")))
@@ -22,7 +22,7 @@ async fn server(valid: &'static Mutex<&str>) -> Stub {
 }
 
 fn reading(server: &Stub, file: &'static Mutex<&str>) -> Client {
-    let source = TokenSource::new(move || Some((*file.lock().unwrap()).to_owned()));
+    let source = CredentialSource::new(move || Some((*file.lock().unwrap()).to_owned()));
     client(&[server.url()]).token_from("a".to_owned(), Some(source)).build().unwrap()
 }
 
@@ -64,10 +64,22 @@ async fn a_refused_token_lasts_when_its_file_has_not_changed_for_ten_seconds() {
     assert!(without_file.counter("hits").add(1).await.unwrap_err().is_lasting());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_watch_waits_for_its_token_file() {
+    static VALID: Mutex<&str> = Mutex::new("b");
+    steady_clock();
+    let (server, reads) = (server(&VALID).await, AtomicUsize::new(0));
+    let states = [Some("a"), None, Some("half"), Some("b")];
+    let source =
+        CredentialSource::new(move || states[reads.fetch_add(1, Ordering::SeqCst).min(3)].map(str::to_owned));
+    let client = client(&[server.url()]).cluster("a".repeat(32)).token_from("a".to_owned(), Some(source));
+    client.build().unwrap().watch("counter", &[], Some(Position::after(1))).next().await.unwrap();
+}
+
 #[test]
 fn a_token_file_must_have_a_token_and_only_a_regular_one_is_read_again() {
     for path in ["/dev/null", "/no/such/file"] {
         assert!(Client::builder().token_file(path).unwrap_err().to_string().contains(path));
-        assert!(TokenSource::file(path.into()).is_none());
+        assert!(CredentialSource::file(path.into()).is_none());
     }
 }

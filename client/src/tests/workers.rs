@@ -12,7 +12,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::client;
 use super::tokens::unauthenticated;
-use crate::token::TokenSource;
+use crate::token::CredentialSource;
 use crate::{Attempt, BatchCommand, ClientBuilder, Stop, Tally, Task, WorkerEvent};
 
 /// The worker's state, with a lease that has nearly expired.
@@ -170,7 +170,7 @@ async fn a_worker_keeps_its_lease_while_its_attached_commands_must_wait() {
 #[tokio::test]
 async fn a_refused_token_ends_a_worker_at_each_step_unless_its_file_may_change() {
     for step in ["sessions", "join", "claim", "complete"] {
-        for source in [None, Some(TokenSource::new(|| None))] {
+        for source in [None, Some(CredentialSource::new(|| None))] {
             let (has_file, calls) = (source.is_some(), AtomicUsize::new(0));
             let is_refused =
                 move |path: &str| path.ends_with(step) && calls.fetch_add(1, Ordering::SeqCst) == 0;

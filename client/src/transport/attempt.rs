@@ -5,8 +5,6 @@ use std::io::ErrorKind;
 use bytes::{Bytes, BytesMut};
 use quorate_api::batch::Outcome;
 use quorate_api::problem::{Problem, code};
-use quorate_resolver::Resolver;
-use reqwest::Url;
 use reqwest::header::CONTENT_TYPE;
 use serde_json::Value;
 
@@ -69,16 +67,6 @@ impl Attempt {
             Self::Verdict(_, Verdict::Final(received)) => received.problem.code == code::WRONG_HOST,
             _ => matches!(self, Self::WrongCluster { .. }),
         }
-    }
-
-    /// Names the real cause of a time-out, if `server` has no address yet.
-    pub(super) fn or_unresolved(mut self, server: &Url) -> Self {
-        if let Self::Broken { cause, how: AttemptEnd::NetworkTimeout, .. } = &mut self
-            && server.domain().is_some_and(|name| Resolver::system().is_pending(name))
-        {
-            *cause = "no name server answered in time".to_owned();
-        }
-        self
     }
 
     pub(super) fn timed_out() -> Self {

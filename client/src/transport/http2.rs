@@ -65,7 +65,7 @@ impl Http2 {
         servers.insert(server.clone(), Version::Http1(Instant::now() + ASK_PAUSE));
         let (me, server, limit) = (transport.me.clone(), server.clone(), transport.attempt_timeout);
         let access = transport.access.clone();
-        tokio::spawn(async move {
+        transport.spawn(async move {
             let client = connect(&server, limit, access).await;
             if let Some((client, transport)) = client.zip(me.upgrade()) {
                 transport.http2.lock().insert(server, Version::Http2(Arc::new(client)));
@@ -81,6 +81,11 @@ impl Http2 {
         {
             *version = Version::Http1(Instant::now() + BROKEN_PAUSE);
         }
+    }
+
+    /// Drops all connections. Requests in flight continue.
+    pub(super) fn disconnect_all(&self) {
+        self.lock().clear();
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Url, Version>> {

@@ -284,6 +284,9 @@ where
                 let outcome =
                     outcome.unwrap_or_else(|error| Err(format!("the work has panicked: {error}").into()));
                 if let Some(held) = &mut member.job {
+                    if let Err(failed) = &outcome {
+                        tracing::warn!(job = held.claim.id, cause = failed.cause, "job handler failed");
+                    }
                     held.set_outcome(outcome);
                 }
                 if member.job.as_ref().is_some_and(|held| held.shared.borrow().is_abandoned) {

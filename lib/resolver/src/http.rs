@@ -7,14 +7,22 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Client, ClientBuilder, IntoUrl, Method, Request, RequestBuilder, Response, Url};
+use tokio::time::Instant;
 
 use crate::Resolver;
 
 /// With more servers, the oldest pool is dropped.
 const MAX_POOLS: usize = 256;
+/// The largest factor by which the time limit for a connection grows.
+const MAX_GROWTH: u32 = 8;
+/// How long a grown limit stays at least. Only the handshakes of a server may be slow.
+const GROWTH_KEPT: Duration = Duration::from_secs(30);
+/// A response is quick if this many fit into the first limit. A connection takes several round trips.
+const QUICK: u32 = 4;
 
 impl Resolve for Resolver {
     fn resolve(&self, name: Name) -> Resolving {
@@ -40,7 +48,16 @@ pub struct Pools {
     configure: Box<dyn Fn() -> ClientBuilder + Send + Sync>,
     /// Builds the requests.
     template: Client,
-    pools: Mutex<VecDeque<(Url, Client)>>,
+    first_limit: Option<Duration>,
+    pools: Mutex<VecDeque<(Url, Pool)>>,
+}
+
+#[derive(Clone)]
+struct Pool {
+    client: Client,
+    /// The factor by which its time limit for a connection has grown.
+    growth: u32,
+    built: Instant,
 }
 
 impl Pools {
@@ -57,8 +74,22 @@ impl Pools {
             resolver: resolver.clone(),
             configure: Box::new(configure),
             template,
+            first_limit: None,
             pools: Mutex::default(),
         })
+    }
+
+    /// Limits the time for a connection. A server's limit doubles after each time-out. It returns to
+    /// `first` if the server later responds quickly, because it was only down.
+    #[must_use]
+    pub fn with_growing_limit(self, first: Duration) -> Self {
+        Self { first_limit: Some(first), ..self }
+    }
+
+    /// By how much the limit of a server has grown. `None` if the server has no pool.
+    pub fn extra_time(&self, url: &Url) -> Option<Duration> {
+        let growth = find(&mut self.pools(), url)?.growth;
+        Some(self.first_limit.unwrap_or_default().saturating_mul(growth - 1))
     }
 
     /// Begins a request for [`Self::execute`].
@@ -72,7 +103,20 @@ impl Pools {
     /// # Errors
     /// As [`Client::execute`].
     pub async fn execute(&self, request: Request) -> reqwest::Result<Response> {
-        let response = self.pool(request.url())?.execute(request).await?;
+        let pool = self.pool(request.url())?;
+        let began = (pool.growth > 1 && pool.built.elapsed() >= GROWTH_KEPT).then(Instant::now);
+        let response = match pool.client.execute(request).await {
+            Ok(response) => response,
+            Err(error) => {
+                if let Some(url) = error.url().filter(|_| error.is_connect() && error.is_timeout()) {
+                    self.grow(url, MAX_GROWTH.min(pool.growth * 2));
+                }
+                return Err(error);
+            }
+        };
+        if began.zip(self.first_limit).is_some_and(|(began, first)| began.elapsed() < first / QUICK) {
+            self.disconnect(response.url());
+        }
         if let Some(name) = response.url().domain()
             && let Some(remote) = response.remote_addr()
         {
@@ -89,12 +133,34 @@ impl Pools {
         self.pools().retain(|(server, _)| !same_server(server, url));
     }
 
-    fn pool(&self, url: &Url) -> reqwest::Result<Client> {
+    /// Drops all connections. Requests in flight continue.
+    pub fn disconnect_all(&self) {
+        self.pools().clear();
+    }
+
+    fn grow(&self, url: &Url, growth: u32) {
+        if self.first_limit.is_some()
+            && let Some(pool) = find(&mut self.pools(), url).filter(|pool| pool.growth < growth)
+            && let Ok(grown) = self.build(growth)
+        {
+            *pool = grown;
+        }
+    }
+
+    fn build(&self, growth: u32) -> reqwest::Result<Pool> {
+        let mut builder = (self.configure)().dns_resolver(self.resolver.clone());
+        if let Some(first) = self.first_limit {
+            builder = builder.connect_timeout(first.saturating_mul(growth));
+        }
+        Ok(Pool { client: builder.build()?, growth, built: Instant::now() })
+    }
+
+    fn pool(&self, url: &Url) -> reqwest::Result<Pool> {
         let mut pools = self.pools();
-        if let Some((_, pool)) = pools.iter().find(|(server, _)| same_server(server, url)) {
+        if let Some(pool) = find(&mut pools, url) {
             return Ok(pool.clone());
         }
-        let pool = (self.configure)().dns_resolver(self.resolver.clone()).build()?;
+        let pool = self.build(1)?;
         if pools.len() == MAX_POOLS {
             pools.pop_front();
         }
@@ -102,7 +168,7 @@ impl Pools {
         Ok(pool)
     }
 
-    fn pools(&self) -> MutexGuard<'_, VecDeque<(Url, Client)>> {
+    fn pools(&self) -> MutexGuard<'_, VecDeque<(Url, Pool)>> {
         self.pools.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -111,6 +177,10 @@ impl fmt::Debug for Pools {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Pools").finish_non_exhaustive()
     }
+}
+
+fn find<'a>(pools: &'a mut VecDeque<(Url, Pool)>, url: &Url) -> Option<&'a mut Pool> {
+    pools.iter_mut().find(|(server, _)| same_server(server, url)).map(|(_, pool)| pool)
 }
 
 fn same_server(one: &Url, other: &Url) -> bool {

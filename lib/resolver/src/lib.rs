@@ -29,6 +29,9 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+/// The first words of the error for a name without an address.
+pub const UNRESOLVED: &str = "cannot resolve";
+
 /// How long callers wait for the first look-up of a name, from its start.
 const FIRST_WAIT: Duration = Duration::from_secs(30);
 /// The same for later look-ups. It is well below an election time-out.
@@ -261,7 +264,7 @@ fn entry_of<'a>(entries: &'a mut Entries, name: &str) -> &'a mut Entry {
 }
 
 fn unresolved(name: &str, cause: &str) -> String {
-    format!("cannot resolve {name}: {cause}")
+    format!("{UNRESOLVED} {name}: {cause}")
 }
 
 fn literal(host: &str) -> Option<IpAddr> {

@@ -36,7 +36,8 @@ const METHODS: HeaderValue = HeaderValue::from_static("GET, POST, DELETE");
 /// The request headers that a page may send if its preflight lists none.
 const DEFAULT_HEADERS: HeaderValue = HeaderValue::from_static("content-type");
 /// The response headers that a page may read.
-const EXPOSED: HeaderValue = HeaderValue::from_static("quorate-cluster, quorate-copies, retry-after");
+const EXPOSED: HeaderValue =
+    HeaderValue::from_static("quorate-cluster, quorate-copies, retry-after, preference-applied");
 /// For how many seconds a browser may cache the answer to a preflight.
 const MAX_AGE: HeaderValue = HeaderValue::from_static("600");
 /// The longest name in the DNS.

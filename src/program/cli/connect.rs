@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorate_client::internals::{TokenSource, mixed_clusters, parse_server};
+use quorate_client::internals::{CredentialSource, mixed_clusters, parse_server};
 use quorate_client::{Client, ClientBuilder, DEFAULT_SERVERS, DEFAULT_TIMEOUT};
 use quorate_resolver::Resolver;
 use quorate_tls::rustls::ClientConfig;
@@ -67,7 +67,9 @@ pub(crate) struct Access {
     pub(crate) ca: Option<String>,
     pub(crate) token: Option<String>,
     /// Where a client reads the token again if it is refused.
-    token_source: Option<TokenSource>,
+    token_source: Option<CredentialSource>,
+    /// Where it reads the CA again if a certificate is refused.
+    ca_source: Option<CredentialSource>,
 }
 
 /// Never prints the token.
@@ -85,11 +87,12 @@ impl Access {
 
     /// Adds the login's CA, and its token unless there is another one.
     pub(crate) fn with_login(self, login: &Profile) -> Self {
-        let ca = Some(login.ca.clone());
+        let (ca, ca_source) = (Some(login.ca.clone()), Some(login.source(|later| later.ca)));
         if self.token.is_some() {
-            return Self { ca, ..self };
+            return Self { ca, ca_source, ..self };
         }
-        Self { ca, token: Some(login.token.clone()), token_source: Some(login.token_source()) }
+        let token_source = Some(login.source(|later| later.token));
+        Self { ca, ca_source, token: Some(login.token.clone()), token_source }
     }
 }
 
@@ -99,9 +102,10 @@ impl AccessFlags {
         let ca = config.pick("ca", self.ca, config::path)?;
         let token = config.pick("token-file", self.token_file, config::path)?;
         Ok(Access {
-            ca: ca.map(|path| read_file("ca", &path, "a certificate")).transpose()?,
+            ca: ca.as_ref().map(|path| read_file("ca", path, "a certificate")).transpose()?,
             token: token.as_ref().map(|path| read_file("token-file", path, "a token")).transpose()?,
-            token_source: token.and_then(TokenSource::file),
+            token_source: token.and_then(CredentialSource::file),
+            ca_source: ca.and_then(CredentialSource::file),
         })
     }
 
@@ -204,7 +208,7 @@ impl Target {
     pub(crate) fn builder(&self) -> ClientBuilder {
         let mut builder = Client::builder().servers(&self.servers);
         if let Some(ca) = &self.access.ca {
-            builder = builder.ca_pem(ca);
+            builder = builder.ca_from(ca.clone(), self.access.ca_source.clone());
         }
         if let Some(token) = &self.access.token {
             builder = builder.token_from(token.clone(), self.access.token_source.clone());
@@ -224,6 +228,9 @@ pub(crate) struct ConnectFlags {
     /// cluster that answers]
     #[arg(long = "cluster", global = true, value_name = "ID", help_heading = CONNECTION)]
     cluster_id: Option<String>,
+    /// Contact only --servers, and no address that they name; for use behind a proxy
+    #[arg(long, global = true, help_heading = CONNECTION)]
+    no_discover: bool,
     /// Print results as JSON
     #[arg(long, global = true)]
     json: bool,
@@ -236,6 +243,7 @@ pub(crate) struct Connection {
     pub(crate) timeout: Duration,
     /// A limit that the user has set includes look-ups of names. The default does not.
     is_default_timeout: bool,
+    discovers: bool,
     /// The id of the cluster to use. `None`: the first one that answers.
     cluster: Option<String>,
     /// The client certificate that replaces a CA and a token.
@@ -255,6 +263,7 @@ impl ConnectFlags {
             ("--servers", !self.target.servers.is_empty()),
             ("--timeout", self.timeout.is_some()),
             ("--cluster", self.cluster_id.is_some()),
+            ("--no-discover", self.no_discover),
             ("--json", self.json),
         ];
         let given = flags.into_iter().find_map(|(flag, given)| given.then_some(flag));
@@ -271,13 +280,14 @@ impl ConnectFlags {
         self.connect_to(target, config, timeout)
     }
 
-    /// Returns `--servers`, `--ca` and `--token-file`, if given, as variables for another process.
+    /// Returns the given flags for addresses and credentials as variables for another process.
     pub(super) fn variables(&self) -> impl Iterator<Item = (&'static str, OsString)> {
         let TargetFlags { servers, access } = &self.target;
         // The process may change its directory.
         let file = |file: &Option<PathBuf>| path::absolute(file.as_ref()?).ok().map(OsString::from);
         let variables = [
             ("QUORATE_SERVERS", (!servers.is_empty()).then(|| servers.join(",").into())),
+            ("QUORATE_DISCOVER", self.no_discover.then(|| "false".into())),
             ("QUORATE_CA", file(&access.ca)),
             ("QUORATE_TOKEN_FILE", file(&access.token_file)),
         ];
@@ -316,6 +326,9 @@ impl ConnectFlags {
             tls: None,
             timeout: chosen.unwrap_or(timeout),
             is_default_timeout: chosen.is_none(),
+            discovers: config
+                .pick("discover", self.no_discover.then_some(false), config::truth)?
+                .unwrap_or(true),
             node: None,
             cluster: self.cluster_id,
             fences: Fences::inherit(config)?,
@@ -334,8 +347,12 @@ impl Connection {
     pub(crate) fn builder(&self) -> ClientBuilder {
         let allowance = if self.is_default_timeout { self.target.wait_for_names() } else { Duration::ZERO };
         self.target.warn_if_mixed();
-        let mut builder =
-            self.target.builder().timeout(self.timeout + allowance).inherit(self.fences.for_client());
+        let mut builder = self
+            .target
+            .builder()
+            .discover(self.discovers)
+            .timeout(self.timeout + allowance)
+            .inherit(self.fences.for_client());
         if let Some(tls) = &self.tls {
             builder = builder.tls_config(Arc::clone(tls));
         }

@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use quorate_client::internals::{TokenSource, parse_server};
+use quorate_client::internals::{CredentialSource, parse_server};
 use serde::{Deserialize, Serialize};
 
 use crate::config::{ConfigError, profile_file};
@@ -52,18 +52,19 @@ impl Profile {
         })
     }
 
-    /// Reads the token of a later login.
-    pub(crate) fn token_source(&self) -> TokenSource {
+    /// Reads the token or the CA of a later login.
+    pub(crate) fn source(&self, field: fn(Self) -> String) -> CredentialSource {
         let first = self.clone();
-        TokenSource::new(move || {
-            Self::load().ok().flatten().filter(|later| later.continues(&first)).map(|later| later.token)
+        CredentialSource::new(move || {
+            Self::load().ok().flatten().filter(|later| later.continues(&first)).map(field)
         })
     }
 
     /// Returns whether this login's token may go where that of `first` went. The user may have logged
     /// in to another cluster since.
     fn continues(&self, first: &Self) -> bool {
-        self.ca == first.ca && first.servers.iter().all(|server| self.covers(server))
+        (self.ca == first.ca || quorate_tls::is_same_cluster(&self.ca, &first.ca))
+            && first.servers.iter().all(|server| self.covers(server))
     }
 
     /// Returns whether the token is safe at this `https://` address. The cluster's own CA vouches only

@@ -10,7 +10,7 @@ use crate::pipeline::MAX_SEQUENCE;
 pub(super) const OF_COMMAND: &[&str] = &["Session", "Sequence", "Acked", "Copies", "Fence", "Fenced"];
 pub(super) const OF_BATCH: &[&str] = &["Session", "Sequences", "Acked", "Copies", "Fence", "Atomic"];
 pub(super) const OF_QUERY: &[&str] = &["Read", "MaxAge"];
-pub(super) const OF_WATCH: &[&str] = &["LastEventId"];
+pub(super) const OF_WATCH: &[&str] = &["LastEventId", "Prefer"];
 
 /// The server removes these from the URL, so a query's fields with the same names are never set.
 const TAKEN: [&str; 3] = ["read", "max_age_ms", "ints"];
@@ -57,6 +57,8 @@ pub(super) fn shared() -> Value {
              refuses it."),
         "LastEventId": parameter("header", "Last-Event-ID", json!({"$ref": "#/components/schemas/Position"}),
             "For a watch: the `id` of the last event that the client has received. It overrides `from`."),
+        "Prefer": parameter("header", "Prefer", json!({"type": "string"}),
+            "For a watch: `keep-alive=1` asks for a keep-alive every second. `Preference-Applied` confirms it."),
     })
 }
 

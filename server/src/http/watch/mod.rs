@@ -15,8 +15,9 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Extension, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderMap, Uri};
-use axum::response::IntoResponse as _;
+use axum::response::{AppendHeaders, IntoResponse as _};
 use futures_util::stream;
+use quorate_api::headers;
 use quorate_api::problem::code;
 use quorate_api::watch as api;
 use quorate_cluster::node::{Node, ReadLevel};
@@ -31,7 +32,7 @@ use quorate_services::keys::Keys;
 use quorate_services::keyspace::Store;
 use quorate_services::queues::Queues;
 use schemars::{Schema, SchemaGenerator, json_schema};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use self::format::Format;
 use self::hub::{GROUPS, Next};
@@ -52,6 +53,8 @@ const CUT_OFF: Duration = Duration::from_secs(3);
 /// A watch without events sends something this often, so that a client can detect a dead
 /// connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// The same for a client that prefers [`headers::KEEP_ALIVE`].
+const FAST_KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 /// The parameters of a watch.
 #[derive(Debug, Default)]
@@ -209,8 +212,10 @@ pub(super) async fn watch(
         after,
         acknowledged: None,
         was_ahead: false,
+        is_fast: prefers_fast_keep_alive(&headers),
         _permit: permit,
     };
+    let applied = AppendHeaders(watch.is_fast.then_some((headers::PREFERENCE_APPLIED, headers::KEEP_ALIVE)));
     // An error here still sets the status of the response.
     let first = watch.read()?;
     let events = stream::unfold((watch, first), |(mut watch, ready)| async move {
@@ -218,7 +223,12 @@ pub(super) async fn watch(
         Some((Ok::<_, Infallible>(Bytes::from(chunk)), (watch, Vec::new())))
     });
     let headers = [(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")];
-    Ok((UNBUFFERED, headers, Body::from_stream(events)).into_response())
+    Ok((UNBUFFERED, headers, applied, Body::from_stream(events)).into_response())
+}
+
+fn prefers_fast_keep_alive(request: &HeaderMap) -> bool {
+    let lists = request.get_all(headers::PREFER).iter().filter_map(|list| list.to_str().ok());
+    lists.flat_map(|list| list.split(',')).any(|wish| wish.trim().eq_ignore_ascii_case(headers::KEEP_ALIVE))
 }
 
 /// Counts a watch or a long poll against the server's limit and the caller's share.
@@ -317,12 +327,15 @@ struct Watch {
     acknowledged: Option<Position>,
     /// Whether this server had not reached the watch's position at the last sign of life.
     was_ahead: bool,
+    /// Whether [`FAST_KEEP_ALIVE`] applies.
+    is_fast: bool,
     _permit: Permit,
 }
 
 impl Watch {
     /// Waits for the next part of the stream. `None` at its end.
     async fn next(&mut self) -> Option<Vec<u8>> {
+        let due = self.is_fast.then(|| Instant::now() + FAST_KEEP_ALIVE);
         let mut is_reminded = false;
         loop {
             let events = self.read().ok()?;
@@ -332,7 +345,11 @@ impl Watch {
             if is_reminded {
                 return self.sign_of_life();
             }
-            match self.subscription.news().await {
+            let news = match due {
+                Some(due) => timeout_at(due, self.subscription.news()).await.unwrap_or(News::Reminder),
+                None => self.subscription.news().await,
+            };
+            match news {
                 News::Events => {}
                 News::Reminder => is_reminded = true,
                 News::End => return None,
