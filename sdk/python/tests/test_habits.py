@@ -4,6 +4,8 @@ import asyncio
 import inspect
 import math
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 from datetime import timedelta
 
 import pytest
@@ -64,6 +66,15 @@ def test_threads_share_a_lock_object(client, name, pool):
     lock = client.lock(name, ttl=HOUR)
     list(pool.map(increment, range(8)))
     assert (client.counter(name).get(), claims(client, name)) == (8, (0, 0))
+
+
+def test_two_requests_on_one_pooled_thread_take_turns(client, name):
+    lock = client.lock(name, ttl=HOUR)
+    with ThreadPoolExecutor(1) as pool:
+        first, second = (pool.submit(copy_context().run, lock.acquire) for _ in range(2))
+        until(lambda: second.done() or claims(client, name) == (1, 1))
+        lock.release()
+        assert first.result() and second.result()
 
 
 def test_a_thread_that_lost_a_shared_lock_neither_uses_nor_releases_the_next_grant(client, name, pool):

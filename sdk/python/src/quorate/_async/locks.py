@@ -4,6 +4,7 @@ import asyncio
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -21,12 +22,23 @@ if TYPE_CHECKING:
     from .client import AsyncClient
 
 
-def _current() -> object:
-    """The calling task, or else the thread. With gevent, that is the greenlet."""
-    try:
-        return asyncio.current_task() or threading.current_thread()
-    except RuntimeError:
-        return threading.current_thread()
+@dataclass(frozen=True, eq=False)
+class _Owner:
+    """A task or thread in one context. So two requests that FastAPI runs on one pooled thread are two owners."""
+
+    runner: object
+
+
+_OWNER: ContextVar[_Owner] = ContextVar("quorate.owner")
+
+
+def _current() -> _Owner:
+    runner: object = threading.current_thread()
+    with suppress(RuntimeError):
+        runner = asyncio.current_task() or runner
+    if (owner := _OWNER.get(None)) is None or owner.runner is not runner:
+        _OWNER.set(owner := _Owner(runner))
+    return owner
 
 
 @dataclass(frozen=True, eq=False)
@@ -34,7 +46,7 @@ class _Grant:
     bridge: AsyncBridge
     hold: Hold
     token: int
-    owner: object
+    owner: _Owner
 
     @property
     def remaining(self) -> float:
@@ -43,7 +55,7 @@ class _Grant:
     @property
     def is_handed_over(self) -> bool:
         """Whether a task has acquired for another one, as that of `asyncio.wait_for` does."""
-        return isinstance(self.owner, asyncio.Task) and self.owner.done()
+        return isinstance(self.owner.runner, asyncio.Task) and self.owner.runner.done()
 
 
 class AsyncLock:
