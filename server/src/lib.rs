@@ -27,6 +27,7 @@ pub mod access;
 mod backups;
 mod built_in;
 mod checkup;
+mod cursors;
 #[doc(hidden)]
 pub mod dev;
 #[doc(hidden)]
@@ -45,6 +46,7 @@ mod room;
 mod scripts;
 mod server;
 mod status;
+mod sweep;
 #[cfg(test)]
 mod tests;
 mod text_port;

@@ -31,5 +31,5 @@ mod tests;
 
 pub use budget::{Aborted, Limits};
 pub use library::Commands;
-pub use sandbox::{STACK_BYTES, Sandbox};
+pub use sandbox::{STACK_BYTES, SYNTAX_ERROR, Sandbox};
 pub use script::{MAX_SOURCE_BYTES, Script};

@@ -19,6 +19,8 @@ use crate::{convert, errors};
 /// The stack that a thread needs to run any script, with a wide margin. Lua nests at most 200 calls
 /// through C or Rust, and the library functions limit their own recursion.
 pub const STACK_BYTES: usize = 16 << 20;
+/// How the error reply for a script that does not compile begins.
+pub const SYNTAX_ERROR: &str = "ERR Error compiling script (new function)";
 
 /// One instruction can compare or join the longest strings that fit into the memory. So the time is
 /// checked after only a few of them, and before every call.
@@ -111,7 +113,7 @@ impl State {
         self.lua.gc_restart();
         let function = match parsed {
             Err(Error::SyntaxError { message, .. }) => {
-                return Ok(Err(Reply::error(format!("Error compiling script (new function): {message}"))));
+                return Ok(Err(Reply::Error(format!("{SYNTAX_ERROR}: {message}"))));
             }
             other => other?,
         };

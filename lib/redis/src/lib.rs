@@ -35,7 +35,9 @@ pub use self::call::{
 };
 pub use self::glob::matches as glob_matches;
 pub use self::keyspace::{Database, Entry, Key, Keyspace, Lookup, Page, Value, whole_number};
-pub use self::limits::{DATABASES, MAX_KEY_BYTES, MAX_KEYS, MAX_REPLY_BYTES, MAX_VALUE_BYTES};
+pub use self::limits::{
+    DATABASES, MAX_KEY_BYTES, MAX_KEYS, MAX_LISTED_KEYS, MAX_REPLY_BYTES, MAX_VALUE_BYTES,
+};
 pub use self::parse::{Parsed, integer};
 pub use self::read::query;
 pub use self::reply::{MAX_REPLY_DEPTH, Protocol, Reply};

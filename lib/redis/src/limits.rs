@@ -11,7 +11,7 @@ pub const MAX_VALUE_BYTES: usize = 1 << 20;
 /// Maximum number of keys that one call names.
 pub const MAX_KEYS: usize = 10_000;
 /// Maximum number of keys that [`query`](crate::query) visits for `KEYS`.
-pub(crate) const MAX_LISTED_KEYS: usize = 10_000;
+pub const MAX_LISTED_KEYS: usize = 10_000;
 /// Maximum size of the values in the reply to `MGET`, and of the keys in the reply to `KEYS`.
 pub const MAX_REPLY_BYTES: usize = 4 << 20;
 

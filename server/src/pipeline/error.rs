@@ -126,6 +126,11 @@ impl RequestError {
         matches!(self.kind(), ErrorKind::Node(Code::DiskFull)) && self.attempt() == Attempt::NotApplied
     }
 
+    /// Whether a service refused the command because of its size.
+    pub(crate) fn is_too_large(&self) -> bool {
+        matches!(self.kind(), ErrorKind::Refusal(refusal) if refusal.code == "too_large")
+    }
+
     fn unknown(mut self) -> Self {
         self.0.attempt = Attempt::Unknown;
         self

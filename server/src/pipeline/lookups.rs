@@ -7,7 +7,9 @@ use quorate_machine::access::Level;
 use quorate_machine::delta::Command;
 use quorate_machine::{ErasedService, Reader};
 use quorate_service::tables::Damage;
-use quorate_service::{Lookup, Names};
+use quorate_service::{Lookup, Names, Service as _};
+use quorate_services::keyspace::Store;
+use quorate_services::redis::Redis;
 
 use super::{Pipeline, RequestError, deadline};
 use crate::access::User;
@@ -31,7 +33,13 @@ impl<'a> PermissionCheck<'a> {
     /// If the user lacks it. The error does not show the name behind an id.
     pub(super) async fn check(&mut self, command: &Command) -> Result<(), RequestError> {
         let registry = self.pipeline.node().state().registry();
-        let Err(missing) = self.user.check_command(registry, command) else { return Ok(()) };
+        let Err(missing) = self.user.check_command(registry, command) else {
+            // The Redis port logs no reads, and HTTP must not let a reader log them either.
+            if command.service == Store::NAME {
+                self.user.check(Redis::NAME, Names::Any, Level::Write)?;
+            }
+            return Ok(());
+        };
         let may = |names: Names<'_>| self.user.check(&command.service, names, Level::Write).is_ok();
         let Some(service) = registry.get(&command.service).filter(|_| may(Names::Any)) else {
             return Err(missing.into());

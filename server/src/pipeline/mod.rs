@@ -53,6 +53,7 @@ use self::failover::Failover;
 use self::refusals::Refusals;
 pub(crate) use self::sessions::{MAX_SEQUENCE, check_session_name};
 use crate::access::Known;
+use crate::cursors::Cursors;
 use crate::hooks::Hooked;
 use crate::metrics::Metrics;
 
@@ -102,13 +103,15 @@ pub(crate) struct Pipeline {
     failover: Arc<Failover>,
     metrics: Arc<Metrics>,
     refusals: Arc<Refusals>,
+    cursors: Arc<Cursors>,
 }
 
 impl Pipeline {
     pub(crate) fn new(node: Node, hooked: Hooked) -> Self {
         let (known, auth_failures, failover) = (Known::default(), Arc::default(), Arc::default());
         let (metrics, refusals) = (Arc::new(Metrics::new(&node)), Arc::default());
-        Self { node, hooked, activation: None, known, auth_failures, failover, metrics, refusals }
+        let cursors = Arc::new(Cursors::new());
+        Self { node, hooked, activation: None, known, auth_failures, failover, metrics, refusals, cursors }
     }
 
     pub(crate) fn with_activation(self, activation: Activation) -> Self {
@@ -117,6 +120,11 @@ impl Pipeline {
 
     pub(crate) fn metrics(&self) -> &Metrics {
         &self.metrics
+    }
+
+    /// The cursors of `SCAN`, which the Redis port shares with scripts.
+    pub(crate) fn cursors(&self) -> &Cursors {
+        &self.cursors
     }
 
     pub(crate) fn refusals(&self) -> &Refusals {

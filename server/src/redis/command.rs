@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use quorate_machine::number::whole;
-use quorate_redis::{Database, Parsed, Rejected, Reply, Spec};
+use quorate_redis::{Action, Call, Database, KeyName, MAX_KEYS, Parsed, Read, Rejected, Reply, Spec, Write};
 
 use super::errors::quote;
 use super::listeners::Mode;
+use super::request::MAX_REQUEST;
 use crate::pipeline::MAX_SEQUENCE;
 use crate::scripts::{Eval, Item, Stamp};
 
@@ -27,6 +28,8 @@ pub(super) struct Command<'a> {
 pub(super) enum Meaning {
     /// It reads or changes keys.
     Keys(Item),
+    /// It reads or deletes too many keys for one step.
+    Bulk(Call),
     /// Its reply depends on no state.
     Known(Reply),
     Select(Database),
@@ -76,8 +79,26 @@ impl<'a> Command<'a> {
         self.words.iter().copied().map(Bytes::copy_from_slice).collect()
     }
 
+    /// The call, if this is a bulk request.
+    fn bulk(&self, database: Database) -> Option<Call> {
+        if self.arguments().len() <= MAX_KEYS && self.size() <= MAX_REQUEST {
+            return None;
+        }
+        let keys = self.arguments().iter().copied().map(KeyName::from);
+        let action = match self.spec.name {
+            "DEL" | "UNLINK" => Action::Write(Write::Delete { keys: keys.collect() }),
+            "MGET" => Action::Read(Read::GetAll { keys: keys.collect() }),
+            "EXISTS" | "TOUCH" => Action::Read(Read::Exists { keys: keys.collect() }),
+            _ => return None,
+        };
+        Some(Call { database, action })
+    }
+
     /// Parses the arguments, for a client that has selected `database`.
     pub(super) fn meaning(&self, database: Database) -> Meaning {
+        if let Some(call) = self.bulk(database) {
+            return Meaning::Bulk(call);
+        }
         match self.spec.parse(database, self.words) {
             Ok(Parsed::Call(call)) => Meaning::Keys(Item::Call(call)),
             Ok(Parsed::Reply(reply)) | Err(reply) => Meaning::Known(reply),

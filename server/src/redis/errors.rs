@@ -9,6 +9,9 @@ use crate::pipeline::{ErrorKind, RequestError};
 /// The error for a connection that gets no slot.
 pub(super) const FULL: &str =
     "max number of clients reached, and each has a request in progress: retry later";
+/// The error for a sweep in a client's session.
+pub(super) const NOT_ONCE: &str =
+    "this request takes several steps, which a session cannot count once: send fewer keys, or no session";
 /// Maximum number of characters of a client's word that an error repeats.
 const MAX_QUOTE: usize = 64;
 

@@ -10,7 +10,7 @@
 //! | `request`, `command` | split the input into requests; find their commands and sessions |
 //! | `errors` | gives errors the codes of Redis |
 //! | `transaction` | what `WATCH` and `MULTI` collect |
-//! | `reads`, `cursors` | answer from this server's state; the cursors of `SCAN` |
+//! | `reads` | answers from this server's state |
 //! | `writes` | proposes commands, in a form that the cluster's version knows |
 //! | `wait` | `WAIT` and `WAITAOF` |
 //! | `about`, `info`, `stats`, `clients` | `COMMAND` and `CONFIG`; `INFO` and `ROLE`; counters; `CLIENT` |
@@ -20,7 +20,6 @@ mod about;
 mod clients;
 mod command;
 mod connection;
-mod cursors;
 mod errors;
 mod info;
 mod listeners;

@@ -6,21 +6,24 @@ use std::time::Duration;
 
 use quorate_cluster::node::ReadPoint;
 use quorate_ports::Caller;
-use quorate_redis::{Action, Call, DATABASES, Database, Key, Page, Read, Reply, Scan, Word, scan_page};
+use quorate_redis::{
+    Action, Call, DATABASES, Database, Key, KeyName, Page, Read, Reply, Scan, Word, scan_page,
+};
 use quorate_service::{Level, Refusal, Service as _, View};
 use quorate_services::keyspace::{self, Condition, Reading, Size, Store};
 use quorate_services::redis::{self, Redis};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-use super::cursors::Cursors;
 use crate::access::{Missing, User};
 use crate::pipeline::{Pipeline, RequestError, failed};
 
 /// How long `DBSIZE` waits until the rows of expired keys are removed. Then it counts them, as Redis does.
 const REMOVAL_PATIENCE: Duration = Duration::from_secs(1);
-/// Maximum size of the reply to `KEYS`, in bytes of memory.
+/// Maximum size of the reply to `KEYS` or to a bulk `MGET`, in bytes of memory.
 const MAX_LIST: usize = 32 << 20;
+/// The number of keys that a bulk request reads in one step.
+const STEP_KEYS: usize = 250;
 
 /// Checks that `user` may make a call.
 pub(super) fn check_call(user: &User, call: &Call) -> Result<(), Missing> {
@@ -30,7 +33,6 @@ pub(super) fn check_call(user: &User, call: &Call) -> Result<(), Missing> {
 /// What the reads of all connections share.
 pub(super) struct Reads {
     pipeline: Pipeline,
-    pub(super) cursors: Cursors,
     /// How many keys `GET` and `MGET` have found.
     pub(super) hits: AtomicU64,
     /// How many they have not found.
@@ -46,7 +48,7 @@ pub(super) struct Linearized<'a> {
 
 impl Reads {
     pub(super) fn new(pipeline: Pipeline) -> Self {
-        Self { pipeline, cursors: Cursors::new(), hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
+        Self { pipeline, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
     }
 
     /// Waits until the primary has confirmed this server's state. That serves all reads that have
@@ -98,6 +100,34 @@ impl Linearized<'_> {
         }
     }
 
+    /// Answers a bulk `MGET` or `EXISTS`. `read` makes the command for a part of the keys. Other commands
+    /// run between the parts.
+    pub(super) async fn answer_in_steps(
+        &self,
+        database: Database,
+        keys: &[KeyName],
+        read: fn(Vec<KeyName>) -> Read,
+    ) -> Result<Reply, RequestError> {
+        let (mut count, mut values, mut bytes) = (0, Vec::new(), 0);
+        for part in keys.chunks(STEP_KEYS) {
+            match self.answer(&Call { database, action: Action::Read(read(part.to_vec())) }).await? {
+                Reply::Integer(more) => count += more,
+                Reply::Array(more) => {
+                    bytes += more.iter().map(memory_of).sum::<usize>();
+                    values.extend(more);
+                }
+                error => return Ok(error),
+            }
+            if bytes > MAX_LIST {
+                let text =
+                    format!("the values take more than {MAX_LIST} bytes; ask for fewer keys at a time");
+                return Ok(Reply::error(text));
+            }
+            yield_now().await;
+        }
+        Ok(if values.is_empty() { Reply::Integer(count) } else { Reply::Array(values) })
+    }
+
     /// Answers `EXEC` for calls that write nothing.
     pub(super) async fn answer_all(
         &self,
@@ -123,17 +153,14 @@ impl Linearized<'_> {
     }
 
     async fn scan(&self, call: &Call, scan: &Scan) -> Result<Reply, RequestError> {
-        let Reads { pipeline, cursors, .. } = self.reads;
-        let after = cursors.key(scan.cursor);
-        if after.is_none() && scan.cursor != 0 {
-            return Ok(Reply::error(
-                "unknown cursor: it comes from another server or from before a restart, or it is too old. Begin \
-                 again with 0",
-            ));
-        }
+        let pipeline = &self.reads.pipeline;
+        let after = match pipeline.cursors().position(scan.cursor) {
+            Ok(after) => after,
+            Err(error) => return Ok(error),
+        };
         let Page { keys, next } = self.page(call, scan, after.as_deref()).await?;
         let claimant = pipeline.claimant(self.caller).ok_or_else(RequestError::unauthenticated)?;
-        let cursor = next.map_or(0, |last| cursors.after(last, claimant));
+        let cursor = next.map_or(0, |last| pipeline.cursors().after(last, claimant));
         let keys = Reply::Array(keys.into_iter().map(Reply::Bulk).collect());
         Ok(Reply::Array(vec![Reply::bulk(cursor.to_string()), keys]))
     }
@@ -213,6 +240,10 @@ impl Linearized<'_> {
             }
         }
     }
+}
+
+fn memory_of(value: &Reply) -> usize {
+    size_of::<Reply>() + if let Reply::Bulk(bytes) = value { bytes.len() } else { 0 }
 }
 
 fn check_keys<'a>(user: &User, mut keys: impl Iterator<Item = &'a [u8]>) -> Result<(), Missing> {

@@ -22,6 +22,8 @@ use crate::scripts::Scripts;
 
 /// Maximum number of large requests that are being read at the same time.
 const MAX_LARGE: usize = 64;
+/// How many of them may exceed the limits of an ordinary request.
+const MAX_BULK: usize = 4;
 
 pub(super) struct Shared {
     pub(super) pipeline: Pipeline,
@@ -31,6 +33,8 @@ pub(super) struct Shared {
     pub(super) memory: Arc<Quota>,
     /// Has a permit for each large request that may be read.
     pub(super) large: Semaphore,
+    /// Has a further permit for each bulk request that may be read or carried out.
+    pub(super) bulk: Semaphore,
     pub(super) reads: Reads,
     pub(super) writes: Writes,
     pub(super) scripts: Scripts,
@@ -48,6 +52,7 @@ impl Shared {
             slots: Slots::with_reserve(limits, pipeline.is_secured()),
             memory: Quota::new(BLOCKS_OF_PORT),
             large: Semaphore::new(MAX_LARGE),
+            bulk: Semaphore::new(MAX_BULK),
             reads: Reads::new(pipeline.clone()),
             writes: Writes::new(pipeline.clone()),
             scripts,
@@ -66,10 +71,10 @@ impl Shared {
 
     /// Ends the connections and the cursors of tokens that have ended.
     pub(super) async fn follow_revocations(&self) -> Infallible {
-        let held = || &self.slots.tokens() | &self.reads.cursors.tokens();
+        let held = || &self.slots.tokens() | &self.pipeline.cursors().tokens();
         let end = |tokens: &_| {
             self.slots.end_held_by(tokens);
-            self.reads.cursors.end_held_by(tokens);
+            self.pipeline.cursors().end_held_by(tokens);
         };
         self.pipeline.follow_revocations(held, end).await
     }

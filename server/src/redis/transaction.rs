@@ -15,9 +15,12 @@ use super::command::{Command, Meaning};
 use super::errors::is_refusal;
 use crate::pipeline::RequestError;
 use crate::scripts::{Item, Stamp};
+use crate::sweep::MAX_BULK_KEYS;
 
 /// Maximum size of the commands and the watched keys, in bytes.
 const MAX_BYTES: usize = 8 << 20;
+/// The same, for a transaction that may become a [sweep](crate::sweep).
+const MAX_SWEEP_BYTES: usize = 64 << 20;
 /// What a word costs besides its bytes.
 const WORD_BYTES: usize = 64;
 /// The unit in which a transaction takes memory from the port, in bytes. The first one is free.
@@ -42,6 +45,11 @@ pub(super) struct Transaction {
 pub(super) struct Queue {
     /// Whether a command was refused.
     pub(super) has_failed: bool,
+    /// The number of keys that the commands name, as long as the transaction may become a
+    /// [sweep](crate::sweep): it watches nothing, and only deletes.
+    pub(super) deleted_keys: Option<usize>,
+    /// Whether a command is a bulk request.
+    has_bulk: bool,
     pub(super) stamp: Stamp,
     /// The database that is selected after these commands.
     pub(super) database: Database,
@@ -65,6 +73,25 @@ pub(super) struct Deferred {
 pub(super) struct Outline(Vec<Option<Reply>>);
 
 impl Transaction {
+    /// `MULTI`.
+    pub(super) fn begin(&mut self, stamp: Stamp, database: Database) {
+        let deleted_keys = self.watched.is_empty().then_some(0);
+        self.queue = Some(Queue { deleted_keys, stamp, database, ..Queue::default() });
+    }
+
+    /// Drops what was collected, and makes `EXEC` fail.
+    pub(super) fn fail(&mut self) {
+        *self = Self { queue: Some(Queue { has_failed: true, ..Queue::default() }), ..Self::default() };
+    }
+
+    /// Notes a command that is about to be queued. That decides which limits apply.
+    pub(super) fn announce(&mut self, command: &Command<'_>) {
+        if let Some(Queue { deleted_keys, .. }) = &mut self.queue {
+            let deletes = matches!(command.spec.name, "DEL" | "UNLINK");
+            *deleted_keys = deleted_keys.filter(|_| deletes).map(|keys| keys + command.arguments().len());
+        }
+    }
+
     /// Counts words that are about to be watched or queued against the limits. `claimant` finds out
     /// whose share of the port's `memory` they use.
     pub(super) fn reserve(
@@ -74,8 +101,10 @@ impl Transaction {
         claimant: impl Fn() -> Option<Claimant>,
     ) -> Result<(), Reply> {
         let bytes = self.bytes + words.iter().map(|word| word.len() + WORD_BYTES).sum::<usize>();
-        if bytes > MAX_BYTES {
-            return Err(Reply::error(format!("a transaction has at most {MAX_BYTES} bytes; split it")));
+        let may_sweep = self.queue.as_ref().is_some_and(|queue| queue.deleted_keys.is_some());
+        let most = if may_sweep { MAX_SWEEP_BYTES } else { MAX_BYTES };
+        if bytes > most {
+            return Err(Reply::error(format!("a transaction has at most {most} bytes; split it")));
         }
         while self.blocks.len() < bytes / BLOCK {
             let block = memory.take(claimant().ok_or_else(RequestError::unauthenticated)?).map_err(|_| {
@@ -110,10 +139,20 @@ impl Transaction {
 }
 
 impl Queue {
+    /// Whether the commands, which have this size, are within the limits of one command in the log.
+    pub(super) fn fits_one_step(&self, bytes: usize) -> bool {
+        !self.has_bulk && bytes <= MAX_BYTES && self.items.len() <= MAX_OPERATIONS
+    }
+
     /// Queues a command. An error is the reason why it cannot be part of a transaction.
     pub(super) fn push(&mut self, command: &Command<'_>, meaning: Meaning) -> Result<(), Reply> {
         let place = self.outline.0.len();
-        if place == MAX_OPERATIONS {
+        if self.deleted_keys.is_some_and(|keys| keys > MAX_BULK_KEYS) {
+            return Err(Reply::error(format!(
+                "a transaction deletes at most {MAX_BULK_KEYS} keys; split it"
+            )));
+        }
+        if self.deleted_keys.is_none() && place >= MAX_OPERATIONS {
             return Err(Reply::error(format!(
                 "a transaction has at most {MAX_OPERATIONS} commands; split it"
             )));
@@ -130,6 +169,12 @@ impl Queue {
             }
             (_, _, Meaning::Keys(item)) => {
                 self.items.push((self.database, item));
+                None
+            }
+            // Unless the transaction becomes a sweep, the interpreter applies its limit of keys.
+            (_, _, Meaning::Bulk(call)) => {
+                self.has_bulk = true;
+                self.items.push((self.database, Item::Call(call)));
                 None
             }
             (_, _, Meaning::Known(reply)) => Some(reply),

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_ports::Caller;
-use quorate_redis::{Call, Database, Reply};
+use quorate_redis::{Action, Call, Database, Reply, Write::Delete};
 use quorate_service::{Refusal, Service as _, codec};
 use quorate_services::keys::Keys;
 use quorate_services::keyspace::{self, Applied, Flush, Store};
@@ -22,6 +22,7 @@ use super::errors::is_refusal;
 use crate::hooks::legacy;
 use crate::pipeline::{Pipeline, RequestError};
 use crate::scripts::Stamp;
+use crate::sweep::{self, Deletion, incomplete};
 
 type Replies = Vec<Result<Reply, RequestError>>;
 
@@ -153,15 +154,32 @@ impl Writes {
         while let Applied::Flushed { rest: Some(rest) } = done.applied()? {
             if done.1.revision <= before {
                 // To continue could remove keys that were written after the first attempt had ended.
-                return Ok(incomplete("this is a retry. Send the command with a new sequence number"));
+                return Err(incomplete("this is a retry. Send the command with a new sequence number"));
             }
             step = Write::unstamped(keyspace::Command::Flush(rest));
             done = match self.propose_one(caller, &step).await.and_then(|done| done.applied().map(|_| done)) {
                 Ok(done) => done,
-                Err(error) => return Ok(incomplete(error.detail())),
+                Err(error) => return Err(incomplete(error.detail())),
             };
         }
         Ok(Reply::OK)
+    }
+
+    /// Carries out calls of `DEL` in steps, and returns how many keys each has removed. Their permissions
+    /// have been checked.
+    pub(super) async fn sweep(&self, caller: &Caller, calls: Vec<Call>) -> Result<Vec<i64>, RequestError> {
+        // This server may not know yet that the upgrade was finalized.
+        self.pipeline.read_point_in_time(caller).await?;
+        if !self.check_keyspace()? {
+            return Err(self.too_new());
+        }
+        let deletion = |call: Call| match call.action {
+            Action::Write(Delete { keys }) => Some(Deletion { database: call.database, keys }),
+            _ => None,
+        };
+        let deletions: Option<Vec<_>> = calls.into_iter().map(deletion).collect();
+        let deletions = deletions.ok_or_else(|| RequestError::internal("a sweep can only delete"))?;
+        sweep::run(&self.pipeline, caller, &deletions).await
     }
 
     async fn propose_one(&self, caller: &Caller, write: &Write) -> Result<Done, RequestError> {
@@ -286,8 +304,4 @@ impl Writes {
 
 fn lacks_space(result: &Result<Done, RequestError>) -> bool {
     result.as_ref().is_err_and(RequestError::lacks_space)
-}
-
-fn incomplete(cause: &str) -> Reply {
-    Reply::Error(format!("UNKNOWN some keys were removed, and others may remain: {cause}"))
 }

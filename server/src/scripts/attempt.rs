@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::message::Stamp;
+use quorate_cluster::node::Turn;
 use quorate_lua::{Aborted, Limits, Sandbox};
 use quorate_machine::delta::Command;
 use quorate_redis::{MAX_REPLY_BYTES, Reply};
@@ -12,11 +13,10 @@ use quorate_services::keyspace::{self, Condition, Digest, Store};
 use tokio::time::Instant;
 
 use super::keys::Keys;
-use super::overlay::{Claim, Overlay, Pending, Trace, exceeded};
+use super::overlay::{Claim, Overlay, Pending, Rules, Trace, exceeded};
 use super::replica::Replica;
-use super::request::Work;
-use super::steps::{self, Sources};
-use crate::access::User;
+use super::request::{Sweep, Work};
+use super::steps::{self, Owner, Sources};
 
 /// Maximum size of a transaction: its conditions, its effects and its reply.
 const MAX_TRANSACTION_BYTES: usize = 8 << 20;
@@ -34,7 +34,9 @@ pub(super) struct Job {
     pub(super) stamp: Stamp,
     /// Whether the log must count the job, even if it writes nothing.
     pub(super) needs_log: bool,
-    pub(super) user: User,
+    /// Whether its token may only read. Then nothing is logged for it.
+    pub(super) is_reader: bool,
+    pub(super) owner: Owner,
     pub(super) arrived: Instant,
 }
 
@@ -51,8 +53,11 @@ pub(super) enum Verdict<T> {
     TooLarge,
     /// It lists keys. That is possible only during a turn, when nobody else can add or remove any.
     NeedsTurn,
-    /// It has written nothing. The reply counts if a linearizable read confirms the conditions.
-    Read { reply: Reply, conditions: Vec<Condition> },
+    /// It has written nothing. The reply counts if a linearizable read confirms the conditions. A reader's
+    /// turn lasts until then.
+    Read { reply: Reply, conditions: Vec<Condition>, turn: Option<Arc<Turn>> },
+    /// It has deleted too many keys for a transaction.
+    Sweep(Sweep),
     /// The reply counts if the transaction is applied.
     Log(T),
 }
@@ -63,7 +68,8 @@ impl Attempt<Command> {
         let verdict = match self.verdict {
             Verdict::TooLarge => Verdict::TooLarge,
             Verdict::NeedsTurn => Verdict::NeedsTurn,
-            Verdict::Read { reply, conditions } => Verdict::Read { reply, conditions },
+            Verdict::Read { reply, conditions, turn } => Verdict::Read { reply, conditions, turn },
+            Verdict::Sweep(sweep) => Verdict::Sweep(sweep),
             Verdict::Log(command) => Verdict::Log(submit(command)?),
         };
         Ok(Attempt { verdict, keys: self.keys, claim: self.claim })
@@ -82,10 +88,26 @@ pub(super) struct Stage {
 impl Stage {
     /// Runs a job. Its effects stay pending for the next ones.
     pub(super) fn run(&mut self, job: &Job, sandbox: &mut Sandbox, limits: Limits) -> Attempt<Command> {
-        let mut overlay = Overlay::new(&self.replica, &self.pending, self.held.as_deref());
-        let result = steps::run(&job.work, &job.user, &mut overlay, &mut self.sources, sandbox, limits);
+        // Only the log could confirm pending effects, so a reader sees none.
+        let none = Pending::default();
+        let pending = if job.is_reader { &none } else { &self.pending };
+        let rules = Rules {
+            may_sweep: !job.needs_log && job.work.watched.is_empty() && job.work.steps.len() == 1,
+            short_time: (limits == QUICK).then_some(limits.time),
+        };
+        let mut overlay = Overlay::new(&self.replica, pending, self.held.as_deref(), rules);
+        let result = steps::run(&job.work, &job.owner, &mut overlay, &mut self.sources, sandbox, limits);
         let trace = overlay.into_trace();
         match result {
+            Ok(reply) if trace.is_sweep => {
+                // A sweep has no conditions, so it must not depend on pending effects.
+                let verdict = if trace.saw_pending {
+                    Verdict::NeedsTurn
+                } else {
+                    Verdict::Sweep(Sweep { deletions: trace.writes.deletions(), reply })
+                };
+                Attempt { verdict, keys: Keys::default(), claim: None }
+            }
             Ok(reply) => self.judge(job, reply, trace),
             Err(_) if trace.needs_turn => {
                 Attempt { verdict: Verdict::NeedsTurn, keys: trace.keys(), claim: None }
@@ -106,8 +128,9 @@ impl Stage {
         let keys = trace.keys();
         let Trace { conditions, saw_pending, writes, .. } = trace;
         // Only its place in the log puts a job after pending effects, or ahead of the held commands.
-        if writes.is_empty() && !job.needs_log && !saw_pending && self.held.is_none() {
-            return Attempt { verdict: Verdict::Read { reply, conditions }, keys, claim: None };
+        let needs_log = job.needs_log || saw_pending || self.held.is_some();
+        if writes.is_empty() && (job.is_reader || !needs_log) {
+            return Attempt { verdict: Verdict::Read { reply, conditions, turn: None }, keys, claim: None };
         }
         let transaction =
             keyspace::Command::Script { request: job.digest, conditions, effects: writes.effects(), reply };
@@ -116,7 +139,7 @@ impl Stage {
             let limit = format!("{} MiB of keys, writes and reply", MAX_TRANSACTION_BYTES >> 20);
             return self.abort(job, &exceeded(limit));
         }
-        let (Stamp { session, sequence, acked }, author) = (job.stamp, job.user.author());
+        let (Stamp { session, sequence, acked }, author) = (job.stamp, job.owner.user.author());
         let command = Command { session, sequence, acked, author, ..Command::sessionless(Store::NAME, body) };
         Attempt { verdict: Verdict::Log(command), keys, claim: Some(self.pending.add(writes)) }
     }

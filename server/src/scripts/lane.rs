@@ -81,7 +81,7 @@ impl Lane {
 
 /// A turn in progress.
 struct Hold {
-    turn: Turn,
+    turn: Arc<Turn>,
     keys: Arc<Keys>,
     /// Whether [`MAX_HOLD`] applies. A listing cannot do without its turn, so it keeps it while no command
     /// waits.
@@ -126,7 +126,16 @@ impl Task {
         }
     }
 
+    /// Readers have turns of their own, in which nothing is logged. The two kinds of turns alternate.
     async fn take_turn(&mut self, turn: Turn, queue: &mut Queue) {
+        let for_readers = queue.0.first().is_some_and(|first| first.job.is_reader);
+        let mut alike =
+            Queue(queue.0.extract_if(.., |waiting| waiting.job.is_reader == for_readers).collect());
+        self.hold_and_run(Arc::new(turn), &mut alike, for_readers).await;
+        queue.0.append(&mut alike.0);
+    }
+
+    async fn hold_and_run(&mut self, turn: Arc<Turn>, queue: &mut Queue, for_readers: bool) {
         let mut keys = Keys::default();
         queue.0.iter().filter_map(|waiting| waiting.contended.as_ref()).for_each(|own| keys.extend(own));
         let is_limited = Arc::new(AtomicBool::new(keys.prefixes.is_empty()));
@@ -137,7 +146,12 @@ impl Task {
             is_limited.fetch_or(blocks, Ordering::Relaxed);
             blocks
         };
-        if let Err(error) = hold.turn.hold(blocks, deadline()).await {
+        let held = if for_readers {
+            hold.turn.hold_for_reads(blocks, deadline()).await
+        } else {
+            hold.turn.hold(blocks, deadline()).await
+        };
+        if let Err(error) = held {
             return queue.refuse(&error);
         }
         // All earlier transactions are applied now, or have failed.
@@ -178,13 +192,16 @@ impl Task {
             }
         };
         self.pending = pending;
-        let turn = hold.as_ref().map(|hold| &hold.turn);
+        let turn = hold.map(|hold| hold.turn);
         for (waiting, mut attempt) in queue.0.drain(..attempts.len()).zip(attempts) {
             // If the turn has ended early, others may have added or removed keys since a listing.
             if turn.is_none() && !attempt.keys.prefixes.is_empty() {
                 attempt.verdict = Verdict::NeedsTurn;
             }
-            let _ = waiting.reply.send(attempt.submit(|command| self.submit(command, turn)));
+            if let Verdict::Read { turn: kept, .. } = &mut attempt.verdict {
+                kept.clone_from(&turn);
+            }
+            let _ = waiting.reply.send(attempt.submit(|command| self.submit(command, turn.as_deref())));
         }
     }
 
@@ -216,7 +233,7 @@ impl Queue {
             let text = "the script waited too long for other scripts, or for its keys: nothing was done. Retry later";
             let _ = late.reply.send(Err(NodeError::not_applied(Code::Overloaded, text).retry_after(100)));
         }
-        alternate(&mut self.0, |waiting| waiting.job.user.author().principal);
+        alternate(&mut self.0, |waiting| waiting.job.owner.user.author().principal);
         !self.is_empty()
     }
 

@@ -11,7 +11,7 @@
 //! | `primary` | repeats a job until it has an outcome |
 //! | `lane`, `keys` | order the jobs, and take turns at the proposer |
 //! | `worker` | the thread of a lane |
-//! | `attempt`, `steps` | run a job once |
+//! | `attempt`, `steps`, `listing` | run a job once |
 //! | `overlay`, `replica` | the keys that a job sees, and the record of what it uses |
 //! | `absent` | replaces all this in a build without the feature `scripts` |
 
@@ -19,6 +19,7 @@ mod attempt;
 mod cache;
 mod keys;
 mod lane;
+mod listing;
 mod overlay;
 mod primary;
 mod replica;
@@ -28,12 +29,13 @@ mod steps;
 mod tests;
 mod worker;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 pub(crate) use quorate_cluster::message::Stamp;
 use quorate_cluster::node::ScriptRunner;
-use quorate_lua::Script;
+use quorate_lua::{SYNTAX_ERROR, Script};
 use quorate_machine::delta::DeltaResult;
 use quorate_machine::secrets;
 use quorate_machine::versions::VERSION_3;
@@ -43,16 +45,20 @@ use quorate_service::{Level, Names, Refusal, Service as _, codec};
 use quorate_services::keys::Keys;
 use quorate_services::keyspace::{Applied, Condition, Store};
 use quorate_services::redis::Redis;
+use tokio::sync::Semaphore;
 
 use self::primary::Primary;
-use self::request::{Action, Request, Step, Work};
+use self::request::{Action, Request, Step, Sweep, Work};
 pub(crate) use self::request::{Eval, Item};
 use crate::pipeline::{ErrorKind, Pipeline, RequestError, deadline};
+use crate::sweep;
 
 /// Maximum number of pipelined scripts that share a transaction.
 const MAX_GROUP: usize = 32;
 /// Maximum size of the scripts, keys and arguments of one job.
 const MAX_WORK_BYTES: usize = 16 << 20;
+/// Maximum number of sweeps that a server carries out for scripts at a time. Each keeps its keys in memory.
+const MAX_SWEEPS: usize = 4;
 /// The number of digits of a SHA-1.
 const SHA_DIGITS: usize = 40;
 
@@ -73,6 +79,7 @@ pub(crate) struct Scripts {
     pipeline: Pipeline,
     /// `None` if scripts are turned off.
     primary: Option<Arc<Primary>>,
+    sweeps: Arc<Semaphore>,
 }
 
 /// A caller that may use scripts.
@@ -81,6 +88,10 @@ struct Client<'a> {
     primary: &'a Primary,
     caller: &'a Caller,
     principal: u64,
+    sweeps: &'a Semaphore,
+    /// The new sources in this request, by SHA-1, each with the index of its step. They enter the cache
+    /// when they have compiled.
+    new: BTreeMap<String, (usize, Script)>,
 }
 
 impl Scripts {
@@ -90,7 +101,7 @@ impl Scripts {
             let runner: Arc<dyn ScriptRunner> = primary;
             pipeline.node().set_script_runner(Arc::downgrade(&runner));
         }
-        Self { pipeline, primary }
+        Self { pipeline, primary, sweeps: Arc::new(Semaphore::new(MAX_SWEEPS)) }
     }
 
     /// The number of scripts in this server's cache.
@@ -100,8 +111,8 @@ impl Scripts {
 
     /// Runs a script.
     pub(crate) async fn eval(&self, caller: &Caller, stamp: Stamp, database: Database, eval: Eval) -> Result {
-        let client = self.admit(caller, Names::Any, Level::Read).await?;
-        match client.step(database, eval).await? {
+        let mut client = self.admit(caller, Names::Any, Level::Read).await?;
+        match client.step(0, database, eval).await? {
             // A session must not store `NOSCRIPT`: the client sends the source under the same sequence.
             Step::Done(error) => Ok(error),
             step => client.run(stamp, Vec::new(), vec![step]).await.map(only),
@@ -148,12 +159,12 @@ impl Scripts {
         watched: Vec<Condition>,
         items: Vec<(Database, Item)>,
     ) -> Result {
-        let client = self.admit(caller, Names::Any, Level::Read).await?;
+        let mut client = self.admit(caller, Names::Any, Level::Read).await?;
         let mut steps = Vec::with_capacity(items.len());
-        for (database, item) in items {
+        for (index, (database, item)) in items.into_iter().enumerate() {
             steps.push(match item {
                 Item::Call(call) => Step::Call(call),
-                Item::Eval(eval) => client.step(database, eval).await?,
+                Item::Eval(eval) => client.step(index, database, eval).await?,
             });
         }
         client.run(stamp, watched, steps).await
@@ -220,7 +231,8 @@ impl Scripts {
                 ));
             }
         }
-        Ok(Client { pipeline, primary, caller, principal: user.author().principal })
+        let principal = user.author().principal;
+        Ok(Client { pipeline, primary, caller, principal, sweeps: &self.sweeps, new: BTreeMap::new() })
     }
 
     fn has_keyspace(&self) -> Result<bool> {
@@ -233,13 +245,17 @@ impl Scripts {
 }
 
 impl Client<'_> {
-    /// Finds the source of a script, or caches it. If that fails, the step is the error.
-    async fn step(&self, database: Database, eval: Eval) -> Result<Step> {
+    /// Finds the source of the script in the step with this index. If that fails, the step is the error.
+    async fn step(&mut self, index: usize, database: Database, eval: Eval) -> Result<Step> {
         let script = if eval.is_sha {
             let missing = || Reply::Error("NOSCRIPT No matching script. Please use EVAL.".to_owned());
             self.find(&eval.script).await?.ok_or_else(missing)
         } else {
-            self.remember(eval.script.clone())
+            Script::new(eval.script.clone()).inspect(|script| {
+                if self.primary.cache().get(script.sha()).is_none() {
+                    self.new.insert(script.sha().to_owned(), (index, script.clone()));
+                }
+            })
         };
         Ok(match script {
             Ok(script) => {
@@ -257,6 +273,7 @@ impl Client<'_> {
         }
         let sha = String::from_utf8_lossy(sha).to_ascii_lowercase();
         let cached = self.primary.cache().get(&sha);
+        let cached = cached.or_else(|| self.new.get(&sha).map(|(_, script)| script.clone()));
         if cached.is_some() {
             return Ok(cached);
         }
@@ -293,7 +310,23 @@ impl Client<'_> {
                 "the scripts and their arguments exceed {limit} MiB; send fewer at once"
             )));
         }
-        self.ask(stamp, Action::Run(work.into())).await
+        let reply = self.ask(stamp, Action::Run(work.into())).await?;
+        if let Reply::Array(replies) = &reply {
+            for (index, script) in self.new.values() {
+                if !matches!(replies.get(*index), Some(Reply::Error(text)) if text.starts_with(SYNTAX_ERROR))
+                {
+                    self.primary.cache().insert(script, self.principal);
+                }
+            }
+        }
+        Ok(reply)
+    }
+
+    async fn sweep(&self, Sweep { deletions, reply }: Sweep) -> Result {
+        let Ok(_permit) = self.sweeps.try_acquire() else {
+            return Ok(Reply::error("other scripts are deleting many keys: nothing was done. Retry later"));
+        };
+        sweep::run(self.pipeline, self.caller, &deletions).await.map(|_| reply)
     }
 
     /// Has the primary carry out `action` once, even if another server takes over meanwhile.
@@ -305,9 +338,12 @@ impl Client<'_> {
         };
         let outcome = self.pipeline.run_script(self.caller, stamp, encode).await?;
         if let DeltaResult::Reply(reply) = &outcome.result
-            && let Ok(Applied::Reply(reply)) = codec::decode(reply)
+            && let Ok((Applied::Reply(reply), sweep)) = codec::decode_extended::<_, Sweep>(reply, Sweep::TAG)
         {
-            return Ok(reply);
+            return match sweep {
+                Some(sweep) => Box::pin(self.sweep(sweep)).await,
+                None => Ok(reply),
+            };
         }
         let unreadable = || RequestError::internal("the script has run, but its reply cannot be read");
         Err(RequestError::of_result(&outcome.result).unwrap_or_else(unreadable))

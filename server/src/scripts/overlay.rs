@@ -3,20 +3,28 @@
 //!
 //! Invariant: whatever a job has read from the two lower layers is one of its conditions. So a
 //! transaction is right wherever it lands in the log, even if the pending effects never get there.
+//!
+//! The exception is a job that only lists and deletes. Its turn protects the listed keys, and if it
+//! exceeds the limits of a transaction, it becomes a [sweep](crate::sweep).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_lua::Aborted;
-use quorate_redis::{DATABASES, Database, Entry, Expiry, Key, Keyspace, Lookup, Now, Page, Value};
+use quorate_redis::{DATABASES, Database, Entry, Expiry, Key, KeyName, Keyspace, Lookup, Now, Page, Value};
 use quorate_services::keyspace::{Condition, Effect, Ends, MAX_OPERATIONS};
 
 use super::keys::Keys;
 use super::replica::Replica;
+use crate::sweep::{Deletion, MAX_BULK_KEYS};
 
 /// Maximum size of the values that a job reads from the lower layers, plus its largest write to each key.
 const MAX_BYTES: usize = 32 << 20;
+/// Maximum size of the keys of a listing, or of a sweep. The latter travel in one message.
+pub(super) const MAX_NAME_BYTES: usize = 16 << 20;
 /// Maximum number of prefixes that a job lists. During its turn, each command is compared with all.
 const MAX_PREFIXES: usize = 64;
 /// The number of keys that a flush lists at once.
@@ -67,6 +75,16 @@ impl Writes {
         self.0.is_empty()
     }
 
+    /// The writes of a sweep.
+    pub(super) fn deletions(&self) -> Vec<Deletion> {
+        let deletion = |writes: &[(Name, Version, Expiry)]| {
+            let ((database, _), ..) = writes[0];
+            let keys = writes.iter().map(|((_, key), ..)| KeyName::from(&key[..])).collect();
+            Deletion { database, keys }
+        };
+        self.0.chunk_by(|((one, _), ..), ((next, _), ..)| one == next).map(deletion).collect()
+    }
+
     pub(super) fn effects(&self) -> Vec<Effect> {
         let effect = |((database, key), version, expiry): &(Name, Version, Expiry)| {
             let (database, key, expiry) = (*database, key.clone(), *expiry);
@@ -89,6 +107,8 @@ pub(super) struct Trace {
     pub(super) needs_turn: bool,
     /// Whether it has read something that is not committed.
     pub(super) saw_pending: bool,
+    /// Whether it has deleted too much for a transaction. Then the conditions are incomplete.
+    pub(super) is_sweep: bool,
     pub(super) writes: Writes,
 }
 
@@ -109,25 +129,58 @@ struct Used {
     bytes: usize,
 }
 
+/// What a run of a job may do.
+#[derive(Clone, Copy)]
+pub(super) struct Rules {
+    pub(super) may_sweep: bool,
+    /// The time limit, if it is too short for a listing of several pages.
+    pub(super) short_time: Option<Duration>,
+}
+
 pub(super) struct Overlay<'a> {
-    replica: &'a Replica,
+    pub(super) replica: &'a Replica,
     pending: &'a Pending,
     /// During a turn, the keys that no other command can change.
     held: Option<&'a Keys>,
+    rules: Rules,
     used: BTreeMap<Name, Used>,
     bytes: usize,
+    name_bytes: usize,
+    /// Whether the job has neither read nor written a value.
+    only_deletes: bool,
     /// The estimated deadlines that the job has seen, with the expiry that sets them.
     estimates: BTreeMap<u64, Expiry>,
     trace: Trace,
 }
 
 impl<'a> Overlay<'a> {
-    pub(super) fn new(replica: &'a Replica, pending: &'a Pending, held: Option<&'a Keys>) -> Self {
+    pub(super) fn new(
+        replica: &'a Replica,
+        pending: &'a Pending,
+        held: Option<&'a Keys>,
+        rules: Rules,
+    ) -> Self {
         let (used, estimates, trace) = Default::default();
-        Self { replica, pending, held, used, bytes: 0, estimates, trace }
+        Self {
+            replica,
+            pending,
+            held,
+            rules,
+            used,
+            bytes: 0,
+            name_bytes: 0,
+            only_deletes: true,
+            estimates,
+            trace,
+        }
     }
 
-    pub(super) fn into_trace(self) -> Trace {
+    pub(super) fn into_trace(mut self) -> Trace {
+        if self.only_deletes && !self.trace.saw_pending {
+            // Among thousands of keys, one expires during every run, and would fail its condition.
+            let Trace { conditions, listed, .. } = &mut self.trace;
+            conditions.retain(|seen| !listed.iter().any(|prefix| seen.key.starts_with(prefix)));
+        }
         let writes =
             self.used.into_iter().filter_map(|(name, used)| Some((name, used.version, used.written?)));
         Trace { writes: Writes(writes.collect()), ..self.trace }
@@ -150,9 +203,10 @@ impl<'a> Overlay<'a> {
             }
         };
         let version = if self.exists(&version) { version } else { Version::ABSENT };
-        self.trace
-            .conditions
-            .push(Condition { ends: version.ends, ..Condition::of(key, version.entry.as_ref()) });
+        if !self.trace.is_sweep {
+            let seen = Condition::of(key, version.entry.as_ref());
+            self.trace.conditions.push(Condition { ends: version.ends, ..seen });
+        }
         self.note(name, version.clone(), None)?;
         Ok((version, None))
     }
@@ -171,18 +225,34 @@ impl<'a> Overlay<'a> {
             (Some(deadline), Ends::Dated(unix)) => self.estimates.insert(deadline.uptime, Expiry::At(unix)),
             _ => None,
         };
-        let before = self.used.get(&name).map_or(0, |used| used.bytes);
-        let bytes = match &version.entry {
-            Some(Entry { value: Value::Bytes(bytes), .. }) => bytes.len().max(before),
-            _ => before,
+        let size = match &version.entry {
+            Some(Entry { value: Value::Bytes(bytes), .. }) => bytes.len(),
+            _ => 0,
         };
-        self.bytes += bytes - before;
-        self.used.insert(name, Used { version, written, bytes });
-        if self.used.len() > MAX_OPERATIONS {
-            return Err(exceeded(format_args!("{MAX_OPERATIONS} keys")));
+        let used = self.used.entry(name).or_insert_with_key(|(_, key)| {
+            self.name_bytes += key.len();
+            Used { version: Version::ABSENT, written: None, bytes: 0 }
+        });
+        let bytes = size.max(used.bytes);
+        self.bytes += bytes - used.bytes;
+        *used = Used { version, written, bytes };
+        self.check_limits()
+    }
+
+    fn check_limits(&mut self) -> Result<(), Aborted> {
+        let keys = self.used.len();
+        if keys <= MAX_OPERATIONS && self.bytes <= MAX_BYTES {
+            return Ok(());
         }
-        if self.bytes > MAX_BYTES {
-            return Err(exceeded(format_args!("{} MiB of values", MAX_BYTES >> 20)));
+        self.trace.is_sweep = self.rules.may_sweep && self.only_deletes && !self.trace.listed.is_empty();
+        if !self.trace.is_sweep {
+            return Err(exceeded(format_args!("{MAX_OPERATIONS} keys or {} MiB of values", MAX_BYTES >> 20)));
+        }
+        if keys > MAX_BULK_KEYS || self.name_bytes > MAX_NAME_BYTES {
+            return Err(exceeded(format_args!(
+                "{MAX_BULK_KEYS} keys or {} MiB of names",
+                MAX_NAME_BYTES >> 20
+            )));
         }
         Ok(())
     }
@@ -196,10 +266,12 @@ impl Lookup for Overlay<'_> {
     }
 
     fn get(&mut self, key: Key<'_>) -> Result<Option<Entry>, Aborted> {
+        self.only_deletes = false;
+        self.check_limits()?;
         self.read(key).map(|(version, _)| version.entry)
     }
 
-    /// The keys of the upper layers are all on the last page.
+    /// The keys are in order. Those of the upper layers can make a page longer than `limit`.
     fn scan(
         &mut self,
         database: Database,
@@ -215,27 +287,38 @@ impl Lookup for Overlay<'_> {
             self.trace.needs_turn = true;
             return Err(Aborted::Other("ERR the script must wait for its turn".to_owned()));
         }
-        let first = name_of(Key { database, name: prefix });
-        let is_listed = |name: &Name| name.0 == database && name.1.starts_with(prefix);
+        if let (Some(time), Some(_)) = (self.rules.short_time, after) {
+            return Err(Aborted::Time(time));
+        }
+        let mut page = self.replica.scan(database, prefix, after, limit)?;
+        let start = match after.filter(|after| *after >= prefix) {
+            Some(name) => Bound::Excluded(name_of(Key { database, name })),
+            None => Bound::Included(name_of(Key { database, name: prefix })),
+        };
+        let (rest, last) = ((start, Bound::Unbounded), page.next.clone());
+        let is_listed = |name: &Name| {
+            name.0 == database
+                && name.1.starts_with(prefix)
+                && last.as_ref().is_none_or(|last| name.1 <= *last)
+        };
         // A pending key may never be committed, so each becomes a condition.
         let pending = self.pending;
-        for ((_, name), _) in pending.0.range(&first..).take_while(|(name, _)| is_listed(name)) {
+        for ((_, name), _) in pending.0.range(rest.clone()).take_while(|(name, _)| is_listed(name)) {
             self.read(Key { database, name })?;
         }
-        let used = self.used.range(&first..).take_while(|(name, _)| is_listed(name));
+        let used = self.used.range(rest).take_while(|(name, _)| is_listed(name));
         let exist =
             BTreeMap::from_iter(used.map(|((_, key), used)| (key.clone(), self.exists(&used.version))));
-        let mut page = self.replica.scan(database, prefix, after, limit)?;
         page.keys.retain(|key| !exist.contains_key(key));
-        if page.next.is_none() {
-            page.keys.extend(exist.into_iter().filter_map(|(key, exists)| exists.then_some(key)));
-        }
+        page.keys.extend(exist.into_iter().filter_map(|(key, exists)| exists.then_some(key)));
+        page.keys.sort();
         Ok(page)
     }
 }
 
 impl Keyspace for Overlay<'_> {
     fn put(&mut self, key: Key<'_>, value: Value, expiry: Expiry) -> Result<(), Aborted> {
+        self.only_deletes = false;
         let now = self.now();
         let expiry = match expiry {
             // A copy of an estimate would expire early.
@@ -257,7 +340,7 @@ impl Keyspace for Overlay<'_> {
     }
 
     fn remove(&mut self, key: Key<'_>) -> Result<bool, Aborted> {
-        let existed = self.get(key)?.is_some();
+        let existed = self.read(key)?.0.entry.is_some();
         if existed {
             self.note(name_of(key), Version::ABSENT, Some(Expiry::Never))?;
         }

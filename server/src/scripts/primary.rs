@@ -12,14 +12,16 @@ use quorate_machine::delta::{DeltaResult, Outcome};
 use quorate_ports::Caller;
 use quorate_redis::Reply;
 use quorate_service::{POSTPONED, Service as _, View, codec};
-use quorate_services::keyspace::{self, Applied, CONFLICT, Condition, Digest, Store};
+use quorate_services::keyspace::{self, Applied, CONFLICT, Condition, Digest, MAX_OPERATIONS, Store};
 use tokio::time::Instant;
 
 use super::attempt::{Job, QUICK, Verdict};
 use super::cache::Cache;
 use super::keys::Keys;
 use super::lane::Lane;
-use super::request::{Action, Request, Step, Work};
+use super::overlay::exceeded;
+use super::request::{Action, Request, Step, Sweep, Work};
+use super::steps::Owner;
 use crate::pipeline::{Pipeline, deadline};
 
 /// A longer source runs in the slow lane, because no limit can interrupt Lua's parser.
@@ -57,15 +59,18 @@ impl Primary {
     async fn answer(&self, stamp: Stamp, body: Bytes) -> Result<Outcome> {
         let arrived = Instant::now();
         let Request { token, may_skip_log, action } = decode(&body)?;
-        let Ok(user) = self.pipeline.identify(&token.map_or(Caller::Anonymous, Caller::Token)).await else {
+        let caller = token.map_or(Caller::Anonymous, Caller::Token);
+        let Ok(user) = self.pipeline.identify(&caller).await else {
             return Ok(self.permissions_changed());
         };
         let principal = user.author().principal;
+        let is_reader = !user.may_write(self.pipeline.node().state().registry());
+        let owner = Owner { caller, user };
         match action {
             Action::Run(encoded) => {
                 let (work, digest) = (decode(&encoded)?, keyspace::digest(&encoded));
                 let needs_log = stamp.session != 0 && !may_skip_log;
-                self.finish(Job { work, digest, stamp, needs_log, user, arrived }).await
+                self.finish(Job { work, digest, stamp, needs_log, is_reader, owner, arrived }).await
             }
             Action::Load(source) => {
                 let work = Work { watched: Vec::new(), steps: vec![Step::Compile(source.clone())] };
@@ -74,7 +79,8 @@ impl Primary {
                     digest: Digest::default(),
                     stamp: Stamp::default(),
                     needs_log: false,
-                    user,
+                    is_reader,
+                    owner,
                     arrived,
                 };
                 let outcome = self.finish(job).await?;
@@ -107,8 +113,10 @@ impl Primary {
                     continue;
                 }
                 Verdict::NeedsTurn => {}
-                Verdict::Read { reply, conditions } => {
+                Verdict::Sweep(sweep) => return Ok(delegated(&sweep)),
+                Verdict::Read { reply, conditions, turn } => {
                     if let Some(outcome) = self.confirm(&job, reply, &conditions, deadline).await? {
+                        turn.map_or(Ok(()), |turn| turn.check_term())?;
                         return Ok(outcome);
                     }
                 }
@@ -145,7 +153,7 @@ impl Primary {
             });
             let (revision, permissions, (checked, waits)) =
                 looked.map_err(|error| NodeError::not_applied(Code::Failed, error.detail()))?;
-            let author = job.user.author();
+            let author = job.owner.user.author();
             if author.principal != 0 && author.checked != permissions {
                 return Ok(Some(self.permissions_changed()));
             }
@@ -177,6 +185,14 @@ fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T> {
 /// An outcome that does not come from the log.
 fn unlogged(reply: Reply) -> Outcome {
     Outcome { revision: 0, result: DeltaResult::Reply(codec::encode(&Applied::Reply(reply))[..].into()) }
+}
+
+/// The outcome that leaves a sweep to the client's server, which can finish it after a failover.
+fn delegated(sweep: &Sweep) -> Outcome {
+    let refusal = Reply::Error(exceeded(format_args!("{MAX_OPERATIONS} keys")).to_string());
+    let mut record = codec::encode(&Applied::Reply(refusal));
+    codec::extend(&mut record, Sweep::TAG, sweep);
+    Outcome { revision: 0, result: DeltaResult::Reply(record[..].into()) }
 }
 
 /// Returns the script of `source`, if `result` says that it compiles.

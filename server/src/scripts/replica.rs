@@ -12,7 +12,7 @@ use quorate_services::keyspace::{Reading, Store};
 use crate::pipeline::Pipeline;
 
 pub(super) struct Replica {
-    pipeline: Pipeline,
+    pub(super) pipeline: Pipeline,
     /// The time stands still for the scripts of a batch.
     pub(super) now: Now,
 }

@@ -5,6 +5,8 @@ use quorate_redis::{Call, Database, Reply, integer};
 use quorate_services::keyspace::Condition;
 use serde::{Deserialize, Serialize};
 
+use crate::sweep::Deletion;
+
 /// `EVAL`, `EVALSHA` or one of their read-only forms.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Eval {
@@ -61,6 +63,18 @@ pub(super) enum Action {
     Fetch(String),
     /// Empties the cache.
     Flush,
+}
+
+/// The result of a script that deletes too many keys for a transaction. The client's server deletes them,
+/// and then gives the reply. It travels as an extension of an error, which older builds return instead.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Sweep {
+    pub(super) deletions: Vec<Deletion>,
+    pub(super) reply: Reply,
+}
+
+impl Sweep {
+    pub(super) const TAG: u32 = 1;
 }
 
 /// Steps that become one transaction. Its reply is the array of their replies, or the null array if a

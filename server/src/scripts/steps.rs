@@ -4,14 +4,24 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_lua::{Aborted, Limits, Sandbox, Script};
-use quorate_redis::{Call, Database, Lookup as _, MAX_REPLY_BYTES, Parsed, Rejected, Reply, execute, find};
+use quorate_ports::Caller;
+use quorate_redis::{
+    Action, Call, Database, Lookup as _, MAX_REPLY_BYTES, Parsed, Read, Rejected, Reply, execute, find,
+};
 use quorate_service::codec;
 use quorate_services::keyspace::call_needs;
 use tokio::time::Instant;
 
+use super::listing;
 use super::overlay::{Overlay, exceeded};
 use super::request::{Eval, Step, Work};
 use crate::access::User;
+
+/// The client for which a job runs.
+pub(super) struct Owner {
+    pub(super) caller: Caller,
+    pub(super) user: User,
+}
 
 /// The scripts that the jobs of a batch have used. Most jobs have the same source, so its SHA-1 is
 /// computed once.
@@ -27,13 +37,13 @@ impl Sources {
     }
 }
 
-/// Runs `work` for `user`, and returns its reply.
+/// Runs `work` for `owner`, and returns its reply.
 ///
 /// # Errors
 /// At a limit. The writes to `keys` must then be discarded.
 pub(super) fn run(
     work: &Work,
-    user: &User,
+    owner: &Owner,
     keys: &mut Overlay<'_>,
     sources: &mut Sources,
     sandbox: &mut Sandbox,
@@ -51,9 +61,9 @@ pub(super) fn run(
             return Err(Aborted::Time(limits.time));
         }
         let reply = match step {
-            Step::Call(call) => execute_for(user, keys, call)?,
+            Step::Call(call) => execute_for(owner, keys, call)?,
             Step::Eval(database, eval) => match sources.script(&eval.script) {
-                Ok(script) => evaluate(&script, eval, *database, user, keys, sandbox)?,
+                Ok(script) => evaluate(&script, eval, *database, owner, keys, sandbox)?,
                 Err(error) => error,
             },
             Step::Compile(source) => Script::new(source.clone())
@@ -76,14 +86,14 @@ fn evaluate(
     script: &Script,
     eval: &Eval,
     mut database: Database,
-    user: &User,
+    owner: &Owner,
     keys: &mut Overlay<'_>,
     sandbox: &mut Sandbox,
 ) -> Result<Reply, Aborted> {
     let is_read_only = eval.is_read_only || script.is_read_only();
     sandbox.run(script, &eval.keys, &eval.arguments, &mut |words| match parse(&words, database, is_read_only)
     {
-        Ok(Parsed::Call(call)) => execute_for(user, keys, &call),
+        Ok(Parsed::Call(call)) => execute_for(owner, keys, &call),
         Ok(Parsed::Select(selected)) => {
             database = selected;
             Ok(Reply::OK)
@@ -112,16 +122,24 @@ fn parse(words: &[Bytes], database: Database, is_read_only: bool) -> Result<Pars
     }
 }
 
-/// Runs a call if `user` has the permissions for it.
-fn execute_for(user: &User, keys: &mut Overlay<'_>, call: &Call) -> Result<Reply, Aborted> {
+/// Runs a call if `owner` has the permissions for it.
+fn execute_for(owner: &Owner, keys: &mut Overlay<'_>, call: &Call) -> Result<Reply, Aborted> {
     let mut checked = Ok(());
     call_needs(call, &mut |need| {
         if checked.is_ok() {
-            checked = user.check(need.service, need.names, need.level);
+            checked = owner.user.check(need.service, need.names, need.level);
         }
     });
-    match checked {
-        Ok(()) => execute(keys, call),
-        Err(missing) => Ok(Reply::Error(format!("NOPERM {missing}"))),
+    if let Err(missing) = checked {
+        return Ok(Reply::Error(format!("NOPERM {missing}")));
+    }
+    let database = call.database;
+    match &call.action {
+        Action::Read(Read::Keys { pattern }) => listing::all(keys, database, pattern, listing::array),
+        Action::Read(Read::Size) => {
+            listing::all(keys, database, b"*", |all| Reply::Integer(all.len() as i64))
+        }
+        Action::Read(Read::Scan(scan)) => listing::scan(keys, &owner.caller, database, scan),
+        _ => execute(keys, call),
     }
 }

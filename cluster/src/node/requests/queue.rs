@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_machine::delta::{Command, MAX_DELTAS_PER_ENTRY, Outcome};
 use quorate_machine::envelope;
-use tokio::sync::{Notify, SetOnce, oneshot};
+use tokio::sync::{Notify, SetOnce, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::group::Group;
@@ -115,6 +115,9 @@ impl Size {
     }
 }
 
+/// The time from the start of one hold to the next. It is closed when all its groups are answered.
+type Epoch = watch::Sender<()>;
+
 /// A group of requests, which fit into one entry.
 struct Waiting {
     requests: Vec<Arc<Vec<Command>>>,
@@ -122,10 +125,11 @@ struct Waiting {
     forwarded: bool,
     group: Group<Done>,
     reply: oneshot::Sender<Done>,
+    _epoch: watch::Receiver<()>,
 }
 
 impl Waiting {
-    fn open(&Submission { deadline, forwarded, .. }: &Submission<'_>) -> Self {
+    fn open(&Submission { deadline, forwarded, .. }: &Submission<'_>, epoch: &Epoch) -> Self {
         let (reply, done) = oneshot::channel();
         let stopped = || {
             Err(NodeError::unknown(Code::ShuttingDown, "this server stopped before the command was finished"))
@@ -137,7 +141,14 @@ impl Waiting {
             }
         };
         let group = Group::open(deadline, wait, stopped);
-        Self { requests: Vec::new(), size: Size::default(), forwarded, group, reply }
+        Self {
+            requests: Vec::new(),
+            size: Size::default(),
+            forwarded,
+            group,
+            reply,
+            _epoch: epoch.subscribe(),
+        }
     }
 
     fn takes(&self, request: &Submission<'_>, size: Size) -> bool {
@@ -197,6 +208,7 @@ impl Batch {
         &mut self,
         request: &Submission<'_>,
         size: Size,
+        epoch: &Epoch,
         admit: impl FnOnce() -> Result<()>,
     ) -> Result<Pending> {
         if self.size.requests >= MAX_WAITING {
@@ -204,7 +216,7 @@ impl Batch {
         }
         if !self.groups.back().is_some_and(|last| last.takes(request, size)) {
             admit()?;
-            self.push(Waiting::open(request));
+            self.push(Waiting::open(request, epoch));
         }
         let last = self.groups.back_mut().expect("a group takes the request");
         let range = last.size.commands..last.size.commands + size.commands;
@@ -236,6 +248,8 @@ struct Contents {
     waiting: Batch,
     blocks: Option<Blocks>,
     held: Batch,
+    epoch: Epoch,
+    earlier_epochs: Vec<Epoch>,
     in_flight: Size,
     /// The number of concurrent requests: those that were in flight or waiting when the last entry
     /// was done. It decays when there are fewer.
@@ -295,7 +309,8 @@ impl Queue {
             work: commands.iter().map(envelope::count_parts).sum(),
             bytes: commands.iter().map(Command::size).sum(),
         };
-        let mut contents = self.lock();
+        let mut locked = self.lock();
+        let contents = &mut *locked;
         if contents.is_closed {
             return Err(NodeError::not_applied(
                 Code::ShuttingDown,
@@ -307,12 +322,12 @@ impl Queue {
         }
         if !request.passes_hold && contents.blocks.as_ref().is_some_and(|blocks| commands.iter().any(blocks))
         {
-            return contents.held.add(request, size, admit);
+            return contents.held.add(request, size, &contents.epoch, admit);
         }
         let before = contents.milestones();
-        let pending = contents.waiting.add(request, size, admit)?;
+        let pending = contents.waiting.add(request, size, &contents.epoch, admit)?;
         if contents.milestones() != before {
-            drop(contents);
+            drop(locked);
             self.changed.notify_one();
         }
         Ok(pending)
@@ -320,7 +335,18 @@ impl Queue {
 
     /// Holds back each new request with a command that `blocks` accepts, until [`Self::release`].
     pub(super) fn hold(&self, blocks: Blocks) {
-        self.lock().blocks = Some(blocks);
+        let contents = &mut *self.lock();
+        contents.blocks = Some(blocks);
+        contents.earlier_epochs.push(std::mem::take(&mut contents.epoch));
+        contents.earlier_epochs.retain(|epoch| !epoch.is_closed());
+    }
+
+    /// Waits until all requests from before the last [`Self::hold`] are answered.
+    pub(super) async fn drain(&self) {
+        let epochs = self.lock().earlier_epochs.clone();
+        for epoch in epochs {
+            epoch.closed().await;
+        }
     }
 
     /// Queues the requests that were held back, in their order.

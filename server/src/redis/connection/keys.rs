@@ -11,7 +11,8 @@ use super::Connection;
 use super::batch::{Batch, Job, Jobs, WriteJobs};
 use crate::pipeline::RequestError;
 use crate::redis::command::Command;
-use crate::redis::errors::lacks_primary;
+use crate::redis::errors::{NOT_ONCE, lacks_primary};
+use crate::redis::reads::check_call;
 use crate::redis::writes::Write;
 use crate::scripts::Item;
 
@@ -53,6 +54,36 @@ impl Connection<'_> {
             Item::Eval(eval) => self.add_job(Job::Script(eval), command.size()).await?,
         }
         Ok(())
+    }
+
+    /// Carries out `call` in steps. It is the meaning of `command`, a bulk request.
+    pub(super) async fn submit_bulk(&mut self, call: Call, command: &Command<'_>) -> io::Result<()> {
+        self.finish_batch().await?;
+        let reply = if call.writes() && command.stamp.is_some() {
+            Reply::error(NOT_ONCE)
+        } else {
+            let result = self.run_bulk(call).await;
+            self.note_outage(result).unwrap_or_else(Reply::from)
+        };
+        self.answer(reply);
+        Ok(())
+    }
+
+    async fn run_bulk(&mut self, call: Call) -> Result<Reply, RequestError> {
+        self.outage.clone().map_or(Ok(()), Err)?;
+        let (port, caller) = (self.port, &self.caller);
+        check_call(&port.pipeline.identify(caller).await?, &call)?;
+        match &call.action {
+            Action::Read(Read::GetAll { keys }) => {
+                let state = port.reads.begin(caller).await?;
+                state.answer_in_steps(call.database, keys, |keys| Read::GetAll { keys }).await
+            }
+            Action::Read(Read::Exists { keys }) => {
+                let state = port.reads.begin(caller).await?;
+                state.answer_in_steps(call.database, keys, |keys| Read::Exists { keys }).await
+            }
+            _ => Ok(Reply::Integer(port.writes.sweep(caller, vec![call]).await?.into_iter().sum())),
+        }
     }
 
     /// Adds a job to the batch. A batch of another kind is finished first.

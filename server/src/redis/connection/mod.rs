@@ -84,7 +84,7 @@ impl<'a> Connection<'a> {
             client: port.clients.add(address, endpoint.address),
             address,
             slot,
-            wire: Wire::new(Pipelined::new(stream, stall, Arc::clone(&port.memory), claimant), &port.large),
+            wire: Wire::new(Pipelined::new(stream, stall, Arc::clone(&port.memory), claimant), port),
             caller: Caller::Anonymous,
             database: 0,
             stamp: None,
@@ -253,6 +253,7 @@ impl<'a> Connection<'a> {
     async fn carry_out(&mut self, command: &Command<'_>, meaning: Meaning) -> io::Result<()> {
         match (command.spec.name, meaning) {
             (_, Meaning::Keys(item)) => self.submit(item, command).await?,
+            (_, Meaning::Bulk(call)) => Box::pin(self.submit_bulk(call, command)).await?,
             ("PING", Meaning::Known(_))
                 if self.wire.protocol == Protocol::Resp2 && !self.subscriptions.is_empty() =>
             {

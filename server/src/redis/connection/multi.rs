@@ -1,12 +1,13 @@
 //! `WATCH`, `MULTI`, `EXEC` and `DISCARD`.
 //!
 //! A transaction with a script goes to the primary's worker. Any other one that writes is one command in
-//! the log. One that only reads is answered from this server's state.
+//! the log. One that only reads is answered from this server's state. One that only deletes, and is
+//! too large for one command, becomes a [sweep](crate::sweep).
 
 use std::io;
 use std::mem::take;
 
-use quorate_redis::{Call, Database, Reply};
+use quorate_redis::{Call, Database, MAX_KEYS, Reply};
 use quorate_services::keyspace::{self, Condition};
 
 use super::Connection;
@@ -14,6 +15,7 @@ use super::batch::Job;
 use crate::access::User;
 use crate::pipeline::RequestError;
 use crate::redis::command::{Command, Meaning};
+use crate::redis::errors::NOT_ONCE;
 use crate::redis::reads::check_call;
 use crate::redis::request::Request;
 use crate::redis::transaction::{Deferred, Queue, Transaction, aborted};
@@ -32,14 +34,18 @@ impl Plan {
         if items.iter().any(|(_, item)| matches!(item, Item::Eval(_))) {
             return Self::Script(stamp, conditions, items);
         }
-        let call = |(_, item)| if let Item::Call(call) = item { Some(call) } else { None };
-        let calls: Vec<_> = items.into_iter().filter_map(call).collect();
+        let calls = calls_of(items);
         if calls.iter().any(Call::writes) {
             Self::Write(Write { stamp, command: keyspace::Command::Multi { conditions, calls } })
         } else {
             Self::Read(conditions, calls)
         }
     }
+}
+
+fn calls_of(items: Vec<(Database, Item)>) -> Vec<Call> {
+    let call = |(_, item)| if let Item::Call(call) = item { Some(call) } else { None };
+    items.into_iter().filter_map(call).collect()
 }
 
 impl Connection<'_> {
@@ -76,8 +82,7 @@ impl Connection<'_> {
         if self.transaction.queue.is_some() {
             return self.answer(Reply::error("MULTI calls can not be nested"));
         }
-        let stamp = command.stamp.unwrap_or_default();
-        self.transaction.queue = Some(Queue { stamp, database: self.database, ..Queue::default() });
+        self.transaction.begin(command.stamp.unwrap_or_default(), self.database);
         self.answer(Reply::OK);
     }
 
@@ -101,9 +106,10 @@ impl Connection<'_> {
         // After a failure, nothing will run, so nothing is kept.
         let Some(Queue { has_failed: false, database, .. }) = self.transaction.queue else { return Ok(()) };
         let meaning = command.meaning(database);
-        if let Meaning::Keys(Item::Call(call)) = &meaning {
+        if let Meaning::Keys(Item::Call(call)) | Meaning::Bulk(call) = &meaning {
             check_call(user, call).map_err(RequestError::from)?;
         }
+        self.transaction.announce(command);
         self.reserve(command.words)?;
         self.transaction.queue.as_mut().map_or(Ok(()), |queue| queue.push(command, meaning))
     }
@@ -121,8 +127,7 @@ impl Connection<'_> {
     /// Gives an error, and makes the open transaction fail, if there is one.
     fn fail_transaction(&mut self, error: Reply) {
         if self.transaction.queue.is_some() {
-            self.transaction = Transaction::default();
-            self.transaction.queue = Some(Queue { has_failed: true, ..Queue::default() });
+            self.transaction.fail();
         }
         self.answer(error);
     }
@@ -139,8 +144,17 @@ impl Connection<'_> {
             self.answer(if queue.has_failed { failed } else { Reply::NullArray });
             return Ok(());
         }
-        let (bytes, Queue { stamp, database, items, outline, deferred, .. }) = (transaction.size(), queue);
-        let plan = match Plan::of(command.stamp.unwrap_or(stamp), transaction.into_conditions(), items) {
+        let (bytes, stamp) = (transaction.size(), command.stamp.unwrap_or(queue.stamp));
+        let fits = queue.fits_one_step(bytes);
+        let Queue { deleted_keys, database, items, outline, deferred, .. } = queue;
+        if deleted_keys.is_some_and(|keys| keys > MAX_KEYS || !fits) {
+            self.finish_batch().await?;
+            let result = self.delete_many(stamp, calls_of(items), fits).await;
+            let reply = outline.fill(self.note_outage(result));
+            self.answer(reply);
+            return Ok(());
+        }
+        let plan = match Plan::of(stamp, transaction.into_conditions(), items) {
             // Later requests do not depend on the outcome, so they can share its entry.
             Plan::Write(write) if database == self.database && deferred.is_empty() => {
                 return self.add_job(Job::Write(write, Some(outline)), bytes).await;
@@ -162,6 +176,29 @@ impl Connection<'_> {
         }
         self.answer(reply);
         Ok(())
+    }
+
+    /// Carries out calls of `DEL` atomically if they fit one step and are not too much work, or else as a
+    /// sweep.
+    async fn delete_many(
+        &mut self,
+        stamp: Stamp,
+        calls: Vec<Call>,
+        fits: bool,
+    ) -> Result<Reply, RequestError> {
+        self.outage.clone().map_or(Ok(()), Err)?;
+        let (writes, caller) = (&self.port.writes, &self.caller);
+        if fits {
+            let command = keyspace::Command::Multi { conditions: Vec::new(), calls: calls.clone() };
+            let result = writes.run_one(caller, &Write { stamp, command }).await;
+            if !result.as_ref().is_err_and(RequestError::is_too_large) {
+                return result;
+            }
+        }
+        if stamp.session != 0 {
+            return Ok(aborted(Reply::error(NOT_ONCE)));
+        }
+        Ok(Reply::Array(writes.sweep(caller, calls).await?.into_iter().map(Reply::Integer).collect()))
     }
 
     async fn run_plan(&mut self, plan: Plan) -> Result<Reply, RequestError> {

@@ -3,15 +3,17 @@
 use std::io;
 use std::time::Duration;
 
+use bytes::BufMut as _;
 use quorate_machine::secrets;
 use quorate_ports::pipelined::Pipelined;
 use quorate_ports::stream::Stream;
 use quorate_redis::{Protocol, Reply};
 use tokio::io::AsyncReadExt as _;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use crate::redis::request::RequestReader;
+use crate::redis::shared::Shared;
 use crate::redis::stats::Tally;
 
 /// The smallest free space in the buffer for input, in bytes.
@@ -31,22 +33,23 @@ pub(super) struct Wire<'a> {
     pub(super) tally: Tally,
     /// The encoded replies.
     out: Vec<u8>,
-    /// The port's permits for large requests.
-    permits: &'a Semaphore,
+    port: &'a Shared,
     /// The permit for the current request, and until when the request must have arrived.
     large: Option<(SemaphorePermit<'a>, Instant)>,
+    /// The further permit that a bulk request needs.
+    bulk: Option<SemaphorePermit<'a>>,
 }
 
 impl<'a> Wire<'a> {
-    pub(super) fn new(stream: Pipelined, permits: &'a Semaphore) -> Self {
+    pub(super) fn new(stream: Pipelined, port: &'a Shared) -> Self {
         let (protocol, tally, out) = Default::default();
-        Self { stream, protocol, tally, out, permits, large: None }
+        Self { stream, protocol, tally, out, port, large: None, bulk: None }
     }
 
     /// Waits for more input. Returns false at its end. No input is lost if this is cancelled.
     pub(super) async fn read_more(&mut self, requests: &mut RequestReader) -> io::Result<bool> {
         requests.reclaim();
-        let (expected, input) = (requests.expected(), requests.input());
+        let (expected, is_bulk, input) = (requests.expected(), requests.is_bulk(), requests.input());
         if self.large.is_none() && input.capacity() > 2 * SMALL {
             input.shrink_to_fit();
         }
@@ -54,14 +57,23 @@ impl<'a> Wire<'a> {
             self.large = None;
         } else if self.large.is_none() {
             // An error means that the semaphore is closed, which never happens.
-            let permit = self.permits.acquire().await.map_err(io::Error::other)?;
+            let permit = self.port.large.acquire().await.map_err(io::Error::other)?;
             self.large = Some((permit, Instant::now() + LARGE_TIMEOUT));
         }
-        let before = input.len();
-        if input.capacity() - before < ROOM {
-            input.reserve_exact(expected.saturating_sub(before) + before.clamp(ROOM, SMALL));
+        if !is_bulk {
+            self.bulk = None;
+        } else if let (None, Some((_, deadline))) = (&self.bulk, &self.large) {
+            let permit = timeout_at(*deadline, self.port.bulk.acquire()).await;
+            self.bulk = Some(permit.map_err(|_| io::ErrorKind::TimedOut)?.map_err(io::Error::other)?);
         }
-        let reading = self.stream.read_buf(input);
+        let (before, lacking) = (input.len(), expected.saturating_sub(input.len()));
+        if input.capacity() - before < ROOM {
+            // Growing by a constant would copy a request with many words too often.
+            input.reserve_exact(lacking + before.clamp(ROOM, SMALL).max(before / 4));
+        }
+        // The next request must not fill that room before it has a permit of its own.
+        let mut room = (&mut *input).limit(lacking + 2 * SMALL);
+        let reading = self.stream.read_buf(&mut room);
         let read = match &self.large {
             None => reading.await?,
             Some((_, deadline)) => {
@@ -82,7 +94,7 @@ impl<'a> Wire<'a> {
     /// Notes that a request is answered. A large one that follows waits for its turn, and has a time limit
     /// of its own.
     pub(super) fn end_request(&mut self) {
-        self.large = None;
+        (self.large, self.bulk) = (None, None);
     }
 
     /// Adds a reply to those that the next [`Self::send`] writes.

@@ -10,10 +10,16 @@ use quorate_ports::pipelined::{MARK, is_utf16};
 use quorate_redis::MAX_VALUE_BYTES;
 use smallvec::SmallVec;
 
+use crate::sweep::MAX_BULK_KEYS;
+
 /// The limits of the port's requests.
 const LIMITS: Limits = Limits { word: MAX_VALUE_BYTES, request: MAX_REQUEST, words: MAX_WORDS };
 /// Maximum size of a request, in bytes.
-const MAX_REQUEST: usize = 4 << 20;
+pub(super) const MAX_REQUEST: usize = 4 << 20;
+/// The commands that can be carried out in steps. A *bulk* request is one of them with very many keys.
+const BULK_COMMANDS: [&str; 5] = ["DEL", "UNLINK", "MGET", "EXISTS", "TOUCH"];
+/// Maximum size of a bulk request, in bytes.
+const MAX_BULK_REQUEST: usize = 32 << 20;
 /// Maximum number of words in a request.
 const MAX_WORDS: usize = 1 << 15;
 /// Maximum length of an array or a bulk string that is skipped, as in Redis. A greater one is more
@@ -65,6 +71,8 @@ pub(super) enum TooLarge {
     Request,
     #[error("a request has at most {MAX_WORDS} words; send several commands")]
     Words,
+    #[error("this command takes at most {MAX_BULK_KEYS} keys and {MAX_BULK_REQUEST} bytes; send several")]
+    Bulk,
 }
 
 /// A request that has arrived completely: the name of the command, and its arguments.
@@ -109,6 +117,10 @@ impl RequestReader {
         self.input.drain(..end);
         self.at -= end;
         self.start = 0;
+        if self.words.capacity() > MAX_WORDS && !self.is_bulk() {
+            self.words.truncate(MAX_WORDS);
+            self.words.shrink_to_fit();
+        }
     }
 
     /// How many bytes the buffer has to hold for the current request, as far as that is known.
@@ -117,6 +129,13 @@ impl RequestReader {
             return self.input.len() - self.at;
         }
         (self.at - self.start + self.bulk.unwrap_or(0)).max(self.input.len() - self.start)
+    }
+
+    /// Whether the incomplete request exceeds the ordinary limits, and is still read.
+    pub(super) fn is_bulk(&self) -> bool {
+        self.missing > 0
+            && !self.is_skipping()
+            && (self.words.len() > self.limits.words || self.expected() > self.limits.request)
     }
 
     /// Whether the current request is too large.
@@ -133,7 +152,6 @@ impl RequestReader {
                 None => return Ok(None),
                 Some(b'*') => {
                     let Some(words) = self.length(b'*')? else { return Ok(None) };
-                    self.skipped = (words > self.limits.words).then_some(TooLarge::Words);
                     self.missing = words;
                 }
                 Some(_) => {
@@ -202,10 +220,25 @@ impl RequestReader {
 
     /// The limit that the current array exceeds with a further word of this length.
     fn exceeded_by(&self, length: usize) -> Option<TooLarge> {
-        if length > self.limits.word {
-            return Some(TooLarge::Word(length));
+        let (words, bytes) = (self.words.len() + self.missing, self.at - self.start + length);
+        if words > self.limits.words && !self.may_be_bulk(length) {
+            Some(TooLarge::Words)
+        } else if length > self.limits.word {
+            Some(TooLarge::Word(length))
+        } else if bytes > self.limits.request && !self.may_be_bulk(length) {
+            Some(TooLarge::Request)
+        } else {
+            let is_too_large = words > 1 + MAX_BULK_KEYS || bytes > MAX_BULK_REQUEST;
+            (is_too_large && !self.words.is_empty()).then_some(TooLarge::Bulk)
         }
-        (self.at - self.start + length > self.limits.request).then_some(TooLarge::Request)
+    }
+
+    /// Whether the current array may be one of the [`BULK_COMMANDS`]. `length` is that of its next word.
+    fn may_be_bulk(&self, length: usize) -> bool {
+        let name = self.words.first().map(|name| &self.input[self.start..][name.clone()]);
+        BULK_COMMANDS
+            .iter()
+            .any(|bulk| name.map_or(length == bulk.len(), |name| name.eq_ignore_ascii_case(bulk.as_bytes())))
     }
 
     /// Reads a line with a length, such as `$5`. A null array counts as an empty one, as in Redis.

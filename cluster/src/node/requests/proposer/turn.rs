@@ -9,7 +9,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, timeout_at};
 
 use super::{FORWARD_TIMEOUT, Proposer, Result, no_outcome};
-use crate::error::NodeError;
+use crate::error::{Code, NodeError};
 use crate::node::requests::queue::{Pending, Submission, timed_out};
 
 /// A command that is in the primary's queue. Commands enter the log in the order of their submission.
@@ -30,6 +30,7 @@ impl Submitted {
 /// Only one turn exists at a time. When it is dropped, the commands continue in their order.
 pub struct Turn {
     proposer: Arc<Proposer>,
+    term: u64,
     _only: OwnedMutexGuard<()>,
 }
 
@@ -47,10 +48,32 @@ impl Turn {
         self.proposer.queue.hold(Box::new(blocks));
         let tick = Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick));
         let applied = self.submit(tick)?.outcome(deadline).await;
-        applied.map(drop).map_err(|error| {
-            let text = "the primary could not commit, so the script did not run; retry later";
-            NodeError::not_applied(error.code, text).retry_after(100)
-        })
+        applied.map(drop).map_err(|error| no_commit(error.code))
+    }
+
+    /// Like [`Self::hold`], without a log entry. So nothing proves that this server still leads: after a
+    /// read, wait for a ReadIndex, and call [`Self::check_term`].
+    ///
+    /// # Errors
+    /// If the earlier commands are not applied in time.
+    pub async fn hold_for_reads(
+        &self,
+        blocks: impl Fn(&Command) -> bool + Send + 'static,
+        deadline: Instant,
+    ) -> Result<()> {
+        self.check_term()?;
+        self.proposer.queue.hold(Box::new(blocks));
+        timeout_at(deadline, self.proposer.queue.drain()).await.map_err(|_| no_commit(Code::Timeout))?;
+        self.proposer.caught_up_with(self.term).await
+    }
+
+    /// Checks that this server leads, in the term in which the turn began.
+    ///
+    /// # Errors
+    /// If not. Another primary may then have changed the held keys.
+    pub fn check_term(&self) -> Result<()> {
+        let core = &self.proposer.core;
+        if core.is_leader() && core.term() == self.term { Ok(()) } else { Err(core.not_primary()) }
     }
 
     /// Like [`Node::submit`](crate::node::Node::submit), ahead of the commands that are held back.
@@ -78,6 +101,11 @@ impl Proposer {
 
     pub(crate) async fn turn(self: Arc<Self>) -> Turn {
         let only = Arc::clone(&self.turn).lock_owned().await;
-        Turn { proposer: self, _only: only }
+        Turn { term: self.core.term(), proposer: self, _only: only }
     }
+}
+
+fn no_commit(code: Code) -> NodeError {
+    let text = "the primary could not commit, so the script did not run; retry later";
+    NodeError::not_applied(code, text).retry_after(100)
 }

@@ -8,15 +8,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use quorate_ports::shares::{Claimant, TokenHash, reserve};
+use quorate_redis::Reply;
 
 /// Maximum number of cursors, without the reserve of the administrators.
 const MAX_CURSORS: usize = 4_096;
 /// The first cursor is a random number below this. So cursors of other servers, or of an earlier
-/// start, are almost certainly unknown here. All cursors are exact in JavaScript.
-const FIRST: u64 = 1 << 52;
+/// start, are almost certainly unknown here. All cursors are exact in the 14 digits that Lua prints.
+const FIRST: u64 = 1 << 46;
 
 /// The cursors of a server.
-pub(super) struct Cursors(Mutex<Positions>);
+pub(crate) struct Cursors(Mutex<Positions>);
 
 struct Positions {
     next: u64,
@@ -33,7 +34,7 @@ struct Owner {
 }
 
 impl Cursors {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let next = 1 + rand::random::<u64>() % FIRST;
         Self(Mutex::new(Positions { next, keys: HashMap::new(), owners: HashMap::new() }))
     }
@@ -43,7 +44,7 @@ impl Cursors {
     }
 
     /// Returns a cursor for what follows `key`.
-    pub(super) fn after(&self, key: Bytes, claimant: Claimant) -> u64 {
+    pub(crate) fn after(&self, key: Bytes, claimant: Claimant) -> u64 {
         let positions = &mut *self.positions();
         let cursor = positions.next;
         positions.next += 1;
@@ -59,18 +60,28 @@ impl Cursors {
         cursor
     }
 
-    /// Returns the key after which `cursor` continues. A cursor can be used again, for retries.
-    pub(super) fn key(&self, cursor: u64) -> Option<Bytes> {
+    /// Returns the key after which `cursor` continues; `None` for 0. A cursor can be used again, for retries.
+    pub(crate) fn position(&self, cursor: u64) -> Result<Option<Bytes>, Reply> {
+        match self.key(cursor) {
+            None if cursor != 0 => Err(Reply::error(
+                "unknown cursor: it comes from another server or from before a restart, or it is too old. Begin \
+                 again with 0",
+            )),
+            key => Ok(key),
+        }
+    }
+
+    fn key(&self, cursor: u64) -> Option<Bytes> {
         self.positions().keys.get(&cursor).cloned()
     }
 
     /// The tokens that have cursors.
-    pub(super) fn tokens(&self) -> HashSet<TokenHash> {
+    pub(crate) fn tokens(&self) -> HashSet<TokenHash> {
         self.positions().owners.keys().flatten().copied().collect()
     }
 
     /// Forgets the cursors of these tokens.
-    pub(super) fn end_held_by(&self, tokens: &HashSet<TokenHash>) {
+    pub(crate) fn end_held_by(&self, tokens: &HashSet<TokenHash>) {
         let Positions { keys, owners, .. } = &mut *self.positions();
         let ended = tokens.iter().filter_map(|token| owners.remove(&Some(*token)));
         for cursor in ended.flat_map(|owner| owner.cursors) {
