@@ -128,6 +128,13 @@ impl Transport {
         self.disconnect_all();
     }
 
+    /// Drops the idle connections to an address after a time-out. Through a load balancer, they may lead
+    /// to the same hung server.
+    pub(super) fn timed_out(&self, server: &Url) -> Attempt {
+        self.http.renew(server, self.attempt_timeout);
+        Attempt::timed_out()
+    }
+
     fn disconnect_all(&self) {
         self.http.disconnect_all();
         self.http2.disconnect_all();
@@ -352,7 +359,7 @@ impl Transport {
         let http2 = if request.wait_until.is_none() { self.http2.client(self, server) } else { None };
         let http = http2.as_deref().unwrap_or(&self.http);
         let attempt = timeout_at(until, self.exchange(http, request, server)).await;
-        let attempt = attempt.unwrap_or_else(|_| Attempt::timed_out());
+        let attempt = attempt.unwrap_or_else(|_| self.timed_out(server));
         if let (Some(client), Attempt::Broken { .. }) = (&http2, &attempt) {
             self.http2.broken(server, client);
         }
@@ -511,7 +518,7 @@ impl Transport {
         self.resolve(server, until).await?;
         let response = timeout_at(until, self.send(&self.http, &build, server))
             .await
-            .map_err(|_| Attempt::timed_out())??;
+            .map_err(|_| self.timed_out(server))??;
         if !response.status().is_success() {
             return Err(timeout_at(until, read_answer(response))
                 .await

@@ -167,6 +167,7 @@ impl Watch {
         let last = self.route.take().map(|route| route.current().clone());
         if let Some(last) = last.as_ref().filter(|_| is_silent) {
             transport.servers.avoid(last, true);
+            transport.timed_out(last);
         }
         // The membership may have changed since the last route.
         let mut route = transport.servers.route();

@@ -109,7 +109,10 @@ impl Pools {
             Ok(response) => response,
             Err(error) => {
                 if let Some(url) = error.url().filter(|_| error.is_connect() && error.is_timeout()) {
-                    self.grow(url, MAX_GROWTH.min(pool.growth * 2));
+                    let growth = MAX_GROWTH.min(pool.growth * 2);
+                    self.rebuild(url, |now| {
+                        (self.first_limit.is_some() && now.growth < growth).then_some(growth)
+                    });
                 }
                 return Err(error);
             }
@@ -138,12 +141,17 @@ impl Pools {
         self.pools().clear();
     }
 
-    fn grow(&self, url: &Url, growth: u32) {
-        if self.first_limit.is_some()
-            && let Some(pool) = find(&mut self.pools(), url).filter(|pool| pool.growth < growth)
-            && let Ok(grown) = self.build(growth)
+    /// Drops the connections to a server, unless all are younger than `age`. Its limit stays.
+    pub fn renew(&self, url: &Url, age: Duration) {
+        self.rebuild(url, |pool| (pool.built.elapsed() >= age).then_some(pool.growth));
+    }
+
+    /// Replaces a server's pool, if `growth` returns a factor for the new one.
+    fn rebuild(&self, url: &Url, growth: impl FnOnce(&Pool) -> Option<u32>) {
+        if let Some(pool) = find(&mut self.pools(), url)
+            && let Some(Ok(new)) = growth(pool).map(|growth| self.build(growth))
         {
-            *pool = grown;
+            *pool = new;
         }
     }
 
