@@ -5,6 +5,28 @@ import type { Reread } from "./token.js";
 
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
 
+/** The part of a `Response` that the client uses. Header names are in lower case. */
+export interface Answer {
+    ok: boolean;
+    status: number;
+    headers: { get(name: string): string | null };
+    body: Body | null;
+}
+
+export interface Body {
+    getReader(): {
+        read(): Promise<{ done?: false; value: Uint8Array } | { done: true; value?: Uint8Array | undefined }>;
+        cancel(): Promise<void>;
+    };
+}
+
+/** One client's connections. */
+export interface Network {
+    fetch: (url: string, init: RequestInit) => Promise<Answer>;
+    /** Closes every socket. */
+    close: () => void;
+}
+
 /** Where a cluster is, and what it requires. */
 export interface Settings {
     /** Empty for the default servers. */
@@ -14,11 +36,18 @@ export interface Settings {
     /** Set if the token is from a file that can change. */
     rereadToken?: Reread | undefined;
     ca?: string | undefined;
+    /** Set if the CA is from a file that can change. */
+    rereadCa?: Reread | undefined;
+    discover?: boolean | undefined;
+    /** Whether the caller's `fetch` replaces that of the platform. */
+    hasOwnFetch?: boolean;
 }
 
 export interface Platform {
     /** Completes the caller's settings, and returns a `fetch` that trusts the CA. */
-    connect(settings: Settings): Settings & { fetch: Fetch };
+    connect(settings: Settings): Settings & Network;
+    /** Reports a mistake that does not stop the program. */
+    warn(message: string): void;
     /** Runs `task` after the code that is ready to run, so that its calls can share a request. */
     defer(task: () => void): void;
     /** The maximum number of queries that one client has in flight. */
@@ -49,8 +78,9 @@ export const platform: Platform = {
             throw new TypeError("the option ca needs Node; in a browser, add the CA to its trust store");
         if (settings.tokenFile !== undefined)
             throw new TypeError("the option tokenFile needs Node; in a browser, use token");
-        return { ...settings, fetch: (url, init) => fetch(url, init) };
+        return { ...settings, fetch: (url, init) => fetch(url, init), close: () => {} };
     },
+    warn: (message) => console.warn(`Quorate: ${message}`),
     // Not a timer: a hidden tab runs those only once a second.
     defer: (task) => queueMicrotask(task),
     maxQueries: 3,

@@ -1,10 +1,17 @@
-// What `fetch` does by itself with some responses.
+// Node's connections: responses, sockets and host names.
 
+import dns from "node:dns";
 import { once } from "node:events";
 import { createServer, type RequestListener } from "node:http";
-import type { AddressInfo } from "node:net";
-import { expect, onTestFinished, test } from "vitest";
+import { type AddressInfo, Socket } from "node:net";
+import { promisify } from "node:util";
+import { afterEach, expect, onTestFinished, test, vi } from "vitest";
+import { Pool } from "../src/node/fetch.js";
+import { lookup } from "../src/node/lookup.js";
+import { ConnectError } from "../src/platform.js";
 import { connect } from "./support.js";
+
+afterEach(() => void vi.restoreAllMocks());
 
 async function serve(listener: RequestListener): Promise<string> {
     const server = createServer((request, response) =>
@@ -32,4 +39,69 @@ test("a redirect is not followed", async () => {
         code: "not_a_server",
     });
     expect(paths).toEqual(["/"]);
+});
+
+test("close ends every socket", async () => {
+    const sockets: Socket[] = [];
+    const server = await serve((request, response) => {
+        sockets.push(request.socket);
+        response.end("{}");
+    });
+    const destroy = vi.spyOn(Socket.prototype, "destroy");
+    const client = connect({}, server);
+    await Promise.all([1, 2, 3].map(() => client.request("GET", "/")));
+    await client.close();
+    // Idle sockets would also end later, by themselves.
+    expect(new Set(destroy.mock.contexts).size).toBeGreaterThanOrEqual(3);
+    await expect.poll(() => sockets.every(({ closed }) => closed)).toBe(true);
+});
+
+test("an abort ends the socket, and says whether the request may have left", async () => {
+    const sockets: Socket[] = [];
+    const server = await serve((request) => sockets.push(request.socket));
+    const pool = new Pool({ servers: [] });
+    const [early, late] = [new AbortController(), new AbortController()];
+    const causes = [early, late].map(({ signal }) =>
+        pool.fetch(server, { signal }).catch((error) => error.cause),
+    );
+    early.abort();
+    await expect.poll(() => sockets).toHaveLength(1);
+    late.abort();
+    expect(await Promise.all(causes)).toEqual([expect.any(ConnectError), undefined]);
+    await expect.poll(() => sockets.map(({ closed }) => closed)).toEqual([true]);
+});
+
+test("after a timeout, the idle connections to that address are not used", async () => {
+    const sockets = new Set<Socket>();
+    const server = await serve((request, response) => {
+        sockets.add(request.socket);
+        response.end();
+    });
+    const pool = new Pool({ servers: [] });
+    const get = async (init = {}) => (await pool.fetch(server, init)).body?.getReader().read();
+    await Promise.all([get(), get(), get()]);
+    await expect(get({ signal: AbortSignal.abort("timeout") })).rejects.toThrow();
+    await get();
+    expect(sockets.size).toBe(4);
+});
+
+test("a slow lookup outlives its call, and its answer serves until there is a new one", async () => {
+    const server = await serve((_, response) => response.end("1"));
+    const waiting: ((error: Error | null, found?: object[]) => void)[] = [];
+    vi.spyOn(dns, "lookup").mockImplementation((...args: unknown[]) => void waiting.push(args[2] as never));
+    const get = (timeoutMs?: number) =>
+        connect({}, server.replace("127.0.0.1", "slow.invalid")).request("GET", "/", { timeoutMs });
+    await expect(get(50)).rejects.toThrow();
+    const patient = get();
+    await expect.poll(() => waiting).toHaveLength(1);
+    waiting.pop()!(null, [{ address: "127.0.0.1", family: 4 }]);
+    expect([await patient, await get(), await get()]).toEqual([1, 1, 1]);
+    expect(waiting).toHaveLength(1);
+    waiting.pop()!(new Error("the name server is down"));
+    expect(await get()).toBe(1);
+
+    const address = () => promisify(lookup)("slow.invalid", {});
+    await address();
+    waiting.pop()!(null, [{ address: "127.0.0.2", family: 4 }]);
+    expect(await address()).toBe("127.0.0.2");
 });

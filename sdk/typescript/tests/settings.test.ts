@@ -2,7 +2,7 @@ import { cpSync, mkdtempSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { rootCertificates } from "node:tls";
 import { inspect } from "node:util";
-import { beforeAll, expect, test } from "vitest";
+import { beforeAll, expect, onTestFinished, test } from "vitest";
 import { Client } from "../src/node/index.js";
 import { completeSettings } from "../src/node/settings.js";
 import { BINARY, run } from "./cluster.mjs";
@@ -56,6 +56,47 @@ test("a call reads a refused token again, also if another one has replaced it", 
     await expect(counter.add()).rejects.toMatchObject({ code: "unauthenticated" });
     writeFileSync(file, await tokens("create", "second", "--allow", "counter=write"));
     expect(await counter.add()).toBe(3n);
+});
+
+test("a refused certificate makes the client read its CA again, until the file is whole", async () => {
+    const file = join(HOME, "rotated.pem");
+    writeFileSync(file, rootCertificates[0]!);
+    const counter = connect({ ca: file, token }, shared.secured).counter("absent");
+    for (const content of [rootCertificates[1]!, "", ca.slice(0, 100)]) {
+        writeFileSync(file, content);
+        await expect(counter.get()).rejects.toMatchObject({ code: "untrusted" });
+    }
+    writeFileSync(file, ca);
+    expect(await Promise.all([counter.get(), counter.get()])).toEqual([0n, 0n]);
+});
+
+test("a new login gives its CA and its token, unless it is for another cluster", () => {
+    const XDG_CONFIG_HOME = mkdtempSync(join(shared.project, "config-"));
+    cpSync(join(HOME, ".config"), XDG_CONFIG_HOME, { recursive: true });
+    const { rereadCa, rereadToken } = completeSettings({ servers: [] }, { XDG_CONFIG_HOME });
+    const afterLogin = (ca: string) => {
+        const login = `servers = ["${shared.secured}"]\ntoken = "new"\nca = """${ca}"""`;
+        writeFileSync(join(XDG_CONFIG_HOME, "quorate/profile.toml"), login);
+        return [rereadCa?.(), rereadToken?.()];
+    };
+    expect(afterLogin(`${ca}\n${ca}`)).toEqual([`${ca}\n${ca}`, "new"]);
+    expect(afterLogin(rootCertificates[0]!)).toEqual([undefined, undefined]);
+});
+
+test("QUORATE_DISCOVER applies unless the option is set", () => {
+    const discovers = (QUORATE_DISCOVER: string, discover?: boolean) =>
+        completeSettings({ servers: [], discover }, { HOME, QUORATE_DISCOVER }).discover;
+    expect([discovers(""), discovers("false"), discovers("false", true)]).toEqual([undefined, false, true]);
+    expect(() => discovers("never")).toThrow("expected true or false");
+});
+
+test("a Bun that ignores agents gets no token and no CA", () => {
+    onTestFinished(() => void delete process.versions.bun);
+    process.versions.bun = "1.3.14";
+    for (const options of [{ token }, { ca }]) expect(() => connect(options)).toThrow("Bun 1.4");
+    for (const options of [{}, { token, fetch }]) expect(() => connect(options)).not.toThrow();
+    process.versions.bun = "1.10.0";
+    expect(() => connect({ token, ca })).not.toThrow();
 });
 
 test("the login applies only where its token is safe", () => {

@@ -2,9 +2,39 @@
 // check of the host name, and are trusted at any address. Another CA may also vouch for strangers.
 
 import { X509Certificate } from "node:crypto";
+import { checkServerIdentity, type ConnectionOptions } from "node:tls";
+import type { Reread } from "../token.js";
 
 const CERTIFICATE = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g;
 const CLUSTER_NAME = /(?:^|, )DNS:([0-9a-f]{32}\.quorate\.internal)(?:,|$)/;
+
+export type Trust = Pick<ConnectionOptions, "ca" | "checkServerIdentity">;
+
+/** The CAs that a client trusts. After a rotation, their file has others. */
+export class Authority {
+    /** The options for TLS. The object is replaced when the CAs change. */
+    trust: Trust;
+    readonly #reread: Reread | undefined;
+
+    constructor(ca: string | undefined, reread: Reread | undefined) {
+        this.trust = ca === undefined ? {} : trustOnly(ca);
+        this.#reread = reread;
+    }
+
+    reread(): void {
+        const ca = this.#reread?.();
+        try {
+            if (ca !== undefined && ca !== this.trust.ca) this.trust = trustOnly(ca);
+        } catch {
+            // The file is being rewritten. The next refused certificate causes another read.
+        }
+    }
+}
+
+function trustOnly(ca: string): Trust {
+    const name = clusterName(ca);
+    return { ca, checkServerIdentity: (host, certificate) => checkServerIdentity(name ?? host, certificate) };
+}
 
 /** If all CAs in `pem` are a cluster's: the name that its servers' certificates contain. */
 export function clusterName(pem: string): string | undefined {

@@ -1,40 +1,105 @@
-// Node's own `fetch` is undici's, but has no public way to trust a private CA. It also uses the process's
-// dispatcher, which may pass the token to a proxy.
+// One client's connections. Node's own `fetch` cannot trust a private CA or close its sockets, and it
+// uses the process's dispatcher, which may pass the token to a proxy.
 
-import { checkServerIdentity, type PeerCertificate } from "node:tls";
-import { Agent, buildConnector, fetch } from "undici";
-import { ConnectError, type Fetch } from "../platform.js";
-import { clusterName } from "./authority.js";
+import http, { type IncomingMessage } from "node:http";
+import https from "node:https";
+import type { Socket } from "node:net";
+import { type Answer, ConnectError, type Network, type Settings } from "../platform.js";
+import { isTls } from "../servers.js";
+import { onAbort } from "../time.js";
+import { Authority, type Trust } from "./authority.js";
+import { lookup } from "./lookup.js";
 
-/** A connection in progress cannot be aborted, and delays the exit of the process this long at most. */
-const CONNECT_MS = 3_000;
 /** Servers keep an idle connection longer, so no request uses one that is being closed. */
 const IDLE_MS = 30_000;
-const TLS_FAILURE = /CERT|SSL|ISSUER|SIGNATURE/;
+const TLS_FAILURE = /CERT|SSL|ISSUER|SIGNATURE|EPROTO/;
 
-/** Returns a `fetch` that trusts only `ca`, or Node's usual CAs without one. */
-export function createFetch(ca: string | undefined): Fetch {
-    const name = ca && clusterName(ca);
-    const connect = buildConnector({
-        timeout: CONNECT_MS,
-        ...(ca && { ca }),
-        checkServerIdentity: (host: string, certificate: PeerCertificate) =>
-            checkServerIdentity(name ?? host, certificate),
-    });
-    const dispatcher = new Agent({
-        keepAliveTimeout: IDLE_MS,
-        // The client has its own time limits.
-        headersTimeout: 0,
-        bodyTimeout: 0,
-        connect: (options, callback) =>
-            connect(options, (error, socket) => {
-                if (!error) return callback(null, socket);
-                const { code = "", message } = error as NodeJS.ErrnoException;
-                const cause =
-                    code === "ERR_SSL_WRONG_VERSION_NUMBER" ? "it speaks plain HTTP" : message.trim();
-                callback(new ConnectError(cause || code, TLS_FAILURE.test(code)), null);
-            }),
-    });
-    // The types of undici and those of the DOM describe the same classes.
-    return (url, init) => fetch(url, { ...(init as object), dispatcher }) as unknown as Promise<Response>;
+export class Pool implements Network {
+    readonly #plain = new http.Agent({ keepAlive: true, timeout: IDLE_MS, lookup });
+    readonly #secure = new https.Agent({ keepAlive: true, timeout: IDLE_MS, lookup });
+    readonly #origins = new WeakMap<Socket, string>();
+    readonly #authority: Authority;
+    #isClosed = false;
+
+    /** Trusts only `ca`, or Node's usual CAs without one. */
+    constructor({ ca, rereadCa }: Settings) {
+        this.#authority = new Authority(ca, rereadCa);
+    }
+
+    /** Sends a request, and once more if the certificate is refused and there is a newer CA. */
+    readonly fetch = async (url: string, init: RequestInit): Promise<Answer> => {
+        const { trust } = this.#authority;
+        try {
+            return await this.#send(url, init, trust);
+        } catch (error) {
+            const { cause } = error as Error;
+            if (!(cause instanceof ConnectError && cause.isUntrusted)) throw error;
+            this.#authority.reread();
+            if (this.#authority.trust === trust) throw error;
+            return this.#send(url, init, this.#authority.trust);
+        }
+    };
+
+    readonly close = (): void => {
+        this.#isClosed = true;
+        this.#plain.destroy();
+        this.#secure.destroy();
+    };
+
+    #send(url: string, { method, headers: given, body, signal }: RequestInit, trust: Trust): Promise<Answer> {
+        return new Promise((resolve, reject) => {
+            if (this.#isClosed) throw notSent(new Error("the client is closed"));
+            // Some firewalls reject a request without a user agent.
+            const headers: http.OutgoingHttpHeaders = { "user-agent": "quorate", ...(given as object) };
+            if (typeof body === "string") headers["content-length"] = Buffer.byteLength(body);
+            const request = isTls(url)
+                ? https.request(url, { method, headers, agent: this.#secure, ...trust })
+                : http.request(url, { method, headers, agent: this.#plain });
+            let mayBeSent = false;
+            const fail = (error: NodeJS.ErrnoException) =>
+                reject(mayBeSent && error.syscall !== "connect" ? error : notSent(error));
+            request.on("socket", (socket) => {
+                mayBeSent = !socket.connecting;
+                if (mayBeSent) return;
+                this.#origins.set(socket, new URL(url).origin);
+                socket.once(isTls(url) ? "secureConnect" : "connect", () => (mayBeSent = true));
+            });
+            request.on("response", (response) => resolve(toAnswer(response)));
+            request.on("error", fail);
+            const abort = () => {
+                const error = new Error("the request was aborted");
+                request.destroy(error);
+                if (signal?.reason === "timeout") this.#closeIdle(url);
+                fail(error);
+            };
+            request.on("upgrade", abort);
+            request.end(body ?? undefined);
+            request.on("close", onAbort(signal ?? undefined, abort));
+        });
+    }
+
+    /** Behind a balancer, the idle connections may lead to the same server that hangs. */
+    #closeIdle(url: string): void {
+        const { origin } = new URL(url);
+        const { freeSockets } = isTls(url) ? this.#secure : this.#plain;
+        for (const socket of Object.values(freeSockets).flat())
+            if (socket && this.#origins.get(socket) === origin) socket.destroy();
+    }
+}
+
+function notSent({ code = "", message }: NodeJS.ErrnoException): Error {
+    const reason = /wrong.version.number/i.test(message) ? "it speaks plain HTTP" : message.trim() || code;
+    return new Error("cannot connect", { cause: new ConnectError(reason, TLS_FAILURE.test(code)) });
+}
+
+function toAnswer(response: IncomingMessage): Answer {
+    const status = response.statusCode ?? 0;
+    const chunks: AsyncIterator<Uint8Array, undefined> = response[Symbol.asyncIterator]();
+    const reader = { read: () => chunks.next(), cancel: () => Promise.resolve(void response.destroy()) };
+    return {
+        ok: status >= 200 && status < 300,
+        status,
+        headers: { get: (name) => response.headers[name]?.toString() ?? null },
+        body: { getReader: () => reader },
+    };
 }

@@ -1,19 +1,35 @@
 // The entry point on Node. It adds the environment, the saved login and private CAs.
 
-import { type Platform, platform } from "../platform.js";
+import { type Platform, platform, type Settings } from "../platform.js";
 import { Semaphore } from "../semaphore.js";
-import { createFetch } from "./fetch.js";
+import { Pool } from "./fetch.js";
 import { completeSettings } from "./settings.js";
+
+// Commands must leave even if a test fakes the timers later.
+const realSetImmediate = setImmediate;
 
 Object.assign(platform, {
     connect(given) {
         const settings = completeSettings(given, process.env);
-        return { ...settings, fetch: createFetch(settings.ca) };
+        checkRuntime(settings);
+        const { fetch, close } = new Pool(settings);
+        return { ...settings, fetch, close };
     },
-    defer: (task) => void setImmediate(task),
+    warn: (message) => process.emitWarning(message, "QuorateWarning"),
+    defer: (task) => void realSetImmediate(task),
     maxQueries: 128,
     watches: new Semaphore(Infinity),
     longPolls: new Semaphore(Infinity),
 } satisfies Platform);
+
+function checkRuntime({ token, ca, hasOwnFetch }: Settings): void {
+    const { bun = "" } = process.versions;
+    // These versions ignore the agent of a request.
+    if (!/^(0|1\.[0-3])\./.test(bun) || hasOwnFetch || (token ?? ca) === undefined) return;
+    throw new Error(
+        `Bun ${bun} cannot use a token or a CA safely, because it sends requests to HTTP_PROXY; ` +
+            "use Bun 1.4 or later, or pass your own fetch",
+    );
+}
 
 export * from "../index.js";

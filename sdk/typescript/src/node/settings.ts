@@ -30,18 +30,28 @@ export function completeSettings(given: Settings, environment: Environment): Set
     const listed = variable("QUORATE_SERVERS")
         ?.split(",")
         .filter((address) => address.trim());
+    const pem = given.ca?.includes("-----BEGIN") ? tidy(given.ca) : undefined;
+    const caFile = pem ? undefined : (given.ca ?? variable("QUORATE_CA"));
     const settings = {
+        ...given,
         servers: given.servers.length > 0 ? given.servers : (listed ?? []),
         token: given.token ?? read("the token", tokenFile),
         rereadToken: tokenFile ? rereader(expand(tokenFile), (path) => read("the token", path)) : undefined,
-        ca: given.ca?.includes("-----BEGIN")
-            ? tidy(given.ca)
-            : read("the CA", given.ca ?? variable("QUORATE_CA")),
+        ca: pem ?? read("the CA", caFile),
+        rereadCa: caFile ? rereader(expand(caFile), (path) => read("the CA", path)) : undefined,
+        discover: given.discover ?? parseSwitch("QUORATE_DISCOVER", variable("QUORATE_DISCOVER")),
     };
     const config = [variable("XDG_CONFIG_HOME"), home && join(home, ".config")].find(
         (path) => path && isAbsolute(path),
     );
     return config ? withLogin(settings, join(config, "quorate/profile.toml")) : settings;
+}
+
+function parseSwitch(name: string, text: string | undefined): boolean | undefined {
+    if (text === undefined) return undefined;
+    if (/^(true|1|yes|on)$/i.test(text)) return true;
+    if (/^(false|0|no|off)$/i.test(text)) return false;
+    throw new TypeError(`${name} is ${JSON.stringify(redact(text))}; expected true or false`);
 }
 
 /** Adds the saved login, if its token is safe at all servers. */
@@ -55,16 +65,21 @@ function withLogin(settings: Settings, path: string): Settings {
         isListed(address) || (address.includes("://") && clusterName(login.ca));
     if (!settings.servers.every(isCovered)) return settings;
     const reread = () => {
-        const { servers, token, ca } = readLogin(path);
+        const current = readLogin(path);
+        const name = clusterName(login.ca);
         // The token of a login to another cluster must not reach this one.
-        const isSame = ca === login.ca && (clusterName(ca) || servers.join() === login.servers.join());
-        return isSame ? token : undefined;
+        const isSame =
+            clusterName(current.ca) === name && (name || current.servers.join() === login.servers.join());
+        return isSame ? current : undefined;
     };
     return {
+        ...settings,
         servers: servers.length > 0 ? servers : login.servers,
         token: settings.token ?? login.token,
-        rereadToken: settings.token === undefined ? rereader(path, reread) : settings.rereadToken,
+        rereadToken:
+            settings.token === undefined ? rereader(path, () => reread()?.token) : settings.rereadToken,
         ca: login.ca,
+        rereadCa: rereader(path, () => reread()?.ca),
     };
 }
 
