@@ -10,6 +10,22 @@ export default ts.config(
         languageOptions: { globals: { console: "readonly", process: "readonly", URL: "readonly" } },
     },
     {
+        // A project in CommonJS, with Jest's defaults.
+        files: ["tests/app/*.js"],
+        languageOptions: {
+            sourceType: "commonjs",
+            globals: {
+                afterAll: false,
+                beforeAll: false,
+                expect: false,
+                fetch: false,
+                jest: false,
+                test: false,
+            },
+        },
+        rules: { "@typescript-eslint/no-require-imports": "off" },
+    },
+    {
         files: ["src/**"],
         extends: [ts.configs.recommendedTypeChecked],
         languageOptions: { parserOptions: { projectService: true } },

@@ -2,6 +2,7 @@ import { defineConfig } from "vitest/config";
 
 export default defineConfig({
     test: {
+        include: ["tests/*.test.ts"],
         globalSetup: "tests/setup.mjs",
         // The limits only end a test that hangs. A busy machine may take long.
         testTimeout: 120_000,

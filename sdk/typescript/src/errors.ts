@@ -60,6 +60,24 @@ export class OutcomeUnknownError extends QuorateError {
     override readonly name = "OutcomeUnknownError";
 }
 
+/** Makes `instanceof` hold for the errors of every copy of the package, such as ESM beside CommonJS. */
+export function shareAcrossCopies(classes: Record<string, { prototype: Error }>): void {
+    for (const [name, shared] of Object.entries(classes)) {
+        const brand = Symbol.for(`quorate.${name}`);
+        Object.defineProperty(shared.prototype, brand, { value: true });
+        Object.defineProperty(shared, Symbol.hasInstance, {
+            // A user's subclass inherits this method.
+            value(this: unknown, error: unknown): boolean {
+                return this === shared
+                    ? brand in Object(error)
+                    : Function.prototype[Symbol.hasInstance].call(this, error);
+            },
+        });
+    }
+}
+
+shareAcrossCopies({ QuorateError, RefusedError, NotAppliedError, OutcomeUnknownError });
+
 /** Hides a token in a text from the user, such as one that was given in place of a path. */
 export function redact(text: string): string {
     return text.replace(/\bq1\.[\w.-]{20,}/g, "q1.[redacted]");
@@ -76,6 +94,10 @@ export function refused(refusal: string, detail: string): RefusedError {
 
 export function notApplied(code: string, detail: string): NotAppliedError {
     return new NotAppliedError({ code, detail, outcome: "not_applied" });
+}
+
+export function closed(): NotAppliedError {
+    return notApplied("closed", "the client is closed; create a new one");
 }
 
 /** The error of a command whose effect, if it had one, ends by itself. */

@@ -36,23 +36,18 @@ export class Leases {
         this.#client = client;
     }
 
-    list(options: ListOptions = {}): Promise<LeasePage> {
-        return this.#client.query(
-            "quorate-locks",
-            "leases",
-            { after: options.after, limit: options.limit },
-            options,
-        );
+    list({ after, limit, ...options }: ListOptions = {}): Promise<LeasePage> {
+        return this.#client.query("quorate-locks", "leases", { after, limit }, options);
     }
 
     /** Takes several reads, so it is no snapshot. An unknown lease is refused with `lease_ended`. */
-    async show(lease: number, options: ShowOptions = {}): Promise<LeaseRecord> {
+    async show(lease: number, { prefix, ...options }: ShowOptions = {}): Promise<LeaseRecord> {
         type Keys = Replies["locks_lease_counters"];
         const [found, locks, counters, registers] = await Promise.all([
             this.#client.query<Replies["locks_lease"]>("quorate-locks", "lease", { lease }, options),
-            this.#pages<Replies["locks_lease_locks"]>("lease_locks", lease, options),
-            this.#pages<Keys>("lease_counters", lease, options),
-            this.#pages<Keys>("lease_registers", lease, options),
+            this.#pages<Replies["locks_lease_locks"]>("lease_locks", lease, prefix, options),
+            this.#pages<Keys>("lease_counters", lease, prefix, options),
+            this.#pages<Keys>("lease_registers", lease, prefix, options),
         ]);
         return {
             ...found,
@@ -68,11 +63,16 @@ export class Leases {
         return (await this.#client.call<Revoked>("quorate-locks", "force_revoke", { lease }, options)).ended;
     }
 
-    async #pages<T extends { next: string | null }>(query: string, lease: number, options: ShowOptions) {
+    async #pages<T extends { next: string | null }>(
+        query: string,
+        lease: number,
+        prefix: string | undefined,
+        options: ReadOptions,
+    ) {
         const pages: T[] = [];
         try {
             do {
-                const params = { lease, prefix: options.prefix, after: pages.at(-1)?.next, limit: PAGE_MAX };
+                const params = { lease, prefix, after: pages.at(-1)?.next, limit: PAGE_MAX };
                 pages.push(await this.#client.query<T>("quorate-locks", query, params, options));
             } while (typeof pages.at(-1)?.next === "string");
             return pages;

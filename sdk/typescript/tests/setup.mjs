@@ -3,18 +3,17 @@
 import { cpSync, mkdtempSync, rmSync, symlinkSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { PACKAGE, startCluster, tsc } from "./cluster.mjs";
+import { PACKAGE, run, startCluster } from "./cluster.mjs";
 
 export default async function setup({ provide }) {
     const project = mkdtempSync(join(tmpdir(), "quorate-project-"));
     const installed = join(project, "node_modules/quorate");
     cpSync(join(PACKAGE, "package.json"), join(installed, "package.json"));
-    for (const name of ["undici", "smol-toml"])
-        symlinkSync(join(PACKAGE, "node_modules", name), join(project, "node_modules", name));
+    symlinkSync(join(PACKAGE, "node_modules/smol-toml"), join(project, "node_modules/smol-toml"));
     const results = await Promise.allSettled([
         startCluster(27_000),
         startCluster(27_300, "1", "--tls"),
-        tsc("-p", join(PACKAGE, "tsconfig.build.json"), "--noCheck", "--outDir", join(installed, "dist")),
+        run(process.execPath, [join(PACKAGE, "scripts/build.mjs"), join(installed, "dist")]),
     ]);
     const [plain, secured] = results.map(({ value }) => value);
     const stop = async () => {

@@ -1,0 +1,163 @@
+// The entry point `quorate/testing`: temporary clusters for tests.
+
+import { spawn } from "node:child_process";
+import { randomInt } from "node:crypto";
+import { once } from "node:events";
+import { existsSync, mkdtempSync, rmSync, statSync } from "node:fs";
+import type { Socket } from "node:net";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
+import { text } from "node:stream/consumers";
+import { checkOptions } from "../options.js";
+import { within } from "../time.js";
+import { Client, type ClientOptions } from "./index.js";
+
+/** Below the ports that Linux gives to outgoing connections. The peers listen 1,000 higher. */
+const BASE_PORTS = { first: 20_000, step: 10, count: 100 };
+const STARTS_MAX = 10;
+/** How long `stop` waits for its clients, whose servers a test may have killed. */
+const CLOSE_MS = 2_000;
+/** Deletes the cluster when its input ends, as that does if the test's process is killed. */
+const GUARD = 'trap "" HUP INT TERM; read -r _; "$0" dev down --clean && rm -rf "$QUORATE_DIR"';
+
+export interface DevClusterOptions {
+    /** The number of servers, from 1 to 9. By default, 1. */
+    size?: number | undefined;
+    /** Whether the cluster is secured. Its clients then have the administrator's token. */
+    tls?: boolean | undefined;
+    /** With false, detectors and a manager also start, and repair the cluster. */
+    bare?: boolean | undefined;
+}
+
+/**
+ * A cluster of `quorate dev` on free ports. It ends with `stop()`, or with this process. It needs Linux,
+ * and the program `quorate` in `PATH` or `QUORATE_BIN`.
+ */
+export class DevCluster {
+    readonly #program = findProgram();
+    readonly #directory = mkdtempSync(resolve(tmpdir(), "quorate-"));
+    readonly #env = { ...process.env, QUORATE_DIR: this.#directory, QUORATE_BIN: this.#program };
+    // In a session of its own, the guard outlives a signal to the test's process group.
+    readonly #guard = spawn("/bin/sh", ["-c", GUARD, this.#program], {
+        env: this.#env,
+        cwd: "/",
+        detached: true,
+        stdio: ["pipe", "ignore", "ignore"],
+    });
+    readonly #clients: Client[] = [];
+    readonly #credentials: { ca?: string; tokenFile?: string };
+    #servers: readonly string[] = [];
+    #stopped: Promise<void> | undefined;
+
+    private constructor(tls: boolean) {
+        const keys = join(this.#directory, "keys");
+        this.#credentials = tls ? { ca: join(keys, "ca.pem"), tokenFile: join(keys, "admin.token") } : {};
+        this.#guard.unref();
+        (this.#guard.stdin as Partial<Socket>).unref?.();
+    }
+
+    /** Returns a new cluster when it accepts commands. */
+    static async start(options: DevClusterOptions = {}): Promise<DevCluster> {
+        checkOptions(options, ["size", "tls", "bare"]);
+        const { size = 1, tls = false, bare = true } = options;
+        const flags = [...(tls ? ["--tls"] : []), ...(bare ? ["--bare"] : [])];
+        for (let starts = 1; ; starts++) {
+            const cluster = new DevCluster(tls);
+            // Not `Math.random`, which tests may seed alike in all their processes.
+            const base = BASE_PORTS.first + BASE_PORTS.step * randomInt(BASE_PORTS.count);
+            try {
+                await cluster.dev("up", String(size), "--base-port", String(base), ...flags);
+                const scheme = tls ? "https" : "http";
+                cluster.#servers = Array.from(
+                    { length: size },
+                    (_, n) => `${scheme}://127.0.0.1:${base + n + 1}`,
+                );
+                return cluster;
+            } catch (error) {
+                await cluster.stop();
+                if (starts === STARTS_MAX || !String(error).includes("in use")) throw error;
+            }
+        }
+    }
+
+    /** The addresses of the servers, from S1 on. */
+    get servers(): readonly string[] {
+        return this.#servers;
+    }
+
+    /** The variables with which `new Client()` and other processes find this cluster. */
+    get environment(): Record<"QUORATE_SERVERS" | "QUORATE_CA" | "QUORATE_TOKEN_FILE", string> {
+        const { ca = "", tokenFile = "" } = this.#credentials;
+        return { QUORATE_SERVERS: this.#servers.join(), QUORATE_CA: ca, QUORATE_TOKEN_FILE: tokenFile };
+    }
+
+    /** Returns a new client, which `stop` closes. Its timeout is 30 s, because test machines are often busy. */
+    client(options: ClientOptions = {}): Client {
+        const { ca, tokenFile } = this.#credentials;
+        const defaults = { timeoutMs: 30_000, ca, ...(options.token === undefined && { tokenFile }) };
+        const client = withoutUserSettings(() => new Client(this.#servers, { ...defaults, ...options }));
+        this.#clients.push(client);
+        return client;
+    }
+
+    /** Runs a command of `quorate dev`, such as `dev("kill", "S1")`, and returns its output. */
+    async dev(...args: string[]): Promise<string> {
+        if (this.#stopped) throw new Error("the cluster has stopped; start a new one");
+        return this.#run(args);
+    }
+
+    /** Closes the clients, ends the servers, and deletes their data. */
+    stop(): Promise<void> {
+        return (this.#stopped ??= this.#stop());
+    }
+
+    [Symbol.asyncDispose](): Promise<void> {
+        return this.stop();
+    }
+
+    async #stop(): Promise<void> {
+        const closed = Promise.all(this.#clients.map((client) => client.close()));
+        await within(closed, { deadline: performance.now() + CLOSE_MS });
+        await this.#run(["down", "--clean"]);
+        rmSync(this.#directory, { recursive: true, force: true });
+        this.#guard.kill("SIGKILL");
+    }
+
+    async #run(args: string[]): Promise<string> {
+        // The command keeps the guard's input open, so it cannot start a server after the guard's work.
+        const child = spawn(this.#program, ["dev", ...args], {
+            env: this.#env,
+            stdio: [this.#guard.stdin, "pipe", "pipe"],
+        });
+        const [output, errors] = await Promise.all([
+            text(child.stdout),
+            text(child.stderr),
+            once(child, "close"),
+        ]);
+        if (child.exitCode !== 0)
+            throw new Error(`\`quorate dev ${args.join(" ")}\` failed: ${errors.trim()}`);
+        return output;
+    }
+}
+
+/** Returns an absolute path, because tests may change their directory and `PATH`. */
+function findProgram(): string {
+    const name = process.env.QUORATE_BIN || "quorate";
+    const directories = name.includes("/") ? [""] : (process.env.PATH ?? "").split(":");
+    const isProgram = (path: string) =>
+        existsSync(path) && statSync(path).isFile() && statSync(path).mode & 0o111;
+    const program = directories.map((directory) => resolve(directory, name)).find(isProgram);
+    if (!program) throw new Error(`cannot find ${name}; put quorate into PATH, or set QUORATE_BIN to it`);
+    return program;
+}
+
+/** Hides the CA and the token of the user's own cluster from `create`. */
+function withoutUserSettings(create: () => Client): Client {
+    const { env } = process;
+    process.env = {};
+    try {
+        return create();
+    } finally {
+        process.env = env;
+    }
+}

@@ -1,0 +1,65 @@
+// `quorate/testing` leaves nothing behind.
+
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, readdirSync } from "node:fs";
+import { readFile } from "node:fs/promises";
+import { join } from "node:path";
+import { afterEach, beforeEach, expect, test, vi } from "vitest";
+import { DevCluster } from "../src/node/testing.js";
+import { BINARY } from "./cluster.mjs";
+import { shared } from "./support.js";
+
+let directory: string;
+
+beforeEach(() => {
+    directory = mkdtempSync(join(shared.project, "tmp-"));
+    vi.stubEnv("TMPDIR", directory).stubEnv("QUORATE_BIN", BINARY);
+});
+afterEach(() => void vi.unstubAllEnvs());
+
+/** The test's files, and the processes whose arguments name them. */
+async function remains(): Promise<string[]> {
+    const pids = readdirSync("/proc").filter(Number);
+    const commands = await Promise.all(
+        pids.map((pid) => readFile(`/proc/${pid}/cmdline`, "utf8").catch(() => "")),
+    );
+    return [...readdirSync(directory), ...commands.filter((command) => command.includes(directory))];
+}
+
+test("a cluster ignores the user's credentials, and ends with its clients", async () => {
+    vi.stubEnv("QUORATE_CA", join(shared.keys, "ca.pem"));
+    const cluster = await DevCluster.start();
+    const counter = cluster.client().counter("hits");
+    expect(await counter.add()).toBe(1n);
+    expect(await remains()).toHaveLength(2);
+    await Promise.all([cluster.stop(), cluster.stop()]);
+    expect(await remains()).toEqual([]);
+    await expect(counter.add()).rejects.toMatchObject({ code: "closed" });
+    await expect(cluster.dev("up")).rejects.toThrow("has stopped");
+});
+
+test("a start that fails says why", async () => {
+    await expect(DevCluster.start({ size: 10 })).rejects.toThrow("dev up 10");
+    vi.stubEnv("QUORATE_BIN", join(directory, "absent"));
+    await expect(DevCluster.start()).rejects.toThrow("QUORATE_BIN");
+    expect(await remains()).toEqual([]);
+});
+
+test.each([
+    ["forgets to stop it", "await DevCluster.start()", [0, null]],
+    [
+        "is killed with its group",
+        "await DevCluster.start(); process.kill(-process.pid, 9)",
+        [null, "SIGKILL"],
+    ],
+    ["is killed during the start", "DevCluster.start(); process.kill(process.pid, 9)", [null, "SIGKILL"]],
+])("a cluster ends if the runner %s", async (_, code, status) => {
+    const program = `import { DevCluster } from "quorate/testing"; ${code}`;
+    const runner = spawn(process.execPath, ["--input-type=module", "-e", program], {
+        cwd: shared.project,
+        detached: true,
+    });
+    expect(await once(runner, "exit")).toEqual(status);
+    await expect.poll(remains, { interval: 200 }).toEqual([]);
+});
